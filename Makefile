@@ -9,8 +9,8 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 # The tests that cover every branch of the algorithm. Coverage makes tests three times slower, so the others skip it.
-ALGORITHM := tests/chain tests/commands tests/composable_paxos tests/internal_errors tests/paper tests/proxy/test_long_requests.py tests/proxy/test_memory.py tests/runtime/test_codec.py tests/runtime/test_early_votes.py \
-	tests/runtime/test_old_copies.py tests/runtime/test_own_machine.py tests/runtime/test_redis_replies.py tests/strategies \
+ALGORITHM := tests/chain tests/commands tests/composable_paxos tests/internal_errors tests/paper tests/proxy/test_large_request_threads.py tests/proxy/test_memory.py tests/runtime/test_codec.py tests/runtime/test_early_votes.py \
+	tests/runtime/test_rollback_detection.py tests/runtime/test_custom_machine.py tests/runtime/test_redis_replies.py tests/strategies \
 	tests/scripting tests/test_composition.py tests/test_machines.py tests/waiting/test_watch.py
 # They search for minutes.
 ATTACKS := tests/exploration tests/simulation

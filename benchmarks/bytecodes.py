@@ -33,7 +33,7 @@ from benchmarks.rivals import queue_loads
 
 WARM_UP_ROUNDS = 40
 """Enough for the server to find that the connections are busy."""
-PATIENCE_SECONDS = 60
+TIMEOUT_SECONDS = 60
 TICK_SECONDS = 0.2
 
 
@@ -72,13 +72,13 @@ LOADS = {
 
 
 class Call(NamedTuple):
-    """A function's own *bytecodes* in one call, and how many came *before* the turn's last send."""
+    """A function's own *bytecodes* in one call, and how many came *before_send* the turn's last send."""
 
     depth: int
     file: str
     function: str
     bytecodes: int
-    before: int
+    before_send: int
 
 
 class Turn(NamedTuple):
@@ -92,7 +92,7 @@ class Turn(NamedTuple):
 # -- in a server -----------------------------------------------------------------------------------
 
 
-class Tally:
+class BytecodeCounter:
     """Counts the bytecodes of this thread from now on, until :meth:`end`."""
 
     def __init__(self, reactor: Any) -> None:
@@ -110,10 +110,10 @@ class Tally:
         sys.settrace(None)
         sys.setprofile(None)
         steps, before = Counter(self._steps), Counter(self._steps[: self._sent_at])
-        return [Call(*self._calls[place], steps[place], before[place]) for place in sorted(steps)]
+        return [Call(*self._calls[index], steps[index], before[index]) for index in sorted(steps)]
 
     def _enter(self, frame: FrameType, *_: object) -> Any:
-        file, function, place = frame.f_code.co_filename, frame.f_code.co_qualname, len(self._calls)
+        file, function, index = frame.f_code.co_filename, frame.f_code.co_qualname, len(self._calls)
         if file == __file__:
             return None
         if file == "<string>" and "self" in frame.f_locals:
@@ -123,7 +123,7 @@ class Tally:
 
         def step(_frame: FrameType, event: str, _argument: object) -> Any:
             if event == "opcode":
-                self._steps.append(place)
+                self._steps.append(index)
             elif event == "return":
                 self._depth -= 1
             return step
@@ -136,20 +136,20 @@ class Tally:
             self._sent_at = len(self._steps)
 
 
-class TakingTurns:
+class LockstepPoller:
     """
-    Stands in for the reactor's ``epoll``. Once it is *told* to, it waits for its turn.
+    Stands in for the reactor's ``epoll``. Once it is *control* to, it waits for its turn.
 
     Until then it advances the server's clock, *now*, whenever nothing has arrived for a while. So
     peers seem near, however slowly they answer.
     """
 
-    def __init__(self, told: Connection) -> None:
+    def __init__(self, control: Connection) -> None:
         """Poll freely for now."""
         self.poller: select.epoll
         self.now = time.monotonic()
-        self._told = told
-        self._tally: Tally | None = None
+        self._control = control
+        self._counter: BytecodeCounter | None = None
         self._takes_turns = self._has_worked = False
 
     def __getattr__(self, name: str) -> Any:
@@ -161,16 +161,16 @@ class TakingTurns:
         if not self._takes_turns:
             return self._poll_freely(timeout, events_max)
         while not (events := self.poller.poll(0, events_max)) and timeout != 0:
-            calls = [] if self._tally is None else self._tally.end()
-            self._told.send([tuple(call) for call in calls] if self._has_worked else None)
+            calls = [] if self._counter is None else self._counter.end()
+            self._control.send([tuple(call) for call in calls] if self._has_worked else None)
             self._has_worked = False
-            self._tally = Tally(sys._getframe(1)) if self._told.recv() else None  # noqa: SLF001
+            self._counter = BytecodeCounter(sys._getframe(1)) if self._control.recv() else None  # noqa: SLF001
         self._has_worked = True
         return events
 
     def _poll_freely(self, timeout: float | None, events_max: int) -> list[tuple[int, int]]:
-        if self._told.poll():
-            self._told.recv()
+        if self._control.poll():
+            self._control.recv()
             self._takes_turns = True
             return []
         events = self.poller.poll(0 if timeout == 0 else TICK_SECONDS, events_max)
@@ -181,9 +181,9 @@ class TakingTurns:
 
 def serve(directory: Path) -> None:
     """Run a server that takes its turns from the socket in *directory*."""
-    told = Client(str(directory / "turns"))
-    told.send(sys.argv[2])
-    turns = TakingTurns(told)
+    control = Client(str(directory / "turns"))
+    control.send(sys.argv[2])
+    turns = LockstepPoller(control)
     # Before anything of multipaxos is imported, which takes its clock from here.
     time.clock_gettime = lambda _: turns.now
     from multipaxos.loop.lean_reactor import import_reactor  # noqa: PLC0415
@@ -198,21 +198,21 @@ def _count_scripts() -> None:
     """Have the threads of scripts counted too. Their server waits for them, however long."""
     from multipaxos.runtime.scripting import threads  # noqa: PLC0415 - see serve
 
-    run = threads.Threads.run
+    run = threads.ScriptThreads.run
 
-    def run_counted(self: threads.Threads, batch: Any) -> None:
-        work, count = batch.work, sys.gettrace()
+    def run_counted(self: threads.ScriptThreads, batch: Any) -> None:
+        work, count = batch.execute_all, sys.gettrace()
 
         def work_counted(execute: object) -> None:
             sys.settrace(count)
             work(execute)
             sys.settrace(None)
 
-        batch.work = work_counted
+        batch.execute_all = work_counted
         run(self, batch)
 
-    threads.Threads.run = run_counted  # type: ignore[method-assign]
-    vars(threads).update(PATIENCE_SECONDS=PATIENCE_SECONDS, BATCH_SECONDS=PATIENCE_SECONDS)
+    threads.ScriptThreads.run = run_counted  # type: ignore[method-assign]
+    vars(threads).update(INLINE_SECONDS_MAX=TIMEOUT_SECONDS, BATCH_SECONDS=TIMEOUT_SECONDS)
 
 
 # -- in the program that drives them ---------------------------------------------------------------
@@ -220,18 +220,18 @@ def _count_scripts() -> None:
 
 @dataclass(frozen=True)
 class Server:
-    """One of the three: its *role*, the *port* for clients, and where it is *told* to go on."""
+    """One of the three: its *role*, the *port* for clients, and where it is *control* to go on."""
 
     role: str
     port: int
-    told: Connection
+    control: Connection
 
     def take_turn(self, *, counts: bool) -> list[Call] | None:
         """Let it work until it has to wait; return None if it had nothing to do."""
-        self.told.send(counts)
-        if not self.told.poll(PATIENCE_SECONDS):
+        self.control.send(counts)
+        if not self.control.poll(TIMEOUT_SECONDS):
             raise click.ClickException(f"The {self.role} does not end its turn.")
-        calls = self.told.recv()
+        calls = self.control.recv()
         return None if calls is None else [Call(*call) for call in calls]
 
 
@@ -239,7 +239,7 @@ class Server:
 def cluster(options: Sequence[str], *, has_metrics: bool) -> Iterator[list[Server]]:
     """Run three servers with *options*, and yield them when they take turns; the master first."""
     from multipaxos.configuration.config import Config  # noqa: PLC0415 - see serve
-    from multipaxos.instruments.bench.admin_client import find_holder  # noqa: PLC0415
+    from multipaxos.instruments.bench.admin_client import find_lease_holder  # noqa: PLC0415
     from multipaxos.instruments.cli import processes  # noqa: PLC0415
 
     with tempfile.TemporaryDirectory() as name, ExitStack() as stack:
@@ -248,18 +248,18 @@ def cluster(options: Sequence[str], *, has_metrics: bool) -> Iterator[list[Serve
         settings = {"lease_seconds": 120, "tell_seconds": 1}
         processes.write_config(Path(name, "cluster.toml"), config, settings)
         listener = stack.enter_context(Listener(f"{name}/turns"))
-        words = ["--config", f"{name}/cluster.toml", "--state-dir", name, "--elect-master"]
+        common_options = ["--config", f"{name}/cluster.toml", "--state-dir", name, "--elect-master"]
         program = (sys.executable, __file__, name)
-        running, ports, told = [], {}, {}
+        running, ports, control = [], {}, {}
         for uid, server in config.servers.items():
             metrics = f"--metrics=127.0.0.1:{processes.free_ports(1, socket.SOCK_STREAM)[0]}"
-            own = [*words, "--quiet", *options, *[metrics] * has_metrics]
-            running.append(processes.ServerProcess(uid, own, program=program))
+            server_options = [*common_options, "--quiet", *options, *[metrics] * has_metrics]
+            running.append(processes.ServerProcess(uid, server_options, program=program))
             stack.callback(running[-1].kill)
             ports[uid] = server.client.port
         for _ in ports:
             connection = listener.accept()
-            told[connection.recv()] = connection
+            control[connection.recv()] = connection
         endpoints = [("127.0.0.1", port) for port in ports.values()]
 
         def has_master() -> bool:
@@ -268,31 +268,40 @@ def cluster(options: Sequence[str], *, has_metrics: bool) -> Iterator[list[Serve
                 if process.exit_code is not None:
                     process.kill()  # This waits for its last lines.
                     raise click.ClickException("\n".join(["A server has ended:", *process.lines]))
-            return find_holder(endpoints) is not None
+            return find_lease_holder(endpoints) is not None
 
-        if not processes.wait_until(has_master, seconds=PATIENCE_SECONDS):
+        if not processes.wait_until(has_master, seconds=TIMEOUT_SECONDS):
             raise click.ClickException(
                 " ".join(["No server became the master.", *running[0].lines])
             )
         for endpoint in endpoints:
-            with socket.create_connection(endpoint, PATIENCE_SECONDS) as client:
+            with socket.create_connection(endpoint, TIMEOUT_SECONDS) as client:
                 client.sendall(_request(0))
                 client.recv(1024)
-        master = find_holder(endpoints)
+        master = find_lease_holder(endpoints)
         uids = sorted(ports, key=lambda uid: ("127.0.0.1", ports[uid]) != master)
         roles = ("master", "follower", "other follower")
-        yield [Server(role, ports[uid], told[uid]) for role, uid in zip(roles, uids, strict=True)]
+        yield [
+            Server(role, ports[uid], control[uid]) for role, uid in zip(roles, uids, strict=True)
+        ]
 
 
 def _request(number: int, command: Sequence[str] = ()) -> bytes:
-    from multipaxos.client.wire import pack  # noqa: PLC0415 - see serve
+    from multipaxos.client.wire import encode_resp  # noqa: PLC0415 - see serve
 
     if command:
-        command = [word.replace(SEQUENCE, str(time.monotonic_ns() // 1000)) for word in command]
-        drawn = (f"{random.randrange(queue_loads.KEYS):012}" for _ in command)
-        return pack(*(word.replace(queue_loads.RANDOM, next(drawn)).encode() for word in command))
+        command = [
+            argument.replace(SEQUENCE, str(time.monotonic_ns() // 1000)) for argument in command
+        ]
+        random_keys = (f"{random.randrange(queue_loads.KEYS):012}" for _ in command)
+        return encode_resp(
+            *(
+                argument.replace(queue_loads.RANDOM, next(random_keys)).encode()
+                for argument in command
+            )
+        )
     # Like most random bytes, these are no UTF-8. Each write changes its key's value.
-    return pack(b"SET", b"key:%d" % number, b"\xff" + os.urandom(63))
+    return encode_resp(b"SET", b"key:%d" % number, b"\xff" + os.urandom(63))
 
 
 def write(
@@ -306,14 +315,14 @@ def write(
     for number, client in enumerate(clients):
         client.sendall(_request(number, command))
     turns, waiting = [], list(clients)
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while time.monotonic() < deadline:
         # The first server that has work goes on, so the other follower's vote comes too late.
         for server in servers:
             calls = server.take_turn(counts=counts)
             if calls is not None:
                 turns.append(Turn(server.role, calls, is_awaited=bool(waiting)))
-                deadline = time.monotonic() + PATIENCE_SECONDS  # A busy machine is only slow.
+                deadline = time.monotonic() + TIMEOUT_SECONDS  # A busy machine is only slow.
                 break
         else:
             if not waiting:
@@ -362,7 +371,7 @@ def totals(rounds: Sequence[list[Turn]], row_of: Callable[[Call], str]) -> dict[
     rows: dict[str, Counter[str]] = {}
     for turn in (turn for turns in rounds for turn in turns):
         for call in turn.calls:
-            before = call.before * turn.is_awaited
+            before = call.before_send * turn.is_awaited
             cells = {turn.role: call.bytecodes, "all": call.bytecodes, COLUMNS[-1]: before}
             rows.setdefault(row_of(call), Counter()).update(cells)
     return rows

@@ -18,14 +18,14 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from benchmarks.rivals import report
 from benchmarks.rivals.cases import CASES, Case
 from benchmarks.rivals.etcd import Etcd, build_load
-from benchmarks.rivals.network import distance, isolate
-from benchmarks.rivals.ours import Ours
+from benchmarks.rivals.network import added_latency, enter_network_namespace
+from benchmarks.rivals.ours import MultipaxosSystem
 from benchmarks.rivals.system import System, running, scratch_directory
 
 from multipaxos.instruments.bench.measurement import Measurement
 from multipaxos.instruments.bench.plan import LoadPlan
 from multipaxos.instruments.bench.runner import measure
-from multipaxos.instruments.bench.table import milliseconds
+from multipaxos.instruments.bench.table import format_milliseconds
 
 WARM_UP_SECONDS = 0.5
 UNPIPELINED = [name for name, case in CASES.items() if case.load.pipeline == 1]
@@ -41,10 +41,12 @@ def figure(case: Case, runs: Sequence[Measurement]) -> float:
 
 def cell(case: Case, ours: Sequence[Measurement], theirs: Sequence[Measurement]) -> str:
     """Return our figure beside etcd's, and their ratio."""
-    own, other = figure(case, ours), figure(case, theirs)
-    shown = milliseconds if case.shows_latency else "{:,.0f}".format
-    pair = " / ".join(shown(one) if one else "-" for one in (own, other))
-    return f"{pair} ({own / other:.2f})" if own and other else pair
+    our_figure, their_figure = figure(case, ours), figure(case, theirs)
+    format_figure = format_milliseconds if case.shows_latency else "{:,.0f}".format
+    pair = " / ".join(
+        format_figure(value) if value else "-" for value in (our_figure, their_figure)
+    )
+    return f"{pair} ({our_figure / their_figure:.2f})" if our_figure and their_figure else pair
 
 
 def errors_in(runs: Sequence[Measurement]) -> list[str]:
@@ -68,9 +70,9 @@ class Comparison:
         heading = f"{round_trip_ms:g} ms" if round_trip_ms else "loopback"
         is_distant = round_trip_ms > 0
         with (
-            distance(round_trip_ms / 1000) if is_distant else nullcontext(),
+            added_latency(round_trip_ms / 1000) if is_distant else nullcontext(),
             scratch_directory() as directory,
-            running(Ours(directory, is_distant=is_distant)) as ours,
+            running(MultipaxosSystem(directory, is_distant=is_distant)) as ours,
             running(Etcd(directory, load_program=load_program, is_distant=is_distant)) as etcd,
         ):
             return [heading, *(self._compare(case, (ours, etcd), heading) for case in self.cases)]
@@ -80,22 +82,24 @@ class Comparison:
         for _ in range(self.repeat):
             for system in systems:
                 runs[system.name].append(self._run(case, system))
-        for name, own in runs.items():
-            self.notes += [f"- {name}, {case.title}, {heading}: {one}" for one in errors_in(own)]
-        result = cell(case, runs[Ours.name], runs[Etcd.name])
+        for name, system_runs in runs.items():
+            self.notes += [
+                f"- {name}, {case.title}, {heading}: {error}" for error in errors_in(system_runs)
+            ]
+        result = cell(case, runs[MultipaxosSystem.name], runs[Etcd.name])
         click.echo(f"{case.title}, {heading}: {result}", err=True)
         return result
 
     def _run(self, case: Case, system: System) -> Measurement:
         if case.load.reads:
-            system.fill(case.content)
+            system.fill(case.data_set)
         plan = LoadPlan(
             addresses=(system.follower() if case.is_at_follower else system.leader(),),
             load=case.load,
-            content=case.content,
+            content=case.data_set,
             warm_up_seconds=WARM_UP_SECONDS,
             seconds=self.seconds,
-            rest_seconds=case.rest_seconds,
+            rest_seconds=case.think_seconds,
         )
         return measure(system.target, plan, start=system.load_process)
 
@@ -130,19 +134,23 @@ def main(
 ) -> None:
     """Measure each load at each round trip."""
     if any(round_trips_ms):
-        isolate()
+        enter_network_namespace()
     comparison = Comparison([CASES[name] for name in loads], seconds, repeat)
     with scratch_directory() as directory:
         load_program = build_load(directory)
-        columns = [comparison.column(one, load_program) for one in round_trips_ms]
+        columns = [
+            comparison.column(round_trip_ms, load_program) for round_trip_ms in round_trips_ms
+        ]
     titles = [
         f"{case.title}: {'p50, ms' if case.shows_latency else 'per second'}"
         for case in comparison.cases
     ]
     headings, *rows = zip(["ours / etcd (ratio)", *titles], *columns, strict=True)
     table = report.table(headings, rows)
-    machine = report.measured_on({kind.name: kind.version() for kind in (Ours, Etcd)})
-    method = f"{machine}\n{report.medians_of(repeat, seconds)}"
+    machine = report.describe_environment(
+        {kind.name: kind.version() for kind in (MultipaxosSystem, Etcd)}
+    )
+    method = f"{machine}\n{report.describe_runs(repeat, seconds)}"
     notes = "\n".join(comparison.notes)
     report.publish("etcd", [table, method, notes], rewrites=rewrites, headline=headline_of(rows))
 

@@ -31,11 +31,11 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from benchmarks.rivals import report
 from benchmarks.rivals.etcd import Etcd
-from benchmarks.rivals.ours import Ours
+from benchmarks.rivals.ours import MultipaxosSystem
 from benchmarks.rivals.system import (
     LOOPBACK,
     START_SECONDS_MAX,
-    RivalError,
+    BenchmarkError,
     running,
     scratch_directory,
 )
@@ -48,7 +48,7 @@ T = TypeVar("T")
 
 LOCK = "take one lock"
 NUMBER = "add to one number"
-CROWDS = (12, 40)
+PROCESS_COUNTS = (12, 40)
 SCHEDULES = 200
 SCHEDULE_WORKERS = 8
 DUE_AFTER_SECONDS = 20
@@ -129,10 +129,10 @@ def etcd_client(leader: tuple[str, int], key: str) -> Client:
     return Client(lock, lambda: run(add()), lambda: run(read())[0])
 
 
-def in_processes(works: Sequence[Callable[[], T]], start_method: str) -> list[T]:
-    """Return the results of *works*, each of which runs in a new process."""
-    with ProcessPoolExecutor(len(works), multiprocessing.get_context(start_method)) as pool:
-        futures = [pool.submit(work) for work in works]
+def in_processes(functions: Sequence[Callable[[], T]], start_method: str) -> list[T]:
+    """Return the results of *functions*, each of which runs in a new process."""
+    with ProcessPoolExecutor(len(functions), multiprocessing.get_context(start_method)) as pool:
+        futures = [pool.submit(work) for work in functions]
         return [future.result() for future in futures]
 
 
@@ -159,15 +159,19 @@ def contend(
     return waits, failures, elapsed, client.read_number()
 
 
-def measure(open_client: Callable[[str], Client], load: str, crowd: int, seconds: float) -> Result:
-    """Let a *crowd* of processes contend for a new key."""
+def measure(
+    open_client: Callable[[str], Client], load: str, process_count: int, seconds: float
+) -> Result:
+    """Let a *process_count* of processes contend for a new key."""
     with multiprocessing.Manager() as manager:
-        barrier = manager.Barrier(crowd, timeout=BARRIER_SECONDS_MAX)
+        barrier = manager.Barrier(process_count, timeout=BARRIER_SECONDS_MAX)
         work = partial(contend, partial(open_client, secrets.token_hex(4)), load, seconds, barrier)
-        waits, failures, elapsed, numbers = zip(*in_processes([work] * crowd, "fork"), strict=True)
-    times = [wait for some in waits for wait in some]
+        waits, failures, elapsed, numbers = zip(
+            *in_processes([work] * process_count, "fork"), strict=True
+        )
+    times = [wait for process_waits in waits for wait in process_waits]
     if load == NUMBER and not len(times) <= numbers[0] <= len(times) + sum(failures):
-        raise RivalError(f"{len(times)} additions have succeeded, but the sum is {numbers[0]}.")
+        raise BenchmarkError(f"{len(times)} additions have succeeded, but the sum is {numbers[0]}.")
     return Result(len(times) / max(elapsed), max(times), sum(failures))
 
 
@@ -179,19 +183,24 @@ def summary(results: Sequence[Result]) -> Result:
 
 def compare(directory: Path, seconds: float, runs: int) -> Iterator[Sequence[str]]:
     """Yield a row for each load and crowd. The systems take turns."""
-    with running(Ours(directory)) as ours, running(Etcd(directory, load_program=Path())) as etcd:
+    with (
+        running(MultipaxosSystem(directory)) as ours,
+        running(Etcd(directory, load_program=Path())) as etcd,
+    ):
         addresses = [f"{host}:{port}" for host, port in ours.endpoints.values()]
         for load in (LOCK, NUMBER):
-            for crowd in CROWDS:
+            for process_count in PROCESS_COUNTS:
                 clients = partial(our_client, addresses), partial(etcd_client, etcd.leader())
-                results = [measure(client, load, crowd, seconds) for client in clients * runs]
-                own = summary(results[::2])
-                rival = summary(results[1::2])
+                results = [
+                    measure(client, load, process_count, seconds) for client in clients * runs
+                ]
+                our_result = summary(results[::2])
+                etcd_result = summary(results[1::2])
                 yield (
-                    f"{crowd} processes {load}",
-                    f"{own.rate:.0f} / {rival.rate:.0f} ({own.rate / rival.rate:.2f})",
-                    f"{own.longest_seconds:.1f} / {rival.longest_seconds:.1f}",
-                    f"{own.failures} / {rival.failures}",
+                    f"{process_count} processes {load}",
+                    f"{our_result.rate:.0f} / {etcd_result.rate:.0f} ({our_result.rate / etcd_result.rate:.2f})",
+                    f"{our_result.longest_seconds:.1f} / {etcd_result.longest_seconds:.1f}",
+                    f"{our_result.failures} / {etcd_result.failures}",
                 )
 
 
@@ -221,8 +230,8 @@ def measure_schedules(directory: Path, runs: int) -> str:
     peers = [f"{LOOPBACK}:{port}" for port in free_ports(3, socket.SOCK_STREAM)]
     secret = secrets.token_hex()
     replicas = [
-        partial(join, peers, me=me, secret=secret, directory=directory / str(place))
-        for place, me in enumerate(peers)
+        partial(join, peers, me=me, secret=secret, directory=directory / str(index))
+        for index, me in enumerate(peers)
     ]
     workers = [replicas[number % len(replicas)] for number in range(SCHEDULE_WORKERS)]
     last_delays = []
@@ -232,12 +241,16 @@ def measure_schedules(directory: Path, runs: int) -> str:
         stores[0].set("ready", "1", timeout_seconds=START_SECONDS_MAX)
         for _ in range(runs):
             due = int(time.time()) + DUE_AFTER_SECONDS
-            found = in_processes([partial(run_schedules, each, due) for each in workers], "spawn")
-            delays = [delay for some, _ in found for delay in some]
+            results = in_processes(
+                [partial(run_schedules, worker, due) for worker in workers], "spawn"
+            )
+            delays = [delay for worker_delays, _ in results for delay in worker_delays]
             if len(delays) != SCHEDULES:
-                raise RivalError(f"{len(delays)} jobs have begun in time, instead of {SCHEDULES}.")
+                raise BenchmarkError(
+                    f"{len(delays)} jobs have begun in time, instead of {SCHEDULES}."
+                )
             last_delays.append(max(delays))
-            failures += sum(count for _, count in found)
+            failures += sum(count for _, count in results)
     return (
         f"Through `join`, {SCHEDULE_WORKERS} processes start the same {SCHEDULES} schedules, all "
         f"due at once. The last job begins after {median(last_delays):.1f} s, and {failures} other "
@@ -254,13 +267,13 @@ def main(seconds: float, runs: int, *, rewrites: bool) -> None:
     try:
         versions = {name: version(name) for name in ("multipaxos", "aetcd")}
     except PackageNotFoundError:
-        raise RivalError("aetcd is missing: pip install aetcd") from None
+        raise BenchmarkError("aetcd is missing: pip install aetcd") from None
     with scratch_directory() as directory:
         rows = list(compare(directory, seconds, runs))
         schedules = measure_schedules(directory, runs)
     versions[Etcd.name] = Etcd.version()
     columns = "ours / etcd (ratio)", "calls a second", "longest call of all runs, s", "failed calls"
-    method = f"{report.measured_on(versions)}\n{report.medians_of(runs, seconds)}"
+    method = f"{report.describe_environment(versions)}\n{report.describe_runs(runs, seconds)}"
     report.publish("crowds", [report.table(columns, rows), schedules, method], rewrites=rewrites)
 
 

@@ -15,11 +15,11 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from benchmarks.rivals import report
 from benchmarks.rivals.etcd import Etcd, build_load
-from benchmarks.rivals.ours import Ours
-from benchmarks.rivals.system import RivalError, System, running, scratch_directory
+from benchmarks.rivals.ours import MultipaxosSystem
+from benchmarks.rivals.system import BenchmarkError, System, running, scratch_directory
 
-from multipaxos.instruments.bench.plan import Content, Load, LoadPlan
-from multipaxos.instruments.bench.runner import Kill, measure
+from multipaxos.instruments.bench.plan import DataSet, Load, LoadPlan
+from multipaxos.instruments.bench.runner import PlannedKill, measure
 
 CLIENTS = 64
 WARM_UP_SECONDS = 0.5
@@ -30,23 +30,23 @@ SECONDS = 7.0
 
 def stall_seconds(system: System) -> float:
     """Start *system* and kill its leader; return the longest time without an acknowledged write."""
-    content = Content(counting=isinstance(system, Ours))
+    data_set = DataSet(counting=isinstance(system, MultipaxosSystem))
     with running(system):
         plan = LoadPlan(
             addresses=tuple(system.endpoints.values()),
             load=Load(clients=CLIENTS),
-            content=content,
+            content=data_set,
             warm_up_seconds=WARM_UP_SECONDS,
             seconds=SECONDS,
         )
-        kill = Kill(
+        kill = PlannedKill(
             after_seconds=KILL_AFTER_SECONDS,
             kill=system.kill_leader,
-            faults=partial(system.miscounted, content),
+            check_survivors=partial(system.check_counters, data_set),
         )
         measured = measure(system.target, plan, kill=kill, start=system.load_process)
     if measured.faults:
-        raise RivalError(f"{system.name}: {' '.join(measured.faults)}")
+        raise BenchmarkError(f"{system.name}: {' '.join(measured.faults)}")
     assert measured.failover is not None
     return measured.failover.gap_seconds
 
@@ -56,21 +56,26 @@ def stall_seconds(system: System) -> float:
 @report.table_option
 def main(repeat: int, *, rewrites: bool) -> None:
     """Kill the leaders of new clusters, and show every result, because they vary so much."""
-    stalls: dict[str, list[float]] = {Ours.name: [], Etcd.name: []}
+    stalls: dict[str, list[float]] = {MultipaxosSystem.name: [], Etcd.name: []}
     with scratch_directory() as tools:
         load_program = build_load(tools)
         for _ in range(repeat):
             with scratch_directory() as directory:
-                for system in (Ours(directory), Etcd(directory, load_program=load_program)):
+                for system in (
+                    MultipaxosSystem(directory),
+                    Etcd(directory, load_program=load_program),
+                ):
                     stalls[system.name].append(stall_seconds(system))
     rows = [
-        (name, ", ".join(f"{seconds:.2f}" for seconds in sorted(own)))
-        for name, own in stalls.items()
+        (name, ", ".join(f"{seconds:.2f}" for seconds in sorted(system_stalls)))
+        for name, system_stalls in stalls.items()
     ]
     table = report.table(("system", "time without an acknowledged write in each run, s"), rows)
-    machine = report.measured_on({kind.name: kind.version() for kind in (Ours, Etcd)})
+    machine = report.describe_environment(
+        {kind.name: kind.version() for kind in (MultipaxosSystem, Etcd)}
+    )
     headline = (
-        f"If the master is killed, writes stall for about {median(stalls[Ours.name]):.1f} s; "
+        f"If the master is killed, writes stall for about {median(stalls[MultipaxosSystem.name]):.1f} s; "
         "if it is stopped, it hands over first."
     )
     report.publish("failover", [table, machine], rewrites=rewrites, headline=headline)

@@ -19,18 +19,18 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from benchmarks.rivals import report
 from benchmarks.rivals.system import (
     LOOPBACK,
-    RivalError,
+    BenchmarkError,
+    output_of,
     redis_version,
     require,
-    said_by,
     scratch_directory,
 )
 from tools.applications.catalog import PROGRAMS, NotInstalledError
 from tools.applications.deployment import Deployment
-from tools.celery.servers import Multipaxos, Processes, ask, wait_for
+from tools.celery.servers import Multipaxos, Processes, try_command, wait_for
 
 from multipaxos.instruments.cli.processes import PROGRAM, free_ports, loopback_servers
-from multipaxos.valkey.child import find_program
+from multipaxos.valkey.child_process import find_program
 
 QUEUES = ("celery", "rq", "bullmq")
 COLUMNS = ("jobs a second", "one Redis", "built-in, through the proxy", "`multipaxos valkey`")
@@ -46,14 +46,14 @@ def start_ours(program: Sequence[str], processes: Processes) -> str:
     """Start three servers and a proxy of *program*; return the proxy's URL."""
     servers = Multipaxos(processes, loopback_servers("ABC"), program)
     servers.start_all()
-    return servers.behind_proxy()
+    return servers.start_proxy()
 
 
 def start_valkey(program: Sequence[str], processes: Processes) -> str:
     """Start three servers and a Valkey's keeper of *program*; return the keeper's URL."""
     servers = Multipaxos(processes, loopback_servers("ABC"), program)
     servers.start_all()
-    return servers.behind_valkey()
+    return servers.start_valkey()
 
 
 def start_redis(processes: Processes) -> str:
@@ -62,11 +62,11 @@ def start_redis(processes: Processes) -> str:
     address = ["--bind", LOOPBACK, "--port", str(port)]
     storage = ["--appendonly", "yes", "--appendfsync", "always", "--save", ""]
     processes.start("redis", ["redis-server", *address, *storage])
-    wait_for("Redis", lambda: bool(ask(LOOPBACK, port, "PING")))
+    wait_for("Redis", lambda: bool(try_command(LOOPBACK, port, "PING")))
     return f"redis://{LOOPBACK}:{port}"
 
 
-def lasting(seconds: float, rate_of: Callable[[int], float]) -> float:
+def measure_for(seconds: float, rate_of: Callable[[int], float]) -> float:
     """Call *rate_of* with more and more jobs, until they take *seconds*; return that rate."""
     jobs = FIRST_JOBS
     while jobs / (rate := rate_of(jobs)) < seconds:
@@ -78,26 +78,28 @@ def jobs_per_second(queue: str, seconds: float, start: Callable[[Processes], str
     """Run *queue* for at least *seconds*, on the servers that *start* starts."""
     with scratch_directory() as directory, Processes(directory) as processes:
         url = start(processes)
-        work = Deployment(PROGRAMS[queue], processes, dict.fromkeys(WORKERS, url))
+        deployment = Deployment(PROGRAMS[queue], processes, dict.fromkeys(WORKERS, url))
 
         def wait_until(what: str, condition: Callable[[], bool]) -> None:
-            wait_for(what, lambda: bool(work.failed()) or condition())
-            for name in work.failed():
+            wait_for(what, lambda: bool(deployment.failed()) or condition())
+            for name in deployment.failed():
                 log = (directory / f"{name}.log").read_text(errors="replace")
-                raise RivalError(f"{queue}: {name} has exited: {log[-500:]}")
+                raise BenchmarkError(f"{queue}: {name} has exited: {log[-500:]}")
 
         def rate_of(jobs: int) -> float:
-            earlier = len(work.sent())
-            work.send(url, jobs)
-            wait_until("the results", work.is_checked)
-            return jobs / (max(run.time for run in work.runs()) - work.sent()[earlier].time)
+            earlier = len(deployment.sent())
+            deployment.send(url, jobs)
+            wait_until("the results", deployment.is_checked)
+            return jobs / (
+                max(run.time for run in deployment.runs()) - deployment.sent()[earlier].time
+            )
 
-        work.start()
-        work.send(url, WARM_UP_JOBS, pause_seconds=WARM_UP_PAUSE_SECONDS)
-        wait_until("the workers", lambda: {run.instance for run in work.runs()} == {*WORKERS})
-        work.stop_sending()
-        wait_until("the end of the warm-up", work.is_checked)
-        return lasting(seconds, rate_of)
+        deployment.start()
+        deployment.send(url, WARM_UP_JOBS, pause_seconds=WARM_UP_PAUSE_SECONDS)
+        wait_until("the workers", lambda: {run.instance for run in deployment.runs()} == {*WORKERS})
+        deployment.stop_sending()
+        wait_until("the end of the warm-up", deployment.is_checked)
+        return measure_for(seconds, rate_of)
 
 
 def busy_jobs_per_second(queue: str, seconds: float, start: Callable[[Processes], str]) -> float:
@@ -106,15 +108,15 @@ def busy_jobs_per_second(queue: str, seconds: float, start: Callable[[Processes]
         script = Path(__file__).with_name("busy_bullmq.cjs")
         path = f"NODE_PATH={PROGRAMS[queue].environment()['NODE_PATH']}"
         command = "env", path, "node", str(script), start(processes)
-        return lasting(seconds, lambda jobs: float(said_by(*command, str(jobs))))
+        return measure_for(seconds, lambda jobs: float(output_of(*command, str(jobs))))
 
 
-def installed(queue: str) -> str:
+def install(queue: str) -> str:
     """Install *queue*, and return its version."""
     try:
         return PROGRAMS[queue].install()
     except NotInstalledError as error:
-        raise RivalError(f"{PROGRAMS[queue].title}: {error}") from error
+        raise BenchmarkError(f"{PROGRAMS[queue].title}: {error}") from error
 
 
 @click.command(help=__doc__)
@@ -143,21 +145,27 @@ def main(
     starts = start_redis, partial(start_ours, program), partial(start_valkey, program)
     rows = []
     for queue in queues or QUEUES:
-        title = f"{PROGRAMS[queue].title} {installed(queue)}"
+        title = f"{PROGRAMS[queue].title} {install(queue)}"
         loads = {title: jobs_per_second}
         if queue == "bullmq":
             loads[f"{title}, 25 senders"] = busy_jobs_per_second
         for name, measure in loads.items():
-            turns = [[measure(queue, seconds, start) for start in starts] for _ in range(repeat)]
-            other, *own = (median(rates) for rates in zip(*turns, strict=True))
-            rows.append((name, f"{other:,.0f}", *(f"{at:,.0f} ({at / other:.2f})" for at in own)))
+            rounds = [[measure(queue, seconds, start) for start in starts] for _ in range(repeat)]
+            redis_rate, *our_rates = (median(rates) for rates in zip(*rounds, strict=True))
+            rows.append(
+                (
+                    name,
+                    f"{redis_rate:,.0f}",
+                    *(f"{rate:,.0f} ({rate / redis_rate:.2f})" for rate in our_rates),
+                )
+            )
     valkey = find_program()
     versions = {
-        "multipaxos": said_by(*program, "--version").rpartition(" ")[2],
+        "multipaxos": output_of(*program, "--version").rpartition(" ")[2],
         "Redis": redis_version("redis-server"),
         Path(valkey.path).name: valkey.version,
     }
-    method = f"{report.measured_on(versions)}\n{report.medians_of(repeat, seconds)}"
+    method = f"{report.describe_environment(versions)}\n{report.describe_runs(repeat, seconds)}"
     paragraphs = [report.table(COLUMNS, rows), method]
     report.publish("queues", paragraphs, rewrites=rewrites)
 

@@ -18,7 +18,7 @@ import redis
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from benchmarks.rivals import report
-from benchmarks.rivals.ours import Ours
+from benchmarks.rivals.ours import MultipaxosSystem
 from benchmarks.rivals.redis_benchmark import median_rates
 from benchmarks.rivals.system import LOOPBACK, START_SECONDS_MAX, scratch_directory
 from benchmarks.valkey_costs import megabytes_of, succeeds
@@ -37,7 +37,11 @@ COMMANDS = (("SET", "key:__rand_int__", "x" * 64), ("GET", "key:__rand_int__"))
 def main(seconds: float, runs: int, *, rewrites: bool) -> None:
     """Measure both proxies in turns."""
     *ports, port = free_ports(4, socket.SOCK_STREAM)
-    peers, secret, rows = [f"{LOOPBACK}:{each}" for each in ports], secrets.token_hex(), []
+    peers, secret, rows = (
+        [f"{LOOPBACK}:{peer_port}" for peer_port in ports],
+        secrets.token_hex(),
+        [],
+    )
     with scratch_directory() as folder, Processes(folder) as processes, ExitStack() as stack:
         stores = [join(peers, me=me, secret=secret, directory=folder / me) for me in peers]
         *_, store = map(stack.enter_context, map(closing, stores))
@@ -49,7 +53,7 @@ def main(seconds: float, runs: int, *, rewrites: bool) -> None:
         joined = LOOPBACK, url.port or 0
         for command in COMMANDS:
             for clients in (1, 50):
-                alone, ours = median_rates(
+                standalone, ours = median_rates(
                     [(LOOPBACK, port), joined],
                     command,
                     clients=clients,
@@ -57,12 +61,19 @@ def main(seconds: float, runs: int, *, rewrites: bool) -> None:
                     repeat=runs,
                     passwords={joined: url.password or ""},
                 )
-                cells = f"{alone:,.0f}", f"{ours:,.0f} ({ours / alone:.2f})"
+                cells = f"{standalone:,.0f}", f"{ours:,.0f} ({ours / standalone:.2f})"
                 rows.append((f"`{command[0]}`", str(clients), *cells))
-        pid = next(it.pid for it in psutil.net_connections() if it.laddr == joined and it.pid)
+        pid = next(
+            connection.pid
+            for connection in psutil.net_connections()
+            if connection.laddr == joined and connection.pid
+        )
         memory = f"The proxy of `redis_url` took at most {megabytes_of(pid, 'VmHWM'):.0f} MB."
     table = report.table(("commands a second", "clients", "standalone", "`redis_url`"), rows)
-    method = report.measured_on({Ours.name: Ours.version()}), report.medians_of(runs, seconds)
+    method = (
+        report.describe_environment({MultipaxosSystem.name: MultipaxosSystem.version()}),
+        report.describe_runs(runs, seconds),
+    )
     report.publish("redis-url", [table, memory, "\n".join(method)], rewrites=rewrites)
 
 

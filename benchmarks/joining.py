@@ -39,32 +39,32 @@ def main(runs: int, seconds: float) -> None:
         "program and server wait at, % of a core",
     )
     figures = zip(*(_run(seconds) for _ in range(runs)), strict=True)
-    for title, each in zip(titles, figures, strict=True):
-        click.echo(f"{title}: median {median(each):.2f}, at most {max(each):.2f}")
+    for title, values in zip(titles, figures, strict=True):
+        click.echo(f"{title}: median {median(values):.2f}, at most {max(values):.2f}")
 
 
 def _run(seconds: float) -> tuple[float, float, float]:
     (port,) = free_ports(1, socket.SOCK_STREAM)
-    words = [sys.executable, "-c", PROGRAM, f"localhost:{port}"]
+    command = [sys.executable, "-c", PROGRAM, f"localhost:{port}"]
     pipe = subprocess.PIPE
     with (
         TemporaryDirectory() as folder,
-        subprocess.Popen(words, cwd=folder, stdin=pipe, stdout=pipe, text=True) as program,  # noqa: S603
+        subprocess.Popen(command, cwd=folder, stdin=pipe, stdout=pipe, text=True) as program,  # noqa: S603
     ):
         assert program.stdout is not None
         returned, answered = map(float, program.stdout.readline().split())
         (lock,) = Path(folder).glob(".multipaxos/localhost*.lock")
         server = int(lock.read_text().split()[0])
-        before = _used(program.pid) + _used(server)
+        before = _cpu_seconds(program.pid) + _cpu_seconds(server)
         time.sleep(seconds)
-        used = _used(program.pid) + _used(server) - before
+        used = _cpu_seconds(program.pid) + _cpu_seconds(server) - before
         program.communicate("\n")
         while Path(f"/proc/{server}/exe").exists():
             time.sleep(0.1)
     return returned, answered, 100 * used / seconds
 
 
-def _used(pid: int) -> float:
+def _cpu_seconds(pid: int) -> float:
     """Return the processor time of the process *pid*, in seconds."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")

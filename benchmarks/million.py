@@ -20,12 +20,12 @@ from typing_extensions import override
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from benchmarks.rivals import report
-from benchmarks.rivals.ours import Ours
-from benchmarks.rivals.system import RivalError, scratch_directory
+from benchmarks.rivals.ours import MultipaxosSystem
+from benchmarks.rivals.system import BenchmarkError, scratch_directory
 
 from multipaxos.configuration.config import Config
-from multipaxos.instruments.bench.admin_client import AdminClient, find_holder
-from multipaxos.instruments.bench.machine import usage_of
+from multipaxos.instruments.bench.admin_client import AdminClient, find_lease_holder
+from multipaxos.instruments.bench.host import read_process_usage
 from multipaxos.instruments.bench.plan import Endpoint
 from multipaxos.instruments.cli.processes import LocalCluster, loopback_servers, wait_until
 from multipaxos.machines.state_machine import Command, CommandForm, Result, State, StateMachine
@@ -65,10 +65,10 @@ class Cluster(LocalCluster):
     def master(self) -> Endpoint:
         """Wait for a master, and return its client address."""
         endpoints = self.endpoints.values()
-        found = wait_until(lambda: find_holder(endpoints), seconds=self.wait_seconds_max)
-        if found is None:
-            raise RivalError("No server became the master.")
-        return found
+        master = wait_until(lambda: find_lease_holder(endpoints), seconds=self.wait_seconds_max)
+        if master is None:
+            raise BenchmarkError("No server became the master.")
+        return master
 
     def load(self, count: int) -> float:
         """Set *count* keys; return the seconds that this takes."""
@@ -76,7 +76,9 @@ class Cluster(LocalCluster):
             began = time.monotonic()
             for first in range(0, count, KEYS_PER_COMMAND):
                 numbers = range(first, min(first + KEYS_PER_COMMAND, count))
-                client.ask(b"MSET", *(word for n in numbers for word in (b"key:%09d" % n, VALUE)))
+                client.execute(
+                    b"MSET", *(word for n in numbers for word in (b"key:%09d" % n, VALUE))
+                )
             return time.monotonic() - began
 
     def write_seconds(self) -> float:
@@ -84,12 +86,12 @@ class Cluster(LocalCluster):
         with AdminClient(self.master()) as client:
             began = time.monotonic()
             for number in range(SINGLE_WRITES):
-                client.ask(b"MSET", b"key:%09d" % (number % 100), b"%d" % number)
+                client.execute(b"MSET", b"key:%09d" % (number % 100), b"%d" % number)
             return (time.monotonic() - began) / SINGLE_WRITES
 
     def memory_bytes(self) -> int:
         """Return the resident memory of the largest server."""
-        usages = (usage_of(process.pid) for process in self.processes.values())
+        usages = (read_process_usage(process.pid) for process in self.processes.values())
         return max(usage.memory_bytes for usage in usages if usage is not None)
 
     def restart_follower(self, *, loses_disk: bool) -> float:
@@ -104,13 +106,13 @@ class Cluster(LocalCluster):
         self.launch([uid], self.server_options)
         endpoint = self.endpoints[uid]
         if not wait_until(lambda: _link_at(endpoint) >= newest, seconds=self.wait_seconds_max):
-            raise RivalError(f"Server {uid} did not catch up.")
+            raise BenchmarkError(f"Server {uid} did not catch up.")
         return time.monotonic() - began
 
 
 def _link_at(endpoint: Endpoint) -> int:
     with AdminClient(endpoint) as client:
-        return int(json.loads(client.ask(b"MULTIPAXOS", b"STATUS"))["link"])
+        return int(json.loads(client.execute(b"MULTIPAXOS", b"STATUS"))["link"])
 
 
 def rows(cluster: Cluster, count: int) -> Iterator[tuple[str, str]]:
@@ -136,7 +138,7 @@ def main(keys: int, *, own: bool, rewrites: bool) -> None:
             cluster.server_options += ("--state-machine", "benchmarks.million:Own")
         cluster.launch(config.servers, cluster.server_options)
         table = report.table((f"{keys:,} keys", "result"), rows(cluster, keys))
-    machine = report.measured_on({Ours.name: Ours.version()})
+    machine = report.describe_environment({MultipaxosSystem.name: MultipaxosSystem.version()})
     if own:
         report.publish("own", [table, machine], rewrites=rewrites)
     else:

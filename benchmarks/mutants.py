@@ -47,7 +47,7 @@ IDLE_SECONDS = 15
 QUICK_SECONDS = 0.01
 MEMORY_BYTES_MAX = 4 * 2**30
 ONLY_FOR_TYPES = ("override", "final", "overload", "abstractmethod")
-VERDICT = Path("verdict.txt")
+CURRENT_CHECK_FILE = Path("verdict.txt")
 """What a child process is trying at the moment, and so what has killed the mutant if it fails."""
 SURVIVED = "survived"
 CAMPAIGN = "the campaign"
@@ -62,7 +62,7 @@ console = Console(markup=False, highlight=False, soft_wrap=True)
 
 
 @dataclass(frozen=True, kw_only=True)
-class Part:
+class Target:
     """The files that are *mutated*, and their *tests*."""
 
     mutated: tuple[str, ...]
@@ -74,20 +74,25 @@ class Part:
 
     def paths(self) -> list[Path]:
         """Return the mutated files."""
-        return sorted(path for one in self.mutated for path in Path("src/multipaxos").glob(one))
+        return sorted(
+            path for pattern in self.mutated for path in Path("src/multipaxos").glob(pattern)
+        )
 
 
-PARTS = {
-    "protocol": Part(
+TARGETS = {
+    "protocol": Target(
         mutated=("chain/*.py", "strategies/*.py", "speed/*.py", "runtime/driver.py"),
         tests=(
             *("tests/chain", "tests/strategies", "tests/test_composition.py"),
-            *(f"tests/runtime/test_{name}.py" for name in ("driver", "early_votes", "old_copies")),
-            *(f"tests/runtime/test_{name}.py" for name in ("codec", "long_messages", "requests")),
+            *(
+                f"tests/runtime/test_{name}.py"
+                for name in ("driver", "early_votes", "rollback_detection")
+            ),
+            *(f"tests/runtime/test_{name}.py" for name in ("codec", "large_messages", "requests")),
         ),
         is_protocol=True,
     ),
-    "service": Part(
+    "service": Target(
         mutated=(
             "machines/**/*.py",
             "runtime/node/*.py",
@@ -104,8 +109,8 @@ PARTS = {
         ),
         needs_redis_clients=True,
     ),
-    "atomic": Part(mutated=("client/atomic/*.py",), tests=("tests/atomic",)),
-    "term": Part(mutated=("valkey/term.py",), tests=("tests/valkey",)),
+    "atomic": Target(mutated=("client/atomic/*.py",), tests=("tests/atomic",)),
+    "term": Target(mutated=("valkey/term.py",), tests=("tests/valkey",)),
 }
 
 
@@ -126,7 +131,7 @@ class Mutant:
         found = [n + 1 for n in range(len(lines)) if "".join(lines[n : n + length]) == self.before]
         return min(found, key=lambda line: abs(line - self.line), default=None)
 
-    def planted(self, source: str) -> str:
+    def apply_to(self, source: str) -> str:
         """Return *source* with this mistake."""
         lines = source.splitlines(keepends=True)
         lines[self.line - 1 : self.line - 1 + self.before.count("\n")] = [self.after]
@@ -141,35 +146,40 @@ def typing_only(source: str) -> Iterator[ast.expr]:
     for node in ast.walk(ast.parse(source)):
         yield from filter(None, (getattr(node, name, None) for name in ("annotation", "returns")))
         decorators = getattr(node, "decorator_list", ())
-        yield from (each for each in decorators if ast.unparse(each) in ONLY_FOR_TYPES)
+        yield from (
+            decorator for decorator in decorators if ast.unparse(decorator) in ONLY_FOR_TYPES
+        )
 
 
-def places(path: Path) -> list[list[tuple[Path, Any, int]]]:
+def mutation_sites(path: Path) -> list[list[tuple[Path, Any, int]]]:
     """Return Cosmic Ray's mutations of a file, grouped by the place that they change."""
     source = path.read_text(encoding="utf-8")
     nodes = list(ast_nodes(get_ast(source)))
     skipped = [
-        ((each.lineno, each.col_offset - len("@")), (each.end_lineno, each.end_col_offset))
-        for each in typing_only(source)
+        (
+            (expression.lineno, expression.col_offset - len("@")),
+            (expression.end_lineno, expression.end_col_offset),
+        )
+        for expression in typing_only(source)
     ]
-    found = defaultdict(list)
+    by_span = defaultdict(list)
     for kind in map(get_operator, sorted(operator_names())):
         if not kind.arguments():
             operator = kind()
             spans = (span for node in nodes for span in operator.mutation_positions(node))
             for occurrence, span in enumerate(spans):
                 if not any(start <= span[0] < end for start, end in skipped):
-                    found[span].append((path, operator, occurrence))
-    return list(found.values())
+                    by_span[span].append((path, operator, occurrence))
+    return list(by_span.values())
 
 
-def draw(part: Part, count: int, seed: int) -> list[Mutant]:
+def sample_mutants(target: Target, count: int, seed: int) -> list[Mutant]:
     """Draw places, and one mutation for each: else the eleven ways to spoil a ``+`` dominate."""
     rng = random.Random(seed)
-    population = [place for path in part.paths() for place in places(path)]
+    population = [site for path in target.paths() for site in mutation_sites(path)]
     count = min(count, len(population))
     console.print(f"Drawing {count} of {len(population):,} places.")
-    return [mutant_of(*rng.choice(place)) for place in rng.sample(population, count)]
+    return [mutant_of(*rng.choice(site)) for site in rng.sample(population, count)]
 
 
 def mutant_of(path: Path, operator: object, occurrence: int) -> Mutant:
@@ -178,7 +188,7 @@ def mutant_of(path: Path, operator: object, occurrence: int) -> Mutant:
     old = source.splitlines(keepends=True)
     new = mutate_code(source, operator, occurrence).splitlines(keepends=True)
     opcodes = difflib.SequenceMatcher(a=old, b=new, autojunk=False).get_opcodes()
-    changes = [each for each in opcodes if each[0] != "equal"]
+    changes = [opcode for opcode in opcodes if opcode[0] != "equal"]
     (_, first, _, start, _), (_, _, last, _, end) = changes[0], changes[-1]
     before, after = "".join(old[first:last]), "".join(new[start:end])
     return Mutant(path=str(path), line=first + 1, before=before, after=after)
@@ -187,11 +197,11 @@ def mutant_of(path: Path, operator: object, occurrence: int) -> Mutant:
 # -- which tests run which line --------------------------------------------------------------------
 
 
-class Survey:
+class CoverageRecorder:
     """A pytest plugin that notes the lines and the processor time of each test."""
 
-    def __init__(self, part: Part) -> None:
-        self.part, include = part, [*map(str, part.paths())]
+    def __init__(self, target: Target) -> None:
+        self.target, include = target, [*map(str, target.paths())]
         self.coverage = coverage.Coverage(data_file=None, config_file=False, include=include)
         self.seconds: dict[str, float] = {}
 
@@ -207,8 +217,8 @@ class Survey:
     def write(self, path: Path) -> bool:
         """Run all tests; if they and the campaign pass, write the survey to *path*."""
         with self.coverage.collect():
-            failed = pytest.main([*self.part.tests, "-x", "-q"], plugins=[self])
-        if failed or (self.part.is_protocol and not passes_protocol_campaign()):
+            failed = pytest.main([*self.target.tests, "-x", "-q"], plugins=[self])
+        if failed or (self.target.is_protocol and not passes_protocol_campaign()):
             return False
         measured = self.coverage.get_data()
         lines = {
@@ -219,18 +229,22 @@ class Survey:
         return True
 
 
-def tests_of(mutant: Mutant, survey: dict[str, Any]) -> list[dict[str, float]]:
+def tests_of(mutant: Mutant, coverage_map: dict[str, Any]) -> list[dict[str, float]]:
     """Return the tests that can notice *mutant*, with their seconds: the likeliest file first."""
-    lines = survey["lines"].get(mutant.path, {})
+    lines = coverage_map["lines"].get(mutant.path, {})
     tests = {*lines.get(str(mutant.line), ())} - {""}
     if not tests:  # The line runs at import, as that of a constant does: any test may depend on it.
-        tests = {test for each in lines.values() for test in each} - {""}
-        tests |= {test for test, seconds in survey["seconds"].items() if seconds < QUICK_SECONDS}
+        tests = {test for line_tests in lines.values() for test in line_tests} - {""}
+        tests |= {
+            test for test, seconds in coverage_map["seconds"].items() if seconds < QUICK_SECONDS
+        }
     files: dict[str, dict[str, float]] = defaultdict(dict)
     for test in sorted(tests):
-        files[test.partition("::")[0]][test] = survey["seconds"][test]
-    own = f"test_{Path(mutant.path).name}"
-    order = sorted(files, key=lambda file: (not file.endswith(own), sum(files[file].values())))
+        files[test.partition("::")[0]][test] = coverage_map["seconds"][test]
+    matching_file = f"test_{Path(mutant.path).name}"
+    order = sorted(
+        files, key=lambda file: (not file.endswith(matching_file), sum(files[file].values()))
+    )
     return [files[file] for file in order]
 
 
@@ -250,12 +264,12 @@ class Selection:
 
     def pytest_runtest_setup(self, item: pytest.Item) -> None:
         """Give the test its time."""
-        begin(item.nodeid, self.seconds[item.nodeid] + SPARE_SECONDS)
+        begin_check(item.nodeid, self.seconds[item.nodeid] + SPARE_SECONDS)
 
 
-def begin(what: str, seconds: float) -> None:
+def begin_check(what: str, seconds: float) -> None:
     """Note *what* is tried next. A signal ends this process after *seconds* of processor time."""
-    VERDICT.write_text(what, encoding="utf-8")
+    CURRENT_CHECK_FILE.write_text(what, encoding="utf-8")
     signal.setitimer(signal.ITIMER_PROF, seconds)
 
 
@@ -263,10 +277,10 @@ def passes_protocol_campaign() -> bool:
     """Run a short campaign without Redis clients. A failing run is not shrunk."""
     # Only a child may import the mutated code.
     from multipaxos.cli import main  # noqa: PLC0415
-    from multipaxos.instruments.simulation.campaigns.shrink import Shrinking  # noqa: PLC0415
+    from multipaxos.instruments.simulation.campaigns.shrink import Shrinker  # noqa: PLC0415
 
-    Shrinking.smallest = lambda self: self.plan  # type: ignore[method-assign]
-    begin(CAMPAIGN, CAMPAIGN_SECONDS_MAX)
+    Shrinker.shrink = lambda self: self.plan  # type: ignore[method-assign]
+    begin_check(CAMPAIGN, CAMPAIGN_SECONDS_MAX)
     # That makes two runs for each level of faults and each combination of strategies.
     options = "--runs", "56", "--protocol-only"
     sys.argv = ["multipaxos", "simulate", "--seed", "1", "--jobs", "1", *options]
@@ -277,16 +291,16 @@ def passes_protocol_campaign() -> bool:
     return True
 
 
-def passes(part: Part, files: list[dict[str, float]]) -> bool:
+def passes(target: Target, files: list[dict[str, float]]) -> bool:
     """Run the tests file by file, and then the protocol's campaign; stop at the first failure."""
     for tests in files:
         file = next(iter(tests)).partition("::")[0]
-        begin(file, 4 * SPARE_SECONDS)
+        begin_check(file, 4 * SPARE_SECONDS)
         limit = f"time_limit={IDLE_SECONDS + 10 * max(tests.values())}"
         options = "-x", "-q", "--tb=no", "--assert=plain", "-o", limit
         if pytest.main([file, *options], plugins=[Selection(tests)]):
             return False
-    return not part.is_protocol or passes_protocol_campaign()
+    return not target.is_protocol or passes_protocol_campaign()
 
 
 def in_child(work: Callable[[], bool]) -> int:
@@ -307,23 +321,23 @@ def in_child(work: Callable[[], bool]) -> int:
         os._exit(1)
 
 
-def judge(part: Part, mutant: Mutant, survey: dict[str, Any]) -> str:
+def check_mutant(target: Target, mutant: Mutant, coverage_map: dict[str, Any]) -> str:
     """Plant *mutant* in the copy, and return its fate."""
-    with planted([mutant]):
-        status = in_child(partial(passes, part, tests_of(mutant, survey)))
+    with injected([mutant]):
+        status = in_child(partial(passes, target, tests_of(mutant, coverage_map)))
     if status == 0:
         return SURVIVED
-    return f"{'hangs in' if os.WIFSIGNALED(status) else 'killed by'} {VERDICT.read_text('utf-8')}"
+    return f"{'hangs in' if os.WIFSIGNALED(status) else 'killed by'} {CURRENT_CHECK_FILE.read_text('utf-8')}"
 
 
 @contextmanager
-def planted(mutants: Sequence[Mutant]) -> Iterator[None]:
+def injected(mutants: Sequence[Mutant]) -> Iterator[None]:
     """Plant *mutants* in the copy while the block runs."""
     try:
         # A mutant may change the number of lines, so later lines go first.
         for mutant in sorted(mutants, key=lambda mutant: -mutant.line):
             path = Path(mutant.path)
-            rewrite(path, mutant.planted(path.read_text(encoding="utf-8")))
+            rewrite(path, mutant.apply_to(path.read_text(encoding="utf-8")))
         yield
     finally:
         for mutant in mutants:
@@ -346,14 +360,14 @@ def rewrite(path: Path, source: str) -> None:
 
 def passes_service_runs(numbers: range) -> bool:
     """Play those runs of a plain campaign that have these *numbers* and Redis clients."""
-    begin(str(numbers.start), SERVICE_RUN_SECONDS_MAX)
+    begin_check(str(numbers.start), SERVICE_RUN_SECONDS_MAX)
     # Only a child may import the mutated code.
     from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan  # noqa: PLC0415
     from multipaxos.instruments.simulation.random_run import RandomRun  # noqa: PLC0415
 
     for number in numbers:
-        begin(str(number), SERVICE_RUN_SECONDS_MAX)
-        plan = CampaignPlan(seed=1, runs=SERVICE_RUNS).run(number).plan
+        begin_check(str(number), SERVICE_RUN_SECONDS_MAX)
+        plan = CampaignPlan(seed=1, runs=SERVICE_RUNS).plan_run(number).plan
         if plan.has_redis_clients:
             RandomRun(plan).play()
     return True
@@ -361,9 +375,9 @@ def passes_service_runs(numbers: range) -> bool:
 
 def first_failure(mutants: Sequence[Mutant], numbers: range) -> int | None:
     """Return the first of the runs with these *numbers* that fails with all *mutants*, if any."""
-    with planted(mutants):
+    with injected(mutants):
         status = in_child(partial(passes_service_runs, numbers))
-    return int(VERDICT.read_text("utf-8")) if status else None
+    return int(CURRENT_CHECK_FILE.read_text("utf-8")) if status else None
 
 
 def culprit(suspects: Sequence[Mutant], number: int) -> Mutant | None:
@@ -375,7 +389,7 @@ def culprit(suspects: Sequence[Mutant], number: int) -> Mutant | None:
     return suspects[0] if first_failure(suspects, run) is not None else None
 
 
-def fates_in_campaign(mutants: Sequence[Mutant]) -> Iterator[tuple[Mutant, str]]:
+def outcomes_in_campaign(mutants: Sequence[Mutant]) -> Iterator[tuple[Mutant, str]]:
     """Yield each of the *mutants* that a plain campaign kills, with its fate."""
     alive, first, checked = [*mutants], 0, None
     while alive and (number := first_failure(alive, range(first, SERVICE_RUNS))) is not None:
@@ -392,7 +406,7 @@ def fates_in_campaign(mutants: Sequence[Mutant]) -> Iterator[tuple[Mutant, str]]
 # -- the whole run ---------------------------------------------------------------------------------
 
 
-def enter_copy(part: Part, copy: Path) -> None:
+def enter_copy(target: Target, copy: Path) -> None:
     """Make *copy* the source that is imported. Create it if need be."""
     if not (copy / "original").exists():
         shutil.rmtree(copy, ignore_errors=True)
@@ -404,22 +418,22 @@ def enter_copy(part: Part, copy: Path) -> None:
     sys.path.insert(0, str(copy / "src"))
     sys.dont_write_bytecode = False
     os.environ |= {"PYTHONPATH": str(copy / "src"), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    for path in part.paths():  # A run that was killed leaves its mutant behind.
+    for path in target.paths():  # A run that was killed leaves its mutant behind.
         if path.read_text(encoding="utf-8") != original_of(path):
             rewrite(path, original_of(path))
 
 
 @cache
-def survey_of(part: Part) -> dict[str, Any]:
+def coverage_map_of(target: Target) -> dict[str, Any]:
     """Return which tests run which line. The first call for a copy runs all tests."""
-    survey = Path("survey.json")
-    if not survey.exists() and in_child(lambda: Survey(part).write(survey)):
+    coverage_map = Path("survey.json")
+    if not coverage_map.exists() and in_child(lambda: CoverageRecorder(target).write(coverage_map)):
         sys.exit(f"The checks fail even without a mutant: see {Path.cwd() / 'output.txt'}.")
-    return dict(json.loads(survey.read_text(encoding="utf-8")))
+    return dict(json.loads(coverage_map.read_text(encoding="utf-8")))
 
 
-def fates(
-    part: Part, mutants: Sequence[Mutant], *, runs_tests: bool
+def outcomes(
+    target: Target, mutants: Sequence[Mutant], *, runs_tests: bool
 ) -> Iterator[tuple[Mutant, str]]:
     """Yield each of the *mutants* with its fate, as soon as that is known."""
     alive = []
@@ -431,57 +445,62 @@ def fates(
             yield mutant, "its code is gone"
     for first in range(0, len(alive), GROUP_SIZE):
         group = alive[first : first + GROUP_SIZE]
-        for mutant, fate in fates_in_campaign(group) if part.needs_redis_clients else ():
+        for mutant, outcome in outcomes_in_campaign(group) if target.needs_redis_clients else ():
             group.remove(mutant)
-            yield mutant, fate
+            yield mutant, outcome
         for mutant in group:
-            yield mutant, judge(part, mutant, survey_of(part)) if runs_tests else SURVIVED
+            yield (
+                mutant,
+                check_mutant(target, mutant, coverage_map_of(target)) if runs_tests else SURVIVED,
+            )
 
 
 def save(mutants: Sequence[Mutant], path: Path) -> None:
     """Write *mutants* to *path*. An interruption leaves the old file intact."""
-    draft = path.with_suffix(".new")
-    draft.write_text(json.dumps([*map(asdict, mutants)], indent=1), encoding="utf-8")
-    draft.replace(path)
+    temporary = path.with_suffix(".new")
+    temporary.write_text(json.dumps([*map(asdict, mutants)], indent=1), encoding="utf-8")
+    temporary.replace(path)
 
 
 def main() -> None:
     """Judge each mutant that has no fate yet, and print the survivors."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("part", nargs="?", choices=PARTS, default="protocol")
+    parser.add_argument("part", nargs="?", choices=TARGETS, default="protocol")
     parser.add_argument("--seed", type=int, default=1, help="default: 1")
     parser.add_argument("--sample", type=int, default=300, help="default: 300")
     parser.add_argument("--keep", type=Path, default=CHECKOUT / "build/mutants", metavar="FOLDER")
     parser.add_argument("--again", action="store_true", help="retry the survivors on a new copy")
     parser.add_argument("--no-tests", action="store_true", help="for the service: only a campaign")
     options = parser.parse_args()
-    part = PARTS[options.part]
-    if options.no_tests and not part.needs_redis_clients:
+    target = TARGETS[options.part]
+    if options.no_tests and not target.needs_redis_clients:
         parser.error("--no-tests is only for the service")
     folder = options.keep.resolve() / f"{options.part}-{options.sample}-of-seed-{options.seed}"
-    kept = folder / "mutants.json"
+    results_file = folder / "mutants.json"
     if options.again:
         shutil.rmtree(folder / "copy", ignore_errors=True)
-    enter_copy(part, folder / "copy")
-    if kept.exists():
-        mutants = [Mutant(**each) for each in json.loads(kept.read_text(encoding="utf-8"))]
+    enter_copy(target, folder / "copy")
+    if results_file.exists():
+        mutants = [
+            Mutant(**fields) for fields in json.loads(results_file.read_text(encoding="utf-8"))
+        ]
     else:
-        mutants = draw(part, options.sample, options.seed)
-        save(mutants, kept)
+        mutants = sample_mutants(target, options.sample, options.seed)
+        save(mutants, results_file)
     for mutant in mutants:
         if options.again and mutant.fate == SURVIVED:
             mutant.fate = None
     untried = [mutant for mutant in mutants if mutant.fate is None]
-    for mutant, fate in fates(part, untried, runs_tests=not options.no_tests):
-        mutant.fate = fate
-        console.print(f"{mutants.index(mutant) + 1:3} {mutant.path}:{mutant.line} {fate}")
-        save(mutants, kept)
+    for mutant, outcome in outcomes(target, untried, runs_tests=not options.no_tests):
+        mutant.fate = outcome
+        console.print(f"{mutants.index(mutant) + 1:3} {mutant.path}:{mutant.line} {outcome}")
+        save(mutants, results_file)
     survivors = [mutant for mutant in mutants if mutant.fate == SURVIVED]
     for mutant in survivors:
         console.print(f"\n{mutant.path}:{mutant.line}")
         console.print(f"- {mutant.before.strip()}\n+ {mutant.after.strip()}")
     console.print(f"\n{len(survivors)} of {len(mutants)} mutants survived.")
-    if part.needs_redis_clients and not options.no_tests:
+    if target.needs_redis_clients and not options.no_tests:
         alone = sum(str(mutant.fate).endswith(CAMPAIGN) for mutant in mutants)
         console.print(
             f"Of the {len(mutants) - len(survivors)} others, the campaign killed {alone}."

@@ -29,13 +29,13 @@ import click
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from benchmarks.rivals import report
-from benchmarks.rivals.ours import Ours
-from benchmarks.rivals.system import RivalError, scratch_directory
+from benchmarks.rivals.ours import MultipaxosSystem
+from benchmarks.rivals.system import BenchmarkError, scratch_directory
 
 from multipaxos import BlockingReplicatedValue, Config, ReplicatedDict, ReplicatedValue
 from multipaxos.instruments.cli.processes import loopback_servers
 
-TASKS, FULL, THREADS, RIVAL = "asyncio", "asyncio, 200,000 seats", "threads", "PySyncObj"
+TASKS, FULL, THREADS, PYSYNCOBJ = "asyncio", "asyncio, 200,000 seats", "threads", "PySyncObj"
 LOADS = [(callers, is_hot) for is_hot in (False, True) for callers in (1, 32)]
 """The callers in each process, and whether they share a key."""
 SETTLE_SECONDS = 3
@@ -88,7 +88,7 @@ async def start_ours(system: str, uid: str, config: Config) -> Functions:
     return store.atomic(partial(book, seats, takings)), total
 
 
-def start_rival(uid: str, config: Config) -> Functions:
+def start_pysyncobj(uid: str, config: Config) -> Functions:
     """Start a member of PySyncObj in this process."""
     from pysyncobj import SyncObj, SyncObjConf, replicated  # noqa: PLC0415 - optional
 
@@ -111,10 +111,10 @@ def start_rival(uid: str, config: Config) -> Functions:
     async def call(seat: str, booking: Booking, *, is_hot: bool) -> None:
         done = loop.create_future()
 
-        def tell(_result: object, error: int) -> None:
+        def on_result(_result: object, error: int) -> None:
             loop.call_soon_threadsafe(done.set_result, error)
 
-        hall.book(seat, booking, is_hot=is_hot, callback=tell)
+        hall.book(seat, booking, is_hot=is_hot, callback=on_result)
         if await done:
             # Its leader has changed, so the seat may or may not be booked.
             await call(f"{seat}+", booking, is_hot=is_hot)
@@ -147,8 +147,10 @@ def member(system: str, uid: str, config: Config, directory: Path, parent: Conne
     """Be one of the three processes, and answer each load with its waits and the takings."""
 
     async def serve() -> None:
-        is_ours = system != RIVAL
-        call, total = await start_ours(system, uid, config) if is_ours else start_rival(uid, config)
+        is_ours = system != PYSYNCOBJ
+        call, total = (
+            await start_ours(system, uid, config) if is_ours else start_pysyncobj(uid, config)
+        )
         await asyncio.sleep(SETTLE_SECONDS)
         while True:
             callers, is_hot, seconds = await asyncio.to_thread(parent.recv)
@@ -164,9 +166,9 @@ def members(system: str) -> Iterator[Callable[..., list[Any]]]:
     """Run three members; yield a function that gives all a load, and returns their answers."""
     config, pipes = Config(cluster="hall", servers=loopback_servers("ABC")), list[Connection]()
 
-    def ask(*question: object) -> list[Any]:
+    def run_load(*parameters: object) -> list[Any]:
         for pipe in pipes:
-            pipe.send(question)
+            pipe.send(parameters)
         return [pipe.recv() for pipe in pipes]
 
     with scratch_directory() as directory, ExitStack() as stack:
@@ -179,21 +181,25 @@ def members(system: str) -> Iterator[Callable[..., list[Any]]]:
             stack.callback(process.kill)
             far.close()
             pipes.append(near)
-        yield ask
+        yield run_load
 
 
 def measure(system: str, seconds: float) -> Iterator[tuple[float, float]]:
     """Yield the rate and the longest wait under each load, and then check our takings."""
-    with members(system) as ask:
+    with members(system) as run_load:
         idle, expected = (1, False, 0), 0
-        ask(*idle)
+        run_load(*idle)
         for callers, is_hot in LOADS:
             began = time.monotonic()
-            waits = [wait for some, _ in ask(callers, is_hot, seconds) for wait in some]
+            waits = [
+                wait
+                for member_waits, _ in run_load(callers, is_hot, seconds)
+                for wait in member_waits
+            ]
             yield len(waits) / (time.monotonic() - began), max(waits)
             expected += len(waits) * is_hot
-        if system != RIVAL and {total for _, total in ask(*idle)} != {expected}:
-            raise RivalError(f"The takings are wrong with {system}.")
+        if system != PYSYNCOBJ and {total for _, total in run_load(*idle)} != {expected}:
+            raise BenchmarkError(f"The takings are wrong with {system}.")
 
 
 @click.command(help=__doc__)
@@ -203,25 +209,28 @@ def measure(system: str, seconds: float) -> Iterator[tuple[float, float]]:
 def main(seconds: float, runs: int, *, rewrites: bool) -> None:
     """Let the systems take turns."""
     try:
-        versions = {Ours.name: Ours.version(), RIVAL: version("pysyncobj")}
+        versions = {
+            MultipaxosSystem.name: MultipaxosSystem.version(),
+            PYSYNCOBJ: version("pysyncobj"),
+        }
     except PackageNotFoundError:
-        raise RivalError("PySyncObj is missing: pip install pysyncobj") from None
-    found = defaultdict(list)
-    for system in (RIVAL, TASKS, FULL, THREADS) * runs:
-        found[system].append([*measure(system, seconds)])
+        raise BenchmarkError("PySyncObj is missing: pip install pysyncobj") from None
+    results_by_system = defaultdict(list)
+    for system in (PYSYNCOBJ, TASKS, FULL, THREADS) * runs:
+        results_by_system[system].append([*measure(system, seconds)])
     rates = {
         system: [median(rate for rate, _ in column) for column in zip(*results, strict=True)]
-        for system, results in found.items()
+        for system, results in results_by_system.items()
     }
     rows = []
-    for system, results in found.items():
-        pairs = zip(rates[system], rates[RIVAL], strict=True)
+    for system, results in results_by_system.items():
+        pairs = zip(rates[system], rates[PYSYNCOBJ], strict=True)
         longest = max(wait for result in results for _, wait in result)
         rows.append((system, *(f"{a:,.0f} ({a / b:.2f})" for a, b in pairs), f"{longest:.2f} s"))
     loads = [f"{3 * callers} callers{', hot key' * is_hot}" for callers, is_hot in LOADS]
     table = report.table(("calls a second (ratio)", *loads, "longest call"), rows)
-    method = report.medians_of(runs, seconds)
-    paragraphs = [table, f"{report.measured_on(versions)}\n{method}"]
+    method = report.describe_runs(runs, seconds)
+    paragraphs = [table, f"{report.describe_environment(versions)}\n{method}"]
     report.publish("objects", paragraphs, rewrites=rewrites)
 
 

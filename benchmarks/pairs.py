@@ -30,14 +30,16 @@ import click
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from benchmarks.rivals.cases import CASES, Case
-from benchmarks.rivals.network import distance, isolate
-from benchmarks.rivals.ours import Ours
-from benchmarks.rivals.system import RivalError, running
+from benchmarks.rivals.network import added_latency, enter_network_namespace
+from benchmarks.rivals.ours import MultipaxosSystem
+from benchmarks.rivals.system import BenchmarkError, running
 
-from multipaxos.instruments.bench.requests import Entry, tape
+from multipaxos.instruments.bench.requests import RequestBatch, generate_batches
 
 LOADS = CASES | {
-    "one-wide": replace(CASES["one"], title="1 client writes 4 KiB", content=CASES["wide"].content)
+    "one-wide": replace(
+        CASES["one"], title="1 client writes 4 KiB", data_set=CASES["wide"].data_set
+    )
 }
 WARM_UP_SECONDS = 0.5
 FIGURES = ("p50, ms", "p99, ms", "requests/s", "processor, µs")
@@ -49,19 +51,19 @@ Turn = list[tuple[float, ...]]
 class Clients:
     """The clients of a *case* at the leader of a *system*. They stay connected between turns."""
 
-    def __init__(self, system: Ours, case: Case) -> None:
+    def __init__(self, system: MultipaxosSystem, case: Case) -> None:
         address = system.follower() if case.is_at_follower else system.leader()
         if case.load.reads:
-            system.fill(case.content)
+            system.fill(case.data_set)
         self._pids = system.target.pids.values()
         self._case = case
         self._rng = random.Random(1)
-        self._tape = cycle(tape(case.load, case.content, self._rng))
+        self._batches = cycle(generate_batches(case.load, case.data_set, self._rng))
         self._poll = select.epoll()
         self._sockets: dict[int, socket.socket] = {}
         for _ in range(case.load.clients):
             client = socket.create_connection(address)
-            system.access.enter(client, address[0]).settimeout(None)
+            system.credentials.handshake(client, address[0]).settimeout(None)
             client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             self._sockets[client.fileno()] = client
             self._poll.register(client, select.EPOLLIN)
@@ -72,14 +74,16 @@ class Clients:
             client.close()
         self._poll.close()
 
-    def turn(self, seconds: float, *, rests: bool = True) -> tuple[float, ...]:
+    def turn(self, seconds: float, *, has_think_time: bool = True) -> tuple[float, ...]:
         """Put the load on for so many *seconds*; return the FIGURES."""
         began, spent = time.monotonic(), self._processor_seconds()
-        waits = list(self._waits(began + seconds, self._case.rest_seconds * rests))
-        requests = len(waits) * self._case.load.pipeline
-        if not waits:
-            raise RivalError("No request fell into a turn: give it more --seconds.")
-        percentiles = quantiles(waits * 2, n=100, method="inclusive")
+        latencies = list(
+            self._latencies(began + seconds, self._case.think_seconds * has_think_time)
+        )
+        requests = len(latencies) * self._case.load.pipeline
+        if not latencies:
+            raise BenchmarkError("No request fell into a turn: give it more --seconds.")
+        percentiles = quantiles(latencies * 2, n=100, method="inclusive")
         return (
             1e3 * percentiles[49],
             1e3 * percentiles[98],
@@ -87,33 +91,33 @@ class Clients:
             1e6 * (self._processor_seconds() - spent) / requests,
         )
 
-    def _waits(self, end: float, rest_seconds: float) -> Iterator[float]:
+    def _latencies(self, end: float, rest_seconds: float) -> Iterator[float]:
         """Yield the latency of each request that is due before *end*."""
         due: list[tuple[float, int]] = []
-        asked: dict[int, tuple[float, Entry]] = {}
+        in_flight: dict[int, tuple[float, RequestBatch]] = {}
 
-        def rest(descriptor: int) -> None:
+        def schedule_next(descriptor: int) -> None:
             at = time.monotonic() + rest_seconds * self._rng.expovariate(1)
             if at < end:
                 heappush(due, (at, descriptor))
 
         for descriptor in self._sockets:
-            rest(descriptor)
-        while due or asked:
+            schedule_next(descriptor)
+        while due or in_flight:
             while due and due[0][0] <= (now := time.monotonic()):
-                descriptor, entry = heappop(due)[1], next(self._tape)
-                asked[descriptor] = now, entry
-                self._sockets[descriptor].sendall(entry.request)
+                descriptor, batch = heappop(due)[1], next(self._batches)
+                in_flight[descriptor] = now, batch
+                self._sockets[descriptor].sendall(batch.request)
             for descriptor, _ in self._poll.poll(max(0, due[0][0] - now) if due else -1):
-                since, entry = asked.pop(descriptor)
-                self._read(self._sockets[descriptor], entry.expected or b"")
+                since, batch = in_flight.pop(descriptor)
+                self._read(self._sockets[descriptor], batch.expected or b"")
                 yield time.monotonic() - since
-                rest(descriptor)
+                schedule_next(descriptor)
 
     def _read(self, client: socket.socket, expected: bytes) -> None:
         reply = client.recv(len(expected), socket.MSG_WAITALL)
         if reply != expected:
-            raise RivalError(f"A wrong reply: {reply!r:.60}")
+            raise BenchmarkError(f"A wrong reply: {reply!r:.60}")
 
     def _processor_seconds(self) -> float:
         files = (
@@ -122,16 +126,16 @@ class Clients:
         return sum(int(file.read_text().split()[0]) for file in files) / 1e9
 
 
-def cluster_of(words: str, directory: Path, *, is_distant: bool) -> Ours:
+def cluster_of(description: str, directory: Path, *, is_distant: bool) -> MultipaxosSystem:
     """Return the cluster that an argument describes."""
-    source, *options = shlex.split(words) or [""]
+    source, *options = shlex.split(description) or [""]
     python = options.pop(0) if options and Path(options[0]).is_file() else sys.executable
     if not Path(source, "multipaxos").is_dir():
-        raise RivalError(f"There is no package multipaxos in {source}.")
+        raise BenchmarkError(f"There is no package multipaxos in {source}.")
     program = ("env", f"PYTHONPATH={Path(source).absolute()}", python, "-m", "multipaxos")
     has_key, has_users = "--cluster-key" in options, "--users" in options
     options = [word for word in options if word not in ("--cluster-key", "--users")]
-    return Ours(
+    return MultipaxosSystem(
         directory,
         options=options,
         has_key=has_key,
@@ -141,17 +145,19 @@ def cluster_of(words: str, directory: Path, *, is_distant: bool) -> Ours:
     )
 
 
-def take_turns(systems: Sequence[Ours], case: Case, turns: int, seconds: float) -> list[Turn]:
+def take_turns(
+    systems: Sequence[MultipaxosSystem], case: Case, turns: int, seconds: float
+) -> list[Turn]:
     """Put *case* on all *systems*, in a random order for each of the *turns*."""
     with ExitStack() as stack:
         loads = [stack.enter_context(closing(Clients(system, case))) for system in systems]
         for load in loads:
-            load.turn(WARM_UP_SECONDS, rests=False)
-        taken = []
+            load.turn(WARM_UP_SECONDS, has_think_time=False)
+        results = []
         for _ in range(turns):
-            found = {load: load.turn(seconds) for load in random.sample(loads, len(loads))}
-            taken.append([found[load] for load in loads])
-    return taken
+            figures = {load: load.turn(seconds) for load in random.sample(loads, len(loads))}
+            results.append([figures[load] for load in loads])
+    return results
 
 
 def cell(starts: Sequence[Sequence[Turn]], cluster: int, figure: int) -> str:
@@ -164,15 +170,17 @@ def cell(starts: Sequence[Sequence[Turn]], cluster: int, figure: int) -> str:
 
 
 @contextmanager
-def started(clusters: Sequence[str], *, is_distant: bool) -> Iterator[list[Ours]]:
+def running_clusters(
+    clusters: Sequence[str], *, is_distant: bool
+) -> Iterator[list[MultipaxosSystem]]:
     """Run the *clusters* of the command line. They start in a random order."""
     with ExitStack() as stack:
         systems = {}
-        for place, words in random.sample(list(enumerate(clusters)), len(clusters)):
+        for index, description in random.sample(list(enumerate(clusters)), len(clusters)):
             directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-            cluster = cluster_of(words, directory, is_distant=is_distant)
-            systems[place] = stack.enter_context(running(cluster))
-        yield [systems[place] for place in sorted(systems)]
+            cluster = cluster_of(description, directory, is_distant=is_distant)
+            systems[index] = stack.enter_context(running(cluster))
+        yield [systems[index] for index in sorted(systems)]
 
 
 def main() -> None:
@@ -187,17 +195,17 @@ def main() -> None:
     options = parser.parse_args()
     starts: dict[Case, list[list[Turn]]] = {LOADS[name]: [] for name in options.load or ["one"]}
     if options.round_trip:
-        isolate()
-    with distance(options.round_trip / 1000) if options.round_trip else nullcontext():
+        enter_network_namespace()
+    with added_latency(options.round_trip / 1000) if options.round_trip else nullcontext():
         for _ in range(options.starts):
-            with started(options.clusters, is_distant=options.round_trip > 0) as systems:
-                for case, taken in starts.items():
-                    taken.append(take_turns(systems, case, options.turns, options.seconds))
+            with running_clusters(options.clusters, is_distant=options.round_trip > 0) as systems:
+                for case, results in starts.items():
+                    results.append(take_turns(systems, case, options.turns, options.seconds))
     click.echo(f"| load | cluster | {' | '.join(FIGURES)} |\n|{'---|' * (2 + len(FIGURES))}")
-    for case, taken in starts.items():
-        for place, words in enumerate(options.clusters):
-            row = (cell(taken, place, figure) for figure in range(len(FIGURES)))
-            click.echo(f"| {case.title} | {words} | {' | '.join(row)} |")
+    for case, results in starts.items():
+        for index, description in enumerate(options.clusters):
+            row = (cell(results, index, figure) for figure in range(len(FIGURES)))
+            click.echo(f"| {case.title} | {description} | {' | '.join(row)} |")
 
 
 if __name__ == "__main__":

@@ -15,14 +15,14 @@ import click
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from benchmarks.rivals import report
-from benchmarks.rivals.ours import Ours
+from benchmarks.rivals.ours import MultipaxosSystem
 from benchmarks.rivals.queue_loads import LOADS, RANDOM
 from benchmarks.rivals.redis_benchmark import median_rates
 from benchmarks.rivals.system import (
     LOOPBACK,
     START_SECONDS_MAX,
-    Child,
-    RivalError,
+    BenchmarkError,
+    ChildProcess,
     running,
     scratch_directory,
 )
@@ -46,10 +46,10 @@ def running_proxy(directory: Path) -> Iterator[Endpoint]:
     """Run a proxy for the cluster in *directory*, and give its address."""
     (port,) = free_ports(1, socket.SOCK_STREAM)
     options = [f"--config={directory / 'cluster.toml'}", f"--listen={LOOPBACK}:{port}"]
-    proxy = Child([*PROGRAM, "proxy", *options], directory / "proxy.log")
+    proxy = ChildProcess([*PROGRAM, "proxy", *options], directory / "proxy.log")
     try:
-        if not wait_until(lambda: "is ready" in proxy.last_words, seconds=START_SECONDS_MAX):
-            raise RivalError(f"The proxy did not start: {proxy.last_words}")
+        if not wait_until(lambda: "is ready" in proxy.log_tail, seconds=START_SECONDS_MAX):
+            raise BenchmarkError(f"The proxy did not start: {proxy.log_tail}")
         yield LOOPBACK, port
     finally:
         proxy.kill()
@@ -64,7 +64,7 @@ def main(seconds: float, repeat: int, *, rewrites: bool) -> None:
     rows = []
     with (
         scratch_directory() as directory,
-        running(Ours(directory)) as servers,
+        running(MultipaxosSystem(directory)) as servers,
         running_proxy(directory) as proxy,
     ):
         for title, command in COMMANDS.items():
@@ -81,8 +81,8 @@ def main(seconds: float, repeat: int, *, rewrites: bool) -> None:
                 both, command, clients=CLIENTS, seconds=seconds, repeat=repeat
             )
             rows.append((title, f"{added_ms:.2f}", f"{proxied / direct:.2f}"))
-    machine = report.measured_on({Ours.name: Ours.version()})
-    method = f"{machine}\n{report.medians_of(repeat, seconds)}"
+    machine = report.describe_environment({MultipaxosSystem.name: MultipaxosSystem.version()})
+    method = f"{machine}\n{report.describe_runs(repeat, seconds)}"
     report.publish("proxy", [report.table(COLUMNS, rows), method], rewrites=rewrites)
 
 

@@ -28,11 +28,11 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from benchmarks.rivals import report
 from benchmarks.rivals.etcd import Etcd
-from benchmarks.rivals.ours import Ours
+from benchmarks.rivals.ours import MultipaxosSystem
 from benchmarks.rivals.system import (
     LOOPBACK,
     START_SECONDS_MAX,
-    RivalError,
+    BenchmarkError,
     running,
     scratch_directory,
 )
@@ -85,10 +85,10 @@ def redis_caller(client: Any, number: int) -> Caller:
         async with lock:
             pass
 
-    async def count(watching: Any) -> None:
-        old = await watching.get(counter)
-        watching.multi()
-        watching.set(counter, int(old or 0) + 1)
+    async def count(pipeline: Any) -> None:
+        old = await pipeline.get(counter)
+        pipeline.multi()
+        pipeline.set(counter, int(old or 0) + 1)
 
     change = partial(client.transaction, count, counter)
     return Caller(partial(client.set, key, VALUE), partial(client.get, key), locked, change)
@@ -101,7 +101,7 @@ def etcd_caller(client: Any, lease: Any, number: int) -> Caller:
 
     async def transact(condition: object, write: object) -> None:
         if not (await client.transaction([condition], [write], []))[0]:
-            raise RivalError("A transaction of etcd has failed without a rival.")
+            raise BenchmarkError("A transaction of etcd has failed without a rival.")
 
     async def locked() -> None:
         await transact(step.create(lock) == 0, step.put(lock, b"me", lease=lease))
@@ -134,7 +134,7 @@ def zookeeper_caller(client: Any, number: int) -> Caller:
 
 async def open_ours(directory: Path, stack: AsyncExitStack) -> Callable[[int], Caller]:
     """Start three servers, and connect to them."""
-    system = stack.enter_context(running(Ours(directory)))
+    system = stack.enter_context(running(MultipaxosSystem(directory)))
     addresses = [f"{host}:{port}" for host, port in system.endpoints.values()]
     return partial(our_caller, await stack.enter_async_context(connect_async(addresses)))
 
@@ -143,7 +143,7 @@ async def joined_store(directory: Path, stack: AsyncExitStack) -> AsyncValue:
     """Be three replicas, and return the first store. Their servers end soon after the stores."""
     peers = [f"{LOOPBACK}:{port}" for port in free_ports(3, socket.SOCK_STREAM)]
     join = partial(join_async, peers, secret=secrets.token_hex(), timeout_seconds=START_SECONDS_MAX)
-    stores = [join(me=me, directory=directory / str(place)) for place, me in enumerate(peers)]
+    stores = [join(me=me, directory=directory / str(position)) for position, me in enumerate(peers)]
     for store in stores:
         await stack.enter_async_context(store)
     await stores[0].set("ready", "1")
@@ -183,7 +183,7 @@ async def open_zookeeper(directory: Path, stack: AsyncExitStack) -> Callable[[in
 
 
 SYSTEMS = {
-    Ours.name: open_ours,
+    MultipaxosSystem.name: open_ours,
     "through `join`": open_joined,
     "redis-py with `redis_url`": open_redis_url,
     Etcd.name: open_etcd,
@@ -222,9 +222,9 @@ async def measure(directory: Path, seconds: float, runs: int) -> list[list[str]]
     """Return a row for each load and number of callers. The systems take turns."""
     async with AsyncExitStack() as stack:
         callers = {}
-        for place, (name, open_system) in enumerate(SYSTEMS.items()):
-            (own := directory / str(place)).mkdir()
-            callers[name] = [*map(await open_system(own, stack), range(max(CALLERS)))]
+        for position, (name, open_system) in enumerate(SYSTEMS.items()):
+            (system_directory := directory / str(position)).mkdir()
+            callers[name] = [*map(await open_system(system_directory, stack), range(max(CALLERS)))]
         rows = []
         for index, load in enumerate(LOADS):
             for count in CALLERS:
@@ -232,8 +232,10 @@ async def measure(directory: Path, seconds: float, runs: int) -> list[list[str]]
                 for name in [*SYSTEMS] * (1 + runs):  # The first round warms Java up.
                     calls = [caller[index] for caller in callers[name][:count]]
                     rates[name] += [await rate(calls, seconds, is_blocking=name == ZooKeeper.name)]
-                medians = {name: median(found[1:]) for name, found in rates.items()}
-                cells = [f"{one:,.0f} ({one / medians[Etcd.name]:.2f})" for one in medians.values()]
+                medians = {name: median(samples[1:]) for name, samples in rates.items()}
+                cells = [
+                    f"{value:,.0f} ({value / medians[Etcd.name]:.2f})" for value in medians.values()
+                ]
                 rows.append([load, str(count), *cells])
         return rows
 
@@ -265,13 +267,13 @@ def main(seconds: float, runs: int, *, rewrites: bool) -> None:
     try:
         versions = {name: version(name) for name in ("multipaxos", "aetcd", "kazoo")}
     except PackageNotFoundError as error:
-        raise RivalError(f"{error.name} is missing: pip install aetcd kazoo") from None
+        raise BenchmarkError(f"{error.name} is missing: pip install aetcd kazoo") from None
     imports = compare_imports()
     with scratch_directory() as directory:
         rows = asyncio.run(measure(directory, seconds, runs))
     versions |= {system.name: system.version() for system in (Etcd, ZooKeeper)}
     table = report.table(("calls a second (ratio to etcd)", "callers", *SYSTEMS), rows)
-    method = f"{report.measured_on(versions)}\n{report.medians_of(runs, seconds)}"
+    method = f"{report.describe_environment(versions)}\n{report.describe_runs(runs, seconds)}"
     report.publish("python", [table, imports, method], rewrites=rewrites)
 
 

@@ -12,14 +12,14 @@ import click
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from benchmarks.rivals import report
-from benchmarks.rivals.ours import Ours
+from benchmarks.rivals.ours import MultipaxosSystem
 from benchmarks.rivals.queue_loads import LOADS, RANDOM
 from benchmarks.rivals.redis_benchmark import median_rates
 from benchmarks.rivals.redis_raft import RedisRaft
 from benchmarks.rivals.system import LOOPBACK, running
 from benchmarks.valkey_costs import cluster
 
-from multipaxos.valkey.child import find_program
+from multipaxos.valkey.child_process import find_program
 
 COMMANDS = LOADS | {
     "`GET`": ("GET", f"key:{RANDOM}"),
@@ -36,26 +36,29 @@ COLUMNS = ("requests a second", "clients", "RedisRaft", "built-in", "`multipaxos
 def main(clients: int, seconds: float, repeat: int, *, rewrites: bool) -> None:
     """Measure each load."""
     loads = [("`SET`", 1), ("`GET`", 1), *((title, clients) for title in COMMANDS)]
-    rows, shares = [], {}
+    rows, ratios = [], {}
     with cluster() as servers, running(RedisRaft(servers.processes.directory)) as raft:
-        keeper = LOOPBACK, int(servers.behind_valkey("valkey", "--lease-reads").rpartition(":")[2])
+        keeper = LOOPBACK, int(servers.start_valkey("valkey", "--lease-reads").rpartition(":")[2])
         for title, count in loads:
             master = servers.addresses[servers.wait_for_master()].client.endpoint
-            places = raft.leader(), master, keeper
-            other, *own = median_rates(
-                places, COMMANDS[title], clients=count, seconds=seconds, repeat=repeat
+            endpoints = raft.leader(), master, keeper
+            raft_rate, *our_rates = median_rates(
+                endpoints, COMMANDS[title], clients=count, seconds=seconds, repeat=repeat
             )
-            cells = (f"{rate:,.0f} ({rate / other:.2f})" for rate in own)
-            rows.append((title, str(count), f"{other:,.0f}", *cells))
-            shares[title] = own[0] / other
+            cells = (f"{rate:,.0f} ({rate / raft_rate:.2f})" for rate in our_rates)
+            rows.append((title, str(count), f"{raft_rate:,.0f}", *cells))
+            ratios[title] = our_rates[0] / raft_rate
     program = find_program()
-    versions = {kind.name: kind.version() for kind in (Ours, RedisRaft)}
-    machine = report.measured_on(versions | {Path(program.path).name: program.version})
-    paragraphs = [report.table(COLUMNS, rows), f"{machine}\n{report.medians_of(repeat, seconds)}"]
+    versions = {kind.name: kind.version() for kind in (MultipaxosSystem, RedisRaft)}
+    machine = report.describe_environment(versions | {Path(program.path).name: program.version})
+    paragraphs = [
+        report.table(COLUMNS, rows),
+        f"{machine}\n{report.describe_runs(repeat, seconds)}",
+    ]
     first, *_, last = LOADS
     headline = (
-        f"With {clients} clients, RedisRaft is {1 / shares[first]:.1f} times as fast for {first}, "
-        f"and {1 / shares[last]:.0f} times as fast for {last}."
+        f"With {clients} clients, RedisRaft is {1 / ratios[first]:.1f} times as fast for {first}, "
+        f"and {1 / ratios[last]:.0f} times as fast for {last}."
     )
     report.publish("raft", paragraphs, rewrites=rewrites, headline=headline)
 

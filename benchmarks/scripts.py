@@ -22,8 +22,8 @@ from multipaxos import connect
 from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import (
     ServerProcess,
-    end_all,
     loopback_servers,
+    terminate_all,
     write_config,
 )
 from multipaxos.recipes import Lock
@@ -32,7 +32,7 @@ TAKE_DUE = """
 local due = redis.call('zrangebyscore', KEYS[1], '-inf', ARGV[1])
 if redis.call('zremrangebyscore', KEYS[1], '-inf', ARGV[1]) == #due then return due end
 """
-GIVE_BACK = """
+REQUEUE = """
 for _, id in ipairs(#ARGV > 0 and ARGV or redis.call('smembers', KEYS[1])) do
   if (#ARGV == 0 or redis.call('srem', KEYS[1], id) > 0) and redis.call('hexists', KEYS[2], id) > 0
   then redis.call('rpush', KEYS[3], id) end
@@ -43,7 +43,7 @@ return redis.call('llen', KEYS[3])
 RENEW = """
 if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('expire', KEYS[1], 600) end
 """
-LOADED_TOGETHER = 1000
+LOAD_BATCH_SIZE = 1000
 
 CONSOLE = Console(file=sys.stdout, highlight=False, soft_wrap=True)
 
@@ -56,9 +56,9 @@ def drain(name: str, ports: Sequence[int], count: int, *call: Any) -> None:
     def longest_wait(*command: str) -> float:
         longest = 0.0
         while wait([running], timeout=0.05).not_done:
-            asked_at = time.monotonic()
+            sent_at = time.monotonic()
             master.execute_command(*command)
-            longest = max(longest, time.monotonic() - asked_at)
+            longest = max(longest, time.monotonic() - sent_at)
         return longest
 
     master.set("lock", "mine", ex=600)
@@ -89,16 +89,16 @@ def drain_backlogs(ports: Sequence[int], count: int) -> None:
     """Print how long *count* due tasks and returned messages take."""
     client, ids = Redis(port=ports[0], socket_timeout=None), [uuid4().hex for _ in range(count)]
     in_order = sorted(ids)  # That loads much faster.
-    for first in range(0, count, LOADED_TOGETHER):
-        some = in_order[first : first + LOADED_TOGETHER]
-        client.zadd("schedule", {one.ljust(200, "t"): 1 for one in some})
-        client.zadd("schedule", {one.ljust(200, "u"): 2 for one in some})
-        client.hset("messages", mapping=dict.fromkeys(some, "message"))
-        client.sadd("dead", *some)
-        client.sadd("stopping", *some)
+    for first in range(0, count, LOAD_BATCH_SIZE):
+        batch = in_order[first : first + LOAD_BATCH_SIZE]
+        client.zadd("schedule", {task_id.ljust(200, "t"): 1 for task_id in batch})
+        client.zadd("schedule", {task_id.ljust(200, "u"): 2 for task_id in batch})
+        client.hset("messages", mapping=dict.fromkeys(batch, "message"))
+        client.sadd("dead", *batch)
+        client.sadd("stopping", *batch)
     drain("due tasks, half of a schedule", ports, count, TAKE_DUE, 1, "schedule", 1)
-    drain("a dead worker's messages", ports, count, GIVE_BACK, 3, "dead", "messages", "a")
-    drain("a stopping worker's", ports, count, GIVE_BACK, 3, "stopping", "messages", "b", *ids)
+    drain("a dead worker's messages", ports, count, REQUEUE, 3, "dead", "messages", "a")
+    drain("a stopping worker's", ports, count, REQUEUE, 3, "stopping", "messages", "b", *ids)
 
 
 def main() -> None:
@@ -119,7 +119,7 @@ def main() -> None:
             ports = [server.client.port for server in servers.values()]
             drain_backlogs(ports, options.backlog)
         finally:
-            end_all(processes)
+            terminate_all(processes)
 
 
 if __name__ == "__main__":

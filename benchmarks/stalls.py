@@ -2,7 +2,7 @@
 How long a request can hold up a real server: ``python -m benchmarks.stalls``. It needs Linux.
 
 The server has 2 GiB. Its state has a million keys, half of which expire, values and elements of
-2 MB, and large collections. The requests are the costliest that ``tests/commands/costly.py`` finds
+2 MB, and large collections. The requests are the costliest that ``tests/commands/cost_search.py`` finds
 for each declaration, and some for the port's own commands. Each is sent with the most arguments,
 also through the proxy to another database, and repeated in a pipeline, a transaction and a script.
 Then come crowds of clients, and scripts that pass the largest values to and from Lua. Last, three
@@ -30,23 +30,33 @@ from typing import Any, NamedTuple
 
 import hiredis
 from redis import Redis, RedisError
-from tests.commands.costly import KEYS, SMALL, Scale, costliest_of, fillings, search
+from tests.commands.cost_search import (
+    KEYS,
+    SMALL_SCALE,
+    Scale,
+    costliest_cases,
+    sample_costs,
+    setup_commands,
+)
 
 from multipaxos import connect
-from multipaxos.configuration.cluster_key import make_key, written
+from multipaxos.configuration.cluster_key import format_key_file, make_key
 from multipaxos.configuration.config import Config, load_config
 from multipaxos.instruments.cli.processes import (
     PROGRAM,
     ServerProcess,
-    end_all,
     loopback_servers,
+    terminate_all,
     write_config,
 )
-from multipaxos.instruments.simulation.workloads.redis.declared import Words, key_of
-from multipaxos.machines.keyed import COMMANDS
-from multipaxos.thresholds import LONG_WORDS
+from multipaxos.instruments.simulation.workloads.redis.command_generator import (
+    RawCommand,
+    setup_key,
+)
+from multipaxos.machines.keyed_machine import COMMANDS
+from multipaxos.thresholds import LARGE_ARGUMENT_COUNT
 
-SECONDS_MAX = 0.5
+STALL_SECONDS_MAX = 0.5
 """A master renews its lease of 1 s when half of it is left, so a shorter stall cannot end it."""
 TRIES = 3
 """A longer stall counts only if it recurs: on a busy machine, a PING may be sent late."""
@@ -64,7 +74,7 @@ LONG_SCRIPTS = (
     b"for _ = 1, 200 do redis.pcall('HGET', 'h:emoji', 0) end",
     b"for _ = 1, 20 do redis.pcall('LRANGE', 'r:many', 0, -1) end",
 )
-LIMITS = Scale(size=2_000_000, elements=100_000, words=LONG_WORDS)
+LIMITS = Scale(value_bytes=2_000_000, element_count=100_000, argument_count=LARGE_ARGUMENT_COUNT)
 SCRIPT_BYTES = 8 * 2**20
 """The most that is given to one script as its keys."""
 WIDE = "[\x01-\uffff]"
@@ -81,18 +91,18 @@ OTHERS = (
     "MULTIPAXOS STALE SUNION" + " s:many" * 8000,
     "SUNION" + " s:text" * 3000,
 )
-WALKS = (
+KEY_SCANS = (
     *("KEYS nothing", "RANDOMKEY", "SCAN 0", "GETPREFIX nothing", "MULTIPAXOS STALE KEYS nothing"),
     *(f"KEYS {WIDE * 200}", "KEYS " + "[" * 1024, "KEYS *" + "x" * 1000 + "y"),
 )
 """These are sent twice only: a pipeline of them would take an hour, though it holds up nobody."""
-BUILDING = (
+ALLOCATING_COMMANDS = (
     *("COPY text other#", "COPY emoji other#; APPEND other# x", "COPY s:several other#"),
     *("SETRANGE other# 1999999 x", "LRANGE r:several 0 -1"),
 )
 """These are repeated in long transactions, which may spend much work."""
 ACCEPTED_MAX = 6
-LONG = (
+LONG_TRANSACTIONS = (
     *((20_000, "SET other# x"), (20_000, "ZADD other # #"), (20_000, "HGET h:many #")),
     *((20, "SINTERCARD 2 s:many s:many"), (5000, "XADD other * a #")),
 )
@@ -129,13 +139,13 @@ SLOW_CALLS = (
     ),
     "loadstring('local a if a ' .. ('or a '):rep(2e5) .. 'then end')",
 )
-ALIKE = ((1000, 60_000), (55_000, 150))
+HASH_COLLISIONS = ((1000, 60_000), (55_000, 150))
 """So many texts of this length have the same hash in Lua."""
-USES_OF_ALIKE = (
+USES_OF_COLLISIONS = (
     b"next(redis.call('SMEMBERS', 'other'))",
     b"redis.setresp(3) redis.call('SMEMBERS', 'other')",
 )
-SCRIPTS_OF_CROWDS = (
+CONCURRENT_SCRIPTS = (
     *(b"for _ = 1, %d do end" % count for count in (10**6, 4 * 10**6, 3 * 10**7)),
     *(b"return #('x'):rep(4e7)", b"return #('x'):rep(2.5e8)", b"return ('x'):rep(1e7)"),
 )
@@ -146,8 +156,8 @@ PADDING = (b"EXISTS", *[b"x" * 4096] * 400)
 """With this, a transaction may work for seconds."""
 LONGEST_COMMANDS = {"master": 230, "follower": 230, "proxy": 115}
 """A transaction of so many commands with the most arguments nearly fills the clients' memory."""
-LAST = (b"FLUSHDB",)
-CROWDS = (
+FINAL_COMMAND = (b"FLUSHDB",)
+CONCURRENT_LOADS = (
     (2000, "SUBSCRIBE a", "PUBLISH a x"),
     (500, "SUBSCRIBE a b", "PUBLISH a x; PUBLISH b x"),
     (2000, "SUBSCRIBE a", "PUBLISH a " + "x" * 1_000_000),
@@ -170,102 +180,113 @@ CROWDS = (
 pack: Callable[[tuple[Any, ...]], bytes] = hiredis.pack_command
 
 
-class Row(NamedTuple):
-    """A request of *commands*, sent in some *way*, and the commands of each in its *crowd*."""
+class Request(NamedTuple):
+    """A request of *commands*, sent in some *mode*, and the commands of each in its *other_clients*."""
 
-    way: str
-    commands: Sequence[Words]
-    crowd: Sequence[Sequence[Words]] = ()
+    mode: str
+    commands: Sequence[RawCommand]
+    other_clients: Sequence[Sequence[RawCommand]] = ()
 
-    def words(self) -> set[bytes]:
+    def arguments(self) -> set[bytes]:
         """Return all its words, which include the keys that it needs."""
-        return {word for one in chain(self.commands, *self.crowd) for word in one}
+        return {word for command in chain(self.commands, *self.other_clients) for word in command}
 
 
-def parsed(text: str, number: int) -> list[Words]:
+def parse_commands(text: str, number: int) -> list[RawCommand]:
     """Return the commands in *text*, with *number* in place of each #."""
-    return [tuple(one.encode().split()) for one in text.replace("#", str(number)).split(";")]
+    return [
+        tuple(command.encode().split()) for command in text.replace("#", str(number)).split(";")
+    ]
 
 
-def repeated(commands: Callable[[int], Sequence[Words]]) -> list[Words]:
+def repeated(commands: Callable[[int], Sequence[RawCommand]]) -> list[RawCommand]:
     """Return the *commands* for 0, 1, 2 and so on, as many as fit in a short request."""
-    size = sum(2 + sum(map(len, one)) for one in commands(1000))
-    return [one for number in range(max(1, REQUEST_BYTES // size)) for one in commands(number)]
+    size = sum(2 + sum(map(len, command)) for command in commands(1000))
+    return [
+        command for number in range(max(1, REQUEST_BYTES // size)) for command in commands(number)
+    ]
 
 
-def in_transaction(commands: Iterable[Words]) -> list[Words]:
+def in_transaction(commands: Iterable[RawCommand]) -> list[RawCommand]:
     """Return *commands* in a transaction that writes."""
     return [(b"MULTI",), (b"INCR", b"n"), *commands, (b"EXEC",)]
 
 
-def declared_rows(name: str) -> Iterator[Row]:
+def declared_requests(name: str) -> Iterator[Request]:
     """Yield the costliest requests with the command *name*."""
-    declared = COMMANDS[name]
-    for case in costliest_of([*search(name)]):
-        longest, short = case.words(LIMITS), case.words(LIMITS._replace(words=SMALL.words))
+    declaration = COMMANDS[name]
+    for case in costliest_cases([*sample_costs(name)]):
+        longest, short = (
+            case.raw_command(LIMITS),
+            case.raw_command(LIMITS._replace(argument_count=SMALL_SCALE.argument_count)),
+        )
         # A write may leave nothing to work on, so the key is put back each time.
-        refill = [] if declared.reads else [(b"COPY", b"kept " + case.key, case.key, b"REPLACE")]
-        yield Row("alone", [longest])
+        refill = (
+            [] if declaration.is_read else [(b"COPY", b"kept " + case.key, case.key, b"REPLACE")]
+        )
+        yield Request("alone", [longest])
         copy = b"COPY", case.key, case.key, b"DB", b"1"
-        yield Row("proxy", [copy, (b"SELECT", b"1"), longest, (b"FLUSHDB", b"SYNC")])
-        yield Row("pipeline", [short] * (2 if declared.walks else PIPELINED))
+        yield Request("proxy", [copy, (b"SELECT", b"1"), longest, (b"FLUSHDB", b"SYNC")])
+        yield Request("pipeline", [short] * (2 if declaration.scans_keys else PIPELINED))
         for commands in ([short], [*refill, short])[: 1 + bool(refill)]:
-            yield Row("MULTI", in_transaction(repeated(lambda _: commands)))  # noqa: B023
-        yield Row("script", [(b"EVAL", SCRIPT, b"0", *short)])
+            yield Request("MULTI", in_transaction(repeated(lambda _: commands)))  # noqa: B023
+        yield Request("script", [(b"EVAL", SCRIPT, b"0", *short)])
 
 
-def listed_rows() -> Iterator[Row]:
+def listed_requests() -> Iterator[Request]:
     """Yield the requests that no declaration of the machine leads to."""
-    for text in (*OTHERS, *WALKS):
-        commands = repeated(lambda number: parsed(text, number))[: 2 if text in WALKS else None]  # noqa: B023
-        yield Row("pipeline", commands[:PIPELINED_MAX])
-        yield Row("MULTI", in_transaction(commands))
-    for count, text in LONG:
-        each = (parsed(text, number)[0] for number in range(count))
-        yield Row(f"{count:,}", in_transaction([*each, PADDING]))
+    for text in (*OTHERS, *KEY_SCANS):
+        commands = repeated(lambda number: parse_commands(text, number))[
+            : 2 if text in KEY_SCANS else None
+        ]  # noqa: B023
+        yield Request("pipeline", commands[:PIPELINED_MAX])
+        yield Request("MULTI", in_transaction(commands))
+    for count, text in LONG_TRANSACTIONS:
+        numbered = (parse_commands(text, number)[0] for number in range(count))
+        yield Request(f"{count:,}", in_transaction([*numbered, PADDING]))
     for script in LONG_SCRIPTS:
-        yield Row("alone", [(b"EVAL", script, b"2", b"h:emoji", b"r:many")])
+        yield Request("alone", [(b"EVAL", script, b"2", b"h:emoji", b"r:many")])
     for count, text in UNWATCHED:
-        yield Row("unwatched", [parsed(text, number)[0] for number in range(count)])
-    for count, first, text in CROWDS:
-        commands = in_transaction(repeated(lambda number: parsed(text, number)))  # noqa: B023
-        yield Row("crowd", commands, [parsed(first, number) for number in range(count)])
-    yield Row("alone", [LAST])
+        yield Request("unwatched", [parse_commands(text, number)[0] for number in range(count)])
+    for count, first, text in CONCURRENT_LOADS:
+        commands = in_transaction(repeated(lambda number: parse_commands(text, number)))  # noqa: B023
+        yield Request("crowd", commands, [parse_commands(first, number) for number in range(count)])
+    yield Request("alone", [FINAL_COMMAND])
 
 
-def longest_rows(way: str) -> Iterator[Row]:
-    """Yield the longest requests that a server with 2 GiB takes, by one *way* into a cluster."""
-    size, words = LIMITS.size, LONG_WORDS - 2
+def largest_requests(mode: str) -> Iterator[Request]:
+    """Yield the longest requests that a server with 2 GiB takes, by one *mode* into a cluster."""
+    size, words = LIMITS.value_bytes, LARGE_ARGUMENT_COUNT - 2
     wide = "😀".encode().ljust(size, b"x")
     texts = b"x" * size, b'",' * (size // 3), b"\xff" * 1_500_000
-    keys = [b"k%d" % at for at in range(LONGEST_COMMANDS[way] * words)]
-    some_keys = [keys[at : at + words] for at in range(0, len(keys), words)]
-    transactions: list[Iterable[Words]] = [
+    keys = [b"k%d" % at for at in range(LONGEST_COMMANDS[mode] * words)]
+    key_batches = [keys[at : at + words] for at in range(0, len(keys), words)]
+    transactions: list[Iterable[RawCommand]] = [
         *([(b"SET", b"k%d" % at, text) for at in range(37)] for text in texts),
-        [(b"SET", b"k%d" % at, wide) for at in range(LONGEST_COMMANDS[way] // 10)],
+        [(b"SET", b"k%d" % at, wide) for at in range(LONGEST_COMMANDS[mode] // 10)],
         ((b"SETEX", key, b"%d" % (9999 + at % 977), b"x") for at, key in enumerate(keys[:300_000])),
-        [(b"EXISTS", *[b"ab"] * words)] * LONGEST_COMMANDS[way],
-        ((b"DEL", *some) for some in some_keys),
-        ((b"MSET", *some) for some in some_keys),
+        [(b"EXISTS", *[b"ab"] * words)] * LONGEST_COMMANDS[mode],
+        ((b"DEL", *batch) for batch in key_batches),
+        ((b"MSET", *batch) for batch in key_batches),
         ((b"SET", key + b"\xff" * 500, b"x") for key in keys[:20_000]),
         [(b"EVAL", b"return 1", b"0", texts[0])] * 28,
         [(b"EVAL", b"return 2", b"0")] * 280_000,
     ]
-    reads: list[Words] = [(b"SET", b"read", wide), (b"MGET", *[b"read"] * 66)]
-    bulk: list[Words] = [(b"EVAL", BULK_SCRIPT, b"1", b"k", b"x" * 65_000)]
+    reads: list[RawCommand] = [(b"SET", b"read", wide), (b"MGET", *[b"read"] * 66)]
+    bulk: list[RawCommand] = [(b"EVAL", BULK_SCRIPT, b"1", b"k", b"x" * 65_000)]
     scripts = (
         f"local s = ({text}):rep({LUA_TEXT_BYTES[1] // 64}) {use}".encode()
         for text, use in product(LUA_TEXTS[2:], (USES_OF_TEXT[0], USES_OF_TEXT[-1]))
     )
-    evals: list[Words] = [(b"EVAL", script, b"0") for script in scripts]
+    evals: list[RawCommand] = [(b"EVAL", script, b"0") for script in scripts]
     for commands in (*map(in_transaction, transactions), bulk, evals, reads):
-        yield Row(way, commands)
-    for script in SCRIPTS_OF_CROWDS:
+        yield Request(mode, commands)
+    for script in CONCURRENT_SCRIPTS:
         evals = [(b"EVAL", script, b"0")]
-        yield Row(way, evals, [evals] * SCRIPT_CLIENTS)
+        yield Request(mode, evals, [evals] * SCRIPT_CLIENTS)
 
 
-def lua_rows() -> Iterator[Row]:
+def lua_requests() -> Iterator[Request]:
     """Yield scripts that pass the largest values between Lua and the server, by every way."""
     uses = [
         f"(function(s) {use} end)(({text}):rep({size // 64}))"
@@ -275,14 +296,14 @@ def lua_rows() -> Iterator[Row]:
         for use, (count, item) in product(USES_OF_LIST, LUA_LISTS)
     ]
     for use in (*uses, *SLOW_CALLS):
-        yield Row("Lua", [(b"EVAL", f"return {use}".encode(), b"0"), (b"FLUSHDB", b"SYNC")])
-    for count, size in ALIKE:
+        yield Request("Lua", [(b"EVAL", f"return {use}".encode(), b"0"), (b"FLUSHDB", b"SYNC")])
+    for count, size in HASH_COLLISIONS:
         texts = [(b"%04x." % at).rjust(size, b"x") for at in range(count)]
         step = count // 50
         added = [(b"SADD", b"other", *texts[at : at + step]) for at in range(0, count, step)]
-        yield from (Row("Lua", [*added, (b"EVAL", use, b"0")]) for use in USES_OF_ALIKE)
+        yield from (Request("Lua", [*added, (b"EVAL", use, b"0")]) for use in USES_OF_COLLISIONS)
         if count * size < SCRIPT_BYTES:
-            yield Row("Lua", [(b"EVAL", b"return #KEYS", b"%d" % count, *texts)])
+            yield Request("Lua", [(b"EVAL", b"return #KEYS", b"%d" % count, *texts)])
 
 
 class Pinger:
@@ -295,21 +316,21 @@ class Pinger:
         self._socket = socket.create_connection(self.address)
         self._reader = socket.create_connection(self.address)
         self._reader.sendall(b"WATCH unchanged\r\n")
-        self._asked_at = 0.0, 0.0
+        self._pinged_at = 0.0, 0.0
 
-    def ask(self) -> None:
+    def ping(self) -> None:
         """Send PING, and on another connection the next read."""
         with suppress(BlockingIOError):
             self._reader.recv(1024, socket.MSG_DONTWAIT)
             self._reader.sendall(b"GET ready\r\n")
-        self._asked_at = self._times()
+        self._pinged_at = self._times()
         self._socket.sendall(b"PING\r\n")
 
     def stall(self, flags: int = 0) -> float:
         """Receive PONG, and return the time since the PING by the clock that shows less."""
         if not self._socket.recv(64, flags):
             raise ConnectionError
-        return min(now - then for now, then in zip(self._times(), self._asked_at, strict=True))
+        return min(now - then for now, then in zip(self._times(), self._pinged_at, strict=True))
 
     def _times(self) -> tuple[float, float]:
         """Real time counts other processes too, and processor time a thread on another core."""
@@ -322,7 +343,7 @@ class Probe:
     def __init__(self, servers: list[Pinger], proxy: str) -> None:
         """Connect."""
         self._servers, self._proxy = servers, proxy
-        self._clients = {one: Redis(*one.address, socket_timeout=600) for one in servers}
+        self._clients = {server: Redis(*server.address, socket_timeout=600) for server in servers}
         self.client: Any = self._clients[servers[0]]
         self.error = ""
         """The last error among the replies: a request that is refused may show little."""
@@ -335,34 +356,40 @@ class Probe:
         words = ("MULTIPAXOS", "WATCH", self._next_link(), 0, "PREFIX", "watched")
         self._watcher.sendall(pack(words))
 
-    def longest_stall(self, row: Row) -> float:
-        """Send *row*, and put back what it has changed."""
-        commands, self.error = row.commands, ""
-        if row.way == "unwatched":
+    def longest_stall(self, measured: Request) -> float:
+        """Send *measured*, and put back what it has changed."""
+        commands, self.error = measured.commands, ""
+        if measured.mode == "unwatched":
             self._watcher.close()
             commands = [*commands, (b"MULTIPAXOS", b"WATCH", self._next_link(), b"0", b"watched")]
         else:
             self.watch()
         with ExitStack() as stack:
-            crowd = [stack.enter_context(self._connect(row.way)) for _ in row.crowd]
-            link = self._next_link() if crowd else b""
-            requests = [
-                b"".join(pack((*(link if w == b"@" else w for w in one),)) for one in commands)
-                for commands in row.crowd
+            other_clients = [
+                stack.enter_context(self._connect(measured.mode)) for _ in measured.other_clients
             ]
-            for client, request in zip(crowd, requests, strict=True):
-                client.sendall(request)
-            has_aftermath = crowd or LAST in commands or len(self._servers) > 1
-            longest = max(self._stalls(commands, AFTERMATH_SECONDS * bool(has_aftermath), row.way))
-        named = row.words()
+            link = self._next_link() if other_clients else b""
+            payloads = [
+                b"".join(
+                    pack((*(link if w == b"@" else w for w in command),)) for command in commands
+                )
+                for commands in measured.other_clients
+            ]
+            for client, payload in zip(other_clients, payloads, strict=True):
+                client.sendall(payload)
+            has_aftermath = other_clients or FINAL_COMMAND in commands or len(self._servers) > 1
+            longest = max(
+                self._stalls(commands, AFTERMATH_SECONDS * bool(has_aftermath), measured.mode)
+            )
+        named = measured.arguments()
         others = [b"other", *(word for word in named if word.startswith(b"other"))]
         deletions = [(b"DEL", *others[at : at + 2000]) for at in range(0, len(others), 2000)]
-        longest = max(longest, *self._stalls(deletions, AFTERMATH_SECONDS * bool(crowd)))
+        longest = max(longest, *self._stalls(deletions, AFTERMATH_SECONDS * bool(other_clients)))
         for key in filter(named.__contains__, KEYS):
             self.client.copy(b"kept " + key, key, replace=True)
         return longest
 
-    def send(self, commands: Sequence[Words]) -> bool:
+    def send(self, commands: Sequence[RawCommand]) -> bool:
         """Send *commands*, and tell whether none of them fails."""
         self.error = ""
         max(self._stalls(commands, 0))
@@ -372,14 +399,14 @@ class Probe:
         """Return the server that calls itself the master."""
         return max(self._servers, key=self._is_master)
 
-    def _connect(self, way: str = "") -> socket.socket:
-        if way == "proxy":
+    def _connect(self, mode: str = "") -> socket.socket:
+        if mode == "proxy":
             client = socket.socket(socket.AF_UNIX)
             client.connect(self._proxy)
             return client
         server = self._servers[0]
-        if way in ("master", "follower"):
-            server = (max if way == "master" else min)(self._servers, key=self._is_master)
+        if mode in ("master", "follower"):
+            server = (max if mode == "master" else min)(self._servers, key=self._is_master)
         return socket.create_connection(server.address)
 
     def _is_master(self, server: Pinger) -> bool:
@@ -389,14 +416,16 @@ class Probe:
     def _next_link(self) -> bytes:
         return b"%d" % (self.client.info()["link"] + 1)
 
-    def _stalls(self, commands: Sequence[Words], seconds: float, way: str = "") -> Iterator[float]:
+    def _stalls(
+        self, commands: Sequence[RawCommand], seconds: float, mode: str = ""
+    ) -> Iterator[float]:
         """Send *commands*; yield stalls until they have replies, and for at least *seconds*."""
         reader, replies, until = hiredis.Reader(), len(commands), time.monotonic() + seconds
         unsent = memoryview(b"".join(map(pack, commands)))
-        with self._connect(way) as client:
+        with self._connect(mode) as client:
             client.setblocking(False)  # noqa: FBT003
             for server in self._servers:
-                server.ask()
+                server.ping()
             while replies > 0 or time.monotonic() < until:
                 with suppress(BlockingIOError):
                     unsent = unsent[client.send(unsent) :] if unsent else unsent
@@ -404,7 +433,7 @@ class Probe:
                 for server in self._servers:
                     with suppress(BlockingIOError):
                         yield server.stall(socket.MSG_DONTWAIT)
-                        server.ask()
+                        server.ping()
                 with suppress(BlockingIOError):
                     reader.feed(client.recv(2**24) or b"?")
                     while (reply := reader.gets()) is not False:
@@ -424,7 +453,7 @@ def fill(probe: Probe, count: int, named: Container[bytes]) -> None:
     client.mset({"x" * 4000 + str(number): "v" for number in range(700)})
     client.set("junk", "1" * 5000 + "x")
     client.set("lock", '{"holder": "ann", "hold": "5f"}', ex=9999)
-    is_filled = probe.send([words for words in fillings(LIMITS) if key_of(words) in named])
+    is_filled = probe.send([words for words in setup_commands(LIMITS) if setup_key(words) in named])
     assert is_filled, probe.error
     for key in KEYS:
         client.copy(key, b"kept " + key)
@@ -437,7 +466,7 @@ def capped_servers(directory: str, uids: str = "A") -> Iterator[Probe]:
     if not config.exists():
         servers = loopback_servers(uids, has_metrics=True)
         (key := Path(directory, "cluster.key")).touch(0o600)
-        key.write_text(written([make_key()]), encoding="ascii")
+        key.write_text(format_key_file([make_key()]), encoding="ascii")
         write_config(config, Config(cluster="stalls", servers=servers, cluster_key_file=key))
     addresses = [load_config(config).server(uid).client for uid in uids]
     arguments = ["--config", str(config), "--state-dir", directory, "--elect-master", "--quiet"]
@@ -450,11 +479,11 @@ def capped_servers(directory: str, uids: str = "A") -> Iterator[Probe]:
                 with connect(str(address), timeout_seconds=120) as store:
                     store.set("ready", "yes")
             pairs = zip(processes, addresses, strict=True)
-            yield Probe([Pinger(one.pid, address.port) for one, address in pairs], path)
+            yield Probe([Pinger(process.pid, address.port) for process, address in pairs], path)
     finally:
-        ended = (one for one in processes if one.exit_code)
-        sys.stderr.writelines(f"{line}\n" for one in ended for line in one.lines[-20:])
-        end_all(processes)
+        ended = (process for process in processes if process.exit_code)
+        sys.stderr.writelines(f"{line}\n" for process in ended for line in process.lines[-20:])
+        terminate_all(processes)
 
 
 def check_replay(text: str) -> str:
@@ -464,8 +493,8 @@ def check_replay(text: str) -> str:
             fill(probe, 0, text.encode().split())
             count, accepted = 1024, list[int]()
             while count and len(accepted) < ACCEPTED_MAX:
-                each = (parsed(text, sum(accepted) + place) for place in range(count))
-                if probe.send(in_transaction([PADDING, *chain.from_iterable(each)])):
+                numbered = (parse_commands(text, sum(accepted) + index) for index in range(count))
+                if probe.send(in_transaction([PADDING, *chain.from_iterable(numbered)])):
                     accepted.append(count)
                 else:
                     count //= 2
@@ -476,35 +505,37 @@ def check_replay(text: str) -> str:
     return f"Started again with {before // 2**20} MiB, after {accepted} times {text}\n"
 
 
-def described(row: Row) -> str:
-    """Return the way of *row*, and the beginning of its commands."""
-    if row.way == "Lua":
-        return f"{row.way:10}{next(one[1] for one in row.commands if one[0] == b'EVAL').decode()}"
-    is_wrapped = row.commands[0] == (b"MULTI",) or (b"SELECT", b"1") in row.commands[:2]
-    commands = row.commands[2:4] if is_wrapped else row.commands[:1]
+def describe(request: Request) -> str:
+    """Return the way of *request*, and the beginning of its commands."""
+    if request.mode == "Lua":
+        return f"{request.mode:10}{next(command[1] for command in request.commands if command[0] == b'EVAL').decode()}"
+    is_wrapped = request.commands[0] == (b"MULTI",) or (b"SELECT", b"1") in request.commands[:2]
+    commands = request.commands[2:4] if is_wrapped else request.commands[:1]
     words = (
-        one[3:] if row.way == "script" else one
-        for one in (*(row.crowd[0] if row.crowd else ()), *commands)
+        command[3:] if request.mode == "script" else command
+        for command in (*(request.other_clients[0] if request.other_clients else ()), *commands)
     )
-    return f"{row.way:10}{b'; '.join(b' '.join(one)[:40] for one in words)!r}"
+    return f"{request.mode:10}{b'; '.join(b' '.join(command)[:40] for command in words)!r}"
 
 
-def measure(rows: list[Row], keys: int, uids: str) -> Iterator[tuple[float, str]]:
+def measure(requests: list[Request], keys: int, uids: str) -> Iterator[tuple[float, str]]:
     """Yield the longest stall of each row; infinity if the server ends, and then start another."""
-    while rows:
+    while requests:
         with tempfile.TemporaryDirectory() as directory, capped_servers(directory, uids) as probe:
-            fill(probe, keys, {word for row in rows for word in row.words()})
-            row = rows[0]
+            fill(probe, keys, {word for request in requests for word in request.arguments()})
+            request = requests[0]
             try:
-                while rows:
-                    tries = [probe.longest_stall(row := rows.pop(0))]
+                while requests:
+                    tries = [probe.longest_stall(request := requests.pop(0))]
                     for _ in range(TRIES - 1):
-                        if tries[-1] > SECONDS_MAX and LAST not in row.commands:
-                            tries.append(probe.longest_stall(row))
-                    others = "".join(f"  (another try: {one:.3f} s)" for one in sorted(tries)[1:])
-                    yield min(tries), f"{described(row)}  {probe.error[:40]}{others}"
+                        if tries[-1] > STALL_SECONDS_MAX and FINAL_COMMAND not in request.commands:
+                            tries.append(probe.longest_stall(request))
+                    others = "".join(
+                        f"  (another try: {stall:.3f} s)" for stall in sorted(tries)[1:]
+                    )
+                    yield min(tries), f"{describe(request)}  {probe.error[:40]}{others}"
             except (OSError, RedisError, hiredis.ProtocolError) as error:
-                yield inf, f"{described(row)}  {error!r}"
+                yield inf, f"{describe(request)}  {error!r}"
 
 
 def main() -> int:
@@ -512,29 +543,33 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--only", default="", help="send only rows that match this expression")
-    names = [name for name, declared in COMMANDS.items() if not declared.clears]
+    names = [name for name, declaration in COMMANDS.items() if not declaration.flushes]
     which = "send only these commands of the machine; without any, only the listed requests"
     parser.add_argument("--commands", nargs="*", default=names, metavar="NAME", help=which)
     parser.add_argument("--replay", action="store_true", help=check_replay.__doc__)
     options = parser.parse_args()
     if options.replay:
-        sys.stdout.writelines(map(check_replay, BUILDING))
+        sys.stdout.writelines(map(check_replay, ALLOCATING_COMMANDS))
         return 0
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     wanted = re.compile(options.only).search
-    rows = [row for name in options.commands for row in declared_rows(name)]
-    parts = [(rows, options.keys, "A")]
+    requests = [request for name in options.commands for request in declared_requests(name)]
+    parts = [(requests, options.keys, "A")]
     if options.commands is names or not options.commands:
-        rows += listed_rows()
-        parts.append(([*lua_rows()], 0, "A"))
-        parts += [([row], 0, "ABC") for way in LONGEST_COMMANDS for row in longest_rows(way)]
-    found = []
-    for rows, keys, uids in parts:
-        for seconds, text in measure([row for row in rows if wanted(described(row))], keys, uids):
-            found.append(f"{seconds:6.3f} s  {text}")
-            sys.stderr.write(f"{found[-1]}\n")
-    sys.stdout.write("\n".join([f"The longest of {len(found)}:", *sorted(found)[:-13:-1], ""]))
-    return int(any(float(line.split()[0]) > SECONDS_MAX for line in found))
+        requests += listed_requests()
+        parts.append(([*lua_requests()], 0, "A"))
+        parts += [
+            ([request], 0, "ABC") for mode in LONGEST_COMMANDS for request in largest_requests(mode)
+        ]
+    lines = []
+    for requests, keys, uids in parts:
+        for seconds, text in measure(
+            [request for request in requests if wanted(describe(request))], keys, uids
+        ):
+            lines.append(f"{seconds:6.3f} s  {text}")
+            sys.stderr.write(f"{lines[-1]}\n")
+    sys.stdout.write("\n".join([f"The longest of {len(lines)}:", *sorted(lines)[:-13:-1], ""]))
+    return int(any(float(line.split()[0]) > STALL_SECONDS_MAX for line in lines))
 
 
 if __name__ == "__main__":

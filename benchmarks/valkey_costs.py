@@ -19,17 +19,17 @@ import redis
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from benchmarks.rivals import report
-from benchmarks.rivals.ours import Ours
-from benchmarks.rivals.system import RivalError, scratch_directory
+from benchmarks.rivals.ours import MultipaxosSystem
+from benchmarks.rivals.system import BenchmarkError, scratch_directory
 from tools.celery.servers import Multipaxos, Processes, wait_for
 
 from multipaxos.instruments.cli.processes import loopback_servers
-from multipaxos.valkey.child import find_program
-from multipaxos.valkey.records import Head, Keys, decode_head
+from multipaxos.valkey.child_process import find_program
+from multipaxos.valkey.stored_format import LogHead, StorageKeys, decode_head
 
 FILL = "for n = ARGV[1], ARGV[2] do redis.call('SET', 'key:' .. n, redis.sha1hex(n):rep(2)) end"
 KEYS_PER_SCRIPT = 5000
-CALM_WRITES = 500
+BASELINE_WRITES = 500
 VALUE_BYTES, VALUES_PER_WRITE = 4096, 100
 
 
@@ -50,7 +50,12 @@ def cluster() -> Iterator[Multipaxos]:
 def machine() -> str:
     """Return a sentence on this machine and its Valkey."""
     program = find_program()
-    return report.measured_on({Ours.name: Ours.version(), Path(program.path).name: program.version})
+    return report.describe_environment(
+        {
+            MultipaxosSystem.name: MultipaxosSystem.version(),
+            Path(program.path).name: program.version,
+        }
+    )
 
 
 @main.command()
@@ -59,18 +64,18 @@ def machine() -> str:
 def million(keys: int, *, rewrites: bool) -> None:
     """Measure the memory, a snapshot, a start from nothing and a failover, with many keys."""
     with cluster() as servers:
-        url = servers.behind_valkey("first")
+        url = servers.start_valkey("first")
         client: Any = redis.Redis.from_url(url, socket_timeout=None)
         for first in range(0, keys, KEYS_PER_SCRIPT):
             client.eval(FILL, 0, first, min(first + KEYS_PER_SCRIPT, keys) - 1)
         during, seconds = writes_during_a_snapshot(servers, client, keys)
-        calm = [timed(client.incr, "count") for _ in range(CALM_WRITES)]
+        baseline = [timed(client.incr, "count") for _ in range(BASELINE_WRITES)]
         snapshot = head_of(servers).snapshot
         assert snapshot is not None
         sizes = (megabytes_of(servers.processes.pid_of(name)) for name in ("first", "A"))
         valkey = megabytes_of(client.info("server")["process_id"])
         began = time.monotonic()
-        standby: Any = redis.Redis.from_url(servers.behind_valkey("second"), socket_timeout=None)
+        standby: Any = redis.Redis.from_url(servers.start_valkey("second"), socket_timeout=None)
         start_seconds = time.monotonic() - began
         memory = "{:.0f}, {:.0f}, {:.0f} MB".format(valkey, *sizes)
         servers.kill("first")
@@ -78,7 +83,7 @@ def million(keys: int, *, rewrites: bool) -> None:
     rows = [
         ("memory of Valkey, of its keeper, and of a server", memory),
         ("a snapshot", f"{snapshot.size / 1e6:.0f} MB, stored in {seconds:.1f} s"),
-        ("a lone write: median and longest", milliseconds(calm)),
+        ("a lone write: median and longest", milliseconds(baseline)),
         ("the same during a snapshot", milliseconds(during)),
         ("a new keeper is ready after", f"{start_seconds:.1f} s"),
         ("writes resume after the primary is killed", f"{failover_seconds:.1f} s"),
@@ -92,8 +97,8 @@ def million(keys: int, *, rewrites: bool) -> None:
 def size(*, rewrites: bool) -> None:
     """Fill a Valkey with random bytes until it refuses them, and then kill its primary."""
     with cluster() as servers:
-        client: Any = redis.Redis.from_url(servers.behind_valkey("first"), socket_timeout=None)
-        standby: Any = redis.Redis.from_url(servers.behind_valkey("second"), socket_timeout=None)
+        client: Any = redis.Redis.from_url(servers.start_valkey("first"), socket_timeout=None)
+        standby: Any = redis.Redis.from_url(servers.start_valkey("second"), socket_timeout=None)
         keys, began = 0, time.monotonic()
         with suppress(redis.OutOfMemoryError):
             while True:
@@ -104,7 +109,7 @@ def size(*, rewrites: bool) -> None:
         servers.kill("first")
         failover_seconds = timed(wait_for, "a reply", lambda: succeeds(standby.dbsize))
         if standby.dbsize() != keys:
-            raise RivalError(f"{standby.dbsize():,} of {keys:,} keys are left.")
+            raise BenchmarkError(f"{standby.dbsize():,} of {keys:,} keys are left.")
     rows = [
         ("the first write is refused at", f"{megabytes:,.0f} MB"),
         ("loading them", f"{megabytes / seconds:.1f} MB a second"),
@@ -134,7 +139,7 @@ def failover_with(count: int) -> float:
         path = directory / "valkey.conf"
         path.touch(0o600)
         path.write_text("".join(f"user u{n} on >p{n} ~u{n}:* +@all\n" for n in range(count)))
-        *_, url = (servers.behind_valkey(name, "--valkey-config", str(path)) for name in "PQRS")
+        *_, url = (servers.start_valkey(name, "--valkey-config", str(path)) for name in "PQRS")
         client: Any = redis.Redis.from_url(url, username="u0", password="p0", socket_timeout=None)  # noqa: S106
         client.hset("u0:cart", mapping={"a": 1, "b": 2})
         servers.kill("P")
@@ -158,12 +163,12 @@ def writes_during_a_snapshot(
     return times, seconds
 
 
-def head_of(servers: Multipaxos) -> Head:
+def head_of(servers: Multipaxos) -> LogHead:
     """Return the stored head."""
-    key = Keys("default").head
-    while (text := servers.ask("A", "GET", key.decode())) is None:
+    key = StorageKeys("default").head
+    while (text := servers.try_command("A", "GET", key.decode())) is None:
         pass
-    return decode_head(text.encode(), key) or Head()
+    return decode_head(text.encode(), key) or LogHead()
 
 
 def succeeds(command: Any, *arguments: object) -> bool:

@@ -15,9 +15,9 @@ from spec.rules import NONE
 from typing_extensions import override
 
 from composable_paxos import ProposalID
-from multipaxos.instruments.example.picture import Row, drawn
-from multipaxos.instruments.invariants.quorums import QuorumsInUse, in_words
-from multipaxos.instruments.invariants.steps import Steps
+from multipaxos.instruments.example.run_diagram import Row, draw_diagram
+from multipaxos.instruments.invariants.quorums import QuorumTables, format_names
+from multipaxos.instruments.invariants.refinement import RefinementChecker
 
 UIDS = "ABC"
 NUMBERS = (ProposalID(2, "A"), ProposalID(3, "B"), ProposalID(4, "C"))
@@ -32,16 +32,16 @@ class RefusedError(Exception):
     """A rule does not allow the step."""
 
 
-class SmallWorld(Steps):
+class SmallWorld(RefinementChecker):
     """Three servers, the values x and y, and a few *numbers*. The rule *without* is off."""
 
     def __init__(self, numbers: tuple[ProposalID, ...], without: str) -> None:
-        quorums = QuorumsInUse(UIDS)
+        quorums = QuorumTables(UIDS)
         super().__init__(lambda _: quorums, lambda: 0)
         self.numbers, self.without = numbers, without
         self.members = [self.server(uid) for uid in UIDS]
         self.groups = [frozenset(g) for size in (2, 1) for g in combinations(self.members, size)]
-        self.values = [self.node(None, self.chain[0], value) for value in "xy"]
+        self.values = [self.find_or_add_child(None, self.chain[0], value) for value in "xy"]
         self.chain[0].promise_times = defaultdict(lambda: -inf)
         things = [*self.members, *self.values, self.founding]
         self._fields = [(vars(t), name) for t in things for name in CHANGING if hasattr(t, name)]
@@ -145,7 +145,7 @@ def counterexample(without: str = "") -> str:
         start = world.state()
         if run := shortest_run(world):
             world.go_to(start)
-            diagram = drawn(UIDS, list(_rows(world, run)))
+            diagram = draw_diagram(UIDS, list(_rows(world, run)))
             return f"This is the shortest run that chooses two values:\n\n{diagram}"
     return (
         f"Yet no run of {len(UIDS)} servers and {len(NUMBERS)} rounds chooses two values.\n"
@@ -183,4 +183,4 @@ def _rows(world: SmallWorld, run: list[Step]) -> Iterator[Row]:
 
 
 def _names(quorum: frozenset[Any]) -> str:
-    return in_words(sorted(s.uid for s in quorum))
+    return format_names(sorted(s.uid for s in quorum))

@@ -34,10 +34,10 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> Generator[None
     """Isolate ``join`` before any ``conftest.py``, or pytest-django, imports the program."""
     if _is_isolation_wanted(early_config):
         from multipaxos import ConfigError  # noqa: PLC0415 - see above
-        from multipaxos.joining.isolation import Isolation  # noqa: PLC0415
+        from multipaxos.joining.isolated_cluster import IsolatedTestCluster  # noqa: PLC0415
 
         try:
-            early_config.pluginmanager.register(_Emptying(Isolation().empty), _EMPTYING)
+            early_config.pluginmanager.register(_Emptying(IsolatedTestCluster().reset), _EMPTYING)
         except ConfigError as error:
             raise pytest.UsageError(f"--multipaxos-isolate: {error}") from None
     yield

@@ -32,7 +32,7 @@ settings.register_profile(
 )
 settings.load_profile("multipaxos")
 
-IN_MEMORY = "/dev/shm"  # noqa: S108 - pytest makes a private directory there
+RAM_DISK = "/dev/shm"  # noqa: S108 - pytest makes a private directory there
 """Where ``tmp_path`` is, unless TMPDIR is set: no test cuts the power, so none waits for a disk."""
 FREE_BYTES_MIN = 2 * 2**30
 OBJECTS_PER_COLLECTION = 1_000_000
@@ -45,7 +45,7 @@ def pytest_configure(config: pytest.Config) -> None:
     Undo what a shell may have handed on, here and for all processes that the tests start.
 
     A shell's background job ignores SIGINT and SIGQUIT, which the tests send. SIGHUP stays ignored
-    under ``nohup``, so a test that sends it uses :func:`tests.live.forked.hangup`.
+    under ``nohup``, so a test that sends it uses :func:`tests.live.fork_server.sighup_disposition`.
     Where Python may not keep what it compiled, each process compiles the whole project anew.
     """
     config.addinivalue_line(
@@ -64,17 +64,17 @@ def pytest_configure(config: pytest.Config) -> None:
     sys.dont_write_bytecode = False
     gc.set_threshold(OBJECTS_PER_COLLECTION)
     atexit.register(gc.freeze)  # pytest has just looked for garbage.
-    if "TMPDIR" not in os.environ and _has_room(IN_MEMORY):
-        os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", IN_MEMORY)
+    if "TMPDIR" not in os.environ and _is_usable_temp_root(RAM_DISK):
+        os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", RAM_DISK)
 
 
-def _has_room(directory: str) -> bool:
+def _is_usable_temp_root(directory: str) -> bool:
     """Tell whether the tests can keep their files in *directory*, and run programs from there."""
     if not os.access(directory, os.W_OK):
         return False
-    system = os.statvfs(directory)
-    may_execute = not system.f_flag & getattr(os, "ST_NOEXEC", 0)
-    return may_execute and system.f_bavail * system.f_frsize >= FREE_BYTES_MIN
+    stats = os.statvfs(directory)
+    may_execute = not stats.f_flag & getattr(os, "ST_NOEXEC", 0)
+    return may_execute and stats.f_bavail * stats.f_frsize >= FREE_BYTES_MIN
 
 
 @pytest.hookimpl(wrapper=True)
@@ -127,16 +127,16 @@ def pytest_fixture_setup(request: pytest.FixtureRequest) -> Generator[None, obje
 @pytest.hookimpl(wrapper=True)
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, object, object]:
     """Trace each test, unless it is marked ``uncounted``."""
-    is_counted = pyfuncitem.get_closest_marker("uncounted") is None
-    with _tracing(pyfuncitem.config.stash[TRACER] if is_counted else None):
+    is_traced = pyfuncitem.get_closest_marker("uncounted") is None
+    with _tracing(pyfuncitem.config.stash[TRACER] if is_traced else None):
         return (yield)
 
 
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:
     """Note why a test was skipped, one line each, where `make test` gathers that."""
-    notes = os.environ.get("SKIPPED_TESTS")
-    if notes and report.skipped and isinstance(report.longrepr, tuple):
-        with Path(notes).open("a", encoding="utf-8") as file:
+    skip_log = os.environ.get("SKIPPED_TESTS")
+    if skip_log and report.skipped and isinstance(report.longrepr, tuple):
+        with Path(skip_log).open("a", encoding="utf-8") as file:
             file.write(" ".join(report.longrepr[2].split()) + "\n")
 
 
@@ -169,12 +169,12 @@ def _separate_streams() -> Iterator[None]:
 @pytest.fixture(autouse=True)
 def internal_errors() -> Iterator[list[Exception]]:
     """Fail a test in which an exception was contained, unless it takes that out of the list."""
-    contained: list[Exception] = []
-    observers.append(contained.append)
-    yield contained
-    observers.remove(contained.append)
-    if contained:
-        raise AssertionError("an exception was contained, which hides a bug") from contained[0]
+    suppressed: list[Exception] = []
+    observers.append(suppressed.append)
+    yield suppressed
+    observers.remove(suppressed.append)
+    if suppressed:
+        raise AssertionError("an exception was contained, which hides a bug") from suppressed[0]
 
 
 @pytest.fixture
@@ -183,4 +183,4 @@ def search_gives_up(monkeypatch: pytest.MonkeyPatch) -> None:
     search = "multipaxos.instruments.invariants.linearizability.search"
     monkeypatch.setattr(f"{search}.TRIES_MAX", 1)
     # The order of the links explains what a correct cluster does without any search.
-    monkeypatch.setattr(f"{search}.links_explain", lambda *_: False)
+    monkeypatch.setattr(f"{search}.is_linearizable_in_link_order", lambda *_: False)

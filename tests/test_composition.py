@@ -7,51 +7,54 @@ from multipaxos.chain.strategy import Strategy
 from multipaxos.composition import (
     INDISPENSABLE,
     MASTER_ONLY,
-    NEEDLESS_IN_EXPLORATION,
-    ON_REQUEST,
+    NOT_EXPLORED,
+    OPT_IN,
     SHORTCUTS,
     STRATEGIES,
     UnknownStrategyError,
+    check_strategies_start,
     compose,
-    describe,
-    names_in,
-    needs_of,
+    dependencies_of,
+    describe_strategies,
     strategy_names,
-    try_out,
+    strategy_names_in,
 )
 
-USUAL = tuple(name for name in STRATEGIES if name not in ON_REQUEST)
-OWN = "tests.strategies.own"
+DEFAULT_STRATEGIES = tuple(name for name in STRATEGIES if name not in OPT_IN)
+CUSTOM_MODULE = "tests.strategies.own"
 
 
 def test_a_server_with_mastership_has_all_strategies() -> None:
     """Outermost first: the order in which they are woven."""
-    assert strategy_names(master=True) == USUAL
+    assert strategy_names(master=True) == DEFAULT_STRATEGIES
 
 
-def test_a_server_without_mastership_neither_seeks_nor_uses_it() -> None:
+def test_a_server_without_mastership_lacks_only_the_master_strategies() -> None:
     """It respects the leases of others all the same."""
     names = strategy_names(master=False)
 
-    assert set(USUAL) - set(names) == set(MASTER_ONLY) - set(ON_REQUEST)
+    assert set(DEFAULT_STRATEGIES) - set(names) == set(MASTER_ONLY) - set(OPT_IN)
     assert "lease" in names
 
 
-@pytest.mark.parametrize("name", sorted(set(USUAL) - {*INDISPENSABLE, "courtesy"}))
+@pytest.mark.parametrize("name", sorted(set(DEFAULT_STRATEGIES) - {*INDISPENSABLE, "courtesy"}))
 def test_most_strategies_can_be_left_out(name: str) -> None:
     """Those that need one go with it."""
     names = strategy_names(master=True, without=(name,))
 
-    assert set(USUAL) - set(names) == {name, *(n for n in USUAL if name in needs_of(n))}
+    assert set(DEFAULT_STRATEGIES) - set(names) == {
+        name,
+        *(n for n in DEFAULT_STRATEGIES if name in dependencies_of(n)),
+    }
     compose(names)
 
 
-def test_a_strategy_of_ones_own_turns_pipelining_off_unless_that_is_asked_for() -> None:
+def test_a_custom_strategy_disables_pipelining_unless_it_is_requested() -> None:
     """It may count on seeing every Accept, as it did before there were early votes."""
-    own = f"{OWN}:Favourite"
+    custom = f"{CUSTOM_MODULE}:Favourite"
 
-    assert "pipelining" not in strategy_names(master=True, extra=(own,))
-    assert "pipelining" in strategy_names(master=True, extra=(own, "pipelining"))
+    assert "pipelining" not in strategy_names(master=True, extra=(custom,))
+    assert "pipelining" in strategy_names(master=True, extra=(custom, "pipelining"))
     assert "pipelining" in strategy_names(master=True, extra=("thrifty",))
 
 
@@ -63,35 +66,35 @@ def test_a_strategy_needed_for_safety_cannot_be_left_out(name: str) -> None:
 
     cause, _, others = str(caught.value).partition("; these can: ")
     assert cause == f"'{name}' cannot be left out"
-    assert set(others.split(", ")) == set(USUAL) - {"rejoin", "lease"}
+    assert set(others.split(", ")) == set(DEFAULT_STRATEGIES) - {"rejoin", "lease"}
 
 
-PLAIN = ("expiry", "strangers", "rejoin", "forwarding", "lease", "sync", "resolution")
+TEXTBOOK_STRATEGIES = ("expiry", "strangers", "rejoin", "forwarding", "lease", "sync", "resolution")
 
 
-def test_a_plain_server_has_the_textbook_and_what_safety_needs() -> None:
+def test_a_server_without_optimizations_has_only_the_textbook_strategies() -> None:
     """Nothing of what makes others quick is in its class, not even as a base."""
     names = strategy_names(master=False, without=(SHORTCUTS,))
 
-    assert names == PLAIN
+    assert names == TEXTBOOK_STRATEGIES
     assert strategy_names(master=True, without=(SHORTCUTS,)) == (
-        *PLAIN[:3],
+        *TEXTBOOK_STRATEGIES[:3],
         "reads",
         "master",
-        *PLAIN[3:],
+        *TEXTBOOK_STRATEGIES[3:],
     )
     assert strategy_names(master=False, without=(SHORTCUTS,), extra=("replay",)) == (
-        *PLAIN[:5],
+        *TEXTBOOK_STRATEGIES[:5],
         "replay",
-        *PLAIN[5:],
+        *TEXTBOOK_STRATEGIES[5:],
     )
     assert not [layer for layer in compose(names).__mro__ if "speed" in layer.__module__]
 
 
-def test_the_usual_and_the_explored_strategies_are_these() -> None:
+def test_the_opt_in_and_not_model_checked_strategies_are_pinned() -> None:
     """A change here gives users other servers, or the explorer other models."""
-    assert set(ON_REQUEST) == {"fixed-order", "flexible-quorums", "thrifty"}
-    assert set(NEEDLESS_IN_EXPLORATION) == {
+    assert set(OPT_IN) == {"fixed-order", "flexible-quorums", "thrifty"}
+    assert set(NOT_EXPLORED) == {
         *("recovery", "upgrade", "expiry", "comparison", "strangers", "replay", "parts"),
         *("express", "courtesy", "heartbeats", "pipelining"),
     }
@@ -103,23 +106,23 @@ def test_an_unknown_strategy_cannot_be_left_out() -> None:
         strategy_names(master=False, without=("synk",))
 
 
-def test_strategies_are_woven_in_one_order() -> None:
+def test_strategies_are_composed_in_a_fixed_order() -> None:
     """However they are named, the outermost stays outermost, and the passive base is last."""
-    woven = compose(tuple(reversed(STRATEGIES)))
+    composed = compose(tuple(reversed(STRATEGIES)))
 
-    layers = [layer for layer in woven.__mro__ if layer in STRATEGIES.values()]
+    layers = [layer for layer in composed.__mro__ if layer in STRATEGIES.values()]
     assert layers == list(STRATEGIES.values())
-    assert issubclass(woven, BaseReplicatedValue)
+    assert issubclass(composed, BaseReplicatedValue)
 
 
-def test_nothing_woven_is_the_passive_base() -> None:
+def test_composing_no_strategies_gives_the_base_class() -> None:
     """Without strategies a server answers, and starts nothing."""
-    woven = compose(())
+    composed = compose(())
 
-    assert [layer for layer in woven.__mro__ if layer in STRATEGIES.values()] == []
+    assert [layer for layer in composed.__mro__ if layer in STRATEGIES.values()] == []
 
 
-def test_an_unknown_strategy_is_refused_with_the_list_of_those_there_are() -> None:
+def test_an_unknown_strategy_is_refused_with_a_list_of_valid_names() -> None:
     """The message helps to find the right name."""
     with pytest.raises(UnknownStrategyError) as caught:
         compose(("resolution", "batch"))
@@ -130,9 +133,9 @@ def test_an_unknown_strategy_is_refused_with_the_list_of_those_there_are() -> No
     )
 
 
-def test_a_stack_is_described_one_strategy_a_line() -> None:
+def test_a_composed_class_is_described_with_one_line_per_strategy() -> None:
     """Outermost first, each with the first line of its documentation."""
-    lines = describe(compose(("resolution", "rejoin"))).splitlines()
+    lines = describe_strategies(compose(("resolution", "rejoin"))).splitlines()
 
     assert lines[0].split(maxsplit=1) == [
         "Rejoining",
@@ -143,13 +146,13 @@ def test_a_stack_is_described_one_strategy_a_line() -> None:
     assert len(lines) == 3
 
 
-def test_a_layer_without_documentation_is_passed_over() -> None:
+def test_a_class_without_a_docstring_is_left_out_of_the_description() -> None:
     """It has nothing to say: a strategy of one's own over a woven class stands by itself."""
 
     class Mine(compose(("sync",))):  # type: ignore[misc]
         """Does what I want."""
 
-    lines = describe(Mine).splitlines()
+    lines = describe_strategies(Mine).splitlines()
 
     assert [line.split()[0] for line in lines] == [
         "Mine",
@@ -161,7 +164,7 @@ def test_a_layer_without_documentation_is_passed_over() -> None:
 # --------------------------------------------------------------------------- what somebody asks for
 
 
-def test_a_strategy_may_be_added_in_its_place() -> None:
+def test_an_added_strategy_takes_its_position_in_the_fixed_order() -> None:
     """One that is there only on request, and one that is usual with masters."""
     names = strategy_names(master=False, extra=("thrifty", "batching"))
 
@@ -176,22 +179,22 @@ def test_an_added_strategy_brings_its_dependencies(monkeypatch: pytest.MonkeyPat
     assert "reads" in strategy_names(master=False, extra=("thrifty",))
 
 
-def test_a_strategy_of_somebody_s_own_comes_outermost() -> None:
+def test_a_custom_strategy_is_outermost_by_default() -> None:
     """In the order in which they were named; unless one says where it goes."""
-    extra = (f"{OWN}:Within", f"{OWN}:Unhurried", f"{OWN}:Favourite")
+    extra = (f"{CUSTOM_MODULE}:Within", f"{CUSTOM_MODULE}:Unhurried", f"{CUSTOM_MODULE}:Favourite")
 
     names = strategy_names(master=False, extra=extra)
 
     assert names[:2] == extra[1:]
     assert names[names.index("resolution") + 1] == extra[0]
-    assert names_in(compose(names)) == names
+    assert strategy_names_in(compose(names)) == names
 
 
-def test_one_that_extends_a_strategy_of_ours_takes_its_place() -> None:
+def test_a_subclass_of_a_built_in_strategy_comes_directly_before_it() -> None:
     """Both are layers of the class; what the other says of itself does not hold for it."""
-    names = strategy_names(master=False, extra=(f"{OWN}:Backwards",))
+    names = strategy_names(master=False, extra=(f"{CUSTOM_MODULE}:Backwards",))
 
-    assert names_in(compose(names)) == (names[0], "fixed-order", *names[1:])
+    assert strategy_names_in(compose(names)) == (names[0], "fixed-order", *names[1:])
 
 
 @pytest.mark.parametrize(
@@ -201,27 +204,31 @@ def test_one_that_extends_a_strategy_of_ours_takes_its_place() -> None:
         ("luck:", (), "there is no strategy 'luck:'"),
         ("there.is.no:Such", (), "cannot import there.is.no: No module named 'there'"),
         ("last.py:Last", (), "last.py:Last names a file: write the module, last:Last"),
-        (f"{OWN}:Such", (), f"module {OWN} has no class Such"),
+        (f"{CUSTOM_MODULE}:Such", (), f"module {CUSTOM_MODULE} has no class Such"),
         (
-            f"{OWN}:LATER",
+            f"{CUSTOM_MODULE}:LATER",
             (),
             "is not a strategy, because it is not a subclass of multipaxos.chain.replicated_value",
         ),
-        (f"{OWN}:BaseReplicatedValue", (), "is not a strategy"),
-        (f"{OWN}:Nameless", (), "must be a multipaxos.chain.strategy.Strategy whose 'inside'"),
-        (f"{OWN}:Silent", (), "has no docstring: its first line tells what"),
-        (f"{OWN}:Lost", (), "inside='luck'"),
+        (f"{CUSTOM_MODULE}:BaseReplicatedValue", (), "is not a strategy"),
         (
-            f"{OWN}:Misspelt",
+            f"{CUSTOM_MODULE}:Nameless",
+            (),
+            "must be a multipaxos.chain.strategy.Strategy whose 'inside'",
+        ),
+        (f"{CUSTOM_MODULE}:Silent", (), "has no docstring: its first line tells what"),
+        (f"{CUSTOM_MODULE}:Lost", (), "inside='luck'"),
+        (
+            f"{CUSTOM_MODULE}:Misspelt",
             (),
             "has a method 'tell_accepted', which is not a hook; did you mean 'tell_a",
         ),
         (
-            f"{OWN}:Strange",
+            f"{CUSTOM_MODULE}:Strange",
             (),
             "has a method 'luck', which is not a hook. Helper methods must begin",
         ),
-        (f"{OWN}:MisspeltTimer", (), "for a timer 'elction'; did you mean 'election'?"),
+        (f"{CUSTOM_MODULE}:MisspeltTimer", (), "for a timer 'elction'; did you mean 'election'?"),
         ("reads", ("reads",), "'reads' cannot be both asked for and left out"),
         ("fixed-order", ("forwarding",), "'fixed-order' needs 'forwarding', which is left out"),
         ("reads", ("thrifty",), "'thrifty' is already off by default"),
@@ -240,14 +247,14 @@ def test_an_impossible_composition_is_refused(
 def test_strategies_that_exclude_each_other_are_refused() -> None:
     """One cannot go inside of its own parent class."""
     with pytest.raises(UnknownStrategyError, match="these strategies do not go together"):
-        compose(["fixed-order", f"{OWN}:Inverted"])
+        compose(["fixed-order", f"{CUSTOM_MODULE}:Inverted"])
 
 
-def test_a_strategy_with_which_no_server_starts_is_found_out() -> None:
+def test_a_strategy_that_breaks_startup_is_detected_in_advance() -> None:
     """Before a server is started with it; the right ones pass."""
-    try_out(strategy_names(master=True, extra=(f"{OWN}:Favourite",)))
+    check_strategies_start(strategy_names(master=True, extra=(f"{CUSTOM_MODULE}:Favourite",)))
 
     with pytest.raises(UnknownStrategyError, match=r"no server can be made .* TypeError: "):
-        try_out(strategy_names(master=True, extra=(f"{OWN}:Broken",)))
+        check_strategies_start(strategy_names(master=True, extra=(f"{CUSTOM_MODULE}:Broken",)))
     with pytest.raises(UnknownStrategyError, match="there is no strategy 'luck'"):
-        try_out(("luck",))
+        check_strategies_start(("luck",))

@@ -11,7 +11,7 @@ from multipaxos.system.files import atomic_file, make_directory
 
 
 @pytest.mark.parametrize("replaces", [False, True])
-def test_the_content_is_synced_before_the_name(tmp_path, monkeypatch, replaces):
+def test_a_file_is_synced_before_its_directory_entry(tmp_path, monkeypatch, replaces):
     """The name of a new directory is synced too."""
     path, synced = tmp_path / "new/file", []
     monkeypatch.setattr(files, "sync_file", lambda it: synced.append((os.fstat(it), path.exists())))
@@ -21,8 +21,8 @@ def test_the_content_is_synced_before_the_name(tmp_path, monkeypatch, replaces):
         file.write(b"whole")
 
     order = [(tmp_path, False), (path, False), (path.parent, True)]
-    assert [(it.st_ino, is_named) for it, is_named in synced] == [
-        (it.stat().st_ino, is_named) for it, is_named in order
+    assert [(it.st_ino, file_exists) for it, file_exists in synced] == [
+        (it.stat().st_ino, file_exists) for it, file_exists in order
     ]
     assert (synced[1][0].st_size, path.stat().st_mode & 0o777) == (5, 0o600)
 
@@ -41,14 +41,14 @@ def test_a_failed_write_leaves_only_the_old_file(tmp_path, monkeypatch, has_link
     with pytest.raises(FileExistsError), atomic_file(path, replaces=False) as file:
         file.write(b"new")
 
-    assert [each.read_bytes() for each in tmp_path.iterdir()] == [b"old"]
+    assert [entry.read_bytes() for entry in tmp_path.iterdir()] == [b"old"]
 
 
-def test_no_other_module_puts_a_file_in_place():
+def test_no_other_module_implements_atomic_file_replacement():
     """The state file stays open, and goes through a file system that the simulator replaces."""
     source = Path(files.__file__).parents[1]
     call = re.compile(r"(?<!\")os\.(replace|link)\b|hardlink_to|\.replace\((path|new|target)\)")
 
-    found = {path.name for path in source.rglob("*.py") if call.search(path.read_text("utf-8"))}
+    modules = {path.name for path in source.rglob("*.py") if call.search(path.read_text("utf-8"))}
 
-    assert found == {"files.py", "file_system.py"}
+    assert modules == {"files.py", "file_system.py"}

@@ -6,9 +6,9 @@ import pytest
 from typing_extensions import override
 
 from multipaxos import machines
-from multipaxos.machines import UnknownMachineError, find_machine, finding
+from multipaxos.machines import UnknownMachineError, find_machine, loader
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution.pipelined import inner
+from multipaxos.machines.execution.pipelined import unwrap_machine
 from multipaxos.machines.guard import GuardedMachine
 from multipaxos.machines.pipelines import pack
 from multipaxos.machines.register import Register
@@ -34,13 +34,13 @@ class Unfinished(StateMachine):
     """One that says neither its kind nor what it does."""
 
 
-def test_the_built_in_kinds_have_names() -> None:
+def test_built_in_machines_are_found_by_name() -> None:
     """A register and a dictionary."""
-    assert isinstance(inner(find_machine("register")), Register)
-    assert isinstance(inner(find_machine("dictionary")), Dictionary)
+    assert isinstance(unwrap_machine(find_machine("register")), Register)
+    assert isinstance(unwrap_machine(find_machine("dictionary")), Dictionary)
 
 
-def test_every_machine_does_pipelines_too() -> None:
+def test_every_machine_supports_pipelines() -> None:
     """What clients send together goes through the chain as one, whatever the state is."""
     for name, command, result in (
         ("register", ("SET", "x"), True),
@@ -52,12 +52,12 @@ def test_every_machine_does_pipelines_too() -> None:
         assert results == (result,)
 
 
-def test_a_class_of_ones_own_is_imported() -> None:
+def test_a_custom_machine_is_imported_by_name() -> None:
     """By its module and its name."""
-    found = inner(find_machine(f"{__name__}:Mine"))
+    guarded = unwrap_machine(find_machine(f"{__name__}:Mine"))
 
-    assert isinstance(found, GuardedMachine)
-    assert type(found.machine).__name__ == "Mine"
+    assert isinstance(guarded, GuardedMachine)
+    assert type(guarded.machine).__name__ == "Mine"
 
 
 @pytest.mark.parametrize(
@@ -73,7 +73,7 @@ def test_a_class_of_ones_own_is_imported() -> None:
         ("json:loads", "json:loads is not a subclass"),
     ],
 )
-def test_another_name_is_refused(name: str, sentence: str) -> None:
+def test_an_invalid_machine_name_is_refused(name: str, sentence: str) -> None:
     """It says what is there instead."""
     with pytest.raises(UnknownMachineError, match=sentence):
         find_machine(name)
@@ -93,7 +93,7 @@ class Ill(Mine):
         return {1, 2}
 
 
-def test_a_class_that_makes_no_machine_is_refused() -> None:
+def test_a_machine_with_an_unserializable_initial_state_is_refused() -> None:
     """Before a server begins a chain with it."""
     with pytest.raises(
         UnknownMachineError, match="Ill is not a valid state machine: the first state"
@@ -113,7 +113,7 @@ def test_a_class_that_makes_no_machine_is_refused() -> None:
         ("forms", {"get": CommandForm(usage="get")}, "written in capitals, not 'get'"),
     ],
 )
-def test_a_class_that_cannot_work_is_refused(
+def test_a_machine_with_invalid_class_attributes_is_refused(
     name: str, value: object, sentence: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Before a server begins a chain that no server could keep."""
@@ -123,8 +123,8 @@ def test_a_class_that_cannot_work_is_refused(
         find_machine(f"{__name__}:Mine")
 
 
-def test_the_package_loads_only_its_own_names() -> None:
+def test_the_package_s_lazy_import_refuses_unknown_names() -> None:
     """It does so on first use."""
-    assert machines.find_machine is finding.find_machine
+    assert machines.find_machine is loader.find_machine
     with pytest.raises(AttributeError, match="no attribute 'nonsense'"):
         machines.nonsense  # noqa: B018 - to ask for it is the test

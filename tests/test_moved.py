@@ -15,7 +15,7 @@ OLD_NAMES = {
     "multipaxos.exploration.model": "multipaxos.instruments.exploration.model",
     "multipaxos.invariants.linearizability": "multipaxos.instruments.invariants.linearizability",
     "multipaxos.lab": "multipaxos.instruments.lab",
-    "multipaxos.runtime.client_port.intake": "multipaxos.front_end.intake",
+    "multipaxos.runtime.client_port.intake": "multipaxos.front_end.request_input",
     "multipaxos.runtime.messenger.udp": "multipaxos.runtime.peers.frames",
     "multipaxos.simulation.cluster": "multipaxos.instruments.simulation.cluster",
     "multipaxos.simulation.scenario": "multipaxos.instruments.simulation.scenario",
@@ -36,7 +36,7 @@ def test_an_old_name_is_the_very_same_module(old: str) -> None:
 
 
 @pytest.mark.parametrize("old", MOVED)
-def test_each_old_name_leads_somewhere(old: str) -> None:
+def test_each_old_module_name_can_be_imported(old: str) -> None:
     """No entry of the table names a module that is gone."""
     assert import_module(f"multipaxos.{old}") is import_module(f"multipaxos.{MOVED[old]}")
 
@@ -60,7 +60,7 @@ def test_the_limits_of_modules_that_were_merged_are_found(name: str, value: floa
 
 
 @pytest.mark.parametrize("name", ["multipaxos.labyrinth", "multipaxos.chain.ledger", "lab", "os"])
-def test_all_others_are_left_alone(name: str) -> None:
+def test_names_that_never_moved_are_not_redirected(name: str) -> None:
     """A name that merely begins like an old one is none."""
     assert new_name(name) is None
 

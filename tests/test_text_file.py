@@ -11,14 +11,14 @@ from pathlib import Path
 import pytest
 
 from multipaxos import text_file
-from multipaxos.cli.parameters import FilePath
+from multipaxos.cli.framework.parameters import FilePath
 from multipaxos.configuration.config import load_config
 from multipaxos.configuration.tls_files import TlsFiles
 from multipaxos.text_file import STANDARD_INPUT, TextFileError, read_lines, read_text, user_path
 
 TEXT = "# größer 値\npropose A x\n"
 
-SAVED: dict[str, Callable[[str], bytes]] = {
+ENCODERS: dict[str, Callable[[str], bytes]] = {
     "as it is": str.encode,
     "with a byte-order mark": lambda text: text.encode("utf-8-sig"),
     "in UTF-16": lambda text: text.encode("utf-16"),
@@ -36,26 +36,26 @@ SAVED: dict[str, Callable[[str], bytes]] = {
 }
 
 
-@pytest.mark.parametrize("how", SAVED)
-def test_however_it_is_saved_the_text_is_the_same(tmp_path: Path, how: str) -> None:
+@pytest.mark.parametrize("how", ENCODERS)
+def test_text_is_read_in_any_encoding_line_ending_or_compression(tmp_path: Path, how: str) -> None:
     """Editors, Windows and archives have their own ways."""
     path = tmp_path / "script"
-    path.write_bytes(SAVED[how](TEXT))
+    path.write_bytes(ENCODERS[how](TEXT))
 
     assert read_text(path) == TEXT
     assert list(read_lines(path)) == TEXT.splitlines(keepends=True)
 
 
-@pytest.mark.parametrize("how", SAVED)
+@pytest.mark.parametrize("how", ENCODERS)
 def test_standard_input_is_read_alike_and_stays_open(
     monkeypatch: pytest.MonkeyPatch, how: str
 ) -> None:
     """It is named by a dash."""
-    given = io.TextIOWrapper(io.BufferedReader(io.BytesIO(SAVED[how](TEXT))))
-    monkeypatch.setattr(sys, "stdin", given)
+    stdin = io.TextIOWrapper(io.BufferedReader(io.BytesIO(ENCODERS[how](TEXT))))
+    monkeypatch.setattr(sys, "stdin", stdin)
 
     assert read_text(STANDARD_INPUT) == TEXT
-    assert not given.closed
+    assert not stdin.closed
 
 
 def test_a_closed_standard_input_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -92,7 +92,7 @@ def test_a_file_that_is_not_text_is_refused(tmp_path: Path, content: bytes, sent
         read_text(path)
 
 
-def test_of_a_file_without_an_end_no_more_is_read_than_may_be() -> None:
+def test_reading_an_endless_file_stops_at_the_limit() -> None:
     """Such as a device."""
     with pytest.raises(TextFileError, match="it has more than 1,000 characters"):
         read_text(Path("/dev/zero"), length_max=1000)
@@ -102,7 +102,7 @@ def test_a_small_file_does_not_unpack_to_a_huge_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A thousandth of a limit, compressed, may hold more than it allows."""
-    monkeypatch.setattr(text_file, "UNPACKED_MAX", 100_000)
+    monkeypatch.setattr(text_file, "DECOMPRESSED_CHARACTERS_MAX", 100_000)
     path = tmp_path / "bomb"
     path.write_bytes(gzip.compress(b"x\n" * 50_001))
 
@@ -110,7 +110,7 @@ def test_a_small_file_does_not_unpack_to_a_huge_one(
         read_text(path)
 
 
-def test_a_file_that_is_not_there_is_an_error_of_the_system(tmp_path: Path) -> None:
+def test_a_missing_file_raises_file_not_found(tmp_path: Path) -> None:
     """It knows the reason."""
     with pytest.raises(FileNotFoundError):
         read_text(tmp_path / "none")

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-HANGING = """
+HANGING_TESTS = """
 import threading, time_machine, pytest
 
 wait = threading.Event().wait
@@ -31,10 +31,10 @@ def test_next():
 @pytest.mark.slow
 def test_a_test_that_hangs_is_named_and_the_run_goes_on(tmp_path: Path) -> None:
     """Even if it has frozen the time, and hangs again as it cleans up and in its teardown."""
-    (tmp_path / "test_hanging.py").write_text(HANGING)
+    (tmp_path / "test_hanging.py").write_text(HANGING_TESTS)
     (tmp_path / "pytest.ini").write_text("[pytest]\ntime_limit = 0.3")
 
-    done = subprocess.run(
+    process = subprocess.run(
         [sys.executable, "-m", "pytest", "-p", "time_limit", "--verbose"],
         cwd=tmp_path,
         env={"PYTHONPATH": str(Path(__file__).parent), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
@@ -43,6 +43,6 @@ def test_a_test_that_hangs_is_named_and_the_run_goes_on(tmp_path: Path) -> None:
         check=False,
     )
 
-    assert done.returncode == 1
-    assert "test_hanging.py::test_stuck did not end within 0.3 s." in done.stdout
-    assert "::test_next" in done.stdout
+    assert process.returncode == 1
+    assert "test_hanging.py::test_stuck did not end within 0.3 s." in process.stdout
+    assert "::test_next" in process.stdout

@@ -29,14 +29,14 @@ from multipaxos.cli.lock import lock as lock_command
 from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import (
     ServerProcess,
-    end_all,
     loopback_servers,
+    terminate_all,
     write_config,
 )
 from multipaxos.recipes import Lock
-from multipaxos.recipes.periods import PERIOD, Period
+from multipaxos.recipes.locking.once_per_period import PERIOD_KEY_INFIX, PeriodReservation
 
-FORMS = ("command", "python")
+JOB_KINDS = ("command", "python")
 HOSTS = 3
 LEASE_SECONDS = 2.0
 PAUSE_SECONDS = 3.0
@@ -58,20 +58,22 @@ wait
 FORKS = multiprocessing.get_context("fork")
 
 
-def start(form: str, name: str, store: Value) -> None:
+def start(job_kind: str, name: str, store: Value) -> None:
     """Be one start of the job; what it says goes to a file."""
     os.dup2(os.open(f"{name}.said", os.O_WRONLY | os.O_CREAT), sys.stderr.fileno())
-    bid = Period.__init__
+    original_init = PeriodReservation.__init__
 
-    def noting_period(period: Period, *arguments: Any) -> None:
-        bid(period, *arguments)  # The library reads the clock, so only it knows the period.
-        Path(f"{name}.period").write_text(period.key.partition(PERIOD)[2])
+    def record_period(period: PeriodReservation, *arguments: Any) -> None:
+        original_init(
+            period, *arguments
+        )  # The library reads the clock, so only it knows the period.
+        Path(f"{name}.period").write_text(period.key.partition(PERIOD_KEY_INFIX)[2])
 
-    Period.__init__ = noting_period  # type: ignore[method-assign, assignment]
-    if form == "command":
+    PeriodReservation.__init__ = record_period  # type: ignore[method-assign, assignment]
+    if job_kind == "command":
         options = ["--config=cluster.toml", "--period=1", f"--lease={LEASE_SECONDS}", "--timeout=5"]
-        lock_command([form, *options, f"--name={name}", "--", "setsid", "sh", "-c", JOB, name])
-    lock = Lock(store, key=form, name=name, lease_seconds=LEASE_SECONDS)
+        lock_command([job_kind, *options, f"--name={name}", "--", "setsid", "sh", "-c", JOB, name])
+    lock = Lock(store, key=job_kind, name=name, lease_seconds=LEASE_SECONDS)
 
     def job(token: int) -> None:
         for step in range(STEPS_MAX):
@@ -84,7 +86,7 @@ def start(form: str, name: str, store: Value) -> None:
     lock.run_once(job, period_seconds=1)
 
 
-def steps_in(journal: Path) -> list[list[str]]:
+def read_steps(journal: Path) -> list[list[str]]:
     """Return the name, the token and the process of each step in *journal*."""
     return [line.split() for line in journal.read_text().splitlines()]
 
@@ -115,17 +117,17 @@ class Cron:
             now = time.time()
             if int(now) > second and count < self.seconds:
                 second, count = int(now), count + 1
-                for form, host in product(FORMS, range(HOSTS)):
-                    name = f"{form}-{second}-{host}"
-                    self.starts[name] = FORKS.Process(target=start, args=(form, name, store))
+                for job_kind, host in product(JOB_KINDS, range(HOSTS)):
+                    name = f"{job_kind}-{second}-{host}"
+                    self.starts[name] = FORKS.Process(target=start, args=(job_kind, name, store))
                     self.starts[name].start()
-            self._tidy(now)
-            if now > fault_at and count < self.seconds and self._hit(*fault):
+            self._reap_and_resume(now)
+            if now > fault_at and count < self.seconds and self._inject_fault(*fault):
                 fault, fault_at = next(plan), now + self.gap_seconds * self.random.uniform(0.5, 1.5)
             time.sleep(0.02)
         Path("cron.json").write_text(json.dumps([self.codes, self.faults]))
 
-    def _tidy(self, now: float) -> None:
+    def _reap_and_resume(self, now: float) -> None:
         for name, process in list(self.starts.items()):
             if process.exitcode is not None:
                 self.codes[name] = self.starts.pop(name).exitcode
@@ -133,7 +135,7 @@ class Cron:
             with suppress(ProcessLookupError):
                 os.kill(self.paused.pop(0)[1], signal.SIGCONT)
 
-    def _hit(self, number: signal.Signals, victim: str) -> bool:
+    def _inject_fault(self, number: signal.Signals, victim: str) -> bool:
         """Send the signal *number* to such a *victim*; return whether there is one now."""
         if victim == "starting process":
             names = [name for name in self.starts if f"-{int(time.time())}-" in name]
@@ -143,8 +145,8 @@ class Cron:
             journal = Path("python.journal" if victim == "python holder" else "command.journal")
             if time.time() - journal.stat().st_mtime > STEP_SECONDS or not journal.stat().st_size:
                 return False
-            name, _, its_pid = steps_in(journal)[-1]
-            pid = -int(its_pid) if victim == "command" else None  # With its children.
+            name, _, job_pid = read_steps(journal)[-1]
+            pid = -int(job_pid) if victim == "command" else None  # With its children.
         if name not in self.starts or Path(f"{name}.hit").exists():
             return False
         pid = pid or self.starts[name].pid
@@ -171,38 +173,38 @@ class Verdict:
     skipped_in_silence: list[int]
 
 
-def judge(folder: Path, form: str, codes: dict[str, int]) -> Verdict:
-    """Judge the job *form*, given the exit code of each start."""
-    steps = steps_in(folder / f"{form}.journal")
+def check_journal(folder: Path, job_kind: str, codes: dict[str, int]) -> Verdict:
+    """Judge the job *job_kind*, given the exit code of each start."""
+    steps = read_steps(folder / f"{job_kind}.journal")
     runs = [run for run, _ in groupby((name, int(token)) for name, token, _ in steps)]
-    due = {name: int(name.split("-")[1]) for name in codes if name.startswith(form)}
-    files = folder.glob(f"{form}-*.period")
-    asked = {path.stem: int(text) for path in files if (text := path.read_text())}
-    ran = Counter(asked[name] for name in dict(runs))
-    aloud = {
-        asked.get(name, due[name])
+    due = {name: int(name.split("-")[1]) for name in codes if name.startswith(job_kind)}
+    files = folder.glob(f"{job_kind}-*.period")
+    requested = {path.stem: int(text) for path in files if (text := path.read_text())}
+    ran = Counter(requested[name] for name in dict(runs))
+    reported = {
+        requested.get(name, due[name])
         for name in due
         if codes[name] == -signal.SIGKILL or (folder / f"{name}.said").read_text()
     }
-    skipped = {*due.values(), *asked.values()} - ran.keys()
+    skipped = {*due.values(), *requested.values()} - ran.keys()
     return Verdict(
         ran=len(ran),
-        skipped_aloud=len(skipped & aloud),
-        started_late=len(skipped - aloud - {*asked.values()}),
+        skipped_aloud=len(skipped & reported),
+        started_late=len(skipped - reported - {*requested.values()}),
         twice=[period for period, count in ran.items() if count > 1],
         overlaps=[f"{b} after {a}" for a, b in pairwise(runs) if b[1] <= a[1]],
-        skipped_in_silence=sorted((skipped - aloud) & {*asked.values()}),
+        skipped_in_silence=sorted((skipped - reported) & {*requested.values()}),
     )
 
 
-def trial(
+def run_with_faults(
     folder: Path, *, seconds: int, gap_seconds: float, seed: int
 ) -> tuple[dict[str, Verdict], Counter[str]]:
     """Run the trial in *folder*; return the verdict on each job, and the faults."""
     config = Config(cluster="jobs", servers=loopback_servers("ABC"))
     write_config(folder / "cluster.toml", config)
-    for form in FORMS:
-        (folder / f"{form}.journal").touch()
+    for job_kind in JOB_KINDS:
+        (folder / f"{job_kind}.journal").touch()
     options = [f"--config={folder}/cluster.toml", f"--state-dir={folder}", "--elect-master"]
     cron = FORKS.Process(target=Cron(folder, seconds, gap_seconds, seed).run)
     cron.start()  # Before this process has threads.
@@ -221,14 +223,16 @@ def trial(
                     servers[uid].kill()
                     servers[uid] = ServerProcess(uid, [*options, "--quiet"])
                 else:
-                    servers[uid].stop()
+                    servers[uid].pause()
                     time.sleep(PAUSE_SECONDS)
-                    servers[uid].go_on()
+                    servers[uid].resume()
     finally:
         cron.kill()
-        end_all(list(servers.values()))
+        terminate_all(list(servers.values()))
     codes, others = json.loads((folder / "cron.json").read_text())
-    return {form: judge(folder, form, codes) for form in FORMS}, faults + Counter(others)
+    return {
+        job_kind: check_journal(folder, job_kind, codes) for job_kind in JOB_KINDS
+    }, faults + Counter(others)
 
 
 def _master(store: Value) -> Any:
@@ -247,10 +251,10 @@ def main(seconds: int, gap: float, seed: int, keep: Path | None) -> None:
     with tempfile.TemporaryDirectory() as temporary:
         folder = (keep or Path(temporary, "jobs")).absolute()
         folder.mkdir()
-        verdicts, faults = trial(folder, seconds=seconds, gap_seconds=gap, seed=seed)
+        verdicts, faults = run_with_faults(folder, seconds=seconds, gap_seconds=gap, seed=seed)
     click.echo(", ".join(f"{fault}: {count}" for fault, count in sorted(faults.items())))
-    for form, verdict in verdicts.items():
-        click.echo(f"{form}: {verdict}")
+    for job_kind, verdict in verdicts.items():
+        click.echo(f"{job_kind}: {verdict}")
     sys.exit(
         any(v.twice or v.overlaps or v.skipped_in_silence or not v.ran for v in verdicts.values())
     )

@@ -10,15 +10,15 @@ from collections.abc import Callable
 from pathlib import Path
 
 import click
+from tests.browser.launchers import running_browser, running_lab
 from tests.browser.page import Page
-from tests.browser.running import running_browser, running_lab
 
 PICTURES = Path(__file__).resolve().parents[1] / "docs/pictures"
 SCHEMES = ("light", "dark")
 WIDTH, HEIGHT = 1440, 1040
 
 
-def inherit(page: Page) -> None:
+def show_inherited_value(page: Page) -> None:
     """Show how a value survives its proposer, at the moment in which it is inherited."""
     page.open("#scenario=04_value_survives_its_proposer")
     page.press_on_page(page.keys.HOME)
@@ -26,7 +26,7 @@ def inherit(page: Page) -> None:
     page.press_on_page("1")
 
 
-def lease(page: Page) -> None:
+def show_two_masters(page: Page) -> None:
     """Show two masters, each in its own belief."""
     page.open("#scenario=14b_lease_from_learning")
     page.press_on_page(page.keys.END)
@@ -34,8 +34,8 @@ def lease(page: Page) -> None:
 
 
 VIEWS: dict[str, Callable[[Page], None]] = {
-    "inherited-value": inherit,
-    "two-masters": lease,
+    "inherited-value": show_inherited_value,
+    "two-masters": show_two_masters,
 }
 
 
@@ -49,11 +49,11 @@ def main() -> None:
     ):
         page = Page(driver, link)
         for scheme in SCHEMES:
-            page.prefer("prefers-color-scheme", scheme)
-            for name, go_there in VIEWS.items():
-                go_there(page)
-                page.run("document.activeElement.blur()")
-                page.settle()
+            page.emulate_media("prefers-color-scheme", scheme)
+            for name, show_view in VIEWS.items():
+                show_view(page)
+                page.run_js("document.activeElement.blur()")
+                page.wait_for_render()
                 path = PICTURES / f"lab-{name}-{scheme}.png"
                 driver.save_screenshot(str(path))
                 click.echo(f"wrote {path}")

@@ -8,15 +8,17 @@ INSTALL = "apt-get install "
 
 def tell(reasons: list[str]) -> str:
     """Return the line for tests that were skipped for *reasons*, one reason each."""
-    needy = [reason.partition(INSTALL)[2] for reason in reasons if INSTALL in reason]
+    package_lists = [reason.partition(INSTALL)[2] for reason in reasons if INSTALL in reason]
     others = sorted({reason for reason in reasons if INSTALL not in reason})
-    said = [f"{len(reasons)} tests were skipped"]
-    if needy:
-        packages = " ".join(sorted({package for names in needy for package in names.split()}))
-        said.append(
-            f"{len(needy)} of them need programs that this command installs: {INSTALL}{packages}"
+    sentences = [f"{len(reasons)} tests were skipped"]
+    if package_lists:
+        packages = " ".join(
+            sorted({package for names in package_lists for package in names.split()})
         )
-    return "; ".join([*said, *others])
+        sentences.append(
+            f"{len(package_lists)} of them need programs that this command installs: {INSTALL}{packages}"
+        )
+    return "; ".join([*sentences, *others])
 
 
 if __name__ == "__main__":

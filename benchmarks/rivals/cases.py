@@ -2,10 +2,10 @@
 
 from dataclasses import dataclass, replace
 
-from multipaxos.instruments.bench.plan import Content, Load
+from multipaxos.instruments.bench.plan import DataSet, Load
 
-REST_SECONDS = 0.2
-RANDOM = Content(are_random=True)
+THINK_SECONDS = 0.2
+RANDOM = DataSet(are_random=True)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -14,10 +14,10 @@ class Case:
 
     title: str
     load: Load
-    content: Content = RANDOM
+    data_set: DataSet = RANDOM
     shows_latency: bool = False
     """Whether the median latency is what matters in this load, and not the rate."""
-    rest_seconds: float = 0.0
+    think_seconds: float = 0.0
     """How long a client rests after each reply, on average."""
     is_at_follower: bool = False
     """Whether the clients connect to a follower, and not to the leader."""
@@ -29,13 +29,13 @@ CASES = {
         title="64 resting clients write",
         load=Load(clients=64),
         shows_latency=True,
-        rest_seconds=REST_SECONDS,
+        think_seconds=THINK_SECONDS,
     ),
     "follower": Case(
         title="64 resting clients write at a follower",
         load=Load(clients=64),
         shows_latency=True,
-        rest_seconds=REST_SECONDS,
+        think_seconds=THINK_SECONDS,
         is_at_follower=True,
     ),
     "many": Case(title="256 clients write", load=Load(clients=256)),
@@ -44,11 +44,11 @@ CASES = {
     "wide": Case(
         title="128 clients write 4 KiB",
         load=Load(clients=128),
-        content=replace(RANDOM, value_bytes=4096),
+        data_set=replace(RANDOM, value_bytes=4096),
     ),
     "big": Case(
         title="1 client writes 1 MiB",
         load=Load(clients=1),
-        content=replace(RANDOM, keys=8, value_bytes=2**20),
+        data_set=replace(RANDOM, keys=8, value_bytes=2**20),
     ),
 }

@@ -12,11 +12,11 @@ from benchmarks.rivals.network import FAR, NEAR
 from benchmarks.rivals.system import (
     LOOPBACK,
     START_SECONDS_MAX,
-    Child,
-    ChildrenSystem,
-    RivalError,
+    BenchmarkError,
+    ChildProcess,
+    SubprocessSystem,
+    output_of,
     require,
-    said_by,
 )
 from typing_extensions import override
 
@@ -29,7 +29,7 @@ LOAD_SOURCE = Path(__file__).parents[1] / "etcd_load" / "main.go"
 STATUS_SECONDS_MAX = 2.0
 
 
-class Etcd(ChildrenSystem):
+class Etcd(SubprocessSystem):
     """etcd. Its *load_program* comes from :func:`build_load`."""
 
     name: ClassVar = "etcd"
@@ -49,7 +49,7 @@ class Etcd(ChildrenSystem):
     @classmethod
     @override
     def version(cls) -> str:
-        return said_by("etcd", "--version").partition("\n")[0].rpartition(" ")[2]
+        return output_of("etcd", "--version").partition("\n")[0].rpartition(" ")[2]
 
     @override
     def start(self) -> None:
@@ -68,8 +68,10 @@ class Etcd(ChildrenSystem):
                 # It prints a line for each slow request, which would cost it time.
                 "log-level": "error",
             }
-            words = [word for option, value in options.items() for word in (f"--{option}", value)]
-            self.children[name] = Child(["etcd", *words], self.directory / f"{name}.log")
+            arguments = [
+                word for option, value in options.items() for word in (f"--{option}", value)
+            ]
+            self.children[name] = ChildProcess(["etcd", *arguments], self.directory / f"{name}.log")
         self.leader_name()
 
     @override
@@ -77,7 +79,7 @@ class Etcd(ChildrenSystem):
         leader = wait_until(self._leader, seconds=START_SECONDS_MAX)
         if leader is None:
             self.check_running()
-            raise RivalError("etcd has no leader.")
+            raise BenchmarkError("etcd has no leader.")
         return leader
 
     @override
@@ -102,15 +104,15 @@ def build_load(directory: Path) -> Path:
         "GOPATH": os.pathsep.join(filter(None, [DEBIAN_GOPATH, os.environ.get("GOPATH")])),
         "GOFLAGS": "",
     }
-    done = subprocess.run(  # noqa: S603
+    completed = subprocess.run(  # noqa: S603
         ["go", "build", "-o", str(program), str(LOAD_SOURCE)],  # noqa: S607
         env=environment,
         capture_output=True,
         text=True,
         check=False,
     )
-    if done.returncode != 0:
-        raise RivalError(f"The load on etcd cannot be built: {done.stderr.strip()[-500:]}")
+    if completed.returncode != 0:
+        raise BenchmarkError(f"The load on etcd cannot be built: {completed.stderr.strip()[-500:]}")
     return program
 
 
@@ -123,7 +125,7 @@ def _status(port: int) -> dict[str, Any] | None:
     request = urllib.request.Request(address, data=b"{}")  # noqa: S310 - it is our own
     try:
         with urllib.request.urlopen(request, timeout=STATUS_SECONDS_MAX) as reply:  # noqa: S310
-            found: dict[str, Any] = json.load(reply)
-            return found
+            status: dict[str, Any] = json.load(reply)
+            return status
     except (OSError, ValueError):
         return None

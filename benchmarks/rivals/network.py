@@ -40,7 +40,7 @@ class NetworkError(click.ClickException):
     """The network cannot be set up; the message is a sentence."""
 
 
-def isolate() -> None:
+def enter_network_namespace() -> None:
     """Run this program anew in a network namespace, so that the machine's network is untouched."""
     if ISOLATED in os.environ:
         _run("ip link set lo up")
@@ -56,7 +56,7 @@ def isolate() -> None:
 
 
 @contextmanager
-def distance(round_trip_seconds: float) -> Iterator[None]:
+def added_latency(round_trip_seconds: float) -> Iterator[None]:
     """Put *round_trip_seconds* between NEAR and FAR. The program must be isolated."""
     with subprocess.Popen(  # noqa: S603 - this file
         [sys.executable, __file__, str(round_trip_seconds / 2)],
@@ -73,9 +73,9 @@ def distance(round_trip_seconds: float) -> Iterator[None]:
 
 
 def _run(command: str) -> None:
-    done = subprocess.run(command.split(), capture_output=True, text=True, check=False)  # noqa: S603
-    if done.returncode:
-        raise NetworkError(f"'{command}' failed: {done.stderr.strip()}")
+    completed = subprocess.run(command.split(), capture_output=True, text=True, check=False)  # noqa: S603
+    if completed.returncode:
+        raise NetworkError(f"'{command}' failed: {completed.stderr.strip()}")
 
 
 def _relay(one_way_seconds: float) -> None:
@@ -85,9 +85,9 @@ def _relay(one_way_seconds: float) -> None:
     with suppress(PermissionError):
         os.nice(-15)  # A real network does not wait for a processor.
     os.write(sys.stdout.fileno(), b"ready\n")
-    held: deque[tuple[float, bytes]] = deque()
+    delayed: deque[tuple[float, bytes]] = deque()
     while True:
-        seconds = max(0.0, held[0][0] - time.monotonic()) if held else None
+        seconds = max(0.0, delayed[0][0] - time.monotonic()) if delayed else None
         if sys.stdin in select.select([device, sys.stdin], [], [], seconds)[0]:
             return
         now = time.monotonic()
@@ -97,9 +97,9 @@ def _relay(one_way_seconds: float) -> None:
                 if packet[0] >> 4 == IPV4:
                     # The checksums are sums, so the swap leaves them valid.
                     reflected = packet[:12] + packet[16:20] + packet[12:16] + packet[20:]
-                    held.append((now + one_way_seconds, reflected))
-        while held and held[0][0] <= now:
-            os.write(device, held.popleft()[1])
+                    delayed.append((now + one_way_seconds, reflected))
+        while delayed and delayed[0][0] <= now:
+            os.write(device, delayed.popleft()[1])
 
 
 if __name__ == "__main__":

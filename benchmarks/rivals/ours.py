@@ -10,18 +10,18 @@ from benchmarks.rivals.system import LOOPBACK, System
 from typing_extensions import override
 
 from multipaxos.configuration import users
-from multipaxos.configuration.cluster_key import make_key, written
+from multipaxos.configuration.cluster_key import format_key_file, make_key
 from multipaxos.configuration.password_hash import hash_password, make_password
-from multipaxos.instruments.bench.access import Access
 from multipaxos.instruments.bench.admin_client import AdminClient
-from multipaxos.instruments.bench.plan import KEY_PREFIX, Content
+from multipaxos.instruments.bench.credentials import BenchCredentials
+from multipaxos.instruments.bench.plan import KEY_PREFIX, DataSet
+from multipaxos.instruments.bench.reply_stats import LoadResult
 from multipaxos.instruments.bench.runner import Target
-from multipaxos.instruments.bench.tally import LoadResult
 from multipaxos.instruments.cli.bench_cluster import BenchCluster
 from multipaxos.instruments.cli.processes import PROGRAM
 
 
-class Ours(System):
+class MultipaxosSystem(System):
     """multipaxos."""
 
     name: ClassVar = "multipaxos"
@@ -41,20 +41,20 @@ class Ours(System):
         if has_key:
             key_file = directory / "cluster.key"
             key_file.touch(mode=0o600)
-            key_file.write_text(written([make_key()]), encoding="utf-8")
+            key_file.write_text(format_key_file([make_key()]), encoding="utf-8")
         self._cluster = BenchCluster(
             directory,
             3,
-            state="dictionary",
+            machine_kind="dictionary",
             options=[*options, *(["--listen", "0.0.0.0"] if is_distant else [])],  # noqa: S104 - isolated
             key_file=key_file,
             peer_host=FAR if is_distant else LOOPBACK,
             program=program,
         )
         if has_users:
-            self._cluster.access = _add_users(directory)
+            self._cluster.credentials = _add_users(directory)
         self.endpoints = self._cluster.endpoints
-        self.access = self._cluster.access
+        self.credentials = self._cluster.credentials
         """The credentials with which clients log in."""
 
     @override
@@ -81,26 +81,26 @@ class Ours(System):
         return self._cluster.master
 
     @override
-    def fill(self, content: Content) -> None:
-        with AdminClient(self.leader(), self.access) as admin:
+    def fill(self, content: DataSet) -> None:
+        with AdminClient(self.leader(), self.credentials) as admin:
             admin.fill(content)
 
     @override
-    def miscounted(self, content: Content, results: Sequence[LoadResult]) -> list[str]:
-        return self._cluster.miscounted(content, results)
+    def check_counters(self, content: DataSet, results: Sequence[LoadResult]) -> list[str]:
+        return self._cluster.check_counters(content, results)
 
     @override
     def kill_leader(self) -> str:
         return self._cluster.kill_master()
 
 
-def _add_users(directory: Path) -> Access:
+def _add_users(directory: Path) -> BenchCredentials:
     """Give the cluster in *directory* a user for the load, whose prefix is the last of four."""
     password = make_password()
     prefixes = ("billing/", "reports/", "shared/", KEY_PREFIX)
-    found = {"bench": users.User(passwords=(hash_password(password),), write=prefixes)}
+    users_by_name = {"bench": users.User(passwords=(hash_password(password),), write=prefixes)}
     path, config = directory / "users.toml", directory / "cluster.toml"
     path.touch(mode=0o600)
-    path.write_text(users.written(found), encoding="utf-8")
+    path.write_text(users.format_users_file(users_by_name), encoding="utf-8")
     config.write_text(f'users_file = "{path.name}"\n{config.read_text("utf-8")}', encoding="utf-8")
-    return Access(user="bench", password=password)
+    return BenchCredentials(user="bench", password=password)

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from statistics import median
 
 from benchmarks.rivals.queue_loads import KEYS
-from benchmarks.rivals.system import RivalError, require
+from benchmarks.rivals.system import BenchmarkError, require
 
 from multipaxos.instruments.bench.admin_client import AdminClient
 from multipaxos.instruments.bench.plan import Endpoint
@@ -24,17 +24,18 @@ def median_rates(
     """Return the requests per second of each of the *endpoints*, which take turns of *seconds*."""
     require("redis-benchmark", package="redis-tools")
 
-    def rate(at: Endpoint, requests: int) -> float:
-        login = ("-a", passwords[at]) if passwords and at in passwords else ()
-        return _rate(at, command, clients, requests, login)
+    def rate(endpoint: Endpoint, requests: int) -> float:
+        login = ("-a", passwords[endpoint]) if passwords and endpoint in passwords else ()
+        return _rate(endpoint, command, clients, requests, login)
 
     # The program sends a number of requests, so a warm-up finds out how many fill a turn.
     warm_up = 40 * (clients + 4)
-    sizes = [max(clients, int(seconds * rate(at, warm_up))) for at in endpoints]
-    turns = [
-        [rate(at, size) for at, size in zip(endpoints, sizes, strict=True)] for _ in range(repeat)
+    sizes = [max(clients, int(seconds * rate(endpoint, warm_up))) for endpoint in endpoints]
+    rounds = [
+        [rate(endpoint, size) for endpoint, size in zip(endpoints, sizes, strict=True)]
+        for _ in range(repeat)
     ]
-    return [median(rates) for rates in zip(*turns, strict=True)]
+    return [median(rates) for rates in zip(*rounds, strict=True)]
 
 
 def _rate(
@@ -42,19 +43,19 @@ def _rate(
 ) -> float:
     if command[0] == "EVAL":
         with AdminClient(endpoint) as admin:
-            digest = admin.ask(b"SCRIPT", b"LOAD", command[1].encode())
+            digest = admin.execute(b"SCRIPT", b"LOAD", command[1].encode())
         command = ("EVALSHA", digest.decode(), *command[2:])
     host, port = endpoint
     options = {"-h": host, "-p": port, "-c": clients, "-n": requests, "-r": KEYS}
-    words = [str(word) for option in options.items() for word in option]
+    arguments = [str(word) for option in options.items() for word in option]
     # It stops at the first error, so a quick refusal cannot count as a request.
-    done = subprocess.run(  # noqa: S603 - the program and its arguments stand here
-        ["redis-benchmark", *words, *login, "--csv", *command],  # noqa: S607
+    completed = subprocess.run(  # noqa: S603 - the program and its arguments stand here
+        ["redis-benchmark", *arguments, *login, "--csv", *command],  # noqa: S607
         capture_output=True,
         text=True,
         check=False,
     )
-    if done.returncode:
-        raise RivalError(f"{command[0]} failed at port {port}: {done.stderr.strip()}")
-    (row,) = csv.DictReader(done.stdout.splitlines())
+    if completed.returncode:
+        raise BenchmarkError(f"{command[0]} failed at port {port}: {completed.stderr.strip()}")
+    (row,) = csv.DictReader(completed.stdout.splitlines())
     return float(row["rps"])

@@ -11,9 +11,9 @@ import redis
 from benchmarks.rivals.system import (
     LOOPBACK,
     START_SECONDS_MAX,
-    Child,
-    ChildrenSystem,
-    RivalError,
+    BenchmarkError,
+    ChildProcess,
+    SubprocessSystem,
     redis_version,
 )
 from redis.backoff import NoBackoff
@@ -26,7 +26,7 @@ MODULE, SERVER = "REDISRAFT", "REDISRAFT_SERVER"
 """The environment variables that name redisraft.so, and a redis-server of 7.2 or newer."""
 
 
-class RedisRaft(ChildrenSystem):
+class RedisRaft(SubprocessSystem):
     """RedisRaft with its defaults. The server that founds the cluster leads it."""
 
     name: ClassVar = "RedisRaft"
@@ -34,7 +34,7 @@ class RedisRaft(ChildrenSystem):
     def __init__(self, directory: Path) -> None:
         """Choose ports; start nothing yet."""
         if not all(Path(os.environ.get(name, "")).is_file() for name in (MODULE, SERVER)):
-            raise RivalError(
+            raise BenchmarkError(
                 f"Set {MODULE} to the path of redisraft.so, and {SERVER} to that of Redis 7.2."
             )
         super().__init__(directory)
@@ -48,11 +48,11 @@ class RedisRaft(ChildrenSystem):
 
     @override
     def start(self) -> None:
-        founder = f"{LOOPBACK}:{self._ports['A']}"
+        first_server = f"{LOOPBACK}:{self._ports['A']}"
         for name, port in self._ports.items():
-            self.children[name] = Child(self._program(name), self.directory / f"{name}.log")
-            words = ("INIT",) if name == "A" else ("JOIN", founder)
-            self._wait_for(lambda: _ask(port, "RAFT.CLUSTER", *words))  # noqa: B023 - called at once
+            self.children[name] = ChildProcess(self._program(name), self.directory / f"{name}.log")
+            arguments = ("INIT",) if name == "A" else ("JOIN", first_server)
+            self._wait_for(lambda: _try_command(port, "RAFT.CLUSTER", *arguments))  # noqa: B023 - called at once
         self._wait_for(lambda: self._voters() == len(self._ports))
 
     @override
@@ -70,19 +70,21 @@ class RedisRaft(ChildrenSystem):
             "raft.addr": f"{LOOPBACK}:{self._ports[name]}",
             "raft.log-fsync": "yes",
         }
-        words = [word for option, value in options.items() for word in (f"--{option}", value)]
-        return [os.environ[SERVER], *words]
+        arguments = [word for option, value in options.items() for word in (f"--{option}", value)]
+        return [os.environ[SERVER], *arguments]
 
     def _voters(self) -> int:
-        return int((_ask(self._ports["A"], "INFO", "raft") or {}).get("raft_num_voting_nodes", 0))
+        return int(
+            (_try_command(self._ports["A"], "INFO", "raft") or {}).get("raft_num_voting_nodes", 0)
+        )
 
     def _wait_for(self, condition: Callable[[], object]) -> None:
         if not wait_until(lambda: bool(condition()), seconds=START_SECONDS_MAX):
             self.check_running()
-            raise RivalError("RedisRaft's servers did not form a cluster.")
+            raise BenchmarkError("RedisRaft's servers did not form a cluster.")
 
 
-def _ask(port: int, *command: str) -> Any:
+def _try_command(port: int, *command: str) -> Any:
     """Return the reply to *command*, or None if it fails."""
     with (
         suppress(redis.RedisError),

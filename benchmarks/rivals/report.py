@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from multipaxos.instruments.bench.machine import this_machine
+from multipaxos.instruments.bench.host import describe_host
 
 PAGE = Path(__file__).resolve().parents[1] / "README.md"
 FRONT_PAGE = PAGE.parents[1] / "README.md"
@@ -23,9 +23,9 @@ def table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return "\n".join([lines[0], f"|{'---|' * len(columns)}", *lines[1:]])
 
 
-def measured_on(versions: Mapping[str, str]) -> str:
+def describe_environment(versions: Mapping[str, str]) -> str:
     """Return a sentence on this machine, and on the *versions* of the systems, by name."""
-    machine = this_machine(Path(tempfile.gettempdir()))
+    machine = describe_host(Path(tempfile.gettempdir()))
     systems = ", ".join(f"{name} {version}" for name, version in versions.items())
     return (
         f"Measured on {machine.processors} x {machine.processor}, "
@@ -34,7 +34,7 @@ def measured_on(versions: Mapping[str, str]) -> str:
     )
 
 
-def medians_of(repeat: int, seconds: float) -> str:
+def describe_runs(repeat: int, seconds: float) -> str:
     """Return a sentence on how often and for how long each load ran."""
     runs = "from one run" if repeat == 1 else f"the median of {repeat} runs"
     return f"Each figure is {runs} of {seconds:g} s."

@@ -13,11 +13,11 @@ import click
 from typing_extensions import override
 
 from multipaxos.instruments.bench.child_process import LoadProcess
-from multipaxos.instruments.bench.machine import is_in_memory
-from multipaxos.instruments.bench.plan import BenchError, Content, Endpoint, LoadPlan
+from multipaxos.instruments.bench.host import is_in_memory
+from multipaxos.instruments.bench.plan import BenchError, DataSet, Endpoint, LoadPlan
+from multipaxos.instruments.bench.reply_stats import LoadResult
 from multipaxos.instruments.bench.runner import Target
-from multipaxos.instruments.bench.tally import LoadResult
-from multipaxos.instruments.cli.processes import interrupt_once
+from multipaxos.instruments.cli.processes import interrupt_on_first_signal
 
 LOOPBACK = "127.0.0.1"
 START_SECONDS_MAX = 30.0
@@ -25,7 +25,7 @@ STOP_SECONDS_MAX = 3.0
 """A server that takes longer to end is killed, since its state is thrown away."""
 
 
-class RivalError(click.ClickException):
+class BenchmarkError(click.ClickException):
     """A system did not do what it must; the message is a sentence."""
 
 
@@ -70,10 +70,10 @@ class System(AbstractContextManager["System"], ABC):
         """Start the process that puts *plan* on this system."""
         return LoadProcess(plan)
 
-    def fill(self, content: Content) -> None:
+    def fill(self, content: DataSet) -> None:
         """Write everything once that a load reads, unless the load process does so."""
 
-    def miscounted(self, content: Content, results: Sequence[LoadResult]) -> list[str]:  # noqa: ARG002
+    def check_counters(self, content: DataSet, results: Sequence[LoadResult]) -> list[str]:  # noqa: ARG002
         """Return, as sentences, what is wrong with the counters after a failover; if it counts."""
         return []
 
@@ -89,7 +89,7 @@ def running(system: SystemT) -> Iterator[SystemT]:
         yield system
 
 
-class Child:
+class ChildProcess:
     """A server as a child process, whose output goes to *log*."""
 
     def __init__(self, program: Sequence[str], log: Path) -> None:
@@ -116,7 +116,7 @@ class Child:
         return self._process.poll() is None
 
     @property
-    def last_words(self) -> str:
+    def log_tail(self) -> str:
         """The end of what it printed."""
         with suppress(OSError):
             return self._log.read_text(encoding="utf-8", errors="replace").strip()[-500:]
@@ -127,12 +127,12 @@ class Child:
         self._process.kill()
         self._process.wait()
 
-    def ask_to_end(self) -> None:
+    def terminate(self) -> None:
         """Ask it to end."""
         if self.is_running:
             self._process.terminate()
 
-    def end(self) -> None:
+    def wait_or_kill(self) -> None:
         """Wait until it ended, and kill it if it does not."""
         try:
             self._process.wait(STOP_SECONDS_MAX)
@@ -140,20 +140,20 @@ class Child:
             self.kill()
 
 
-class ChildrenSystem(System, ABC):
+class SubprocessSystem(System, ABC):
     """A system whose servers are children of this process, by name."""
 
     def __init__(self, directory: Path) -> None:
         """Keep everything in *directory*; start nothing yet."""
         self.directory = directory
-        self.children: dict[str, Child] = {}
+        self.children: dict[str, ChildProcess] = {}
 
     @override
     def __exit__(self, *_: object) -> None:
         for child in self.children.values():
-            child.ask_to_end()
+            child.terminate()
         for child in self.children.values():
-            child.end()
+            child.wait_or_kill()
 
     @property
     @override
@@ -171,35 +171,35 @@ class ChildrenSystem(System, ABC):
         """Raise a RivalError if one of them has ended."""
         for name, child in self.children.items():
             if not child.is_running:
-                raise RivalError(f"{self.name}: {name} ended: {child.last_words}")
+                raise BenchmarkError(f"{self.name}: {name} ended: {child.log_tail}")
 
 
 @contextmanager
 def scratch_directory() -> Iterator[Path]:
     """Give a directory for the state of servers, and remove it even if the program is stopped."""
-    interrupt_once()
+    interrupt_on_first_signal()
     with tempfile.TemporaryDirectory(prefix="multipaxos-", ignore_cleanup_errors=True) as name:
         if is_in_memory(Path(name)):
-            raise RivalError(f"{name} is in memory, where fsync is free. Set TMPDIR to a disk.")
+            raise BenchmarkError(f"{name} is in memory, where fsync is free. Set TMPDIR to a disk.")
         try:
             yield Path(name)
         except BenchError as error:
-            raise RivalError(str(error)) from error
+            raise BenchmarkError(str(error)) from error
 
 
 def require(program: str, *, package: str) -> None:
     """Raise a RivalError that names Debian's *package*, unless *program* is installed."""
     if shutil.which(program) is None:
-        raise RivalError(f"This needs {program}: apt install {package}")
+        raise BenchmarkError(f"This needs {program}: apt install {package}")
 
 
 def redis_version(server: str) -> str:
     """Return the version of the program *server*, a redis-server."""
-    words = said_by(server, "--version").split()
+    words = output_of(server, "--version").split()
     return next((word.removeprefix("v=") for word in words if word.startswith("v=")), "unknown")
 
 
-def said_by(*program: str) -> str:
+def output_of(*program: str) -> str:
     """Return what *program* prints."""
-    done = subprocess.run(program, capture_output=True, text=True, check=False)  # noqa: S603
-    return done.stdout.strip()
+    completed = subprocess.run(program, capture_output=True, text=True, check=False)  # noqa: S603
+    return completed.stdout.strip()

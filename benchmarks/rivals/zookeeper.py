@@ -8,9 +8,9 @@ from typing import ClassVar
 from benchmarks.rivals.system import (
     LOOPBACK,
     START_SECONDS_MAX,
-    Child,
-    ChildrenSystem,
-    RivalError,
+    BenchmarkError,
+    ChildProcess,
+    SubprocessSystem,
 )
 from typing_extensions import override
 
@@ -21,7 +21,7 @@ MAIN_CLASS = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
 SETTINGS = "tickTime=2000", "initLimit=10", "syncLimit=5", "admin.enableServer=false"
 
 
-class ZooKeeper(ChildrenSystem):
+class ZooKeeper(SubprocessSystem):
     """ZooKeeper, from Debian's package. The servers are named by their numbers."""
 
     name: ClassVar = "ZooKeeper"
@@ -29,7 +29,7 @@ class ZooKeeper(ChildrenSystem):
     def __init__(self, directory: Path) -> None:
         """Choose ports; start nothing yet."""
         if not JAR.exists():
-            raise RivalError("This needs ZooKeeper: apt install zookeeper")
+            raise BenchmarkError("This needs ZooKeeper: apt install zookeeper")
         super().__init__(directory)
         ports = iter(free_ports(9, socket.SOCK_STREAM))
         self.endpoints = {name: (LOOPBACK, next(ports)) for name in "123"}
@@ -43,12 +43,14 @@ class ZooKeeper(ChildrenSystem):
     @override
     def start(self) -> None:
         for name, (host, port) in self.endpoints.items():
-            (own := self.directory / f"zookeeper-{name}").mkdir()
-            (own / "myid").write_text(name, encoding="utf-8")
-            lines = f"dataDir={own}", f"clientPortAddress={host}", f"clientPort={port}"
-            (own / "zoo.cfg").write_text("\n".join((*SETTINGS, *lines, *self._peers)), "utf-8")
-            program = ["java", "-cp", str(JAR), MAIN_CLASS, str(own / "zoo.cfg")]
-            self.children[name] = Child(program, own / "output.log")
+            (data_directory := self.directory / f"zookeeper-{name}").mkdir()
+            (data_directory / "myid").write_text(name, encoding="utf-8")
+            lines = f"dataDir={data_directory}", f"clientPortAddress={host}", f"clientPort={port}"
+            (data_directory / "zoo.cfg").write_text(
+                "\n".join((*SETTINGS, *lines, *self._peers)), "utf-8"
+            )
+            program = ["java", "-cp", str(JAR), MAIN_CLASS, str(data_directory / "zoo.cfg")]
+            self.children[name] = ChildProcess(program, data_directory / "output.log")
         self.leader_name()
 
     @override
@@ -56,7 +58,7 @@ class ZooKeeper(ChildrenSystem):
         leader = wait_until(self._leader, seconds=2 * START_SECONDS_MAX)
         if leader is None:
             self.check_running()
-            raise RivalError("ZooKeeper has no leader.")
+            raise BenchmarkError("ZooKeeper has no leader.")
         return leader
 
     def _leader(self) -> str | None:

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from multipaxos.configuration.config import Config, ConfigError
     from multipaxos.embedding import BlockingReplicatedValue, NotRunningError, ReplicatedValue
     from multipaxos.errors import MultipaxosError
-    from multipaxos.joining.stores import join, join_async, redis_url
+    from multipaxos.joining.api import join, join_async, redis_url
     from multipaxos.machines.state_machine import CommandForm, Failure, StateMachine
     from multipaxos.runtime.ports import NotStartedError, StorageError
 
@@ -100,9 +100,9 @@ _HOMES = dict.fromkeys(__all__, "multipaxos.client") | {
     "MultipaxosError": "multipaxos.errors",
     "ReplicatedValue": "multipaxos.embedding",
     "StateMachine": "multipaxos.machines.state_machine",
-    "join": "multipaxos.joining.stores",
-    "join_async": "multipaxos.joining.stores",
-    "redis_url": "multipaxos.joining.stores",
+    "join": "multipaxos.joining.api",
+    "join_async": "multipaxos.joining.api",
+    "redis_url": "multipaxos.joining.api",
 }
 """The module that defines each name."""
 

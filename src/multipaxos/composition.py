@@ -10,15 +10,19 @@ from typing import cast
 
 from composable_paxos import PeerID, Quorums
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.fields import fault_in_class, fault_in_message, is_frozen_dataclass
-from multipaxos.chain.messages import SHARED, message_method, snake_name
+from multipaxos.chain.message_fields import (
+    is_frozen_dataclass,
+    why_class_unsendable,
+    why_message_unsendable,
+)
+from multipaxos.chain.messages import SHARED_MESSAGES, message_method, snake_name
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership, Settings
 from multipaxos.chain.strategy import Strategy, StrategyError
+from multipaxos.class_import import ClassNotFoundError, import_class, is_class_name
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
-from multipaxos.named_class import ClassNotFoundError, import_class, is_class_name
 from multipaxos.speed.batching import Batching
 from multipaxos.speed.brevity import DistinguishedLearner
 from multipaxos.speed.courtesy import PlainFallback
@@ -80,16 +84,16 @@ STRATEGIES = {mixin.strategy.name: mixin for mixin in ORDER}
 """The strategies by name."""
 
 
-def _names_where(holds: Callable[[Strategy], bool]) -> tuple[str, ...]:
-    return tuple(name for name, mixin in STRATEGIES.items() if holds(mixin.strategy))
+def _names_where(predicate: Callable[[Strategy], bool]) -> tuple[str, ...]:
+    return tuple(name for name, mixin in STRATEGIES.items() if predicate(mixin.strategy))
 
 
-ON_REQUEST = _names_where(lambda strategy: not strategy.is_usual)
+OPT_IN = _names_where(lambda strategy: not strategy.is_usual)
 """Strategies that are off by default."""
 MASTER_ONLY = _names_where(lambda strategy: strategy.for_masters)
 INDISPENSABLE = _names_where(lambda strategy: not strategy.is_removable)
 """Without these a server could break the promises of others; they cannot be left out."""
-NEEDLESS_IN_EXPLORATION = _names_where(lambda strategy: not strategy.is_explored)
+NOT_EXPLORED = _names_where(lambda strategy: not strategy.is_explored)
 """Strategies that the explorer adds only on request, because they would multiply its states."""
 
 NOT_PLAIN = _names_where(lambda strategy: not strategy.is_plain)
@@ -97,7 +101,7 @@ NOT_PLAIN = _names_where(lambda strategy: not strategy.is_plain)
 SHORTCUTS = "shortcuts"
 """Shorthand for NOT_PLAIN in a list of strategies to leave out."""
 
-FORMER = ("early", "abstention", "vouching")
+REMOVED_STRATEGIES = ("early", "abstention", "vouching")
 """Removed strategies, whose names are still accepted, and have no effect."""
 
 
@@ -121,11 +125,12 @@ def messages_of(mixin: type) -> Iterator[type]:
     local = [k for k in kinds if k.__module__ == mixin.__module__ and k.__name__[0] != "_"]
     yield from handled
     if "receive" in vars(mixin) and {*handled}.isdisjoint(local):
-        yield from filterfalse(fault_in_class, local)
+        yield from filterfalse(why_class_unsendable, local)
 
 
 MESSAGES: Mapping[str, type] = {
-    kind.__name__: kind for kind in (*SHARED, *(kind for m in ORDER for kind in messages_of(m)))
+    kind.__name__: kind
+    for kind in (*SHARED_MESSAGES, *(kind for m in ORDER for kind in messages_of(m)))
 }
 """The built-in messages by name. Every server can decode them, with or without their strategy."""
 TIMERS: Mapping[Timer, str] = {timer: doc for m in ORDER for timer, doc in timers_of(m).items()}
@@ -150,76 +155,80 @@ def find_strategy(name: str) -> type[BaseReplicatedValue]:
             "your own as package.module:Class"
         )
     try:
-        found = import_class(name)
+        mixin = import_class(name)
     except ClassNotFoundError as error:
         raise UnknownStrategyError(str(error)) from error.__cause__
     base = BaseReplicatedValue
-    if not (isinstance(found, type) and issubclass(found, base)) or found is base:
+    if not (isinstance(mixin, type) and issubclass(mixin, base)) or mixin is base:
         raise UnknownStrategyError(
             f"{name} is not a strategy, because it is not a subclass of "
             f"{base.__module__}.{base.__name__}"
         )
-    if not found.__doc__:
+    if not mixin.__doc__:
         raise UnknownStrategyError(
             f"the class {name} has no docstring: its first line tells what the strategy does"
         )
-    says: object = found.strategy
-    if not isinstance(says, Strategy) or says.inside not in ("", *STRATEGIES, *FORMER):
+    declaration: object = mixin.strategy
+    if not isinstance(declaration, Strategy) or declaration.inside not in (
+        "",
+        *STRATEGIES,
+        *REMOVED_STRATEGIES,
+    ):
         raise UnknownStrategyError(
             f"{name}.strategy must be a {Strategy.__module__}.Strategy whose 'inside' is empty "
-            f"or names a built-in strategy, not {says!r}"
+            f"or names a built-in strategy, not {declaration!r}"
         )
-    fault = _fault_in_messages(cast("type", found)) or _fault_in_methods(cast("type", found))
-    if fault:
-        raise UnknownStrategyError(f"the class {name} {fault}")
-    return found
+    problem = _problem_in_messages(cast("type", mixin)) or _problem_in_methods(cast("type", mixin))
+    if problem:
+        raise UnknownStrategyError(f"the class {name} {problem}")
+    return mixin
 
 
 @lru_cache
-def _fault_in_messages(found: type) -> str:
-    """Return what is wrong with the messages that *found* declares; empty if nothing is."""
-    for kind in messages_of(found):
+def _problem_in_messages(mixin: type) -> str:
+    """Return what is wrong with the messages that *mixin* declares; empty if nothing is."""
+    for kind in messages_of(mixin):
         name, method = kind.__name__, message_method(kind)
         if MESSAGES.get(name) is kind:
             continue
         if name in MESSAGES or hasattr(BaseReplicatedValue, method):
             return f"has a message {name}, but that name is taken: choose another"
-        if fault := fault_in_class(kind):
-            return f"has a message that servers cannot send: {fault}"
+        if problem := why_class_unsendable(kind):
+            return f"has a message that servers cannot send: {problem}"
         try:
-            if method in vars(found):
-                signature(vars(found)[method]).bind("self", "envelope", "message")
+            if method in vars(mixin):
+                signature(vars(mixin)[method]).bind("self", "envelope", "message")
         except TypeError:
             return f"has a method {method!r}, which must take (self, envelope, message)"
     return ""
 
 
 @lru_cache  # A name is looked up several times for each server.
-def _fault_in_methods(found: type[BaseReplicatedValue]) -> str:
+def _problem_in_methods(custom: type[BaseReplicatedValue]) -> str:
     """
-    Return what is wrong with the names of the methods in *found*; empty if nothing is.
+    Return what is wrong with the names of the methods in *custom*; empty if nothing is.
 
     A misspelt hook would never be called, and nobody would notice.
     """
     layers = {layer for mixin in ORDER for layer in mixin.__mro__}
     hooks = {name for layer in layers for name in vars(layer) if not name.startswith("_")}
-    hooks |= {message_method(kind) for kind in messages_of(found)}
-    taken = {name: mixin for mixin in ORDER for name in vars(mixin) if _is_private(name)}
-    for name in filter(_is_private, vars(found)):
-        if name in taken:
-            return f"has a method {name!r}, as {taken[name].__name__} has: choose another name"
-    for timer in timers_of(found).keys() - TIMERS.keys():
-        if alike := get_close_matches(timer, TIMERS, n=1, cutoff=0.85):
-            return f"has a method for a timer '{timer}'; did you mean '{alike[0]}'?"
-    own = [name for name in vars(found) if not name.startswith(("_", "timeout_"))]
-    for name in own:
-        if name in hooks or not callable(vars(found)[name]):
+    hooks |= {message_method(kind) for kind in messages_of(custom)}
+    private_owners = {name: mixin for mixin in ORDER for name in vars(mixin) if _is_private(name)}
+    for name in filter(_is_private, vars(custom)):
+        if name in private_owners:
+            return f"has a method {name!r}, as {private_owners[name].__name__} has: choose another name"
+    for timer in timers_of(custom).keys() - TIMERS.keys():
+        if similar := get_close_matches(timer, TIMERS, n=1, cutoff=0.85):
+            return f"has a method for a timer '{timer}'; did you mean '{similar[0]}'?"
+    public_names = [name for name in vars(custom) if not name.startswith(("_", "timeout_"))]
+    for name in public_names:
+        if name in hooks or not callable(vars(custom)[name]):
             continue
-        alike = get_close_matches(name, hooks, n=1, cutoff=0.75)
-        if alike or hooks.isdisjoint(own) or name.startswith("receive_"):
+        similar = get_close_matches(name, hooks, n=1, cutoff=0.75)
+        if similar or hooks.isdisjoint(public_names) or name.startswith("receive_"):
             return (
                 f"has a method {name!r}, which is not a hook"
-                + (f"; did you mean {alike[0]!r}?" if alike else ".")
+                + (f"; did you mean {similar[0]!r}?" if similar else ".")
                 + " Helper methods must begin with an underscore"
             )
     return ""
@@ -240,36 +249,38 @@ def strategy_names(
     """
     if SHORTCUTS in without:
         without = [n for n in (*without, *NOT_PLAIN) if n != SHORTCUTS and n not in extra]
-    removable = [name for name in STRATEGIES if name not in (*INDISPENSABLE, *ON_REQUEST)]
+    removable = [name for name in STRATEGIES if name not in (*INDISPENSABLE, *OPT_IN)]
     for name in without:
-        if name in ON_REQUEST:
+        if name in OPT_IN:
             raise UnknownStrategyError(f"{name!r} is already off by default")
-        if name not in (*removable, *FORMER):
+        if name not in (*removable, *REMOVED_STRATEGIES):
             msg = f"{name!r} cannot be left out; these can: {', '.join(removable)}"
             raise UnknownStrategyError(msg)
-    left_out = [*without, *ON_REQUEST, *(() if master else MASTER_ONLY)]
-    extra = [name for name in extra if name not in FORMER]
+    left_out = [*without, *OPT_IN, *(() if master else MASTER_ONLY)]
+    extra = [name for name in extra if name not in REMOVED_STRATEGIES]
     if any(name not in STRATEGIES for name in extra):
         # These bypass hooks that a user's strategy may rely on, such as receive_accept.
         left_out += (Pipelining.strategy.name, Heartbeats.strategy.name)
-    return _in_order([*left_of(STRATEGIES, left_out), *_with_needs(extra, without)])
+    return _outermost_first(
+        [*remaining_strategies(STRATEGIES, left_out), *_with_dependencies(extra, without)]
+    )
 
 
-def left_of(strategies: Iterable[str], without: Container[str]) -> list[str]:
+def remaining_strategies(strategies: Iterable[str], without: Container[str]) -> list[str]:
     """Return *strategies*, minus the built-in ones that are in *without* or need one that is."""
     return [
         name
         for name in strategies
-        if name not in STRATEGIES or not any(n in without for n in (name, *needs_of(name)))
+        if name not in STRATEGIES or not any(n in without for n in (name, *dependencies_of(name)))
     ]
 
 
-def _with_needs(extra: Sequence[str], without: Sequence[str]) -> Sequence[str]:
+def _with_dependencies(extra: Sequence[str], without: Sequence[str]) -> Sequence[str]:
     names = list(dict.fromkeys(extra))
     for name in names:
         if name in without:
             raise UnknownStrategyError(f"{name!r} cannot be both asked for and left out")
-        for needed in needs_of(name):
+        for needed in dependencies_of(name):
             if needed in without:
                 raise UnknownStrategyError(f"{name!r} needs {needed!r}, which is left out")
             if needed not in names:
@@ -277,29 +288,31 @@ def _with_needs(extra: Sequence[str], without: Sequence[str]) -> Sequence[str]:
     return names
 
 
-def _in_order(names: Sequence[str]) -> tuple[str, ...]:
+def _outermost_first(names: Sequence[str]) -> tuple[str, ...]:
     """Sort *names* outermost first; custom strategies lead, unless they specify a position."""
     if "brevity" in names:
         # Without courtesy, a peer that lacks brevity could neither count votes nor finish a read.
         names = [*names, "courtesy"]
     order = list(STRATEGIES)
-    own = [name for name in dict.fromkeys(names) if name not in (*STRATEGIES, *FORMER)]
-    for name in reversed(own):
+    custom_names = [
+        name for name in dict.fromkeys(names) if name not in (*STRATEGIES, *REMOVED_STRATEGIES)
+    ]
+    for name in reversed(custom_names):
         inside = _declaration_of(find_strategy(name)).inside
         order.insert(order.index(inside) + 1 if inside in order else 0, name)
     return tuple(name for name in order if name in names)
 
 
-def needs_of(name: str) -> tuple[str, ...]:
+def dependencies_of(name: str) -> tuple[str, ...]:
     """Return the dependencies of the strategy *name*."""
-    needs = () if name in FORMER else _declaration_of(find_strategy(name)).needs
-    return tuple(needed for needed in needs if needed not in FORMER)
+    needs = () if name in REMOVED_STRATEGIES else _declaration_of(find_strategy(name)).needs
+    return tuple(needed for needed in needs if needed not in REMOVED_STRATEGIES)
 
 
 def _declaration_of(mixin: type[BaseReplicatedValue]) -> Strategy:
     """Return the declaration of *mixin* itself, ignoring inherited ones."""
-    said: Strategy = vars(mixin).get("strategy", Strategy())
-    return said
+    declaration: Strategy = vars(mixin).get("strategy", Strategy())
+    return declaration
 
 
 def compose(strategies: Sequence[str]) -> type[BaseReplicatedValue]:
@@ -308,7 +321,10 @@ def compose(strategies: Sequence[str]) -> type[BaseReplicatedValue]:
 
     Each strategy extends the hooks of the ones after it, down to the passive base.
     """
-    layers: tuple[type, ...] = (*map(find_strategy, _in_order(strategies)), BaseReplicatedValue)
+    layers: tuple[type, ...] = (
+        *map(find_strategy, _outermost_first(strategies)),
+        BaseReplicatedValue,
+    )
     try:
         return type("ReplicatedValue", layers, {})
     except TypeError as error:
@@ -316,22 +332,22 @@ def compose(strategies: Sequence[str]) -> type[BaseReplicatedValue]:
         raise UnknownStrategyError(f"these strategies do not go together: {error}") from error
 
 
-def try_out(strategies: Sequence[str]) -> None:
+def check_strategies_start(strategies: Sequence[str]) -> None:
     """Build and start a throwaway server; raise UnknownStrategyError if that fails."""
     try:
-        value = throwaway_server(compose(strategies), ("A",))
-        own_messages(value)
-        value.start()
-        value.take_outbox()
+        server = throwaway_server(compose(strategies), ("A",))
+        custom_messages(server)
+        server.start()
+        server.take_outbox()
     except UnknownStrategyError:
         raise
     except Exception as error:
-        kind = type(error).__name__
-        msg = f"no server can be made with these strategies: {kind}: {error}"
+        error_type = type(error).__name__
+        msg = f"no server can be made with these strategies: {error_type}: {error}"
         raise UnknownStrategyError(msg) from error
 
 
-def names_in(replica_class: type[BaseReplicatedValue]) -> tuple[str, ...]:
+def strategy_names_in(replica_class: type[BaseReplicatedValue]) -> tuple[str, ...]:
     """Return the names of the strategies in *replica_class*, outermost first."""
     names = {mixin: name for name, mixin in STRATEGIES.items()}
     return tuple(
@@ -347,22 +363,22 @@ def _is_custom(layer: type) -> bool:
     return issubclass(layer, BaseReplicatedValue) and layer.__doc__ is not None and not is_ours
 
 
-def own_messages(replica: BaseReplicatedValue) -> tuple[type, ...]:
+def custom_messages(replica: BaseReplicatedValue) -> tuple[type, ...]:
     """Return the messages that the user's strategies in *replica* declare."""
-    return _own_messages(cast("type", type(replica)))
+    return _custom_messages(cast("type", type(replica)))
 
 
 @lru_cache
-def _own_messages(replica_class: type) -> tuple[type, ...]:
-    found: dict[str, type] = {}
+def _custom_messages(replica_class: type) -> tuple[type, ...]:
+    by_name: dict[str, type] = {}
     for layer in replica_class.__mro__:
         for kind in messages_of(layer):
             if (
                 kind.__name__ not in MESSAGES
-                and found.setdefault(snake_name(kind), kind) is not kind
+                and by_name.setdefault(snake_name(kind), kind) is not kind
             ):
                 raise UnknownStrategyError(f"two strategies have a message named {kind.__name__}")
-    return tuple(found.values())
+    return tuple(by_name.values())
 
 
 def check_sendable(replica: BaseReplicatedValue, message: object) -> None:
@@ -370,26 +386,26 @@ def check_sendable(replica: BaseReplicatedValue, message: object) -> None:
     kind: type = type(message)
     if MESSAGES.get(kind.__name__) is kind:
         return
-    fault = fault_in_message(message)
-    if not fault and kind not in own_messages(replica):
-        fault = (
+    problem = why_message_unsendable(message)
+    if not problem and kind not in custom_messages(replica):
+        problem = (
             f"{kind.__name__} must be defined at the top level of its strategy's module, and the "
             f"strategy needs a method {message_method(kind)}"
         )
-    if fault:
-        raise StrategyError(f"real servers cannot send this message: {fault}")
+    if problem:
+        raise StrategyError(f"real servers cannot send this message: {problem}")
 
 
 def with_quorums(
     replica_class: type[BaseReplicatedValue], *, promise_size: int, accept_size: int
 ) -> type[BaseReplicatedValue]:
     """Return *replica_class* with flexible quorums; its servers check that they intersect."""
-    sized = partial(Quorums, promise_size=promise_size, accept_size=accept_size)
-    chosen = choosing(lambda voters: sized(acceptors=frozenset(voters)))
-    return type("FlexibleReplicatedValue", (replica_class,), {"choose_quorums": chosen})
+    make_quorums = partial(Quorums, promise_size=promise_size, accept_size=accept_size)
+    chooser = quorum_chooser(lambda voters: make_quorums(acceptors=frozenset(voters)))
+    return type("FlexibleReplicatedValue", (replica_class,), {"choose_quorums": chooser})
 
 
-def choosing(quorums_of: Callable[[Sequence[PeerID]], Quorums]) -> Callable[..., Quorums]:
+def quorum_chooser(quorums_of: Callable[[Sequence[PeerID]], Quorums]) -> Callable[..., Quorums]:
     """Return a ``choose_quorums`` method that asks *quorums_of*, whatever the chain's rules say."""
     return lambda _self, voters, _rules: quorums_of(voters)
 
@@ -410,11 +426,11 @@ def throwaway_server(
     )
 
 
-def describe(replica_class: type[BaseReplicatedValue]) -> str:
+def describe_strategies(replica_class: type[BaseReplicatedValue]) -> str:
     """Describe the strategies of *replica_class*, one per line, outermost first."""
-    known = (*STRATEGIES.values(), BaseReplicatedValue)
+    built_in = (*STRATEGIES.values(), BaseReplicatedValue)
     return "\n".join(
         f"{layer.__name__:<20} {(layer.__doc__ or '').strip().splitlines()[0]}"
         for layer in replica_class.__mro__
-        if layer in known or _is_custom(layer)
+        if layer in built_in or _is_custom(layer)
     )

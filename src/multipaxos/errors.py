@@ -19,6 +19,6 @@ class MultipaxosError(Exception):
     """Any error of this package; its message is written for people."""
 
 
-def capitalized(said: str) -> str:
-    """Return *said* with a capital first letter; unlike ``str.capitalize``, keep the rest."""
-    return said[:1].upper() + said[1:]
+def capitalized(message: str) -> str:
+    """Return *message* with a capital first letter; unlike ``str.capitalize``, keep the rest."""
+    return message[:1].upper() + message[1:]

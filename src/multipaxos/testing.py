@@ -13,20 +13,20 @@ from typing import Any, Unpack
 from multipaxos import BlockingReplicatedValue, NotStartedError, Value, connect
 from multipaxos.chain.settings import Settings
 from multipaxos.configuration.config import built_in_config
-from multipaxos.embedding.replicated_value import Options
+from multipaxos.embedding.replicated_value import EmbeddedOptions
 
 __all__ = ["temporary_store"]
 
-ALONE = Settings(founding_grace_seconds=0.01, rejoin_seconds=0.01)
+SINGLE_SERVER_SETTINGS = Settings(founding_grace_seconds=0.01, rejoin_seconds=0.01)
 """The server need not listen for the members of an existing chain."""
-ATTEMPTS = 10
+START_ATTEMPTS = 10
 """Another program may take a free port before the server listens on it."""
 START_SECONDS_MAX = 8.0
 """A start takes a hundredth of this. The rest is for busy machines."""
 
 
 @contextmanager
-def temporary_store(**options: Unpack[Options]) -> Iterator[Value]:
+def temporary_store(**options: Unpack[EmbeddedOptions]) -> Iterator[Value]:
     """
     Start an empty cluster of one server on free loopback ports, and yield a client of it.
 
@@ -35,7 +35,7 @@ def temporary_store(**options: Unpack[Options]) -> Iterator[Value]:
     NotStartedError if the server does not answer within a few seconds.
     """
     with ExitStack() as stack:
-        directory = stack.enter_context(_directory())
+        directory = stack.enter_context(_temporary_directory())
         try:
             address = _start(stack, {"directory": directory, **options})
         except TimeoutError:
@@ -47,28 +47,33 @@ def temporary_store(**options: Unpack[Options]) -> Iterator[Value]:
 
 
 @contextmanager
-def _directory() -> Iterator[str]:
+def _temporary_directory() -> Iterator[str]:
     """Yield a temporary directory. Unlike the standard one, it outlasts a forked child's exit."""
-    directory, owner = mkdtemp(prefix="multipaxos-"), os.getpid()
+    directory, owner_pid = mkdtemp(prefix="multipaxos-"), os.getpid()
     try:
         yield directory
     finally:
-        if os.getpid() == owner:
+        if os.getpid() == owner_pid:
             shutil.rmtree(directory, ignore_errors=True)
 
 
 def _start(stack: ExitStack, options: dict[str, Any]) -> str:
     """Start a server that stops with *stack*; return its address for clients."""
-    for _ in range(ATTEMPTS - 1):
+    for _ in range(START_ATTEMPTS - 1):
         with suppress(NotStartedError):
             return _start_once(stack, options)
     return _start_once(stack, options)
 
 
 def _start_once(stack: ExitStack, options: dict[str, Any]) -> str:
-    with socket.create_server(("127.0.0.1", 0)) as a, socket.create_server(("127.0.0.1", 0)) as b:
-        peer, client = a.getsockname()[1], b.getsockname()[1]
-    config = built_in_config(1, peer_port=peer, client_port=client, settings=ALONE)
+    with (
+        socket.create_server(("127.0.0.1", 0)) as peer_socket,
+        socket.create_server(("127.0.0.1", 0)) as client_socket,
+    ):
+        peer_port, client_port = peer_socket.getsockname()[1], client_socket.getsockname()[1]
+    config = built_in_config(
+        1, peer_port=peer_port, client_port=client_port, settings=SINGLE_SERVER_SETTINGS
+    )
     server = BlockingReplicatedValue("A", config, **options)
 
     def start() -> None:
@@ -76,23 +81,23 @@ def _start_once(stack: ExitStack, options: dict[str, Any]) -> str:
         server.wait_until_ready()
 
     try:
-        _in_thread(start).result(START_SECONDS_MAX)
+        _run_in_daemon_thread(start).result(START_SECONDS_MAX)
     except BaseException:
-        wait([_in_thread(server.stop)], timeout=1)
+        wait([_run_in_daemon_thread(server.stop)], timeout=1)
         raise
     stack.callback(server.stop)
     return str(config.server("A").client)
 
 
-def _in_thread(work: Callable[[], object]) -> Future[object]:
+def _run_in_daemon_thread(work: Callable[[], object]) -> Future[object]:
     """Begin *work*, which may hang. An executor's thread would then keep Python from exiting."""
-    done: Future[object] = Future()
+    future: Future[object] = Future()
 
     def run() -> None:
         try:
-            done.set_result(work())
+            future.set_result(work())
         except BaseException as error:  # noqa: BLE001 - the caller gets it
-            done.set_exception(error)
+            future.set_exception(error)
 
     threading.Thread(target=run, daemon=True).start()
-    return done
+    return future

@@ -23,7 +23,7 @@ from multipaxos.errors import MultipaxosError
 STANDARD_INPUT = Path("-")
 """Names standard input, as in most commands; a file of that name is ``$PWD/-``."""
 
-UNPACKED_MAX = 128 * 2**20
+DECOMPRESSED_CHARACTERS_MAX = 128 * 2**20
 """
 The most characters that a compressed file may hold, so that a small file cannot fill the memory.
 Checking a trace of that length takes about 1 GB.
@@ -31,12 +31,12 @@ Checking a trace of that length takes about 1 GB.
 
 T = TypeVar("T")
 
-_UNPACKERS: Mapping[bytes, Callable[[Any], Any]] = {
+_DECOMPRESSORS: Mapping[bytes, Callable[[Any], Any]] = {
     b"\x1f\x8b": gzip.open,
     b"BZh": bz2.open,
     b"\xfd7zXZ\0": lzma.open,
 }
-_OTHER_PACKERS = {b"\x28\xb5\x2f\xfd": "zstd", b"PK\x03\x04": "zip"}
+_UNSUPPORTED_COMPRESSIONS = {b"\x28\xb5\x2f\xfd": "zstd", b"PK\x03\x04": "zip"}
 ENCODINGS = {
     codecs.BOM_UTF8: "utf-8-sig",
     codecs.BOM_UTF32_LE: "utf-32",  # Before UTF-16, whose mark it begins with.
@@ -65,7 +65,7 @@ def user_path(name: Path | str, directory: Path = Path()) -> Path:
     return directory / os.path.expanduser(name)  # noqa: PTH111
 
 
-def with_name(path: Path, error: Exception) -> str:
+def error_with_path(path: Path, error: Exception) -> str:
     """Return *error* with its file: ``run.txt, line 3: ...``, or ``run.txt: it is empty``."""
     text = str(error)
     return f"{path}, {text}" if text.startswith("line ") else f"{path}: {text}"
@@ -87,23 +87,25 @@ def read_lines(
     than *length_max* characters, and OSError if it cannot be read.
     """
     with _open(path, size) as file:
-        unpack = _marked(file, _UNPACKERS)
-        if unpack is None:
-            yield from _lines(file, length_max)
+        decompress = _match_magic_bytes(file, _DECOMPRESSORS)
+        if decompress is None:
+            yield from _decode_lines(file, length_max)
             return
-        with unpack(file) as unpacked:
+        with decompress(file) as decompressed:
             try:
-                if length_max is None or length_max > UNPACKED_MAX:
-                    yield from _lines(unpacked, UNPACKED_MAX, advice=": unpack it first")
+                if length_max is None or length_max > DECOMPRESSED_CHARACTERS_MAX:
+                    yield from _decode_lines(
+                        decompressed, DECOMPRESSED_CHARACTERS_MAX, advice=": unpack it first"
+                    )
                 else:
-                    yield from _lines(unpacked, length_max)
+                    yield from _decode_lines(decompressed, length_max)
             except (EOFError, OSError, zlib.error, lzma.LZMAError) as error:
                 if isinstance(error, OSError) and error.errno is not None:
                     raise  # A disk error, not damaged contents.
                 raise TextFileError(f"it is compressed, and damaged or cut off: {error}") from error
 
 
-def decoded(file: BinaryIO | bytes) -> io.TextIOWrapper:
+def text_reader(file: BinaryIO | bytes) -> io.TextIOWrapper:
     """
     Return the text in *file*, encoded as its byte-order mark says; without one it is UTF-8.
 
@@ -111,7 +113,7 @@ def decoded(file: BinaryIO | bytes) -> io.TextIOWrapper:
     """
     if isinstance(file, bytes):
         file = io.BufferedReader(io.BytesIO(file))
-    encoding = _marked(file, ENCODINGS) or "utf-8"
+    encoding = _match_magic_bytes(file, ENCODINGS) or "utf-8"
     return io.TextIOWrapper(file, encoding, errors="surrogateescape")
 
 
@@ -119,9 +121,9 @@ def standard_input() -> io.BufferedReader:
     """Return standard input as bytes. Raises TextFileError if it is closed."""
     if sys.stdin is None:
         raise TextFileError("standard input is closed")
-    given: Any = sys.stdin.buffer
+    buffer: Any = sys.stdin.buffer
     # A program may have replaced sys.stdin.
-    return given if isinstance(given, io.BufferedReader) else io.BufferedReader(given)
+    return buffer if isinstance(buffer, io.BufferedReader) else io.BufferedReader(buffer)
 
 
 @contextmanager
@@ -133,18 +135,18 @@ def _open(path: Path, size: int | None) -> Iterator[BinaryIO]:
         yield file if size is None else io.BufferedReader(io.BytesIO(file.read(size)))
 
 
-def _marked(file: BinaryIO, marks: Mapping[bytes, T]) -> T | None:
-    """Return the value in *marks* for the mark that *file* begins with, if any."""
+def _match_magic_bytes(file: BinaryIO, by_magic: Mapping[bytes, T]) -> T | None:
+    """Return the value in *by_magic* for the mark that *file* begins with, if any."""
     assert isinstance(file, io.BufferedReader | gzip.GzipFile | bz2.BZ2File | lzma.LZMAFile)
-    head = file.peek(max(map(len, marks)))
-    return next((found for mark, found in marks.items() if head.startswith(mark)), None)
+    head = file.peek(max(map(len, by_magic)))
+    return next((value for magic, value in by_magic.items() if head.startswith(magic)), None)
 
 
-def _lines(file: BinaryIO, length_max: int | None, *, advice: str = "") -> Iterator[str]:
-    packer = _marked(file, _OTHER_PACKERS)
-    if packer is not None:
-        raise TextFileError(f"it is compressed with {packer}: unpack it first")
-    text = decoded(file)
+def _decode_lines(file: BinaryIO, length_max: int | None, *, advice: str = "") -> Iterator[str]:
+    compression = _match_magic_bytes(file, _UNSUPPORTED_COMPRESSIONS)
+    if compression is not None:
+        raise TextFileError(f"it is compressed with {compression}: unpack it first")
+    text = text_reader(file)
     number = length = 0
     try:
         while line := text.readline(-1 if length_max is None else length_max - length + 1):

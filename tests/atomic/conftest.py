@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 import pytest
-from tests.client.cluster import A, B, C, SocketCluster
+from tests.client.fake_cluster import A, B, C, SocketCluster
 from tests.client.test_coalescing import ADDRESSES
 
 from multipaxos import Value, connect
@@ -15,7 +15,7 @@ def cluster() -> Iterator[SocketCluster]:
     """Three servers with a dictionary."""
     cluster = SocketCluster(A, B, C, machine=Dictionary())
     yield cluster
-    cluster.end()
+    cluster.close()
 
 
 @pytest.fixture

@@ -105,9 +105,9 @@ WALLET = Wallet("EUR")
 WALLET.balance, WALLET.limit = 500, 7
 DAY, MOMENT = date(2030, 1, 2), datetime(2030, 1, 2, 3, tzinfo=UTC)
 ID = UUID("12345678-1234-4234-8234-123456789012")
-SOME, TRIM = Field(min_length=1), BeforeValidator(lambda text: text.strip())
+NON_EMPTY, TRIM = Field(min_length=1), BeforeValidator(lambda text: text.strip())
 
-_BARE: dict[str, tuple[Any, Any]] = {
+_TOP_LEVEL_TYPES: dict[str, tuple[Any, Any]] = {
     "int": (int, 2**70),
     "float": (float, 0.1),
     "bool": (bool, True),
@@ -152,11 +152,11 @@ _BARE: dict[str, tuple[Any, Any]] = {
     "conlist": (pydantic.conlist(Row, min_length=1), [{"x": 1}]),
     "conset": (pydantic.conset(Point, min_length=1), {Point(1)}),
     "constrained None": (Annotated[int | None, Field(ge=0)], None),
-    "constrained dict": (Annotated[dict[str, Row], SOME], {"a": {"x": 1}}),
-    "constrained tuple": (Annotated[tuple[Struct, ...], SOME], (Struct("Ada"),)),
-    "constrained Sequence": (Annotated[Sequence[Pair], SOME], [Pair(1, "a")]),
-    "constrained wallets": (Annotated[list[Wallet], SOME], [WALLET]),
-    "constrained encodings": (Annotated[list[pydantic.Base64Bytes], SOME], [b"a"]),
+    "constrained dict": (Annotated[dict[str, Row], NON_EMPTY], {"a": {"x": 1}}),
+    "constrained tuple": (Annotated[tuple[Struct, ...], NON_EMPTY], (Struct("Ada"),)),
+    "constrained Sequence": (Annotated[Sequence[Pair], NON_EMPTY], [Pair(1, "a")]),
+    "constrained wallets": (Annotated[list[Wallet], NON_EMPTY], [WALLET]),
+    "constrained encodings": (Annotated[list[pydantic.Base64Bytes], NON_EMPTY], [b"a"]),
     "described record": (Annotated[Point | None, Field(description="x")], Point(1)),
     "strict record": (Annotated[Point, pydantic.Strict()], Point(1)),
     "strict list": (Annotated[list[int], Field(strict=True)], [1]),
@@ -176,9 +176,11 @@ _BARE: dict[str, tuple[Any, Any]] = {
 }
 
 
-def _in_dataclass(kind: Any, value: Any) -> tuple[Any, Any]:
-    outer = make_dataclass("Outer", [("inner", kind)])
+def _wrap_in_dataclass(value_type: Any, value: Any) -> tuple[Any, Any]:
+    outer = make_dataclass("Outer", [("inner", value_type)])
     return outer, outer(value)
 
 
-TYPES = _BARE | {f"{name} in a dataclass": _in_dataclass(*row) for name, row in _BARE.items()}
+TYPES = _TOP_LEVEL_TYPES | {
+    f"{name} in a dataclass": _wrap_in_dataclass(*row) for name, row in _TOP_LEVEL_TYPES.items()
+}

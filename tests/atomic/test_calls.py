@@ -15,8 +15,8 @@ from uuid import uuid4
 
 import pydantic
 import pytest
-from tests.client.cluster import LOSE, A, B, SocketCluster
-from tests.client.test_coalescing import ADDRESSES, run
+from tests.client.fake_cluster import LOSE_REPLY, A, B, SocketCluster
+from tests.client.test_coalescing import ADDRESSES, run_with_cluster
 
 from multipaxos import (
     CommandError,
@@ -28,7 +28,7 @@ from multipaxos import (
 )
 from multipaxos.chain.links import Refused
 from multipaxos.client.atomic import requests
-from multipaxos.client.atomic.run import Write
+from multipaxos.client.atomic.attempt import BufferedWrite
 from multipaxos.recipes import Counter
 
 
@@ -62,18 +62,18 @@ class Account:
     balance: int = pydantic.Field(ge=0, alias="Balance")
 
 
-def sent(cluster: SocketCluster, name: str) -> list[list[str]]:
+def sent_requests(cluster: SocketCluster, name: str) -> list[list[str]]:
     """Return the requests that begin with *name*."""
-    return [words for words in cluster.servers[A].proposals() if words[3] == name]
+    return [command for command in cluster.servers[A].proposals() if command[3] == name]
 
 
-def adder(store: Any) -> Callable[..., Any]:
+def atomic_incrementer(store: Any) -> Callable[..., Any]:
     """Return an atomic function that adds 1 to a key, calls *then*, and returns the sum."""
     counts = ReplicatedDict(store, "", type=int)
 
-    def add(key: str, then: Callable[[], object] = int) -> int:
+    def add(key: str, callback: Callable[[], object] = int) -> int:
         counts[key] = counts.get(key, 0) + 1
-        then()
+        callback()
         return counts[key]
 
     return store.atomic(add)
@@ -92,7 +92,7 @@ def adder(store: Any) -> Callable[..., Any]:
         (int | None, None),
     ],
 )
-def test_values_come_back_as_they_were(store: Value, kind: Any, value: Any) -> None:
+def test_typed_values_round_trip(store: Value, kind: Any, value: Any) -> None:
     """That holds within a function and outside."""
     values = ReplicatedDict(store, type=kind)
 
@@ -103,7 +103,7 @@ def test_values_come_back_as_they_were(store: Value, kind: Any, value: Any) -> N
 
 
 @pytest.mark.parametrize("kind", [Booking, Model])
-def test_a_misfit_is_named_and_stays(store: Value, kind: type) -> None:
+def test_a_value_of_the_wrong_type_raises_and_is_left_unchanged(store: Value, kind: type) -> None:
     """No misfit is stored either."""
     seats = ReplicatedDict(store, "seats/", type=kind)
     store.set("seats/7F", '{"who":7}')
@@ -134,25 +134,25 @@ def test_a_secret_is_not_replaced_by_asterisks(store: Value) -> None:
 
 def test_changes_in_place_are_written_once(store: Value) -> None:
     """Each run has its own copy of an argument, and a value that is read twice is one object."""
-    seats, plain = ReplicatedDict(store, "seats/", type=Booking), ReplicatedDict(store)
+    seats, untyped = ReplicatedDict(store, "seats/", type=Booking), ReplicatedDict(store)
 
     @store.atomic
     def book(booking: Booking) -> None:
         seats["a"] = booking
         seats["a"].price += 1
         booking.price += 1
-        plain.setdefault("log", []).append(booking.who)
-        assert plain["log"] is plain["log"]
+        untyped.setdefault("log", []).append(booking.who)
+        assert untyped["log"] is untyped["log"]
 
     book(booking := Booking("Ada"))
     book(booking=booking)
 
-    assert (seats["a"].price, booking.price, plain["log"]) == (2, 0, ["Ada", "Ada"])
+    assert (seats["a"].price, booking.price, untyped["log"]) == (2, 0, ["Ada", "Ada"])
 
 
 def test_an_exception_arrives_as_it_is_and_nothing_is_written(store: Value) -> None:
     """That includes the writes of a nested call."""
-    add, error = adder(store), StopIteration()
+    add, error = atomic_incrementer(store), StopIteration()
 
     def fail() -> None:
         assert add("a") == 2
@@ -164,7 +164,7 @@ def test_an_exception_arrives_as_it_is_and_nothing_is_written(store: Value) -> N
     assert (raised.value, store.size()) == (error, 0)
 
 
-def test_a_swallowed_restart_is_not_committed(store: Value) -> None:
+def test_an_attempt_that_swallows_the_retry_exception_is_not_committed(store: Value) -> None:
     """The function runs again all the same."""
     counts = ReplicatedDict(store, type=int)
     counts["a"] = 5
@@ -186,10 +186,13 @@ def test_a_thousand_keys_take_one_read(store: Value, cluster: SocketCluster) -> 
     store.set("999", 1)
 
     assert counts.get_many(*map(str, range(1000))) == [None] * 999 + [1]
-    assert (len(sent(cluster, "MULTIPAXOS")), sent(cluster, "TRANSACTION")) == (1, [])
+    assert (len(sent_requests(cluster, "MULTIPAXOS")), sent_requests(cluster, "TRANSACTION")) == (
+        1,
+        [],
+    )
 
 
-def test_a_function_may_make_up_a_key(store: Value) -> None:
+def test_a_random_key_is_written_only_by_the_last_attempt(store: Value) -> None:
     """Only the key of its last run is written."""
     seats = ReplicatedDict(store, type=Booking)
 
@@ -198,10 +201,10 @@ def test_a_function_may_make_up_a_key(store: Value) -> None:
     assert len(seats) == 1
 
 
-def test_a_function_that_never_gets_ready_runs_out_of_time(store: Value) -> None:
+def test_a_function_that_reads_a_new_key_in_each_attempt_times_out(store: Value) -> None:
     """The error says what to change."""
     seats, ticks = ReplicatedDict(store, type=Booking), iter(range(10**6))
-    store._runner._now = lambda: next(ticks)  # noqa: SLF001 - its clock
+    store._atomic_runner._now = lambda: next(ticks)  # noqa: SLF001 - its clock
 
     with pytest.raises(RefusedError, match=r"wrote nothing.*random key"):
         store.atomic(lambda: uuid4().hex in seats)()
@@ -215,19 +218,21 @@ def test_a_long_value_is_checked_without_sending_it(store: Value, cluster: Socke
     @store.atomic
     def copy() -> None:
         texts["first"] = texts["long"][0]
-        cluster.someone_does("SET", "long", f'"{"ü" * 9000}"')
+        cluster.run_as_other_client("SET", "long", f'"{"ü" * 9000}"')
 
     copy()
 
     assert texts["first"] == "ü"
-    assert len(str(sent(cluster, "TRANSACTION")[-1])) < 1000
+    assert len(str(sent_requests(cluster, "TRANSACTION")[-1])) < 1000
 
 
-def test_a_commit_whose_answer_is_lost_counts_once(store: Value, cluster: SocketCluster) -> None:
+def test_a_commit_whose_reply_is_lost_is_applied_at_most_once(
+    store: Value, cluster: SocketCluster
+) -> None:
     """If no server can tell its outcome, the function does not run again."""
-    add = adder(store)
-    cluster.servers[A].plans += [b"", LOSE]
-    cluster.servers[B].plans += [b"", b"", b"-UNKNOWN:FORGOTTEN too late\r\n"]
+    add = atomic_incrementer(store)
+    cluster.servers[A].scripted_replies += [b"", LOSE_REPLY]
+    cluster.servers[B].scripted_replies += [b"", b"", b"-UNKNOWN:FORGOTTEN too late\r\n"]
 
     assert add("n") == 1
     with pytest.raises(UnknownOutcomeError):
@@ -235,25 +240,33 @@ def test_a_commit_whose_answer_is_lost_counts_once(store: Value, cluster: Socket
     assert store.get("n") == "1"
 
 
-def test_a_call_that_loses_every_race_gets_its_turn(store: Value, cluster: SocketCluster) -> None:
+def test_a_call_that_loses_every_race_eventually_commits(
+    store: Value, cluster: SocketCluster
+) -> None:
     """Its rival commits during each of its runs. No claim is left behind."""
-    wins = iter(range(100, 200))
+    competing_values = iter(range(100, 200))
 
-    def rival() -> None:
-        cluster.someone_does(*requests.commit({}, [Write("n", str(next(wins)))], ()))
+    def competing_write() -> None:
+        cluster.run_as_other_client(
+            *requests.commit_command({}, [BufferedWrite("n", str(next(competing_values)))], ())
+        )
 
-    assert adder(store)("n", rival) > 100
+    assert atomic_incrementer(store)("n", competing_write) > 100
     assert store.keys() == ["n"]
 
 
-def test_a_call_whose_key_keeps_moving_gets_its_turn(store: Value, cluster: SocketCluster) -> None:
+def test_a_call_whose_read_set_keeps_changing_eventually_commits(
+    store: Value, cluster: SocketCluster
+) -> None:
     """Which key it needs depends on a value that changes after each read."""
-    counts, wins = ReplicatedDict(store, "", type=int), iter(range(100, 200))
+    counts, competing_values = ReplicatedDict(store, "", type=int), iter(range(100, 200))
 
     @store.atomic
     def follow() -> None:
         key = str(counts.get("n"))
-        cluster.someone_does(*requests.commit({}, [Write("n", str(next(wins)))], ()))
+        cluster.run_as_other_client(
+            *requests.commit_command({}, [BufferedWrite("n", str(next(competing_values)))], ())
+        )
         counts.setdefault(key, 1)
 
     follow()
@@ -264,24 +277,24 @@ def test_a_call_whose_key_keeps_moving_gets_its_turn(store: Value, cluster: Sock
 def test_threads_on_one_key_lose_no_update(store: Value) -> None:
     """Each gets another sum."""
     with ThreadPoolExecutor(20) as threads:
-        assert sorted(threads.map(adder(store), "n" * 60)) == [*range(1, 61)]
+        assert sorted(threads.map(atomic_incrementer(store), "n" * 60)) == [*range(1, 61)]
 
 
 def test_what_cannot_be_atomic_is_refused(store: Value, cluster: SocketCluster) -> None:
     """Nothing is written."""
-    counts, add = ReplicatedDict(store, type=int), adder(store)
+    counts, add = ReplicatedDict(store, type=int), atomic_incrementer(store)
     with connect(ADDRESSES, open_socket=cluster.connect) as other:
-        for mistake, said in (
+        for forbidden_call, message in (
             (lambda: store.get("a"), "only through a ReplicatedDict"),
             (Counter(store, key="c").add, "only through a ReplicatedDict"),
             (lambda: ReplicatedDict(other).get("a"), "another store"),
-            (lambda: adder(other)("a"), "another store"),
+            (lambda: atomic_incrementer(other)("a"), "another store"),
             (lambda: len(counts), "cannot list or count"),
             (counts.clear, "cannot clear"),
             (lambda: store.atomic(asyncio.sleep), "plain def"),
         ):
-            with pytest.raises(TypeError, match=said):
-                add("n", mistake)
+            with pytest.raises(TypeError, match=message):
+                add("n", forbidden_call)
 
     assert store.size() == 0
 
@@ -291,7 +304,7 @@ def test_a_thousand_tasks_share_a_few_commits() -> None:
     caller = contextvars.ContextVar[int]("caller")
 
     async def main(cluster: SocketCluster, store: Any) -> None:
-        add = adder(store)
+        add = atomic_incrementer(store)
         both = store.atomic(lambda: (add("n"), caller.get()))
 
         async def call(number: int) -> None:
@@ -299,19 +312,21 @@ def test_a_thousand_tasks_share_a_few_commits() -> None:
             assert await both() == (number + 1, number)
 
         await asyncio.gather(*map(call, range(1000)))
-        assert len(sent(cluster, "TRANSACTION")) < 10
+        assert len(sent_requests(cluster, "TRANSACTION")) < 10
 
-    run(main, timeout_seconds=200)
+    run_with_cluster(main, timeout_seconds=200)
 
 
-def test_one_callers_trouble_fails_no_other() -> None:
+def test_one_callers_failure_does_not_fail_the_others() -> None:
     """Its key is a list or too long, it raises, it forgets to await, or it is cancelled."""
 
     async def main(_: SocketCluster, store: Any) -> None:
-        add = adder(store)
+        add = atomic_incrementer(store)
         await store.call("RPUSH", "list", "a")
         extras = [lambda: add("list"), lambda: add("k" * 5000), lambda: 1 / 0, store.size, int]
-        tasks = [asyncio.create_task(add("n", then)) for one in extras for then in (one, int)]
+        tasks = [
+            asyncio.create_task(add("n", callback)) for extra in extras for callback in (extra, int)
+        ]
         await asyncio.sleep(0)
         tasks[-2].cancel()
 
@@ -323,38 +338,40 @@ def test_one_callers_trouble_fails_no_other() -> None:
         assert (sorted(results[1::2]), await store.get("n")) == ([1, 2, 3, 4, 5], "5")
         assert inspect.iscoroutinefunction(store.execute)
 
-    run(main, timeout_seconds=200)
+    run_with_cluster(main, timeout_seconds=200)
 
 
-def test_a_result_that_rests_on_a_refused_write_is_not_given() -> None:
+def test_a_result_that_depends_on_a_refused_write_is_not_returned() -> None:
     """The reader runs again without that write."""
 
     async def main(cluster: SocketCluster, store: Any) -> None:
         read = store.atomic(ReplicatedDict(store, "", type=int).get)
-        cluster.servers[A].plans += [b"", b"-NOPERM no\r\n"] * 2
+        cluster.servers[A].scripted_replies += [b"", b"-NOPERM no\r\n"] * 2
 
-        wrote, found = await asyncio.gather(adder(store)("n"), read("n"), return_exceptions=True)
+        write_result, read_result = await asyncio.gather(
+            atomic_incrementer(store)("n"), read("n"), return_exceptions=True
+        )
 
-        assert (type(wrote), found) == (RefusedError, None)
+        assert (type(write_result), read_result) == (RefusedError, None)
 
-    run(main, timeout_seconds=200)
+    run_with_cluster(main, timeout_seconds=200)
 
 
-def test_a_hopeless_call_holds_up_no_other() -> None:
+def test_a_call_that_always_conflicts_blocks_no_other() -> None:
     """Plain writes ignore claims, so this call loses until they stop."""
 
     async def main(cluster: SocketCluster, store: Any) -> None:
-        add = adder(store)
+        add = atomic_incrementer(store)
         quiet = asyncio.create_task(add("quiet"))
 
-        await add("n", lambda: quiet.done() or cluster.someone_does("INCR", "n"))
+        await add("n", lambda: quiet.done() or cluster.run_as_other_client("INCR", "n"))
 
         assert await quiet == 1
 
-    run(main, timeout_seconds=200)
+    run_with_cluster(main, timeout_seconds=200)
 
 
-def test_a_task_lists_large_dicts_at_one_moment() -> None:
+def test_an_asyncio_function_lists_large_dicts_from_one_snapshot() -> None:
     """Outside a function, its dicts say what to do."""
 
     async def main(_: SocketCluster, store: Any) -> None:
@@ -365,10 +382,10 @@ def test_a_task_lists_large_dicts_at_one_moment() -> None:
         with pytest.raises(TypeError, match=r"store\.atomic"):
             a["x"] = ""
 
-    run(main, timeout_seconds=200)
+    run_with_cluster(main, timeout_seconds=200)
 
 
-def test_an_argument_is_not_used_up_by_the_first_run(store: Value) -> None:
+def test_an_argument_is_not_consumed_by_the_first_attempt(store: Value) -> None:
     """A container is copied, and an iterator is refused."""
     counts = ReplicatedDict(store, "counts/", type=int)
 
@@ -429,13 +446,17 @@ def test_pydantic_checks_its_own_constraints(store: Value) -> None:
 
 
 @pytest.mark.slow
-def test_a_loser_learns_why_it_got_no_turn(store: Value, cluster: SocketCluster) -> None:
+def test_a_starved_call_reports_why_it_could_not_reserve_its_keys(
+    store: Value, cluster: SocketCluster
+) -> None:
     """Its user may only read the key that others keep writing."""
-    ticks, wins, execute = iter(range(10**6)), iter(range(10**6)), store.execute
-    store._runner._now = lambda: next(ticks)  # noqa: SLF001 - its clock
-    store.execute = lambda *words, **options: (
-        Refused(reason="NOPERM no") if "SADD" in words else execute(*words, **options)
+    ticks, competing_values, execute = iter(range(10**6)), iter(range(10**6)), store.execute
+    store._atomic_runner._now = lambda: next(ticks)  # noqa: SLF001 - its clock
+    store.execute = lambda *command, **options: (
+        Refused(reason="NOPERM no") if "SADD" in command else execute(*command, **options)
     )
 
     with pytest.raises(RefusedError, match=r"others keep writing.*make them wait.*NOPERM"):
-        adder(store)("n", lambda: cluster.someone_does("SET", "n", str(next(wins))))
+        atomic_incrementer(store)(
+            "n", lambda: cluster.run_as_other_client("SET", "n", str(next(competing_values)))
+        )

@@ -16,43 +16,43 @@ from multipaxos import ReplicatedDict
 
 
 @dataclass
-class Narrow:
+class Booking:
     """A booking without a meal."""
 
     who: str
 
 
 @dataclass
-class Wide:
+class BookingWithMeal:
     """A booking with a meal."""
 
     who: str
     meal: str = ""
 
 
-def dicts(store, *kinds):
+def typed_dicts(store, *value_types):
     """Return the same dict as each version of the program sees it."""
-    return [ReplicatedDict(store, "", type=kind) for kind in kinds]
+    return [ReplicatedDict(store, "", type=value_type) for value_type in value_types]
 
 
-def test_a_field_is_added(store):
+def test_an_added_field_has_its_default_and_survives_old_code(store):
     """New code reads the default, and old code keeps the field."""
-    old, new = dicts(store, Narrow, Wide)
-    old["1"] = Narrow("Ada")
-    new["2"] = Wide("Bob", "fish")
+    old, new = typed_dicts(store, Booking, BookingWithMeal)
+    old["1"] = Booking("Ada")
+    new["2"] = BookingWithMeal("Bob", "fish")
 
     old["2"] = replace(old["2"], who="Robert")
 
-    assert new.copy() == {"1": Wide("Ada"), "2": Wide("Robert", "fish")}
+    assert new.copy() == {"1": BookingWithMeal("Ada"), "2": BookingWithMeal("Robert", "fish")}
 
 
-def test_a_field_is_removed(store):
+def test_a_removed_field_stays_stored_until_it_is_dropped(store):
     """It stays until it is dropped, and dropping it loses no write of another process."""
-    old, new = dicts(store, Wide, Narrow)
-    old["1"] = Wide("Ada", "fish")
-    new.update({"1": Narrow("Ada L."), "2": Narrow("Bob")})
-    assert old.copy() == {"1": Wide("Ada L.", "fish"), "2": Wide("Bob")}
-    other = Thread(target=old.update, args=[{"1": Wide("Cy", "rice")}])
+    old, new = typed_dicts(store, BookingWithMeal, Booking)
+    old["1"] = BookingWithMeal("Ada", "fish")
+    new.update({"1": Booking("Ada L."), "2": Booking("Bob")})
+    assert old.copy() == {"1": BookingWithMeal("Ada L.", "fish"), "2": BookingWithMeal("Bob")}
+    other = Thread(target=old.update, args=[{"1": BookingWithMeal("Cy", "rice")}])
 
     @store.atomic
     def drop():
@@ -68,11 +68,11 @@ def test_a_field_is_removed(store):
 
 def test_the_error_says_to_drop_a_field_in_an_atomic_function(store):
     """Between two separate calls, another process would find the key free."""
-    old, new = dicts(store, list[Wide], list[Narrow])
-    old["1"] = [Wide("Ada", "fish")]
+    old, new = typed_dicts(store, list[BookingWithMeal], list[Booking])
+    old["1"] = [BookingWithMeal("Ada", "fish")]
 
     with pytest.raises(ValueError, match="deep copy, both in one atomic function"):
-        new["1"] = [Narrow("Bob")]
+        new["1"] = [Booking("Bob")]
 
 
 class RenamedModel(pydantic.BaseModel):
@@ -88,22 +88,22 @@ class RenamedStruct(msgspec.Struct):
 
 
 @pytest.mark.parametrize("kind", [RenamedModel, RenamedStruct])
-def test_a_field_is_renamed(store, kind):
+def test_a_field_renamed_with_an_alias_keeps_its_stored_name(store, kind):
     """Its stored name stays."""
-    old, new = dicts(store, Narrow, kind)
-    old["1"] = Narrow("Ada")
+    old, new = typed_dicts(store, Booking, kind)
+    old["1"] = Booking("Ada")
 
     booking = new["1"]
     booking.guest += " L."
     new["1"] = booking
 
-    assert old["1"] == Narrow("Ada L.")
+    assert old["1"] == Booking("Ada L.")
 
 
-def test_a_member_is_added_to_an_enum(store):
+def test_old_code_fails_only_on_values_with_a_new_enum_member(store):
     """Old code reads all values but those with the new member."""
     meal = Enum("Meal", ["FISH", "RICE"])
-    old, new = dicts(store, Enum("Meal", ["FISH"]), meal)
+    old, new = typed_dicts(store, Enum("Meal", ["FISH"]), meal)
 
     new.update({"1": meal.FISH, "2": meal.RICE})
 
@@ -112,33 +112,33 @@ def test_a_member_is_added_to_an_enum(store):
         old["2"]
 
 
-def test_a_key_is_given_to_another_record(store):
+def test_a_new_record_inherits_unknown_fields_unless_the_key_is_deleted_first(store):
     """Bob gets Ada's meal unless the key is deleted first."""
-    old, new = dicts(store, Narrow, Wide)
-    new.update(dict.fromkeys("12", Wide("Ada", "fish")))
+    old, new = typed_dicts(store, Booking, BookingWithMeal)
+    new.update(dict.fromkeys("12", BookingWithMeal("Ada", "fish")))
 
     @store.atomic
     def resell():
         del old["1"]
-        old.update({"1": Narrow("Bob"), "2": Narrow("Bob")})
+        old.update({"1": Booking("Bob"), "2": Booking("Bob")})
 
     resell()
 
-    assert new.copy() == {"1": Wide("Bob"), "2": Wide("Bob", "fish")}
+    assert new.copy() == {"1": BookingWithMeal("Bob"), "2": BookingWithMeal("Bob", "fish")}
 
 
-def test_a_model_that_allows_extra_fields_needs_no_rule(store):
+def test_a_model_that_allows_extra_fields_keeps_them_itself(store):
     """A changed copy has its fields anywhere in a list, and a new object has none."""
 
     class Open(pydantic.BaseModel, extra="allow"):
         who: str
 
-    old, new = dicts(store, list[Open], list[Wide])
-    new["1"] = [Wide("Ada", "fish")]
+    old, new = typed_dicts(store, list[Open], list[BookingWithMeal])
+    new["1"] = [BookingWithMeal("Ada", "fish")]
 
     old["1"] = [Open(who="Bob"), old["1"][0].model_copy(update={"who": "Ada L."})]
 
-    assert new["1"] == [Wide("Bob"), Wide("Ada L.", "fish")]
+    assert new["1"] == [BookingWithMeal("Bob"), BookingWithMeal("Ada L.", "fish")]
 
 
 @pytest.mark.slow
@@ -162,8 +162,8 @@ from multipaxos.client.codecs.typed import TypedCodec
 {program}
 print(TypedCodec(kind).encode("key", kind(n=1)))
 """
-    done = subprocess.run(
+    process = subprocess.run(
         [sys.executable, "-c", program], capture_output=True, text=True, check=False
     )
 
-    assert said in (done.stdout or done.stderr).splitlines()[-1]
+    assert said in (process.stdout or process.stderr).splitlines()[-1]

@@ -69,48 +69,50 @@ class Row(TypedDict):
     listed: list["Row"]
 
 
-def get(value: Any, name: str) -> Any:
+def get_field(value: Any, name: str) -> Any:
     """Return a field of any of these classes."""
     return value[name] if isinstance(value, dict) else getattr(value, name)
 
 
-def family(value: Any) -> Iterator[Any]:
+def walk_records(value: Any) -> Iterator[Any]:
     """Yield *value* and all records in it."""
     yield value
-    for part in (*get(value, "named").values(), *get(value, "listed")):
-        yield from family(part)
+    for child in (*get_field(value, "named").values(), *get_field(value, "listed")):
+        yield from walk_records(child)
 
 
 def random_value(rng: Random, owners: Iterator[int], depth: int) -> New:
     """Return a value in which many records differ only in their owners, and some have none."""
-    parts = [random_value(rng, owners, depth - 1) for _ in range(rng.randint(1, 4) * bool(depth))]
+    children = [
+        random_value(rng, owners, depth - 1) for _ in range(rng.randint(1, 4) * bool(depth))
+    ]
     owner = next(owners) if depth == 2 or rng.random() < 0.7 else msgspec.UNSET
-    return New(rng.randrange(2), dict(zip("x", parts, strict=False)), parts[1:], owner)
+    return New(rng.randrange(2), dict(zip("x", children, strict=False)), children[1:], owner)
 
 
-class Program:
+class RandomEditor:
     """Changes the *values* that were read from *stored*, and predicts the result by the rules."""
 
     def __init__(self, values: dict[str, Any], stored: dict[str, New]) -> None:
         self.values = values
-        self.read = [part for key in KEYS for part in family(values[key])]
-        sources = [part for key in KEYS for part in family(stored[key])]
-        self.sources = dict(zip(map(id, self.read), sources, strict=True))
+        self.read_records = [child for key in KEYS for child in walk_records(values[key])]
+        sources = [child for key in KEYS for child in walk_records(stored[key])]
+        self.sources = dict(zip(map(id, self.read_records), sources, strict=True))
         self.containers = {
-            id(get(part, name)): getattr(source, name)
-            for part, source in zip(self.read, sources, strict=True)
+            id(get_field(child, name)): getattr(source, name)
+            for child, source in zip(self.read_records, sources, strict=True)
             for name in ("named", "listed")
         }
-        self.at_risk: set[object] = set()
+        self.owners_at_risk: set[object] = set()
         """The owners in lists that have got a new element."""
 
-    def step(self, rng: Random, kind: Any) -> None:
+    def step(self, rng: Random, record_type: Any) -> None:
         """Move, copy, add or remove something."""
-        parts = [part for value in self.values.values() for part in family(value)]
-        target, other = rng.choice(parts), rng.choice(parts)
-        named, listed = get(target, "named"), get(target, "listed")
-        fresh = kind(size=rng.randrange(2), named={}, listed=[])
-        is_cycle = any(get(part, "named") is named for part in family(other))
+        children = [child for value in self.values.values() for child in walk_records(value)]
+        target, other = rng.choice(children), rng.choice(children)
+        named, listed = get_field(target, "named"), get_field(target, "listed")
+        fresh = record_type(size=rng.randrange(2), named={}, listed=[])
+        is_cycle = any(get_field(child, "named") is named for child in walk_records(other))
         other = fresh if is_cycle else rng.choice([other, other, copy(other), fresh])
         first, second = rng.sample(KEYS, 2)
         match rng.randrange(8):
@@ -121,7 +123,7 @@ class Program:
             case 2:
                 named[rng.choice("xy")] = other
             case 3:
-                named.update({name: copy(part) for name, part in named.items()})
+                named.update({name: copy(child) for name, child in named.items()})
             case 4:
                 listed.insert(rng.randint(0, len(listed)), other)
             case 5:
@@ -133,53 +135,62 @@ class Program:
 
     def expected_at(self, key: str, replaced: New) -> New:
         """Return what the new code must read at *key*."""
-        sources = (self.sources.get(id(part)) for part in family(self.values[key]))
-        taken = {source.owner for source in sources if source} - {msgspec.UNSET}
-        return self.expected(self.values[key], replaced, taken)
+        sources = (self.sources.get(id(child)) for child in walk_records(self.values[key]))
+        used_owners = {source.owner for source in sources if source} - {msgspec.UNSET}
+        return self.expected(self.values[key], replaced, used_owners)
 
-    def expected(self, value: Any, replaced: New | None, taken: set[Any]) -> New:
+    def expected(self, value: Any, replaced: New | None, used_owners: set[Any]) -> New:
         """Return what the new code must read where *value* takes the place of *replaced*."""
         source = self.sources.get(id(value)) or replaced or New(0, {}, [])
-        named, listed = get(value, "named"), get(value, "listed")
-        places = self.containers.get(id(named), source.named)
-        places = {name: old for name, old in places.items() if old.owner not in taken}
-        if any(id(part) not in self.sources for part in listed):
+        named, listed = get_field(value, "named"), get_field(value, "listed")
+        replaced_children = self.containers.get(id(named), source.named)
+        replaced_children = {
+            name: old for name, old in replaced_children.items() if old.owner not in used_owners
+        }
+        if any(id(child) not in self.sources for child in listed):
             before = self.containers.get(id(listed), source.listed)
-            self.at_risk |= {one.owner for part in before for one in family(part)}
+            self.owners_at_risk |= {
+                descendant.owner for child in before for descendant in walk_records(child)
+            }
         return New(
-            get(value, "size"),
-            {name: self.expected(part, places.get(name), taken) for name, part in named.items()},
-            [self.expected(part, None, taken) for part in listed],
+            get_field(value, "size"),
+            {
+                name: self.expected(child, replaced_children.get(name), used_owners)
+                for name, child in named.items()
+            },
+            [self.expected(child, None, used_owners) for child in listed],
             source.owner,
         )
 
 
-def check_program(store: Value, kind: Any, seed: int, way: str) -> bool:
+def check_program(store: Value, record_type: Any, seed: int, write_mode: str) -> bool:
     """Run one program, and check its result; return whether it has written."""
     rng, owners = Random(seed), count()
     stored = {key: random_value(rng, owners, 2) for key in KEYS}
     store.set_many({key: json.dumps(msgspec.to_builtins(stored[key])) for key in KEYS})
-    dicts = {prefix: ReplicatedDict(store, prefix, type=kind) for prefix in ("a", "b", "")}
+    dicts = {prefix: ReplicatedDict(store, prefix, type=record_type) for prefix in ("a", "b", "")}
     expected, lost = {}, set()
 
     def change() -> dict[str, Any]:
-        program = Program({key: dicts[key[0]][key[1:]] for key in KEYS}, stored)
+        editor = RandomEditor({key: dicts[key[0]][key[1:]] for key in KEYS}, stored)
         steps = Random(seed)
         for _ in range(steps.randint(1, 6)):
-            program.step(steps, kind)
-        expected.update({key: program.expected_at(key, stored[key]) for key in KEYS})
-        kept = {part.owner for value in expected.values() for part in family(value)}
-        lost.update(program.at_risk - kept - {msgspec.UNSET})
-        return program.values
+            editor.step(steps, record_type)
+        expected.update({key: editor.expected_at(key, stored[key]) for key in KEYS})
+        surviving_owners = {
+            child.owner for value in expected.values() for child in walk_records(value)
+        }
+        lost.update(editor.owners_at_risk - surviving_owners - {msgspec.UNSET})
+        return editor.values
 
     write = dicts[""].update
-    ways = {
+    write_modes = {
         "inside": store.atomic(lambda: write(change())),
         "outside": lambda: write(change()),
         "argument": lambda: store.atomic(write)(change()),
     }
     try:
-        ways[way]()
+        write_modes[write_mode]()
     except ValueError:
         assert lost, seed
     assert ReplicatedDict(store, "", type=New).copy() == (stored if lost else expected), seed
@@ -188,16 +199,18 @@ def check_program(store: Value, kind: Any, seed: int, way: str) -> bool:
 
 @pytest.mark.parametrize("way", ["inside", "outside", "argument"])
 @pytest.mark.parametrize("kind", [Plain, Slotted, Struct, Model, Row])
-def test_each_field_is_where_the_rules_put_it(store: Value, kind: Any, way: str) -> None:
+def test_unknown_fields_end_up_where_the_reference_model_predicts(
+    store: Value, kind: Any, way: str
+) -> None:
     """A write raises exactly if it would lose the field of an element that may still be there."""
     have_written = [check_program(store, kind, seed, way) for seed in range(60)]
 
     assert 30 < sum(have_written) < 60
 
 
-def rebuilt(value: Any, **named: Any) -> Any:
+def copy_with_children(value: Any, **named: Any) -> Any:
     """Return a copy of *value* with other *named* parts, as a frozen class is changed."""
-    return type(value)(size=get(value, "size"), named=named, listed=[])
+    return type(value)(size=get_field(value, "size"), named=named, listed=[])
 
 
 def assign_at_random(values: Any, seed: int, copy_of: Any) -> None:
@@ -205,15 +218,18 @@ def assign_at_random(values: Any, seed: int, copy_of: Any) -> None:
     rng = Random(seed)
     for _ in range(8):
         first, second = rng.sample(KEYS, 2)
-        one, other = values[first], values[second]
-        part, other_part = get(one, "named")["x"], get(other, "named")["x"]
+        value, other = values[first], values[second]
+        child, other_child = get_field(value, "named")["x"], get_field(other, "named")["x"]
         match rng.randrange(4):
             case 0:
-                values[first] = copy_of(one, x=copy_of(part))
+                values[first] = copy_of(value, x=copy_of(child))
             case 1:
-                values[first], values[second] = other, one
+                values[first], values[second] = other, value
             case 2:
-                values[first], values[second] = copy_of(one, x=other_part), copy_of(other, x=part)
+                values[first], values[second] = (
+                    copy_of(value, x=other_child),
+                    copy_of(other, x=child),
+                )
             case _:
                 values["spare"] = values.pop(first)
                 values[first] = values.pop("spare")
@@ -221,16 +237,23 @@ def assign_at_random(values: Any, seed: int, copy_of: Any) -> None:
 
 @pytest.mark.parametrize("is_atomic", [True, False])
 @pytest.mark.parametrize("kind", [Plain, Slotted, Struct, Model, Row])
-def test_a_copy_inherits_where_it_is_assigned(store: Value, kind: Any, *, is_atomic: bool) -> None:
+def test_a_copy_inherits_the_unknown_fields_of_the_value_it_replaces(
+    store: Value, kind: Any, *, is_atomic: bool
+) -> None:
     """Old code leaves the same values as new code, whose copies have all fields."""
-    old, new = (ReplicatedDict(store, "", type=one) for one in (kind, New))
+    old, new = (ReplicatedDict(store, "", type=record_type) for record_type in (kind, New))
     for seed in range(10):
         expected = {
-            key: New(0, {"x": New(0, {}, [], -at)}, [], at) for at, key in enumerate(KEYS, 1)
+            key: New(0, {"x": New(0, {}, [], -number)}, [], number)
+            for number, key in enumerate(KEYS, 1)
         }
         new.update(expected)
-        assign_at_random(expected, seed, lambda value, **parts: replace(value, named={**parts}))
+        assign_at_random(
+            expected, seed, lambda value, **children: replace(value, named={**children})
+        )
 
-        (store.atomic(assign_at_random) if is_atomic else assign_at_random)(old, seed, rebuilt)
+        (store.atomic(assign_at_random) if is_atomic else assign_at_random)(
+            old, seed, copy_with_children
+        )
 
         assert new.copy() == expected, seed

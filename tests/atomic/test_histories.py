@@ -16,24 +16,24 @@ from random import Random
 from typing import Any
 
 import pytest
-from tests.atomic.world import Fate, Store, now, run
+from tests.atomic.simulated_store import Delivery, SimulatedStore, now, run_in_virtual_time
 
 from multipaxos import ClientError, ReplicatedDict, UnknownOutcomeError
 from multipaxos.client.atomic.requests import COMPARED_CHARACTERS_MAX, SEPARATE_CONDITIONS_MAX
-from multipaxos.machines.pipelines import STEPWISE
+from multipaxos.machines.pipelines import STEPWISE_MARKER
 
 KEYS = "abcd"
 RARE_KEYS = [f"rare {number}" for number in range(SEPARATE_CONDITIONS_MAX + 2)]
 READS = ("get", "has", "follow", "get many", "raise if odd")
 WRITES = ("assign", "assign long", "append", "delete", "create", "create rare", "move", "expire")
-FAULTS = [fate for fate in Fate if fate is not Fate.ANSWERED]
+FAULTS = [fate for fate in Delivery if fate is not Delivery.ANSWERED]
 
 
 class OddError(Exception):
     """A program's own exception."""
 
 
-class Model(dict[str, list[int]]):
+class ReferenceDict(dict[str, list[int]]):
     """What a ReplicatedDict should behave like. It notes the *expiries* that a program asks for."""
 
     def __init__(self) -> None:
@@ -61,13 +61,13 @@ class Model(dict[str, list[int]]):
             self.touched.add(key)
         return key in self
 
-    def execute(self, call: "Call") -> tuple["Model", Any]:
+    def execute(self, call: "Call") -> tuple["ReferenceDict", Any]:
         """Return the state after *call*, and the call's result or the type of its exception."""
-        after = Model()
+        after = ReferenceDict()
         after.update(deepcopy(dict(self)))
         after.expiries = dict(self.expiries)
         try:
-            result = perform(after, call.program, call.number)
+            result = run_program(after, call.program, call.number)
         except OddError:
             return self, OddError
         for key in after.keys() - after.touched:
@@ -76,7 +76,7 @@ class Model(dict[str, list[int]]):
         return after, result
 
 
-def perform(values: Any, program: list[tuple[str, str]], number: int) -> list[Any]:
+def run_program(values: Any, program: list[tuple[str, str]], number: int) -> list[Any]:
     """Run the steps of *program* on the dict *values*, and return all that they have seen."""
     seen: list[Any] = []
     for action, key in program:
@@ -157,33 +157,35 @@ class History:
 
     def __post_init__(self) -> None:
         self.rng = Random(self.seed)
-        self.cluster = Store().cluster
-        self.stores = [Store(self.cluster, seed=3 * self.seed + number) for number in range(3)]
+        self.cluster = SimulatedStore().cluster
+        self.stores = [
+            SimulatedStore(self.cluster, seed=3 * self.seed + number) for number in range(3)
+        ]
         self._callers: list[asyncio.Task[None]] = []
 
-    async def play(self) -> None:
+    async def run_workload(self) -> None:
         """Make the calls, and wait until no request is on its way."""
         rng = self.rng
         for store in self.stores:
-            hop = rng.choice([0.001, 0.005, 0.04])
-            store.hop_seconds = lambda hop=hop: rng.uniform(0, 2 * hop)  # type: ignore[misc]
+            latency = rng.choice([0.001, 0.005, 0.04])
+            store.latency_seconds = lambda latency=latency: rng.uniform(0, 2 * latency)  # type: ignore[misc]
             store.timeout_seconds = 60
             if self.has_faults:
                 rate, faults = rng.choice([0, 0.05, 0.3]), rng.sample(FAULTS, 3)
-                store.fate_of = lambda _, rate=rate, faults=faults: (  # type: ignore[misc]
-                    rng.choice(faults) if rng.random() < rate else Fate.ANSWERED
+                store.delivery_for = lambda _, rate=rate, faults=faults: (  # type: ignore[misc]
+                    rng.choice(faults) if rng.random() < rate else Delivery.ANSWERED
                 )
-        rival = asyncio.create_task(self._keep_writing(rng.choice([0, 30])))
+        competing_writer = asyncio.create_task(self._keep_writing(rng.choice([0, 30])))
         for _ in range(30):
-            self._start(rng.choice(self.stores), self._draw_program())
+            self._start(rng.choice(self.stores), self._random_program())
             if rng.random() < 0.3:
                 await asyncio.sleep(rng.uniform(0, 0.03))
-                self._disturb()
-        await rival
+                self._cancel_random_tasks()
+        await competing_writer
         await asyncio.wait(self._callers)
         await asyncio.sleep(100)
 
-    def _start(self, store: Store, program: list[tuple[str, str]]) -> asyncio.Task[None]:
+    def _start(self, store: SimulatedStore, program: list[tuple[str, str]]) -> asyncio.Task[None]:
         self.calls.append(call := Call(len(self.calls), program))
         self._callers.append(asyncio.create_task(self._call(store, call)))
         return self._callers[-1]
@@ -193,27 +195,27 @@ class History:
         for _ in range(count):
             await asyncio.wait([self._start(self.stores[0], [("assign", KEYS[0])])])
 
-    def _draw_program(self) -> list[tuple[str, str]]:
+    def _random_program(self) -> list[tuple[str, str]]:
         rng = self.rng
         actions = rng.choice([READS + WRITES, READS + WRITES, WRITES, READS, (*READS, "list")])
         return [(rng.choice(actions), rng.choice(KEYS)) for _ in range(rng.randint(1, 4))]
 
-    def _disturb(self) -> None:
+    def _cancel_random_tasks(self) -> None:
         """Cancel a caller, or the stores' own tasks as a graceful shutdown does."""
         if self.has_faults and self.rng.random() < 0.2:
             self.rng.choice(self._callers[-8:]).cancel()
         if self.has_faults and self.rng.random() < 0.2:
             for store in self.stores:
-                if worker := store._runner._worker:  # noqa: SLF001 - its task
+                if worker := store._atomic_runner._worker:  # noqa: SLF001 - its task
                     worker.cancel()
 
-    async def _call(self, store: Store, call: Call) -> None:
+    async def _call(self, store: SimulatedStore, call: Call) -> None:
         values = ReplicatedDict(store, "values/", type=list[int])
         receipts = ReplicatedDict(store, "receipts/", type=int)
 
         @store.atomic
         def function(program: list[tuple[str, str]]) -> list[Any]:
-            seen = perform(values, program, call.number)
+            seen = run_program(values, program, call.number)
             program.clear()
             if call.may_write:
                 receipts[str(call.number)] = receipts.get(str(call.number), 0) + 1
@@ -248,7 +250,7 @@ class History:
         for caller in self._callers:
             with suppress(asyncio.CancelledError):
                 caller.result()
-        states, applied = [(0, Model())], set()
+        states, applied = [(0, ReferenceDict())], set()
         for link, call, changes in self.serial_execution():
             before = states[-1][1]
             after, result = before.execute(call)
@@ -264,7 +266,7 @@ class History:
                 self._check_without_effect(call, states)
         self._check_expiries(states[-1][1])
 
-    def _check_without_effect(self, call: Call, states: list[tuple[int, Model]]) -> None:
+    def _check_without_effect(self, call: Call, states: list[tuple[int, ReferenceDict]]) -> None:
         assert call.may_write or call.outcome is not UnknownOutcomeError
         if call.outcome is OddError or isinstance(call.outcome, list):
             assert call.outcome is OddError or not call.may_write, "an acknowledged call is lost"
@@ -274,17 +276,17 @@ class History:
         else:
             assert self.has_faults, f"call {call.number} has failed without a fault"
 
-    def _check_expiries(self, state: Model) -> None:
+    def _check_expiries(self, state: ReferenceDict) -> None:
         stored = self.cluster.snapshots[-1].value
         for key in state:
             _, seconds = self.cluster.machine.apply(stored, ("TTL", f"values/{key}"))
             assert seconds == state.expiries.get(key, -1), key
 
 
-def checked(seed: int) -> History:
+def run_and_check(seed: int) -> History:
     """Play and check the run with this *seed*. Every fourth run has conflicts, but no faults."""
     history = History(seed, has_faults=seed % 4 > 0)
-    run(history.play())
+    run_in_virtual_time(history.run_workload())
     history.check()
     return history
 
@@ -292,7 +294,7 @@ def checked(seed: int) -> History:
 @pytest.mark.parametrize("seed", range(4))
 def test_calls_are_strictly_serializable(seed: int) -> None:
     """A call takes effect at most once, and exactly as its caller and a watcher see it."""
-    checked(seed)
+    run_and_check(seed)
 
 
 @pytest.mark.slow
@@ -300,12 +302,12 @@ def test_many_runs_are_serializable_and_reach_every_outcome() -> None:
     """The runs are not vacuous: calls share commits, claim keys, and end in every way."""
     reached: Counter[str] = Counter()
 
-    for history in map(checked, range(4, 60)):
+    for history in map(run_and_check, range(4, 60)):
         for call in history.calls:
             reached[getattr(call.outcome, "__name__", "result")] += 1
-        for _, request in (one for store in history.stores for one in store.requests):
-            reached.update({STEPWISE, "SADD", "EXPECT", "PX"}.intersection(request))
+        for _, request in (entry for store in history.stores for entry in store.requests):
+            reached.update({STEPWISE_MARKER, "SADD", "EXPECT", "PX"}.intersection(request))
 
     errors = {"OddError", "CancelledError", "UnknownOutcomeError", "RefusedError"}
-    expected = {"result", *errors, "NotReachableError", STEPWISE, "SADD", "EXPECT", "PX"}
+    expected = {"result", *errors, "NotReachableError", STEPWISE_MARKER, "SADD", "EXPECT", "PX"}
     assert {name for name, count in reached.items() if count >= 10} >= expected

@@ -15,11 +15,11 @@ from typing import Annotated, Any, get_origin
 import msgspec
 import pydantic
 import pytest
-from tests.atomic.world import Store, run
+from tests.atomic.simulated_store import SimulatedStore, run_in_virtual_time
 from typing_extensions import TypedDict
 
 from multipaxos import ReplicatedDict, Value
-from multipaxos.client.codecs.memory import MEMORY
+from multipaxos.client.codecs.origin_registry import ORIGIN_REGISTRY
 
 
 @dataclass
@@ -78,10 +78,10 @@ LAMP = {"article": "lamp", "count": 1, "colour": "red"}
 DESK = {"article": "desk", "count": 1, "colour": "oak"}
 PEN = {"article": "pen", "count": 1, "wrapped": True}
 ORDER = {"who": "Ada", "lines": [LAMP, DESK], "gift": PEN, "paid": {"by": ["card"]}}
-NEW = {"article": "new", "count": 1}
+NEW_LINE = {"article": "new", "count": 1}
 
 
-def stored(store: Value, key: str = "17") -> Any:
+def stored_json(store: Value, key: str = "17") -> Any:
     """Return the JSON value of *key*."""
     return json.loads(store.get(key))
 
@@ -100,7 +100,7 @@ def orders(store: Value) -> ReplicatedDict[Order]:
     [
         (lambda o: setattr(o, "who", "Bob"), {"who": "Bob"}),
         (lambda o: setattr(o.lines[1], "count", 2), {"lines": [LAMP, DESK | {"count": 2}]}),
-        (lambda o: o.lines.insert(0, type(o.gift)(**NEW)), {"lines": [NEW, LAMP, DESK]}),
+        (lambda o: o.lines.insert(0, type(o.gift)(**NEW_LINE)), {"lines": [NEW_LINE, LAMP, DESK]}),
         (lambda o: o.lines.pop(0), {"lines": [DESK]}),
         (lambda o: o.lines.reverse(), {"lines": [DESK, LAMP]}),
         (lambda o: setattr(o, "gift", None), {"gift": None}),
@@ -120,11 +120,13 @@ def test_unknown_fields_stay_with_their_objects(
         change(order := orders["17"])
         orders["17"] = order
 
-    assert stored(store) == ORDER | changed
+    assert stored_json(store) == ORDER | changed
 
 
 @pytest.mark.parametrize("is_atomic", [True, False])
-def test_a_changed_copy_inherits(store: Value, orders: Any, *, is_atomic: bool) -> None:
+def test_a_changed_copy_inherits_unknown_fields(
+    store: Value, orders: Any, *, is_atomic: bool
+) -> None:
     """That is how a frozen class is changed."""
 
     def change() -> None:
@@ -133,7 +135,7 @@ def test_a_changed_copy_inherits(store: Value, orders: Any, *, is_atomic: bool) 
 
     (store.atomic(change) if is_atomic else change)()
 
-    assert stored(store) == ORDER | {"who": "Bob", "gift": PEN | {"count": 2}}
+    assert stored_json(store) == ORDER | {"who": "Bob", "gift": PEN | {"count": 2}}
 
 
 def test_fields_move_with_their_objects_to_other_keys(store: Value, orders: Any) -> None:
@@ -149,8 +151,11 @@ def test_fields_move_with_their_objects_to_other_keys(store: Value, orders: Any)
     move()
     store.atomic(lambda: orders.update({"19": orders.pop("18")}))()
 
-    assert stored(store) == {"who": "Bob", "lines": [], "gift": None}
-    assert (stored(store, "19"), stored(store, "archive/all")) == (ORDER, {"Ada": [ORDER]})
+    assert stored_json(store) == {"who": "Bob", "lines": [], "gift": None}
+    assert (stored_json(store, "19"), stored_json(store, "archive/all")) == (
+        ORDER,
+        {"Ada": [ORDER]},
+    )
 
 
 @pytest.mark.parametrize(
@@ -164,19 +169,21 @@ def test_fields_move_with_their_objects_to_other_keys(store: Value, orders: Any)
         lambda lines: lines.extend([replace(lines[0]), replace(lines.pop(0))]),
     ],
 )
-def test_an_ambiguous_place_is_refused(store: Value, orders: Any, change: Any) -> None:
+def test_a_list_edit_that_makes_field_ownership_ambiguous_is_refused(
+    store: Value, orders: Any, change: Any
+) -> None:
     """A new element of a list may be a changed copy of the one that is gone."""
     with pytest.raises(ValueError, match=r"'17' would drop `\$.lines\[0\].colour`.*in place"):
         store.atomic(lambda: change(orders["17"].lines))()
 
-    assert stored(store) == ORDER
+    assert stored_json(store) == ORDER
 
 
-def test_a_new_object_inherits_without_a_read(store: Value, orders: Any) -> None:
+def test_a_new_object_inherits_unknown_fields_without_a_read(store: Value, orders: Any) -> None:
     """A row in SQL keeps its other columns in the same way."""
     orders["17"] = Order("Bob")
 
-    assert stored(store) == ORDER | {"who": "Bob", "lines": [], "gift": None}
+    assert stored_json(store) == ORDER | {"who": "Bob", "lines": [], "gift": None}
 
 
 def test_a_new_object_inherits_from_the_last_one_assigned(store: Value, orders: Any) -> None:
@@ -190,7 +197,7 @@ def test_a_new_object_inherits_from_the_last_one_assigned(store: Value, orders: 
 
     move()
 
-    assert stored(store) == {"who": "Bob", "lines": [], "gift": None}
+    assert stored_json(store) == {"who": "Bob", "lines": [], "gift": None}
 
 
 def test_an_object_can_be_changed_and_written_twice(store: Value, orders: Any) -> None:
@@ -203,7 +210,7 @@ def test_an_object_can_be_changed_and_written_twice(store: Value, orders: Any) -
     order.lines.append(Line("new"))
     orders["17"] = order
 
-    assert stored(store) == ORDER | {"lines": [LAMP, NEW], "gift": DESK}
+    assert stored_json(store) == ORDER | {"lines": [LAMP, NEW_LINE], "gift": DESK}
 
 
 def test_equal_elements_can_change_places(store: Value) -> None:
@@ -213,7 +220,7 @@ def test_equal_elements_can_change_places(store: Value) -> None:
 
     store.atomic(lambda key: lines[key].reverse())("17")
 
-    assert stored(store) == lamps[::-1]
+    assert stored_json(store) == lamps[::-1]
 
 
 @pytest.mark.parametrize("kind", [Order, Any])
@@ -227,40 +234,42 @@ def test_equal_elements_can_change_places(store: Value) -> None:
         lambda orders: next(iter(orders.store.atomic(orders.values)())),
     ],
 )
-def test_each_way_of_reading_is_remembered(store: Value, orders: Any, read: Any, kind: Any) -> None:
+def test_every_read_method_preserves_unknown_fields(
+    store: Value, orders: Any, read: Any, kind: Any
+) -> None:
     """The object takes its fields to another dict."""
     ReplicatedDict(store, "archive/", type=kind).setdefault("17", read(orders))
 
-    assert stored(store, "archive/17") == ORDER
+    assert stored_json(store, "archive/17") == ORDER
 
 
 def test_fields_follow_a_result_into_the_next_call() -> None:
     """Under asyncio, an object leaves as a result, and comes back as an argument."""
 
     async def main() -> str:
-        store = Store()
+        store = SimulatedStore()
         orders = ReplicatedDict(store, "", type=OrderStruct)
         await store.set("17", json.dumps(ORDER))
         await store.atomic(orders.update)({"18": await store.atomic(orders.pop)("17")})
         return await store.get("18")
 
-    assert json.loads(run(main())) == ORDER
+    assert json.loads(run_in_virtual_time(main())) == ORDER
 
 
 def test_the_reads_of_other_threads_change_nothing(store: Value) -> None:
     """That holds however many objects they keep, even without weak references."""
     lines = ReplicatedDict(store, "", type=dict[int, LineStruct])
     store.set("17", json.dumps({1: LAMP}))
-    mine = lines["17"][1]
+    first_read = lines["17"][1]
     store.set("17", json.dumps(dict.fromkeys(range(1000), DESK)))
 
     with ThreadPoolExecutor(4) as threads:
-        theirs = [*threads.map(lines.__getitem__, ["17"] * 25)]
-    lines["17"] = {1: mine, 2: deepcopy(lines["17"][2])}
-    lines["18"] = {number: one[0] for number, one in enumerate(theirs)}
+        other_reads = [*threads.map(lines.__getitem__, ["17"] * 25)]
+    lines["17"] = {1: first_read, 2: deepcopy(lines["17"][2])}
+    lines["18"] = {number: value[0] for number, value in enumerate(other_reads)}
 
-    assert stored(store) == {"1": LAMP, "2": DESK}
-    assert [*stored(store, "18").values()] == [DESK] * 25
+    assert stored_json(store) == {"1": LAMP, "2": DESK}
+    assert [*stored_json(store, "18").values()] == [DESK] * 25
 
 
 def test_an_object_outlives_its_dict(store: Value, orders: Any) -> None:
@@ -270,7 +279,7 @@ def test_an_object_outlives_its_dict(store: Value, orders: Any) -> None:
 
     orders["18"] = order
 
-    assert stored(store, "18") == ORDER
+    assert stored_json(store, "18") == ORDER
 
 
 class LinkedOrder(Order):
@@ -291,7 +300,7 @@ def test_discarded_values_are_freed(store: Value, kind: Any, *, is_atomic: bool)
     read = store.atomic(orders.__getitem__) if is_atomic else orders.__getitem__
     kept = read("17")
     gc.collect()
-    MEMORY._sweep()  # noqa: SLF001 - an earlier test's many objects have put off the next sweep
+    ORIGIN_REGISTRY._sweep()  # noqa: SLF001 - an earlier test's many objects have put off the next sweep
 
     tracemalloc.start()
     try:
@@ -304,7 +313,7 @@ def test_discarded_values_are_freed(store: Value, kind: Any, *, is_atomic: bool)
     orders["18"] = kept
 
     assert retained_bytes < 2_000_000
-    assert stored(store, "18") == large
+    assert stored_json(store, "18") == large
 
 
 def test_nothing_inherits_from_an_object_that_has_moved(store: Value, orders: Any) -> None:
@@ -315,7 +324,7 @@ def test_nothing_inherits_from_an_object_that_has_moved(store: Value, orders: An
 
     orders["17"] = order
 
-    assert stored(store)["gift"] == {"article": "desk", "count": 1}
+    assert stored_json(store)["gift"] == {"article": "desk", "count": 1}
 
 
 def test_one_new_object_inherits_at_each_key_separately(store: Value) -> None:
@@ -326,7 +335,7 @@ def test_one_new_object_inherits_at_each_key_separately(store: Value) -> None:
     lines["1"] = new
     store.atomic(lambda: lines.update({"1": new, "2": new}) or lines["1"])()
 
-    assert [stored(store, key)["colour"] for key in "12"] == ["red", "oak"]
+    assert [stored_json(store, key)["colour"] for key in "12"] == ["red", "oak"]
 
 
 def test_an_element_that_was_written_is_no_longer_new(store: Value, orders: Any) -> None:
@@ -338,7 +347,7 @@ def test_an_element_that_was_written_is_no_longer_new(store: Value, orders: Any)
     del order.lines[0]
     orders["17"] = order
 
-    assert stored(store)["lines"] == [DESK, NEW]
+    assert stored_json(store)["lines"] == [DESK, NEW_LINE]
 
 
 @pytest.mark.parametrize("is_atomic", [True, False])
@@ -354,10 +363,10 @@ def test_a_deletion_lets_an_element_be_replaced(
 
     (store.atomic(change) if is_atomic else change)()
 
-    assert stored(store)["lines"] == [NEW, DESK]
+    assert stored_json(store)["lines"] == [NEW_LINE, DESK]
 
 
-class Tidy(pydantic.BaseModel, str_strip_whitespace=True):
+class NormalizedLine(pydantic.BaseModel, str_strip_whitespace=True):
     """A line that decoding normalises, and migrates from an older name."""
 
     article: str
@@ -371,7 +380,7 @@ class Tidy(pydantic.BaseModel, str_strip_whitespace=True):
         return raw
 
 
-Lower = Annotated[str, pydantic.AfterValidator(str.lower)]
+LowercaseStr = Annotated[str, pydantic.AfterValidator(str.lower)]
 PADDED = [LAMP | {"article": "lamp "}, DESK]
 RENAMED = [{"item": "lamp", "colour": "red"}, {"item": "desk", "colour": "oak"}]
 
@@ -379,13 +388,13 @@ RENAMED = [{"item": "lamp", "colour": "red"}, {"item": "desk", "colour": "oak"}]
 @pytest.mark.parametrize(
     "kind, before, after",
     [
-        (list[Tidy], PADDED, [LAMP, DESK]),
-        (list[Tidy], RENAMED, [LAMP, DESK]),
-        (list[list[Tidy]], [PADDED, RENAMED[::-1]], [[LAMP, DESK], [DESK, LAMP]]),
-        (tuple[int, Tidy], [7, PADDED[0]], [7, LAMP]),
-        (dict[Lower, Tidy], {"A": NEW}, {"a": NEW}),
+        (list[NormalizedLine], PADDED, [LAMP, DESK]),
+        (list[NormalizedLine], RENAMED, [LAMP, DESK]),
+        (list[list[NormalizedLine]], [PADDED, RENAMED[::-1]], [[LAMP, DESK], [DESK, LAMP]]),
+        (tuple[int, NormalizedLine], [7, PADDED[0]], [7, LAMP]),
+        (dict[LowercaseStr, NormalizedLine], {"A": NEW_LINE}, {"a": NEW_LINE}),
         (
-            dict[Lower, Tidy],
+            dict[LowercaseStr, NormalizedLine],
             {"A": PADDED[0], "b": PEN, "C": DESK},
             {"a": LAMP, "b": PEN, "c": DESK},
         ),
@@ -400,19 +409,19 @@ def test_decoding_may_normalise_and_migrate(
 
     values["17"] = values["17"]
 
-    assert stored(store) == after
+    assert stored_json(store) == after
 
 
 @pytest.mark.parametrize(
     "kind, change, before",
     [
-        (list[Tidy], lambda lines: sorted(lines, key=str), RENAMED),
+        (list[NormalizedLine], lambda lines: sorted(lines, key=str), RENAMED),
         (
-            dict[Lower, Tidy],
+            dict[LowercaseStr, NormalizedLine],
             lambda lines: dict(sorted(lines.items())),
             {"B": RENAMED[0], "A": RENAMED[1]},
         ),
-        (dict[Lower, Tidy], lambda lines: lines, {"a": LAMP, "A": DESK}),
+        (dict[LowercaseStr, NormalizedLine], lambda lines: lines, {"a": LAMP, "A": DESK}),
     ],
 )
 def test_changed_elements_out_of_order_are_refused(
@@ -436,7 +445,7 @@ def test_fields_can_be_dropped_on_purpose(store: Value, orders: Any, *, is_atomi
 
     (store.atomic(change) if is_atomic else change)()
 
-    assert stored(store) == expected
+    assert stored_json(store) == expected
 
 
 class User(pydantic.BaseModel):
@@ -469,8 +478,8 @@ def test_a_field_that_would_change_the_value_is_left_out(
     store.atomic(lambda: setattr(users["17"][0], "role", role))()
 
     assert [user.role for user in users["17"]] == [role, "admin"]
-    assert [user.get("is_admin") for user in stored(store)] == flags
-    assert [user["age"] for user in stored(store)] == [1, 2]
+    assert [user.get("is_admin") for user in stored_json(store)] == flags
+    assert [user["age"] for user in stored_json(store)] == [1, 2]
 
 
 class Sparse(msgspec.Struct, omit_defaults=True):
@@ -520,12 +529,12 @@ class Seat:
     number: int
 
 
-def by_number(seats: Any) -> list[Seat]:
+def sorted_by_number(seats: Any) -> list[Seat]:
     """Return *seats* in order."""
     return sorted(seats, key=lambda seat: seat.number)
 
 
-def seats_of(numbers: Any) -> list[dict[str, int]]:
+def seats_json(numbers: Any) -> list[dict[str, int]]:
     """Return seats as the new code stores them."""
     return [{"number": number, "twice": 2 * number} for number in numbers]
 
@@ -536,30 +545,32 @@ def seats_of(numbers: Any) -> list[dict[str, int]]:
         set[Seat],
         frozenset[Seat],
         tuple[Seat, ...],
-        Annotated[list[Seat], pydantic.AfterValidator(by_number)],
+        Annotated[list[Seat], pydantic.AfterValidator(sorted_by_number)],
     ],
 )
 def test_a_field_never_goes_to_another_element(store: Value, kind: Any) -> None:
     """That holds even if decoding changes their order."""
     values = ReplicatedDict(store, "", type=kind)
-    store.set("17", json.dumps(seats_of(range(20, 0, -1))))
+    store.set("17", json.dumps(seats_json(range(20, 0, -1))))
     seats = values["17"]
 
     with pytest.raises(ValueError, match="may be a copy"):
-        values["17"] = type(seats)(map(replace, by_number(seats)[1:]))
-    values["17"] = type(seats)(by_number(seats)[1:])
+        values["17"] = type(seats)(map(replace, sorted_by_number(seats)[1:]))
+    values["17"] = type(seats)(sorted_by_number(seats)[1:])
 
-    assert sorted(stored(store), key=lambda seat: seat["number"]) == seats_of(range(2, 21))
+    assert sorted(stored_json(store), key=lambda seat: seat["number"]) == seats_json(range(2, 21))
 
 
 @pytest.mark.parametrize(
     "kind, seats",
     [
         (set[Seat], [{"number": 1}, {"number": 1, "deck": 2}]),
-        (Annotated[set[Seat], pydantic.PlainSerializer(by_number)], seats_of(range(20))),
+        (Annotated[set[Seat], pydantic.PlainSerializer(sorted_by_number)], seats_json(range(20))),
     ],
 )
-def test_elements_that_cannot_be_followed_are_refused(store: Value, kind: Any, seats: Any) -> None:
+def test_elements_that_cannot_be_matched_to_their_json_are_refused(
+    store: Value, kind: Any, seats: Any
+) -> None:
     """A set has merged two elements, or a serializer writes them in another order."""
     values = ReplicatedDict(store, "", type=kind)
     store.set("17", json.dumps(seats))
@@ -570,13 +581,13 @@ def test_elements_that_cannot_be_followed_are_refused(store: Value, kind: Any, s
 
 def test_a_sorted_set_keeps_its_fields_when_it_grows_at_the_end(store: Value) -> None:
     """The serializer hides the elements, but the list begins like the list that it replaces."""
-    kind = Annotated[set[Seat], pydantic.PlainSerializer(by_number)]
+    kind = Annotated[set[Seat], pydantic.PlainSerializer(sorted_by_number)]
     values = ReplicatedDict(store, "", type=kind)
-    store.set("17", json.dumps(seats_of(range(19, -1, -1))))
+    store.set("17", json.dumps(seats_json(range(19, -1, -1))))
 
     store.atomic(lambda: values["17"].add(Seat(99)))()
 
-    assert stored(store) == [*seats_of(range(20)), {"number": 99}]
+    assert stored_json(store) == [*seats_json(range(20)), {"number": 99}]
 
 
 @pytest.mark.filterwarnings("ignore:.*another value")
@@ -596,12 +607,12 @@ def test_a_sorted_set_keeps_its_fields_when_it_grows_at_the_end(store: Value) ->
         (dict[int, User], lambda users: {number: User() for number in users}),
     ],
 )
-def test_the_work_grows_in_proportion_to_the_value(store: Value, kind: Any, change: Any) -> None:
+def test_cost_is_linear_in_the_size_of_the_value(store: Value, kind: Any, change: Any) -> None:
     """Four times as many elements take about four times as many calls."""
     values = ReplicatedDict(store, "", type=kind)
 
     def calls(size: int) -> int:
-        seats = [seat | {"is_admin": True} for seat in seats_of(range(size))]
+        seats = [seat | {"is_admin": True} for seat in seats_json(range(size))]
         is_dict = dict in (kind.__origin__, get_origin(kind.__origin__))
         store.set("k", json.dumps(dict(enumerate(seats)) if is_dict else seats))
         counter, profile = count(), sys.getprofile()
@@ -645,9 +656,9 @@ def lines(store):
     return ReplicatedDict(store, "", type=Line)
 
 
-def test_a_constant_spreads_no_fields(store, lines):
+def test_a_shared_constant_carries_no_unknown_fields_between_keys(store, lines):
     """It inherits anew in each call. Within one call, it cannot be told from a copied value."""
-    constant = Line(**NEW)
+    constant = Line(**NEW_LINE)
 
     @store.atomic
     def reset(keys):
@@ -661,7 +672,7 @@ def test_a_constant_spreads_no_fields(store, lines):
     for key in "abc":
         reset(key)
 
-    assert [stored(store, key).get("colour") for key in "abc"] == ["red", "oak", None]
+    assert [stored_json(store, key).get("colour") for key in "abc"] == ["red", "oak", None]
 
 
 @pytest.mark.parametrize("raises", [False, True])
@@ -679,16 +690,16 @@ def test_an_object_keeps_its_fields_however_it_leaves_a_function(store, lines, r
         keep()
     lines["b"] = kept[-1]
 
-    assert stored(store, "b") == LAMP
+    assert stored_json(store, "b") == LAMP
 
 
 def test_copies_of_a_list_can_grow_again_and_again(store, orders):
     """The elements were read from an earlier value than the one that is replaced."""
     order = orders["17"]
     for _ in range(3):
-        orders["17"] = order = replace(order, lines=[Line(**NEW), *order.lines])
+        orders["17"] = order = replace(order, lines=[Line(**NEW_LINE), *order.lines])
 
-    assert stored(store) == ORDER | {"lines": [NEW, NEW, NEW, LAMP, DESK]}
+    assert stored_json(store) == ORDER | {"lines": [NEW_LINE, NEW_LINE, NEW_LINE, LAMP, DESK]}
 
 
 @pytest.mark.parametrize("is_atomic", [True, False])
@@ -701,13 +712,13 @@ def test_a_deep_copy_is_saved_again_and_again(store, kind, is_atomic):
     def change():
         for _ in range(3):
             order = deepcopy(orders["17"])
-            order.lines.append(type(order.gift)(**NEW))
+            order.lines.append(type(order.gift)(**NEW_LINE))
             orders["17"] = order
             orders["17"] = order
 
     (store.atomic(change) if is_atomic else change)()
 
-    assert stored(store) == ORDER | {"lines": [LAMP, DESK, NEW, NEW, NEW]}
+    assert stored_json(store) == ORDER | {"lines": [LAMP, DESK, NEW_LINE, NEW_LINE, NEW_LINE]}
 
 
 def test_a_copied_list_is_compared_with_the_last_write(store, orders):
@@ -719,7 +730,7 @@ def test_a_copied_list_is_compared_with_the_last_write(store, orders):
     order.lines = deepcopy(order.lines)
     orders["17"] = order
 
-    assert stored(store) == ORDER | {"lines": [DESK, LAMP]}
+    assert stored_json(store) == ORDER | {"lines": [DESK, LAMP]}
 
 
 def test_an_equal_element_in_the_same_list_is_no_copy(store):
@@ -753,14 +764,14 @@ def test_a_copy_is_recognized_although_its_sets_have_another_order(store):
     assert "colour" in store.get("key")
 
 
-def test_a_constant_list_spreads_no_fields(store, orders):
+def test_a_shared_list_carries_no_unknown_fields_between_keys(store, orders):
     """Its elements inherit at one key, and still count as new at the next."""
     constant = [Line("lamp"), Line("desk")]
 
     for key in ("17", "18"):
         orders[key] = Order("Ada", constant)
 
-    assert stored(store)["lines"] == [LAMP, DESK]
+    assert stored_json(store)["lines"] == [LAMP, DESK]
     assert "colour" not in store.get("18")
 
 
@@ -814,4 +825,4 @@ def test_pruned_entries_do_not_come_back(store, pruning, kind, kept):
 
     store.atomic(lambda: accounts["17"][0].last.update(article="ink"))()
 
-    assert stored(store) == [{"tokens": tokens, "last": PEN | {"article": "ink"}}]
+    assert stored_json(store) == [{"tokens": tokens, "last": PEN | {"article": "ink"}}]

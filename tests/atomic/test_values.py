@@ -30,21 +30,21 @@ class Login(BaseModel):
 
 
 @dataclass(eq=False)
-class Unequal:
+class ComparedByIdentity:
     """It is equal only to itself."""
 
     value: Any
 
 
 @dataclass
-class Agreeable:
+class AlwaysEqual:
     """Its comparison ignores its field."""
 
     value: Any = field(compare=False)
 
 
 @dataclass
-class Hostile:
+class Incomparable:
     """It cannot be compared."""
 
     value: Any
@@ -55,7 +55,7 @@ class Hostile:
     __hash__ = None  # type: ignore[assignment]
 
 
-@pytest.mark.parametrize("kind", [Unequal, Agreeable, Hostile])
+@pytest.mark.parametrize("kind", [ComparedByIdentity, AlwaysEqual, Incomparable])
 def test_values_are_compared_by_their_fields(store: Value, kind: Any) -> None:
     """A sound value gets no warning, and a tuple in a field without a type gets one."""
     values = ReplicatedDict(store, type=kind)
@@ -101,7 +101,7 @@ class Box(BaseModel, Generic[T], extra="allow", ser_json_inf_nan="constants"):
         (dict[int, datetime], {1: datetime(2031, 1, 5, tzinfo=UTC)}),
     ],
 )
-def test_a_value_that_comes_back_gets_no_warning(store: Value, kind: Any, value: Any) -> None:
+def test_a_value_that_round_trips_gets_no_warning(store: Value, kind: Any, value: Any) -> None:
     """Nor does reading it."""
     values = ReplicatedDict(store, type=kind)
 
@@ -149,7 +149,7 @@ def test_a_lost_attribute_gets_a_warning(store: Value, kind: Any, name: str) -> 
         values["k"] = [value]
 
 
-def test_an_attribute_that_each_object_makes_anew_gets_no_warning(store: Value) -> None:
+def test_an_attribute_from_a_default_factory_gets_no_warning(store: Value) -> None:
     """A change to another attribute still does."""
 
     class Stamped(pydantic.BaseModel):
@@ -175,11 +175,11 @@ def test_a_cached_property_gets_no_warning(store: Value) -> None:
         assert store.atomic(lambda: values["k"].largest)() == 2
 
 
-PINNED = json.loads(Path(__file__).with_name("ordinary_types.json").read_bytes())
+GOLDEN_JSON = json.loads(Path(__file__).with_name("ordinary_types.json").read_bytes())
 """The JSON of each value that came back unchanged in release 0.9.0 or 0.10.0."""
 
 
-@pytest.mark.parametrize("name", PINNED)
+@pytest.mark.parametrize("name", GOLDEN_JSON)
 def test_an_ordinary_type_keeps_its_json(store: Value, name: str) -> None:
     """Earlier releases write the same text, so each release reads what the others have written."""
     kind, value = TYPES[name]
@@ -188,7 +188,7 @@ def test_an_ordinary_type_keeps_its_json(store: Value, name: str) -> None:
     with warnings.catch_warnings(action="error"):
         values["k"] = value
 
-        assert store.get("k") == PINNED[name]
+        assert store.get("k") == GOLDEN_JSON[name]
         assert values["k"] == store.atomic(values.get)("k") == value
 
 
@@ -280,7 +280,9 @@ class Tree:
         (Box[Count], '{"item":7}'),
     ],
 )
-def test_rules_apply_in_the_fields_of_a_plain_class(store: Value, kind: Any, text: str) -> None:
+def test_pydantic_constraints_apply_in_the_fields_of_a_plain_class(
+    store: Value, kind: Any, text: str
+) -> None:
     """The JSON stays as release 0.9.0 has written it: bytes in base64, and no aliases."""
     outer = msgspec.defstruct("Outer", [("photo", bytes), ("inner", kind)])
     values = ReplicatedDict(store, "", type=outer)
@@ -294,7 +296,7 @@ def test_rules_apply_in_the_fields_of_a_plain_class(store: Value, kind: Any, tex
         values["bad"]
 
 
-def test_a_change_in_place_cannot_break_a_nested_rule(store: Value) -> None:
+def test_a_change_in_place_cannot_violate_a_nested_constraint(store: Value) -> None:
     """The error names the field. A validator that converts takes effect too."""
 
     @dataclass
@@ -335,7 +337,7 @@ ALIASED = Aliased.model_validate(
         (tuple[Aliased, Count], (ALIASED, 1)),
     ],
 )
-def test_a_model_with_one_way_aliases_comes_back(store: Value, kind: Any, value: Any) -> None:
+def test_a_model_with_one_way_aliases_round_trips(store: Value, kind: Any, value: Any) -> None:
     """That holds at any depth."""
     values = ReplicatedDict(store, type=kind)
 
@@ -345,7 +347,7 @@ def test_a_model_with_one_way_aliases_comes_back(store: Value, kind: Any, value:
     assert values["k"] == value
 
 
-def test_what_could_be_stored_before_keeps_its_json(store: Value) -> None:
+def test_aliased_fields_keep_the_json_of_release_0_9(store: Value) -> None:
     """Release 0.9.0 has written this text, and must be able to read it."""
 
     class Old(BaseModel):

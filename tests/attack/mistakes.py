@@ -4,16 +4,16 @@ from typing import NamedTuple
 
 
 class Mistake(NamedTuple):
-    """In the *solution*, each key of *edits* becomes its value. That fails in the *run*."""
+    """In the *solution*, each key of *edits* becomes its value. That fails in the *failing_run*."""
 
     milestone: int
-    run: int
+    failing_run: int
     edits: dict[str, str]
     solution: str = "one_value.py"
 
 
 SAVE_VOTE = '        self.save("accepted", self.accepted)\n'
-TELL_VOTE = '        self.broadcast({**body, "type": "accepted"})\n'
+BROADCAST_VOTE = '        self.broadcast({**body, "type": "accepted"})\n'
 
 MISTAKES = {
     "own value although one was reported": Mistake(
@@ -35,7 +35,9 @@ MISTAKES = {
         2, 2, {'self.set_timer("retry", random.uniform(0.1, 0.3))': "pass"}
     ),
     "restart forgets the promise": Mistake(3, 464, {'disk.get("promised", [0, ""])': '[0, ""]'}),
-    "saved after the message left": Mistake(3, 5, {SAVE_VOTE + TELL_VOTE: TELL_VOTE + SAVE_VOTE}),
+    "saved after the message left": Mistake(
+        3, 5, {SAVE_VOTE + BROADCAST_VOTE: BROADCAST_VOTE + SAVE_VOTE}
+    ),
     "retry applied twice": Mistake(
         5, 13, {"if request not in self.replies:": "if True:"}, "store.py"
     ),

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
-from tests.attack.support import HASTY, script, server, solution
+from tests.attack.support import NO_QUORUM_METHODS, python_command, write_server, write_solution
 
 from multipaxos.cli import main
 
@@ -43,26 +43,26 @@ def _in_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def attack(options: str, command: tuple[str, ...]) -> Result:
     """Run the command line."""
-    words = ["attack", "--timeout", "100", *options.split(), "--", *command]
-    return CliRunner().invoke(main, words, catch_exceptions=False)
+    arguments = ["attack", "--timeout", "100", *options.split(), "--", *command]
+    return CliRunner().invoke(main, arguments, catch_exceptions=False)
 
 
-def test_a_failure_is_drawn_saved_and_gone_once_the_program_is_right(tmp_path: Path) -> None:
+def test_a_failure_is_drawn_and_replays_until_the_program_is_fixed(tmp_path: Path) -> None:
     """The picture has the node's own message names, log lines and state."""
-    failed = attack("--milestone 1", server(tmp_path, HASTY))
-    again = attack("--replay attack.json", server(tmp_path, HASTY))
-    mended = attack("--replay attack.json", solution(tmp_path, "one_value.py"))
+    failed = attack("--milestone 1", write_server(tmp_path, NO_QUORUM_METHODS))
+    replayed = attack("--replay attack.json", write_server(tmp_path, NO_QUORUM_METHODS))
+    fixed = attack("--replay attack.json", write_solution(tmp_path, "one_value.py"))
 
-    assert (failed.exit_code, again.exit_code, mended.exit_code) == (1, 1, 0)
-    for words in ("unconfined", "take value=x", "logs: got x", "shows last=x", "Agreement: n"):
-        assert words in failed.output
-    assert again.output in failed.output
-    assert "breaks no rule now" in mended.output
+    assert (failed.exit_code, replayed.exit_code, fixed.exit_code) == (1, 1, 0)
+    for expected in ("unconfined", "take value=x", "logs: got x", "shows last=x", "Agreement: n"):
+        assert expected in failed.output
+    assert replayed.output in failed.output
+    assert "breaks no rule now" in fixed.output
 
 
 def test_a_few_runs_do_not_pass_a_milestone(tmp_path: Path) -> None:
     """A teacher's attack has all of them."""
-    result = attack("--milestone 1 --runs 2", solution(tmp_path, "one_value.py"))
+    result = attack("--milestone 1 --runs 2", write_solution(tmp_path, "one_value.py"))
 
     assert result.exit_code == 0
     assert "passing the milestone takes 1,000 runs" in result.output
@@ -77,7 +77,7 @@ def test_the_legend_stands_apart_and_long_values_wrap_between_their_items(tmp_pa
         self.decided(1, "unproposed")
     """
 
-    result = attack("--milestone 1", server(tmp_path, methods))
+    result = attack("--milestone 1", write_server(tmp_path, methods))
 
     assert "Legend: # saved\n\nValidity: " in result.output
     assert result.output.count("entry") == 20
@@ -85,7 +85,7 @@ def test_the_legend_stands_apart_and_long_values_wrap_between_their_items(tmp_pa
 
 def test_a_node_for_maelstrom_runs_in_real_time() -> None:
     """As there, it may use a service during init, and clients ignore what they do not await."""
-    result = attack("--seconds 0.2", script(MAELSTROM_NODE.replace("IS_PROXY", "True")))
+    result = attack("--seconds 0.2", python_command(MAELSTROM_NODE.replace("IS_PROXY", "True")))
 
     assert result.exit_code == 0
     assert "1 run in real time" in result.output
@@ -93,7 +93,7 @@ def test_a_node_for_maelstrom_runs_in_real_time() -> None:
 
 def test_a_failure_in_real_time_is_explained_and_can_be_shown_again() -> None:
     """It cannot be replayed, so the file holds what happened."""
-    command = script(MAELSTROM_NODE.replace("IS_PROXY", "False"))
+    command = python_command(MAELSTROM_NODE.replace("IS_PROXY", "False"))
 
     results = [attack("--seconds 0.2", command), attack("--replay attack.json", command)]
 
@@ -103,9 +103,9 @@ def test_a_failure_in_real_time_is_explained_and_can_be_shown_again() -> None:
         assert "cas_ok" in result.output or "write_ok" in result.output
 
 
-def test_a_node_for_another_workload_is_told_which_one_it_got(tmp_path: Path) -> None:
+def test_a_workload_mismatch_names_the_workload_that_ran(tmp_path: Path) -> None:
     """A student may have left out --milestone."""
-    result = attack("", server(tmp_path, HASTY))
+    result = attack("", write_server(tmp_path, NO_QUORUM_METHODS))
 
     assert "which is the workload lin-kv" in " ".join(result.output.split())
 
@@ -114,7 +114,7 @@ def test_a_file_of_the_user_s_is_not_overwritten(tmp_path: Path) -> None:
     """It may have the name that failures are saved under."""
     Path("attack.json").write_text("mine", encoding="utf-8")
 
-    result = attack("--milestone 1", server(tmp_path, HASTY))
+    result = attack("--milestone 1", write_server(tmp_path, NO_QUORUM_METHODS))
 
     assert "was not overwritten" in result.output
     assert Path("attack.json").read_text(encoding="utf-8") == "mine"

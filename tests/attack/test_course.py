@@ -9,16 +9,16 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
-from tests.attack.support import HASTY, PYTHON, SOLUTIONS, attacked, source_of
-from tests.attack.test_exports import export, zipped
-from tests.docs.commands import run_here
+from tests.attack.support import NO_QUORUM_METHODS, PYTHON, SOLUTIONS, run_attack, server_source
+from tests.attack.test_lms_exports import write_export, zipped
+from tests.docs.commands import run_in_process
 from tests.docs.documents import blocks_in
 
 from multipaxos.cli import main
 from multipaxos.instruments.course.milestones import MILESTONES
 
-RIGHT = (SOLUTIONS / "one_value.py").read_bytes()
-QUICKLY = "--points 1=2.5 --runs 1 --timeout 100"
+CORRECT_SOLUTION = (SOLUTIONS / "one_value.py").read_bytes()
+QUICK_OPTIONS = "--points 1=2.5 --runs 1 --timeout 100"
 
 
 @pytest.fixture(autouse=True)
@@ -36,17 +36,19 @@ def test_the_starter_runs_solves_nothing_and_overwrites_nothing() -> None:
     first, second = course("start python"), course("start python")
 
     assert (first.exit_code, second.exit_code) == (0, 2)
-    assert "it has reported no decision" in str(attacked((*PYTHON, "server.py"), 1).last.violation)
+    assert "it has reported no decision" in str(
+        run_attack((*PYTHON, "server.py"), 1).last_run.violation
+    )
 
 
-def test_a_server_without_plumbing_gets_it_and_stays_as_it_is() -> None:
+def test_start_adds_the_starter_library_and_keeps_an_existing_server() -> None:
     """A teacher needs this to run a hand-in that consists of one file."""
-    Path("server.py").write_bytes(RIGHT)
+    Path("server.py").write_bytes(CORRECT_SOLUTION)
 
     result = course("start python")
 
     assert "Kept your server.py" in result.output
-    assert Path("server.py").read_bytes() == RIGHT
+    assert Path("server.py").read_bytes() == CORRECT_SOLUTION
     assert Path("node.py").exists()
 
 
@@ -58,26 +60,28 @@ def test_an_undefined_value_is_traced_to_the_students_line(call: str) -> None:
     server = Path("server.js")
     server.write_text(server.read_text().replace("body) {}", f"body) {{ this.{call}; }}"))
 
-    violation = attacked(("node", "server.js"), 1, shrinks=False).last.violation
+    violation = run_attack(("node", "server.js"), 1, shrinks=False).last_run.violation
 
     assert violation is not None
     assert re.search(r"Error: You \w+ undefined.*server\.js:\d+", " ".join(violation.log))
 
 
-def test_the_first_page_shows_what_its_server_gets(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_course_s_first_page_shows_the_real_output(monkeypatch: pytest.MonkeyPatch) -> None:
     """A student who types it in sees the same."""
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent))
-    (shown,) = (each for each in blocks_in("docs/course/start.md") if each.kind == "console course")
+    (documented,) = (
+        block for block in blocks_in("docs/course/start.md") if block.kind == "console course"
+    )
     course("start python")
 
-    assert run_here(shown, Path.cwd()) == shown.text
+    assert run_in_process(documented, Path.cwd()) == documented.text
 
 
 def test_every_student_gets_a_row_and_a_result() -> None:
     """A missing starter's plumbing is added, and a name is never a formula."""
     files = {
-        "zoë.zip": zipped({"paxos/Server.py": RIGHT, "paxos/test_it.py": b""}),
-        "=hasty/mine.py": source_of(HASTY).encode(),
+        "zoë.zip": zipped({"paxos/Server.py": CORRECT_SOLUTION, "paxos/test_it.py": b""}),
+        "=hasty/mine.py": server_source(NO_QUORUM_METHODS).encode(),
         "=hasty/test_mine.py": b"",
         "empty/": b"",
         "essay.pdf": b"",
@@ -85,11 +89,13 @@ def test_every_student_gets_a_row_and_a_result() -> None:
         "twice/b.js": b"",
     }
 
-    result = course(f"grade {export(files)} {QUICKLY} --csv grades.csv --gradescope results")
+    result = course(
+        f"grade {write_export(files)} {QUICK_OPTIONS} --csv grades.csv --gradescope results"
+    )
 
-    head, *rows = csv.reader(Path("grades.csv").read_text(encoding="utf-8-sig").splitlines())
+    header, *rows = csv.reader(Path("grades.csv").read_text(encoding="utf-8-sig").splitlines())
     assert result.exit_code == 0
-    assert head == ["student", "milestone 1", "total", "notes"]
+    assert header == ["student", "milestone 1", "total", "notes"]
     assert [(row[0], row[2], row[3][:32]) for row in rows] == [
         ("'=hasty", "0", "Milestone 1: Agreement: n" + rows[0][3][25:32]),
         ("empty", "0", "Milestone 1: Not run: nothing wa"),
@@ -103,13 +109,13 @@ def test_every_student_gets_a_row_and_a_result() -> None:
 def test_students_whose_server_never_ran_are_listed() -> None:
     """Their 0 may be our mistake, or a forgotten file. Late work is marked, and still graded."""
     files = {
-        "al_LATE_1_5_server.py": RIGHT,
+        "al_LATE_1_5_server.py": CORRECT_SOLUTION,
         "bo_2_6_server.py": b"import paxos",
         "cy_3_7_essay.pdf": b"",
-        "di_4_8_server.py": source_of(HASTY).encode(),
+        "di_4_8_server.py": server_source(NO_QUORUM_METHODS).encode(),
     }
 
-    result = course(f"grade {export(files)} {QUICKLY}")
+    result = course(f"grade {write_export(files)} {QUICK_OPTIONS}")
 
     graded, _, listed = result.output.partition("before they get 0:\n")
     assert "al_1: 2.5 of 2.5 points\n  Canvas marks this upload as LATE." in graded
@@ -117,16 +123,16 @@ def test_students_whose_server_never_ran_are_listed() -> None:
     assert "No module named 'paxos'" in listed
 
 
-def test_the_topmost_server_is_graded() -> None:
+def test_the_least_nested_server_file_is_graded() -> None:
     """A backup in a subfolder costs no points, but two servers side by side are unclear."""
     files = {
-        "al/hw/server.py": RIGHT,
+        "al/hw/server.py": CORRECT_SOLUTION,
         "al/hw/old/server.py": b"",
-        "bo/a/server.py": RIGHT,
-        "bo/b/server.py": RIGHT,
+        "bo/a/server.py": CORRECT_SOLUTION,
+        "bo/b/server.py": CORRECT_SOLUTION,
     }
 
-    result = course(f"grade {export(files)} --points 1=1,2=1 --runs 1 --timeout 100")
+    result = course(f"grade {write_export(files)} --points 1=1,2=1 --runs 1 --timeout 100")
 
     assert "al: 2 of 2 points" in result.output
     assert "Milestones 1, 2: Not run: it is not clear" in result.output
@@ -134,13 +140,16 @@ def test_the_topmost_server_is_graded() -> None:
 
 def test_the_teacher_is_told_of_a_second_version() -> None:
     """In the student's row, and again at the end, since the 0 may be for an abandoned draft."""
-    files = {"al/server.py": source_of(HASTY).encode(), "al/server_final.py": RIGHT}
-    doubt = "server.py is graded, but the student may have meant server_final.py."
+    files = {
+        "al/server.py": server_source(NO_QUORUM_METHODS).encode(),
+        "al/server_final.py": CORRECT_SOLUTION,
+    }
+    warning = "server.py is graded, but the student may have meant server_final.py."
 
-    result = course(f"grade {export(files)} {QUICKLY} --layout plain --csv grades.csv")
+    result = course(f"grade {write_export(files)} {QUICK_OPTIONS} --layout plain --csv grades.csv")
 
-    assert result.output.endswith(f"so check which one counts:\n  al: {doubt}\n")
-    assert doubt in Path("grades.csv").read_text(encoding="utf-8")
+    assert result.output.endswith(f"so check which one counts:\n  al: {warning}\n")
+    assert warning in Path("grades.csv").read_text(encoding="utf-8")
 
 
 @pytest.mark.parametrize(
@@ -161,30 +170,34 @@ def test_the_teacher_is_told_of_a_second_version() -> None:
         ("server.log", b"started", False),
     ],
 )
-def test_only_another_version_raises_a_doubt(name: str, contents: bytes, is_doubted: bool) -> None:
+def test_only_another_version_of_a_graded_file_is_flagged_as_ambiguous(
+    name: str, contents: bytes, is_doubted: bool
+) -> None:
     """Of the server or of a file that it imports. A dry run already says so."""
     files = {"server.py": b"import paxos\nrun(Server)", "paxos.py": b"from server_log import Log"}
 
-    result = course(f"grade {export(files | {name: contents})} --one --dry-run")
+    result = course(f"grade {write_export(files | {name: contents})} --one --dry-run")
 
     assert (name in result.output.partition("\n")[2]) == is_doubted
 
 
-def test_results_stay_in_their_folder_and_apart() -> None:
+def test_student_names_cannot_escape_or_collide_in_the_results_folder() -> None:
     """A name may lead out of it, hide it, or differ from another only in case."""
     files = dict.fromkeys(["x_.._a", "x_Al_a", "x_al_a", "../x_b_a", "other"], b"")
 
-    result = course(f"grade {export(files)} --layout x_{{student}}_a --gradescope out/results")
+    result = course(
+        f"grade {write_export(files)} --layout x_{{student}}_a --gradescope out/results"
+    )
 
-    found = [path.parent.as_posix() for path in sorted(Path().rglob("results.json"))]
-    assert found == ["out/results/Al", "out/results/__", "out/results/al_2"]
+    folders = [path.parent.as_posix() for path in sorted(Path().rglob("results.json"))]
+    assert folders == ["out/results/Al", "out/results/__", "out/results/al_2"]
     assert "Not graded:\n  ../x_b_a: its path leads out" in result.output
     assert "other: its name does not fit" in result.output
 
 
 def test_a_dry_run_shows_whose_each_file_is() -> None:
     """Nothing runs, and nothing is written."""
-    path = export({"al_1_5_server.py": b"", "al_1_6_log.py": b""})
+    path = write_export({"al_1_5_server.py": b"", "al_1_6_log.py": b""})
 
     result = course(f"grade {path} --dry-run --csv grades.csv")
 
@@ -196,9 +209,9 @@ def test_a_dry_run_shows_whose_each_file_is() -> None:
 
 def test_an_autograder_gets_one_result() -> None:
     """Gradescope hands over one submission at a time."""
-    folder = export({"server.py": RIGHT}, is_zipped=False)
+    folder = write_export({"server.py": CORRECT_SOLUTION}, is_zipped=False)
 
-    course(f"grade {folder} --one {QUICKLY} --seed secret --gradescope results")
+    course(f"grade {folder} --one {QUICK_OPTIONS} --seed secret --gradescope results")
 
     results = json.loads(Path("results/results.json").read_bytes())
     assert results["score"] == 2.5

@@ -8,15 +8,27 @@ from pathlib import Path
 import msgspec
 import pytest
 from tests.attack.mistakes import MISTAKES, Mistake
-from tests.attack.support import HASTY, TIMEOUT_SECONDS, attacked, script, server, solution
+from tests.attack.support import (
+    NO_QUORUM_METHODS,
+    TIMEOUT_SECONDS,
+    python_command,
+    run_attack,
+    write_server,
+    write_solution,
+)
 
-from multipaxos.instruments.attack.campaign import Saved, from_file, setups, to_file
-from multipaxos.instruments.attack.picture import scene_of
+from multipaxos.instruments.attack.campaign import (
+    SavedFailure,
+    encode_failure,
+    generate_setups,
+    replay_saved_failure,
+)
 from multipaxos.instruments.attack.process import Program
 from multipaxos.instruments.attack.protocol import Violation
-from multipaxos.instruments.attack.run import play, replay
+from multipaxos.instruments.attack.run import replay, run_from_seed
+from multipaxos.instruments.attack.run_diagram import build_scene
 from multipaxos.instruments.attack.steps import Action, ScheduleStep, Setup
-from multipaxos.instruments.diagram.steps import Arrow, Tip
+from multipaxos.instruments.diagram.steps import Arrow, ArrowTip
 
 needs_node = pytest.mark.skipif(not shutil.which("node"), reason="needs: apt-get install nodejs")
 
@@ -26,12 +38,12 @@ PROPOSE = ScheduleStep(
 
 
 REFUSES_CAS = 'def on_cas(self, c, body): self.reply(c, body, {"type": "error", "code": 10})'
-LOSES_NUMBER = 'def on_cas(self, c, body): self.send(c, {"type": "cas_ok"})'
+OMITS_IN_REPLY_TO = 'def on_cas(self, c, body): self.send(c, {"type": "cas_ok"})'
 
 
-def violation_of(command: tuple[str, ...], milestone: int = 1) -> Violation:
+def find_violation(command: tuple[str, ...], milestone: int = 1) -> Violation:
     """Return the rule that *command* breaks."""
-    violation = attacked(command, milestone, runs=20).last.violation
+    violation = run_attack(command, milestone, runs=20).last_run.violation
     assert violation is not None
     return violation
 
@@ -49,9 +61,9 @@ def violation_of(command: tuple[str, ...], milestone: int = 1) -> Violation:
 )
 def test_a_right_solution_passes(tmp_path: Path, name: str, milestone: int, runs: int) -> None:
     """A solution to a later milestone also passes the earlier ones."""
-    outcome = attacked(solution(tmp_path, name), milestone, runs=runs)
+    outcome = run_attack(write_solution(tmp_path, name), milestone, runs=runs)
 
-    assert outcome.last.violation is None
+    assert outcome.last_run.violation is None
     assert outcome.runs >= runs
 
 
@@ -62,7 +74,9 @@ def test_our_own_servers_pass(name: str, milestone: int) -> None:
     setup = Setup(workload="consensus" if milestone == 3 else "lin-kv")
 
     with Program(command, timeout_seconds=TIMEOUT_SECONDS) as program:
-        runs = [play(program, msgspec.structs.replace(setup, seed=seed)) for seed in "abcd"]
+        runs = [
+            run_from_seed(program, msgspec.structs.replace(setup, seed=seed)) for seed in "abcd"
+        ]
 
     assert [run.violation for run in runs] == [None] * 4
     assert any(step.action is Action.RESTART for run in runs for step in run.steps)
@@ -72,55 +86,61 @@ def test_our_own_servers_pass(name: str, milestone: int) -> None:
 def test_a_classic_mistake_is_found(tmp_path: Path, name: str) -> None:
     """The milestone finds it with the default seed. The runs before that one are skipped here."""
     mistake = MISTAKES[name]
-    command = solution(tmp_path, mistake.solution, mistake)
+    command = write_solution(tmp_path, mistake.solution, mistake)
 
-    outcome = attacked(command, mistake.milestone, only=mistake.run, shrinks=False)
+    outcome = run_attack(command, mistake.milestone, only_run=mistake.failing_run, shrinks=False)
 
-    assert outcome.last.violation is not None
-    assert outcome.last.violation.rule in ("Agreement", "Progress", "Linearizability")
+    assert outcome.last_run.violation is not None
+    assert outcome.last_run.violation.rule in ("Agreement", "Progress", "Linearizability")
 
 
 def test_a_store_without_a_leader_is_too_slow(tmp_path: Path) -> None:
     """Both phases take four message delays or more."""
-    violation = violation_of(solution(tmp_path, "store.py"), 6)
+    violation = find_violation(write_solution(tmp_path, "store.py"), 6)
 
-    assert "deciding took 5 message delays" in violation.sentence
+    assert "deciding took 5 message delays" in violation.explanation
 
 
 def test_shrinking_goes_on_while_a_run_is_too_long_to_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each attempt at a long run is costly, so the usual effort is soon spent."""
-    monkeypatch.setattr("multipaxos.instruments.attack.shrink.EFFORT_MAX", 1)
+    monkeypatch.setattr("multipaxos.instruments.attack.shrink.COST_MAX", 1)
     monkeypatch.setattr("multipaxos.instruments.attack.shrink.READABLE_STEPS_MAX", 25)
     mistake = MISTAKES["own value although one was reported"]
 
-    outcome = attacked(solution(tmp_path, mistake.solution, mistake), 1, only=mistake.run)
+    outcome = run_attack(
+        write_solution(tmp_path, mistake.solution, mistake), 1, only_run=mistake.failing_run
+    )
 
-    assert outcome.steps_before > 25 >= len(outcome.last.steps)
+    assert outcome.steps_before_shrinking > 25 >= len(outcome.last_run.steps)
 
 
 def test_a_failure_is_shrunk_to_the_steps_that_matter_and_replayed(tmp_path: Path) -> None:
     """Two proposals and two deliveries are enough, and the saved file shows the same again."""
-    command = server(tmp_path, HASTY)
+    command = write_server(tmp_path, NO_QUORUM_METHODS)
 
-    run = attacked(command, 3).last
+    run = run_attack(command, 3).last_run
     with Program(command, timeout_seconds=TIMEOUT_SECONDS) as program:
-        again = from_file(program, msgspec.json.decode(to_file(run), type=Saved))
+        replayed = replay_saved_failure(
+            program, msgspec.json.decode(encode_failure(run), type=SavedFailure)
+        )
 
     assert sorted(step.action for step in run.steps) == ["deliver"] * 2 + ["request"] * 2
-    assert str(again.violation) == str(run.violation)
-    assert again.events == run.events
+    assert str(replayed.violation) == str(run.violation)
+    assert replayed.events == run.events
 
 
 def test_a_file_of_release_0_3_replays(tmp_path: Path) -> None:
     """Format 1 stays, and so do the names of the nodes in it."""
     saved = msgspec.json.decode(
-        Path(__file__).with_name("attack-0.3.0.json").read_bytes(), type=Saved
+        Path(__file__).with_name("attack-0.3.0.json").read_bytes(), type=SavedFailure
     )
 
-    with Program(server(tmp_path, HASTY), timeout_seconds=TIMEOUT_SECONDS) as program:
-        run = from_file(program, saved)
+    with Program(
+        write_server(tmp_path, NO_QUORUM_METHODS), timeout_seconds=TIMEOUT_SECONDS
+    ) as program:
+        run = replay_saved_failure(program, saved)
 
     assert str(run.violation) == f"{saved.rule}: {saved.sentence}"
 
@@ -133,18 +153,18 @@ def test_a_file_of_release_0_3_replays(tmp_path: Path) -> None:
             r"for a cas of key \d from 0 to 1\. .* last answer to a client was .*:10,",
         ),
         (
-            {" = on_cas = on_request": " = on_request\n    " + LOSES_NUMBER},
+            {" = on_cas = on_request": " = on_request\n    " + OMITS_IN_REPLY_TO},
             r"Protocol: .*cas.* got no reply\. Clients have ignored .*cas_ok.*in_reply_to",
         ),
     ],
 )
 def test_a_store_must_serve_a_cas(tmp_path: Path, edits: dict[str, str], said: str) -> None:
     """A refusal is linearizable, but it is no progress."""
-    command = solution(tmp_path, "store.py", Mistake(5, 1, edits))
+    command = write_solution(tmp_path, "store.py", Mistake(5, 1, edits))
     setup = Setup(workload="lin-kv", patience_seconds=2.0)
 
     with Program(command, timeout_seconds=TIMEOUT_SECONDS) as program:
-        run = replay(program, setup, [], settles=True)
+        run = replay(program, setup, [], checks_progress=True)
 
     assert re.search(said, str(run.violation))
 
@@ -161,40 +181,44 @@ def test_a_reply_that_takes_most_of_a_second_is_progress(tmp_path: Path) -> None
     """
     setup = Setup(workload="lin-kv", nodes=1, patience_seconds=2.0)
 
-    with Program(server(tmp_path, methods), timeout_seconds=TIMEOUT_SECONDS) as program:
-        run = replay(program, setup, [], settles=True)
+    with Program(write_server(tmp_path, methods), timeout_seconds=TIMEOUT_SECONDS) as program:
+        run = replay(program, setup, [], checks_progress=True)
 
     assert "asked every node that is up for a read" in str(run.violation)
 
 
 def test_a_seed_repeats_its_run(tmp_path: Path) -> None:
     """Another seed gives another run."""
-    with Program(solution(tmp_path, "store.py"), timeout_seconds=TIMEOUT_SECONDS) as program:
-        first, other, again = (play(program, Setup(workload="log", seed=seed)) for seed in "aba")
+    with Program(write_solution(tmp_path, "store.py"), timeout_seconds=TIMEOUT_SECONDS) as program:
+        first, other, replayed = (
+            run_from_seed(program, Setup(workload="log", seed=seed)) for seed in "aba"
+        )
 
-    assert first.events == again.events != other.events
+    assert first.events == replayed.events != other.events
 
 
 def test_the_steps_of_a_run_replay_it_exactly(tmp_path: Path) -> None:
     """Otherwise a deterministic node would be blamed. This one saves and sends as it starts."""
     start = 'self.is_decided = False; self.save("up", 1); self.broadcast({"type": "hello"})'
     edits = {"self.is_decided = False": start, "(Node):": "(Node):\n    on_hello = lambda *_: None"}
-    command = solution(tmp_path, "one_value.py", Mistake(3, 1, edits))
+    command = write_solution(tmp_path, "one_value.py", Mistake(3, 1, edits))
 
     with Program(command, timeout_seconds=TIMEOUT_SECONDS) as program:
-        for setup in setups(Setup(workload="consensus"), 20):
-            run = play(program, setup)
-            again = replay(program, setup, run.steps[: run.calm_from], settles=True)
+        for setup in generate_setups(Setup(workload="consensus"), 20):
+            run = run_from_seed(program, setup)
+            replayed = replay(
+                program, setup, run.steps[: run.fault_free_from], checks_progress=True
+            )
 
-            assert again.steps == run.steps
-            assert [e.message for e in again.events] == [e.message for e in run.events]
+            assert replayed.steps == run.steps
+            assert [e.message for e in replayed.events] == [e.message for e in run.events]
 
 
 def test_a_value_that_nobody_proposed_breaks_validity(tmp_path: Path) -> None:
     """Agreeing on a constant is no consensus."""
-    command = server(tmp_path, "    def on_propose(self, client, body): self.decided(1, 42)")
+    command = write_server(tmp_path, "    def on_propose(self, client, body): self.decided(1, 42)")
 
-    assert "decided 42 in slot 1, but no client has proposed" in violation_of(command).sentence
+    assert "decided 42 in slot 1, but no client has proposed" in find_violation(command).explanation
 
 
 @pytest.mark.parametrize(
@@ -204,15 +228,19 @@ def test_a_value_that_nobody_proposed_breaks_validity(tmp_path: Path) -> None:
         ('1 + body["msg_id"], body["value"]', "but not slot 1"),
     ],
 )
-def test_dodging_the_decision_is_no_progress(tmp_path: Path, report: str, lack: str) -> None:
+def test_deciding_null_or_another_slot_is_not_progress(
+    tmp_path: Path, report: str, lack: str
+) -> None:
     """Neither a no-op nor a slot of one's own counts."""
-    command = server(tmp_path, f"    def on_propose(self, client, body): self.decided({report})")
+    command = write_server(
+        tmp_path, f"    def on_propose(self, client, body): self.decided({report})"
+    )
 
-    assert lack in violation_of(command).sentence
+    assert lack in find_violation(command).explanation
 
 
 @pytest.mark.parametrize("source", ['__import__("os").urandom(8).hex()', "next(self.counter)"])
-def test_a_node_that_is_not_deterministic_is_told_the_first_line_that_differs(
+def test_nondeterminism_is_reported_with_the_first_differing_line(
     tmp_path: Path, source: str
 ) -> None:
     """State that a reused process keeps counts too."""
@@ -221,15 +249,15 @@ def test_a_node_that_is_not_deterministic_is_told_the_first_line_that_differs(
         "self.is_decided = False": f"self.is_decided = False; self.show(luck={source})",
     }
 
-    violation = violation_of(solution(tmp_path, "one_value.py", Mistake(1, 1, edits)))
+    violation = find_violation(write_solution(tmp_path, "one_value.py", Mistake(1, 1, edits)))
 
     assert violation.rule == "Determinism"
-    assert violation.sentence.count('"luck"') == 2
+    assert violation.explanation.count('"luck"') == 2
 
 
 def test_a_crash_loses_memory_and_keeps_what_was_saved_before_it() -> None:
     """The node is not reusable, so its process is killed; the cut falls between two saves."""
-    command = script("""
+    command = python_command("""
         import json, sys
         events = 0
         def say(dest, **body): print(json.dumps(dict(src="n1", dest=dest, body=body)), flush=True)
@@ -248,7 +276,13 @@ def test_a_crash_loses_memory_and_keeps_what_was_saved_before_it() -> None:
     steps = [msgspec.structs.replace(PROPOSE, cut=1), ScheduleStep(Action.RESTART, "n1")]
 
     with Program(command, timeout_seconds=TIMEOUT_SECONDS) as program:
-        run = replay(program, Setup(workload="log", nodes=1), steps, settles=False, watched=True)
+        run = replay(
+            program,
+            Setup(workload="log", nodes=1),
+            steps,
+            checks_progress=False,
+            collects_logs=True,
+        )
 
     assert [event.text for event in run.events if event.text] == ["2 {}", "2 {'first': 1}"]
 
@@ -263,8 +297,14 @@ def test_a_timer_never_fires_early_and_a_cancelled_one_not_at_all(tmp_path: Path
     """
     steps = [ScheduleStep(Action.TIMER, "n1", name) for name in ("gone", "kept", "kept")]
 
-    with Program(server(tmp_path, methods), timeout_seconds=TIMEOUT_SECONDS) as program:
-        run = replay(program, Setup(workload="log", nodes=1), steps, settles=False, watched=True)
+    with Program(write_server(tmp_path, methods), timeout_seconds=TIMEOUT_SECONDS) as program:
+        run = replay(
+            program,
+            Setup(workload="log", nodes=1),
+            steps,
+            checks_progress=False,
+            collects_logs=True,
+        )
 
     assert [event.text for event in run.events if event.text] == ["kept True"]
 
@@ -281,16 +321,18 @@ def test_a_reply_that_a_retry_follows_is_drawn_as_lost(tmp_path: Path) -> None:
         self.reply(client, body, {"type": "cas_ok"} if fits else {"type": "error", "code": 22})
     """
     write = {"type": "write", "key": 0, "value": 0, "msg_id": 1}
-    swap = {"type": "cas", "key": 0, "from": 0, "to": 1, "msg_id": 2}
+    cas = {"type": "cas", "key": 0, "from": 0, "to": 1, "msg_id": 2}
     steps = [
-        ScheduleStep(Action.REQUEST, "n1", sender="c1", body=body) for body in (write, swap, swap)
+        ScheduleStep(Action.REQUEST, "n1", sender="c1", body=body) for body in (write, cas, cas)
     ]
 
-    with Program(server(tmp_path, methods), timeout_seconds=TIMEOUT_SECONDS) as program:
-        run = replay(program, Setup(workload="lin-kv", faults=("retries",)), steps, settles=False)
+    with Program(write_server(tmp_path, methods), timeout_seconds=TIMEOUT_SECONDS) as program:
+        run = replay(
+            program, Setup(workload="lin-kv", faults=("retries",)), steps, checks_progress=False
+        )
 
-    arrows = [row for row in scene_of(run).steps if isinstance(row, Arrow)]
-    assert [arrow.words for arrow in arrows if arrow.tip is Tip.LOST] == ["cas_ok"]
+    arrows = [row for row in build_scene(run).steps if isinstance(row, Arrow)]
+    assert [arrow.words for arrow in arrows if arrow.tip is ArrowTip.LOST] == ["cas_ok"]
     assert "from 0 to 1 failed with error 22, but" in str(run.violation)
 
 
@@ -299,6 +341,6 @@ def test_the_first_milestone_neither_loses_nor_repeats_a_message(tmp_path: Path)
     edits = MISTAKES["no retransmission"].edits | MISTAKES["duplicated promise counted twice"].edits
     mistake = MISTAKES["no retransmission"]._replace(edits=edits)
 
-    outcome = attacked(solution(tmp_path, "one_value.py", mistake), 1, runs=40)
+    outcome = run_attack(write_solution(tmp_path, "one_value.py", mistake), 1, runs=40)
 
-    assert outcome.last.violation is None
+    assert outcome.last_run.violation is None

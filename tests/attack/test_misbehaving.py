@@ -6,10 +6,10 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from tests.attack.support import attacked, script, server
+from tests.attack.support import python_command, run_attack, write_server
 
 from multipaxos.instruments.attack import process, scheduler
-from multipaxos.instruments.attack.campaign import campaign
+from multipaxos.instruments.attack.campaign import run_campaign
 from multipaxos.instruments.attack.process import CannotStartError, Program
 from multipaxos.instruments.attack.protocol import Violation
 
@@ -36,7 +36,7 @@ from multipaxos.instruments.attack.protocol import Violation
 )
 def test_a_bad_start_is_explained(source: str, said: str) -> None:
     """Text from the program cannot reach the terminal as control characters."""
-    assert said in str(attacked(script(source), 1).last.violation)
+    assert said in str(run_attack(python_command(source), 1).last_run.violation)
 
 
 @pytest.mark.parametrize(
@@ -59,12 +59,12 @@ def test_a_bad_message_is_explained(
     monkeypatch.setattr(scheduler, "IN_FLIGHT_MAX", 50)
     monkeypatch.setattr(scheduler, "STEPS_MAX", 100)
     monkeypatch.setattr("multipaxos.instruments.attack.run.FAULTY_STEPS_MAX", 50)
-    command = server(tmp_path, f"    def on_propose(self, client, body): {statement}")
+    command = write_server(tmp_path, f"    def on_propose(self, client, body): {statement}")
 
-    violation = attacked(command, 1).last.violation
+    violation = run_attack(command, 1).last_run.violation
 
     assert violation is not None
-    assert said in violation.sentence
+    assert said in violation.explanation
     assert violation.rule != "Determinism"
 
 
@@ -78,9 +78,11 @@ def test_a_bad_message_is_explained(
         ('"propose": say("c1", type="decided"); say("attack", type="done")', '"decided"}} after'),
     ],
 )
-def test_a_line_between_two_events_is_named(slip: str, said: str, is_reusable: bool) -> None:
+def test_output_between_two_events_is_a_protocol_error(
+    slip: str, said: str, is_reusable: bool
+) -> None:
     """It would count for the next event, and the algorithm would get the blame."""
-    command = script(f"""
+    command = python_command(f"""
         import json, sys
         def say(dest, **body): print(json.dumps(dict(src=me, dest=dest, body=body)), flush=True)
         for line in sys.stdin:
@@ -90,11 +92,11 @@ def test_a_line_between_two_events_is_named(slip: str, said: str, is_reusable: b
             if kind == {slip}
     """)
 
-    violation = attacked(command, 1).last.violation
+    violation = run_attack(command, 1).last_run.violation
 
     assert violation is not None
     assert violation.rule == "Protocol"
-    assert said in violation.sentence
+    assert said in violation.explanation
 
 
 @pytest.mark.parametrize(
@@ -105,26 +107,26 @@ def test_a_line_between_two_events_is_named(slip: str, said: str, is_reusable: b
         ("", None, "stopped in the middle of a line"),
     ],
 )
-def test_a_line_without_an_end_is_named(end: str, awaited: str | None, said: str) -> None:
+def test_an_unterminated_line_is_reported(end: str, awaited: str | None, said: str) -> None:
     """A whole message lacks its newline, and half of one a flush; also where none is awaited."""
     text = '{"src":"n1","dest":"c0","body":{}' + end
-    with Program(script(f"print({text!r}, end='', flush=True); input()")) as program:
+    with Program(python_command(f"print({text!r}, end='', flush=True); input()")) as program:
         node = program.start()
         node.output.peek()  # type: ignore[attr-defined]
         node.awaited = awaited
         with ThreadPoolExecutor() as pool:
-            reading = pool.submit(node.read)
-            while not reading.done():
-                node.watch(1.0, is_overdue=False)
+            read_future = pool.submit(node.read)
+            while not read_future.done():
+                node.enforce_limits(1.0, is_overdue=False)
 
-    assert said in str(reading.exception())
+    assert said in str(read_future.exception())
 
 
-def test_a_report_to_the_client_is_named(tmp_path: Path) -> None:
+def test_a_decision_sent_to_the_client_is_reported_as_misaddressed(tmp_path: Path) -> None:
     """Its server believes that it has reported."""
     methods = '    def on_propose(self, client, body): self.send(client, {"type": "decided"})'
 
-    violation = attacked(server(tmp_path, methods), 1, shrinks=False).last.violation
+    violation = run_attack(write_server(tmp_path, methods), 1, shrinks=False).last_run.violation
 
     assert 'A report goes to "attack", unlike {"src":"n' in str(violation)
 
@@ -133,28 +135,30 @@ def test_an_exception_comes_with_its_traceback_and_the_one_step_that_causes_it(
     tmp_path: Path,
 ) -> None:
     """A death is shrunk like any other failure."""
-    run = attacked(server(tmp_path, "    def on_propose(self, client, body): 1 / 0"), 3).last
+    run = run_attack(
+        write_server(tmp_path, "    def on_propose(self, client, body): 1 / 0"), 3
+    ).last_run
 
     assert run.violation is not None
-    assert 'before it could finish the event "propose"' in run.violation.sentence
+    assert 'before it could finish the event "propose"' in run.violation.explanation
     assert run.violation.log[-1] == "ZeroDivisionError: division by zero"
     assert len(run.steps) == 1
 
 
-def test_a_program_that_never_answers_is_ended() -> None:
+def test_a_program_that_never_answers_times_out() -> None:
     """The sentence names the usual cause."""
-    outcome = attacked(script("import time; time.sleep(999)"), 1, timeout_seconds=0.1)
+    outcome = run_attack(python_command("import time; time.sleep(999)"), 1, timeout_seconds=0.1)
 
-    assert "did not answer init within 0.1 s" in str(outcome.last.violation)
+    assert "did not answer init within 0.1 s" in str(outcome.last_run.violation)
 
 
 def test_an_event_that_never_ends_may_be_an_endless_loop() -> None:
     """A student with a starter has never heard of "done", which the plumbing sends."""
-    with Program(script("input(); input()")) as program:
+    with Program(python_command("input(); input()")) as program:
         node = program.start()
         node.inputs.append({"type": "propose"})
         node.write({}, awaited="finish the event")
-        node.watch(0.0, is_overdue=False)
+        node.enforce_limits(0.0, is_overdue=False)
 
         with pytest.raises(Violation, match="Is it in an endless loop"):
             node.read()
@@ -162,43 +166,43 @@ def test_an_event_that_never_ends_may_be_an_endless_loop() -> None:
 
 def test_a_slow_program_is_ended_when_the_time_for_the_whole_attack_is_up() -> None:
     """Otherwise one student could hold up the grading of a class."""
-    command = script("import time; time.sleep(999)")
+    command = python_command("import time; time.sleep(999)")
 
     with Program(command, timeout_seconds=999, seconds_max=0.1) as program:
-        outcome = campaign(program, lambda _: ())
+        outcome = run_campaign(program, lambda _: ())
 
-    assert "when the time was up" in str(outcome.last.violation)
+    assert "when the time was up" in str(outcome.last_run.violation)
 
 
-def test_a_flood_in_small_portions_is_ended(
+def test_total_output_in_one_run_is_limited(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A run keeps all that was printed, so this would fill the memory."""
     monkeypatch.setattr(process, "RUN_BYTES_MAX", process.MIB)
     statement = 'self.send(self.name, body | {"padding": "x" * 99_999})'
-    command = server(tmp_path, f"    def on_propose(self, client, body): {statement}")
+    command = write_server(tmp_path, f"    def on_propose(self, client, body): {statement}")
 
-    assert "prints too much in one run" in str(attacked(command, 1).last.violation)
+    assert "prints too much in one run" in str(run_attack(command, 1).last_run.violation)
 
 
 def test_a_flood_of_log_lines_is_ended(monkeypatch: pytest.MonkeyPatch) -> None:
     """It would fill the disk."""
     monkeypatch.setattr(process, "LOG_BYTES_MAX", process.MIB)
-    command = script('import sys\nwhile True: print("again and again", file=sys.stderr)')
+    command = python_command('import sys\nwhile True: print("again and again", file=sys.stderr)')
 
-    violation = attacked(command, 1).last.violation
+    violation = run_attack(command, 1).last_run.violation
 
     assert violation is not None
-    assert violation.sentence == "n1 floods its standard error: over 1 MiB."
+    assert violation.explanation == "n1 floods its standard error: over 1 MiB."
     assert "again and again" in violation.log
 
 
-def test_a_program_that_cannot_start_is_named(tmp_path: Path) -> None:
+def test_a_program_that_cannot_start_gives_a_clear_error(tmp_path: Path) -> None:
     """A source file alone is the usual cause."""
-    _, *_, path = server(tmp_path, "    pass")
+    _, *_, path = write_server(tmp_path, "    pass")
 
     with pytest.raises(CannotStartError, match="Name its interpreter too"):
-        attacked((path,), 1)
+        run_attack((path,), 1)
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="needs a named pipe")
@@ -206,7 +210,7 @@ def test_no_process_outlives_an_attack_that_is_killed(tmp_path: Path) -> None:
     """A node and its child hold a pipe open; it ends only when both are gone."""
     pipe = tmp_path / "pipe"
     subprocess.run(["mkfifo", pipe], check=True)  # noqa: S607
-    node = script(f"""
+    node = python_command(f"""
         import os, time
         pipe = open({str(pipe)!r}, "w")
         if os.fork() == 0:
@@ -215,8 +219,8 @@ def test_no_process_outlives_an_attack_that_is_killed(tmp_path: Path) -> None:
     """)
     command = [sys.executable, "-m", "multipaxos", "attack", "--timeout", "999", "--", *node]
 
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as attack, pipe.open() as held:
-        assert held.readline() == "up\n"
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as attack, pipe.open() as pipe_reader:
+        assert pipe_reader.readline() == "up\n"
         attack.kill()
 
-        assert held.read() == ""
+        assert pipe_reader.read() == ""

@@ -10,25 +10,27 @@ from random import Random
 
 import pytest
 from tests.attack.mistakes import MISTAKES
-from tests.attack.support import attacked, server, solution
+from tests.attack.support import run_attack, write_server, write_solution
 
-from multipaxos.instruments.attack.anomaly import Call, anomaly_in
-from multipaxos.instruments.attack.picture import scene_of
-from multipaxos.instruments.attack.protocol import Body, canonical
-from multipaxos.instruments.attack.run import Run
+from multipaxos.instruments.attack.anomaly import KeyValueCall, find_anomaly
+from multipaxos.instruments.attack.protocol import Body, canonical_json
+from multipaxos.instruments.attack.run import AttackRun
+from multipaxos.instruments.attack.run_diagram import build_scene
 from multipaxos.instruments.attack.steps import Action
 from multipaxos.instruments.diagram.text import draw_text
 
-CALL = r"(c\d+)'s (?:read|write|cas) of .*?(?:returned \S+?|succeeded|failed with error \d+)"
+CALL_PATTERN = (
+    r"(c\d+)'s (?:read|write|cas) of .*?(?:returned \S+?|succeeded|failed with error \d+)"
+)
 
 
-def random_history(random: Random) -> list[Call]:
+def random_history(random: Random) -> list[KeyValueCall]:
     """Return a write and some overlapping calls on its key, by a client each, with any replies."""
     count = random.randint(2, 6)
     times = random.sample(range(2 * count), 2 * count)
     times.sort(key=lambda time: time + random.uniform(0, 5))
     first = {"type": "write", "key": 0, "value": 0, "msg_id": 1}
-    calls = [Call("c9", first, -2, {"type": "write_ok"}, -1)]
+    calls = [KeyValueCall("c9", first, -2, {"type": "write_ok"}, -1)]
     for number in range(count):
         old, new = random.choice((0, 0, 0, 1, 2)), random.randrange(3)
         request: Body = random.choice(
@@ -38,87 +40,98 @@ def random_history(random: Random) -> list[Call]:
                 {"type": "cas", "from": old, "to": new},
             ]
         )
-        served = {"type": f"{request['type']}_ok", "value": old}
+        success = {"type": f"{request['type']}_ok", "value": old}
         errors = [{"type": "error", "code": code} for code in (0, 11, 22)]
-        reply = random.choice([served] * 6 + errors + [None])
+        reply = random.choice([success] * 6 + errors + [None])
         start, end = sorted(times[2 * number : 2 * number + 2])
         request |= {"key": 0, "msg_id": 1}
-        calls.append(Call(f"c{number}", request, start, reply, end if reply else math.inf))
+        calls.append(KeyValueCall(f"c{number}", request, start, reply, end if reply else math.inf))
     return calls
 
 
-def code_of(call: Call) -> int | None:
+def error_code(call: KeyValueCall) -> int | None:
     """Return None if *call* succeeded, and 0 if its outcome is unknown."""
     return 0 if call.reply is None else call.reply.get("code")
 
 
-def is_possible(calls: Sequence[Call], held: object = None) -> bool:
-    """Try every order of *calls* on a single copy that has *held*."""
-    due = [c for c in calls if code_of(c) is None or (code_of(c), c.request["type"]) == (22, "cas")]
-    for call in [*due, *(call for call in calls if code_of(call) == 0)] if due else ():
-        request, code, after = call.request, code_of(call), held
+def is_linearizable(calls: Sequence[KeyValueCall], stored: object = None) -> bool:
+    """Try every order of *calls* on a single copy that has *stored*."""
+    completed = [
+        c
+        for c in calls
+        if error_code(c) is None or (error_code(c), c.request["type"]) == (22, "cas")
+    ]
+    for call in (
+        [*completed, *(call for call in calls if error_code(call) == 0)] if completed else ()
+    ):
+        request, code, after = call.request, error_code(call), stored
         if request["type"] == "read":
-            fits = code == 0 or (call.reply or {})["value"] == held
+            fits = code == 0 or (call.reply or {})["value"] == stored
         else:
-            works = request.get("from", held) == held
+            works = request.get("from", stored) == stored
             fits = code == 0 or works == (code is None)
-            after = request.get("to", request.get("value")) if works else held
-        is_next = all(other.returned > call.called for other in due)
-        if fits and is_next and is_possible([c for c in calls if c is not call], after):
+            after = request.get("to", request.get("value")) if works else stored
+        is_next = all(other.returned_at > call.called_at for other in completed)
+        if fits and is_next and is_linearizable([c for c in calls if c is not call], after):
             return True
-    return not due
+    return not completed
 
 
-def unanswered(calls: Sequence[Call], since: float, but: Call | None = None) -> list[Call]:
+def without_replies(
+    calls: Sequence[KeyValueCall], since: float, keep: KeyValueCall | None = None
+) -> list[KeyValueCall]:
     """Return *calls* without the replies from the time *since* on."""
-    return [c if c.returned < since or c is but else replace(c, reply=None) for c in calls]
+    return [c if c.returned_at < since or c is keep else replace(c, reply=None) for c in calls]
 
 
-def named(words: str, calls: Sequence[Call]) -> Call:
-    """Return the call that *words* tell of; its request and its reply must be as told."""
-    (call,) = (call for call in calls if words.startswith(f"{call.client}'s "))
+def described_call(description: str, calls: Sequence[KeyValueCall]) -> KeyValueCall:
+    """Return the call that *description* tell of; its request and its reply must be as told."""
+    (call,) = (call for call in calls if description.startswith(f"{call.client}'s "))
     request, reply = call.request, call.reply or {}
-    told = {
+    expected = {
         "read": f"read of key 0 returned {reply.get('value')}",
         "write": f"write of {request.get('value')} to key 0 succeeded",
         "cas": f"cas of key 0 from {request.get('from')} to {request.get('to')} succeeded",
     }[request["type"]]
     failure = f"failed with error {reply.get('code')}"
     assert (
-        words == f"{call.client}'s {told.replace('succeeded', failure) if code_of(call) else told}"
+        description
+        == f"{call.client}'s {expected.replace('succeeded', failure) if error_code(call) else expected}"
     )
     return call
 
 
-def check_reason(reason: str, culprit: Call, calls: list[Call]) -> None:
+def check_reason(reason: str, culprit: KeyValueCall, calls: list[KeyValueCall]) -> None:
     """Assert that the *reason* is true of *calls*, as they stood when *culprit* returned."""
     others = [call for call in calls if call is not culprit]
     needed = culprit.request.get("from", (culprit.reply or {}).get("value"))
     writers = [c for c in others if c.request.get("to", c.request.get("value")) == needed]
     if reason == "clients had already seen its effect":
-        assert code_of(culprit)
-        assert not is_possible(others)
+        assert error_code(culprit)
+        assert not is_linearizable(others)
     elif reason == f"no client had written {needed} to that key":
         assert not writers
-    elif match := re.fullmatch(f"({CALL}), which promises that it has no effect", reason):
-        assert named(match[1], others) in writers
-        assert all(map(code_of, writers))
-    elif match := re.fullmatch(f"that leaves no place for this: ({CALL})", reason):
-        rival = named(match[1], others)
-        assert is_possible(unanswered(calls, rival.returned, but=culprit))
-        assert not is_possible(unanswered(calls, rival.returned + 1, but=culprit))
+    elif match := re.fullmatch(f"({CALL_PATTERN}), which promises that it has no effect", reason):
+        assert described_call(match[1], others) in writers
+        assert all(map(error_code, writers))
+    elif match := re.fullmatch(f"that leaves no place for this: ({CALL_PATTERN})", reason):
+        conflicting = described_call(match[1], others)
+        assert is_linearizable(without_replies(calls, conflicting.returned_at, keep=culprit))
+        assert not is_linearizable(
+            without_replies(calls, conflicting.returned_at + 1, keep=culprit)
+        )
     else:
         pattern = "during that call a single copy could only have held (.*?)"
-        match = re.fullmatch(f"{pattern}(?:: before it began, ({CALL}))?", reason)
+        match = re.fullmatch(f"{pattern}(?:: before it began, ({CALL_PATTERN}))?", reason)
         assert match, reason
         read = replace(culprit, request={"type": "read"})
         readable = {
             str(value).replace("None", "nothing")
             for value in (None, 0, 1, 2)
-            if is_possible([*others, replace(read, reply={"value": value})])
+            if is_linearizable([*others, replace(read, reply={"value": value})])
         }
         assert sorted(match[1].split(" or ")) == sorted(readable)
-        assert match[2] is None or named(match[2], others).returned < culprit.called
+        assert match[2] is None or described_call(match[2], others).returned_at < culprit.called_at
 
 
 def test_every_claim_about_an_anomaly_is_true() -> None:
@@ -126,25 +139,25 @@ def test_every_claim_about_an_anomaly_is_true() -> None:
     random, reasons = Random(1), Counter[str]()
     for _ in range(1000):
         calls = random_history(random)
-        anomaly = anomaly_in(calls)
-        assert (anomaly is None) == is_possible(calls)
+        anomaly = find_anomaly(calls)
+        assert (anomaly is None) == is_linearizable(calls)
         if anomaly is not None:
             claim, _, reason = anomaly[1].removesuffix(".").partition(", but ")
-            culprit = named(claim, calls)
-            begun = [call for call in calls if call.called < culprit.returned]
-            assert is_possible(unanswered(begun, culprit.returned))
-            then = unanswered(begun, culprit.returned + 1)
-            assert not is_possible(then)
-            check_reason(reason, culprit, then)
+            culprit = described_call(claim, calls)
+            begun = [call for call in calls if call.called_at < culprit.returned_at]
+            assert is_linearizable(without_replies(begun, culprit.returned_at))
+            prefix = without_replies(begun, culprit.returned_at + 1)
+            assert not is_linearizable(prefix)
+            check_reason(reason, culprit, prefix)
             reasons[re.sub(r"c\d+'s.*", "call", reason)[:4]] += 1
 
     assert {*reasons} == {"clie", "no c", "call", "that", "duri"}
 
 
-def said(run: Run, kind: str) -> list[tuple[str, object, str]]:
+def messages_of_kind(run: AttackRun, kind: str) -> list[tuple[str, object, str]]:
     """Return the node, slot and value of each message of *kind* in *run*."""
     return [
-        (event.node, event.message.body.get("slot"), canonical(event.message.body["value"]))
+        (event.node, event.message.body.get("slot"), canonical_json(event.message.body["value"]))
         for event in run.events
         if event.message is not None and event.message.kind == kind
     ]
@@ -154,11 +167,11 @@ def said(run: Run, kind: str) -> list[tuple[str, object, str]]:
 def test_a_verdict_on_consensus_is_true_of_the_shrunk_run(tmp_path: Path, name: str) -> None:
     """It is the run that the student sees."""
     mistake = MISTAKES[name]
-    command = solution(tmp_path, mistake.solution, mistake)
+    command = write_solution(tmp_path, mistake.solution, mistake)
 
-    run = attacked(command, mistake.milestone, only=mistake.run).last
+    run = run_attack(command, mistake.milestone, only_run=mistake.failing_run).last_run
 
-    reports, verdict = said(run, "decided"), str(run.violation)
+    reports, verdict = messages_of_kind(run, "decided"), str(run.violation)
     agreement = r"Agreement: (n\d) decided (\S+) in slot 1, but (\w+) had decided (\S+) there\."
     if match := re.fullmatch(agreement, verdict):
         node, value, first, other = match.groups()
@@ -172,7 +185,7 @@ def test_a_verdict_on_consensus_is_true_of_the_shrunk_run(tmp_path: Path, name: 
             verdict,
         )
         assert match, verdict
-        assert (match[1], None, match[2]) in said(run, "propose")
+        assert (match[1], None, match[2]) in messages_of_kind(run, "propose")
         assert match[1] not in {node for node, *_ in reports}
         assert not any(step.action is Action.CRASH for step in run.steps)
 
@@ -184,14 +197,16 @@ def test_a_proposal_that_is_never_decided_is_not_said_to_be_slow(tmp_path: Path)
     mistake = MISTAKES["leader leaves gaps"]._replace(edits=edits)
 
     verdict = str(
-        attacked(solution(tmp_path, "leader.py", mistake), 6, only=1, shrinks=False).last.violation
+        run_attack(
+            write_solution(tmp_path, "leader.py", mistake), 6, only_run=1, shrinks=False
+        ).last_run.violation
     )
 
     assert verdict.startswith("Progress: ")
 
 
 @pytest.mark.parametrize("width", [60, 100, 160])
-def test_long_entries_leave_the_lifelines_alone(tmp_path: Path, width: int) -> None:
+def test_long_labels_do_not_overwrite_the_diagram_s_lifelines(tmp_path: Path, width: int) -> None:
     """Only an arrow crosses one."""
     methods = """
     def on_propose(self, client, body):
@@ -200,13 +215,13 @@ def test_long_entries_leave_the_lifelines_alone(tmp_path: Path, width: int) -> N
         self.show(log=body["log"])
         self.decided(1, body["value"])
     """
-    run = attacked(server(tmp_path, methods), 4).last
+    run = run_attack(write_server(tmp_path, methods), 4).last_run
 
-    head, *rows, _ = draw_text(scene_of(run), width=width, wraps=True).plain.splitlines()
+    header, *rows, _ = draw_text(build_scene(run), width=width, wraps=True).plain.splitlines()
 
-    columns = [name.start() for name in re.finditer(r"\S+", head)]
+    columns = [name.start() for name in re.finditer(r"\S+", header)]
     for row in rows:
         is_arrow = "--" in row
         crossed = [column for column in columns if row[column] != "|"]
-        ends = [place for place, mark in enumerate(row) if mark == "|"]
+        ends = [index for index, character in enumerate(row) if character == "|"]
         assert all(is_arrow and ends[0] < column < ends[-1] for column in crossed), row

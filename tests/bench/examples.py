@@ -3,23 +3,27 @@
 from collections.abc import Mapping
 
 from multipaxos.instruments.bench.histogram import Histogram
-from multipaxos.instruments.bench.machine import Usage
-from multipaxos.instruments.bench.measurement import Measurement, Observation, measurement_of
+from multipaxos.instruments.bench.host import ProcessUsage
+from multipaxos.instruments.bench.measurement import (
+    Measurement,
+    ServerObservation,
+    build_measurement,
+)
 from multipaxos.instruments.bench.plan import Load
-from multipaxos.instruments.bench.tally import LoadResult
+from multipaxos.instruments.bench.reply_stats import LoadResult
 
-MILLISECOND = 1_000_000
+MILLISECOND_NS = 1_000_000
 
 
 def histogram_of(*milliseconds: float) -> Histogram:
     """Return a histogram of these times."""
     histogram = Histogram()
-    for each in milliseconds:
-        histogram.add(round(each * MILLISECOND))
+    for latency_ms in milliseconds:
+        histogram.add(round(latency_ms * MILLISECOND_NS))
     return histogram
 
 
-def result_of(
+def load_result(
     *slices: Histogram,
     writes: int = 0,
     reads: int = 0,
@@ -30,7 +34,7 @@ def result_of(
     """Return what a load process saw in slices of a tenth of a second."""
     return LoadResult(
         seconds=len(slices) / 10,
-        answers=sum(one.total for one in slices),
+        answers=sum(histogram.total for histogram in slices),
         reads=reads,
         writes=writes,
         unknown=unknown,
@@ -47,22 +51,22 @@ def measurement(
     *,
     servers: int = 3,
     milliseconds: tuple[float, ...] = (1.0, 2.0),
-    observed: Observation | None = None,
+    observed: ServerObservation | None = None,
 ) -> Measurement:
     """Return a measurement of two slices that answered in *milliseconds*, all of them writes."""
     slices = histogram_of(*milliseconds), histogram_of(*milliseconds)
-    result = result_of(*slices, writes=2 * len(milliseconds), gap_seconds=0.07)
-    seen = observed or observation(servers=servers)
-    return measurement_of(load or Load(), [result], seen)
+    result = load_result(*slices, writes=2 * len(milliseconds), gap_seconds=0.07)
+    server_observation = observed or observation(servers=servers)
+    return build_measurement(load or Load(), [result], server_observation)
 
 
-def observation(*, servers: int = 3, killed: tuple[str, float] | None = None) -> Observation:
+def observation(*, servers: int = 3, killed: tuple[str, float] | None = None) -> ServerObservation:
     """Return what servers used in two tenths of a second: A, the master, most."""
     names = "ABCDEFG"[:servers]
-    return Observation(
+    return ServerObservation(
         servers=servers,
-        before={name: Usage(1.0, 1_000_000) for name in names},
-        after={name: Usage(1.1 if name == "A" else 1.05, 2_000_000) for name in names},
+        before={name: ProcessUsage(1.0, 1_000_000) for name in names},
+        after={name: ProcessUsage(1.1 if name == "A" else 1.05, 2_000_000) for name in names},
         seconds=0.2,
         master="A",
         killed=killed,

@@ -12,17 +12,17 @@ from tests.bench.examples import measurement
 
 from multipaxos.instruments.bench.measurement import Measurement
 
-MARK = re.compile(r"<!-- measured: (\w+) -->")
+SECTION_MARKER = re.compile(r"<!-- measured: (\w+) -->")
 
 
 def runs(*rates: float, seconds: float | None = 0.01) -> list[Measurement]:
     """Return a run for each of the *rates*, whose median latency is *seconds*."""
-    one = measurement(CASES["many"].load)
-    latency = replace(one.latency, p50=seconds)
-    return [replace(one, requests_per_second=rate, latency=latency) for rate in rates]
+    base = measurement(CASES["many"].load)
+    latency = replace(base.latency, p50=seconds)
+    return [replace(base, requests_per_second=rate, latency=latency) for rate in rates]
 
 
-def test_our_median_stands_beside_that_of_etcd() -> None:
+def test_a_cell_shows_our_median_next_to_etcds() -> None:
     """A load shows either its rate or its latency."""
     assert cell(CASES["many"], runs(3100, 1, 3300), runs(2000)) == "3,100 / 2,000 (1.55)"
     assert cell(CASES["one"], runs(20, seconds=0.05), runs(25, seconds=0.04)) == (
@@ -45,8 +45,8 @@ def test_each_marked_section_has_a_program_that_rewrites_it() -> None:
     calls = dict(re.findall(r'report\.publish\("(\w+)"(.*)', sources))
     with_headline = {name for name, arguments in calls.items() if "headline=" in arguments}
 
-    assert {*MARK.findall(report.PAGE.read_text("utf-8"))} == calls.keys()
-    assert {*MARK.findall(report.FRONT_PAGE.read_text("utf-8"))} == with_headline
+    assert {*SECTION_MARKER.findall(report.PAGE.read_text("utf-8"))} == calls.keys()
+    assert {*SECTION_MARKER.findall(report.FRONT_PAGE.read_text("utf-8"))} == with_headline
 
 
 @pytest.mark.parametrize("name", ["etcd", "size"])
@@ -61,4 +61,4 @@ def test_only_the_marked_section_is_rewritten(name: str, tmp_path: Path) -> None
     assert head.endswith(f"<!-- measured: {name} -->\n")
     assert before.startswith(head)
     assert before.endswith(tail)
-    assert MARK.findall(head + tail) == MARK.findall(before)
+    assert SECTION_MARKER.findall(head + tail) == SECTION_MARKER.findall(before)

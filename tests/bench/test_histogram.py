@@ -6,10 +6,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from multipaxos.instruments.bench.histogram import Histogram, bucket_of, longest_in, merged
+from multipaxos.instruments.bench.histogram import (
+    Histogram,
+    bucket_of,
+    bucket_upper_bound,
+    merge_histograms,
+)
 
 TIMES = st.lists(st.integers(0, 10**12), min_size=1, max_size=200)
-WIDTH = 1 / 128
+RELATIVE_BUCKET_WIDTH = 1 / 128
 
 
 def histogram_of(times: list[int]) -> Histogram:
@@ -25,11 +30,15 @@ def test_a_percentile_is_the_nearest_rank(times: list[int], percent: float) -> N
     """It is the time at that rank, or above it by less than a bucket's width; never the longest."""
     expected = sorted(times)[math.ceil(len(times) * percent / 100 - 1e-6) - 1]
 
-    found = histogram_of(times).percentile(percent)
+    percentile = histogram_of(times).percentile(percent)
 
-    assert found is not None
-    assert expected <= round(found * 1e9) <= max(expected + 1, expected * (1 + WIDTH))
-    assert round(found * 1e9) <= max(times)
+    assert percentile is not None
+    assert (
+        expected
+        <= round(percentile * 1e9)
+        <= max(expected + 1, expected * (1 + RELATIVE_BUCKET_WIDTH))
+    )
+    assert round(percentile * 1e9) <= max(times)
 
 
 @given(TIMES, TIMES)
@@ -37,15 +46,15 @@ def test_merged_histograms_equal_one_built_from_all_samples(
     first: list[int], second: list[int]
 ) -> None:
     """It does not matter which load process measured a time."""
-    whole = merged([histogram_of(first), histogram_of(second)])
+    merged = merge_histograms([histogram_of(first), histogram_of(second)])
 
-    assert whole == histogram_of(first + second)
+    assert merged == histogram_of(first + second)
 
 
 @given(st.integers(0, 10**15))
-def test_a_bucket_holds_what_is_put_into_it(time: int) -> None:
+def test_a_sample_lies_within_the_bounds_of_its_bucket(time: int) -> None:
     """And nothing of another bucket: the next longer time lies in the next."""
-    longest = longest_in(bucket_of(time))
+    longest = bucket_upper_bound(bucket_of(time))
 
     assert time <= longest
     assert bucket_of(longest) == bucket_of(time)

@@ -7,16 +7,16 @@ from typing import Any
 
 import msgspec
 import pytest
-from tests.bench.examples import histogram_of, measurement, observation, result_of
+from tests.bench.examples import histogram_of, load_result, measurement, observation
 
-from multipaxos.cli.entry import BadInputError
+from multipaxos.cli.framework.entry_point import BadInputError
 from multipaxos.instruments.bench.figures import over_time_figure, throughput_figure, write_plots
-from multipaxos.instruments.bench.files import write_files
-from multipaxos.instruments.bench.machine import this_machine
-from multipaxos.instruments.bench.measurement import measurement_of
+from multipaxos.instruments.bench.host import describe_host
+from multipaxos.instruments.bench.measurement import build_measurement
 from multipaxos.instruments.bench.plan import Load
+from multipaxos.instruments.bench.result_files import write_files
 from multipaxos.instruments.bench.table import client_rows, cost_rows, server_rows
-from multipaxos.instruments.cli.bench_output import check_output, write_output
+from multipaxos.instruments.cli.bench_output import check_output_directory, write_output
 
 
 def test_the_table_says_what_clients_saw() -> None:
@@ -32,23 +32,23 @@ def test_the_table_says_what_clients_saw() -> None:
 
 def test_the_table_shows_the_servers_resource_use() -> None:
     """The master comes first; what is not known is a dash."""
-    [found] = map(dict, server_rows([measurement(servers=5)]))
+    [row] = map(dict, server_rows([measurement(servers=5)]))
 
-    assert found["servers"] == "5"
-    assert found["CPU %"] == "50 25 25 25 25"
-    assert found["MB"] == "2 2 2 2 2"
-    assert found["messages/write"] == "-"
+    assert row["servers"] == "5"
+    assert row["CPU %"] == "50 25 25 25 25"
+    assert row["MB"] == "2 2 2 2 2"
+    assert row["messages/write"] == "-"
 
 
 def test_costs_are_compared_with_the_smallest_cluster() -> None:
     """Under the same load; what ran on one size only, or reads, is left out."""
-    alone, reading = Load(clients=9), Load(reads=1.0)
+    single_size, read_only = Load(clients=9), Load(reads=1.0)
     measurements = [
         measurement(servers=5),
         measurement(servers=3),
-        measurement(alone, servers=3),
-        measurement(reading, servers=3),
-        measurement(reading, servers=5),
+        measurement(single_size, servers=3),
+        measurement(read_only, servers=3),
+        measurement(read_only, servers=5),
     ]
 
     rows = list(cost_rows(measurements))
@@ -61,7 +61,7 @@ def test_csv_has_a_line_for_each_load(tmp_path: Path) -> None:
     """And one for each tenth of a second, with the same first columns."""
     measurements = [measurement(), measurement(Load(clients=2, pipeline=16))]
 
-    write_files(tmp_path, measurements, machine=this_machine(tmp_path), options={})
+    write_files(tmp_path, measurements, machine=describe_host(tmp_path), options={})
 
     loads, slices = (
         list(csv.DictReader((tmp_path / name).read_text(encoding="utf-8").splitlines()))
@@ -75,14 +75,14 @@ def test_csv_has_a_line_for_each_load(tmp_path: Path) -> None:
     assert [line["clients"] for line in slices] == ["1", "1", "2", "2"]
 
 
-def test_json_has_everything(tmp_path: Path) -> None:
+def test_json_has_the_options_the_host_and_all_measurements(tmp_path: Path) -> None:
     """With the machine, without which figures say nothing."""
-    check_output(tmp_path / "new")
+    check_output_directory(tmp_path / "new")
 
     write_files(
         tmp_path / "new",
         [measurement()],
-        machine=this_machine(tmp_path),
+        machine=describe_host(tmp_path),
         options={"value_bytes": 64},
     )
 
@@ -90,10 +90,10 @@ def test_json_has_everything(tmp_path: Path) -> None:
     assert document["kind"] == "multipaxos bench"
     assert document["options"] == {"value_bytes": 64}
     assert document["machine"]["processors"] >= 1
-    [one] = document["measurements"]
-    assert one["load"] == {"clients": 1, "pipeline": 1, "reads": 0.0}
-    assert len(one["slices"]) == 2
-    check_output(tmp_path / "new")
+    [measured] = document["measurements"]
+    assert measured["load"] == {"clients": 1, "pipeline": 1, "reads": 0.0}
+    assert len(measured["slices"]) == 2
+    check_output_directory(tmp_path / "new")
 
 
 def test_only_earlier_results_are_replaced(tmp_path: Path) -> None:
@@ -103,7 +103,7 @@ def test_only_earlier_results_are_replaced(tmp_path: Path) -> None:
         path.write_text(text, encoding="utf-8")
 
         with pytest.raises(BadInputError, match="was not overwritten"):
-            check_output(tmp_path)
+            check_output_directory(tmp_path)
 
         assert path.read_text(encoding="utf-8") == text
 
@@ -133,8 +133,8 @@ def test_a_failover_is_marked() -> None:
 def test_plots_are_written_in_all_formats(tmp_path: Path) -> None:
     """Those for which there are measurements, and the same each time; a gap has no latencies."""
     slices = histogram_of(1.0), histogram_of(), histogram_of(2.0)
-    seen = result_of(*slices, writes=2, gap_seconds=0.1)
-    failover = measurement_of(Load(), [seen], observation(killed=("B", 0.11)))
+    result = load_result(*slices, writes=2, gap_seconds=0.1)
+    failover = build_measurement(Load(), [result], observation(killed=("B", 0.11)))
 
     written = write_plots(tmp_path, [measurement(), failover])
 
@@ -155,8 +155,8 @@ def test_without_matplotlib_the_error_says_what_to_install(
     """It is no dependency of the servers. The other results are written all the same."""
     monkeypatch.setitem(sys.modules, "matplotlib", None)
 
-    check_output(tmp_path)
-    write_output(tmp_path, [measurement()], this_machine(tmp_path), {})
+    check_output_directory(tmp_path)
+    write_output(tmp_path, [measurement()], describe_host(tmp_path), {})
 
     assert "pip install matplotlib" in capsys.readouterr().err
     assert {path.suffix for path in tmp_path.iterdir()} == {".csv", ".json"}

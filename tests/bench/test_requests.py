@@ -6,109 +6,117 @@ from typing import Any
 
 import hiredis
 
-from multipaxos.client.wire import pack
-from multipaxos.instruments.bench.plan import Content, Load
-from multipaxos.instruments.bench.requests import Entry, counting_entry, filling, tape
+from multipaxos.client.wire import encode_resp
+from multipaxos.instruments.bench.plan import DataSet, Load
+from multipaxos.instruments.bench.requests import (
+    RequestBatch,
+    generate_batches,
+    increment_batch,
+    preload_commands,
+)
 
 
-def parsed(data: bytes) -> list[Any]:
+def parse_resp(data: bytes) -> list[Any]:
     """Return everything in *data*, as hiredis reads it."""
     reader = hiredis.Reader()
     reader.feed(data)
-    found = []
-    while (one := reader.gets()) is not False:
-        found.append(one)
-    return found
+    items = []
+    while (item := reader.gets()) is not False:
+        items.append(item)
+    return items
 
 
-def answers_of(entry: Entry, texts: dict[bytes, bytes]) -> list[bytes | None]:
-    """Return what a dictionary of *texts* answers to *entry*."""
-    answers: list[bytes | None] = []
-    for command in parsed(entry.request):
+def execute_batch(batch: RequestBatch, store: dict[bytes, bytes]) -> list[bytes | None]:
+    """Return what a dictionary of *store* answers to *batch*."""
+    replies: list[bytes | None] = []
+    for command in parse_resp(batch.request):
         match command:
             case [b"SET", key, value]:
-                texts[key] = value
-                answers.append(b"OK")
+                store[key] = value
+                replies.append(b"OK")
             case [b"GET", key]:
-                answers.append(texts.get(key))
-    return answers
+                replies.append(store.get(key))
+    return replies
 
 
-def filled(content: Content) -> dict[bytes, bytes]:
-    """Return the texts of a dictionary in which all keys of *content* were written once."""
-    texts: dict[bytes, bytes] = {}
-    for request in starmap(pack, filling(content)):
-        [[name, *pairs]] = parsed(request)
+def preloaded_store(data_set: DataSet) -> dict[bytes, bytes]:
+    """Return the texts of a dictionary in which all keys of *data_set* were written once."""
+    store: dict[bytes, bytes] = {}
+    for request in starmap(encode_resp, preload_commands(data_set)):
+        [[name, *pairs]] = parse_resp(request)
         assert name == b"MSET"
-        texts.update(zip(pairs[::2], pairs[1::2], strict=True))
-    return texts
+        store.update(zip(pairs[::2], pairs[1::2], strict=True))
+    return store
 
 
 def test_expected_replies_are_precomputed() -> None:
     """Each key has one value, whoever writes it: a wrong answer cannot pass for a right one."""
-    content = Content(keys=50, value_bytes=20)
-    entries = tape(Load(pipeline=7, reads=0.5), content, random.Random(1))
-    texts = filled(content)
+    data_set = DataSet(keys=50, value_bytes=20)
+    batches = generate_batches(Load(pipeline=7, reads=0.5), data_set, random.Random(1))
+    store = preloaded_store(data_set)
 
-    for entry in entries:
-        answers = answers_of(entry, texts)
+    for batch in batches:
+        replies = execute_batch(batch, store)
 
-        assert entry.replies == tuple(answers)
-        assert entry.expected is not None
-        assert parsed(entry.expected) == answers
-        assert (entry.reads, entry.writes) == (7 - answers.count(b"OK"), answers.count(b"OK"))
-        assert entry.size == 7
+        assert batch.replies == tuple(replies)
+        assert batch.expected is not None
+        assert parse_resp(batch.expected) == replies
+        assert (batch.reads, batch.writes) == (7 - replies.count(b"OK"), replies.count(b"OK"))
+        assert batch.size == 7
 
 
 def test_different_keys_have_different_values() -> None:
     """So the answer for another key is a wrong one; and all are as large as was asked for."""
-    texts = filled(Content(keys=300, value_bytes=10))
+    store = preloaded_store(DataSet(keys=300, value_bytes=10))
 
-    assert len(texts) == len(set(texts.values())) == 300
-    assert {len(value) for value in texts.values()} == {10}
+    assert len(store) == len(set(store.values())) == 300
+    assert {len(value) for value in store.values()} == {10}
 
 
-def test_reads_have_the_share_that_was_asked_for() -> None:
+def test_batches_have_the_requested_read_fraction() -> None:
     """None, all, or about the part."""
-    for share, least, most in ((0.0, 0.0, 0.0), (1.0, 1.0, 1.0), (0.25, 0.2, 0.3)):
-        entries = tape(Load(reads=share), Content(), random.Random(1))
+    for fraction, least, most in ((0.0, 0.0, 0.0), (1.0, 1.0, 1.0), (0.25, 0.2, 0.3)):
+        batches = generate_batches(Load(reads=fraction), DataSet(), random.Random(1))
 
-        reads = sum(entry.reads for entry in entries) / len(entries)
+        reads = sum(batch.reads for batch in batches) / len(batches)
 
         assert least <= reads <= most
 
 
 def test_a_register_has_one_value() -> None:
     """There is no key in a command, and each read must see what all write."""
-    content = Content(state="register", value_bytes=8)
+    data_set = DataSet(state="register", value_bytes=8)
 
-    entries = tape(Load(pipeline=2, reads=0.5), content, random.Random(1))
+    batches = generate_batches(Load(pipeline=2, reads=0.5), data_set, random.Random(1))
 
-    commands = {tuple(command) for entry in entries for command in parsed(entry.request)}
-    assert commands == {(b"SET", content.value(0)), (b"GET",)}
-    assert [*filling(content)] == [(b"SET", content.value(0))]
+    commands = {tuple(command) for batch in batches for command in parse_resp(batch.request)}
+    assert commands == {(b"SET", data_set.value(0)), (b"GET",)}
+    assert [*preload_commands(data_set)] == [(b"SET", data_set.value(0))]
 
 
-def test_large_values_are_written_some_at_a_time() -> None:
+def test_large_values_are_preloaded_in_several_commands() -> None:
     """No command is larger than a server takes, as long as a single value is not."""
-    content = Content(keys=10, value_bytes=200_000)
+    data_set = DataSet(keys=10, value_bytes=200_000)
 
-    requests = list(starmap(pack, filling(content)))
+    requests = list(starmap(encode_resp, preload_commands(data_set)))
 
     assert all(len(request) < 1_000_000 for request in requests)
-    assert len(filled(content)) == 10
+    assert len(preloaded_store(data_set)) == 10
 
 
-def test_counting_clients_have_no_expected_replies() -> None:
+def test_an_increment_batch_has_no_expected_replies() -> None:
     """The counter says how often it was incremented: that is held against what clients saw."""
-    entry = counting_entry(3, b"k")
+    batch = increment_batch(3, b"k")
 
-    assert parsed(entry.request) == [[b"INCR", b"k"]] * 3
-    assert entry.expected is None
-    assert entry.replies is None
-    assert entry.size == entry.writes == 3
+    assert parse_resp(batch.request) == [[b"INCR", b"k"]] * 3
+    assert batch.expected is None
+    assert batch.replies is None
+    assert batch.size == batch.writes == 3
 
 
-def test_commands_are_encoded_as_redis_wants_them() -> None:
+def test_commands_are_encoded_as_resp() -> None:
     """Lengths count bytes."""
-    assert pack(b"SET", b"k", "é".encode()) == b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$2\r\n\xc3\xa9\r\n"
+    assert (
+        encode_resp(b"SET", b"k", "é".encode())
+        == b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$2\r\n\xc3\xa9\r\n"
+    )

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 from selenium import webdriver
+from tests.browser.launchers import CHROMIUM, DRIVER, SKIP_REASON, running_browser, running_lab
 from tests.browser.page import Page
-from tests.browser.running import CHROMIUM, DRIVER, WHY_NOT, running_browser, running_lab
 
-FRUGAL = (
+LOW_CPU_OPTIONS = (
     # No tabs to redraw while a page loads, and no history or cache to write.
     "--app=data:,",
     "--incognito",
@@ -27,7 +27,7 @@ FRUGAL = (
 )
 """Options that save processor time."""
 # Not Debian's script on the PATH: the driver would end only that, and leave the browser running.
-SHELL = shutil.which("chromium-headless-shell", path="/usr/lib/chromium")
+HEADLESS_SHELL = shutil.which("chromium-headless-shell", path="/usr/lib/chromium")
 """Chromium's engine without a browser's windows and services. It can run in one process, too."""
 
 
@@ -38,22 +38,22 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         if here in item.path.parents:
             item.add_marker("browser")
             if not (CHROMIUM and DRIVER):
-                item.add_marker(pytest.mark.skip(reason=WHY_NOT))
+                item.add_marker(pytest.mark.skip(reason=SKIP_REASON))
 
 
 @pytest.fixture(scope="session")
 def lab_link() -> Iterator[str]:
     """Start one lab for all tests, and return the link that it prints."""
-    with running_lab() as link:
-        yield link
+    with running_lab() as url:
+        yield url
 
 
 @pytest.fixture(scope="session")
 def chromium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[webdriver.Chrome]:
     """Start one browser for all tests."""
     home = tmp_path_factory.mktemp("browser")
-    options = (*FRUGAL, "--single-process") if SHELL else FRUGAL
-    with running_browser(home, *options, width=1440, height=900, program=SHELL) as driver:
+    options = (*LOW_CPU_OPTIONS, "--single-process") if HEADLESS_SHELL else LOW_CPU_OPTIONS
+    with running_browser(home, *options, width=1440, height=900, program=HEADLESS_SHELL) as driver:
         Page(driver, "").resize()
         yield driver
 
@@ -61,12 +61,12 @@ def chromium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[webdriver.Chr
 @pytest.fixture
 def page(chromium: webdriver.Chrome, lab_link: str) -> Iterator[Page]:
     """Let a test open the lab; whatever it does, no error may stand on the console."""
-    _console(chromium)
+    _drain_console_log(chromium)
     page = Page(chromium, lab_link)
     yield page
     page.resize()
     chromium.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": []})
-    assert [entry for entry in _console(chromium) if _is_error(entry)] == []
+    assert [entry for entry in _drain_console_log(chromium) if _is_error(entry)] == []
 
 
 def _is_error(entry: Any) -> bool:
@@ -75,7 +75,7 @@ def _is_error(entry: Any) -> bool:
     return entry["level"] == "SEVERE" and not is_refusal
 
 
-def _console(chromium: webdriver.Chrome) -> list[Any]:
+def _drain_console_log(chromium: webdriver.Chrome) -> list[Any]:
     """Return what was written on the console since it was last asked for."""
     entries: list[Any] = chromium.get_log("browser")  # type: ignore[no-untyped-call]
     return entries

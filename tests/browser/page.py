@@ -17,38 +17,38 @@ from selenium.webdriver.remote.webelement import WebElement
 from selenium.webdriver.support.ui import Select, WebDriverWait
 
 WAIT_SECONDS_MAX = 60.0
-LOOK_SECONDS = 0.1
+POLL_SECONDS = 0.1
 WIDTH, HEIGHT = 1440, 756
-Found = TypeVar("Found")
+Result = TypeVar("Result")
 
 
 class Page:
-    """The page at *link* in a *driver*'s window."""
+    """The page at *url* in a *driver*'s window."""
 
     keys = Keys
 
-    def __init__(self, driver: webdriver.Chrome, link: str) -> None:
+    def __init__(self, driver: webdriver.Chrome, url: str) -> None:
         """Handle that window."""
         self.driver = driver
-        self.link = link
+        self.url = url
 
     def open(self, fragment: str = "") -> None:
         """Open the page afresh, with what stands behind the ``#``, and wait for its first run."""
-        self.driver.get(self.link + fragment)
+        self.driver.get(self.url + fragment)
         self.wait_for_run()
 
-    def wait(self, condition: Callable[[], Found | None], what: str) -> Found:
+    def wait(self, condition: Callable[[], Result | None], description: str) -> Result:
         """Wait until *condition* returns something, which is returned."""
         # An element may be drawn anew between finding it and asking it.
-        redrawn = [StaleElementReferenceException]
-        waiting = WebDriverWait(self.driver, WAIT_SECONDS_MAX, LOOK_SECONDS, redrawn)
-        found = waiting.until(lambda _: condition(), what)
-        assert found is not None, what
-        return found
+        ignored_errors = [StaleElementReferenceException]
+        waiting = WebDriverWait(self.driver, WAIT_SECONDS_MAX, POLL_SECONDS, ignored_errors)
+        result = waiting.until(lambda _: condition(), description)
+        assert result is not None, description
+        return result
 
-    def go_to(self, fragment: str) -> None:
+    def set_fragment(self, fragment: str) -> None:
         """Change what stands behind the ``#`` of the page that is open."""
-        self.run("location.hash = arguments[0]", fragment)
+        self.run_js("location.hash = arguments[0]", fragment)
 
     def open_script(self, script: str) -> None:
         """Open the page with the run of *script*."""
@@ -65,7 +65,7 @@ class Page:
             fragment,
             script,
         )
-        self.settle()
+        self.wait_for_render()
 
     def show_script(self, script: str) -> None:
         """Let the page that is open show the run of *script*."""
@@ -73,16 +73,16 @@ class Page:
 
     def resize(self, width: int = WIDTH, height: int = HEIGHT) -> None:
         """Give the page this much room, in pixels: even numbers, as two of them share one."""
-        room = "return [innerWidth, innerHeight]"
-        if self.run(room) == [width, height]:
+        read_size = "return [innerWidth, innerHeight]"
+        if self.run_js(read_size) == [width, height]:
             return
-        frame = self.run("return outerHeight - innerHeight")
-        self.driver.set_window_size(width, height + frame)
-        self.wait(lambda: self.run(room) == [width, height], f"{width} by {height} pixels")
+        decoration_height = self.run_js("return outerHeight - innerHeight")
+        self.driver.set_window_size(width, height + decoration_height)
+        self.wait(lambda: self.run_js(read_size) == [width, height], f"{width} by {height} pixels")
 
     def wait_for_run(self) -> None:
         """Wait until a run is drawn."""
-        self.one("#spacetime [data-event]")
+        self.find("#spacetime [data-event]")
 
     @property
     def title(self) -> str:
@@ -90,53 +90,53 @@ class Page:
         return self.text("h1")
 
     @property
-    def at(self) -> int:
+    def event_position(self) -> int:
         """How many events of the run are shown."""
-        return int(self.run("return document.querySelector('#spacetime').dataset.at") or 0)
+        return int(self.run_js("return document.querySelector('#spacetime').dataset.at") or 0)
 
-    def pictures(self) -> list[str]:
+    def drawn_svgs(self) -> list[str]:
         """Return the diagram and the ring as they are drawn now, when they are at rest."""
-        self.settle()
+        self.wait_for_render()
         picture = "return [...document.querySelectorAll('#spacetime .st-svg, #ring svg')]"
-        drawn: list[str] = self.run(f"{picture}.map((svg) => svg.outerHTML)")
+        drawn: list[str] = self.run_js(f"{picture}.map((svg) => svg.outerHTML)")
         assert drawn
         return drawn
 
-    def settle(self) -> None:
+    def wait_for_render(self) -> None:
         """Wait until two frames in a row have been drawn."""
         self.driver.execute_async_script(
             "const done = arguments[0];"
             "requestAnimationFrame(() => requestAnimationFrame(() => requestAnimationFrame(done)));"
         )
 
-    def choose(self, selector: str, value: str) -> None:
+    def select_option(self, selector: str, value: str) -> None:
         """Choose the option *value* of the list that *selector* finds."""
-        Select(self.one(selector)).select_by_value(value)
+        Select(self.find(selector)).select_by_value(value)
 
     def fill(self, selector: str, text: str) -> None:
         """Write *text* in place of what stands in the field that *selector* finds."""
-        field = self.one(selector)
+        field = self.find(selector)
         field.clear()
         field.send_keys(text)
 
     def drag(self, selector: str, start: tuple[float, float], end: tuple[float, float]) -> None:
         """Drag over what *selector* finds, from and to shares of its width and height."""
-        element = self.one(selector)
+        element = self.find(selector)
         width, height = element.size["width"], element.size["height"]
         (x1, y1), (x2, y2) = (
             (int((x - 0.5) * width), int((y - 0.5) * height)) for x, y in (start, end)
         )
-        chain = ActionChains(self.driver, duration=50)
-        chain.move_to_element_with_offset(element, x1, y1).click_and_hold()
-        chain.move_to_element_with_offset(element, (x1 + x2) // 2, (y1 + y2) // 2)
-        chain.move_to_element_with_offset(element, x2, y2).release().perform()
+        actions = ActionChains(self.driver, duration=50)
+        actions.move_to_element_with_offset(element, x1, y1).click_and_hold()
+        actions.move_to_element_with_offset(element, (x1 + x2) // 2, (y1 + y2) // 2)
+        actions.move_to_element_with_offset(element, x2, y2).release().perform()
 
     def download_to(self, directory: Path) -> None:
         """Let the browser put what it saves into *directory*."""
-        wish = {"behavior": "allow", "downloadPath": str(directory)}
-        self.driver.execute_cdp_cmd("Page.setDownloadBehavior", wish)
+        parameters = {"behavior": "allow", "downloadPath": str(directory)}
+        self.driver.execute_cdp_cmd("Page.setDownloadBehavior", parameters)
 
-    def go_offline(self, is_offline: bool) -> None:
+    def set_offline(self, is_offline: bool) -> None:
         """Take the network away, or give it back."""
         conditions = {"latency": 0, "downloadThroughput": -1, "uploadThroughput": -1}
         self.driver.execute_cdp_cmd("Network.enable", {})
@@ -146,7 +146,7 @@ class Page:
         if not is_offline:
             self.driver.execute_cdp_cmd("Network.disable", {})
 
-    def prefer(self, feature: str, value: str) -> None:
+    def emulate_media(self, feature: str, value: str) -> None:
         """Let the person before the browser prefer *value* of a media *feature*."""
         features = [{"name": feature, "value": value}]
         self.driver.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": features})
@@ -165,35 +165,35 @@ class Page:
             const paper = light(getComputedStyle(document.body).backgroundColor);
             return (Math.max(ink, paper) + 0.05) / (Math.min(ink, paper) + 0.05);
         """
-        return float(self.run(luminance, self.one(selector)))
+        return float(self.run_js(luminance, self.find(selector)))
 
     def value(self, selector: str) -> str:
         """Return what stands in the field that *selector* finds."""
-        return str(self.run("return arguments[0].value", self.one(selector)))
+        return str(self.run_js("return arguments[0].value", self.find(selector)))
 
-    def all(self, selector: str) -> list[WebElement]:
+    def find_all(self, selector: str) -> list[WebElement]:
         """Return what *selector* finds now."""
-        return list(self.run("return [...document.querySelectorAll(arguments[0])]", selector))
+        return list(self.run_js("return [...document.querySelectorAll(arguments[0])]", selector))
 
-    def one(self, selector: str) -> WebElement:
+    def find(self, selector: str) -> WebElement:
         """Wait for what *selector* finds."""
-        find = "return document.querySelector(arguments[0])"
-        found: WebElement = self.wait(lambda: self.run(find, selector), selector)
-        return found
+        query = "return document.querySelector(arguments[0])"
+        element: WebElement = self.wait(lambda: self.run_js(query, selector), selector)
+        return element
 
     def click(self, selector: str) -> None:
         """Click what *selector* finds, as soon as it can be."""
-        places = cycle(("center", "end", "start"))
-        self.wait(lambda: self._is_clicked(selector, next(places)), selector)
+        alignments = cycle(("center", "end", "start"))
+        self.wait(lambda: self._try_click(selector, next(alignments)), selector)
 
-    def _is_clicked(self, selector: str, place: str) -> bool:
-        element = self.run(
+    def _try_click(self, selector: str, alignment: str) -> bool:
+        element = self.run_js(
             "const found = [...document.querySelectorAll(arguments[0])];"
             "const element = found.find((one) => one.checkVisibility()) ?? null;"
             "element?.scrollIntoView({ block: arguments[1] });"
             "return element;",
             selector,
-            place,
+            alignment,
         )
         if element is None:
             return False
@@ -211,17 +211,17 @@ class Page:
 
     def press_on_page(self, *keys: str) -> None:
         """Press keys that the page as a whole listens to."""
-        self.run("document.activeElement.blur()")
-        self.press_in_place(*keys)
+        self.run_js("document.activeElement.blur()")
+        self.press_following_focus(*keys)
 
-    def press_in_place(self, *keys: str) -> None:
+    def press_following_focus(self, *keys: str) -> None:
         """Press keys one after the other, each wherever the focus is by then."""
         # To send them to an element costs the browser four times as much.
         ActionChains(self.driver).send_keys(*keys).perform()
 
-    def press_at_once(self, *keys: str) -> None:
+    def press_without_render(self, *keys: str) -> None:
         """Dispatch *keys*, by their DOM names, without drawing the page between them."""
-        self.run(
+        self.run_js(
             "for (const key of arguments)"
             "  document.body.dispatchEvent(new KeyboardEvent('keydown', { key, bubbles: true }));",
             *keys,
@@ -234,8 +234,8 @@ class Page:
             "const found = document.querySelector(arguments[0]);"
             "return found && [found.checkVisibility() ? found.innerText.trim() : ''];"
         )
-        return str(self.wait(lambda: self.run(read, selector), selector)[0])
+        return str(self.wait(lambda: self.run_js(read, selector), selector)[0])
 
-    def run(self, script: str, *arguments: Any) -> Any:
+    def run_js(self, script: str, *arguments: Any) -> Any:
         """Run JavaScript in the page."""
         return self.driver.execute_script(script, *arguments)

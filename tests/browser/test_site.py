@@ -12,23 +12,26 @@ import pytest
 from selenium import webdriver
 from selenium.webdriver.support.ui import WebDriverWait
 from tests.browser.page import Page
-from tests.browser.plain_server import serving
+from tests.browser.static_server import serve_directory
 
-from multipaxos.instruments.lab.in_browser.building import write_worker
 from multipaxos.instruments.lab.in_browser.pyodide import PyodideError
-from multipaxos.instruments.lab.story.site import write_site
-from multipaxos.instruments.lab.story.telling import told, touched
+from multipaxos.instruments.lab.in_browser.worker_build import write_worker
+from multipaxos.instruments.lab.story.chapter_json import apply_reader_moves, load_chapter_json
+from multipaxos.instruments.lab.story.static_site import write_site
 from multipaxos.instruments.practice.catalogue import exercises
 
-SECONDS_MAX = 600
+PYTHON_WAIT_SECONDS_MAX = 600
 """Python is ready within seconds, but not if ten other programs want the processor."""
 
-WITH_A_BUG = "# A bug\nbug own-value\nservers A B C\npropose A x\npropose B y\ndeliver all\n"
-BY_CHANCE = "# By chance\nseed 7\nmaster\nfaults rough 4s\nclients 2 4 4s\nadvance 6s\n"
-ASKED = [
-    ("play", {"script": WITH_A_BUG}),
-    ("play", {"script": BY_CHANCE}),
-    ("fork", {"script": BY_CHANCE, "at": 200, "commands": ["crash B"], "keep_time": True}),
+SCRIPT_WITH_BUG = "# A bug\nbug own-value\nservers A B C\npropose A x\npropose B y\ndeliver all\n"
+RANDOM_FAULTS_SCRIPT = "# By chance\nseed 7\nmaster\nfaults rough 4s\nclients 2 4 4s\nadvance 6s\n"
+API_REQUESTS = [
+    ("play", {"script": SCRIPT_WITH_BUG}),
+    ("play", {"script": RANDOM_FAULTS_SCRIPT}),
+    (
+        "fork",
+        {"script": RANDOM_FAULTS_SCRIPT, "at": 200, "commands": ["crash B"], "keep_time": True},
+    ),
     ("explore", {"bug": "own-value"}),
     ("explore", {"bug": "retry-without-id"}),
     ("scenarios", {}),
@@ -37,13 +40,15 @@ ASKED = [
     ("catalogue", {}),
     ("exercises", {}),
     ("export", {}),
-    ("as_scenario", {"script": WITH_A_BUG}),
-    ("test", {"script": WITH_A_BUG}),
+    ("as_scenario", {"script": SCRIPT_WITH_BUG}),
+    ("test", {"script": SCRIPT_WITH_BUG}),
     ("play", {"script": "propose A\nno command\n"}),
 ]
-SKELETONS = [("check", {"name": name, "source": one.skeleton}) for name, one in exercises().items()]
+SKELETON_CHECKS = [
+    ("check", {"name": name, "source": one.skeleton}) for name, one in exercises().items()
+]
 
-NOTHING_REMEMBERED = """\
+FORGETFUL_SOLUTION = """\
 from composable_paxos import Promise
 
 
@@ -57,7 +62,7 @@ def receive_prepare(acceptor, message):
     )
 """
 
-GREEDY = """\
+MEMORY_HOG_SOLUTION = """\
 kept = []
 
 
@@ -66,13 +71,13 @@ def receive_prepare(acceptor, message):
         kept.append(bytes(1_000_000))
 """
 
-ENDLESS = """\
+ENDLESS_LOOP_SOLUTION = """\
 def receive_prepare(acceptor, message):
     while True:
         pass
 """
 
-ASK = """
+CALL_WORKER_JS = """
 const [questions] = arguments;
 const worker = new Worker(document.querySelector("meta[name=worker]").content, { type: "module" });
 const ask = ([name, body]) => new Promise((resolve) => {
@@ -101,13 +106,13 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
             raise  # Pyodide is here, but it cannot import the lab.
         pytest.skip(f"Python for the browser cannot be had: {error}")
     write_site(directory, worker=worker)
-    with serving(root) as address:
+    with serve_directory(root) as address:
         yield f"{address}any/path/"
 
 
-def ask_server(link: str, name: str, body: object) -> list[Any]:
+def call_server(url: str, name: str, body: object) -> list[Any]:
     """Return the status and the text of the answer that the lab's server gives."""
-    address = urlsplit(link)
+    address = urlsplit(url)
     request = Request(  # noqa: S310 - the lab of this test
         f"{address.scheme}://{address.netloc}/api/{name}",
         data=json.dumps(body).encode(),
@@ -123,44 +128,44 @@ def ask_server(link: str, name: str, body: object) -> list[Any]:
 
 def wait_for_python(page: Page, script: str) -> Any:
     """Wait until *script* returns something, which is returned."""
-    waiting = WebDriverWait(page.driver, SECONDS_MAX)
-    return waiting.until(lambda _: page.run(script), script)
+    waiting = WebDriverWait(page.driver, PYTHON_WAIT_SECONDS_MAX)
+    return waiting.until(lambda _: page.run_js(script), script)
 
 
 def test_the_exported_story_leads_to_a_lab_that_can_change_the_run(page: Page, site: str) -> None:
     """At that instant, in the page; Python in it plays exactly what the lab's server does."""
-    frame = next(frame for frame in told(3)["frames"] if frame["name"] == "3.5")
+    frame = next(frame for frame in load_chapter_json(3)["frames"] if frame["name"] == "3.5")
 
     page.driver.get(f"{site}#3.5")
-    page.one("#picture [data-server]")
+    page.find("#picture [data-server]")
     page.click("#to-lab")
     page.wait_for_run()
-    assert page.at == frame["at"]
+    assert page.event_position == frame["at"]
 
-    page.run(ASK, ASKED + SKELETONS)
+    page.run_js(CALL_WORKER_JS, API_REQUESTS + SKELETON_CHECKS)
     answers = wait_for_python(page, "return window.answers")
-    answers, verdicts = answers[: len(ASKED)], answers[len(ASKED) :]
+    answers, verdicts = answers[: len(API_REQUESTS)], answers[len(API_REQUESTS) :]
     assert {json.loads(text)["outcome"] for _, text in verdicts} == {"unwritten"}
-    for (name, body), answer in zip(ASKED, answers, strict=True):
-        assert answer == ask_server(page.link, name, body), name
-    assert [status for status, _ in answers] == [200] * (len(ASKED) - 1) + [400]
+    for (name, body), answer in zip(API_REQUESTS, answers, strict=True):
+        assert answer == call_server(page.url, name, body), name
+    assert [status for status, _ in answers] == [200] * (len(API_REQUESTS) - 1) + [400]
 
     page.click("[data-manual=servers] summary")
     page.click("[data-manual=servers] [data-command='crash B']")
     wait_for_python(
         page, "return document.querySelectorAll('#branches [data-branch]').length === 2"
     )
-    fetched = page.run("return performance.getEntriesByType('resource').map(({ name }) => name)")
+    fetched = page.run_js("return performance.getEntriesByType('resource').map(({ name }) => name)")
     assert [name for name in fetched if not name.startswith(site)] == []
 
 
-def test_the_run_of_a_question_can_be_changed(page: Page, site: str) -> None:
+def test_an_exported_scenario_page_can_be_forked(page: Page, site: str) -> None:
     """The manual links to these pages."""
     page.driver.get(f"{site}runs/08_delayed_accept.html#at=62")
     page.wait_for_run()
-    assert page.at == 62
-    page.go_to("#at=154")
-    page.wait(lambda: page.at == 154, "the moment of another question")
+    assert page.event_position == 62
+    page.set_fragment("#at=154")
+    page.wait(lambda: page.event_position == 154, "the moment of another question")
 
     page.click("[data-manual=servers] summary")
     page.click("[data-manual=servers] [data-command='crash B']")
@@ -168,7 +173,7 @@ def test_the_run_of_a_question_can_be_changed(page: Page, site: str) -> None:
     wait_for_python(page, "return document.querySelectorAll('#branches [data-branch]')[1]")
 
 
-SLOW_PYTHON = """
+DELAY_PYTHON_JS = """
 if (location.hash === "#3.5" && location.search === "?slow") {
   const loaded = new Promise((resolve) => (window.letPythonLoad = resolve));
   const { set } = Object.getOwnPropertyDescriptor(Worker.prototype, "onmessage");
@@ -182,24 +187,26 @@ if (location.hash === "#3.5" && location.search === "?slow") {
 
 def test_a_tap_before_python_has_loaded_is_kept(page: Page, site: str) -> None:
     """The page says that the move waits, and then gives the answer that the lab's server would."""
-    page.driver.execute_cdp_cmd("Page.addScriptToEvaluateOnNewDocument", {"source": SLOW_PYTHON})
+    page.driver.execute_cdp_cmd(
+        "Page.addScriptToEvaluateOnNewDocument", {"source": DELAY_PYTHON_JS}
+    )
     page.driver.get(f"{site}?slow#3.5")
     page.click("[data-server=B] .name")
     page.click("[data-move='crash B']")
     page.wait(lambda: "Python is starting" in page.text(".words"), "word that the move waits")
 
-    page.run("letPythonLoad()")
+    page.run_js("letPythonLoad()")
 
     wait_for_python(page, "return document.querySelector('body:not(.is-busy)')")
     page.click("[data-hand=skip]")
-    page.one("[data-hand=slow]")
-    words = page.run("return document.querySelector('.words').textContent")
-    assert words == touched("3.5", ["crash B, run"])["words"]
+    page.find("[data-hand=slow]")
+    caption = page.run_js("return document.querySelector('.words').textContent")
+    assert caption == apply_reader_moves("3.5", ["crash B, run"])["words"]
 
 
-def check(page: Page, source: str) -> str:
+def submit_solution(page: Page, source: str) -> str:
     """Have *source* checked, and return the headline of the verdict."""
-    page.run(
+    page.run_js(
         "document.querySelector('.practice-code').select();"
         "document.execCommand('insertText', false, arguments[0]);",
         source,
@@ -213,16 +220,16 @@ def test_the_exercises_are_checked_in_the_page(page: Page, site: str) -> None:
     """A runaway solution is stopped and spoils nothing; a mistake opens in the diagram."""
     page.driver.get(f"{site}lab.html#panel=practice")
     wait_for_python(page, "return document.querySelector('.practice-code')?.value")
-    assert "receive_prepare does not terminate" in check(page, ENDLESS)
-    assert "takes too much memory" in check(page, GREEDY)
+    assert "receive_prepare does not terminate" in submit_solution(page, ENDLESS_LOOP_SOLUTION)
+    assert "takes too much memory" in submit_solution(page, MEMORY_HOG_SOLUTION)
 
-    assert check(page, NOTHING_REMEMBERED) == "Not yet: two different values are chosen."
+    assert submit_solution(page, FORGETFUL_SOLUTION) == "Not yet: two different values are chosen."
     assert page.title == "What promise.py does"
-    kept = json.loads(page.run("return localStorage.getItem('multipaxos-practice')"))
-    assert kept == {"promise": {"source": NOTHING_REMEMBERED, "isRight": False}}
+    stored = json.loads(page.run_js("return localStorage.getItem('multipaxos-practice')"))
+    assert stored == {"promise": {"source": FORGETFUL_SOLUTION, "isRight": False}}
 
 
-def test_the_page_for_a_wrong_address_leads_home_under_any_path(
+def test_the_404_page_links_to_the_index_under_any_path(
     chromium: webdriver.Chrome, tmp_path: Path
 ) -> None:
     """It cannot know where the site is, and a host shows it at any depth."""
@@ -231,8 +238,8 @@ def test_the_page_for_a_wrong_address_leads_home_under_any_path(
     wrong.write_bytes((Path(__file__).parents[2] / "tools/site/404.html").read_bytes())
     (tmp_path / "any/path/index.html").touch()
 
-    with serving(tmp_path) as address:
+    with serve_directory(tmp_path) as address:
         chromium.get(f"{address}any/path/no/such.html")
-        link = Page(chromium, address).one("#home[href]:not([hidden])")
+        link = Page(chromium, address).find("#home[href]:not([hidden])")
 
         assert link.get_dom_attribute("href") == f"{address}any/path/index.html"

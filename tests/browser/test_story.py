@@ -4,9 +4,9 @@ from pathlib import Path
 
 from tests.browser.page import Page
 
-from multipaxos.instruments.lab.story import reading
-from multipaxos.instruments.lab.story.site import write_site
-from multipaxos.instruments.lab.story.telling import told
+from multipaxos.instruments.lab.story import chapter_parser
+from multipaxos.instruments.lab.story.chapter_json import load_chapter_json
+from multipaxos.instruments.lab.story.static_site import write_site
 
 PHONE = (390, 844)
 SHORT_PHONE = (374, 666)
@@ -16,12 +16,12 @@ PROJECTOR = (1366, 768)
 
 def open_story(page: Page, fragment: str = "") -> None:
     """Open the story, in pictures that stand still."""
-    page.prefer("prefers-reduced-motion", "reduce")
-    page.driver.get(page.link.replace("/lab?", "/?") + fragment)
-    page.one("#picture .server")
+    page.emulate_media("prefers-reduced-motion", "reduce")
+    page.driver.get(page.url.replace("/lab?", "/?") + fragment)
+    page.find("#picture .server")
 
 
-def go_to(page: Page, name: str) -> None:
+def go_to_frame(page: Page, name: str) -> None:
     """Show the frame *name*, as its address does."""
     page.driver.execute_async_script(
         "const [name, done] = arguments;"
@@ -32,36 +32,36 @@ def go_to(page: Page, name: str) -> None:
     )
 
 
-def is_at(page: Page, name: str) -> None:
+def wait_for_frame(page: Page, name: str) -> None:
     """Wait until the frame *name* is shown."""
-    page.wait(lambda: page.run("return document.body.dataset.frame") == name or None, name)
+    page.wait(lambda: page.run_js("return document.body.dataset.frame") == name or None, name)
 
 
-def make(page: Page, target: str, verb: str) -> None:
+def make_move(page: Page, target: str, verb: str) -> None:
     """Tap *target*, choose the move with this *verb*, and wait for what it leads to."""
     page.click(target)
     page.click(f"[data-move^={verb}]")
-    page.one("body:not(.is-busy)")
+    page.find("body:not(.is-busy)")
 
 
-def test_the_story_goes_on_and_back_and_a_wrong_answer_is_taken_back(page: Page) -> None:
+def test_navigation_works_and_a_wrong_answer_returns_to_its_question(page: Page) -> None:
     """With the button, with the keys of a presenter, and by the address."""
     open_story(page)
     page.click("#next")
-    is_at(page, "1.2")
+    wait_for_frame(page, "1.2")
     page.press_on_page(page.keys.PAGE_DOWN)
-    is_at(page, "1.3")
+    wait_for_frame(page, "1.3")
     page.press_on_page(page.keys.PAGE_UP)
-    is_at(page, "1.2")
+    wait_for_frame(page, "1.2")
 
-    go_to(page, "3.5")
+    go_to_frame(page, "3.5")
     page.click('[data-answer="z"]')
-    is_at(page, "3.5b1")
-    assert len(page.all(".is-wrong .star")) == 2
+    wait_for_frame(page, "3.5b1")
+    assert len(page.find_all(".is-wrong .star")) == 2
     page.click("#next")
-    is_at(page, "3.5")
+    wait_for_frame(page, "3.5")
     page.click('[data-answer="x"]')
-    is_at(page, "3.6")
+    wait_for_frame(page, "3.6")
     assert page.text(".said") == "Right: x"
 
 
@@ -69,46 +69,46 @@ def test_a_tap_changes_the_run_and_one_more_returns_to_the_story(page: Page) -> 
     """On a phone. Undo takes back one move."""
     page.resize(*PHONE)
     open_story(page, "#3.5")
-    words = page.text(".words")
+    caption = page.text(".words")
 
-    make(page, "[data-server=B] .name", "crash")
+    make_move(page, "[data-server=B] .name", "crash")
     page.click("[data-hand=skip]")
-    make(page, "[data-server=A] .name", "restart")
+    make_move(page, "[data-server=A] .name", "restart")
     assert page.text(".said") == "You restarted A."
     page.click("#back")
     page.wait(lambda: page.text(".said") == "You crashed B.", "the move before")
     page.click("#next")
 
-    assert page.text(".words") == words
-    assert page.all("[data-server=B].is-up")
+    assert page.text(".words") == caption
+    assert page.find_all("[data-server=B].is-up")
 
 
-def test_a_dare_can_be_won_with_the_keyboard(page: Page) -> None:
+def test_a_challenge_can_be_won_with_the_keyboard(page: Page) -> None:
     """Tab reaches each message, and Enter opens its menu. Escape starts over."""
     open_story(page, "#1.10")
-    page.run("document.querySelector('#picture').focus()")
+    page.run_js("document.querySelector('#picture').focus()")
 
     for sender in "AC":
         label = "return document.activeElement.ariaLabel ?? ''"
-        while not page.run(label).startswith(f"{sender} to B"):
-            page.press_in_place(page.keys.TAB)
-        page.press_in_place(page.keys.ENTER, page.keys.ENTER)
-        page.one("body:not(.is-busy)")
+        while not page.run_js(label).startswith(f"{sender} to B"):
+            page.press_following_focus(page.keys.TAB)
+        page.press_following_focus(page.keys.ENTER, page.keys.ENTER)
+        page.find("body:not(.is-busy)")
 
     page.wait(lambda: page.text(".said") == "You did it!", "the verdict")
-    assert len(page.all(".is-wrong .star")) == 2
-    page.press_in_place(page.keys.ESCAPE)
+    assert len(page.find_all(".is-wrong .star")) == 2
+    page.press_following_focus(page.keys.ESCAPE)
     assert page.text(".said") == "Your turn"
 
 
-def test_a_solution_is_told_step_by_step_and_the_verdict_comes_last(page: Page) -> None:
+def test_a_solution_is_narrated_step_by_step_before_the_verdict(page: Page) -> None:
     """It goes on by itself, and waits where the missing rule bites."""
     open_story(page, "#1.10")
-    page.prefer("prefers-reduced-motion", "no-preference")
+    page.emulate_media("prefers-reduced-motion", "no-preference")
 
     page.click("[data-hand=solve]")
     page.wait(lambda: "B kept the ticket for x" in page.text("#words"), "the first step")
-    assert "Server B keeps the ticket for x" in page.run("return picture.ariaLabel")
+    assert "Server B keeps the ticket for x" in page.run_js("return picture.ariaLabel")
     page.wait(lambda: "Here the rule is missing" in page.text("#words"), "the second step")
     assert "twice" not in page.text("#words")
     page.click("[data-hand=on]")
@@ -116,20 +116,20 @@ def test_a_solution_is_told_step_by_step_and_the_verdict_comes_last(page: Page) 
     page.wait(lambda: "The ticket is sold twice" in page.text("#words"), "the verdict")
 
 
-def test_a_side_trip_returns_to_the_main_road_and_an_old_link_opens(page: Page) -> None:
+def test_an_optional_branch_returns_to_the_main_path_and_old_urls_work(page: Page) -> None:
     """Next passes the side trip by."""
     open_story(page, "#7.13")
     page.click("#more a")
-    is_at(page, "7.14")
+    wait_for_frame(page, "7.14")
     for name in ("7.13", "7.15"):
         page.click("#next")
-        is_at(page, name)
+        wait_for_frame(page, name)
 
-    page.run("location.hash = '9.8'")
-    is_at(page, "9.9")
+    page.run_js("location.hash = '9.8'")
+    wait_for_frame(page, "9.9")
 
 
-SMALLEST_TEXT = """
+SMALLEST_FONT_JS = """
 return Math.min(...[...document.querySelectorAll("#picture text")].map((text) =>
   parseFloat(getComputedStyle(text).fontSize) * text.getScreenCTM().a));
 """
@@ -139,11 +139,11 @@ def test_text_stays_readable_with_five_servers_on_a_short_phone(page: Page) -> N
     """A crowded picture scrolls instead."""
     page.resize(*SHORT_PHONE)
     open_story(page, "#4.6")
-    assert page.run(SMALLEST_TEXT) >= 10
+    assert page.run_js(SMALLEST_FONT_JS) >= 10
 
-    go_to(page, "9.9")
-    make(page, "[aria-label^='A to B']", "copy")
-    assert page.run(SMALLEST_TEXT) >= 10
+    go_to_frame(page, "9.9")
+    make_move(page, "[aria-label^='A to B']", "copy")
+    assert page.run_js(SMALLEST_FONT_JS) >= 10
 
 
 def test_majorities_and_sliders_can_be_dragged(page: Page) -> None:
@@ -151,15 +151,15 @@ def test_majorities_and_sliders_can_be_dragged(page: Page) -> None:
     open_story(page, "#1.6")
     page.click("[data-count='7']")
     page.drag(".band.is-x", (0.5, 0.1), (0.1, 0.1))
-    page.run("document.querySelector('.band.is-z').focus()")
-    page.press_in_place(*3 * [page.keys.ARROW_RIGHT])
+    page.run_js("document.querySelector('.band.is-z').focus()")
+    page.press_following_focus(*3 * [page.keys.ARROW_RIGHT])
     assert page.text(".result") == "D is still in both: 4 + 4 is more than 7."
 
-    go_to(page, "7.14")
+    go_to_frame(page, "7.14")
     page.drag("#slider", (0.02, 0.5), (0.9, 0.5))
-    page.press_in_place(page.keys.ARROW_RIGHT)
+    page.press_following_focus(page.keys.ARROW_RIGHT)
     assert "out of date" in page.text(".result")
-    assert page.all(".customer.is-wrong")
+    assert page.find_all(".customer.is-wrong")
 
 
 def test_a_frame_shows_its_code_on_request(page: Page) -> None:
@@ -172,7 +172,7 @@ def test_a_frame_shows_its_code_on_request(page: Page) -> None:
     assert page.text("#code pre").startswith("def receive_prepare(")
 
 
-FLAWS = """
+LAYOUT_FLAWS_JS = """
 const [frames, done] = arguments;
 const all = (selector) => [...document.querySelectorAll(selector)];
 const box = (element) => element.getBoundingClientRect();
@@ -228,43 +228,47 @@ def test_every_frame_fits_a_phone_and_a_projector(page: Page) -> None:
 
     A frame that follows an answer is reached by it, since it then repeats the answer.
     """
-    frames = [frame for one in reading.chapters() for frame in told(one.number)["frames"]]
-    ways = {frame["name"]: [frame["name"]] for frame in frames}
+    frames = [
+        frame
+        for chapter in chapter_parser.chapters()
+        for frame in load_chapter_json(chapter.number)["frames"]
+    ]
+    routes = {frame["name"]: [frame["name"]] for frame in frames}
     for frame in frames:
         for answer in frame.get("question", {"answers": []})["answers"]:
-            ways[answer["to"]] = [answer["to"], frame["name"], answer["words"]]
+            routes[answer["to"]] = [answer["to"], frame["name"], answer["words"]]
     open_story(page)
 
     for size in (SHORT_PHONE, PHONE, PROJECTOR):
         page.resize(*size)
-        assert page.driver.execute_async_script(FLAWS, [*ways.values()]) == [], size
+        assert page.driver.execute_async_script(LAYOUT_FLAWS_JS, [*routes.values()]) == [], size
 
 
 def test_a_rule_at_the_end_leads_back_to_its_picture(page: Page) -> None:
     """The rules stand in place of a picture, and only there."""
     open_story(page, "#10.5")
     page.click("#next")
-    is_at(page, "10.6")
-    assert page.all("#picture .server") == []
+    wait_for_frame(page, "10.6")
+    assert page.find_all("#picture .server") == []
 
     page.click("#rules li:first-child a")
-    is_at(page, "2.4")
+    wait_for_frame(page, "2.4")
 
-    assert (page.all("#rules li"), page.one("#picture .server").is_displayed()) == ([], True)
+    assert (page.find_all("#rules li"), page.find("#picture .server").is_displayed()) == ([], True)
 
 
 def test_the_story_works_with_a_keyboard_and_a_screen_reader(page: Page) -> None:
     """The focus is never lost, and each picture is described in its chapter's words."""
     open_story(page, "#3.4")
-    page.one("#next").send_keys(page.keys.ENTER)
-    is_at(page, "3.5")
-    assert page.run("return document.activeElement.ariaLabelledByElements?.[0].innerText") == (
+    page.find("#next").send_keys(page.keys.ENTER)
+    wait_for_frame(page, "3.5")
+    assert page.run_js("return document.activeElement.ariaLabelledByElements?.[0].innerText") == (
         "What may C propose?"
     )
     page.press(page.keys.TAB)
     page.press(page.keys.ENTER)
-    is_at(page, "3.6")
-    assert page.run("return document.activeElement.id") == "next"
+    wait_for_frame(page, "3.6")
+    assert page.run_js("return document.activeElement.id") == "next"
 
     for name, described in {
         "1.1": "Server A has one ticket.",
@@ -273,8 +277,8 @@ def test_the_story_works_with_a_keyboard_and_a_screen_reader(page: Page) -> None
         "4.2": "The network is split between B and C.",
         "7.15": "was told z, which is out of date",
     }.items():
-        go_to(page, name)
-        assert described in page.run("return document.querySelector('#picture').ariaLabel")
+        go_to_frame(page, name)
+        assert described in page.run_js("return document.querySelector('#picture').ariaLabel")
 
 
 def test_a_message_arrives_before_its_effect_unless_motion_is_reduced(page: Page) -> None:
@@ -291,48 +295,50 @@ def test_a_message_arrives_before_its_effect_unless_motion_is_reduced(page: Page
     open_story(page, "#4.3")
     assert page.driver.execute_async_script(first_picture) == [True, True, 0]
 
-    go_to(page, "4.3")
-    page.prefer("prefers-reduced-motion", "no-preference")
+    go_to_frame(page, "4.3")
+    page.emulate_media("prefers-reduced-motion", "no-preference")
     assert page.driver.execute_async_script(first_picture)[:2] == [False, False]
-    page.one(".is-pointed ~ .choice .star")
+    page.find(".is-pointed ~ .choice .star")
 
 
-IS_STAR_IN_VIEW = """
+IS_DECISION_VISIBLE_JS = """
 const star = document.querySelector("#spacetime [data-decision]").getBoundingClientRect();
 const view = document.querySelector("#spacetime .st-scroll").getBoundingClientRect();
 return star.top >= view.top + 24 && star.bottom <= view.bottom; // Names of columns cover the top.
 """
 
 
-def test_the_lab_opens_at_the_story_s_instant(page: Page) -> None:
+def test_the_lab_opens_at_the_same_event_as_the_story(page: Page) -> None:
     """With the same script, and the choice in view; and a link to a run still leads there."""
     open_story(page, "#3.5")
-    frame = next(frame for frame in told(3)["frames"] if frame["name"] == "3.5")
+    frame = next(frame for frame in load_chapter_json(3)["frames"] if frame["name"] == "3.5")
 
     page.click("#to-lab")
     page.wait_for_run()
 
-    assert page.at == frame["at"]
+    assert page.event_position == frame["at"]
     assert page.title == "The proposer dies"
-    assert page.all("#spacetime [data-fate=dropped]") == []
-    page.settle()
-    assert page.run(IS_STAR_IN_VIEW)
-    page.driver.get(page.link.replace("/lab?", "/?") + "#scenario=01_happy_path")
+    assert page.find_all("#spacetime [data-fate=dropped]") == []
+    page.wait_for_render()
+    assert page.run_js(IS_DECISION_VISIBLE_JS)
+    page.driver.get(page.url.replace("/lab?", "/?") + "#scenario=01_happy_path")
     page.wait_for_run()
     page.click("[data-page=Story]")
-    is_at(page, "1.1")
+    wait_for_frame(page, "1.1")
 
 
 def test_the_story_can_be_read_from_a_disk(page: Page, tmp_path: Path) -> None:
     """With no server; a move is refused, and the lab opens at the same instant."""
     write_site(tmp_path)
     page.driver.get(f"{(tmp_path / 'index.html').as_uri()}#10.1")
-    is_at(page, "10.1")
-    make(page, "[data-server=A] .name", "crash")
+    wait_for_frame(page, "10.1")
+    make_move(page, "[data-server=A] .name", "crash")
     assert "it can be looked at, and not changed" in page.text(".words")
-    go_to(page, "3.5")
+    go_to_frame(page, "3.5")
 
     page.click("#to-lab")
     page.wait_for_run()
 
-    assert page.at == next(frame["at"] for frame in told(3)["frames"] if frame["name"] == "3.5")
+    assert page.event_position == next(
+        frame["at"] for frame in load_chapter_json(3)["frames"] if frame["name"] == "3.5"
+    )

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 from selenium import webdriver
+from tests.browser.launchers import running_lab
 from tests.browser.page import Page
-from tests.browser.running import running_lab
-from tests.lab.traces import as_servers_write
+from tests.lab.traces import write_per_server_traces
 
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 
@@ -23,66 +23,66 @@ def traced(tmp_path: Path) -> list[Path]:
     for value in ("v0", "v1"):
         cluster.submit("A", ("SET", value))
         cluster.run_for(0.3)
-    return as_servers_write(cluster.trace.events, tmp_path)
+    return write_per_server_traces(cluster.trace.events, tmp_path)
 
 
 @contextmanager
-def opened(chromium: webdriver.Chrome, *paths: Path) -> Iterator[Page]:
+def open_traces(chromium: webdriver.Chrome, *paths: Path) -> Iterator[Page]:
     """Start a lab with the traces at *paths*, and open its page."""
-    with running_lab(*map(str, paths)) as link:
-        page = Page(chromium, link)
+    with running_lab(*map(str, paths)) as url:
+        page = Page(chromium, url)
         page.open()
         yield page
 
 
 def status(page: Page, server: str) -> str:
     """Return what the ring says of how *server* is."""
-    page.settle()
-    found = f"document.querySelector('#ring [data-server={server}] .ring-status')"
-    return str(page.run(f"return {found}.textContent"))
+    page.wait_for_render()
+    query = f"document.querySelector('#ring [data-server={server}] .ring-status')"
+    return str(page.run_js(f"return {query}.textContent"))
 
 
-def ends_shown(page: Page) -> list[str]:
+def trace_end_labels(page: Page) -> list[str]:
     """Return what stands where a trace ends, of all the run, which is fitted into the picture."""
     page.press_on_page("f")
-    page.settle()
+    page.wait_for_render()
     ends = "[...document.querySelectorAll('[data-trace-end]')]"
-    return list(page.run(f"return {ends}.map((end) => end.getAttribute('aria-label'))"))
+    return list(page.run_js(f"return {ends}.map((end) => end.getAttribute('aria-label'))"))
 
 
-def test_of_servers_without_a_trace_nothing_is_claimed(
+def test_servers_without_a_trace_are_not_shown_as_down(
     chromium: webdriver.Chrome, traced: list[Path]
 ) -> None:
     """They are not down; and the lamps name their evidence."""
-    with opened(chromium, traced[0]) as page:
+    with open_traces(chromium, traced[0]) as page:
         assert [status(page, server) for server in "ABC"] == ["", *2 * ["not in this trace"]]
-        assert page.all("#ring .is-down, #spacetime .st-column.is-down") == []
+        assert page.find_all("#ring .is-down, #spacetime .st-column.is-down") == []
         assert page.text(".lamps-evidence") == "by the evidence of A alone"
-        lamp = page.one("[data-lamp=I1][data-state=holds]")
+        lamp = page.find("[data-lamp=I1][data-state=holds]")
         assert "B and C are not in this trace" in str(lamp.get_attribute("aria-label"))
         assert "There is no trace of B and C" in page.text("#notice")
         page.press_on_page("2")
         assert "There is no trace of B and C" in page.text("[data-run=remarks]")
 
 
-def test_where_a_killed_server_tells_no_more_the_diagram_says_so(
+def test_the_diagram_marks_where_a_killed_server_s_trace_ends(
     chromium: webdriver.Chrome, traced: list[Path]
 ) -> None:
     """The others went on; half a line is left out, which a notice says."""
     lines = traced[0].read_text(encoding="ascii").splitlines(keepends=True)
-    cut = "".join(lines[: len(lines) // 2]) + lines[len(lines) // 2][:20]
-    traced[0].write_text(cut, encoding="ascii")
+    truncated = "".join(lines[: len(lines) // 2]) + lines[len(lines) // 2][:20]
+    traced[0].write_text(truncated, encoding="ascii")
 
-    with opened(chromium, *traced) as page:
+    with open_traces(chromium, *traced) as page:
         assert "A.ndjson is cut off" in page.text("#notice")
         assert status(page, "A") == "trace ended"
-        assert page.all(".lamps-evidence:empty")
-        assert any("The trace of A ends here" in said for said in ends_shown(page))
+        assert page.find_all(".lamps-evidence:empty")
+        assert any("The trace of A ends here" in label for label in trace_end_labels(page))
         page.press_on_page(page.keys.HOME)
         assert status(page, "A") != "trace ended"
 
 
-def test_a_server_that_was_killed_and_started_again_has_two_lives(
+def test_a_killed_and_restarted_server_shows_both_process_runs(
     chromium: webdriver.Chrome, traced: list[Path]
 ) -> None:
     """The first one ends with its last event; the second one begins, and tells all."""
@@ -90,21 +90,21 @@ def test_a_server_that_was_killed_and_started_again_has_two_lives(
     half = lines[: len(lines) // 2]
     header, started = json.loads(lines[0]), json.loads(next(x for x in lines if "started" in x))
     later = json.loads(lines[-1])["time"] + 100
-    life = [header | {"time": later}, started | {"time": later, "memory": True}]
-    again = "".join(json.dumps(event) + "\n" for event in life)
-    traced[0].write_text("".join(half) + again, encoding="ascii")
+    restart_events = [header | {"time": later}, started | {"time": later, "memory": True}]
+    restart_lines = "".join(json.dumps(event) + "\n" for event in restart_events)
+    traced[0].write_text("".join(half) + restart_lines, encoding="ascii")
 
-    with opened(chromium, *traced) as page:
-        assert any("The trace of A ends here" in said for said in ends_shown(page))
+    with open_traces(chromium, *traced) as page:
+        assert any("The trace of A ends here" in label for label in trace_end_labels(page))
         page.press_on_page(page.keys.END)
         assert status(page, "A") == ""
 
 
-def test_a_trace_stays_open_whatever_is_played(
+def test_a_trace_stays_open_when_another_run_starts(
     chromium: webdriver.Chrome, traced: list[Path]
 ) -> None:
     """There is no script that could bring it back; without one, nothing is played."""
-    with opened(chromium, *traced) as page:
+    with open_traces(chromium, *traced) as page:
         title = page.title
         page.press_on_page("2")
         page.click("[data-run=play]")

@@ -7,12 +7,12 @@ from urllib.parse import quote
 import pytest
 from tests.browser.page import Page
 
-from multipaxos.instruments.lab.gallery import find, scenarios
-from multipaxos.instruments.lab.play import play
-from multipaxos.instruments.lab.run import run_of
-from multipaxos.instruments.lab.script import read_lines
+from multipaxos.instruments.lab.gallery import find_scenario, scenarios
+from multipaxos.instruments.lab.run_json import script_run_to_json
+from multipaxos.instruments.lab.script import parse_script
+from multipaxos.instruments.lab.script_runner import run_script
 
-FIRST_DECISION = """
+GO_TO_FIRST_DECISION_JS = """
 const [name, script, done] = arguments;
 const find = (selector) => document.querySelector(selector);
 const frame = () => new Promise(requestAnimationFrame);
@@ -34,74 +34,74 @@ def test_each_scenario_opens_and_shows_its_decision(page: Page) -> None:
     """From its address; the first decision is a jump away, and is drawn where it happens."""
     # The lab opens with the first of them: it must be seen to come, too.
     page.open_script("# Another run\npropose A x\n")
-    for story in scenarios():
-        title, at, is_drawn = page.driver.execute_async_script(
-            FIRST_DECISION, story.name, story.script
+    for scenario in scenarios():
+        title, position, is_drawn = page.driver.execute_async_script(
+            GO_TO_FIRST_DECISION_JS, scenario.name, scenario.script
         )
 
-        assert title == story.title
-        assert at > 1, story.name
-        assert is_drawn, story.name
+        assert title == scenario.title
+        assert position > 1, scenario.name
+        assert is_drawn, scenario.name
 
 
 def test_the_cause_of_a_step_is_explained_in_full(page: Page) -> None:
     """B's promise, with the value that it carries; and not the timer that B set last."""
-    script = find("04_value_survives_its_proposer").script
-    marks = run_of(play(script))["marks"]
-    at = next(mark["events"] for mark in marks if mark["command"] == "deliver C->B Prepare")
-    page.open(f"#script={quote(script, safe='')}&at={at}")
-    assert page.all(".panel:not([hidden])") == [], "panels are closed until they are wanted"
+    script = find_scenario("04_value_survives_its_proposer").script
+    marks = script_run_to_json(run_script(script))["marks"]
+    position = next(mark["events"] for mark in marks if mark["command"] == "deliver C->B Prepare")
+    page.open(f"#script={quote(script, safe='')}&at={position}")
+    assert page.find_all(".panel:not([hidden])") == [], "panels are closed until they are wanted"
     page.click("#tab-why")
 
     assert page.text("#panel-why h2").startswith("B promises 3.C")
     drawn = "return [...document.querySelectorAll('#spacetime text')].map((one) => one.textContent)"
-    assert "Promise: had x (2.A)" in page.run(drawn)
+    assert "Promise: had x (2.A)" in page.run_js(drawn)
 
 
 def _title(name: str) -> str:
-    return next(story.title for story in scenarios() if story.name == name)
+    return next(scenario.title for scenario in scenarios() if scenario.name == name)
 
 
 @pytest.mark.parametrize(
     "name", ["08_delayed_accept", "13_master_election", "14b_lease_from_learning"]
 )
-def test_a_step_back_gives_the_picture_of_before(page: Page, name: str) -> None:
+def test_stepping_back_restores_the_exact_drawing(page: Page, name: str) -> None:
     """To the last attribute: the picture depends on the run and the position only."""
-    page.prefer("prefers-reduced-motion", "no-preference")
+    page.emulate_media("prefers-reduced-motion", "no-preference")
     page.open(f"#scenario={name}")
     page.wait(lambda: page.title == _title(name), name)
-    page.press_at_once("Home", *12 * ["ArrowRight"])
-    before = page.pictures()
+    page.press_without_render("Home", *12 * ["ArrowRight"])
+    before = page.drawn_svgs()
 
     page.press_on_page(*7 * [page.keys.ARROW_RIGHT])
-    between = page.pictures()
+    between = page.drawn_svgs()
     page.press_on_page(*7 * [page.keys.ARROW_LEFT])
 
-    assert page.pictures() == before
+    assert page.drawn_svgs() == before
     assert between != before
 
 
-def test_a_link_holds_the_run(page: Page) -> None:
+def test_a_shared_url_reproduces_the_run_and_position(page: Page) -> None:
     """Whoever opens it sees the same run, at the same instant."""
     page.open("#scenario=09_partition_of_five")
     page.wait(lambda: page.title == _title("09_partition_of_five"), "the scenario")
     page.press_on_page(page.keys.HOME)
     page.press_on_page("d")
-    before = page.pictures()
+    before = page.drawn_svgs()
     page.click("#tab-share")
     page.click("[data-share=link]")
-    link = page.wait(lambda: page.value("[data-share-text]"), "the link")
+    url = page.wait(lambda: page.value("[data-share-text]"), "the link")
 
-    page.open(link[link.index("#") :])
+    page.open(url[url.index("#") :])
     page.wait(lambda: page.title == _title("09_partition_of_five"), "the same run")
 
-    assert page.pictures() == before
-    assert "token" not in link
+    assert page.drawn_svgs() == before
+    assert "token" not in url
 
 
-def test_an_invalid_link_shows_an_error(page: Page) -> None:
+def test_an_invalid_url_shows_an_error(page: Page) -> None:
     """When the page is opened with it, and when it comes into a page that is open."""
-    sentences = {
+    errors = {
         "#script=propose%20A%20x&at=99999": "The link asks for event 99999: this run has",
         "#script=propose%20A%20x&at=soon": "event “soon”: events are counted from 1",
         "#script=propose%20A%20x&speed=2": "asks for “speed”, which the lab does not know",
@@ -110,15 +110,15 @@ def test_an_invalid_link_shows_an_error(page: Page) -> None:
     }
     for fragment in ("#script=propose%20A%20x&at=99999", "#at=3"):
         page.open(fragment)
-        assert sentences[fragment] in page.text("#notice")
+        assert errors[fragment] in page.text("#notice")
 
-    for fragment, sentence in sentences.items():
+    for fragment, error in errors.items():
         page.click("#notice button")
-        page.go_to(fragment)
-        assert sentence in page.wait(lambda: page.text("#notice"), sentence)
+        page.set_fragment(fragment)
+        assert error in page.wait(lambda: page.text("#notice"), error)
 
 
-def test_no_server_in_the_ring_lies_over_another(page: Page) -> None:
+def test_server_cards_never_overlap(page: Page) -> None:
     """In a narrow window the cards of many servers are smaller, and say less."""
     page.open()
     for size in ((1024, 624), (1024, 768), (1280, 756), (1440, 1056)):
@@ -126,21 +126,21 @@ def test_no_server_in_the_ring_lies_over_another(page: Page) -> None:
         for servers in ("A B C D E", "A B C D E F G", "A B C D E F G H I"):
             page.show_script(f"servers {servers}\npropose A x\n")
 
-            boxes = page.run(
+            boxes = page.run_js(
                 "return [...document.querySelectorAll('#ring .ring-box')]"
                 ".map((box) => box.getBoundingClientRect().toJSON())"
             )
 
             assert len(boxes) == len(servers.split())
-            assert not any(_lie_over_each_other(*pair) for pair in combinations(boxes, 2)), size
+            assert not any(_overlap(*pair) for pair in combinations(boxes, 2)), size
 
 
-def _lie_over_each_other(one: Mapping[str, float], other: Mapping[str, float]) -> bool:
+def _overlap(box: Mapping[str, float], other: Mapping[str, float]) -> bool:
     return (
-        one["left"] < other["right"]
-        and other["left"] < one["right"]
-        and one["top"] < other["bottom"]
-        and other["top"] < one["bottom"]
+        box["left"] < other["right"]
+        and other["left"] < box["right"]
+        and box["top"] < other["bottom"]
+        and other["top"] < box["bottom"]
     )
 
 
@@ -158,45 +158,49 @@ def test_the_membership_is_drawn(page: Page) -> None:
         page.show_script(script)
 
         page.press_on_page("f")
-        page.settle()
+        page.wait_for_render()
 
-        cards = page.run(
+        cards = page.run_js(
             "return [...document.querySelectorAll('#ring .ring-server')].flatMap((card) =>"
             " ['expected', 'outside'].filter((name) => card.classList.contains(`is-${name}`))"
             ".map((name) => `${card.dataset.server}: ${name}`))"
         )
         assert cards == others
-        assert page.all(f"#spacetime .st-column.{column}") != []
-        assert line in " | ".join(words.text for words in page.all("#spacetime .st-members text"))
+        assert page.find_all(f"#spacetime .st-column.{column}") != []
+        assert line in " | ".join(
+            label.text for label in page.find_all("#spacetime .st-members text")
+        )
 
 
-def test_a_card_shows_early_votes_until_its_server_reaches_their_links(page: Page) -> None:
+def test_a_card_shows_pipelined_votes_until_its_server_reaches_their_links(page: Page) -> None:
     """They are on the disk, so the dead master's card shows them too."""
-    script = find("25_pipelining").script
+    script = find_scenario("25_pipelining").script
     page.open()
 
-    for played, early in (
+    for script_prefix, early in (
         (script.partition("propose C w")[0], ["early 3: y, 4: z"] * 2),
         (script, ["early 3: y, 4: z"]),
     ):
-        page.show_script(played)
+        page.show_script(script_prefix)
         page.press_on_page(page.keys.END)
-        page.settle()
+        page.wait_for_render()
 
-        assert [tab.text for tab in page.all("#ring .ring-early")] == early
+        assert [tab.text for tab in page.find_all("#ring .ring-early")] == early
 
 
-def test_the_page_s_own_marks_are_no_links_to_a_run(page: Page) -> None:
+def test_an_in_page_anchor_is_not_parsed_as_a_run(page: Page) -> None:
     """Such as the one that leads to the picture."""
     page.open()
-    page.go_to("#spacetime")
-    page.settle()
+    page.set_fragment("#spacetime")
+    page.wait_for_render()
 
-    assert not page.one("#notice").is_displayed()
+    assert not page.find("#notice").is_displayed()
 
 
 @pytest.mark.parametrize("fragment", ["", "#scenario=04_value_survives_its_proposer"])
-def test_a_story_opens_at_its_beginning(page: Page, fragment: str) -> None:
+def test_a_scenario_opens_at_its_start_and_a_custom_script_at_its_end(
+    page: Page, fragment: str
+) -> None:
     """A run of one's own is shown as far as it went."""
     page.open(fragment)
     assert page.text("#caption .caption-words") == (
@@ -204,7 +208,9 @@ def test_a_story_opens_at_its_beginning(page: Page, fragment: str) -> None:
     )
 
     page.show_script("# Own\npropose A x\ndeliver all\n")
-    assert page.at == page.run("return Number(document.querySelector('[data-time=slider]').max)")
+    assert page.event_position == page.run_js(
+        "return Number(document.querySelector('[data-time=slider]').max)"
+    )
 
 
 def test_markup_in_a_run_stays_text(page: Page) -> None:
@@ -215,13 +221,13 @@ def test_markup_in_a_run_stays_text(page: Page) -> None:
     page.open_script(script)
 
     assert page.title == "<b>bold</b> title"
-    assert page.all("#spacetime img, #panel-why img, h1 b") == []
+    assert page.find_all("#spacetime img, #panel-why img, h1 b") == []
     assert "multipaxos lab" in page.driver.title
 
 
-def test_a_script_that_cannot_be_played_is_told_of(page: Page) -> None:
+def test_an_invalid_script_shows_an_error(page: Page) -> None:
     """In a sentence, with the line."""
-    page.driver.get(f"{page.link}#script=jump")
+    page.driver.get(f"{page.url}#script=jump")
 
     notice = page.wait(lambda: page.text("#notice"), "a notice")
 
@@ -233,36 +239,36 @@ def test_every_panel_and_the_help_are_reached_by_keys_alone(page: Page) -> None:
     page.open()
     for number, panel in enumerate(("why", "run", "scenarios", "practice", "share"), start=1):
         page.press_on_page(str(number))
-        page.wait(lambda panel=panel: page.one(f"#panel-{panel}").is_displayed(), panel)  # type: ignore[misc]
+        page.wait(lambda panel=panel: page.find(f"#panel-{panel}").is_displayed(), panel)  # type: ignore[misc]
 
     page.press_on_page("?")
-    page.wait(lambda: page.one("#help").is_displayed(), "the help")
+    page.wait(lambda: page.find("#help").is_displayed(), "the help")
     page.press(page.keys.ESCAPE)
-    page.wait(lambda: not page.one("#help").is_displayed(), "the help is closed")
+    page.wait(lambda: not page.find("#help").is_displayed(), "the help is closed")
 
 
-def test_the_focus_goes_through_the_page_and_is_never_caught(page: Page) -> None:
+def test_tabbing_through_the_page_meets_no_focus_trap(page: Page) -> None:
     """Tab leads from one thing to the next, and around, without a trap."""
     page.open()
-    page.run(
+    page.run_js(
         "window.met = [];"
         "addEventListener('focusin', ({target}) => window.met.push(target.id || target.tagName));"
     )
     page.press(*150 * [page.keys.TAB])
-    met = page.run("return window.met")
+    focused = page.run_js("return window.met")
 
-    assert {"theme", "help-open"} <= set(met)
-    assert len(set(met)) > 5
+    assert {"theme", "help-open"} <= set(focused)
+    assert len(set(focused)) > 5
 
 
-def test_an_event_is_explained_when_it_is_chosen(page: Page) -> None:
+def test_a_selected_event_is_explained(page: Page) -> None:
     """By its rule, the invariant, the paper, and the line of code."""
     page.open("#scenario=04_value_survives_its_proposer")
     page.wait(lambda: page.title == _title("04_value_survives_its_proposer"), "the scenario")
     page.press_on_page(page.keys.HOME)
     page.press_on_page("d")
     page.press_on_page("1")
-    page.settle()
+    page.wait_for_render()
 
     why = page.wait(lambda: page.text("#panel-why"), "why")
 
@@ -273,47 +279,49 @@ def test_an_event_is_explained_when_it_is_chosen(page: Page) -> None:
 
 def test_light_and_dark_differ_and_both_are_legible(page: Page) -> None:
     """Ink stands out from paper, as the guidelines for the web ask: 7 to 1."""
-    papers = set()
+    backgrounds = set()
     page.open()
     for scheme in ("light", "dark"):
-        page.prefer("prefers-color-scheme", scheme)
-        page.settle()
-        papers.add(page.run("return getComputedStyle(document.body).backgroundColor"))
+        page.emulate_media("prefers-color-scheme", scheme)
+        page.wait_for_render()
+        backgrounds.add(page.run_js("return getComputedStyle(document.body).backgroundColor"))
 
         assert page.contrast("h1") >= 7, scheme
 
-    assert len(papers) == 2
+    assert len(backgrounds) == 2
 
 
 def test_reduced_motion_is_respected(page: Page) -> None:
     """Nothing flashes or slides."""
-    page.prefer("prefers-reduced-motion", "reduce")
+    page.emulate_media("prefers-reduced-motion", "reduce")
     page.open()
     page.press_on_page("d")
 
     assert (
-        page.run("return document.getAnimations().filter((a) => a.playState === 'running').length")
+        page.run_js(
+            "return document.getAnimations().filter((a) => a.playState === 'running').length"
+        )
         == 0
     )
 
 
 def test_a_scenario_asks_its_question_before_it_shows_the_answer(page: Page) -> None:
     """The gallery opens it at its beginning, and a key steps from caption to caption."""
-    story = find("04_value_survives_its_proposer")
+    scenario = find_scenario("04_value_survives_its_proposer")
     page.open("#panel=scenarios")
-    page.click(f'[data-scenario="{story.name}"]')
-    page.wait(lambda: story.question in page.text(".scenario-question"), "the question")
-    assert story.answer not in page.text(".scenario-question")
+    page.click(f'[data-scenario="{scenario.name}"]')
+    page.wait(lambda: scenario.question in page.text(".scenario-question"), "the question")
+    assert scenario.answer not in page.text(".scenario-question")
 
     page.click(".scenario-question summary")
     page.press_on_page("n", "n", "b")
 
-    assert story.answer in page.text(".scenario-question")
-    caption = next(line.caption for line in read_lines(story.script) if line.caption)
+    assert scenario.answer in page.text(".scenario-question")
+    caption = next(line.caption for line in parse_script(scenario.script) if line.caption)
     page.wait(lambda: page.text("#caption .caption-words") == caption, caption)
 
 
-OVERPRINTED = """
+OVERLAPPING_LABELS_JS = """
 const boxes = [...document.querySelectorAll(".st-label, .st-pill-words")]
   .filter((one) => one.checkVisibility({ visibilityProperty: true }))
   .map((one) => [one.textContent, one.getBoundingClientRect()]);
@@ -325,20 +333,22 @@ return boxes
 """
 
 
-def test_no_label_overprints_another_on_a_phone(page: Page) -> None:
+def test_no_labels_overlap_on_a_phone(page: Page) -> None:
     """And a banner that does not fit is shortened, not cut."""
     page.resize(390, 844)
     page.open()
     for name in ("09_partition_of_five", "19b_quorums_that_do_not_meet"):
-        page.show(f"#scenario={name}", find(name).script)
+        page.show(f"#scenario={name}", find_scenario(name).script)
         page.press_on_page(page.keys.END)
-        page.settle()
+        page.wait_for_render()
 
-        assert page.run(OVERPRINTED) == []
-    assert "✗ two different values are chosen" in [one.text for one in page.all(".st-pill-words")]
+        assert page.run_js(OVERLAPPING_LABELS_JS) == []
+    assert "✗ two different values are chosen" in [
+        element.text for element in page.all(".st-pill-words")
+    ]
 
 
-BEYOND_THE_WALL = """
+CROSSES_PARTITION_JS = """
 const ends = (selector) => ["x1", "y1", "x2", "y2"]
   .map((name) => Number(document.querySelector(selector).getAttribute(name)));
 const [x1, y1, x2, y2] = ends(".ring-wall-line");
@@ -352,7 +362,7 @@ return [
   arrows.map(([from, to]) => began < to.y && from.y < healed && from.x < wall !== to.x < wall),
 ];
 """
-LOGS = """
+READ_LOGS_JS = """
 return [...document.querySelectorAll("#logs tr")].slice(1).map((row) =>
   [...row.querySelectorAll("td:not(.is-open)")].map((td) => `${td.textContent} ${td.className}`));
 """
@@ -362,20 +372,20 @@ return [...document.querySelectorAll("#logs tr")].slice(1).map((row) =>
 def test_no_message_is_drawn_beyond_a_partition(page: Page, name: str) -> None:
     """Whether it is lost, or waits until the partition heals."""
     page.open(f"#scenario={name}&at=90")
-    page.settle()
+    page.wait_for_render()
 
-    in_ring, in_diagram = page.run(BEYOND_THE_WALL)
+    in_ring, in_diagram = page.run_js(CROSSES_PARTITION_JS)
 
     assert set(in_ring) == set(in_diagram) == {False}
 
 
-def test_a_message_that_waits_at_the_end_stops_before_the_wall(page: Page) -> None:
+def test_an_undelivered_message_stops_before_the_partition_line(page: Page) -> None:
     """Also where the columns stand close together."""
     page.resize(390, 844)
     page.open_script("servers A B C D E\npartition A B | C D E\npropose B x\n")
-    page.settle()
+    page.wait_for_render()
 
-    in_ring, in_diagram = page.run(BEYOND_THE_WALL)
+    in_ring, in_diagram = page.run_js(CROSSES_PARTITION_JS)
 
     assert set(in_ring) == set(in_diagram) == {False}
 
@@ -383,21 +393,30 @@ def test_a_message_that_waits_at_the_end_stops_before_the_wall(page: Page) -> No
 def test_only_the_messages_of_the_current_step_stand_out(page: Page) -> None:
     """The caption is about two Accepts and their answers."""
     page.open("#scenario=09_partition_of_five&at=90")
-    page.settle()
+    page.wait_for_render()
 
-    kinds = [str(one.get_attribute("data-kind")) for one in page.all(".st-arrow:not(.is-aside)")]
+    kinds = [
+        str(element.get_attribute("data-kind"))
+        for element in page.find_all(".st-arrow:not(.is-aside)")
+    ]
 
     assert sorted(kinds) == ["Accept", "Accept", "Accepted", "Accepted"]
-    assert len(page.all(".ring-message:not(.is-aside)")) == 1 < len(page.all(".ring-message"))
+    assert (
+        len(page.find_all(".ring-message:not(.is-aside)"))
+        == 1
+        < len(page.find_all(".ring-message"))
+    )
 
 
 def test_messages_lost_in_bulk_do_not_hide_the_step(page: Page) -> None:
     """The caption is about the Prepares that A repeats; its last command loses all messages."""
     page.open("#scenario=09_partition_of_five&at=130")
-    page.settle()
+    page.wait_for_render()
 
-    kinds = [one.get_attribute("data-kind") for one in page.all(".st-arrow:not(.is-aside)")]
-    labels = [one.text for one in page.all(".st-label:not(.is-future, .is-future *)")]
+    kinds = [
+        element.get_attribute("data-kind") for element in page.find_all(".st-arrow:not(.is-aside)")
+    ]
+    labels = [element.text for element in page.find_all(".st-label:not(.is-future, .is-future *)")]
 
     assert kinds == ["Prepare"] * 4
     assert "retransmit" in labels
@@ -410,9 +429,9 @@ def test_an_answer_shows_a_failed_condition_or_an_error(page: Page) -> None:
     page.open_script("state dictionary\n" + "".join(f"ask A {c}\ndeliver all\n" for c in commands))
     page.resize(1440, 1200)
     page.press_on_page(page.keys.END)
-    page.settle()
+    page.wait_for_render()
 
-    *_, condition, error = page.all("[data-kind=returned] .st-label")
+    *_, condition, error = page.find_all("[data-kind=returned] .st-label")
 
     assert condition.text == "not done"
     assert error.text.startswith("ERR value")
@@ -421,19 +440,19 @@ def test_an_answer_shows_a_failed_condition_or_an_error(page: Page) -> None:
 def test_the_logs_show_who_is_behind(page: Page) -> None:
     """A has just decided link 4, B has only accepted it, and C is cut off."""
     page.open("#scenario=12_lagging_server_catches_up&at=170")
-    page.settle()
+    page.wait_for_render()
 
     decided = [f"{value} is-decided" for value in ("one", "two", "three", "four")]
-    assert page.run(LOGS) == [decided, [*decided[:3], "four is-accepted"], decided[:1]]
+    assert page.run_js(READ_LOGS_JS) == [decided, [*decided[:3], "four is-accepted"], decided[:1]]
 
 
 def test_renewals_do_not_push_writes_out_of_the_logs(page: Page) -> None:
     """Of the renewals, only the newest link is shown."""
     page.open_script("master\nautomatic\nadvance 3s\npropose A x\nadvance 5s\n")
     page.press_on_page(page.keys.END)
-    page.settle()
+    page.wait_for_render()
 
-    election, write, renewal = page.run(LOGS)[0]
+    election, write, renewal = page.run_js(READ_LOGS_JS)[0]
 
     assert write == "x is-decided"
     assert election == renewal
@@ -442,23 +461,23 @@ def test_renewals_do_not_push_writes_out_of_the_logs(page: Page) -> None:
 def test_the_logs_have_room_for_the_names_of_servers(page: Page) -> None:
     """Names often differ only at their ends."""
     page.open_script("servers server-1 server-2 server-3\npropose server-1 x\n")
-    page.settle()
+    page.wait_for_render()
 
-    are_cut = page.run(
+    are_clipped = page.run_js(
         "return [...document.querySelectorAll('#logs [scope=row]')]"
         ".map((name) => name.scrollWidth > name.clientWidth)"
     )
 
-    assert are_cut == [False] * 3
+    assert are_clipped == [False] * 3
 
 
 def test_timers_do_not_cover_the_words_on_small_cards(page: Page) -> None:
     """With a master, the servers have the most timers."""
     page.open_script("servers A B C D E\nmaster\nautomatic\nadvance 3s\n")
     page.press_on_page(page.keys.END)
-    page.settle()
+    page.wait_for_render()
 
-    gaps = page.run("""
+    gaps = page.run_js("""
         return [...document.querySelectorAll(".ring-timer")].map((timer) =>
           timer.parentNode.querySelector(".ring-head").getBoundingClientRect().top
           - timer.getBoundingClientRect().bottom);
@@ -467,12 +486,12 @@ def test_timers_do_not_cover_the_words_on_small_cards(page: Page) -> None:
     assert min(gaps) >= 0
 
 
-def test_three_groups_have_three_walls_in_the_ring(page: Page) -> None:
+def test_a_three_way_partition_is_drawn_with_three_lines(page: Page) -> None:
     """Not a bar for each pair of servers. The messages of A stay on its side."""
     page.open_script("servers A B C D E\npartition A B | C | D E\npropose A x\n")
-    page.settle()
+    page.wait_for_render()
 
-    crossings = page.run("""
+    crossings = page.run_js("""
         const walls = [...document.querySelectorAll(".ring-wall-line")];
         for (const wall of walls) wall.style.strokeDasharray = "none";
         const points = (wire) =>
@@ -481,26 +500,26 @@ def test_three_groups_have_three_walls_in_the_ring(page: Page) -> None:
           points(wire).some((point) => walls.some((wall) => wall.isPointInStroke(point))));
     """)
 
-    assert len(page.all(".ring-wall-line")) == 3
-    assert page.all(".ring-wall rect") == []
+    assert len(page.find_all(".ring-wall-line")) == 3
+    assert page.find_all(".ring-wall rect") == []
     assert crossings == [False] * 4
 
 
-def test_a_phone_shows_all_five_servers_and_the_present(page: Page) -> None:
+def test_a_phone_shows_all_five_servers_and_the_current_event(page: Page) -> None:
     """The clients' columns give way. A window that shrinks keeps the moment in view."""
     page.open("#scenario=09_partition_of_five&at=90")
-    page.settle()
+    page.wait_for_render()
 
     page.resize(390, 700)
-    page.settle()
+    page.wait_for_render()
 
-    view = page.one("#spacetime .st-scroll").rect
-    names = page.all("#spacetime .st-name:not(.is-quiet)")
+    view = page.find("#spacetime .st-scroll").rect
+    names = page.find_all("#spacetime .st-name:not(.is-quiet)")
     assert [0 < name.rect["x"] - view["x"] < view["width"] for name in names] == [True] * 5
-    assert 0 < page.one("#spacetime .st-present line").rect["y"] - view["y"] < view["height"]
+    assert 0 < page.find("#spacetime .st-present line").rect["y"] - view["y"] < view["height"]
 
 
-CLIPPED = """
+CLIPPED_LABELS_JS = """
 const cutBy = (frame) => (label) => {
   const [inner, outer] = [label, frame].map((one) => one.getBoundingClientRect());
   return [outer.left, outer.right].some((edge) => inner.left + 1 < edge && edge < inner.right - 1);
@@ -522,22 +541,22 @@ def test_a_phone_shows_the_caption_and_the_ring_together(page: Page, scenario: s
     """The time bar covers neither, and no label is cut off."""
     page.resize(390, 700)
     page.open(f"#scenario={scenario}")
-    page.settle()
+    page.wait_for_render()
 
-    ring, time_bar = page.one("#ring").rect, page.one("footer").rect
+    ring, time_bar = page.find("#ring").rect, page.find("footer").rect
 
-    assert 0 < page.one("#caption").rect["y"] < ring["y"]
+    assert 0 < page.find("#caption").rect["y"] < ring["y"]
     assert ring["y"] + ring["height"] <= time_bar["y"]
-    assert page.run(CLIPPED) == []
+    assert page.run_js(CLIPPED_LABELS_JS) == []
 
 
 def test_a_value_from_right_to_left_leaves_the_proposal_number_whole(page: Page) -> None:
     """The browser must not take the 2 of 2.A for a part of the value."""
     page.open_script("propose A \N{HEBREW LETTER SHIN}\ndeliver all\n")
     page.press_on_page(page.keys.HOME, "d")
-    page.settle()
+    page.wait_for_render()
 
-    value, number = page.run("""
+    value, number = page.run_js("""
         const words = document.querySelector(".st-chosen .st-pill-words");
         const shown = words.textContent.replace(/ +/g, " ");
         return ["\N{HEBREW LETTER SHIN}", "2.A"]
@@ -550,6 +569,6 @@ def test_a_value_from_right_to_left_leaves_the_proposal_number_whole(page: Page)
 def test_no_label_is_cut_in_the_middle_of_an_emoji(page: Page) -> None:
     """Half of one would show as a box."""
     page.open_script("propose A a" + "\N{GRINNING FACE}" * 20 + "\ndeliver all\n")
-    page.settle()
+    page.wait_for_render()
 
-    assert page.run("return document.querySelector('main').textContent.isWellFormed()")
+    assert page.run_js("return document.querySelector('main').textContent.isWellFormed()")

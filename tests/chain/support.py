@@ -6,7 +6,7 @@ from random import Random
 from composable_paxos import LOWEST, Accepted, AcceptorState, Message, PeerID, ProposalID
 from multipaxos.chain.effects import LocalRead, Outbox, Timer
 from multipaxos.chain.events import Event, EventKind
-from multipaxos.chain.ledger import Effect
+from multipaxos.chain.ledger import LinkEffect
 from multipaxos.chain.links import (
     DurableState,
     Founding,
@@ -20,24 +20,26 @@ from multipaxos.chain.links import (
 from multipaxos.chain.messages import CatchUp, ChainMessage, Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership, Settings
-from multipaxos.instruments.exploration.chain.events import parts_of
+from multipaxos.instruments.exploration.chain.events import split_at_save
 from multipaxos.machines.charter import Charter, Member, Rules
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, StateMachine
 
-CHAIN = "chain-1"
-FOUNDERS = (("A", "birth-of-A"), ("B", "birth-of-B"), ("C", "birth-of-C"))
-FOUNDING = Founding(chain_id=CHAIN, machine_kind="register", founders=FOUNDERS)
+CHAIN_ID = "chain-1"
+INITIAL_MEMBERS = (("A", "birth-of-A"), ("B", "birth-of-B"), ("C", "birth-of-C"))
+LEGACY_LINK_0 = Founding(chain_id=CHAIN_ID, machine_kind="register", founders=INITIAL_MEMBERS)
 """As an older version founded it: the chain has no charter."""
-RULES = Rules(sessions_max=9)
-CHARTER = Charter(
-    members=tuple(Member(uid=uid, birth=birth) for uid, birth in FOUNDERS), rules=RULES, since=0
+REPLICATED_SETTINGS = Rules(sessions_max=9)
+CLUSTER_CONFIG = Charter(
+    members=tuple(Member(uid=uid, birth=birth) for uid, birth in INITIAL_MEMBERS),
+    rules=REPLICATED_SETTINGS,
+    since=0,
 )
-LOWEST_B = ProposalID(2, "B")
+FIRST_PROPOSAL_OF_B = ProposalID(2, "B")
 MASTER_B = NewMaster(uid="B", lease_seconds=2.0, bid="bid-of-B")
 
 
-def applied_by(effect: Effect) -> tuple[Command, ...]:
+def applied_commands(effect: LinkEffect) -> tuple[Command, ...]:
     """Return the commands that changed the state."""
     return effect.changes[0].commands if effect.changes else ()
 
@@ -62,13 +64,13 @@ def link_of(*updates: Update) -> Updates:
     return Updates(updates=updates)
 
 
-def stored(
+def stored_state(
     uid: PeerID = "A",
     *,
     birth: str | None = None,
     instance: int = 1,
-    founding: Founding | None = FOUNDING,
-    founders: tuple[tuple[PeerID, str], ...] = FOUNDERS,
+    founding: Founding | None = LEGACY_LINK_0,
+    founders: tuple[tuple[PeerID, str], ...] = INITIAL_MEMBERS,
     votes_from: int = 0,
     acceptor: AcceptorState | None = None,
     snapshot: Snapshot | None = None,
@@ -87,7 +89,7 @@ def stored(
     )
 
 
-class Hand:
+class ManualReplica:
     """A server whose events a test causes one by one, and whose effects it reads."""
 
     def __init__(
@@ -97,35 +99,35 @@ class Hand:
         uid: PeerID = "A",
         servers: Sequence[PeerID] = ("A", "B", "C"),
         state: DurableState | None = None,
-        memoryless: bool = False,
+        empty_disk: bool = False,
         settings: Settings | None = None,
         machine: StateMachine | None = None,
         seed: int = 0,
     ) -> None:
         """Make the server, at link 1 unless *state* says otherwise; without state if told so."""
         self.settings = settings or Settings()
-        self.value = replica_class(
+        self.replica = replica_class(
             membership=Membership(cluster="test", uid=uid, servers=tuple(servers)),
             settings=self.settings,
             machine=machine or Register(),
-            state=None if memoryless else state or stored(uid),
+            state=None if empty_disk else state or stored_state(uid),
             rng=Random(seed),
         )
 
     @property
     def state(self) -> DurableState:
         """What would be on the disk now."""
-        return self.value.durable
+        return self.replica.durable
 
     def start(self) -> Outbox:
         """Start the server."""
-        self.value.start()
-        return self.value.take_outbox()
+        self.replica.start()
+        return self.replica.take_outbox()
 
     def submit(self, request_id: RequestID, command: Command) -> Outbox:
         """Have a client of this server ask for *command*."""
-        self.value.propose_update(request_id, command)
-        return self.value.take_outbox()
+        self.replica.propose_update(request_id, command)
+        return self.replica.take_outbox()
 
     def write(self, value: str, number: int = 1, client: str = "client") -> Outbox:
         """Have a client ask to set *value*."""
@@ -137,18 +139,18 @@ class Hand:
 
     def timeout(self, timer: Timer) -> Outbox:
         """Let *timer* fire."""
-        self.value.timeout(timer)
-        return self.value.take_outbox()
+        self.replica.timeout(timer)
+        return self.replica.take_outbox()
 
-    def release(self, local_read: LocalRead) -> Outbox:
+    def release_read(self, local_read: LocalRead) -> Outbox:
         """Tell that the lease was found to run."""
-        self.value.release_read(local_read)
-        return self.value.take_outbox()
+        self.replica.release_read(local_read)
+        return self.replica.take_outbox()
 
-    def retry(self, local_read: LocalRead) -> Outbox:
+    def retry_read(self, local_read: LocalRead) -> Outbox:
         """Tell that the lease was found to have ended."""
-        self.value.retry_read(local_read)
-        return self.value.take_outbox()
+        self.replica.retry_read(local_read)
+        return self.replica.take_outbox()
 
     def receive(
         self,
@@ -156,38 +158,40 @@ class Hand:
         *,
         sender: PeerID = "B",
         instance: int | None = None,
-        chain_id: str = CHAIN,
+        chain_id: str = CHAIN_ID,
     ) -> Outbox:
         """Deliver *message*, about the instance in progress unless told otherwise."""
-        self.value.receive(
+        self.replica.receive(
             Envelope(
                 cluster="test",
                 chain_id=chain_id,
-                instance=self.value.instance if instance is None else instance,
+                instance=self.replica.instance if instance is None else instance,
                 sender=sender,
-                receiver=self.value.uid,
+                receiver=self.replica.uid,
                 message=message,
             )
         )
-        return self.value.take_outbox()
+        return self.replica.take_outbox()
 
     def decide(
         self,
         link: Link,
         *,
-        proposal_id: ProposalID = LOWEST_B,
+        proposal_id: ProposalID = FIRST_PROPOSAL_OF_B,
         acceptors: Iterable[PeerID] = ("B", "C"),
     ) -> Outbox:
         """Let the instance in progress be decided: *acceptors*, a quorum, accepted *link*."""
-        outbox, instance = Outbox(), self.value.instance
+        outbox, instance = Outbox(), self.replica.instance
         for uid in acceptors:
-            if self.value.instance != instance:
+            if self.replica.instance != instance:
                 break  # With this server's own vote they are a quorum already.
             accepted = Accepted(acceptor=uid, proposal_id=proposal_id, value=link)
             outbox = self.receive(accepted, sender=uid)
         return outbox
 
-    def catch_up(self, instance: int, snapshot: Snapshot, founding: Founding = FOUNDING) -> Outbox:
+    def catch_up(
+        self, instance: int, snapshot: Snapshot, founding: Founding = LEGACY_LINK_0
+    ) -> Outbox:
         """Tell the server what the links below *instance* amount to."""
         message = CatchUp(founding=founding, snapshot=snapshot)
         return self.receive(message, instance=instance, chain_id=founding.chain_id)
@@ -197,7 +201,7 @@ def sent(outbox: Outbox, *kinds: type) -> list[tuple[PeerID, object]]:
     """Return the receivers and messages of *outbox*, of these *kinds* only if there are any."""
     return [
         (envelope.receiver, envelope.message)
-        for part in parts_of(outbox)
+        for part in split_at_save(outbox)
         for envelope in part.send
         if not kinds or isinstance(envelope.message, kinds)
     ]

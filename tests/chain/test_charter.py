@@ -1,73 +1,84 @@
 """The charter: who votes and by which rules, as commands in links change it."""
 
 import pytest
-from tests.chain.support import CHARTER, FOUNDERS, FOUNDING, RULES, applied_by, request
+from tests.chain.support import (
+    CLUSTER_CONFIG,
+    INITIAL_MEMBERS,
+    LEGACY_LINK_0,
+    REPLICATED_SETTINGS,
+    applied_commands,
+    request,
+)
 
 from composable_paxos import Quorums
-from multipaxos.chain.ledger import apply_link, charter_of
+from multipaxos.chain.ledger import apply_link, initial_charter
 from multipaxos.chain.links import Chosen, Founding, NewMaster, Snapshot, Update, Updates
 from multipaxos.machines.charter import (
     MEMBERS_MAX,
     Charter,
     Member,
     Rules,
-    amend,
-    begin_command,
-    name_command,
+    admit_command,
+    apply_charter_command,
+    first_charter_command,
 )
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure, Result
 
-PEER, CLIENT = "10.0.0.4:7101", "[::1]:7001"
+PEER_ADDRESS, CLIENT_ADDRESS = "10.0.0.4:7101", "[::1]:7001"
 
 
-def do(charter: Charter | None, *words: str, number: int = 5) -> tuple[Charter | None, Result]:
+def try_command(
+    config: Charter | None, *arguments: str, number: int = 5
+) -> tuple[Charter | None, Result]:
     """Do a command of the charter in link *number*."""
-    return amend(charter, number, ("MULTIPAXOS", *words))
+    return apply_charter_command(config, number, ("MULTIPAXOS", *arguments))
 
 
-def done(charter: Charter, *words: str, number: int = 5) -> Charter:
+def apply_command(config: Charter, *arguments: str, number: int = 5) -> Charter:
     """Return the charter after a command that is done."""
-    after, result = do(charter, *words, number=number)
+    after, result = try_command(config, *arguments, number=number)
     assert result is True, result
     assert after is not None
     assert after.since == number
     return after
 
 
-def why_not(charter: Charter | None, *words: str) -> str:
+def error_of(config: Charter | None, *arguments: str) -> str:
     """Return why a command is not done; then nothing changes."""
-    after, result = do(charter, *words)
-    assert after is charter
+    after, result = try_command(config, *arguments)
+    assert after is config
     assert isinstance(result, Failure)
     return result.text
 
 
-def add_d(charter: Charter = CHARTER) -> Charter:
-    """Return *charter* with D, which is expected."""
-    return done(charter, "MEMBERS", "ADD", str(charter.since), "D", PEER, CLIENT)
+def add_d(config: Charter = CLUSTER_CONFIG) -> Charter:
+    """Return *config* with D, which is expected."""
+    return apply_command(
+        config, "MEMBERS", "ADD", str(config.since), "D", PEER_ADDRESS, CLIENT_ADDRESS
+    )
 
 
-def test_a_new_member_is_expected_and_votes_once_it_is_named() -> None:
+def test_a_new_member_is_pending_and_votes_once_it_is_admitted() -> None:
     """Until then the quorums are those of before."""
-    expected = add_d()
-    there = done(expected, "NAME", "D", "birth-of-D", "", number=7)
+    pending = add_d()
+    admitted = apply_command(pending, "NAME", "D", "birth-of-D", "", number=7)
 
-    assert expected.member("D") == Member(uid="D", peer=PEER, client=CLIENT)
-    assert expected.voters == ("A", "B", "C")
-    assert expected.quorums == CHARTER.quorums == Quorums.majority("ABC")
-    assert there.voters == ("A", "B", "C", "D")
-    assert there.quorums == Quorums.majority("ABCD")
-    assert there.names("D", "birth-of-D")
+    assert pending.member("D") == Member(uid="D", peer=PEER_ADDRESS, client=CLIENT_ADDRESS)
+    assert pending.voters == ("A", "B", "C")
+    assert pending.quorums == CLUSTER_CONFIG.quorums == Quorums.majority("ABC")
+    assert admitted.voters == ("A", "B", "C", "D")
+    assert admitted.quorums == Quorums.majority("ABCD")
+    assert admitted.has_voter("D", "birth-of-D")
 
 
-def test_a_member_that_lost_its_memory_is_named_in_its_new_life() -> None:
+def test_a_member_that_lost_its_disk_is_admitted_as_a_new_incarnation() -> None:
     """Its old life is a member no more."""
-    after = done(CHARTER, "NAME", "B", "second", "birth-of-B")
+    after = apply_command(CLUSTER_CONFIG, "NAME", "B", "second", "birth-of-B")
 
-    assert after.names("B", "second")
-    assert not after.names("B", "birth-of-B")
-    assert after.voters == CHARTER.voters
+    assert after.has_voter("B", "second")
+    assert not after.has_voter("B", "birth-of-B")
+    assert after.voters == CLUSTER_CONFIG.voters
 
 
 @pytest.mark.parametrize(
@@ -83,28 +94,33 @@ def test_a_member_that_lost_its_memory_is_named_in_its_new_life() -> None:
 )
 def test_an_unexpected_server_is_not_admitted(words: tuple[str, ...]) -> None:
     """A late or repeated wish changes nothing."""
-    assert do(CHARTER, *words) == (CHARTER, False)
+    assert try_command(CLUSTER_CONFIG, *words) == (CLUSTER_CONFIG, False)
 
 
 def test_a_new_member_replaces_the_old_one_when_it_is_admitted() -> None:
     """So there are never fewer members than before."""
-    expected = done(CHARTER, "MEMBERS", "REPLACE", "0", "B", "D", PEER, CLIENT)
-    there = done(expected, "NAME", "D", "birth-of-D", "", number=6)
+    pending = apply_command(
+        CLUSTER_CONFIG, "MEMBERS", "REPLACE", "0", "B", "D", PEER_ADDRESS, CLIENT_ADDRESS
+    )
+    admitted = apply_command(pending, "NAME", "D", "birth-of-D", "", number=6)
 
-    assert expected.voters == ("A", "B", "C")
-    assert expected.expected_voters == ("A", "C", "D")
-    assert there.voters == ("A", "C", "D")
+    assert pending.voters == ("A", "B", "C")
+    assert pending.expected_voters == ("A", "C", "D")
+    assert admitted.voters == ("A", "C", "D")
 
 
-def test_a_member_is_removed_and_an_expected_one_too() -> None:
+def test_a_member_is_removed_and_a_pending_one_too() -> None:
     """That is how a change is cancelled."""
-    assert done(CHARTER, "MEMBERS", "REMOVE", "0", "B").voters == ("A", "C")
-    assert done(add_d(), "MEMBERS", "REMOVE", "5", "D", number=6).members == CHARTER.members
+    assert apply_command(CLUSTER_CONFIG, "MEMBERS", "REMOVE", "0", "B").voters == ("A", "C")
+    assert (
+        apply_command(add_d(), "MEMBERS", "REMOVE", "5", "D", number=6).members
+        == CLUSTER_CONFIG.members
+    )
 
 
-def test_a_rule_is_set() -> None:
+def test_a_replicated_setting_can_be_changed() -> None:
     """Quorum sizes are among them."""
-    after = done(CHARTER, "RULES", "SET", "0", "promise_size", "3")
+    after = apply_command(CLUSTER_CONFIG, "RULES", "SET", "0", "promise_size", "3")
 
     assert after.rules == Rules(sessions_max=9, promise_size=3)
     assert after.quorums.promise_size == 3
@@ -113,13 +129,16 @@ def test_a_rule_is_set() -> None:
 @pytest.mark.parametrize(
     "words, why",
     [
-        (("MEMBERS", "ADD", "4", "D", PEER, CLIENT), "changed at link 0"),
-        (("MEMBERS", "ADD", "0", "B", PEER, CLIENT), "B is a member already"),
-        (("MEMBERS", "ADD", "0", "D D", PEER, CLIENT), "letters and digits"),
-        (("MEMBERS", "ADD", "0", "D" * 17, PEER, CLIENT), "letters and digits"),
-        (("MEMBERS", "ADD", "0", "D", "", CLIENT), "'' is no address"),
-        (("MEMBERS", "ADD", "0", "D", PEER, "here\n"), "is no address"),
-        (("MEMBERS", "REPLACE", "0", "X", "D", PEER, CLIENT), "no member X: the members are A, B"),
+        (("MEMBERS", "ADD", "4", "D", PEER_ADDRESS, CLIENT_ADDRESS), "changed at link 0"),
+        (("MEMBERS", "ADD", "0", "B", PEER_ADDRESS, CLIENT_ADDRESS), "B is a member already"),
+        (("MEMBERS", "ADD", "0", "D D", PEER_ADDRESS, CLIENT_ADDRESS), "letters and digits"),
+        (("MEMBERS", "ADD", "0", "D" * 17, PEER_ADDRESS, CLIENT_ADDRESS), "letters and digits"),
+        (("MEMBERS", "ADD", "0", "D", "", CLIENT_ADDRESS), "'' is no address"),
+        (("MEMBERS", "ADD", "0", "D", PEER_ADDRESS, "here\n"), "is no address"),
+        (
+            ("MEMBERS", "REPLACE", "0", "X", "D", PEER_ADDRESS, CLIENT_ADDRESS),
+            "no member X: the members are A, B",
+        ),
         (("MEMBERS", "REMOVE", "1", "B"), "changed at link 0"),
         (("MEMBERS", "REMOVE", "0", "X"), "there is no member X"),
         (("MEMBERS", "REMOVE", "0"), "syntax error"),
@@ -137,49 +156,60 @@ def test_a_rule_is_set() -> None:
         ((), "syntax error"),
     ],
 )
-def test_an_invalid_change_leaves_the_charter_unchanged(words: tuple[str, ...], why: str) -> None:
+def test_an_invalid_change_leaves_the_configuration_unchanged(
+    words: tuple[str, ...], why: str
+) -> None:
     """The result says why."""
-    assert why in why_not(CHARTER, *words)
+    assert why in error_of(CLUSTER_CONFIG, *words)
 
 
 def test_a_chain_never_goes_back_to_an_earlier_version() -> None:
     """Its state may be kept in another way by now."""
-    second = done(CHARTER, "RULES", "SET", "0", "machine_version", "2")
+    second = apply_command(CLUSTER_CONFIG, "RULES", "SET", "0", "machine_version", "2")
 
-    assert "never goes back" in why_not(second, "RULES", "SET", "5", "machine_version", "1")
+    assert "never goes back" in error_of(second, "RULES", "SET", "5", "machine_version", "1")
 
 
 def test_two_members_cannot_share_an_address() -> None:
     """One of them would get the other's messages."""
-    assert "address of another member" in why_not(
-        add_d(), "MEMBERS", "ADD", "5", "E", PEER, "10.0.0.5:7001"
+    assert "address of another member" in error_of(
+        add_d(), "MEMBERS", "ADD", "5", "E", PEER_ADDRESS, "10.0.0.5:7001"
     )
 
 
 def test_the_number_of_members_is_limited() -> None:
     """Votes of more servers would take longer, and protect no better."""
-    charter = CHARTER
-    for number in range(len(CHARTER.members), MEMBERS_MAX):
-        words = ("MEMBERS", "ADD", str(charter.since), f"S{number}", f"p:{number}", f"c:{number}")
-        charter = done(charter, *words, number=number)
+    config = CLUSTER_CONFIG
+    for number in range(len(CLUSTER_CONFIG.members), MEMBERS_MAX):
+        arguments = (
+            "MEMBERS",
+            "ADD",
+            str(config.since),
+            f"S{number}",
+            f"p:{number}",
+            f"c:{number}",
+        )
+        config = apply_command(config, *arguments, number=number)
 
-    words = ("MEMBERS", "ADD", str(charter.since), "X", PEER, CLIENT)
-    assert "at most 9 members" in why_not(charter, *words)
+    arguments = ("MEMBERS", "ADD", str(config.since), "X", PEER_ADDRESS, CLIENT_ADDRESS)
+    assert "at most 9 members" in error_of(config, *arguments)
 
 
 def test_the_last_voter_cannot_be_removed() -> None:
     """Who is expected does not count."""
-    alone = Charter(members=(Member(uid="A", birth="a"), Member(uid="B")), rules=RULES, since=0)
+    alone = Charter(
+        members=(Member(uid="A", birth="a"), Member(uid="B")), rules=REPLICATED_SETTINGS, since=0
+    )
 
-    assert "A is the last member" in why_not(alone, "MEMBERS", "REMOVE", "0", "A")
+    assert "A is the last member" in error_of(alone, "MEMBERS", "REMOVE", "0", "A")
 
 
-def test_quorum_sizes_must_suit_the_expected_members() -> None:
+def test_quorum_sizes_must_suit_the_pending_members() -> None:
     """Else the newcomer could never be named."""
-    sized = done(CHARTER, "RULES", "SET", "0", "accept_size", "2")
-    sized = done(sized, "RULES", "SET", "5", "promise_size", "2", number=6)
+    sized = apply_command(CLUSTER_CONFIG, "RULES", "SET", "0", "accept_size", "2")
+    sized = apply_command(sized, "RULES", "SET", "5", "promise_size", "2", number=6)
 
-    assert "in common" in why_not(sized, "MEMBERS", "ADD", "6", "D", PEER, CLIENT)
+    assert "in common" in error_of(sized, "MEMBERS", "ADD", "6", "D", PEER_ADDRESS, CLIENT_ADDRESS)
 
 
 # ------------------------------------------------------------------------- chains of older versions
@@ -187,35 +217,39 @@ def test_quorum_sizes_must_suit_the_expected_members() -> None:
 
 def test_a_chain_of_an_older_version_learns_its_members_once() -> None:
     """Whoever asks for it second changes nothing."""
-    command = begin_command(FOUNDERS, RULES)
+    command = first_charter_command(INITIAL_MEMBERS, REPLICATED_SETTINGS)
 
-    begun, result = amend(None, 7, command)
-    again, second = amend(begun, 8, command)
+    first_config, result = apply_charter_command(None, 7, command)
+    again, second = apply_charter_command(first_config, 8, command)
 
     assert result is True
-    assert begun == Charter(members=CHARTER.members, rules=RULES, since=7)
-    assert (again, second) == (begun, False)
+    assert first_config == Charter(
+        members=CLUSTER_CONFIG.members, rules=REPLICATED_SETTINGS, since=7
+    )
+    assert (again, second) == (first_config, False)
 
 
-def test_a_chain_without_a_charter_refuses_changes() -> None:
+def test_a_chain_without_a_configuration_refuses_changes() -> None:
     """The reason says what is to be done."""
-    assert "start all servers with this version" in why_not(None, "MEMBERS", "REMOVE", "0", "B")
+    assert "start all servers with this version" in error_of(None, "MEMBERS", "REMOVE", "0", "B")
 
 
 @pytest.mark.parametrize("words", [("BEGIN",), ("BEGIN", "A:"), ("BEGIN", "x=1", "A:a")])
-def test_a_first_charter_needs_members(words: tuple[str, ...]) -> None:
+def test_a_first_configuration_needs_members(words: tuple[str, ...]) -> None:
     """Somebody must vote."""
-    assert why_not(None, *words).startswith("ERR ")
+    assert error_of(None, *words).startswith("ERR ")
 
 
-def test_link_0_has_the_first_charter() -> None:
+def test_link_0_has_the_first_configuration() -> None:
     """One that an older version founded has none."""
-    founding = Founding(chain_id="c", machine_kind="register", founders=FOUNDERS, rules=RULES)
+    founding = Founding(
+        chain_id="c", machine_kind="register", founders=INITIAL_MEMBERS, rules=REPLICATED_SETTINGS
+    )
 
     effect = apply_link(Snapshot(), 0, founding, machine=Register(), sessions_max=1)
 
-    assert effect.snapshot.charter == charter_of(founding) == CHARTER
-    assert charter_of(FOUNDING) is None
+    assert effect.snapshot.charter == initial_charter(founding) == CLUSTER_CONFIG
+    assert initial_charter(LEGACY_LINK_0) is None
 
 
 # ------------------------------------------------------------------------------------- in the chain
@@ -228,7 +262,7 @@ def update(number: int, *command: str, client: str = "operator", since: int = 1)
 
 def test_a_change_of_members_is_an_ordinary_update() -> None:
     """It is applied once, and its result is remembered."""
-    before = Snapshot(charter=CHARTER)
+    before = Snapshot(charter=CLUSTER_CONFIG)
     command: Command = ("MULTIPAXOS", "MEMBERS", "REMOVE", "0", "B")
     link = Updates(updates=(update(1, *command), update(1, *command), update(2, "SET", "x")))
 
@@ -237,19 +271,19 @@ def test_a_change_of_members_is_an_ordinary_update() -> None:
     assert effect.snapshot.value == "x"
     assert effect.snapshot.charter is not None
     assert effect.snapshot.charter.voters == ("A", "C")
-    assert applied_by(effect) == (("SET", "x"),)
+    assert applied_commands(effect) == (("SET", "x"),)
     assert [outcome for _, outcome in effect.outcomes] == [Chosen(link=5, result=True)] * 3
 
 
-def test_the_chain_remembers_as_many_clients_as_its_rule_says() -> None:
+def test_the_chain_remembers_as_many_clients_as_its_setting_says() -> None:
     """Whatever is configured; and from the next link on, where a link changes that."""
-    rules = Charter(members=CHARTER.members, rules=Rules(sessions_max=3), since=0)
+    config = Charter(members=CLUSTER_CONFIG.members, rules=Rules(sessions_max=3), since=0)
     clients = [update(1, "SET", "x", client=f"client-{n}") for n in range(4)]
     shrink = update(1, "MULTIPAXOS", "RULES", "SET", "0", "sessions_max", "1", since=2)
     late = update(2, "SET", "y", client="client-3", since=3)
 
     first = apply_link(
-        Snapshot(charter=rules),
+        Snapshot(charter=config),
         1,
         Updates(updates=tuple(clients)),
         machine=Register(),
@@ -271,16 +305,16 @@ def test_the_chain_remembers_as_many_clients_as_its_rule_says() -> None:
 def test_a_removed_master_stops_being_master() -> None:
     """The next link may be anybody's."""
     master = NewMaster(uid="B", lease_seconds=1.0, bid="b")
-    before = Snapshot(charter=CHARTER, master=master)
+    before = Snapshot(charter=CLUSTER_CONFIG, master=master)
 
-    kept = apply_link(
+    follower_removed = apply_link(
         before,
         5,
         Updates(updates=(update(1, "MULTIPAXOS", "MEMBERS", "REMOVE", "0", "C"),)),
         machine=Register(),
         sessions_max=1,
     )
-    gone = apply_link(
+    master_removed = apply_link(
         before,
         5,
         Updates(updates=(update(1, "MULTIPAXOS", "MEMBERS", "REMOVE", "0", "B"),)),
@@ -288,36 +322,40 @@ def test_a_removed_master_stops_being_master() -> None:
         sessions_max=1,
     )
 
-    assert kept.snapshot.master == master
-    assert gone.snapshot.master is None
+    assert follower_removed.snapshot.master == master
+    assert master_removed.snapshot.master is None
 
 
 def test_the_name_command_admits_its_server() -> None:
     """The command that it sends is the one that names it."""
-    after, result = amend(CHARTER, 5, name_command("B", "second", "birth-of-B"))
+    after, result = apply_charter_command(
+        CLUSTER_CONFIG, 5, admit_command("B", "second", "birth-of-B")
+    )
 
     assert result is True
     assert after is not None
-    assert after.names("B", "second")
+    assert after.has_voter("B", "second")
 
 
-def test_server_that_is_expected_is_not_added_twice() -> None:
+def test_server_that_is_pending_is_not_added_twice() -> None:
     """Whoever lost patience with it is told that it is known."""
-    words = ("MEMBERS", "ADD", "5", "D", PEER, CLIENT)
+    arguments = ("MEMBERS", "ADD", "5", "D", PEER_ADDRESS, CLIENT_ADDRESS)
 
-    assert why_not(add_d(), *words) == "ERR D is expected already"
+    assert error_of(add_d(), *arguments) == "ERR D is expected already"
 
 
-def test_newcomer_is_told_where_the_founders_are() -> None:
+def test_adding_a_member_records_the_addresses_of_the_initial_members() -> None:
     """Their addresses stand in the configuration alone until then; what is in the chain stays."""
-    known = ("A,10.0.0.1:7101,10.0.0.1:7001", "B,nowhere", "D,other:1,other:2")
+    addresses = ("A,10.0.0.1:7101,10.0.0.1:7001", "B,nowhere", "D,other:1,other:2")
 
-    charter = done(add_d(), "MEMBERS", "REMOVE", "5", "D")
-    charter = done(charter, "MEMBERS", "ADD", str(charter.since), "D", PEER, CLIENT, *known)
+    config = apply_command(add_d(), "MEMBERS", "REMOVE", "5", "D")
+    config = apply_command(
+        config, "MEMBERS", "ADD", str(config.since), "D", PEER_ADDRESS, CLIENT_ADDRESS, *addresses
+    )
 
-    assert [(m.uid, m.peer, m.client) for m in charter.members] == [
+    assert [(member.uid, member.peer, member.client) for member in config.members] == [
         ("A", "10.0.0.1:7101", "10.0.0.1:7001"),
         ("B", "", ""),
         ("C", "", ""),
-        ("D", PEER, CLIENT),
+        ("D", PEER_ADDRESS, CLIENT_ADDRESS),
     ]

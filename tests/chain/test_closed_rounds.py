@@ -1,15 +1,15 @@
 """One event may begin a round and close its link."""
 
-from tests.strategies.support import PLAIN
+from tests.strategies.support import WITHOUT_MASTER
 
 from composable_paxos import Prepare
 from multipaxos.chain.links import Nothing, RequestID
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 
 
-def test_no_prepare_leaves_without_its_senders_own_promise() -> None:
+def test_no_prepare_is_sent_without_its_senders_own_promise() -> None:
     """The closed link's Prepare stays here: its promise is never saved (SavedBeforeSent, I8)."""
-    cluster = SimulatedCluster(("A", "B", "C"), seed=0, strategies=PLAIN, founded=True)
+    cluster = SimulatedCluster(("A", "B", "C"), seed=0, strategies=WITHOUT_MASTER, founded=True)
     cluster.start()
     cluster.run_for(2)
     replica = cluster.servers["A"].replica
@@ -19,6 +19,6 @@ def test_no_prepare_leaves_without_its_senders_own_promise() -> None:
     replica.propose_next()
     sent = replica.take_outbox().send
 
-    assert {each.instance for each in sent if isinstance(each.message, Prepare)} == {
+    assert {envelope.instance for envelope in sent if isinstance(envelope.message, Prepare)} == {
         replica.instance
     }

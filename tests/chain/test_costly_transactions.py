@@ -4,11 +4,11 @@ import pytest
 from immutables import Map
 
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution.pipelined import Pipelined
-from multipaxos.machines.keyspace.allowances import TOO_MANY_TOGETHER
+from multipaxos.machines.execution.pipelined import PipelinedMachine
+from multipaxos.machines.keyspace.legacy_cost_limits import PIPELINE_TOO_COSTLY
 from multipaxos.machines.pipelines import pack_transaction
 
-MACHINE = Pipelined(Dictionary()).of_version(8)
+MACHINE = PipelinedMachine(Dictionary()).of_version(8)
 
 
 @pytest.mark.slow
@@ -16,7 +16,7 @@ MACHINE = Pipelined(Dictionary()).of_version(8)
     "kibibytes, appends, is_refused",
     [(0, 140, False), (0, 160, True), (128, 280, False)],
 )
-def test_each_64_kib_pay_for_about_150_appends_to_a_long_text(
+def test_each_64_kib_of_a_transaction_allows_about_150_appends_to_a_long_string(
     kibibytes: int, appends: int, is_refused: bool
 ) -> None:
     """A transaction that makes more changes nothing."""
@@ -25,7 +25,7 @@ def test_each_64_kib_pay_for_about_150_appends_to_a_long_text(
 
     after, result = MACHINE.apply(state, pack_transaction({}, commands))
 
-    assert (result == TOO_MANY_TOGETHER, after == state) == (is_refused, is_refused)
+    assert (result == PIPELINE_TOO_COSTLY, after == state) == (is_refused, is_refused)
 
 
 @pytest.mark.parametrize("walks, is_refused", [(10, False), (13, True)])
@@ -36,4 +36,4 @@ def test_a_short_transaction_may_visit_130_000_keys(walks: int, is_refused: bool
 
     _, result = MACHINE.apply(state, pack_transaction({}, commands))
 
-    assert (result == TOO_MANY_TOGETHER) == is_refused
+    assert (result == PIPELINE_TOO_COSTLY) == is_refused

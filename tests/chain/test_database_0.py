@@ -5,7 +5,7 @@ import json
 import pytest
 from tests.servers.cluster import Cluster
 
-from multipaxos.cli.status import lines_of
+from multipaxos.cli.status import format_statuses
 from multipaxos.system.memory import Headroom
 
 MIB = 2**20
@@ -14,11 +14,11 @@ MIB = 2**20
 @pytest.fixture(params=["quota", "memory"])
 def limit(request, monkeypatch):
     """Return which limit is reached."""
-    monkeypatch.setattr("multipaxos.runtime.node.reserve.RESERVE_MIB_MIN", 1)
+    monkeypatch.setattr("multipaxos.runtime.node.quota_reserve.RESERVE_MIB_MIN", 1)
     return request.param
 
 
-def overfull(limit, *, is_protected=True):
+def cluster_over_limit(limit, *, is_protected=True):
     """Return a cluster with a limit of 1 MiB, whose database 1 is far beyond the reserve."""
     cluster = Cluster(uids="A", options={"protects_database_0": is_protected})
     cluster.connect().ask_all(("SELECT", 1), ("SET", "large", "x" * 3 * MIB))
@@ -56,18 +56,18 @@ def test_database_0_may_grow_to_a_quarter_of_the_limit(limit, lines):
             client, f"SELECT {database}", *(line.format("x" * size) for line in lines)
         )
 
-    cluster = overfull(limit)
+    cluster = cluster_over_limit(limit)
 
     assert is_refused(write(cluster.connect(), MIB // 4))
     assert not is_refused(write(cluster.connect(), MIB // 4 - 1000))
     assert cluster.ask("EXISTS key") == 1
     assert is_refused(write(cluster.connect(), 1, database=2))
-    assert is_refused(write(overfull(limit, is_protected=False).connect(), 1))
+    assert is_refused(write(cluster_over_limit(limit, is_protected=False).connect(), 1))
 
 
-def test_the_room_of_database_0_cannot_be_passed_on(limit):
+def test_other_databases_cannot_use_the_space_reserved_for_database_0(limit):
     """Not by a copy, and not within a transaction."""
-    client = overfull(limit).connect()
+    client = cluster_over_limit(limit).connect()
 
     assert is_refused(last_reply(client, "SET key value", "COPY key key DB 2"))
     assert is_refused(last_reply(client, "MULTI", "SET a 1", "SELECT 2", "SET b 2", "EXEC"))
@@ -75,11 +75,11 @@ def test_the_room_of_database_0_cannot_be_passed_on(limit):
 
 def test_the_sizes_and_the_real_limit_are_reported(limit):
     """In INFO, in the status and in the alarm."""
-    cluster = overfull(limit)
+    cluster = cluster_over_limit(limit)
     cluster.ask("SET k v")
 
     status = json.loads(cluster.server.status())
-    printed = "\n".join(line.plain for line in lines_of({"A": status}, 200))
+    printed = "\n".join(line.plain for line in format_statuses({"A": status}, 200))
 
     assert {f"maxmemory:{MIB}", "database_0_bytes:130"} <= {*cluster.ask("INFO").split()}
     assert cluster.ask("CONFIG GET maxmemory") == ["maxmemory", str(MIB)]

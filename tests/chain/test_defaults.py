@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 import pytest
-from tests.chain.support import Hand
+from tests.chain.support import ManualReplica
 
 from multipaxos.chain.messages import IAmAt
 from multipaxos.machines.register import Register
@@ -17,7 +17,7 @@ class Custom(Register):
 
 def test_a_server_is_not_handing_over_by_default() -> None:
     """So a plain server may stop at once."""
-    assert not Hand().value.is_handing_over
+    assert not ManualReplica().replica.is_handing_over
 
 
 @pytest.mark.parametrize("is_founded, version", [(True, 1), (False, Custom.version)])
@@ -25,11 +25,11 @@ def test_an_old_chain_begins_with_the_first_version_of_a_custom_machine(
     is_founded: bool, version: int
 ) -> None:
     """Some of its servers may lack the newest one. Beside an older release there is no quota."""
-    server = Hand(machine=Custom(), memoryless=not is_founded).value
-    older = IAmAt(
+    server = ManualReplica(machine=Custom(), empty_disk=not is_founded).replica
+    position_report = IAmAt(
         asked_in="", birth="b", newborn=True, may_have_voted_on=0, founders=(), founding=None
     )
-    server.whereabouts["B"] = replace(older, release=2)
+    server.whereabouts["B"] = replace(position_report, release=2)
 
     rules = server.first_rules()
 

@@ -8,16 +8,16 @@ from tests.runtime import generators
 
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.state_machine import Command, Failure, Result
-from multipaxos.machines.texts import bytes_of, text_of, value_of
+from multipaxos.machines.texts import bytes_of, text_of, value_from_bytes
 from multipaxos.runtime.codec import value_bytes
 
 MACHINE = Dictionary()
-NO_INTEGER = Failure("ERR value is not an integer or out of range")
+NOT_AN_INTEGER = Failure("ERR value is not an integer or out of range")
 
 
-def texts(**held: str) -> "Map[str, str]":
+def make_state(**entries: str) -> "Map[str, str]":
     """Return a state."""
-    return Map(held)
+    return Map(entries)
 
 
 @pytest.mark.parametrize(
@@ -42,11 +42,11 @@ def texts(**held: str) -> "Map[str, str]":
         ({}, "INCR n", {"n": "1"}, 1),
         ({"n": "-1"}, "INCR n", {"n": "0"}, 0),
         ({"n": "5"}, "INCRBY n -7", {"n": "-2"}, -2),
-        ({"n": "x"}, "INCR n", {"n": "x"}, NO_INTEGER),
-        ({"n": "01"}, "INCR n", {"n": "01"}, NO_INTEGER),
-        ({"n": "-0"}, "INCR n", {"n": "-0"}, NO_INTEGER),
-        ({"n": "-"}, "INCR n", {"n": "-"}, NO_INTEGER),
-        ({"n": "٣"}, "INCR n", {"n": "٣"}, NO_INTEGER),
+        ({"n": "x"}, "INCR n", {"n": "x"}, NOT_AN_INTEGER),
+        ({"n": "01"}, "INCR n", {"n": "01"}, NOT_AN_INTEGER),
+        ({"n": "-0"}, "INCR n", {"n": "-0"}, NOT_AN_INTEGER),
+        ({"n": "-"}, "INCR n", {"n": "-"}, NOT_AN_INTEGER),
+        ({"n": "٣"}, "INCR n", {"n": "٣"}, NOT_AN_INTEGER),
         (
             {"n": str(2**63 - 1)},
             "INCR n",
@@ -66,10 +66,10 @@ def test_a_command_changes_and_returns_what_it_does_in_redis(
     before: dict[str, str], command: str, after: dict[str, str], result: Result
 ) -> None:
     """Each command against a state: what is there afterwards, and what its client is told."""
-    words = tuple(command.split())
+    arguments = tuple(command.split())
 
-    assert MACHINE.refusal(words) is None
-    assert MACHINE.apply(Map(before), words) == (Map(after), result)
+    assert MACHINE.refusal(arguments) is None
+    assert MACHINE.apply(Map(before), arguments) == (Map(after), result)
 
 
 @pytest.mark.parametrize(
@@ -84,14 +84,14 @@ def test_a_command_changes_and_returns_what_it_does_in_redis(
         ("GET a b", "ERR wrong number of arguments for 'get' command"),
         ("CAS k v", "ERR wrong number of arguments for 'cas' command"),
         ("DEL", "ERR wrong number of arguments for 'del' command"),
-        ("INCRBY k 1.5", NO_INTEGER.text),
-        ("INCRBY k 9223372036854775808", NO_INTEGER.text),
+        ("INCRBY k 1.5", NOT_AN_INTEGER.text),
+        ("INCRBY k 9223372036854775808", NOT_AN_INTEGER.text),
         ("MSET a 1 b", "ERR wrong number of arguments for 'mset' command"),
         ("SCAN x", "ERR invalid cursor"),
         ("SCAN -1", "ERR invalid cursor"),
         ("SCAN 4294967296", "ERR invalid cursor"),
         ("SCAN 0 COUNT 0", "ERR syntax error"),
-        ("SCAN 0 COUNT x", NO_INTEGER.text),
+        ("SCAN 0 COUNT x", NOT_AN_INTEGER.text),
         ("SCAN 0 MATCH", "ERR syntax error"),
         ("SCAN 0 TYPE", "ERR syntax error"),
         ("SCAN 0 COUNT 5 COUNT 6", "ERR syntax error"),
@@ -102,7 +102,7 @@ def test_a_command_changes_and_returns_what_it_does_in_redis(
         (f"SCAN 0 MATCH {'[' * 1025}", "ERR a pattern has at most 1024 characters"),
     ],
 )
-def test_a_command_without_the_right_form_is_refused(command: str, fault: str) -> None:
+def test_a_malformed_command_is_refused(command: str, fault: str) -> None:
     """It gets Redis' error before anybody proposes it."""
     assert MACHINE.refusal(tuple(command.split())) == fault
 
@@ -115,9 +115,11 @@ def test_string_lengths_and_ranges_count_bytes() -> None:
     state, length = MACHINE.apply(state, ("APPEND", "k", other_half))
 
     assert (state["k"], length) == ("é", 2)
-    assert MACHINE.apply(state, ("GETRANGE", "k", "1", "1"))[1] == value_of(b"\xa9")
+    assert MACHINE.apply(state, ("GETRANGE", "k", "1", "1"))[1] == value_from_bytes(b"\xa9")
     assert MACHINE.apply(state, ("STRLEN", "k"))[1] == 2
-    assert MACHINE.apply(state, ("SETRANGE", "k", "1", half))[0]["k"] == value_of(b"\xc3\xc3")
+    assert MACHINE.apply(state, ("SETRANGE", "k", "1", half))[0]["k"] == value_from_bytes(
+        b"\xc3\xc3"
+    )
 
 
 def test_append_in_version_1_keeps_its_old_behaviour() -> None:
@@ -142,13 +144,13 @@ def test_append_refuses_to_exceed_the_size_limit() -> None:
     assert MACHINE.refusal(append) is None
     too_large = "ERR the text would be too large: it would have 120 bytes"
     assert results == [40, 80, Failure(f"{too_large}, and limits.value_bytes_max allows 100")]
-    assert state == texts(k="x" * 80)
+    assert state == make_state(k="x" * 80)
 
 
 @pytest.mark.slow
 @pytest.mark.uncounted
 @given(
-    held=generators.texts, suffix=st.text(alphabet='x"\\\n\x01\x7fé😀'), spare=st.integers(-9, 9)
+    held=generators.strings, suffix=st.text(alphabet='x"\\\n\x01\x7fé😀'), spare=st.integers(-9, 9)
 )
 @pytest.mark.parametrize("version", [7, 8])
 def test_the_size_limit_counts_bytes(version: int, held: str, suffix: str, spare: int) -> None:
@@ -156,10 +158,10 @@ def test_the_size_limit_counts_bytes(version: int, held: str, suffix: str, spare
     held = held.replace("\0", "0")  # A value with a zero byte is stored in another form.
     size = value_bytes(held + suffix) if version == 7 else len(bytes_of(held + suffix))
     append = "APPEND", "k", suffix, str(size + spare)
-    state, result = MACHINE.of_version(version).apply(texts(k=held), append)
+    state, result = MACHINE.of_version(version).apply(make_state(k=held), append)
 
     assert isinstance(result, Failure) == (spare < 0)
-    assert state == texts(k=held if spare < 0 else held + suffix)
+    assert state == make_state(k=held if spare < 0 else held + suffix)
 
 
 @pytest.mark.parametrize(
@@ -178,8 +180,11 @@ def test_a_client_can_only_lower_the_size_limit(command: str, bounded: str) -> N
 
 def test_append_without_a_limit_keeps_its_old_behaviour() -> None:
     """A chain that was begun before there were bounds comes to the same state as ever."""
-    assert MACHINE.apply(texts(k="v"), ("APPEND", "k", "w")) == (texts(k="vw"), 2)
-    assert MACHINE.apply(texts(k="v"), ("APPEND", "k", "w", "x")) == (texts(k="v"), NO_INTEGER)
+    assert MACHINE.apply(make_state(k="v"), ("APPEND", "k", "w")) == (make_state(k="vw"), 2)
+    assert MACHINE.apply(make_state(k="v"), ("APPEND", "k", "w", "x")) == (
+        make_state(k="v"),
+        NOT_AN_INTEGER,
+    )
 
 
 @pytest.mark.parametrize(
@@ -217,25 +222,25 @@ def test_a_pattern_finds_the_keys_that_it_would_find_in_redis(
     pattern: str, key: str, *, matches: bool
 ) -> None:
     """Stars, question marks, classes and escapes; and none takes for ever."""
-    _, found = MACHINE.apply(Map({key: "v"}), ("KEYS", pattern))
+    _, found_keys = MACHINE.apply(Map({key: "v"}), ("KEYS", pattern))
 
-    assert found == ((key,) if matches else ())
+    assert found_keys == ((key,) if matches else ())
 
 
 @pytest.mark.uncounted
 @given(st.text(alphabet=r"ab*?[]^-\!", max_size=8), st.text(alphabet="ab*[]^-\\", max_size=6))
-def test_any_text_is_a_valid_pattern(pattern: str, key: str) -> None:
+def test_any_string_is_a_valid_pattern(pattern: str, key: str) -> None:
     """No pattern is an error: Redis knows none either."""
-    _, found = MACHINE.apply(Map({key: "v"}), ("KEYS", pattern))
+    _, found_keys = MACHINE.apply(Map({key: "v"}), ("KEYS", pattern))
 
-    assert found in ((), (key,))
+    assert found_keys in ((), (key,))
 
 
 @pytest.mark.parametrize("count", [1, 10, 1000])
 def test_a_scan_finds_every_key_once(count: int) -> None:
     """From cursor to cursor until it is 0 again; keys that come and go meanwhile do not matter."""
     state = Map({f"key{number}": "v" for number in range(500)})
-    found: list[Result] = []
+    found_keys: list[Result] = []
     cursor, steps = "0", 0
     while True:
         _, result = MACHINE.apply(state, ("SCAN", cursor, "COUNT", str(count)))
@@ -244,12 +249,12 @@ def test_a_scan_finds_every_key_once(count: int) -> None:
         assert isinstance(next_cursor, str)
         assert isinstance(keys, tuple)
         cursor, steps = next_cursor, steps + 1
-        found += keys
+        found_keys += keys
         state = state.set(f"new{steps}", "v")
         if cursor == "0":
             break
 
-    assert sorted(key for key in map(str, found) if key.startswith("key")) == sorted(
+    assert sorted(key for key in map(str, found_keys) if key.startswith("key")) == sorted(
         f"key{number}" for number in range(500)
     )
     assert steps <= 64
@@ -257,7 +262,7 @@ def test_a_scan_finds_every_key_once(count: int) -> None:
 
 def test_a_scan_can_look_for_a_pattern() -> None:
     """MATCH leaves keys out, not steps."""
-    _, result = MACHINE.apply(texts(ab="1", b="2"), ("SCAN", "0", "match", "a*"))
+    _, result = MACHINE.apply(make_state(ab="1", b="2"), ("SCAN", "0", "match", "a*"))
 
     assert result == ("0", ("ab",))
 
@@ -272,11 +277,11 @@ def test_a_scan_can_look_for_a_pattern() -> None:
         (("INCR", "a"), (("a", "2"),)),
     ],
 )
-def test_a_command_tells_which_keys_it_changed(
+def test_a_command_reports_which_keys_it_changed(
     command: Command, changes: tuple[tuple[str, str | None], ...]
 ) -> None:
     """Who watches a key is told its new text, None when it is gone, nothing if it stays."""
-    before = texts(a="1")
+    before = make_state(a="1")
 
     after, _ = MACHINE.apply(before, command)
 
@@ -285,11 +290,11 @@ def test_a_command_tells_which_keys_it_changed(
 
 def test_no_command_changes_the_state_it_is_given() -> None:
     """Snapshots of different links share what is equal in them."""
-    state = texts(a="1", b="2")
+    state = make_state(a="1", b="2")
     for command in (("SET", "a", "x"), ("DEL", "a", "b"), ("MSET", "a", "x"), ("INCR", "a")):
         MACHINE.apply(state, command)
 
-    assert state == texts(a="1", b="2")
+    assert state == make_state(a="1", b="2")
 
 
 def test_is_read_distinguishes_reads_from_writes() -> None:
@@ -305,5 +310,5 @@ def test_is_read_distinguishes_reads_from_writes() -> None:
 
 def test_the_summary_counts_the_keys() -> None:
     """A status shows no whole dictionary."""
-    assert MACHINE.summary(texts(a="1")) == "1 key"
+    assert MACHINE.summary(make_state(a="1")) == "1 key"
     assert MACHINE.summary(MACHINE.initial()) == "0 keys"

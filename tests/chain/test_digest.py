@@ -2,7 +2,7 @@
 
 import pytest
 from immutables import Map
-from tests.chain.support import CHARTER, link_of, request
+from tests.chain.support import CLUSTER_CONFIG, link_of, request
 
 from multipaxos.chain.ledger import apply_link
 from multipaxos.chain.links import DecidedLink, Snapshot, Update
@@ -14,9 +14,9 @@ from multipaxos.runtime.storage.history import replay
 MACHINE = Dictionary()
 
 
-def snapshot_after(*commands: Command, charter: bool = True) -> Snapshot:
+def snapshot_after(*commands: Command, has_members: bool = True) -> Snapshot:
     """Return what links with one command each make of nothing."""
-    snapshot = Snapshot(value=MACHINE.initial(), charter=CHARTER if charter else None)
+    snapshot = Snapshot(value=MACHINE.initial(), charter=CLUSTER_CONFIG if has_members else None)
     for number, command in enumerate(commands, 1):
         link = link_of(Update(request_id=request(number), command=command, since=number))
         snapshot = apply_link(snapshot, number, link, machine=MACHINE, sessions_max=9).snapshot
@@ -33,11 +33,11 @@ def test_equal_links_give_equal_digests() -> None:
         )
         for number, command in enumerate(commands, 1)
     ]
-    before = Snapshot(value=MACHINE.initial(), charter=CHARTER)
+    before = Snapshot(value=MACHINE.initial(), charter=CLUSTER_CONFIG)
 
-    again = replay(before, links, machine=MACHINE, sessions_max=9)
+    replayed = replay(before, links, machine=MACHINE, sessions_max=9)
 
-    assert snapshot_after(*commands).digest == again.digest != 0
+    assert snapshot_after(*commands).digest == replayed.digest != 0
 
 
 @pytest.mark.parametrize(
@@ -60,7 +60,7 @@ def test_states_that_differed_once_have_different_digests(
 
 def test_a_chain_without_members_has_no_digest() -> None:
     """An older version would refuse it."""
-    assert snapshot_after(("SET", "a", "1"), charter=False).digest == 0
+    assert snapshot_after(("SET", "a", "1"), has_members=False).digest == 0
 
 
 @pytest.mark.parametrize(
@@ -75,7 +75,7 @@ def test_a_chain_without_members_has_no_digest() -> None:
         (Map(a="1"), (("a", "1"),)),
     ],
 )
-def test_a_state_that_is_not_kept_by_key_counts_as_a_whole(one: State, other: State) -> None:
+def test_a_state_without_keys_is_hashed_as_a_whole(one: State, other: State) -> None:
     """Whatever it is made of."""
     digests = {digest_after(0, state, (), FirstRegister()) for state in (one, other)}
 

@@ -2,7 +2,16 @@
 
 from dataclasses import replace
 
-from tests.chain.support import FOUNDING, Hand, events, link_of, request, sent, stored, write
+from tests.chain.support import (
+    LEGACY_LINK_0,
+    ManualReplica,
+    events,
+    link_of,
+    request,
+    sent,
+    stored_state,
+    write,
+)
 from typing_extensions import override
 
 from composable_paxos import Accept, Accepted, AcceptorState, Prepare, Promise, ProposalID
@@ -16,7 +25,7 @@ from multipaxos.machines.register import FirstRegister
 VALUE = link_of(write("x"))
 
 
-class Tinkerer(BaseReplicatedValue):
+class ChangesDurableState(BaseReplicatedValue):
     """A careless strategy: it changes what must survive a crash, and tells nobody."""
 
     @override
@@ -31,71 +40,71 @@ class Tinkerer(BaseReplicatedValue):
 
 def test_a_change_of_the_durable_state_is_saved_without_being_asked() -> None:
     """No strategy can forget to save: the base class notices by itself (SavedBeforeSent)."""
-    hand = Hand(Tinkerer)
-    hand.start()
+    server = ManualReplica(ChangesDurableState)
+    server.start()
 
-    outbox = hand.timeout(Timer.SYNC)
+    outbox = server.timeout(Timer.SYNC)
 
-    assert outbox.save == Save(state=stored(votes_from=7))
+    assert outbox.save == Save(state=stored_state(votes_from=7))
 
 
 def test_unchanged_state_is_not_saved_again() -> None:
     """An event that leaves the durable state as it was costs no write."""
-    hand = Hand(Tinkerer)
-    hand.timeout(Timer.SYNC)
+    server = ManualReplica(ChangesDurableState)
+    server.timeout(Timer.SYNC)
 
-    assert hand.timeout(Timer.SYNC).save is None
+    assert server.timeout(Timer.SYNC).save is None
 
 
 def test_nothing_is_saved_at_a_start_from_the_disk() -> None:
     """What was loaded is on the disk already."""
-    assert Hand().start() == Outbox()
+    assert ManualReplica().start() == Outbox()
 
 
 def test_a_promise_is_saved_in_the_event_that_makes_it() -> None:
     """The reply and the state that it reveals leave in one outbox."""
-    outbox = Hand().receive(Prepare(proposal_id=ProposalID(2, "B")))
+    outbox = ManualReplica().receive(Prepare(proposal_id=ProposalID(2, "B")))
 
     assert outbox.save is not None
     assert outbox.save.state.acceptor.promised_id == ProposalID(2, "B")
     assert [type(message) for _, message in sent(outbox)] == [Promise]
 
 
-def test_a_server_without_memory_saves_its_birth_before_it_tells_anybody() -> None:
+def test_an_empty_server_saves_its_incarnation_id_before_it_sends_anything() -> None:
     """Link 0 will name that life: a crash must not end it."""
-    hand = Hand(memoryless=True)
+    server = ManualReplica(empty_disk=True)
 
-    assert hand.start().save == Save(state=hand.state)
-    assert hand.state.is_blank
-    assert hand.write("x").save is None
+    assert server.start().save == Save(state=server.state)
+    assert server.state.is_blank
+    assert server.write("x").save is None
 
 
-def test_a_state_with_only_a_birth_counts_as_memoryless() -> None:
+def test_a_state_with_only_an_incarnation_id_counts_as_empty() -> None:
     """It has not voted, so it takes nothing for granted; but it is the same life."""
-    first = Hand(memoryless=True)
-    again = Hand(state=first.state)
+    first = ManualReplica(empty_disk=True)
+    restarted = ManualReplica(state=first.state)
 
-    assert again.value.memoryless
-    assert again.state == first.state
-    assert again.start().save is None
+    assert restarted.replica.memoryless
+    assert restarted.state == first.state
+    assert restarted.start().save is None
 
 
-def test_two_lives_without_memory_have_different_names() -> None:
+def test_each_start_with_an_empty_disk_gets_a_new_incarnation_id() -> None:
     """A birth names one life of one server: other chances, another name."""
-    births = {Hand(memoryless=True, seed=seed).state.birth for seed in range(3)}
+    incarnation_ids = {ManualReplica(empty_disk=True, seed=seed).state.birth for seed in range(3)}
 
-    assert len(births) == 3
+    assert len(incarnation_ids) == 3
 
 
 def test_a_server_resumes_where_it_was() -> None:
     """All of the durable state comes back after a crash."""
-    hand = Hand()
-    hand.receive(Accept(proposal_id=ProposalID(2, "B"), value=VALUE))
+    server = ManualReplica()
+    server.receive(Accept(proposal_id=ProposalID(2, "B"), value=VALUE))
 
-    resumed = Hand(state=hand.state)
+    resumed = ManualReplica(state=server.state)
     outbox = resumed.receive(Prepare(proposal_id=ProposalID(3, "C")), sender="C")
 
-    assert hand.state.acceptor.accepted_value == VALUE
+    assert server.state.acceptor.accepted_value == VALUE
     assert sent(outbox) == [
         (
             "C",
@@ -114,11 +123,11 @@ def test_a_server_resumes_where_it_was() -> None:
 
 def test_an_envelope_names_its_sender_and_link() -> None:
     """The envelope names cluster, chain, link, sender and receiver."""
-    hand = Hand(state=stored(instance=4))
+    server = ManualReplica(state=stored_state(instance=4))
 
-    hand.value.send("B", Sync(votes_from=0))
+    server.replica.send("B", Sync(votes_from=0))
 
-    assert hand.value.take_outbox().send == (
+    assert server.replica.take_outbox().send == (
         Envelope(
             cluster="test",
             chain_id="chain-1",
@@ -132,10 +141,10 @@ def test_an_envelope_names_its_sender_and_link() -> None:
 
 def test_a_message_to_oneself_stays_off_the_network() -> None:
     """A server hears itself at once: its own vote is saved with what it tells the others."""
-    hand = Hand()
+    server = ManualReplica()
 
-    hand.value.broadcast(Accept(proposal_id=ProposalID(2, "A"), value=VALUE))
-    outbox = hand.value.take_outbox()
+    server.replica.broadcast(Accept(proposal_id=ProposalID(2, "A"), value=VALUE))
+    outbox = server.replica.take_outbox()
 
     assert outbox.save is not None
     assert outbox.save.state.acceptor.accepted_id == ProposalID(2, "A")
@@ -145,24 +154,24 @@ def test_a_message_to_oneself_stays_off_the_network() -> None:
 
 def test_a_message_to_oneself_about_a_closed_link_is_dropped() -> None:
     """What this server told itself about a link is no news once the link is decided."""
-    hand = Hand()
-    hand.value.send("A", Prepare(proposal_id=ProposalID(2, "A")))
+    server = ManualReplica()
+    server.replica.send("A", Prepare(proposal_id=ProposalID(2, "A")))
 
-    hand.value.install(9, FOUNDING, Snapshot())
-    outbox = hand.value.take_outbox()
+    server.replica.install(9, LEGACY_LINK_0, Snapshot())
+    outbox = server.replica.take_outbox()
 
-    assert hand.state.acceptor == AcceptorState()
+    assert server.state.acceptor == AcceptorState()
     assert sent(outbox) == []
 
 
 def test_taking_the_outbox_empties_it() -> None:
     """Its effects are forgotten: they happen once."""
-    hand = Hand(state=stored(votes_from=0))
-    hand.receive(Prepare(proposal_id=ProposalID(2, "B")))
-    hand.value.halt("stop")
-    hand.value.take_outbox()
+    server = ManualReplica(state=stored_state(votes_from=0))
+    server.receive(Prepare(proposal_id=ProposalID(2, "B")))
+    server.replica.halt("stop")
+    server.replica.take_outbox()
 
-    assert hand.value.take_outbox() == Outbox()
+    assert server.replica.take_outbox() == Outbox()
 
 
 # ------------------------------------------------------------------------------------------- others
@@ -170,14 +179,14 @@ def test_taking_the_outbox_empties_it() -> None:
 
 def test_of_several_changes_of_a_timer_the_last_one_counts() -> None:
     """Within one event a timer ends up set once or cancelled."""
-    hand = Hand()
+    server = ManualReplica()
 
-    hand.value.set_timer(Timer.SYNC, 1.0)
-    hand.value.set_timer(Timer.SYNC, 2.0)
-    hand.value.set_timer(Timer.BACKOFF, 1.0)
-    hand.value.cancel_timer(Timer.BACKOFF)
+    server.replica.set_timer(Timer.SYNC, 1.0)
+    server.replica.set_timer(Timer.SYNC, 2.0)
+    server.replica.set_timer(Timer.BACKOFF, 1.0)
+    server.replica.cancel_timer(Timer.BACKOFF)
 
-    assert hand.value.take_outbox().timers == {
+    assert server.replica.take_outbox().timers == {
         Timer.SYNC: 2.0,
         Timer.BACKOFF: None,
     }
@@ -185,41 +194,41 @@ def test_of_several_changes_of_a_timer_the_last_one_counts() -> None:
 
 def test_only_a_client_that_waits_here_is_answered() -> None:
     """An outcome of another server's client is no answer of this one."""
-    hand = Hand()
+    server = ManualReplica()
 
-    hand.value.answer(request(), Refused(reason="no"))
+    server.replica.answer(request(), Refused(reason="no"))
 
-    assert hand.value.take_outbox().answers == ()
+    assert server.replica.take_outbox().answers == ()
 
 
 def test_a_client_is_answered_once_for_each_time_it_asked() -> None:
     """The second outcome of one request tells nobody anything."""
-    hand = Hand()
-    hand.write("x")
-    answers = hand.decide(link_of(write("x"))).answers
+    server = ManualReplica()
+    server.write("x")
+    answers = server.decide(link_of(write("x"))).answers
     assert [answer.outcome for answer in answers] == [Chosen(link=1, result=True)]
 
-    hand.value.answer(request(), Refused(reason="no"))
+    server.replica.answer(request(), Refused(reason="no"))
 
-    assert hand.value.take_outbox().answers == ()
+    assert server.replica.take_outbox().answers == ()
 
 
 def test_a_halt_carries_its_reason() -> None:
     """The driver stops the server and says why."""
-    hand = Hand()
+    server = ManualReplica()
 
-    hand.value.halt("Move the file away.")
+    server.replica.halt("Move the file away.")
 
-    assert hand.value.take_outbox().halt == "Move the file away."
+    assert server.replica.take_outbox().halt == "Move the file away."
 
 
 def test_every_trace_event_names_its_link() -> None:
     """A viewer knows which link a fact is about."""
-    hand = Hand(state=stored(instance=4))
+    server = ManualReplica(state=stored_state(instance=4))
 
-    hand.value.note(EventKind.WAITING, "waits", waits_for="B")
+    server.replica.note(EventKind.WAITING, "waits", waits_for="B")
 
-    assert hand.value.take_outbox().events == (
+    assert server.replica.take_outbox().events == (
         Event(kind=EventKind.WAITING, template="waits", details={"instance": 4, "waits_for": "B"}),
     )
 
@@ -228,7 +237,7 @@ def test_a_refusal_event_names_the_message_and_its_sender() -> None:
     """A viewer sees which message of whom was refused, and why."""
     message = Prepare(proposal_id=ProposalID(1, "C"))
 
-    outbox = Hand().receive(message, sender="C")
+    outbox = ManualReplica().receive(message, sender="C")
 
     (refusal,) = events(outbox, EventKind.REFUSED)
     assert refusal.text == "refused Prepare 1.C: number 1 belongs to the master, nobody"
@@ -241,11 +250,11 @@ def test_a_refusal_event_names_the_message_and_its_sender() -> None:
     }
 
 
-def test_an_unwatched_server_records_no_events() -> None:
+def test_an_untraced_server_records_no_events() -> None:
     """Notes are for the trace and the metrics; nothing else depends on them."""
     machine = FirstRegister()
-    watched, unwatched = Hand(machine=machine), Hand(machine=machine)
-    unwatched.value.is_watched = False
+    traced, untraced = ManualReplica(machine=machine), ManualReplica(machine=machine)
+    untraced.replica.is_watched = False
     number, link = ProposalID(2, "B"), link_of(write("x"))
 
     for message in (
@@ -254,7 +263,7 @@ def test_an_unwatched_server_records_no_events() -> None:
         Accept(proposal_id=number, value=link),
         Accepted(acceptor="B", proposal_id=number, value=link),
     ):
-        one, other = watched.receive(message), unwatched.receive(message)
+        traced_outbox, untraced_outbox = traced.receive(message), untraced.receive(message)
 
-        assert one.events != ()
-        assert other == replace(one, events=())
+        assert traced_outbox.events != ()
+        assert untraced_outbox == replace(traced_outbox, events=())

@@ -2,14 +2,14 @@
 
 import pytest
 from tests.chain.support import (
-    FOUNDING,
-    Hand,
+    LEGACY_LINK_0,
+    ManualReplica,
     events,
     link_of,
     refusals,
     request,
     sent,
-    stored,
+    stored_state,
     write,
 )
 
@@ -18,7 +18,7 @@ from multipaxos.chain.effects import Outbox
 from multipaxos.chain.events import EventKind, Reason
 from multipaxos.chain.links import DecidedLink, Nothing, Snapshot
 from multipaxos.chain.messages import (
-    SHARED,
+    SHARED_MESSAGES,
     Answered,
     CatchUp,
     ChainMessage,
@@ -29,24 +29,24 @@ from multipaxos.chain.messages import (
     Sync,
     WhereAreYou,
 )
-from multipaxos.runtime.node.majority import link_at
+from multipaxos.runtime.node.quorum_loss import member_link_number
 from multipaxos.speed.parts import FetchPart, SnapshotPart
 
 B2 = ProposalID(2, "B")
 PREPARE = Prepare(proposal_id=B2)
-I_AM_AT = IAmAt(
+POSITION_REPORT = IAmAt(
     asked_in="birth-of-A",
     birth="birth-of-B",
     newborn=False,
     may_have_voted_on=4,
     founders=(),
-    founding=FOUNDING,
+    founding=LEGACY_LINK_0,
 )
-ADDRESSED_TO_A_MEMORY: list[ChainMessage] = [
+MESSAGES_THAT_NEED_STATE: list[ChainMessage] = [
     Sync(votes_from=0),
-    CatchUp(founding=FOUNDING, snapshot=Snapshot()),
+    CatchUp(founding=LEGACY_LINK_0, snapshot=Snapshot()),
     Decided(links=(DecidedLink(number=1, link=Nothing()),)),
-    SnapshotPart(founding=FOUNDING, at=9, number=0, is_last=False, snapshot=Snapshot()),
+    SnapshotPart(founding=LEGACY_LINK_0, at=9, number=0, is_last=False, snapshot=Snapshot()),
     FetchPart(at=9, number=1),
     Forward(updates=(write("x"),)),
     Answered(request_id=request(), link=1, result=None),
@@ -54,11 +54,11 @@ ADDRESSED_TO_A_MEMORY: list[ChainMessage] = [
 ]
 
 
-def test_messages_of_another_chain_are_refused_and_their_sender_is_told() -> None:
+def test_messages_of_another_chain_are_refused_and_their_sender_is_notified() -> None:
     """Two chains must never be mixed; who keeps the other one should know."""
-    hand = Hand()
+    server = ManualReplica()
 
-    outbox = hand.receive(PREPARE, chain_id="chain-2")
+    outbox = server.receive(PREPARE, chain_id="chain-2")
 
     assert sent(outbox) == [("B", OtherChain())]
     assert outbox.send[0].chain_id == "chain-1"
@@ -66,20 +66,20 @@ def test_messages_of_another_chain_are_refused_and_their_sender_is_told() -> Non
     assert outbox.save is None
 
 
-def test_other_chain_is_not_answered_with_other_chain() -> None:
+def test_a_chain_mismatch_report_is_not_answered_with_another() -> None:
     """Two servers of two chains would tell each other for ever. It asks, to hear of a successor."""
-    outbox = Hand().receive(OtherChain(), chain_id="chain-2")
+    outbox = ManualReplica().receive(OtherChain(), chain_id="chain-2")
 
     assert [type(message) for _, message in sent(outbox)] == [WhereAreYou]
-    assert Hand().receive(OtherChain()) == Outbox()
+    assert ManualReplica().receive(OtherChain()) == Outbox()
 
 
-@pytest.mark.parametrize("own", [None, FOUNDING])
+@pytest.mark.parametrize("own", [None, LEGACY_LINK_0])
 def test_an_empty_chain_id_matches_any_chain(own: object) -> None:
     """Before link 0 is known, nobody can say that the chains differ."""
-    hand = Hand(state=stored(founding=FOUNDING if own else None, instance=0))
+    server = ManualReplica(state=stored_state(founding=LEGACY_LINK_0 if own else None, instance=0))
 
-    outbox = hand.receive(PREPARE, chain_id="" if own else "chain-1")
+    outbox = server.receive(PREPARE, chain_id="" if own else "chain-1")
 
     assert [type(message) for _, message in sent(outbox)] == [Promise]
 
@@ -90,51 +90,52 @@ def test_an_empty_chain_id_matches_any_chain(own: object) -> None:
         PREPARE,
         Accept(proposal_id=B2, value="x"),
         Accepted(acceptor="B", proposal_id=B2, value="x"),
-        *(m for m in ADDRESSED_TO_A_MEMORY if not isinstance(m, CatchUp | SnapshotPart)),
+        *(m for m in MESSAGES_THAT_NEED_STATE if not isinstance(m, CatchUp | SnapshotPart)),
     ],
     ids=type,
 )
-def test_a_server_without_memory_takes_no_part_in_a_chain(
+def test_a_server_without_state_takes_no_part_in_a_chain(
     message: Prepare | Accept | ChainMessage,
 ) -> None:
     """It does not know what it may have promised: silence, but for the trace."""
-    hand = Hand(memoryless=True)
+    server = ManualReplica(empty_disk=True)
 
-    outbox = hand.receive(message, instance=4)
+    outbox = server.receive(message, instance=4)
 
     assert sent(outbox) == []
     assert refusals(outbox) == ["this server has no memory yet"]
 
 
-def test_a_server_without_memory_votes_on_link_0() -> None:
+def test_a_server_without_state_votes_on_link_0() -> None:
     """That takes all servers; from its vote on it has a memory."""
-    hand = Hand(memoryless=True)
+    server = ManualReplica(empty_disk=True)
 
-    outbox = hand.receive(PREPARE, chain_id="")
+    outbox = server.receive(PREPARE, chain_id="")
 
     assert [type(message) for _, message in sent(outbox)] == [Promise]
     assert outbox.save is not None
     assert outbox.save.state.acceptor.promised_id == B2
 
 
-@pytest.mark.parametrize("message", [WhereAreYou(birth="b"), I_AM_AT], ids=type)
+@pytest.mark.parametrize("message", [WhereAreYou(birth="b"), POSITION_REPORT], ids=type)
 @pytest.mark.parametrize("memoryless", [True, False])
-def test_where_are_you_and_its_reply_pass_every_check(
+def test_a_position_request_and_its_reply_pass_every_check(
     message: ChainMessage, memoryless: bool
 ) -> None:
     """They come before the asker knows of any chain. The passive server has nothing to say."""
-    hand = Hand(memoryless=memoryless)
-    hand.start()
+    server = ManualReplica(empty_disk=memoryless)
+    server.start()
 
-    assert hand.receive(message, chain_id="chain-2") == Outbox()
+    assert server.receive(message, chain_id="chain-2") == Outbox()
 
 
 @pytest.mark.parametrize(
-    "message", [m for m in ADDRESSED_TO_A_MEMORY if type(m) in SHARED and type(m) is not Forward]
+    "message",
+    [m for m in MESSAGES_THAT_NEED_STATE if type(m) in SHARED_MESSAGES and type(m) is not Forward],
 )
-def test_the_passive_server_ignores_messages_for_strategies(message: ChainMessage) -> None:
+def test_the_base_class_ignores_messages_for_strategies(message: ChainMessage) -> None:
     """Each is a hook: here it does nothing."""
-    assert Hand().receive(message) == Outbox()
+    assert ManualReplica().receive(message) == Outbox()
 
 
 @pytest.mark.parametrize("instance", [0, 2])
@@ -151,9 +152,9 @@ def test_replies_about_other_links_change_nothing(
     message: Promise | Accepted | Nack, instance: int
 ) -> None:
     """A server counts replies of the link in progress only; the others are late, or too early."""
-    hand = Hand()
+    server = ManualReplica()
 
-    assert hand.receive(message, instance=instance) == Outbox()
+    assert server.receive(message, instance=instance) == Outbox()
 
 
 @pytest.mark.parametrize(
@@ -165,9 +166,9 @@ def test_requests_about_other_links_get_no_vote(
     message: Prepare | Accept, instance: int, reason: Reason, words: str
 ) -> None:
     """A server votes on the link in progress only, and the trace says which link was asked for."""
-    hand = Hand()
+    server = ManualReplica()
 
-    outbox = hand.receive(message, instance=instance)
+    outbox = server.receive(message, instance=instance)
 
     (refusal,) = events(outbox, EventKind.REFUSED)
     assert outbox == Outbox(events=(refusal,))
@@ -178,22 +179,22 @@ def test_requests_about_other_links_get_no_vote(
 
 def test_a_late_acceptance_does_not_count_for_another_link() -> None:
     """Acceptances of two links never add up to a quorum."""
-    hand = Hand()
+    server = ManualReplica()
     link = link_of(write("x"))
-    hand.receive(Accepted(acceptor="B", proposal_id=B2, value=link), instance=0)
+    server.receive(Accepted(acceptor="B", proposal_id=B2, value=link), instance=0)
 
-    hand.receive(Accepted(acceptor="C", proposal_id=B2, value=link), sender="C", instance=1)
+    server.receive(Accepted(acceptor="C", proposal_id=B2, value=link), sender="C", instance=1)
 
-    assert hand.state.instance == 1
+    assert server.state.instance == 1
 
 
 def test_the_joining_hooks_do_nothing_by_default() -> None:
     """Neither their votes nor where they are; strategies do."""
-    value = Hand().value
+    replica = ManualReplica().replica
 
-    value.go_on_alone()
+    replica.go_on_alone()
 
-    assert value.newest_vote_of("B") is None
-    assert link_at(value, "B") is None
-    assert value.waits_for() == ()
-    assert value.take_outbox() == Outbox()
+    assert replica.newest_vote_of("B") is None
+    assert member_link_number(replica, "B") is None
+    assert replica.waits_for() == ()
+    assert replica.take_outbox() == Outbox()

@@ -7,116 +7,116 @@ from immutables import Map
 
 from multipaxos.machines import find_machine
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.keyspace.entries import TIED
+from multipaxos.machines.keyspace.entries import ATTACHED
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Failure, Result, apply_safely
-from multipaxos.machines.versions.earlier import with_durations
+from multipaxos.machines.versions.definitions import with_durations
 
 SECOND = 1_000_000
 NOW = 100 * SECOND
-RELEASE = "c3f8721cbb97f72bc19e972846bd7aaf91901658"
-EXTEND = "f335028e570b0f7f958d558097d9857b8dd9b09b"
-REACQUIRE = "86adac77e1e4eac7090cbbe12386ad98a2b4124c"
+RELEASE_SHA = "c3f8721cbb97f72bc19e972846bd7aaf91901658"
+EXTEND_SHA = "f335028e570b0f7f958d558097d9857b8dd9b09b"
+REACQUIRE_SHA = "86adac77e1e4eac7090cbbe12386ad98a2b4124c"
 
 
-def until(text: str, seconds: float) -> tuple[str, int]:
-    """Return what is kept of a *text* that ends so many *seconds* from now."""
-    return text, NOW + int(seconds * SECOND)
+def with_ttl(value: str, seconds: float) -> tuple[str, int]:
+    """Return what is kept of a *value* that ends so many *seconds* from now."""
+    return value, NOW + int(seconds * SECOND)
 
 
-STAYS = {"k": "v"}
-ENDS = {"k": until("v", 10)}
-OVER = {"k": until("v", 0)}
-ANCHOR = {"a": until("x", 5)}
-TIE = {"k": ("v", TIED, "a")}
+NO_TTL = {"k": "v"}
+EXPIRING = {"k": with_ttl("v", 10)}
+EXPIRED = {"k": with_ttl("v", 0)}
+LEASE_KEY = {"a": with_ttl("x", 5)}
+ATTACHED_KEY = {"k": ("v", ATTACHED, "a")}
 
 
 @pytest.mark.parametrize(
     "before, command, after, result",
     [
-        (ENDS | ANCHOR, "TIE k a v", TIE | ANCHOR, 1),
-        (ENDS | ANCHOR, "TIE k a w", ENDS | ANCHOR, 0),
-        (OVER | ANCHOR, "TIE k a v", OVER | ANCHOR, 0),
-        (ENDS, "TIE k a v", ENDS, 0),
-        (ENDS, "TIE k k v", ENDS, 0),
-        (TIE | ANCHOR, "TIE a k x", TIE | ANCHOR, 0),
-        (TIE | ANCHOR, "PEXPIRE k 1000 GT", TIE | ANCHOR, 0),
-        (TIE | ANCHOR, "PEXPIRE k 10000", ENDS | ANCHOR, 1),
-        (TIE | ANCHOR, "TTL k", TIE | ANCHOR, -1),
-        (TIE | ANCHOR, "EXPIRED k", TIE | ANCHOR, 0),
-        (TIE, "EXPIRED k", {}, 1),
-        ({}, "SET k v EX 10", ENDS, True),
-        ({}, "SET k v PX 10000", ENDS, True),
-        (ENDS, "SET k w", {"k": "w"}, True),
-        (ENDS, "SET k w KEEPTTL", {"k": until("w", 10)}, True),
-        (STAYS, "SET k w KEEPTTL", {"k": "w"}, True),
-        (OVER, "SET k w KEEPTTL", {"k": "w"}, True),
-        (ENDS, "SET k w NX EX 5", ENDS, False),
-        (OVER, "SET k w NX EX 5", {"k": until("w", 5)}, True),
-        (OVER, "SET k w XX", OVER, False),
-        (ENDS, "SET k w XX GET EX 5", {"k": until("w", 5)}, "v"),
-        ({}, "SETEX k 10 v", ENDS, True),
-        ({}, "PSETEX k 10000 v", ENDS, True),
-        (ENDS, "GET k", ENDS, "v"),
-        (OVER, "GET k", OVER, None),
-        (ENDS, "GETEX k", ENDS, "v"),
-        (ENDS, "GETEX k PERSIST", STAYS, "v"),
-        (STAYS, "GETEX k EX 10", ENDS, "v"),
-        (OVER, "GETEX k EX 10", OVER, None),
-        (STAYS, "EXPIRE k 10", ENDS, 1),
+        (EXPIRING | LEASE_KEY, "TIE k a v", ATTACHED_KEY | LEASE_KEY, 1),
+        (EXPIRING | LEASE_KEY, "TIE k a w", EXPIRING | LEASE_KEY, 0),
+        (EXPIRED | LEASE_KEY, "TIE k a v", EXPIRED | LEASE_KEY, 0),
+        (EXPIRING, "TIE k a v", EXPIRING, 0),
+        (EXPIRING, "TIE k k v", EXPIRING, 0),
+        (ATTACHED_KEY | LEASE_KEY, "TIE a k x", ATTACHED_KEY | LEASE_KEY, 0),
+        (ATTACHED_KEY | LEASE_KEY, "PEXPIRE k 1000 GT", ATTACHED_KEY | LEASE_KEY, 0),
+        (ATTACHED_KEY | LEASE_KEY, "PEXPIRE k 10000", EXPIRING | LEASE_KEY, 1),
+        (ATTACHED_KEY | LEASE_KEY, "TTL k", ATTACHED_KEY | LEASE_KEY, -1),
+        (ATTACHED_KEY | LEASE_KEY, "EXPIRED k", ATTACHED_KEY | LEASE_KEY, 0),
+        (ATTACHED_KEY, "EXPIRED k", {}, 1),
+        ({}, "SET k v EX 10", EXPIRING, True),
+        ({}, "SET k v PX 10000", EXPIRING, True),
+        (EXPIRING, "SET k w", {"k": "w"}, True),
+        (EXPIRING, "SET k w KEEPTTL", {"k": with_ttl("w", 10)}, True),
+        (NO_TTL, "SET k w KEEPTTL", {"k": "w"}, True),
+        (EXPIRED, "SET k w KEEPTTL", {"k": "w"}, True),
+        (EXPIRING, "SET k w NX EX 5", EXPIRING, False),
+        (EXPIRED, "SET k w NX EX 5", {"k": with_ttl("w", 5)}, True),
+        (EXPIRED, "SET k w XX", EXPIRED, False),
+        (EXPIRING, "SET k w XX GET EX 5", {"k": with_ttl("w", 5)}, "v"),
+        ({}, "SETEX k 10 v", EXPIRING, True),
+        ({}, "PSETEX k 10000 v", EXPIRING, True),
+        (EXPIRING, "GET k", EXPIRING, "v"),
+        (EXPIRED, "GET k", EXPIRED, None),
+        (EXPIRING, "GETEX k", EXPIRING, "v"),
+        (EXPIRING, "GETEX k PERSIST", NO_TTL, "v"),
+        (NO_TTL, "GETEX k EX 10", EXPIRING, "v"),
+        (EXPIRED, "GETEX k EX 10", EXPIRED, None),
+        (NO_TTL, "EXPIRE k 10", EXPIRING, 1),
         ({}, "EXPIRE k 10", {}, 0),
-        (OVER, "EXPIRE k 10", OVER, 0),
-        (STAYS, "EXPIRE k 0", {}, 1),
-        (STAYS, "PEXPIRE k -1", {}, 1),
-        (ENDS, "EXPIRE k 5 NX", ENDS, 0),
-        (STAYS, "EXPIRE k 10 NX", ENDS, 1),
-        (STAYS, "EXPIRE k 10 XX", STAYS, 0),
-        (ENDS, "EXPIRE k 5 GT", ENDS, 0),
-        (ENDS, "EXPIRE k 20 XX GT", {"k": until("v", 20)}, 1),
-        (STAYS, "EXPIRE k 20 GT", STAYS, 0),
-        (ENDS, "EXPIRE k 20 LT", ENDS, 0),
-        (STAYS, "EXPIRE k 10 LT", ENDS, 1),
-        (ENDS, "PERSIST k", STAYS, 1),
-        (STAYS, "PERSIST k", STAYS, 0),
-        (ENDS, "TTL k", ENDS, 10),
-        (ENDS, "PTTL k", ENDS, 10_000),
-        (STAYS, "TTL k", STAYS, -1),
-        (OVER, "PTTL k", OVER, -2),
-        (ENDS, "EXPIRETIME k 5000", ENDS, 15),
-        (ENDS, "PEXPIRETIME k 5000", ENDS, 15_000),
-        (OVER, "EXPIRED k k x", {}, 1),
-        (ENDS, "EXPIRED k", ENDS, 0),
+        (EXPIRED, "EXPIRE k 10", EXPIRED, 0),
+        (NO_TTL, "EXPIRE k 0", {}, 1),
+        (NO_TTL, "PEXPIRE k -1", {}, 1),
+        (EXPIRING, "EXPIRE k 5 NX", EXPIRING, 0),
+        (NO_TTL, "EXPIRE k 10 NX", EXPIRING, 1),
+        (NO_TTL, "EXPIRE k 10 XX", NO_TTL, 0),
+        (EXPIRING, "EXPIRE k 5 GT", EXPIRING, 0),
+        (EXPIRING, "EXPIRE k 20 XX GT", {"k": with_ttl("v", 20)}, 1),
+        (NO_TTL, "EXPIRE k 20 GT", NO_TTL, 0),
+        (EXPIRING, "EXPIRE k 20 LT", EXPIRING, 0),
+        (NO_TTL, "EXPIRE k 10 LT", EXPIRING, 1),
+        (EXPIRING, "PERSIST k", NO_TTL, 1),
+        (NO_TTL, "PERSIST k", NO_TTL, 0),
+        (EXPIRING, "TTL k", EXPIRING, 10),
+        (EXPIRING, "PTTL k", EXPIRING, 10_000),
+        (NO_TTL, "TTL k", NO_TTL, -1),
+        (EXPIRED, "PTTL k", EXPIRED, -2),
+        (EXPIRING, "EXPIRETIME k 5000", EXPIRING, 15),
+        (EXPIRING, "PEXPIRETIME k 5000", EXPIRING, 15_000),
+        (EXPIRED, "EXPIRED k k x", {}, 1),
+        (EXPIRING, "EXPIRED k", EXPIRING, 0),
         # What knows nothing of ends:
-        ({"k": until("1", 10)}, "INCR k", {"k": until("2", 10)}, 2),
-        ({"k": until("1", 0)}, "INCR k", {"k": "1"}, 1),
-        ({"k": until("x", 10)}, "INCR k", {"k": until("x", 10)}, "ERR"),
-        (ENDS, "APPEND k w", {"k": until("vw", 10)}, 2),
-        (ENDS, "CAS k v w", {"k": "w"}, True),
-        (ENDS, "CAS k x w", ENDS, False),
-        (ENDS, "SETNX k w", ENDS, 0),
-        (OVER, "SETNX k w", {"k": "w"}, 1),
-        (ENDS, "GETSET k w", {"k": "w"}, "v"),
-        (ENDS, "GETSET k v", STAYS, "v"),
-        (ENDS, "GETDEL k", {}, "v"),
-        (OVER, "GETDEL k", {}, None),
-        (ENDS, "DEL k", {}, 1),
-        (OVER, "DEL k", {}, 0),
-        (ENDS, "RENAME k n", {"n": until("v", 10)}, True),
-        ({"k": "v", "n": until("x", 10)}, "RENAME k n", {"n": "v"}, True),
-        (OVER, "EXISTS k", OVER, 0),
-        (ENDS, "MGET k k", ENDS, ("v", "v")),
-        ({**OVER, "n": "1"}, "KEYS *", {**OVER, "n": "1"}, ("n",)),
-        ({**OVER, "n": "1"}, "SCAN 0", {**OVER, "n": "1"}, ("0", ("n",))),
-        (OVER, "RANDOMKEY", OVER, None),
+        ({"k": with_ttl("1", 10)}, "INCR k", {"k": with_ttl("2", 10)}, 2),
+        ({"k": with_ttl("1", 0)}, "INCR k", {"k": "1"}, 1),
+        ({"k": with_ttl("x", 10)}, "INCR k", {"k": with_ttl("x", 10)}, "ERR"),
+        (EXPIRING, "APPEND k w", {"k": with_ttl("vw", 10)}, 2),
+        (EXPIRING, "CAS k v w", {"k": "w"}, True),
+        (EXPIRING, "CAS k x w", EXPIRING, False),
+        (EXPIRING, "SETNX k w", EXPIRING, 0),
+        (EXPIRED, "SETNX k w", {"k": "w"}, 1),
+        (EXPIRING, "GETSET k w", {"k": "w"}, "v"),
+        (EXPIRING, "GETSET k v", NO_TTL, "v"),
+        (EXPIRING, "GETDEL k", {}, "v"),
+        (EXPIRED, "GETDEL k", {}, None),
+        (EXPIRING, "DEL k", {}, 1),
+        (EXPIRED, "DEL k", {}, 0),
+        (EXPIRING, "RENAME k n", {"n": with_ttl("v", 10)}, True),
+        ({"k": "v", "n": with_ttl("x", 10)}, "RENAME k n", {"n": "v"}, True),
+        (EXPIRED, "EXISTS k", EXPIRED, 0),
+        (EXPIRING, "MGET k k", EXPIRING, ("v", "v")),
+        ({**EXPIRED, "n": "1"}, "KEYS *", {**EXPIRED, "n": "1"}, ("n",)),
+        ({**EXPIRED, "n": "1"}, "SCAN 0", {**EXPIRED, "n": "1"}, ("0", ("n",))),
+        (EXPIRED, "RANDOMKEY", EXPIRED, None),
         # redis-py's lock:
-        (ENDS, f"EVALSHA {RELEASE} 1 k v", {}, 1),
-        (ENDS, f"EVALSHA {RELEASE} 1 k w", ENDS, 0),
-        (OVER, f"EVALSHA {RELEASE} 1 k v", OVER, 0),
-        (ENDS, f"EVALSHA {EXTEND} 1 k v 5000 0", {"k": until("v", 15)}, 1),
-        (ENDS, f"EVALSHA {EXTEND} 1 k v 5000 1", {"k": until("v", 5)}, 1),
-        (STAYS, f"EVALSHA {EXTEND} 1 k v 5000 1", STAYS, 0),
-        (ENDS, f"EVALSHA {REACQUIRE} 1 k v 20000", {"k": until("v", 20)}, 1),
-        (ENDS, f"EVALSHA {REACQUIRE} 1 k v 0", ENDS, 1),
+        (EXPIRING, f"EVALSHA {RELEASE_SHA} 1 k v", {}, 1),
+        (EXPIRING, f"EVALSHA {RELEASE_SHA} 1 k w", EXPIRING, 0),
+        (EXPIRED, f"EVALSHA {RELEASE_SHA} 1 k v", EXPIRED, 0),
+        (EXPIRING, f"EVALSHA {EXTEND_SHA} 1 k v 5000 0", {"k": with_ttl("v", 15)}, 1),
+        (EXPIRING, f"EVALSHA {EXTEND_SHA} 1 k v 5000 1", {"k": with_ttl("v", 5)}, 1),
+        (NO_TTL, f"EVALSHA {EXTEND_SHA} 1 k v 5000 1", NO_TTL, 0),
+        (EXPIRING, f"EVALSHA {REACQUIRE_SHA} 1 k v 20000", {"k": with_ttl("v", 20)}, 1),
+        (EXPIRING, f"EVALSHA {REACQUIRE_SHA} 1 k v 0", EXPIRING, 1),
     ],
 )
 def test_a_command_does_what_redis_does(
@@ -125,10 +125,10 @@ def test_a_command_does_what_redis_does(
     """What is over is not there, whether a link has removed it or not."""
     machine = Dictionary().at(NOW)
 
-    now, told = apply_safely(machine, Map(before), tuple(command.split()))
+    actual_state, actual_result = apply_safely(machine, Map(before), tuple(command.split()))
 
-    assert now == Map(after)
-    assert told == result or (result == "ERR" and isinstance(told, Failure))
+    assert actual_state == Map(after)
+    assert actual_result == result or (result == "ERR" and isinstance(actual_result, Failure))
 
 
 @pytest.mark.parametrize(
@@ -154,9 +154,9 @@ def test_a_command_does_what_redis_does(
             "ERR the time of day is missing, which only a server that is asked can add",
         ),
         ("EVALSHA 0123 1 k v", "NOSCRIPT No matching script. Please use EVAL."),
-        (f"EVALSHA {RELEASE} 2 k v", "ERR syntax error"),
-        (f"EVALSHA {EXTEND} 1 k v x 0", "ERR syntax error"),
-        (f"EVALSHA {EXTEND} 1 k v 9223372036854775807 0", "ERR syntax error"),
+        (f"EVALSHA {RELEASE_SHA} 2 k v", "ERR syntax error"),
+        (f"EVALSHA {EXTEND_SHA} 1 k v x 0", "ERR syntax error"),
+        (f"EVALSHA {EXTEND_SHA} 1 k v 9223372036854775807 0", "ERR syntax error"),
     ],
 )
 def test_invalid_arguments_get_the_errors_of_redis(command: str, fault: str) -> None:
@@ -186,8 +186,8 @@ def run(*commands: str, before: dict[str, Any] | None = None) -> list[Result]:
     """Return the results of *commands*, each dated by a clock that is 7 ms ahead of the last."""
     machine, state, results = Dictionary().at(NOW), Map(before or {}), []
     for number, command in enumerate(commands):
-        dated = machine.dated(tuple(command.split()), 5000 + 7 * number)
-        state, result = apply_safely(machine, state, dated)
+        timestamped = machine.dated(tuple(command.split()), 5000 + 7 * number)
+        state, result = apply_safely(machine, state, timestamped)
         results.append(result)
     return results
 
@@ -223,7 +223,7 @@ def test_a_new_duration_replaces_an_absolute_time() -> None:
 )
 def test_an_expiry_in_the_past_leaves_no_key(command: str, result: Result) -> None:
     """Not even for the next command of the same link."""
-    assert run(command, "GET k", "DBSIZE", before=STAYS) == [result, None, 0]
+    assert run(command, "GET k", "DBSIZE", before=NO_TTL) == [result, None, 0]
 
 
 @pytest.mark.parametrize("command", ["SET k v EXAT 0", "SET k v PXAT -1", "GETEX k EXAT 0"])
@@ -240,23 +240,23 @@ def test_an_absolute_time_must_be_positive(command: str) -> None:
 )
 def test_version_2_refuses_what_version_3_added(kind: str, command: str) -> None:
     """Servers of the second release refuse it too, so a mixed cluster agrees."""
-    machine, words = find_machine(kind), tuple(command.split())
+    machine, arguments = find_machine(kind), tuple(command.split())
 
-    assert machine.refusal(words) is None
-    assert machine.of_version(2).refusal(words) is not None
+    assert machine.refusal(arguments) is None
+    assert machine.of_version(2).refusal(arguments) is not None
 
 
 def test_watchers_get_values_without_their_expiry_times() -> None:
     """And that a key is gone once a link removes it."""
     machine = Dictionary().at(NOW)
-    for before, command, told in (
+    for before, command, changes in (
         ({}, "SET k v EX 10", (("k", "v"),)),
-        (ENDS, "EXPIRE k 20", ()),
-        (OVER, "EXPIRED k", (("k", None),)),
+        (EXPIRING, "EXPIRE k 20", ()),
+        (EXPIRED, "EXPIRED k", (("k", None),)),
     ):
-        words = tuple(command.split())
-        after, _ = machine.apply(Map(before), words)
-        assert machine.changes(Map(before), after, words) == told
+        arguments = tuple(command.split())
+        after, _ = machine.apply(Map(before), arguments)
+        assert machine.changes(Map(before), after, arguments) == changes
 
 
 def test_the_value_without_a_key_can_expire() -> None:
@@ -296,30 +296,30 @@ def test_memory_is_counted_in_bytes() -> None:
     assert machine.refusal(("MEMORY", "DOCTOR", "k")) == "ERR unknown subcommand 'DOCTOR'."
 
 
-def test_flushdb_revokes_the_keys_that_recipes_hold_and_deletes_all_others() -> None:
+def test_flushdb_revokes_held_locks_and_deletes_all_other_keys() -> None:
     """A revoked key ends when it would have; the second release deletes it, too."""
-    held, lost = '{"holder": "ann", "hold": "5f"}', '{"holder": "ann", "lost": "5f"}'
+    held_lock, revoked_lock = '{"holder": "ann", "hold": "5f"}', '{"holder": "ann", "lost": "5f"}'
     state = Map(
         {
-            **ANCHOR,
-            "lock": until(held, 10),
-            "tied": (held, TIED, "a"),
+            **LEASE_KEY,
+            "lock": with_ttl(held_lock, 10),
+            "tied": (held_lock, ATTACHED, "a"),
             "shared": "its record",
-            "shared#readers/1": until(held, 10),
-            "expired": until(held, 0),
-            "orphan": (held, TIED, "gone"),
-            "endless": held,
-            "cached": until('{"holder": "ann", "hold": "5f", "more": 1}', 10),
+            "shared#readers/1": with_ttl(held_lock, 10),
+            "expired": with_ttl(held_lock, 0),
+            "orphan": (held_lock, ATTACHED, "gone"),
+            "endless": held_lock,
+            "cached": with_ttl('{"holder": "ann", "hold": "5f", "more": 1}', 10),
         }
     )
 
     after, _ = apply_safely(Dictionary().at(NOW), state, ("FLUSHDB",))
 
     assert dict(after) == {
-        "lock": until(lost, 10),
-        "tied": until(lost, 5),
+        "lock": with_ttl(revoked_lock, 10),
+        "tied": with_ttl(revoked_lock, 5),
         "shared": "its record",
-        "shared#readers/1": until(lost, 10),
+        "shared#readers/1": with_ttl(revoked_lock, 10),
     }
     assert not apply_safely(Dictionary().of_version(2).at(NOW), state, ("FLUSHDB",))[0]
 

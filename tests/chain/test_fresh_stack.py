@@ -27,7 +27,7 @@ def descend(depth: int, then: Callable[[], Any] = int) -> Any:
     return descend(depth - 1, then) if depth else then()
 
 
-class Deep(StateMachine):
+class RecursiveMachine(StateMachine):
     """Recurses as deeply as it is told, in each of its methods."""
 
     kind = "deep"
@@ -62,18 +62,18 @@ class Deep(StateMachine):
 
 def test_deeply_nested_json_fails_only_its_command() -> None:
     """The server logs why."""
-    told: list[str] = []
-    machine = GuardedMachine(Deep(), told.append)
+    logged: list[str] = []
+    machine = GuardedMachine(RecursiveMachine(), logged.append)
 
     assert machine.apply(0, ("PARSE", "[" * 10**6 + "]" * 10**6)) == (0, OVERFLOW)
     assert machine.apply(0, ("PARSE", "[]")) == (1, True)
-    assert "RecursionError" in told[0]
+    assert "RecursionError" in logged[0]
 
 
 @pytest.mark.parametrize("name", ["DESCEND", "WRAP"])
 def test_the_outcome_does_not_depend_on_the_depth_of_the_caller(name: str) -> None:
     """That holds on both sides of the limit, and if the machine raises another error instead."""
-    machine, limit = GuardedMachine(Deep()), sys.getrecursionlimit()
+    machine, limit = GuardedMachine(RecursiveMachine()), sys.getrecursionlimit()
     commands = [(name, str(depth)) for depth in (limit // 2, *range(limit - 12, limit))]
 
     def outcomes() -> list[bool]:
@@ -83,16 +83,16 @@ def test_the_outcome_does_not_depend_on_the_depth_of_the_caller(name: str) -> No
     assert {*outcomes()[1:]} == {True, False}
 
 
-def test_the_other_methods_get_the_same_room() -> None:
+def test_the_other_methods_get_the_same_stack_depth() -> None:
     """If even that is too little, they fail like with any other error."""
-    machine, limit = GuardedMachine(Deep()), sys.getrecursionlimit()
+    machine, limit = GuardedMachine(RecursiveMachine()), sys.getrecursionlimit()
 
     assert descend(limit - 300, lambda: machine.summary(limit - 50)) == "fine"
     assert descend(limit - 300, lambda: machine.upgraded(limit - 50)) == 0
     assert machine.summary(limit) == "deep"
 
 
-def test_a_server_that_cannot_try_again_stops(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_server_that_cannot_retry_on_a_fresh_stack_stops(monkeypatch: pytest.MonkeyPatch) -> None:
     """Other servers may get a result, so this one must not decide that the command fails."""
 
     def refuse(_: object) -> None:
@@ -101,4 +101,4 @@ def test_a_server_that_cannot_try_again_stops(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(threading.Thread, "start", refuse)
 
     with pytest.raises(MemoryError):
-        GuardedMachine(Deep()).apply(0, ("DESCEND", "100000"))
+        GuardedMachine(RecursiveMachine()).apply(0, ("DESCEND", "100000"))

@@ -6,10 +6,10 @@ from typing import ClassVar
 import pytest
 from immutables import Map
 from tests.chain.support import (
-    CHARTER,
-    FOUNDING,
+    CLUSTER_CONFIG,
+    LEGACY_LINK_0,
     MASTER_B,
-    applied_by,
+    applied_commands,
     link_of,
     read,
     request,
@@ -17,7 +17,7 @@ from tests.chain.support import (
 )
 from typing_extensions import override
 
-from multipaxos.chain.ledger import apply_link, outcome_so_far
+from multipaxos.chain.ledger import apply_link, recorded_outcome
 from multipaxos.chain.links import (
     FORGOTTEN,
     Chosen,
@@ -36,19 +36,19 @@ from multipaxos.chain.links import (
 from multipaxos.machines import find_machine
 from multipaxos.machines.charter import Charter, Rules
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution.pipelined import Pipelined
-from multipaxos.machines.keyspace.databases import Flushed
-from multipaxos.machines.keyspace.quota import ROUTINE_CHARACTERS
+from multipaxos.machines.execution.pipelined import PipelinedMachine
+from multipaxos.machines.keyspace.databases import FlushChanges
+from multipaxos.machines.keyspace.quota import SHORT_VALUE_CHARACTERS_MAX
 from multipaxos.machines.pipelines import pack
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, CommandForm, Failure, Result, changes_of
-from multipaxos.machines.texts.sizes import TOO_LARGE
+from multipaxos.machines.texts.sizes import RESULT_TOO_LARGE
 from multipaxos.runtime.storage.history import replay
 
 Outcomes = tuple[tuple[RequestID, Outcome], ...]
 
 
-def applied(
+def apply_to_register(
     snapshot: Snapshot, number: int, link: Link, *, sessions_max: int = 256
 ) -> tuple[Snapshot, Outcomes]:
     """Apply *link* to a register."""
@@ -56,11 +56,11 @@ def applied(
     return effect.snapshot, effect.outcomes
 
 
-def after(*links: Link, sessions_max: int = 256) -> Snapshot:
+def snapshot_after(*links: Link, sessions_max: int = 256) -> Snapshot:
     """Return what *links*, from link 1 on, amount to."""
     snapshot = Snapshot()
     for number, link in enumerate(links, start=1):
-        snapshot, _ = applied(snapshot, number, link, sessions_max=sessions_max)
+        snapshot, _ = apply_to_register(snapshot, number, link, sessions_max=sessions_max)
     return snapshot
 
 
@@ -69,7 +69,7 @@ def after(*links: Link, sessions_max: int = 256) -> Snapshot:
 
 def test_updates_of_a_link_are_applied_in_their_order() -> None:
     """The last one of a link wins, and each is answered with the link's number."""
-    snapshot, outcomes = applied(
+    snapshot, outcomes = apply_to_register(
         Snapshot(), 4, link_of(write("x", client="one"), write("y", client="two"))
     )
 
@@ -80,11 +80,11 @@ def test_updates_of_a_link_are_applied_in_their_order() -> None:
     )
 
 
-def test_a_new_master_is_named_and_the_value_stays() -> None:
+def test_a_new_master_is_recorded_and_the_value_stays() -> None:
     """A NewMaster link changes the master, and nothing else."""
-    before = after(link_of(write("x")))
+    before = snapshot_after(link_of(write("x")))
 
-    snapshot, outcomes = applied(before, 2, MASTER_B)
+    snapshot, outcomes = apply_to_register(before, 2, MASTER_B)
 
     assert snapshot.master == MASTER_B
     assert (snapshot.value, snapshot.sessions) == (before.value, before.sessions)
@@ -95,15 +95,15 @@ def test_the_latest_master_link_wins() -> None:
     """A renewal or another election replaces the master that was named before."""
     newer = NewMaster(uid="C", lease_seconds=3.0, bid="b")
 
-    assert after(MASTER_B, newer, link_of(write("x"))).master == newer
+    assert snapshot_after(MASTER_B, newer, link_of(write("x"))).master == newer
 
 
-@pytest.mark.parametrize("link", [Nothing(), FOUNDING])
+@pytest.mark.parametrize("link", [Nothing(), LEGACY_LINK_0])
 def test_other_links_change_nothing(link: Link) -> None:
     """Neither link 0 nor a no-op concerns the state machine."""
-    before = after(MASTER_B, link_of(write("x")))
+    before = snapshot_after(MASTER_B, link_of(write("x")))
 
-    assert applied(before, 3, link) == (before, ())
+    assert apply_to_register(before, 3, link) == (before, ())
 
 
 def test_replaying_links_gives_the_same_state() -> None:
@@ -117,7 +117,7 @@ def test_replaying_links_gives_the_same_state() -> None:
         sessions_max=256,
     )
 
-    assert replayed == after(*links[:2], link_of(write("y", 2)))
+    assert replayed == snapshot_after(*links[:2], link_of(write("y", 2)))
 
 
 # ------------------------------------------------------------------------------------- applied once
@@ -125,9 +125,9 @@ def test_replaying_links_gives_the_same_state() -> None:
 
 def test_a_request_that_two_links_hold_is_applied_once() -> None:
     """A retry of an old write does not bring the old value back; it is answered as at first."""
-    before = after(link_of(write("x", client="one")), link_of(write("y", client="two")))
+    before = snapshot_after(link_of(write("x", client="one")), link_of(write("y", client="two")))
 
-    snapshot, outcomes = applied(before, 3, link_of(write("x", client="one")))
+    snapshot, outcomes = apply_to_register(before, 3, link_of(write("x", client="one")))
 
     assert snapshot == before
     assert outcomes == ((request(client="one"), Chosen(link=1, result=True)),)
@@ -135,7 +135,7 @@ def test_a_request_that_two_links_hold_is_applied_once() -> None:
 
 def test_a_request_that_appears_twice_in_a_link_is_applied_once() -> None:
     """Two copies of one request in one link count as one."""
-    snapshot, outcomes = applied(
+    snapshot, outcomes = apply_to_register(
         Snapshot(),
         1,
         link_of(write("x", 1, "one"), write("y", 1, "two"), write("x", 1, "one")),
@@ -147,7 +147,7 @@ def test_a_request_that_appears_twice_in_a_link_is_applied_once() -> None:
 
 def test_a_later_request_of_the_same_client_is_applied() -> None:
     """A client's requests follow one another."""
-    snapshot = after(link_of(write("x", 1)), link_of(write("y", 2)))
+    snapshot = snapshot_after(link_of(write("x", 1)), link_of(write("y", 2)))
 
     assert snapshot.value == "y"
     assert snapshot.sessions == {"client": Session(sequence=2, link=2, result=True)}
@@ -155,9 +155,9 @@ def test_a_later_request_of_the_same_client_is_applied() -> None:
 
 def test_an_earlier_request_of_the_same_client_is_skipped() -> None:
     """Whether it was applied is not remembered: nobody may apply it now."""
-    before = after(link_of(write("y", 2)))
+    before = snapshot_after(link_of(write("y", 2)))
 
-    snapshot, outcomes = applied(before, 2, link_of(write("x", 1)))
+    snapshot, outcomes = apply_to_register(before, 2, link_of(write("x", 1)))
 
     assert snapshot == before
     assert outcomes == (
@@ -167,9 +167,11 @@ def test_an_earlier_request_of_the_same_client_is_skipped() -> None:
 
 def test_a_read_in_the_chain_sees_the_links_before_it() -> None:
     """It reads what the updates before it left, in its own link too, and needs no memory."""
-    before = after(link_of(write("x", client="one")))
+    before = snapshot_after(link_of(write("x", client="one")))
 
-    snapshot, outcomes = applied(before, 2, link_of(read(), write("y", client="two"), read(2)))
+    snapshot, outcomes = apply_to_register(
+        before, 2, link_of(read(), write("y", client="two"), read(2))
+    )
 
     assert outcomes[0] == (read().request_id, Chosen(link=2, result="x"))
     assert outcomes[2] == (read(2).request_id, Chosen(link=2, result="y"))
@@ -178,20 +180,20 @@ def test_a_read_in_the_chain_sees_the_links_before_it() -> None:
 
 def test_a_read_that_two_links_hold_is_read_again() -> None:
     """To read twice is harmless: the later answer is as good."""
-    before = after(link_of(read()), link_of(write("x")))
+    before = snapshot_after(link_of(read()), link_of(write("x")))
 
-    _, outcomes = applied(before, 3, link_of(read()))
+    _, outcomes = apply_to_register(before, 3, link_of(read()))
 
     assert outcomes == ((read().request_id, Chosen(link=3, result="x")),)
 
 
 def test_snapshots_are_never_changed_in_place() -> None:
     """What a server saved or sent stays as it was while the chain goes on."""
-    before = after(link_of(write("x", client="one")))
+    before = snapshot_after(link_of(write("x", client="one")))
 
-    applied(before, 2, link_of(write("y", client="two")))
+    apply_to_register(before, 2, link_of(write("y", client="two")))
 
-    assert before == after(link_of(write("x", client="one")))
+    assert before == snapshot_after(link_of(write("x", client="one")))
 
 
 # --------------------------------------------------------------------------------------- forgetting
@@ -199,7 +201,7 @@ def test_snapshots_are_never_changed_in_place() -> None:
 
 def test_the_least_recently_used_session_is_evicted() -> None:
     """Of more clients than *sessions_max* the chain remembers those that wrote last."""
-    snapshot = after(
+    snapshot = snapshot_after(
         link_of(write("1", 1, "one")),
         link_of(write("2", 1, "two")),
         link_of(write("3", 2, "one")),
@@ -213,19 +215,21 @@ def test_the_least_recently_used_session_is_evicted() -> None:
 
 def test_no_session_is_evicted_below_the_limit() -> None:
     """As many clients as *sessions_max* are all remembered."""
-    snapshot = after(link_of(write("1", 1, "one")), link_of(write("2", 1, "two")), sessions_max=2)
+    snapshot = snapshot_after(
+        link_of(write("1", 1, "one")), link_of(write("2", 1, "two")), sessions_max=2
+    )
 
     assert list(snapshot.sessions) == ["one", "two"]
     assert snapshot.forgotten_before == 0
 
 
-def test_a_retry_that_may_have_been_forgotten_is_skipped() -> None:
+def test_a_retry_whose_session_may_have_been_evicted_is_skipped() -> None:
     """What came in at a link whose requests are partly forgotten may be in the chain already."""
-    before = after(
+    before = snapshot_after(
         link_of(write("1", client="one")), link_of(write("2", client="two")), sessions_max=1
     )
 
-    snapshot, outcomes = applied(
+    snapshot, outcomes = apply_to_register(
         before, 3, link_of(write("1", client="one", since=1)), sessions_max=1
     )
 
@@ -238,25 +242,27 @@ def test_a_retry_that_may_have_been_forgotten_is_skipped() -> None:
     )
 
 
-def test_a_request_that_is_newer_than_all_that_was_forgotten_is_applied() -> None:
+def test_a_request_that_is_newer_than_all_evicted_sessions_is_applied() -> None:
     """It came in at a link after the forgotten ones: it is in none of them."""
-    before = after(
+    before = snapshot_after(
         link_of(write("1", client="one")), link_of(write("2", client="two")), sessions_max=1
     )
     assert before.forgotten_before == 2
 
-    snapshot, _ = applied(before, 3, link_of(write("3", client="one", since=2)), sessions_max=1)
+    snapshot, _ = apply_to_register(
+        before, 3, link_of(write("3", client="one", since=2)), sessions_max=1
+    )
 
     assert snapshot.value == "3"
 
 
-def test_forgotten_before_never_decreases() -> None:
+def test_the_eviction_watermark_never_decreases() -> None:
     """Later forgetting moves the mark up only."""
     before = Snapshot(
         sessions={"old": Session(sequence=1, link=2, result=True)}, forgotten_before=9
     )
 
-    snapshot, _ = applied(before, 12, link_of(write("x", since=12)), sessions_max=1)
+    snapshot, _ = apply_to_register(before, 12, link_of(write("x", since=12)), sessions_max=1)
 
     assert snapshot.forgotten_before == 9
 
@@ -264,24 +270,24 @@ def test_forgotten_before_never_decreases() -> None:
 # -------------------------------------------------------------------------------- what became of it
 
 
-def so_far(snapshot: Snapshot, update: Update) -> Outcome | None:
+def outcome_in(snapshot: Snapshot, update: Update) -> Outcome | None:
     """Return what *snapshot* tells of *update*."""
-    return outcome_so_far(update, snapshot.sessions, snapshot.forgotten_before)
+    return recorded_outcome(update, snapshot.sessions, snapshot.forgotten_before)
 
 
 def test_a_request_that_is_not_in_the_chain_has_no_outcome() -> None:
     """A client that was never seen, or a request after its newest one."""
-    snapshot = after(link_of(write("x", 1)))
+    snapshot = snapshot_after(link_of(write("x", 1)))
 
-    assert so_far(snapshot, write("y", 1, "another")) is None
-    assert so_far(snapshot, write("y", 2)) is None
+    assert outcome_in(snapshot, write("y", 1, "another")) is None
+    assert outcome_in(snapshot, write("y", 2)) is None
 
 
 def test_a_request_in_the_chain_keeps_its_first_outcome() -> None:
     """The newest request of a client is answered from memory."""
-    snapshot = after(link_of(write("x", 1)), Nothing())
+    snapshot = snapshot_after(link_of(write("x", 1)), Nothing())
 
-    assert so_far(snapshot, write("x", 1)) == Chosen(link=1, result=True)
+    assert outcome_in(snapshot, write("x", 1)) == Chosen(link=1, result=True)
 
 
 # ------------------------------------------------------------------------------------------ changes
@@ -298,17 +304,17 @@ def test_a_link_reports_each_of_its_changes() -> None:
 
     effect = apply_link(Snapshot(), 1, link, machine=Register(), sessions_max=9)
 
-    assert applied_by(effect) == (("SET", "x"), ("SET", "y"))
-    assert changes_of(applied_by(effect), None, Register()) == ((None, "x"), (None, "y"))
+    assert applied_commands(effect) == (("SET", "x"), ("SET", "y"))
+    assert changes_of(applied_commands(effect), None, Register()) == ((None, "x"), (None, "y"))
 
 
 def test_a_request_that_is_in_the_chain_already_changes_nothing() -> None:
     """A retry is no second change."""
-    before = after(link_of(write("x")))
+    before = snapshot_after(link_of(write("x")))
 
     effect = apply_link(before, 2, link_of(write("x")), machine=Register(), sessions_max=9)
 
-    assert applied_by(effect) == ()
+    assert applied_commands(effect) == ()
 
 
 def test_a_large_result_is_not_remembered() -> None:
@@ -318,33 +324,33 @@ def test_a_large_result_is_not_remembered() -> None:
     update = Update(request_id=request(), command=("SET", "k", "new", "GET"), since=0)
 
     effect = apply_link(Snapshot(value=state), 1, link_of(update), machine=machine, sessions_max=9)
-    again = apply_link(effect.snapshot, 2, link_of(update), machine=machine, sessions_max=9)
+    retried = apply_link(effect.snapshot, 2, link_of(update), machine=machine, sessions_max=9)
 
     assert effect.outcomes == ((request(), Chosen(link=1, result="x" * 2000)),)
-    assert again.outcomes == ((request(), Chosen(link=1, result=TOO_LARGE)),)
+    assert retried.outcomes == ((request(), Chosen(link=1, result=RESULT_TOO_LARGE)),)
 
 
 def test_an_unknown_command_is_answered_and_changes_nothing() -> None:
     """A link is chosen for good: no server may stop at it for ever, and all agree on its result."""
-    odd = (("SING", "la"), ("SET",), ("CAS", "a", "b", "c"))
+    invalid_commands = (("SING", "la"), ("SET",), ("CAS", "a", "b", "c"))
     link = link_of(
         *(
             Update(request_id=request(client=f"c{number}"), command=command, since=0)
-            for number, command in enumerate(odd)
+            for number, command in enumerate(invalid_commands)
         )
     )
 
     effect = apply_link(Snapshot(value="x"), 1, link, machine=Register(), sessions_max=9)
 
     assert effect.snapshot.value == "x"
-    assert len(effect.outcomes) == len(odd)
+    assert len(effect.outcomes) == len(invalid_commands)
     assert all(
         isinstance(outcome, Chosen) and isinstance(outcome.result, Failure)
         for _, outcome in effect.outcomes
     )
 
 
-class Listing(Register):
+class ListResultMachine(Register):
     """A machine whose writes return lists."""
 
     forms: ClassVar = {"LIST": CommandForm(usage="LIST length", arguments_min=1, arguments_max=1)}
@@ -354,28 +360,28 @@ class Listing(Register):
         return "listed", ("x",) * int(command[1])
 
 
-@pytest.mark.parametrize("length, remembered", [(500, ("x",) * 500), (600, TOO_LARGE)])
+@pytest.mark.parametrize("length, remembered", [(500, ("x",) * 500), (600, RESULT_TOO_LARGE)])
 def test_the_size_of_a_list_result_is_that_of_its_items(length: int, remembered: Result) -> None:
     """A result of many small parts is not small."""
     update = Update(request_id=request(), command=("LIST", str(length)), since=0)
 
-    effect = apply_link(Snapshot(), 1, link_of(update), machine=Listing(), sessions_max=9)
+    effect = apply_link(Snapshot(), 1, link_of(update), machine=ListResultMachine(), sessions_max=9)
 
     assert effect.snapshot.sessions[request().client].result == remembered
 
 
 def test_the_results_of_a_pipeline_are_remembered_together() -> None:
     """Whoever asks again is told all of them again."""
-    machine = Pipelined(Dictionary())
+    machine = PipelinedMachine(Dictionary())
     command = pack([("SET", "a", "1"), ("SET", "b", "2")], reads=False)
     link = link_of(Update(request_id=RequestID("c", 1), command=command, since=1))
 
     effect = apply_link(Snapshot(value=machine.initial()), 1, link, machine=machine, sessions_max=9)
-    again = apply_link(effect.snapshot, 2, link, machine=machine, sessions_max=9)
+    retried = apply_link(effect.snapshot, 2, link, machine=machine, sessions_max=9)
 
     assert (
         effect.outcomes
-        == again.outcomes
+        == retried.outcomes
         == ((RequestID("c", 1), Chosen(link=1, result=(True, True))),)
     )
 
@@ -383,16 +389,16 @@ def test_the_results_of_a_pipeline_are_remembered_together() -> None:
 @pytest.mark.parametrize(
     "charter, others, remembered",
     [
-        (CHARTER, 100, (*["x" * 64] * 100, TOO_LARGE, True)),
-        (CHARTER, 127, TOO_LARGE),
-        (None, 100, TOO_LARGE),
+        (CLUSTER_CONFIG, 100, (*["x" * 64] * 100, RESULT_TOO_LARGE, True)),
+        (CLUSTER_CONFIG, 127, RESULT_TOO_LARGE),
+        (None, 100, RESULT_TOO_LARGE),
     ],
 )
 def test_a_long_result_in_a_pipeline_does_not_displace_the_others(
     charter: Charter | None, others: int, remembered: Result
 ) -> None:
     """Who shares a request loses only what is long; a chain of the first release forgets all."""
-    machine = Pipelined(Dictionary())
+    machine = PipelinedMachine(Dictionary())
     value = machine.initial().set("short", "x" * 64).set("long", "x" * 65)
     commands = [*[("GET", "short")] * others, ("GET", "long"), ("SET", "a", "1")]
     command = pack(commands, reads=False)
@@ -408,7 +414,7 @@ def test_a_session_keeps_the_long_element_of_a_pop() -> None:
     """Nobody can read it again, so a retry must get it."""
     machine, element = find_machine("dictionary"), "x" * 2000
     rules = Rules(sessions_max=9, machine_version=machine.version)
-    before = Snapshot(value=machine.initial(), charter=replace(CHARTER, rules=rules))
+    before = Snapshot(value=machine.initial(), charter=replace(CLUSTER_CONFIG, rules=rules))
     push = Update(request_id=request(1), command=("RPUSH", "list", element), since=1)
     pop = Update(request_id=request(2), command=("LPOP", "list"), since=1)
 
@@ -432,11 +438,11 @@ def test_a_session_keeps_the_long_element_of_a_pop() -> None:
         (["EXPIRE short 9", "SET longest y"], False),
     ],
 )
-def test_only_a_link_that_replaces_no_long_value_and_no_expiry_is_routine(
+def test_a_link_has_only_small_overwrites_unless_it_replaces_a_long_value_or_a_ttl(
     lines: list[str], is_routine: bool
 ) -> None:
     """After any other, servers look for new expiries, and measure what it has replaced."""
-    longest = "x" * ROUTINE_CHARACTERS
+    longest = "x" * SHORT_VALUE_CHARACTERS_MAX
     state = Map({"short": "1", "longest": longest, "long": f"{longest}x", "expiring": ("1", 9)})
     updates = tuple(
         Update(request_id=request(number), command=tuple(line.split()), since=1)
@@ -444,10 +450,10 @@ def test_only_a_link_that_replaces_no_long_value_and_no_expiry_is_routine(
     )
     machine = find_machine("dictionary")
     rules = Rules(sessions_max=9, machine_version=machine.version)
-    before = Snapshot(value=state, charter=replace(CHARTER, rules=rules))
+    before = Snapshot(value=state, charter=replace(CLUSTER_CONFIG, rules=rules))
 
     effect = apply_link(before, 1, Updates(updates=updates), machine=machine, sessions_max=9)
 
-    assert effect.changes[0].is_routine is is_routine
-    named = effect.changes[0].keys or Flushed(frozenset({0}), ())
-    assert effect.snapshot.retimed == (() if is_routine else named)
+    assert effect.changes[0].has_only_small_overwrites is is_routine
+    changed_keys = effect.changes[0].keys or FlushChanges(frozenset({0}), ())
+    assert effect.snapshot.retimed == (() if is_routine else changed_keys)

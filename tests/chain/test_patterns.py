@@ -4,16 +4,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from multipaxos.machines.texts.patterns import literal, matcher
+from multipaxos.machines.texts.patterns import escape_pattern, matcher
 
-TEXTS = st.text("ab*?[]\\^-", max_size=8)
+STRINGS = st.text("ab*?[]\\^-", max_size=8)
 
 
 @pytest.mark.uncounted
-@given(TEXTS, TEXTS)
-def test_a_literal_pattern_matches_its_text_alone(text: str, other: str) -> None:
+@given(STRINGS, STRINGS)
+def test_an_escaped_pattern_matches_only_its_own_string(text: str, other: str) -> None:
     """Whatever signs it has."""
-    matches = matcher(literal(text))
+    matches = matcher(escape_pattern(text))
 
     assert matches(text)
     assert bool(matches(other)) == (other == text)

@@ -6,22 +6,22 @@ import pytest
 from immutables import Map
 from typing_extensions import override
 
-from multipaxos.machines.commands.lifetimes import TOO_MUCH_TO_WATCH
-from multipaxos.machines.commands.publishing import messages_in
+from multipaxos.machines.commands.expiry import TOO_MUCH_TO_WATCH
+from multipaxos.machines.commands.publishing import publish_commands
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution.applying import apply_within
-from multipaxos.machines.execution.pipelined import Pipelined, inner
-from multipaxos.machines.execution.running import NO_READS
+from multipaxos.machines.execution.applying import apply_within_quota
+from multipaxos.machines.execution.pipelined import PipelinedMachine, unwrap_machine
+from multipaxos.machines.execution.running import NOT_ONLY_READS
 from multipaxos.machines.guard import GuardedMachine
-from multipaxos.machines.json_values import fingerprint, result_from_plain, result_to_plain
-from multipaxos.machines.keyspace.quota import sized_state_of
+from multipaxos.machines.json_values import fingerprint, result_from_json, result_to_json
+from multipaxos.machines.keyspace.quota import measure_state
 from multipaxos.machines.pipelines import (
     MALFORMED,
     commands_of,
-    effects_of,
     expect,
     pack,
     pack_conditional,
+    pack_script_effects,
     pack_transaction,
     unpack,
 )
@@ -37,9 +37,13 @@ from multipaxos.machines.state_machine import (
     apply_safely,
     changes_of,
 )
-from multipaxos.machines.versions.earlier import bounds_in, with_durations, without_bounds
+from multipaxos.machines.versions.definitions import (
+    append_size_limits,
+    with_durations,
+    without_append_limits,
+)
 
-DICTIONARY = Pipelined(Dictionary())
+DICTIONARY = PipelinedMachine(Dictionary())
 
 
 def pipeline(*commands: Command, reads: bool = False) -> Command:
@@ -106,7 +110,7 @@ def test_a_failing_command_does_not_stop_the_others() -> None:
 
     assert after == Map({"a": "y"})
     assert isinstance(result, tuple)
-    assert [type(each) for each in result] == [bool, Failure, Failure, Failure, bool]
+    assert [type(item) for item in result] == [bool, Failure, Failure, Failure, bool]
 
 
 def test_a_nested_pipeline_is_refused() -> None:
@@ -133,12 +137,12 @@ def test_a_pipeline_of_reads_is_a_read() -> None:
     """What is no read among them is not done, and none of them is: somebody lied."""
     state = Map({"a": "1"})
     reads = pipeline(("GET", "a"), ("GET", "b"), reads=True)
-    lie = pipeline(("GET", "a"), ("SET", "a", "2"), reads=True)
+    mislabelled = pipeline(("GET", "a"), ("SET", "a", "2"), reads=True)
 
     assert DICTIONARY.is_read(reads)
     assert DICTIONARY.apply(state, reads) == (state, ("1", None))
-    assert DICTIONARY.is_read(lie)
-    assert DICTIONARY.apply(state, lie) == (state, (NO_READS, NO_READS))
+    assert DICTIONARY.is_read(mislabelled)
+    assert DICTIONARY.apply(state, mislabelled) == (state, (NOT_ONLY_READS, NOT_ONLY_READS))
     assert not DICTIONARY.is_read(pipeline(("GET", "a")))
 
 
@@ -166,24 +170,24 @@ def test_each_command_of_a_pipeline_has_changes_of_its_own() -> None:
 
 def test_single_commands_go_straight_to_the_machine() -> None:
     """Nothing is different for them."""
-    machine = Pipelined(Register())
-    plain = Register()
+    machine = PipelinedMachine(Register())
+    unwrapped = Register()
 
     for command in (("SET", "x"), ("GET",), ("CAS", "x"), ("FLY",), ("SET",)):
-        assert machine.refusal(command) == plain.refusal(command)
-        assert apply_safely(machine, "x", command) == apply_safely(plain, "x", command)
-        assert machine.keys(command) == plain.keys(command)
+        assert machine.refusal(command) == unwrapped.refusal(command)
+        assert apply_safely(machine, "x", command) == apply_safely(unwrapped, "x", command)
+        assert machine.keys(command) == unwrapped.keys(command)
     assert machine.is_read(("GET",))
     assert machine.changes("x", "y", ("SET", "y")) == ((None, "y"),)
     assert (machine.initial(), machine.kind) == (None, "register")
-    assert machine.forms == plain.forms
-    assert machine.summary("x") == plain.summary("x")
-    assert (machine.is_keyed, Pipelined(FirstRegister()).is_keyed) == (True, False)
-    assert inner(machine) is machine.machine
-    assert inner(plain) is plain
+    assert machine.forms == unwrapped.forms
+    assert machine.summary("x") == unwrapped.summary("x")
+    assert (machine.is_keyed, PipelinedMachine(FirstRegister()).is_keyed) == (True, False)
+    assert unwrap_machine(machine) is machine.machine
+    assert unwrap_machine(unwrapped) is unwrapped
 
 
-class Deep(StateMachine):
+class NestedResultMachine(StateMachine):
     """Answers as deep as a state machine may."""
 
     kind = "deep"
@@ -203,18 +207,18 @@ class Deep(StateMachine):
 
 def test_results_of_a_pipeline_can_be_read_back_however_deep_they_are() -> None:
     """They are saved, and sent, one level deeper than each alone."""
-    machine = Pipelined(GuardedMachine(Deep()))
+    machine = PipelinedMachine(GuardedMachine(NestedResultMachine()))
 
     _, result = machine.apply(None, pipeline(("DIVE",), ("DIVE",)))
 
     assert isinstance(result, tuple)
     assert result[0] == machine.apply(None, ("DIVE",))[1]
-    assert result_from_plain(result_to_plain(result)) == result
+    assert result_from_json(result_to_json(result)) == result
 
 
 def test_keys_of_all_includes_the_keys_inside_pipelines() -> None:
     """Whoever saves what changed looks for all of them at once."""
-    machine = Pipelined(Dictionary())
+    machine = PipelinedMachine(Dictionary())
     pipeline = pack([("SET", "a", "1"), ("DEL", "b", "c")], reads=False)
 
     commands = [pipeline, ("INCR", "d"), ("MSET", "a", "2", "e", "3")]
@@ -232,7 +236,7 @@ def test_each_command_gets_the_size_limit_of_its_machine() -> None:
 
 def test_a_transaction_runs_if_the_watched_keys_are_unchanged() -> None:
     """All of it, or nothing."""
-    machine = Pipelined(Dictionary())
+    machine = PipelinedMachine(Dictionary())
     transaction = pack_transaction({"a": "1", "b": None}, [("INCR", "a"), ("GET", "a")])
     assert machine.refusal(transaction) is None
 
@@ -240,19 +244,19 @@ def test_a_transaction_runs_if_the_watched_keys_are_unchanged() -> None:
     assert (dict(state), results) == ({"a": "2"}, (2, "2"))
     assert machine.apply(state, transaction) == (state, None)
     assert machine.keys(transaction) == ("a", "b")
-    clearing = pack_transaction({"a": "1"}, [("FLUSHALL",)])
-    assert machine.keys(clearing) == ()
+    flush = pack_transaction({"a": "1"}, [("FLUSHALL",)])
+    assert machine.keys(flush) == ()
 
 
 def test_each_command_of_a_transaction_gets_its_time_and_size_limit() -> None:
     """With its bound, and with a span of time where it names a moment."""
-    machine = Pipelined(Dictionary())
-    asked = pack_transaction({"a": "1"}, [("APPEND", "a", "x"), ("EXPIREAT", "a", "9")])
+    machine = PipelinedMachine(Dictionary())
+    transaction = pack_transaction({"a": "1"}, [("APPEND", "a", "x"), ("EXPIREAT", "a", "9")])
 
-    ready = machine.bounded(machine.dated(asked, 5000), 99)
+    prepared = machine.bounded(machine.dated(transaction, 5000), 99)
 
     commands = [("APPEND", "a", "x", "99"), ("PEXPIRE", "a", "4000")]
-    assert with_durations(ready) == pack_transaction({"a": "1"}, commands)
+    assert with_durations(prepared) == pack_transaction({"a": "1"}, commands)
     assert with_durations(machine.dated(("EXPIREAT", "a", "9"), 5000)) == ("PEXPIRE", "a", "4000")
     assert with_durations(("GET", "a")) == ("GET", "a")
 
@@ -270,8 +274,12 @@ def test_each_command_of_a_transaction_gets_its_time_and_size_limit() -> None:
 )
 def test_a_condition_holds_until_its_read_has_another_result(read: str, change: str) -> None:
     """The transaction does not carry that result."""
-    machine, state, words = Pipelined(Dictionary()), Map({"a": "x" * 10_000}), tuple(read.split())
-    condition = expect(words, machine.apply(state, words)[1])
+    machine, state, arguments = (
+        PipelinedMachine(Dictionary()),
+        Map({"a": "x" * 10_000}),
+        tuple(read.split()),
+    )
+    condition = expect(arguments, machine.apply(state, arguments)[1])
     transaction = pack_conditional([condition], [("INCR", "n")])
     changed, _ = machine.apply(state, tuple(change.split()))
 
@@ -299,12 +307,15 @@ def test_a_condition_needs_a_valid_read_and_version_3(read: str, version: int) -
     """Servers of the second release do not know such conditions."""
     transaction = pack_conditional([expect(tuple(read.split()), None)], [("INCR", "n")])
 
-    assert Pipelined(Dictionary()).of_version(version).refusal(transaction) is not None
+    assert PipelinedMachine(Dictionary()).of_version(version).refusal(transaction) is not None
 
 
 def test_the_effects_of_a_script_need_version_7() -> None:
     """Servers of 0.5.0 would take its reply for a condition that they do not know."""
-    machine, effects = Pipelined(Dictionary()), effects_of(("", "", ":1"), [("INCR", "n")])
+    machine, effects = (
+        PipelinedMachine(Dictionary()),
+        pack_script_effects(("", "", ":1"), [("INCR", "n")]),
+    )
 
     assert machine.refusal(effects) is None
     assert machine.of_version(6).refusal(effects) == MALFORMED
@@ -315,7 +326,7 @@ def test_the_effects_of_a_script_need_version_7() -> None:
 )
 def test_a_malformed_transaction_is_refused(command: Command) -> None:
     """And left as it is before that."""
-    machine = Pipelined(Dictionary())
+    machine = PipelinedMachine(Dictionary())
 
     assert machine.dated(command, 0) == command
     assert machine.refusal(command) is not None
@@ -323,13 +334,16 @@ def test_a_malformed_transaction_is_refused(command: Command) -> None:
 
 def test_the_first_release_does_not_limit_append() -> None:
     """Its servers would refuse what ours do, in a pipeline as well."""
-    bound: Command = ("APPEND", "k", "v", "100")
+    limited_append: Command = ("APPEND", "k", "v", "100")
     others: list[Command] = [("SET", "k", "v"), ("GET", "k")]
 
-    assert without_bounds(bound) == ("APPEND", "k", "v")
-    packed = pack([*others, bound], reads=False)
-    assert without_bounds(packed) == pack([*others, bound[:3]], reads=False)
-    assert (bounds_in(packed), bounds_in(without_bounds(packed))) == ({"100"}, set())
+    assert without_append_limits(limited_append) == ("APPEND", "k", "v")
+    packed = pack([*others, limited_append], reads=False)
+    assert without_append_limits(packed) == pack([*others, limited_append[:3]], reads=False)
+    assert (append_size_limits(packed), append_size_limits(without_append_limits(packed))) == (
+        {"100"},
+        set(),
+    )
 
 
 @pytest.mark.parametrize(
@@ -347,13 +361,13 @@ def test_the_first_release_does_not_limit_append() -> None:
         ("PIPELINE",),
     ],
 )
-def test_to_check_a_request_as_it_runs_gives_the_same_as_to_check_it_first(
+def test_validating_a_request_while_it_runs_equals_validating_it_first(
     command: Command,
 ) -> None:
     """An invalid command takes back the whole transaction, but one that merely fails does not."""
     before = Map({"a": "1"})
 
-    after, result, _, _ = apply_within(0, DICTIONARY, sized_state_of(before), command, time=0)
+    after, result, _, _ = apply_within_quota(0, DICTIONARY, measure_state(before), command, time=0)
 
     assert (after.state, result) == apply_safely(DICTIONARY, before, command)
 
@@ -369,4 +383,4 @@ def test_only_a_publish_is_a_message() -> None:
     """A value that happens to be that word is none."""
     requests = [("SET", "a", "1"), ("SET", "a", "PUBLISH"), pipeline(("PUBLISH", "news", "hi"))]
 
-    assert [*messages_in(DICTIONARY, requests)] == [("PUBLISH", "news", "hi")]
+    assert [*publish_commands(DICTIONARY, requests)] == [("PUBLISH", "news", "hi")]

@@ -1,7 +1,17 @@
 """The queue of a server's clients, and the rounds of the passive proposer."""
 
 import pytest
-from tests.chain.support import FOUNDING, Hand, events, link_of, read, request, sent, stored, write
+from tests.chain.support import (
+    LEGACY_LINK_0,
+    ManualReplica,
+    events,
+    link_of,
+    read,
+    request,
+    sent,
+    stored_state,
+    write,
+)
 
 from composable_paxos import (
     LOWEST,
@@ -30,7 +40,9 @@ from multipaxos.chain.messages import Answered, Forward
 from multipaxos.chain.settings import Settings
 
 A2 = ProposalID(2, "A")
-IN_LINK_4 = Snapshot(value="x", sessions={"client": Session(sequence=3, link=4, result=True)})
+WITH_REQUEST_IN_LINK_4 = Snapshot(
+    value="x", sessions={"client": Session(sequence=3, link=4, result=True)}
+)
 
 
 def promise(acceptor: str, proposal_id: ProposalID = A2) -> Promise:
@@ -50,170 +62,170 @@ def outcomes(outbox: Outbox) -> list[Outcome]:
 
 def test_an_update_waits_for_its_link() -> None:
     """A client is not answered before its update is in the chain; the passive server sends none."""
-    hand = Hand()
+    server = ManualReplica()
 
-    outbox = hand.write("x")
+    outbox = server.write("x")
 
     assert outbox == Outbox()
-    assert hand.value.queue == {request(): write("x", since=1)}
-    assert hand.value.paxos.wish == link_of(write("x"))
+    assert server.replica.queue == {request(): write("x", since=1)}
+    assert server.replica.paxos.wish == link_of(write("x"))
 
 
 def test_a_withdrawn_update_is_not_proposed() -> None:
     """But for the link in progress: that may be chosen, and is fought for until it is decided."""
-    hand = Hand()
-    hand.write("x", client="one")
-    hand.write("y", client="two")
+    server = ManualReplica()
+    server.write("x", client="one")
+    server.write("y", client="two")
 
     for client in ("one", "two", "three"):
-        hand.value.withdraw_update(request(client=client))
+        server.replica.withdraw_update(request(client=client))
 
-    assert list(hand.value.queue) == [request(client="one")]
-    assert outcomes(hand.decide(link_of(write("x", client="one")))) == []
-    assert hand.value.paxos.wish is None
+    assert list(server.replica.queue) == [request(client="one")]
+    assert outcomes(server.decide(link_of(write("x", client="one")))) == []
+    assert server.replica.paxos.wish is None
 
 
 def test_an_update_records_the_link_at_its_arrival() -> None:
     """That is how the chain can tell later that it cannot be in an earlier link."""
-    hand = Hand(state=stored(instance=7))
+    server = ManualReplica(state=stored_state(instance=7))
 
-    hand.write("x")
+    server.write("x")
 
-    assert hand.value.queue[request()].since == 7
+    assert server.replica.queue[request()].since == 7
 
 
 def test_a_request_that_is_in_the_chain_is_answered_at_once() -> None:
     """A retry through any server gets the first answer again."""
-    hand = Hand(state=stored(instance=5, snapshot=IN_LINK_4))
+    server = ManualReplica(state=stored_state(instance=5, snapshot=WITH_REQUEST_IN_LINK_4))
 
-    outbox = hand.write("x", 3)
+    outbox = server.write("x", 3)
 
     assert outcomes(outbox) == [Chosen(link=4, result=True)]
-    assert hand.value.queue == {}
+    assert server.replica.queue == {}
 
 
 def test_a_superseded_request_has_an_unknown_outcome() -> None:
     """The chain does not remember whether it holds it: nobody promises anything."""
-    hand = Hand(state=stored(instance=5, snapshot=IN_LINK_4))
+    server = ManualReplica(state=stored_state(instance=5, snapshot=WITH_REQUEST_IN_LINK_4))
 
-    outbox = hand.write("x", 2)
+    outbox = server.write("x", 2)
 
     assert [type(outcome) for outcome in outcomes(outbox)] == [Unknown]
-    assert hand.value.queue == {}
+    assert server.replica.queue == {}
 
 
 def test_a_request_too_old_to_check_is_not_proposed() -> None:
     """A client that asked nobody before then knows that its request is not done."""
-    hand = Hand(state=stored(instance=9, snapshot=Snapshot(forgotten_before=8)))
+    server = ManualReplica(state=stored_state(instance=9, snapshot=Snapshot(forgotten_before=8)))
 
-    hand.value.propose_update(request(), ("SET", "x"), since=7)
+    server.replica.propose_update(request(), ("SET", "x"), since=7)
 
-    assert outcomes(hand.value.take_outbox()) == [NOT_PROPOSED]
-    assert hand.value.queue == {}
+    assert outcomes(server.replica.take_outbox()) == [NOT_PROPOSED]
+    assert server.replica.queue == {}
 
 
 def test_a_queued_request_that_is_forgotten_has_an_unknown_outcome() -> None:
     """Another server may have proposed it meanwhile: here that is not known."""
-    hand = Hand()
-    hand.write("x")
+    server = ManualReplica()
+    server.write("x")
 
-    hand.value.install(9, FOUNDING, Snapshot(forgotten_before=8))
+    server.replica.install(9, LEGACY_LINK_0, Snapshot(forgotten_before=8))
 
-    assert outcomes(hand.value.take_outbox()) == [FORGOTTEN]
+    assert outcomes(server.replica.take_outbox()) == [FORGOTTEN]
 
 
 def test_a_repeated_read_is_not_answered_from_its_session() -> None:
     """The chain does not remember reads: whatever their number, they go into the next link."""
-    hand = Hand(state=stored(instance=5, snapshot=IN_LINK_4))
+    server = ManualReplica(state=stored_state(instance=5, snapshot=WITH_REQUEST_IN_LINK_4))
 
-    outbox = hand.submit(request(3), ("GET",))
+    outbox = server.submit(request(3), ("GET",))
 
     assert outcomes(outbox) == []
-    assert request(3) in hand.value.queue
+    assert request(3) in server.replica.queue
 
 
 def test_the_oldest_update_comes_first() -> None:
     """Updates are proposed in the order in which they came in."""
-    hand = Hand()
-    hand.write("x", client="one")
-    hand.write("y", client="two")
+    server = ManualReplica()
+    server.write("x", client="one")
+    server.write("y", client="two")
 
-    hand.decide(link_of(write("x", client="one")))
+    server.decide(link_of(write("x", client="one")))
 
-    assert hand.value.paxos.wish == link_of(write("y", client="two"))
+    assert server.replica.paxos.wish == link_of(write("y", client="two"))
 
 
 def test_an_update_that_lost_its_link_goes_into_the_next() -> None:
     """Another's value is chosen: ours is not lost, and its client goes on waiting."""
-    hand = Hand()
-    hand.write("mine", client="one")
+    server = ManualReplica()
+    server.write("mine", client="one")
 
-    outbox = hand.decide(link_of(write("another", client="two")))
+    outbox = server.decide(link_of(write("another", client="two")))
 
     assert outcomes(outbox) == []
-    assert hand.state.instance == 2
-    assert hand.value.paxos.wish == link_of(write("mine", client="one"))
+    assert server.state.instance == 2
+    assert server.replica.paxos.wish == link_of(write("mine", client="one"))
 
 
 def test_a_server_with_a_full_queue_says_that_it_is_busy() -> None:
     """The request was not taken, and the client may go elsewhere."""
-    hand = Hand(settings=Settings(queue_max=2))
-    hand.write("1", client="one")
-    hand.write("2", client="two")
+    server = ManualReplica(settings=Settings(queue_max=2))
+    server.write("1", client="one")
+    server.write("2", client="two")
 
-    outbox = hand.write("3", client="three")
+    outbox = server.write("3", client="three")
 
     assert outcomes(outbox) == [Refused(reason="busy: 2 updates wait already")]
-    assert request(client="three") not in hand.value.queue
+    assert request(client="three") not in server.replica.queue
 
 
 def test_a_retry_of_a_queued_update_fits_a_full_queue() -> None:
     """It waits already: it takes no more room, and refusing it would be a lie."""
-    hand = Hand(settings=Settings(queue_max=1))
-    hand.write("1", client="one")
+    server = ManualReplica(settings=Settings(queue_max=1))
+    server.write("1", client="one")
 
-    outbox = hand.write("1", client="one")
+    outbox = server.write("1", client="one")
 
     assert outcomes(outbox) == []
 
 
 def test_each_link_makes_room_in_the_queue() -> None:
     """What is in the chain waits no more."""
-    hand = Hand(settings=Settings(queue_max=1))
-    hand.write("1", client="one")
-    hand.decide(link_of(write("1", client="one")))
+    server = ManualReplica(settings=Settings(queue_max=1))
+    server.write("1", client="one")
+    server.decide(link_of(write("1", client="one")))
 
-    hand.write("2", client="two")
+    server.write("2", client="two")
 
-    assert list(hand.value.queue) == [request(client="two")]
+    assert list(server.replica.queue) == [request(client="two")]
 
 
 def test_a_forwarded_update_is_queued_like_a_local_one() -> None:
     """It is proposed here; the answer is the other server's affair."""
-    hand = Hand()
+    server = ManualReplica()
 
-    hand.receive(Forward(updates=(write("x"),)))
-    outbox = hand.decide(link_of(write("x")))
+    server.receive(Forward(updates=(write("x"),)))
+    outbox = server.decide(link_of(write("x")))
 
     assert outbox.answers == ()
-    assert hand.state.snapshot.value == "x"
-    assert hand.value.queue == {}
+    assert server.state.snapshot.value == "x"
+    assert server.replica.queue == {}
 
 
 def test_the_answer_to_a_forwarded_read_reaches_the_client() -> None:
     """The master read the value: the read need not go into the chain any more."""
-    hand = Hand()
-    hand.submit(read().request_id, ("GET",))
+    server = ManualReplica()
+    server.submit(read().request_id, ("GET",))
 
-    outbox = hand.receive(Answered(request_id=read().request_id, link=4, result="x"))
+    outbox = server.receive(Answered(request_id=read().request_id, link=4, result="x"))
 
     assert outcomes(outbox) == [Chosen(link=4, result="x")]
-    assert hand.value.queue == {}
+    assert server.replica.queue == {}
 
 
 def test_an_answer_that_nobody_waits_for_is_ignored() -> None:
     """It may come twice, or after the read was answered another way."""
-    outbox = Hand().receive(Answered(request_id=request(), link=4, result="x"))
+    outbox = ManualReplica().receive(Answered(request_id=request(), link=4, result="x"))
 
     assert outbox == Outbox()
 
@@ -231,10 +243,10 @@ LOCAL_READ = LocalRead(
 
 def test_a_read_under_a_lease_is_answered_when_it_is_released() -> None:
     """The clock was looked at after the value was read."""
-    hand = Hand()
-    hand.submit(read().request_id, ("GET",))
+    server = ManualReplica()
+    server.submit(read().request_id, ("GET",))
 
-    outbox = hand.release(LOCAL_READ)
+    outbox = server.release_read(LOCAL_READ)
 
     assert outcomes(outbox) == [Chosen(link=4, result="x")]
 
@@ -248,7 +260,7 @@ def test_a_forwarded_read_is_answered_to_the_forwarding_server() -> None:
         lease=Timer.LEASE_LEFT,
     )
 
-    outbox = Hand().release(local_read)
+    outbox = ManualReplica().release_read(local_read)
 
     assert sent(outbox) == [("C", Answered(request_id=read().request_id, link=4, result="x"))]
 
@@ -262,17 +274,17 @@ def test_only_a_chosen_outcome_is_sent_back() -> None:
         lease=Timer.LEASE_LEFT,
     )
 
-    assert Hand().release(local_read) == Outbox()
+    assert ManualReplica().release_read(local_read) == Outbox()
 
 
 def test_a_read_whose_lease_ended_is_queued_again() -> None:
     """Its value cannot be vouched for: it goes through the chain."""
-    hand = Hand()
+    server = ManualReplica()
 
-    outbox = hand.retry(LOCAL_READ)
+    outbox = server.retry_read(LOCAL_READ)
 
     assert outbox.answers == ()
-    assert hand.value.queue == {read().request_id: read()}
+    assert server.replica.queue == {read().request_id: read()}
 
 
 # ---------------------------------------------------------------------------------------- proposing
@@ -280,16 +292,16 @@ def test_a_read_whose_lease_ended_is_queued_again() -> None:
 
 def test_a_round_goes_from_promises_to_a_link() -> None:
     """The passive server answers as proposer, but does not begin by itself."""
-    hand = Hand()
-    hand.write("x")
+    server = ManualReplica()
+    server.write("x")
 
-    hand.value.start_round()
-    prepared = hand.value.take_outbox()
-    asked = hand.receive(promise("B"))
-    resolved = hand.receive(Accepted(acceptor="B", proposal_id=A2, value=link_of(write("x"))))
+    server.replica.start_round()
+    prepared = server.replica.take_outbox()
+    after_promise = server.receive(promise("B"))
+    resolved = server.receive(Accepted(acceptor="B", proposal_id=A2, value=link_of(write("x"))))
 
     assert sent(prepared) == [(uid, Prepare(proposal_id=A2)) for uid in "BC"]
-    assert sent(asked, Accept) == [
+    assert sent(after_promise, Accept) == [
         (uid, Accept(proposal_id=A2, value=link_of(write("x")))) for uid in "BC"
     ]
     assert outcomes(resolved) == [Chosen(link=1, result=True)]
@@ -297,34 +309,34 @@ def test_a_round_goes_from_promises_to_a_link() -> None:
 
 def test_promises_short_of_a_quorum_change_nothing() -> None:
     """In a cluster of five, the own promise and one more are not enough."""
-    hand = Hand(servers="ABCDE")
-    hand.write("x")
-    hand.value.start_round()
-    hand.value.take_outbox()
+    server = ManualReplica(servers="ABCDE")
+    server.write("x")
+    server.replica.start_round()
+    server.replica.take_outbox()
 
-    assert hand.receive(promise("B")) == Outbox()
+    assert server.receive(promise("B")) == Outbox()
 
 
-def test_ordinary_numbers_begin_at_2() -> None:
+def test_ordinary_proposal_numbers_begin_at_2() -> None:
     """Number 1 is the master's."""
-    hand = Hand()
+    server = ManualReplica()
 
-    hand.value.start_round()
+    server.replica.start_round()
 
-    assert sent(hand.value.take_outbox())[0] == ("B", Prepare(proposal_id=A2))
+    assert sent(server.replica.take_outbox())[0] == ("B", Prepare(proposal_id=A2))
 
 
 def test_a_round_that_is_refused_by_too_many_goes_on_with_the_next_number() -> None:
     """The passive server prepares again at once, above what refused it, and says why."""
-    hand = Hand()
-    hand.value.start_round()
-    hand.value.take_outbox()
+    server = ManualReplica()
+    server.replica.start_round()
+    server.replica.take_outbox()
     nacks = [
         Nack(acceptor=uid, proposal_id=A2, promised_id=ProposalID(5, "C")) for uid in ("B", "C")
     ]
 
-    first = hand.receive(nacks[0])
-    second = hand.receive(nacks[1], sender="C")
+    first = server.receive(nacks[0])
+    second = server.receive(nacks[1], sender="C")
 
     assert first == Outbox()
     assert sent(second)[0] == ("B", Prepare(proposal_id=ProposalID(6, "A")))
@@ -334,72 +346,72 @@ def test_a_round_that_is_refused_by_too_many_goes_on_with_the_next_number() -> N
     assert event.details["promised_id"] == ProposalID(5, "C")
 
 
-def test_nothing_is_proposed_without_memory() -> None:
+def test_nothing_is_proposed_without_state() -> None:
     """Whoever does not know whether it voted before must not begin rounds; its clients wait."""
-    hand = Hand(memoryless=True)
-    hand.start()
+    server = ManualReplica(empty_disk=True)
+    server.start()
 
-    hand.write("x")
+    server.write("x")
 
-    assert not hand.value.may_propose()
-    assert hand.value.paxos.wish is None
-    assert list(hand.value.queue) == [request()]
+    assert not server.replica.may_propose()
+    assert server.replica.paxos.wish is None
+    assert list(server.replica.queue) == [request()]
 
 
 def test_queued_updates_are_proposed_once_the_server_has_joined() -> None:
     """Joining takes up what came in before."""
-    hand = Hand()
-    hand.value.take_update(write("x"), origin="A")
+    server = ManualReplica()
+    server.replica.take_update(write("x"), origin="A")
 
-    hand.value.joined()
+    server.replica.joined()
 
-    assert isinstance(hand.value.paxos.wish, Updates)
+    assert isinstance(server.replica.paxos.wish, Updates)
 
 
-def test_queued_updates_are_proposed_when_a_foreign_lease_ends() -> None:
+def test_queued_updates_are_proposed_when_another_servers_lease_ends() -> None:
     """The hook by which a strategy tells that rivals need not be respected any more."""
-    hand = Hand()
-    hand.value.queue[request()] = write("x")
+    server = ManualReplica()
+    server.replica.queue[request()] = write("x")
 
-    hand.value.foreign_lease_ended()
+    server.replica.foreign_lease_ended()
 
-    assert hand.value.paxos.wish == link_of(write("x"))
+    assert server.replica.paxos.wish == link_of(write("x"))
 
 
-def test_nothing_is_proposed_below_votes_from() -> None:
+def test_nothing_is_proposed_where_votes_may_have_been_forgotten() -> None:
     """Numbers used there before may be forgotten; the update waits for a link with a vote."""
-    hand = Hand(state=stored(votes_from=2))
-    hand.write("x", client="one")
-    assert not hand.value.may_propose()
-    assert hand.value.paxos.wish is None
+    server = ManualReplica(state=stored_state(votes_from=2))
+    server.write("x", client="one")
+    assert not server.replica.may_propose()
+    assert server.replica.paxos.wish is None
 
-    hand.decide(Nothing())
+    server.decide(Nothing())
 
-    assert hand.value.may_propose()
-    assert hand.value.paxos.wish == link_of(write("x", client="one"))
+    assert server.replica.may_propose()
+    assert server.replica.paxos.wish == link_of(write("x", client="one"))
 
 
 def test_the_proposed_value_stays_for_the_whole_instance() -> None:
     """A second update does not change what a round may have promised to stand for."""
-    hand = Hand()
+    server = ManualReplica()
 
-    hand.write("x", client="one")
-    hand.write("y", client="two")
+    server.write("x", client="one")
+    server.write("y", client="two")
 
-    assert hand.value.paxos.wish == link_of(write("x", client="one"))
+    assert server.replica.paxos.wish == link_of(write("x", client="one"))
 
 
 def test_a_command_is_proposed_as_the_client_gave_it() -> None:
     """The link holds the request's id and command."""
-    hand = Hand()
+    server = ManualReplica()
 
-    hand.submit(request(9), ("SET", "abc"))
+    server.submit(request(9), ("SET", "abc"))
 
-    (update,) = hand.value.paxos.wish.updates
+    (update,) = server.replica.paxos.wish.updates
     assert (update.request_id, update.command) == (request(9), ("SET", "abc"))
 
 
 @pytest.mark.parametrize("timer", list(Timer))
-def test_the_passive_server_ignores_built_in_timers(timer: Timer) -> None:
+def test_the_base_class_ignores_built_in_timers(timer: Timer) -> None:
     """Time is the strategies' concern."""
-    assert Hand().timeout(timer) == Outbox()
+    assert ManualReplica().timeout(timer) == Outbox()

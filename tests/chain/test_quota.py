@@ -7,21 +7,21 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from immutables import Map
-from tests.chain.support import CHARTER, applied_by, link_of, request
+from tests.chain.support import CLUSTER_CONFIG, applied_commands, link_of, request
 from typing_extensions import override
 
-from multipaxos.chain.ledger import Effect, apply_link
+from multipaxos.chain.ledger import LinkEffect, apply_link
 from multipaxos.chain.links import Chosen, Snapshot, Update
 from multipaxos.machines import find_machine
 from multipaxos.machines.charter import Rules
-from multipaxos.machines.execution.applying import apply_within
-from multipaxos.machines.execution.pipelined import Pipelined
+from multipaxos.machines.execution.applying import apply_within_quota
+from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.keyspace.quota import (
     ENTRY_BYTES,
     MIB,
     is_over_quota,
+    measure_state,
     size_of,
-    sized_state_of,
 )
 from multipaxos.machines.pipelines import pack, pack_conditional
 from multipaxos.machines.state_machine import (
@@ -34,16 +34,16 @@ from multipaxos.machines.state_machine import (
     changes_of,
 )
 from multipaxos.machines.texts import text_of
-from multipaxos.machines.texts.sizes import TOO_LARGE
+from multipaxos.machines.texts.sizes import RESULT_TOO_LARGE
 
 MACHINE = find_machine("dictionary")
-FULL = Map({"big": "x" * (MIB - 2 * ENTRY_BYTES - len("bigk12")), "k": "12"})
+FULL_STATE = Map({"big": "x" * (MIB - 2 * ENTRY_BYTES - len("bigk12")), "k": "12"})
 
 
-def apply(state: State, command: Command, quota_mib: int = 1) -> tuple[Effect, Result]:
+def apply(state: State, command: Command, quota_mib: int = 1) -> tuple[LinkEffect, Result]:
     """Return the effect of a link with *command*, and the command's result."""
     rules = Rules(sessions_max=9, machine_version=3, quota_mib=quota_mib)
-    before = Snapshot(value=state, charter=replace(CHARTER, rules=rules))
+    before = Snapshot(value=state, charter=replace(CLUSTER_CONFIG, rules=rules))
     link = link_of(Update(request_id=request(), command=command, since=1))
     effect = apply_link(before, 1, link, machine=MACHINE, sessions_max=9)
     ((_, outcome),) = effect.outcomes
@@ -65,49 +65,55 @@ def apply(state: State, command: Command, quota_mib: int = 1) -> tuple[Effect, R
 )
 def test_a_write_that_would_exceed_the_quota_changes_nothing(command: str) -> None:
     """By a single byte. With a higher quota, or none, it is applied."""
-    words = tuple(command.split())
-    effect, result = apply(FULL, words)
+    arguments = tuple(command.split())
+    effect, result = apply(FULL_STATE, arguments)
 
-    assert size_of(FULL) == MIB
+    assert size_of(FULL_STATE) == MIB
     assert is_over_quota(result)
-    assert (effect.snapshot.value, applied_by(effect)) == (FULL, ())
-    assert applied_by(apply(FULL, words, 2)[0]) == applied_by(apply(FULL, words, 0)[0]) == (words,)
+    assert (effect.snapshot.value, applied_commands(effect)) == (FULL_STATE, ())
+    assert (
+        applied_commands(apply(FULL_STATE, arguments, 2)[0])
+        == applied_commands(apply(FULL_STATE, arguments, 0)[0])
+        == (arguments,)
+    )
 
 
 @pytest.mark.parametrize(
     "command",
     ["GET k", "DEL k", "FLUSHALL", "SET k 34 EX 5", "INCR k", "EXPIREAT k 9 NOW 1", "SET big x"],
 )
-@pytest.mark.parametrize("state", [FULL, FULL.set("more", "x" * MIB)], ids=["at", "above"])
+@pytest.mark.parametrize(
+    "state", [FULL_STATE, FULL_STATE.set("more", "x" * MIB)], ids=["at", "above"]
+)
 def test_commands_that_do_not_grow_the_state_still_run(command: str, state: State) -> None:
     """Also in a chain that had more data before it got its quota."""
-    words = tuple(command.split())
-    effect, result = apply(state, words)
+    arguments = tuple(command.split())
+    effect, result = apply(state, arguments)
 
-    assert (effect.snapshot.value, result) == MACHINE.apply(state, words)
+    assert (effect.snapshot.value, result) == MACHINE.apply(state, arguments)
 
 
 def test_the_commands_of_a_pipeline_are_refused_one_by_one() -> None:
     """They may be different clients'. Watchers hear only of those that were applied."""
     commands: list[Command] = [("SET", "n", "1" * 9), ("DEL", "k"), ("SET", "m", "1"), ("GET", "n")]
 
-    effect, results = apply(FULL, pack(commands, reads=False))
+    effect, results = apply(FULL_STATE, pack(commands, reads=False))
 
     assert isinstance(results, tuple)
     assert is_over_quota(results[0])
     assert results[1:] == (1, True, None)
-    assert changes_of(applied_by(effect), FULL, MACHINE) == (("k", None), ("m", "1"))
+    assert changes_of(applied_commands(effect), FULL_STATE, MACHINE) == (("k", None), ("m", "1"))
 
 
 def test_a_transaction_is_refused_as_a_whole() -> None:
     """What counts is the state after it."""
     moving: list[Command] = [("SET", "n", "12"), ("DEL", "k")]
 
-    effect, result = apply(FULL, pack_conditional([], [*moving, ("SET", "m", "1")]))
+    effect, result = apply(FULL_STATE, pack_conditional([], [*moving, ("SET", "m", "1")]))
 
     assert is_over_quota(result)
-    assert effect.snapshot.value is FULL
-    assert apply(FULL, pack_conditional([], moving))[1] == (True, 1)
+    assert effect.snapshot.value is FULL_STATE
+    assert apply(FULL_STATE, pack_conditional([], moving))[1] == (True, 1)
 
 
 @pytest.mark.parametrize("words", [("SETRANGE", "2000000", "x"), ("INCRBYFLOAT", "1e4900")])
@@ -118,10 +124,12 @@ def test_a_transaction_far_beyond_the_quota_is_not_attempted(words: Command) -> 
     assert is_over_quota(apply(Map(), pack_conditional([], commands))[1])
 
 
-@pytest.mark.parametrize("quota_mib, remembered", [(2, (13, TOO_LARGE)), (0, TOO_LARGE)])
+@pytest.mark.parametrize(
+    "quota_mib, remembered", [(2, (13, RESULT_TOO_LARGE)), (0, RESULT_TOO_LARGE)]
+)
 def test_a_transactions_short_results_are_remembered(quota_mib: int, remembered: Result) -> None:
     """Not in a chain of the second release, whose servers keep less."""
-    effect, _ = apply(FULL, pack_conditional([], [("INCR", "k"), ("GET", "big")]), quota_mib)
+    effect, _ = apply(FULL_STATE, pack_conditional([], [("INCR", "k"), ("GET", "big")]), quota_mib)
 
     assert effect.snapshot.sessions["client"].result == remembered
 
@@ -144,11 +152,11 @@ commands = st.one_of(
 def test_the_size_depends_only_on_the_state(kind: str, pipelines: list[list[Command]]) -> None:
     """A server that has just loaded it refuses the same writes as one that applied all links."""
     machine = find_machine(kind)
-    tally = sized_state_of(machine.initial())
+    measured = measure_state(machine.initial())
 
     for pipeline in pipelines:
-        tally = apply_within(1, machine, tally, pack(pipeline, reads=False), time=0)[0]
-        assert tally == sized_state_of(tally.state)
+        measured = apply_within_quota(1, machine, measured, pack(pipeline, reads=False), time=0)[0]
+        assert measured == measure_state(measured.state)
 
 
 @pytest.mark.slow
@@ -164,7 +172,7 @@ def test_writes_within_the_quota_do_what_the_machine_does(
     machine, state = find_machine(kind), Map(entries)
 
     for command in (commands[0], pack(commands[:2], reads=False), pack(commands, reads=False)):
-        after, result, _, _ = apply_within(1, machine, sized_state_of(state), command, time=0)
+        after, result, _, _ = apply_within_quota(1, machine, measure_state(state), command, time=0)
         assert (after.state, result) == apply_safely(machine, state, command)
 
 
@@ -187,12 +195,12 @@ class Log(StateMachine):
 
 def test_a_custom_machine_has_a_quota_too() -> None:
     """Its whole state is measured."""
-    machine, add = Pipelined(Log()), ("ADD", "x" * (MIB // 2))
+    machine, add = PipelinedMachine(Log()), ("ADD", "x" * (MIB // 2))
 
-    state, result, _, _ = apply_within(1, machine, sized_state_of(()), add, time=0)
+    state, result, _, _ = apply_within_quota(1, machine, measure_state(()), add, time=0)
 
     assert result is True
-    assert is_over_quota(apply_within(1, machine, state, add, time=0)[1])
+    assert is_over_quota(apply_within_quota(1, machine, state, add, time=0)[1])
 
 
 @pytest.mark.parametrize(
@@ -214,9 +222,9 @@ def test_a_string_counts_as_the_manual_says(command: Command, size: int) -> None
 )
 def test_an_element_counts_about_as_the_manual_says(name: str, element: str, size: int) -> None:
     """Each has ten bytes of its own."""
-    words = " ".join(element.format(f"{number:010}") for number in range(1000)).split()
+    arguments = " ".join(element.format(f"{number:010}") for number in range(1000)).split()
 
-    state, _ = MACHINE.apply(Map(), (name, "k", *words))
+    state, _ = MACHINE.apply(Map(), (name, "k", *arguments))
 
     assert size_of(state) / 1000 == pytest.approx(size, abs=2)
 

@@ -4,12 +4,19 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from immutables import Map
-from tests.chain.support import FOUNDERS, FOUNDING, Hand, link_of, request, stored
+from tests.chain.support import (
+    INITIAL_MEMBERS,
+    LEGACY_LINK_0,
+    ManualReplica,
+    link_of,
+    request,
+    stored_state,
+)
 
 from multipaxos.chain.links import Snapshot, Update
-from multipaxos.machines.charter import begin_command
+from multipaxos.machines.charter import first_charter_command
 from multipaxos.machines.dictionary import Dictionary, FirstDictionary
-from multipaxos.machines.execution.pipelined import Pipelined
+from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.register import FirstRegister, Register
 from multipaxos.machines.state_machine import (
     Command,
@@ -21,8 +28,10 @@ from multipaxos.machines.state_machine import (
 
 MACHINE = Register()
 
-BARE = st.sampled_from([("SET", "x"), ("SET", "y"), ("GET",), ("CAS", "x"), ("CAS", "x", "y")])
-KEYED = st.sampled_from(
+KEYLESS_COMMANDS = st.sampled_from(
+    [("SET", "x"), ("SET", "y"), ("GET",), ("CAS", "x"), ("CAS", "x", "y")]
+)
+KEYED_COMMANDS = st.sampled_from(
     [
         *(("SET", "a", "1"), ("GET", "a"), ("CAS", "a", "1", "2"), ("DEL", "a"), ("INCR", "a")),
         *(("MSET", "a", "3", "b", "4"), ("MGET", "a", "b"), ("SET", "b", "5", "GET"), ("DEL", "b")),
@@ -30,7 +39,7 @@ KEYED = st.sampled_from(
 )
 
 
-def applied(machine: StateMachine, commands: list[Command]) -> list[object]:
+def results_of(machine: StateMachine, commands: list[Command]) -> list[object]:
     """Return the results of *commands*, one after the other."""
     state = machine.initial()
     results: list[object] = []
@@ -40,24 +49,24 @@ def applied(machine: StateMachine, commands: list[Command]) -> list[object]:
     return results
 
 
-@given(st.lists(st.one_of(BARE, KEYED)))
+@given(st.lists(st.one_of(KEYLESS_COMMANDS, KEYED_COMMANDS)))
 def test_the_register_also_holds_values_by_key(commands: list[Command]) -> None:
     """No command with a key has to do with the text without one."""
     by_key = [command for command in commands if len(MACHINE.keys(command)[0])]
-    bare = [command for command in commands if command not in by_key]
+    keyless = [command for command in commands if command not in by_key]
 
-    results = dict(enumerate(applied(MACHINE, commands)))
+    results = dict(enumerate(results_of(MACHINE, commands)))
 
-    assert [results[n] for n, c in enumerate(commands) if c in bare] == applied(
-        FirstRegister(), bare
+    assert [results[n] for n, c in enumerate(commands) if c in keyless] == results_of(
+        FirstRegister(), keyless
     )
-    assert [results[n] for n, c in enumerate(commands) if c in by_key] == applied(
+    assert [results[n] for n, c in enumerate(commands) if c in by_key] == results_of(
         Dictionary(), by_key
     )
 
 
 @pytest.mark.uncounted
-@given(st.lists(st.one_of(BARE, KEYED)))
+@given(st.lists(st.one_of(KEYLESS_COMMANDS, KEYED_COMMANDS)))
 def test_apply_all_equals_applying_each_command(commands: list[Command]) -> None:
     """A pipeline has a quicker way, to the same state."""
     state, results = MACHINE.initial(), []
@@ -70,12 +79,20 @@ def test_apply_all_equals_applying_each_command(commands: list[Command]) -> None
 
 def test_a_lone_value_is_stored_as_a_plain_string() -> None:
     """A state file shows it as it is; only keys make a map of it."""
-    one, _ = MACHINE.apply(None, ("SET", "hello"))
-    two, _ = MACHINE.apply(one, ("SET", "greeting", "hi"))
-    again, _ = MACHINE.apply(two, ("DEL", "greeting"))
+    one_value, _ = MACHINE.apply(None, ("SET", "hello"))
+    two_values, _ = MACHINE.apply(one_value, ("SET", "greeting", "hi"))
+    after_delete, _ = MACHINE.apply(two_values, ("DEL", "greeting"))
 
-    assert (one, two, again) == ("hello", Map({"": "hello", "greeting": "hi"}), "hello")
-    assert [MACHINE.summary(state) for state in (None, one, two)] == [None, "hello", "2 keys"]
+    assert (one_value, two_values, after_delete) == (
+        "hello",
+        Map({"": "hello", "greeting": "hi"}),
+        "hello",
+    )
+    assert [MACHINE.summary(state) for state in (None, one_value, two_values)] == [
+        None,
+        "hello",
+        "2 keys",
+    ]
 
 
 @pytest.mark.parametrize(
@@ -88,7 +105,7 @@ def test_a_lone_value_is_stored_as_a_plain_string() -> None:
         (("FCALL", "a", "b"), "ERR unknown command 'FCALL'"),
     ],
 )
-def test_a_command_without_the_right_form_is_refused(command: Command, fault: str) -> None:
+def test_a_malformed_command_is_refused(command: Command, fault: str) -> None:
     """With a key or without."""
     assert MACHINE.refusal(command) == fault
 
@@ -116,24 +133,24 @@ def _updates(*commands: Command) -> list[Update]:
     "machine, before, keyed",
     [(Register(), "hello", ("SET", "a", "1")), (Dictionary(), Map(b="2"), ("SETNX", "a", "1"))],
 )
-def test_an_old_chain_upgrades_its_machine_with_its_first_charter(
+def test_an_old_chain_upgrades_its_machine_with_its_first_configuration(
     machine: StateMachine, before: object, keyed: Command
 ) -> None:
     """By then all servers are of this release, and until then none does what others cannot."""
-    hand = Hand(
-        state=stored(founding=FOUNDING, snapshot=Snapshot(value=before)),
-        machine=Pipelined(machine),
+    server = ManualReplica(
+        state=stored_state(founding=LEGACY_LINK_0, snapshot=Snapshot(value=before)),
+        machine=PipelinedMachine(machine),
     )
-    begin = begin_command(FOUNDERS, hand.value.first_rules())
+    begin = first_charter_command(INITIAL_MEMBERS, server.replica.first_rules())
     early, change, late = _updates(keyed, begin, keyed)
 
-    hand.decide(link_of(early))
-    between = hand.value.snapshot.value
-    hand.decide(link_of(change))
-    hand.decide(link_of(late))
+    server.decide(link_of(early))
+    between = server.replica.snapshot.value
+    server.decide(link_of(change))
+    server.decide(link_of(late))
 
     assert between == before
-    assert MACHINE.apply(hand.value.snapshot.value, ("GET", "a"))[1] == "1"
+    assert MACHINE.apply(server.replica.snapshot.value, ("GET", "a"))[1] == "1"
 
 
 def test_a_subclass_of_a_built_in_machine_has_its_own_versions() -> None:

@@ -2,8 +2,8 @@
 
 import pytest
 
-from multipaxos.chain.links import DecidedLink, NewMaster, Nothing, renewals_in
-from multipaxos.runtime.storage.history import join_all, listed_max
+from multipaxos.chain.links import DecidedLink, NewMaster, Nothing, merged_renewal_count
+from multipaxos.runtime.storage.history import merge_renewals, unmerged_max
 
 
 def lease(number: int, *, uid: str = "A", seconds: float = 2.0, bid: str = "b") -> DecidedLink:
@@ -13,11 +13,11 @@ def lease(number: int, *, uid: str = "A", seconds: float = 2.0, bid: str = "b") 
 
 def test_a_lease_and_its_renewals_become_one_link() -> None:
     """It has the number of the last, and says how many it stands for; joined again, of them all."""
-    joined = join_all([lease(3), lease(4), lease(5)])
+    merged = merge_renewals([lease(3), lease(4), lease(5)])
 
-    assert joined == [lease(5, bid="renewals:2")]
-    assert join_all([*joined, lease(6)]) == [lease(6, bid="renewals:3")]
-    assert join_all([lease(2), *joined]) == [lease(5, bid="renewals:3")]
+    assert merged == [lease(5, bid="renewals:2")]
+    assert merge_renewals([*merged, lease(6)]) == [lease(6, bid="renewals:3")]
+    assert merge_renewals([lease(2), *merged]) == [lease(5, bid="renewals:3")]
 
 
 @pytest.mark.parametrize(
@@ -33,17 +33,17 @@ def test_a_lease_and_its_renewals_become_one_link() -> None:
 )
 def test_links_other_than_renewals_are_not_merged(after: DecidedLink) -> None:
     """It says something that the link before does not."""
-    assert join_all([lease(3), after]) == [lease(3), after]
-    assert join_all([after, lease(after.number + 2)]) == [after, lease(after.number + 2)]
+    assert merge_renewals([lease(3), after]) == [lease(3), after]
+    assert merge_renewals([after, lease(after.number + 2)]) == [after, lease(after.number + 2)]
 
 
 @pytest.mark.parametrize("bid", ["4f1c88aa01d2e6b7", "renewals:", "renewals:x", None])
-def test_an_ordinary_bid_counts_no_renewals(bid: str | None) -> None:
+def test_an_unmerged_lease_counts_no_renewals(bid: str | None) -> None:
     """As what has none, and what nobody writes."""
-    assert renewals_in(bid) == 0
+    assert merged_renewal_count(bid) == 0
 
 
-def test_half_of_a_history_lists_each_link() -> None:
+def test_the_newer_half_of_the_history_is_not_merged() -> None:
     """Only what lies further back is joined."""
-    assert listed_max(1_000) == 500
-    assert listed_max(1) == 0
+    assert unmerged_max(1_000) == 500
+    assert unmerged_max(1) == 0

@@ -1,6 +1,6 @@
 """Requests, the state machine that serves them, and the state that outlives a crash."""
 
-from tests.chain.support import CHAIN, stored
+from tests.chain.support import CHAIN_ID, stored_state
 
 from multipaxos.chain.links import DurableState, RequestID
 from multipaxos.machines.register import Register
@@ -18,7 +18,7 @@ def test_a_register_begins_without_a_value() -> None:
     assert register.apply(register.initial(), ("GET",)) == (None, None)
 
 
-def test_a_set_replaces_the_value_and_is_done() -> None:
+def test_a_set_replaces_the_value_and_returns_true() -> None:
     """The register keeps the newest value only."""
     assert Register().apply("old", ("SET", "new")) == ("new", True)
 
@@ -34,7 +34,7 @@ def test_only_a_get_is_a_read() -> None:
     assert not Register().is_read(("SET", "x"))
 
 
-def test_a_chain_has_its_name_from_link_0() -> None:
+def test_a_chain_gets_its_id_from_link_0() -> None:
     """Before link 0 is known the chain has no name."""
     assert DurableState(birth="b").chain_id == ""
-    assert stored().chain_id == CHAIN
+    assert stored_state().chain_id == CHAIN_ID

@@ -20,7 +20,7 @@ def test_a_lease_is_held_for_less_than_it_is_respected(rate_error: float) -> Non
     assert held_true_seconds == pytest.approx(respected_true_seconds)
 
 
-def test_fewer_updates_wait_than_clients_are_remembered() -> None:
+def test_the_queue_limit_is_below_the_session_limit() -> None:
     """A full queue alone cannot make the chain forget one who waits in it."""
     settings = Settings()
 

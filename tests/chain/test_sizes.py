@@ -7,17 +7,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from immutables import Map
-from tests.chain.support import CHARTER, link_of, request
+from tests.chain.support import CLUSTER_CONFIG, link_of, request
 
 from multipaxos.chain.ledger import apply_link
 from multipaxos.chain.links import Chosen, Snapshot, Update
 from multipaxos.client import UnknownOutcomeError
-from multipaxos.client.calls import result_of
+from multipaxos.client.calls import result_or_raise
 from multipaxos.machines import find_machine
-from multipaxos.machines.json_values import result_to_plain
+from multipaxos.machines.json_values import result_to_json
 from multipaxos.machines.pipelines import pack
 from multipaxos.machines.state_machine import Command, Failure, Result
-from multipaxos.machines.texts.sizes import TOO_LARGE, TOO_LONG, fits_message
+from multipaxos.machines.texts.sizes import REPLY_TOO_LONG, RESULT_TOO_LARGE, fits_message
 
 MACHINE = find_machine("dictionary")
 STATE = Map({"k": "x" * 2**20, "short": "y" * 100})
@@ -37,7 +37,7 @@ results = st.recursive(
 @given(results)
 def test_a_result_fits_exactly_if_its_json_does(result: Result) -> None:
     """Escapes, numbers and punctuation all count."""
-    text = json.dumps(result_to_plain(result), ensure_ascii=False, separators=(",", ":"))
+    text = json.dumps(result_to_json(result), ensure_ascii=False, separators=(",", ":"))
 
     assert fits_message(result, len(text.encode()))
     assert not fits_message(result, len(text.encode()) - 1)
@@ -46,13 +46,13 @@ def test_a_result_fits_exactly_if_its_json_does(result: Result) -> None:
 def test_the_library_reports_a_lost_result_as_an_unknown_outcome() -> None:
     """A CommandError would say that the command failed."""
     with pytest.raises(UnknownOutcomeError, match="it was applied"):
-        result_of(Chosen(link=1, result=TOO_LARGE))
+        result_or_raise(Chosen(link=1, result=RESULT_TOO_LARGE))
 
 
 def test_mget_is_refused_if_its_reply_would_be_too_long() -> None:
     """A short request can name one large value many times."""
     assert MACHINE.apply(STATE, ("MGET", *"k" * 128))[1] == (STATE["k"],) * 128
-    assert MACHINE.apply(STATE, ("MGET", *"k" * 129))[1] == TOO_LONG
+    assert MACHINE.apply(STATE, ("MGET", *"k" * 129))[1] == REPLY_TOO_LONG
 
 
 def test_a_long_transaction_drops_its_results_but_applies_its_writes() -> None:
@@ -61,16 +61,19 @@ def test_a_long_transaction_drops_its_results_but_applies_its_writes() -> None:
 
     state, result = MACHINE.apply(STATE, pack([*reads, ("INCR", "n")], reads=False))
 
-    assert (state["n"], result) == ("1", TOO_LARGE)
-    assert MACHINE.apply(STATE, pack(reads, reads=True))[1] == TOO_LONG
+    assert (state["n"], result) == ("1", RESULT_TOO_LARGE)
+    assert MACHINE.apply(STATE, pack(reads, reads=True))[1] == REPLY_TOO_LONG
     assert MACHINE.apply(STATE, pack([("INCR", "n")] * 200, reads=False))[1] == (*range(1, 201),)
 
 
 @pytest.mark.parametrize(
     "commands, remembered",
     [
-        ([("MGET", *"k" * 129), ("GET", "short"), ("INCR", "n")], (TOO_LARGE, TOO_LARGE, 1)),
-        ([*[("GET", "k")] * 200, ("INCR", "n")], TOO_LARGE),
+        (
+            [("MGET", *"k" * 129), ("GET", "short"), ("INCR", "n")],
+            (RESULT_TOO_LARGE, RESULT_TOO_LARGE, 1),
+        ),
+        ([*[("GET", "k")] * 200, ("INCR", "n")], RESULT_TOO_LARGE),
     ],
 )
 def test_sessions_remember_what_they_did_before_results_had_a_limit(
@@ -78,7 +81,7 @@ def test_sessions_remember_what_they_did_before_results_had_a_limit(
 ) -> None:
     """So old links lead to the same state."""
     update = Update(request_id=request(), command=pack(commands, reads=False), since=1)
-    before = Snapshot(value=STATE, charter=CHARTER)
+    before = Snapshot(value=STATE, charter=CLUSTER_CONFIG)
 
     after = apply_link(before, 1, link_of(update), machine=MACHINE, sessions_max=9).snapshot
 
@@ -87,20 +90,22 @@ def test_sessions_remember_what_they_did_before_results_had_a_limit(
 
 @pytest.mark.uncounted
 @given(st.lists(st.tuples(st.none() | st.integers(0, 40), st.text('x"\0é', max_size=4))))
-def test_a_series_of_changes_is_bounded_like_each_one_alone(
+def test_a_batch_of_changes_is_bounded_like_each_one_alone(
     changes: list[tuple[int | None, str]],
 ) -> None:
     """A server that has just loaded the value refuses the same ones."""
-    machine, bound = MACHINE, "60"
+    machine, size_limit = MACHINE, "60"
     commands = [
-        ("APPEND", "k", text, bound) if at is None else ("SETRANGE", "k", str(at), text, bound)
-        for at, text in changes
+        ("APPEND", "k", text, size_limit)
+        if offset is None
+        else ("SETRANGE", "k", str(offset), text, size_limit)
+        for offset, text in changes
     ]
     state = Map({"k": "x" * 20})
 
     after, results = machine.apply_all(state, commands)
 
     for command, result in zip(commands, results, strict=True):
-        state, alone = machine.apply(Map({"k": state["k"].encode().decode()}), command)
-        assert alone == result
+        state, unbatched_result = machine.apply(Map({"k": state["k"].encode().decode()}), command)
+        assert unbatched_result == result
     assert state == after

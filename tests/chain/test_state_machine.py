@@ -13,8 +13,8 @@ from multipaxos.machines.guard import GuardedMachine
 from multipaxos.machines.json_values import (
     freeze,
     is_same,
-    result_from_plain,
-    result_to_plain,
+    result_from_json,
+    result_to_json,
     thaw,
 )
 from multipaxos.machines.register import Register
@@ -57,40 +57,40 @@ def test_an_exception_in_apply_becomes_a_failure_result() -> None:
     assert result == Failure("ERR the state machine fails: ZeroDivisionError")
 
 
-def test_an_exception_is_told_once_with_its_text_and_traceback() -> None:
+def test_an_exception_is_logged_once_with_its_text_and_traceback() -> None:
     """What a client has put into the text cannot control the operator's terminal."""
 
-    class Picky(Divider):
+    class FailingSummary(Divider):
         @override
         def summary(self, state: State) -> str:
             raise ValueError(f"no summary of {state}")
 
-    told: list[str] = []
-    guarded = GuardedMachine(Picky(), told.append)
+    logged: list[str] = []
+    guarded = GuardedMachine(FailingSummary(), logged.append)
 
     for _ in range(2):
         apply_safely(guarded, 100, ("BY", "0"))
         guarded.summary("\x1b[2J")
 
-    of_apply, of_summary = told
-    assert "quotient = state // int(command[1])" in of_apply
-    assert "by zero" in of_apply
-    assert of_summary.endswith("ValueError: no summary of \\x1b[2J")
+    apply_log, summary_log = logged
+    assert "quotient = state // int(command[1])" in apply_log
+    assert "by zero" in apply_log
+    assert summary_log.endswith("ValueError: no summary of \\x1b[2J")
 
 
-def test_the_part_of_a_state_that_cannot_be_kept_is_told() -> None:
+def test_the_part_of_a_state_that_cannot_be_stored_is_logged() -> None:
     """The result names only the type of the whole."""
 
-    class Listing(Divider):
+    class ListInState(Divider):
         @override
         def apply(self, state: State, command: Command) -> tuple[State, Result]:
             return Map(a=1, b=(2, [3])), None
 
-    told: list[str] = []
+    logged: list[str] = []
 
-    apply_safely(GuardedMachine(Listing(), told.append), 100, ("BY", "1"))
+    apply_safely(GuardedMachine(ListInState(), logged.append), 100, ("BY", "1"))
 
-    assert told[0].endswith("because of this list in it")
+    assert logged[0].endswith("because of this list in it")
 
 
 def test_a_memory_error_stops_the_server_instead_of_becoming_a_result(
@@ -130,7 +130,9 @@ def test_a_state_has_a_short_summary(state: State, summary: str | None) -> None:
         (CommandForm(usage="A v"), ()),
     ],
 )
-def test_a_form_says_which_arguments_are_keys(form: CommandForm, keys: tuple[str, ...]) -> None:
+def test_a_command_form_says_which_arguments_are_keys(
+    form: CommandForm, keys: tuple[str, ...]
+) -> None:
     """Counted from the front or from the end, as in Redis' table of commands."""
     assert form.keys(("X", "a", "b", "c", "a")[: 4 if form.key_step == 1 else 5]) == keys
 
@@ -148,18 +150,25 @@ def test_a_form_says_which_arguments_are_keys(form: CommandForm, keys: tuple[str
 )
 def test_a_result_round_trips_through_json(result: Result, plain: Any) -> None:
     """Each kind keeps its kind: OK as a text is not OK as a success."""
-    assert result_to_plain(result) == plain
-    assert result_from_plain(plain) == result
+    assert result_to_json(result) == plain
+    assert result_from_json(plain) == result
 
 
-NO_RESULTS: tuple[object, ...] = (1.5, {}, {"error": 7}, {"error": "x", "more": 1}, [1.5], object())
+INVALID_RESULTS: tuple[object, ...] = (
+    1.5,
+    {},
+    {"error": 7},
+    {"error": "x", "more": 1},
+    [1.5],
+    object(),
+)
 
 
-@pytest.mark.parametrize("plain", NO_RESULTS)
+@pytest.mark.parametrize("plain", INVALID_RESULTS)
 def test_other_json_values_are_not_valid_results(plain: object) -> None:
     """It is refused with a sentence."""
     with pytest.raises(ValueError, match="is not a valid result"):
-        result_from_plain(plain)
+        result_from_json(plain)
 
 
 def test_a_state_round_trips_through_json() -> None:
@@ -190,7 +199,7 @@ def test_a_register_compares_and_sets(
     assert Register().apply(before, command) == (after, result)
 
 
-class Returning(Divider):
+class StubMachine(Divider):
     """Returns whatever the test wants."""
 
     state: ClassVar[object] = None
@@ -229,9 +238,9 @@ def test_an_unstorable_state_changes_nothing(
     state: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It could be neither saved nor sent; a server that tried would stop, and so would all."""
-    monkeypatch.setattr(Returning, "state", state)
+    monkeypatch.setattr(StubMachine, "state", state)
 
-    assert is_refused(apply_safely(GuardedMachine(Returning()), "old", ("BY", "1")), "state")
+    assert is_refused(apply_safely(GuardedMachine(StubMachine()), "old", ("BY", "1")), "state")
 
 
 @pytest.mark.parametrize(
@@ -239,9 +248,9 @@ def test_an_unstorable_state_changes_nothing(
 )
 def test_a_storable_state_is_accepted(state: object, monkeypatch: pytest.MonkeyPatch) -> None:
     """All that JSON can write."""
-    monkeypatch.setattr(Returning, "state", state)
+    monkeypatch.setattr(StubMachine, "state", state)
 
-    assert apply_safely(GuardedMachine(Returning()), "old", ("BY", "1")) == (state, None)
+    assert apply_safely(GuardedMachine(StubMachine()), "old", ("BY", "1")) == (state, None)
 
 
 @pytest.mark.parametrize(
@@ -258,20 +267,20 @@ def test_a_machine_may_limit_the_size_that_a_command_produces(
     answer: object, proposed: Command, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It adds to the command how large a value may become; what is no command is not proposed."""
-    monkeypatch.setattr(Returning, "bounded", lambda *_: answer)
+    monkeypatch.setattr(StubMachine, "bounded", lambda *_: answer)
 
-    assert GuardedMachine(Returning()).bounded(("BY", "1"), 100) == proposed
+    assert GuardedMachine(StubMachine()).bounded(("BY", "1"), 100) == proposed
     assert Divider().bounded(("BY", "1"), 100) == ("BY", "1")
 
 
 @pytest.mark.parametrize("divisor, can_wait", [("1", True), ("2", False), ("0", False)])
-def test_a_command_can_wait_only_if_the_machine_says_so(
+def test_a_command_may_be_delayed_only_if_the_machine_says_so(
     divisor: str, monkeypatch: pytest.MonkeyPatch, *, can_wait: bool
 ) -> None:
     """If the machine fails to say, the command is proposed at once."""
-    monkeypatch.setattr(Returning, "can_wait", lambda _, state, command: state // int(command[1]))
+    monkeypatch.setattr(StubMachine, "can_wait", lambda _, state, command: state // int(command[1]))
 
-    assert GuardedMachine(Returning()).can_wait(1, ("BY", divisor)) is can_wait
+    assert GuardedMachine(StubMachine()).can_wait(1, ("BY", divisor)) is can_wait
 
 
 @pytest.mark.parametrize(
@@ -281,10 +290,10 @@ def test_an_unsendable_result_changes_nothing(
     result: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its client is told an error, on every server the same."""
-    monkeypatch.setattr(Returning, "state", "new")
-    monkeypatch.setattr(Returning, "result", result)
+    monkeypatch.setattr(StubMachine, "state", "new")
+    monkeypatch.setattr(StubMachine, "result", result)
 
-    assert is_refused(apply_safely(GuardedMachine(Returning()), "old", ("BY", "1")), "result")
+    assert is_refused(apply_safely(GuardedMachine(StubMachine()), "old", ("BY", "1")), "result")
 
 
 class Named(NamedTuple):
@@ -304,9 +313,9 @@ def test_a_state_that_would_not_round_trip_is_refused(
     state: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A server that was restarted would differ from the others."""
-    monkeypatch.setattr(Returning, "state", state)
+    monkeypatch.setattr(StubMachine, "state", state)
 
-    assert is_refused(apply_safely(GuardedMachine(Returning()), "old", ("BY", "1")), "state")
+    assert is_refused(apply_safely(GuardedMachine(StubMachine()), "old", ("BY", "1")), "state")
 
 
 class Failing(Divider):
@@ -384,7 +393,7 @@ def test_an_unstorable_initial_state_is_refused(monkeypatch: pytest.MonkeyPatch)
         GuardedMachine(Divider()).initial()
 
 
-class Shelves(StateMachine):
+class KeyedStub(StateMachine):
     """Keeps texts by key, and returns whatever the test wants."""
 
     kind = "shelves"
@@ -409,16 +418,15 @@ class Shelves(StateMachine):
         *(Map({"a": "1"}), Map({"a": "1", "b": 2}), Map({"a": "1", "b": True, "k": "v"})),
         *(Map({"a": "1", "b": 1, "c": 1}), (), None),
     ],
-    ids=str,
 )
 def test_a_keyed_machine_may_not_change_other_keys(
     after: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A storage would not save it; a server that was restarted would differ from the others."""
-    monkeypatch.setattr(Shelves, "state", after)
+    monkeypatch.setattr(KeyedStub, "state", after)
     before = Map({"a": "1", "b": 1})
 
-    assert apply_safely(GuardedMachine(Shelves()), before, ("PUT", "k")) == (
+    assert apply_safely(GuardedMachine(KeyedStub()), before, ("PUT", "k")) == (
         before,
         Failure("ERR the state machine changes what the command does not name"),
     )
@@ -431,10 +439,10 @@ def test_a_keyed_machine_may_change_the_keys_it_names(
     after: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Whether it changes the state that it was given, or makes one anew."""
-    monkeypatch.setattr(Shelves, "state", after)
+    monkeypatch.setattr(KeyedStub, "state", after)
     before = Map({"a": "1", "b": 1, "k": "w"})
 
-    guarded = GuardedMachine(Shelves())
+    guarded = GuardedMachine(KeyedStub())
 
     assert guarded.is_keyed
     assert apply_safely(guarded, before, ("PUT", "k")) == (after, None)
@@ -442,10 +450,10 @@ def test_a_keyed_machine_may_change_the_keys_it_names(
 
 def test_the_first_state_of_a_keyed_machine_is_a_map(monkeypatch: pytest.MonkeyPatch) -> None:
     """Before anything runs."""
-    monkeypatch.setattr(Shelves, "initial", lambda _: ())
+    monkeypatch.setattr(KeyedStub, "initial", lambda _: ())
 
     with pytest.raises(ValueError, match="shelves is keyed, so its first state must be a Map"):
-        GuardedMachine(Shelves()).initial()
+        GuardedMachine(KeyedStub()).initial()
 
 
 @pytest.mark.parametrize(
@@ -473,16 +481,16 @@ def test_states_with_equal_encodings_are_the_same(make: Callable[[], State]) -> 
 
 def test_a_list_is_as_good_as_a_tuple_in_a_result(monkeypatch: pytest.MonkeyPatch) -> None:
     """Lists in lists, too."""
-    monkeypatch.setattr(Returning, "state", "new")
-    monkeypatch.setattr(Returning, "result", ["a", [1, None]])
+    monkeypatch.setattr(StubMachine, "state", "new")
+    monkeypatch.setattr(StubMachine, "result", ["a", [1, None]])
 
-    assert apply_safely(GuardedMachine(Returning()), "old", ("BY", "1")) == (
+    assert apply_safely(GuardedMachine(StubMachine()), "old", ("BY", "1")) == (
         "new",
         ("a", (1, None)),
     )
 
 
-class Unpaired(Divider):
+class ReturnsNoPair(Divider):
     """Returns no pair."""
 
     returned: ClassVar[object] = None
@@ -497,9 +505,9 @@ class Unpaired(Divider):
 @pytest.mark.parametrize("returned", [None, "ab", (1,), (1, 2, 3), [1, 2], SystemExit])
 def test_apply_must_return_a_pair(returned: object, monkeypatch: pytest.MonkeyPatch) -> None:
     """Not even a text of two letters, which Python would take apart."""
-    monkeypatch.setattr(Unpaired, "returned", returned)
+    monkeypatch.setattr(ReturnsNoPair, "returned", returned)
 
-    state, result = apply_safely(GuardedMachine(Unpaired()), "old", ("BY", "1"))
+    state, result = apply_safely(GuardedMachine(ReturnsNoPair()), "old", ("BY", "1"))
 
     assert state == "old"
     assert isinstance(result, Failure)

@@ -1,19 +1,19 @@
 """A transaction may ask that watchers see each of its writes."""
 
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution.pipelined import Pipelined
-from multipaxos.machines.pipelines import pack_conditional, stepwise
+from multipaxos.machines.execution.pipelined import PipelinedMachine
+from multipaxos.machines.pipelines import mark_stepwise, pack_conditional
 from multipaxos.machines.state_machine import changes_of
-from multipaxos.machines.version_gates import Since
+from multipaxos.machines.version_gates import SinceVersion
 
 
 def test_only_a_marked_transaction_of_a_new_enough_machine_shows_its_steps() -> None:
     """Servers of an older release must number the changes alike. A failed one shows nothing."""
     writes = [("SET", "k", "1"), ("SET", "k", "2")]
-    marked, plain = pack_conditional((), stepwise(writes)), pack_conditional((), writes)
-    failed = pack_conditional([("WATCHED", "k", "0")], stepwise(writes))
-    new = Pipelined(Dictionary())
-    old = new.of_version(Since.STEPWISE_CHANGES - 1)
+    marked, plain = pack_conditional((), mark_stepwise(writes)), pack_conditional((), writes)
+    failed = pack_conditional([("WATCHED", "k", "0")], mark_stepwise(writes))
+    new = PipelinedMachine(Dictionary())
+    old = new.of_version(SinceVersion.STEPWISE_CHANGES - 1)
 
     assert changes_of([marked], new.initial(), new) == (("k", "1"), ("k", "2"))
     assert changes_of([marked], old.initial(), old) == (("k", "2"),)

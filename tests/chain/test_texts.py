@@ -8,32 +8,32 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from multipaxos.machines.texts import (
-    PACKED,
-    as_given,
+    BASE64_PREFIX,
     as_text,
     as_value,
+    byte_length,
     bytes_of,
     escapes,
-    length_of,
-    text_from,
+    from_python_string,
     text_of,
-    value_of,
+    to_python_strings,
+    value_from_bytes,
 )
-from multipaxos.machines.texts.sizes import bytes_in_message, size_of_value
+from multipaxos.machines.texts.sizes import json_string_bytes, legacy_value_size
 
-PIECES = st.sampled_from(
+BYTE_FRAGMENTS = st.sampled_from(
     [
         *(b"a", b"\0", b"\xff", b"\x80", b"\xbe", b"\xc3", b"\xf4\x8f", b"\xed\xb2", b"QUJD"),
-        *map(str.encode, ("é", "\U0010ffff", "\U0010ff80", "\U0010ff7f", PACKED)),
+        *map(str.encode, ("é", "\U0010ffff", "\U0010ff80", "\U0010ff7f", BASE64_PREFIX)),
     ]
 )
-DATA = st.one_of(st.binary(), st.lists(PIECES).map(b"".join))
+BYTE_STRINGS = st.one_of(st.binary(), st.lists(BYTE_FRAGMENTS).map(b"".join))
 
 
-@given(DATA)
+@given(BYTE_STRINGS)
 @example("\U0010ff80".encode())
 @example(b"\xed\xa0\x80")
-def test_any_bytes_round_trip_through_text(data: bytes) -> None:
+def test_any_bytes_round_trip_through_a_string(data: bytes) -> None:
     """Nor on any of the ways on which texts travel and are kept."""
     text = text_of(data)
 
@@ -44,8 +44,8 @@ def test_any_bytes_round_trip_through_text(data: bytes) -> None:
 
 
 @pytest.mark.uncounted
-@given(DATA, DATA)
-def test_different_bytes_give_different_texts(one: bytes, other: bytes) -> None:
+@given(BYTE_STRINGS, BYTE_STRINGS)
+def test_different_bytes_give_different_strings(one: bytes, other: bytes) -> None:
     """So whoever compares texts compares what was sent."""
     assert (text_of(one) == text_of(other)) is (one == other)
 
@@ -59,49 +59,49 @@ def test_valid_utf_8_is_unchanged(text: str) -> None:
     assert text_of(plain.encode()) == plain
 
 
-@given(DATA)
+@given(BYTE_STRINGS)
 def test_undecodable_bytes_round_trip_as_surrogates(data: bytes) -> None:
     """What cannot be decoded is a lone surrogate, and comes back."""
-    given_text = data.decode(errors="surrogateescape")
+    python_string = data.decode(errors="surrogateescape")
 
-    assert text_from(given_text) == text_of(data)
-    assert as_given([text_of(data), {"k": (text_of(data), 7)}]) == [
-        given_text,
-        {"k": (given_text, 7)},
+    assert from_python_string(python_string) == text_of(data)
+    assert to_python_strings([text_of(data), {"k": (text_of(data), 7)}]) == [
+        python_string,
+        {"k": (python_string, 7)},
     ]
 
 
 def test_any_other_surrogate_is_an_error() -> None:
     """It stands for no bytes at all."""
     with pytest.raises(UnicodeEncodeError):
-        text_from("\ud800")
+        from_python_string("\ud800")
 
 
-@given(DATA)
+@given(BYTE_STRINGS)
 def test_equal_bytes_are_one_value_in_whatever_form_they_came(data: bytes) -> None:
     """CAS and WATCH compare texts."""
-    value, text = value_of(data), text_of(data)
+    value, text = value_from_bytes(data), text_of(data)
 
     assert bytes_of(value) == data
     assert as_value(text) == value
     assert as_value(value) is value
     assert as_text(value) == as_text(text) == text
-    assert length_of(value) == length_of(text) == len(data)
-    assert as_given(value) == data.decode(errors="surrogateescape")
+    assert byte_length(value) == byte_length(text) == len(data)
+    assert to_python_strings(value) == data.decode(errors="surrogateescape")
 
 
-@given(DATA)
-def test_a_value_that_fitted_escaped_fits_packed(data: bytes) -> None:
+@given(BYTE_STRINGS)
+def test_a_value_that_fitted_with_escapes_also_fits_as_base64(data: bytes) -> None:
     """Base64 is longer than a text with few escapes, but does not count."""
-    assert size_of_value(value_of(data)) <= bytes_in_message(escapes.text_of(data))
+    assert legacy_value_size(value_from_bytes(data)) <= json_string_bytes(escapes.text_of(data))
 
 
 def test_random_bytes_take_a_third_more_than_text() -> None:
     """In a message, and in memory, where a text that is ASCII takes one byte a character."""
-    value = value_of(bytes(range(256)) * 3)
+    value = value_from_bytes(bytes(range(256)) * 3)
 
     assert value.isascii()
-    assert bytes_in_message(value) == 1024 + bytes_in_message(PACKED)
+    assert json_string_bytes(value) == 1024 + json_string_bytes(BASE64_PREFIX)
 
 
 def test_escapes_are_those_of_the_stored_links() -> None:
@@ -114,6 +114,6 @@ def test_escapes_are_those_of_the_stored_links() -> None:
     )
 
 
-def test_a_stored_text_that_only_looks_packed_is_read_as_it_is() -> None:
+def test_a_stored_string_that_only_looks_like_base64_is_read_as_it_is() -> None:
     """Earlier releases stored it."""
-    assert bytes_of(PACKED + "é?") == (PACKED + "é?").encode()
+    assert bytes_of(BASE64_PREFIX + "é?") == (BASE64_PREFIX + "é?").encode()

@@ -3,11 +3,18 @@
 from typing import ClassVar
 
 import pytest
-from tests.chain.support import CHARTER, FOUNDING, Hand, link_of, request, stored
+from tests.chain.support import (
+    CLUSTER_CONFIG,
+    LEGACY_LINK_0,
+    ManualReplica,
+    link_of,
+    request,
+    stored_state,
+)
 from typing_extensions import override
 
 from multipaxos.chain.links import Snapshot, Update
-from multipaxos.machines.execution.pipelined import Pipelined
+from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.guard import GuardedMachine
 from multipaxos.machines.state_machine import (
     Command,
@@ -65,27 +72,27 @@ def update(number: int, *command: str) -> Update:
     return Update(request_id=request(number), command=command, since=1)
 
 
-def server(machine: StateMachine) -> Hand:
+def server_with(machine: StateMachine) -> ManualReplica:
     """Return a server with *machine*, of a chain that goes by its first version."""
-    state = stored(snapshot=Snapshot(value=3, charter=CHARTER))
-    return Hand(state=state, machine=Pipelined(GuardedMachine(machine)))
+    state = stored_state(snapshot=Snapshot(value=3, charter=CLUSTER_CONFIG))
+    return ManualReplica(state=state, machine=PipelinedMachine(GuardedMachine(machine)))
 
 
-SWITCH = update(1, "MULTIPAXOS", "RULES", "SET", "0", "machine_version", "2")
+SWITCH_TO_VERSION_2 = update(1, "MULTIPAXOS", "RULES", "SET", "0", "machine_version", "2")
 
 
 def test_all_servers_switch_versions_at_the_same_link() -> None:
     """Until then a program with both versions goes by the first."""
-    hand = server(CounterByTen())
+    server = server_with(CounterByTen())
 
-    hand.decide(link_of(update(1, "ADD")))
-    before = hand.value.snapshot.value
-    hand.decide(link_of(update(2, "ADD"), update(3, *SWITCH.command)))
-    between = hand.value.snapshot.value
-    hand.decide(link_of(update(4, "ADD")))
+    server.decide(link_of(update(1, "ADD")))
+    before = server.replica.snapshot.value
+    server.decide(link_of(update(2, "ADD"), update(3, *SWITCH_TO_VERSION_2.command)))
+    between = server.replica.snapshot.value
+    server.decide(link_of(update(4, "ADD")))
 
-    assert (before, between, hand.value.snapshot.value) == (4, "5", "15")
-    assert hand.value.machine.version == 2
+    assert (before, between, server.replica.snapshot.value) == (4, "5", "15")
+    assert server.replica.machine.version == 2
 
 
 def test_replay_uses_the_version_in_force() -> None:
@@ -94,45 +101,45 @@ def test_replay_uses_the_version_in_force() -> None:
     class Peeking(CounterByTen):
         forms: ClassVar = {**Counter.forms, "PEEK": CommandForm(usage="PEEK", reads=True)}
 
-    hand = server(Peeking())
-    before = hand.value.snapshot
+    server = server_with(Peeking())
+    before = server.replica.snapshot
 
-    save = hand.decide(link_of(update(1, "PEEK"))).save
+    save = server.decide(link_of(update(1, "PEEK"))).save
 
     assert save is not None
-    machine = hand.value.newest_machine
+    machine = server.replica.newest_machine
     assert replay(before, save.decided, machine=machine, sessions_max=9) == save.state.snapshot
 
 
-def test_a_program_without_the_new_version_stops_there() -> None:
+def test_a_program_without_the_new_version_halts_at_the_switch() -> None:
     """It has not applied that link, and may be started with another program."""
-    hand = server(Counter())
+    server = server_with(Counter())
 
-    outbox = hand.decide(link_of(SWITCH))
+    outbox = server.decide(link_of(SWITCH_TO_VERSION_2))
 
     assert outbox.halt == (
         "At link 1, the chain needs version 2 of its counter, and this program has version 1: "
         "start the server with a program that has both"
     )
-    assert hand.value.instance == 1
+    assert server.replica.instance == 1
 
 
 def test_a_program_without_the_version_in_force_does_not_start() -> None:
     """It could not apply a single link."""
     with pytest.raises(UnknownVersionError, match="needs version 1 of its counter, and this"):
-        server(OnlyTheNewest())
+        server_with(OnlyTheNewest())
 
 
-def test_a_chain_without_rules_uses_version_1() -> None:
+def test_a_chain_without_replicated_settings_uses_version_1() -> None:
     """There were no others then."""
-    hand = Hand(
-        state=stored(founding=FOUNDING, snapshot=Snapshot(value=3)),
+    server = ManualReplica(
+        state=stored_state(founding=LEGACY_LINK_0, snapshot=Snapshot(value=3)),
         machine=GuardedMachine(CounterByTen()),
     )
 
-    hand.decide(link_of(update(1, "ADD")))
+    server.decide(link_of(update(1, "ADD")))
 
-    assert hand.value.snapshot.value == 4
+    assert server.replica.snapshot.value == 4
 
 
 def test_a_version_may_keep_the_state_as_it_was() -> None:

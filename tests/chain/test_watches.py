@@ -6,7 +6,7 @@ import pytest
 
 from multipaxos.chain import watches
 from multipaxos.chain.links import RequestID, Update
-from multipaxos.chain.watches import WriteHistory, with_verdicts
+from multipaxos.chain.watches import WriteHistory, abort_watch_conflicts
 from multipaxos.machines import find_machine
 from multipaxos.machines.pipelines import expect_unwritten, pack_conditional
 
@@ -14,14 +14,18 @@ KEYS = [f"key {number}" for number in range(30)]
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_the_history_is_exact_for_followed_keys_and_safe_for_all_others(
+def test_the_history_is_exact_for_watched_keys_and_safe_for_all_others(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It is compared with one that forgets nothing, and stays small."""
     monkeypatch.setattr(watches, "RECENT_KEYS_MAX", 5)
-    monkeypatch.setattr(watches, "FOLLOWED_KEYS_MAX", 4)
-    rng, history, truth = Random(seed), WriteHistory(forgotten=0), dict.fromkeys(KEYS, 0)
-    followed_since: dict[str, int] = {}
+    monkeypatch.setattr(watches, "WATCHED_KEYS_MAX", 4)
+    rng, history, last_writes = (
+        Random(seed),
+        WriteHistory(forgotten_until=0),
+        dict.fromkeys(KEYS, 0),
+    )
+    watched_since: dict[str, int] = {}
 
     for link in range(1, 200):
         written = rng.sample(KEYS, rng.choice((0, 1, 1, 2, 3, 9)))
@@ -29,17 +33,17 @@ def test_the_history_is_exact_for_followed_keys_and_safe_for_all_others(
             history.record(link, written)
         else:
             history.skip_to(link)
-            followed_since = dict.fromkeys(followed_since, link)
-        truth |= dict.fromkeys(written, link)
+            watched_since = dict.fromkeys(watched_since, link)
+        last_writes |= dict.fromkeys(written, link)
         if rng.random() < 0.2:
-            history.follow([key := rng.choice(KEYS)])
-            followed_since[key] = followed_since.pop(key, link)
-            followed_since = dict([*followed_since.items()][-4:])
+            history.watch([key := rng.choice(KEYS)])
+            watched_since[key] = watched_since.pop(key, link)
+            watched_since = dict([*watched_since.items()][-4:])
 
-        assert all(truth[key] <= history.last_written(key) <= link for key in KEYS)
-        for key, since in followed_since.items():
-            assert (history.last_written(key) > since) == (truth[key] > since)
-    assert history.forgotten > 150
+        assert all(last_writes[key] <= history.last_written(key) <= link for key in KEYS)
+        for key, since in watched_since.items():
+            assert (history.last_written(key) > since) == (last_writes[key] > since)
+    assert history.forgotten_until > 150
 
 
 def test_a_transaction_does_not_follow_a_flush_in_its_link() -> None:
@@ -51,5 +55,5 @@ def test_a_transaction_does_not_follow_a_flush_in_its_link() -> None:
     )
     machine = find_machine("dictionary")
 
-    assert with_verdicts([flush, watching], lambda *_: True, machine) == [flush]
-    assert with_verdicts([watching, flush], lambda *_: True, machine) == [watching, flush]
+    assert abort_watch_conflicts([flush, watching], lambda *_: True, machine) == [flush]
+    assert abort_watch_conflicts([watching, flush], lambda *_: True, machine) == [watching, flush]

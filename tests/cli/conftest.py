@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.cli.fake import LoopbackCluster
+from tests.cli.loopback_cluster import LoopbackCluster
 
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.register import FirstRegister
@@ -15,7 +15,7 @@ def register(tmp_path: Path) -> Iterator[LoopbackCluster]:
     """Return servers that keep a register."""
     cluster = LoopbackCluster(tmp_path)
     yield cluster
-    cluster.end()
+    cluster.close()
 
 
 @pytest.fixture
@@ -25,7 +25,7 @@ def first_register(tmp_path: Path) -> Iterator[LoopbackCluster]:
     directory.mkdir()
     cluster = LoopbackCluster(directory, FirstRegister())
     yield cluster
-    cluster.end()
+    cluster.close()
 
 
 @pytest.fixture
@@ -33,4 +33,4 @@ def dictionary(tmp_path: Path) -> Iterator[LoopbackCluster]:
     """Return servers that keep a dictionary."""
     cluster = LoopbackCluster(tmp_path, Dictionary())
     yield cluster
-    cluster.end()
+    cluster.close()

@@ -7,37 +7,37 @@ from pathlib import Path
 from click.testing import CliRunner
 
 from multipaxos.cli import main
-from multipaxos.cli.alarms import why_not_founded
+from multipaxos.cli.cluster_access.alarms import why_not_bootstrapped
 from multipaxos.cli.recover import _next_steps
 from multipaxos.client import NotReachableError
 from multipaxos.configuration.advice import with_options
 from multipaxos.configuration.config import load_config
-from multipaxos.joining.files import write_files
+from multipaxos.joining.generated_files import write_files
 from multipaxos.joining.settings import read_settings
 
 
-def advice_in(message: str) -> list[str]:
+def suggested_arguments(message: str) -> list[str]:
     """Return the arguments of the first command that *message* recommends."""
     return shlex.split(re.findall("'multipaxos ([^']*)'", message)[0])
 
 
-def test_a_path_with_blanks_and_quotes_stays_one_word() -> None:
+def test_suggested_command_quotes_a_path_with_spaces_and_quotes() -> None:
     """And the advice at the quota shows that a number is needed."""
     path = 'my "main" cluster.toml'
 
-    said = with_options("raise it with 'multipaxos rules set quota_mib'", {"--config": path})
+    message = with_options("raise it with 'multipaxos rules set quota_mib'", {"--config": path})
 
-    assert advice_in(said) == ["rules", "set", "quota_mib", "MIB", "--config", path]
+    assert suggested_arguments(message) == ["rules", "set", "quota_mib", "MIB", "--config", path]
 
 
-def test_the_next_step_of_a_first_key_leaves_out_running(tmp_path: Path) -> None:
+def test_keygen_suggests_next_in_place_of_the_running_option(tmp_path: Path) -> None:
     """The first command with --next added would be refused."""
-    first = CliRunner().invoke(main, ["keygen", "--running", str(tmp_path / "key")])
+    result = CliRunner().invoke(main, ["keygen", "--running", str(tmp_path / "key")])
 
-    assert "with --next in place of --running" in first.output
+    assert "with --next in place of --running" in result.output
 
 
-def test_a_user_of_join_is_not_sent_to_keygen(tmp_path: Path) -> None:
+def test_recovery_advice_for_join_says_to_change_the_secret_not_run_keygen(tmp_path: Path) -> None:
     """The next start would replace the key with the one that follows from the secret."""
     write_files(read_settings("localhost", directory=tmp_path), None)
 
@@ -48,9 +48,11 @@ def test_a_user_of_join_is_not_sent_to_keygen(tmp_path: Path) -> None:
     assert "keygen" in _next_steps("main", "B")
 
 
-def test_a_user_of_join_is_not_sent_to_setup() -> None:
+def test_bootstrap_advice_for_join_mentions_the_replica_list() -> None:
     """Its list of replicas takes the place of a set-up."""
-    gone = NotReachableError("no answer")
+    unreachable = NotReachableError("no answer")
 
-    assert "setup" in why_not_founded({"A": {"cluster": "main"}, "B": gone})
-    assert "list of replicas" in why_not_founded({"A": {"cluster": "joined"}, "B": gone})
+    assert "setup" in why_not_bootstrapped({"A": {"cluster": "main"}, "B": unreachable})
+    assert "list of replicas" in why_not_bootstrapped(
+        {"A": {"cluster": "joined"}, "B": unreachable}
+    )

@@ -49,10 +49,10 @@ COMMANDS = (
 
 def test_help_lists_all_commands() -> None:
     """``multipaxos --help`` names each command, and each explains itself."""
-    listed = run("--help")
-    assert listed.exit_code == 0
+    help_result = run("--help")
+    assert help_result.exit_code == 0
     for command in COMMANDS:
-        assert f"\n  {command} " in listed.output
+        assert f"\n  {command} " in help_result.output
         assert run(command, "--help").exit_code == 0
 
 
@@ -136,7 +136,7 @@ def test_bad_input_gets_a_clear_error(arguments: list[str], sentence: str) -> No
     assert isinstance(result.exception, SystemExit)
 
 
-def test_config_with_a_mistake_is_refused(tmp_path: Path) -> None:
+def test_invalid_config_error_names_the_file_and_the_key(tmp_path: Path) -> None:
     """A mistake in the configuration gets a sentence naming the file and the key."""
     path = tmp_path / "cluster.toml"
     path.write_text('cluster = "main"\n[servers.A]\npeer = "nowhere"\nclient = "h:1"\n')
@@ -233,7 +233,7 @@ def test_an_unreachable_server_is_reported(config_path: Path, command: list[str]
         assert "nothing was done" in result.output
 
 
-def test_status_without_servers(config_path: Path) -> None:
+def test_status_reports_each_unreachable_server_and_exits_with_1(config_path: Path) -> None:
     """With no server reachable the table says so for each, and the exit code is 1."""
     result = run("status", "--config", config_path)
     assert result.exit_code == 1
@@ -304,7 +304,7 @@ def test_closed_output_is_refused_before_anything_is_done(command: str) -> None:
     assert result.returncode == 2
 
 
-def test_the_exit_code_tells_of_a_closed_output_if_nothing_else_can() -> None:
+def test_exit_code_is_2_if_stdout_and_stderr_are_closed() -> None:
     """Standard error is closed too."""
     assert run_in_shell("multipaxos status >&- 2>&-").returncode == 2
 
@@ -331,8 +331,8 @@ def test_a_chosen_value_is_reported_even_if_printing_fails(
     config = Config(cluster="main", servers=loopback_servers(["A"]))
     path = tmp_path / "cluster.toml"
     write_config(path, config)
-    own = config.servers["A"].client
-    with socket.create_server((own.host, own.port)) as server:
+    client_address = config.servers["A"].client
+    with socket.create_server((client_address.host, client_address.port)) as server:
         process = subprocess.Popen(
             [sys.executable, "-m", "multipaxos", "client", "A", "v", "--config", str(path)],
             stdout=os.open("/dev/full", os.O_WRONLY),
@@ -351,16 +351,19 @@ def test_a_chosen_value_is_reported_even_if_printing_fails(
     )
 
 
-def test_a_negative_number_is_no_option() -> None:
+def test_a_negative_number_is_not_parsed_as_an_option() -> None:
     """Ranges of lists and scores need them, and options may still follow."""
-    words = ["ZRANGE", "z", "-inf", "-1.5", "--json", "BYSCORE"]
+    arguments = ["ZRANGE", "z", "-inf", "-1.5", "--json", "BYSCORE"]
 
-    given = execute.make_context("execute", words).params
+    parameters = execute.make_context("execute", arguments).params
 
-    assert (given["arguments"], given["as_json"]) == (("z", "-inf", "-1.5", "BYSCORE"), True)
+    assert (parameters["arguments"], parameters["as_json"]) == (
+        ("z", "-inf", "-1.5", "BYSCORE"),
+        True,
+    )
 
 
-def test_commands_end_quietly_when_nobody_reads() -> None:
+def test_a_broken_pipe_exits_with_141_without_a_traceback() -> None:
     """``multipaxos ... | head`` gives no traceback, and exit code 141."""
     reader, writer = os.pipe()
     os.close(reader)
@@ -378,13 +381,13 @@ def test_commands_end_quietly_when_nobody_reads() -> None:
 
 
 @pytest.mark.slow
-def test_interrupted_write_is_unknown(tmp_path: Path) -> None:
+def test_an_interrupted_write_reports_an_unknown_outcome(tmp_path: Path) -> None:
     """Ctrl+C while a command waits: exit code 130, and a sentence that says what is not known."""
     config = Config(cluster="main", servers=loopback_servers(["A"]))
     path = tmp_path / "cluster.toml"
     write_config(path, config)
-    own = config.servers["A"].client
-    with socket.create_server((own.host, own.port)) as silent:
+    client_address = config.servers["A"].client
+    with socket.create_server((client_address.host, client_address.port)) as listener:
         process = subprocess.Popen(
             [sys.executable, "-m", "multipaxos", "client", "A", "v", "--config", str(path)],
             stderr=subprocess.PIPE,
@@ -392,7 +395,7 @@ def test_interrupted_write_is_unknown(tmp_path: Path) -> None:
             # Who is run in the background ignores SIGINT, and so would its child.
             preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),  # noqa: PLW1509
         )
-        connection, _ = silent.accept()
+        connection, _ = listener.accept()
         with connection:
             assert connection.recv(1000)
             process.send_signal(signal.SIGINT)

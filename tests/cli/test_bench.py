@@ -75,12 +75,12 @@ def test_an_unusable_output_directory_is_refused_before_measuring(
     (tmp_path / "file").touch()
     (tmp_path / "results.json").write_text("{}[", encoding="utf-8")
 
-    blocked = run("--output", str(tmp_path / "file" / "inside"))
-    foreign = run("--output", str(tmp_path))
+    unwritable = run("--output", str(tmp_path / "file" / "inside"))
+    unrelated_file = run("--output", str(tmp_path))
 
-    assert (blocked.exit_code, foreign.exit_code) == (2, 2)
-    assert "cannot be written: Not a directory." in blocked.output
-    assert "is not the result of a benchmark, so it was not overwritten" in foreign.output
+    assert (unwritable.exit_code, unrelated_file.exit_code) == (2, 2)
+    assert "cannot be written: Not a directory." in unwritable.output
+    assert "is not the result of a benchmark, so it was not overwritten" in unrelated_file.output
     assert (tmp_path / "results.json").read_text(encoding="utf-8") == "{}["
 
 

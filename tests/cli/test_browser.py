@@ -4,7 +4,7 @@ import webbrowser
 
 import pytest
 
-from multipaxos.instruments.cli.lab_page import open_browser
+from multipaxos.instruments.cli.lab_launcher import open_browser
 
 
 @pytest.mark.parametrize(
@@ -16,14 +16,14 @@ from multipaxos.instruments.cli.lab_page import open_browser
         (None, False, 0),
     ],
 )
-def test_a_browser_is_opened_unless_it_would_take_the_terminal(
+def test_a_text_mode_browser_is_opened_only_if_the_user_chose_it(
     monkeypatch: pytest.MonkeyPatch,
     browser: webbrowser.GenericBrowser | None,
     chosen: bool,
     opened: int,
 ) -> None:
     """The link is printed in any case."""
-    links: list[str] = []
+    opened_urls: list[str] = []
 
     def get() -> webbrowser.BaseBrowser:
         if browser is None:
@@ -34,9 +34,9 @@ def test_a_browser_is_opened_unless_it_would_take_the_terminal(
     monkeypatch.delenv("BROWSER", raising=False)
     if chosen:
         monkeypatch.setenv("BROWSER", "mine %s")
-    for kind in (webbrowser.GenericBrowser, webbrowser.BackgroundBrowser):
-        monkeypatch.setattr(kind, "open", lambda _, link: links.append(link))
+    for browser_class in (webbrowser.GenericBrowser, webbrowser.BackgroundBrowser):
+        monkeypatch.setattr(browser_class, "open", lambda _, url: opened_urls.append(url))
 
     open_browser("http://127.0.0.1:1/")
 
-    assert links == ["http://127.0.0.1:1/"] * opened
+    assert opened_urls == ["http://127.0.0.1:1/"] * opened

@@ -11,13 +11,13 @@ from click.testing import CliRunner, Result
 from multipaxos.cli import main
 from multipaxos.instruments.bugs import BUGS, Bug
 from multipaxos.instruments.bugs.acceptors import PromisesWithoutRecord
-from multipaxos.instruments.bugs.beginners import FOR_BEGINNERS
-from multipaxos.instruments.cli.bugs import code_of
-from multipaxos.instruments.cli.page import TEXT_WIDTH_MIN
+from multipaxos.instruments.bugs.beginners import BEGINNER_DEMOS
+from multipaxos.instruments.cli.bugs import bug_source
+from multipaxos.instruments.cli.printer import TEXT_WIDTH_MIN
 from multipaxos.instruments.simulation.manual_network import NoSuchMessageError
 from multipaxos.instruments.simulation.stage import Stage
 
-ALL = [pytest.param(bug, id=bug.name) for bug in BUGS.values()]
+ALL_BUGS = [pytest.param(bug, id=bug.name) for bug in BUGS.values()]
 
 
 def run(*arguments: str) -> Result:
@@ -29,20 +29,20 @@ def test_the_list_has_a_line_for_each_bug() -> None:
     """Its name, the numbers of what it breaks, and what the server does; 80 columns suffice."""
     result = run()
 
-    head, *lines = result.output.splitlines()
+    header, *lines = result.output.splitlines()
     assert result.exit_code == 0
-    assert head.split() == ["bug", "breaks", "what", "it", "does"]
+    assert header.split() == ["bug", "breaks", "what", "it", "does"]
     names = [line.split()[0] for line in lines if line and not line.endswith(":")]
-    assert (names[:10], sorted(names)) == ([*FOR_BEGINNERS], sorted(BUGS))
-    assert max(map(len, (head, *lines))) <= 80
+    assert (names[:10], sorted(names)) == ([*BEGINNER_DEMOS], sorted(BUGS))
+    assert max(map(len, (header, *lines))) <= 80
     assert re.search(
         r"^own-value +I4 I1 +Sends its own value, whatever was", result.output, re.MULTILINE
     )
 
 
-def test_a_narrow_screen_breaks_lines_and_loses_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_list_wraps_on_a_narrow_screen(monkeypatch: pytest.MonkeyPatch) -> None:
     """What does not fit stands below, under its column."""
-    monkeypatch.setattr("multipaxos.cli.output.PIPE_WIDTH", 50)
+    monkeypatch.setattr("multipaxos.cli.framework.output.PIPE_WIDTH", 50)
 
     lines = run().output.splitlines()
 
@@ -51,23 +51,23 @@ def test_a_narrow_screen_breaks_lines_and_loses_nothing(monkeypatch: pytest.Monk
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("bug", ALL)
+@pytest.mark.parametrize("bug", ALL_BUGS)
 def test_the_description_of_a_bug_is_complete(bug: Bug) -> None:
     """It has the mistake, the rule, where it occurs, what breaks, what finds it, and the code."""
     lines = run(bug.name).output.splitlines()
     text = " ".join(" ".join(lines).split())
 
     assert lines[0] == f"{bug.name}: {bug.summary}"
-    for told in (bug.mistake, bug.rule, bug.met, *bug.breaks, *bug.commands):
-        assert told[1:] in text
+    for part in (bug.mistake, bug.rule, bug.met, *bug.breaks, *bug.commands):
+        assert part[1:] in text
     assert (bug.not_explored or bug.not_simulated or "found after")[1:] in text
-    code = code_of(bug).splitlines()
+    code = bug_source(bug).splitlines()
     assert lines[-len(code) :] == code
     assert max(map(len, lines[: -len(code)])) <= 80
 
 
-@pytest.mark.parametrize("name", FOR_BEGINNERS)
-def test_a_bug_for_beginners_shows_its_harm_first(name: str) -> None:
+@pytest.mark.parametrize("name", BEGINNER_DEMOS)
+def test_a_beginner_bug_shows_its_violation_before_its_description(name: str) -> None:
     """In at most 40 lines, in which nobody uses the master's number."""
     ending = {
         "resolved-at-once": r'client-1: ok, link 1(.|\n)*link 1 is chosen: "y".*\n.*link 1 = "y"',
@@ -75,22 +75,22 @@ def test_a_bug_for_beginners_shows_its_harm_first(name: str) -> None:
         "read-from-anybody": r'client-2: ok, link 2.*\n.*get.*\n.*ok "x"',
     }.get(name, "chosen AGAIN")
 
-    shown, _, description = run(name).output.partition("\nmistake")
+    diagram, _, description = run(name).output.partition("\nmistake")
 
-    assert re.search(rf"{ending}.*\nLegend", shown)
-    assert "2.A is proposal number 2 of server A" in shown
-    assert "chosen AGAIN" not in shown or "I1 Agreement:" in description
-    assert len(shown.splitlines()) <= 40
-    assert not re.search(r"\b1\.[A-E]", shown)
+    assert re.search(rf"{ending}.*\nLegend", diagram)
+    assert "2.A is proposal number 2 of server A" in diagram
+    assert "chosen AGAIN" not in diagram or "I1 Agreement:" in description
+    assert len(diagram.splitlines()) <= 40
+    assert not re.search(r"\b1\.[A-E]", diagram)
 
 
-@pytest.mark.parametrize("name", FOR_BEGINNERS)
-def test_the_same_script_does_no_harm_without_the_bug(name: str) -> None:
+@pytest.mark.parametrize("name", BEGINNER_DEMOS)
+def test_a_beginner_demo_has_no_violation_without_its_bug(name: str) -> None:
     """Correct servers send other messages, or wait."""
     stage = Stage(tolerant=True)
 
     with suppress(NoSuchMessageError):
-        for command in FOR_BEGINNERS[name].script.splitlines():
+        for command in BEGINNER_DEMOS[name].script.splitlines():
             stage.perform(command.strip())
 
     assert not stage.cluster.violations
@@ -100,7 +100,7 @@ def test_the_same_script_does_no_harm_without_the_bug(name: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_report_points_to_the_harm_and_keeps_three_servers() -> None:
+def test_a_shrunk_run_keeps_three_servers_and_refers_to_the_bugs_command() -> None:
     """Two servers could break the rule, but never choose two values."""
     report = (
         CliRunner().invoke(main, ["simulate", "--bug", "doubled-promise", "--seed", "1"]).output
@@ -114,12 +114,12 @@ def test_a_report_points_to_the_harm_and_keeps_three_servers() -> None:
     "name, line",
     [("doubled-promise", "self.promises += 1"), ("stale-last-id", "def answer_from_own_state(")],
 )
-def test_the_code_shows_the_mistake_that_the_story_names(name: str, line: str) -> None:
+def test_the_shown_source_includes_the_faulty_line(name: str, line: str) -> None:
     """If a helper makes the mistake, the helper is shown too."""
     assert line in CliRunner().invoke(main, ["bugs", name]).output
 
 
-def test_the_explorer_leaves_number_one_to_the_master() -> None:
+def test_the_explorer_reserves_proposal_number_one_for_the_master() -> None:
     """An Accept under number 1 needs no promises, so it would be no mistake."""
     report = CliRunner().invoke(main, ["explore", "--bug", "no-phase-one"]).output
 
@@ -129,33 +129,33 @@ def test_the_explorer_leaves_number_one_to_the_master() -> None:
 
 def test_the_code_is_shown_without_its_docstring() -> None:
     """The description already includes it."""
-    shown = code_of(BUGS["forgetful-acceptor"])
+    source = bug_source(BUGS["forgetful-acceptor"])
 
-    assert shown.startswith("class PromisesWithoutRecord(PaxosInstance):\n    @override\n")
-    assert "Mistake" not in shown
+    assert source.startswith("class PromisesWithoutRecord(PaxosInstance):\n    @override\n")
+    assert "Mistake" not in source
 
 
 def test_a_bug_is_described_without_its_source(monkeypatch: pytest.MonkeyPatch) -> None:
     """An installation without sources is no reason to fail."""
 
-    def nowhere(_: object) -> str:
+    def fail_to_get_source(_: object) -> str:
         raise OSError("source code not available")
 
-    monkeypatch.setattr("multipaxos.instruments.cli.bugs.inspect.getsource", nowhere)
+    monkeypatch.setattr("multipaxos.instruments.cli.bugs.inspect.getsource", fail_to_get_source)
 
-    assert code_of(BUGS["own-value"]) == "The source is not installed here."
+    assert bug_source(BUGS["own-value"]) == "The source is not installed here."
 
 
 def test_bugs_are_available_as_json() -> None:
     """The list, or one bug, with all that is known."""
     listed = json.loads(run("--json").output)
-    one = json.loads(run("forgetful-acceptor", "--json").output)
+    single_bug = json.loads(run("forgetful-acceptor", "--json").output)
 
     assert [bug["name"] for bug in listed] == list(BUGS)
-    assert one in listed
-    assert one["breaks"] == ["I8 SavedBeforeSent", "I4 ValueIsSafe", "I1 Agreement"]
-    assert one["shortest"][-1]["breaks"] == "I1 Agreement"
-    assert PromisesWithoutRecord.__name__ in one["code"]
+    assert single_bug in listed
+    assert single_bug["breaks"] == ["I8 SavedBeforeSent", "I4 ValueIsSafe", "I1 Agreement"]
+    assert single_bug["shortest"][-1]["breaks"] == "I1 Agreement"
+    assert PromisesWithoutRecord.__name__ in single_bug["code"]
 
 
 @pytest.mark.parametrize(
@@ -173,18 +173,18 @@ def test_the_error_for_an_unknown_bug_suggests_a_similar_one(name: str, hint: st
 def test_a_command_that_cannot_find_a_bug_says_so(command: str, tmp_path: Path) -> None:
     """It gives the reason, and names the command that can."""
     for bug in BUGS.values():
-        why_not = bug.not_explored if command == "explore" else bug.not_simulated
-        if why_not:
+        reason = bug.not_explored if command == "explore" else bug.not_simulated
+        if reason:
             result = CliRunner().invoke(main, [command, "--bug", bug.name])
             assert result.exit_code == 2
-            assert why_not in result.output
+            assert reason in result.output
             assert bug.commands[0].split()[1] in result.output
     assert not list(tmp_path.iterdir())
 
 
 @pytest.mark.slow
-def test_a_bug_of_the_client_port_is_planted_in_a_run_with_a_seed() -> None:
+def test_a_client_port_bug_gets_its_fault_profile_even_with_a_given_seed() -> None:
     """Otherwise the run would pass, as if the bug did no harm."""
-    words = ["simulate", "--bug", "pop-from-own-state", "--seed", "1", "--seconds", "0.01"]
+    arguments = ["simulate", "--bug", "pop-from-own-state", "--seed", "1", "--seconds", "0.01"]
 
-    assert "waiting" in CliRunner().invoke(main, words).output
+    assert "waiting" in CliRunner().invoke(main, arguments).output

@@ -10,18 +10,18 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
-from tests.cli.fake import LoopbackCluster
-from tests.client.cluster import DROP, HANG, LOSE
+from tests.cli.loopback_cluster import LoopbackCluster
+from tests.client.fake_cluster import DROP_REQUEST, HANG, LOSE_REPLY
 
 from multipaxos.cli import main
-from multipaxos.cli.failures import failure_of
+from multipaxos.cli.cluster_access.failures import to_cli_error
 from multipaxos.client import AuthenticationError
 from multipaxos.front_end.commands import resp
 from multipaxos.instruments.cli.processes import wait_until
 from multipaxos.machines.register import Register
 
 WAIT_SECONDS_MAX = 15.0
-SHORT = ("--timeout", "0.3")
+SHORT_TIMEOUT = ("--timeout", "0.3")
 
 
 def run(cluster: LoopbackCluster, *arguments: str) -> Result:
@@ -30,10 +30,12 @@ def run(cluster: LoopbackCluster, *arguments: str) -> Result:
     return CliRunner().invoke(main, [name, "--config", str(cluster.config_path), *rest])
 
 
-def check(cluster: LoopbackCluster, arguments: Sequence[str], printed: str, code: int = 0) -> None:
+def check_output(
+    cluster: LoopbackCluster, arguments: Sequence[str], expected_output: str, code: int = 0
+) -> None:
     """Run a command and compare what it prints, errors after all else."""
     result = run(cluster, *arguments)
-    assert result.stdout + result.stderr == printed
+    assert result.stdout + result.stderr == expected_output
     assert result.exit_code == code
 
 
@@ -42,48 +44,56 @@ def check(cluster: LoopbackCluster, arguments: Sequence[str], printed: str, code
 
 def test_a_register_is_set_read_and_compared(register: LoopbackCluster) -> None:
     """Without a key the commands are about the one value that there is."""
-    check(register, ["get"], "no value has been set yet\n")
-    check(register, ["cas", "--absent", "first"], "done: link 2\n")
-    check(register, ["cas", "--absent", "second"], "not done: there is a value, as of link 3\n", 3)
-    check(register, ["cas", "first", "tab\there"], "done: link 4\n")
-    check(register, ["get"], "tab\\there\n")
-    check(register, ["cas", "x", "y"], "not done: the value is not as expected, as of link 6\n", 3)
-    check(register, ["set", "--", "-5"], "done: link 7\n")
-    check(register, ["get"], "-5\n")
+    check_output(register, ["get"], "no value has been set yet\n")
+    check_output(register, ["cas", "--absent", "first"], "done: link 2\n")
+    check_output(
+        register, ["cas", "--absent", "second"], "not done: there is a value, as of link 3\n", 3
+    )
+    check_output(register, ["cas", "first", "tab\there"], "done: link 4\n")
+    check_output(register, ["get"], "tab\\there\n")
+    check_output(
+        register, ["cas", "x", "y"], "not done: the value is not as expected, as of link 6\n", 3
+    )
+    check_output(register, ["set", "--", "-5"], "done: link 7\n")
+    check_output(register, ["get"], "-5\n")
 
 
 def test_a_dictionary_is_set_read_and_compared(dictionary: LoopbackCluster) -> None:
     """With a key they are about that key."""
-    check(dictionary, ["get", "k"], 'there is no key "k"\n')
-    check(
+    check_output(dictionary, ["get", "k"], 'there is no key "k"\n')
+    check_output(
         dictionary, ["set", "k", "v", "--xx"], "not done: the key does not exist, as of link 2\n", 3
     )
-    check(dictionary, ["set", "k", "v", "--nx"], "done: link 3\n")
-    check(dictionary, ["set", "k", "v", "--nx"], "not done: the key exists, as of link 4\n", 3)
-    check(dictionary, ["set", "k", "w", "--xx"], "done: link 5\n")
-    check(dictionary, ["cas", "k", "w", "x"], "done: link 6\n")
-    check(
+    check_output(dictionary, ["set", "k", "v", "--nx"], "done: link 3\n")
+    check_output(
+        dictionary, ["set", "k", "v", "--nx"], "not done: the key exists, as of link 4\n", 3
+    )
+    check_output(dictionary, ["set", "k", "w", "--xx"], "done: link 5\n")
+    check_output(dictionary, ["cas", "k", "w", "x"], "done: link 6\n")
+    check_output(
         dictionary, ["cas", "--absent", "k", "x"], "not done: there is a value, as of link 7\n", 3
     )
-    check(dictionary, ["get", "k"], "x\n")
-    check(dictionary, ["delete", "k", "l", "k"], "deleted 1 of 2 keys: link 9\n")
-    check(dictionary, ["delete", "k"], "deleted 0 of 1 key: link 10\n")
+    check_output(dictionary, ["get", "k"], "x\n")
+    check_output(dictionary, ["delete", "k", "l", "k"], "deleted 1 of 2 keys: link 9\n")
+    check_output(dictionary, ["delete", "k"], "deleted 0 of 1 key: link 10\n")
 
 
 def test_any_command_is_executed(dictionary: LoopbackCluster) -> None:
     """What has no command of its own is executed by its name, in any case, and shown readably."""
-    check(dictionary, ["execute", "incr", "n"], "(integer) 1\n")
-    check(dictionary, ["execute", "--", "INCRBY", "n", "-3"], "(integer) -2\n")
-    check(dictionary, ["execute", "mget", "n", "no"], '1) "-2"\n2) (nil)\n')
-    check(
+    check_output(dictionary, ["execute", "incr", "n"], "(integer) 1\n")
+    check_output(dictionary, ["execute", "--", "INCRBY", "n", "-3"], "(integer) -2\n")
+    check_output(dictionary, ["execute", "mget", "n", "no"], '1) "-2"\n2) (nil)\n')
+    check_output(
         dictionary,
         ["execute", "CAS", "n", "x", "y"],
         "not done: its condition did not hold\n",
         3,
     )
-    check(dictionary, ["execute", "SET", "n", "many"], "OK\n")
-    check(dictionary, ["execute", "INCR", "n"], "Value is not an integer or out of range.\n", 2)
-    check(
+    check_output(dictionary, ["execute", "SET", "n", "many"], "OK\n")
+    check_output(
+        dictionary, ["execute", "INCR", "n"], "Value is not an integer or out of range.\n", 2
+    )
+    check_output(
         dictionary,
         ["execute", "incr"],
         "Wrong number of arguments for 'incr' command. Usage: INCR key\n",
@@ -94,31 +104,35 @@ def test_any_command_is_executed(dictionary: LoopbackCluster) -> None:
 def test_the_error_for_an_unknown_command_lists_the_known_ones(register: LoopbackCluster) -> None:
     """The list comes from the servers, which may run a custom state machine."""
     names = ", ".join(Register.forms)
-    check(register, ["execute", "fly"], f"Unknown command 'FLY'. Known commands: {names}.\n", 2)
+    check_output(
+        register, ["execute", "fly"], f"Unknown command 'FLY'. Known commands: {names}.\n", 2
+    )
 
 
 def test_results_are_available_as_json(dictionary: LoopbackCluster) -> None:
     """With --json each result is one object on one line, whatever the exit code says."""
-    check(dictionary, ["set", "--json", "k", "v"], '{"link": 1, "key": "k", "result": true}\n')
-    check(
+    check_output(
+        dictionary, ["set", "--json", "k", "v"], '{"link": 1, "key": "k", "result": true}\n'
+    )
+    check_output(
         dictionary,
         ["set", "--json", "--nx", "k", "v"],
         '{"link": 2, "key": "k", "result": false}\n',
         3,
     )
-    check(dictionary, ["get", "--json", "k"], '{"link": 3, "key": "k", "value": "v"}\n')
-    check(dictionary, ["get", "--json", "no"], '{"link": 4, "key": "no", "value": null}\n')
-    check(dictionary, ["delete", "--json", "k"], '{"link": 5, "keys": ["k"], "result": 1}\n')
-    check(
+    check_output(dictionary, ["get", "--json", "k"], '{"link": 3, "key": "k", "value": "v"}\n')
+    check_output(dictionary, ["get", "--json", "no"], '{"link": 4, "key": "no", "value": null}\n')
+    check_output(dictionary, ["delete", "--json", "k"], '{"link": 5, "keys": ["k"], "result": 1}\n')
+    check_output(
         dictionary, ["execute", "--json", "MGET", "a", "b"], '{"link": 6, "result": [null, null]}\n'
     )
 
 
 def test_a_stale_read_is_labelled(register: LoopbackCluster) -> None:
     """It needs no quorum. The output names the server and the link."""
-    register.someone_does("SET", "old")
-    register.by_uid["B"].cut_off_at = 2
-    register.someone_does("SET", "new")
+    register.run_as_other_client("SET", "old")
+    register.by_uid["B"].partitioned_at_link = 2
+    register.run_as_other_client("SET", "new")
 
     stale = run(register, "get", "--stale", "--via", "B")
     assert stale.stdout == "old\n"
@@ -138,12 +152,12 @@ def test_a_stale_read_is_labelled(register: LoopbackCluster) -> None:
 
 def test_the_lack_of_keys_in_an_old_chain_is_explained(first_register: LoopbackCluster) -> None:
     """Nobody is left to guess what the servers' error means."""
-    sentence = (
+    message = (
         "This chain has no keys yet. Once all servers run this version, add them with: "
         f"'multipaxos rules set machine_version 2 --config {first_register.config_path}'\n"
     )
     for arguments in (["get", "k"], ["get", "k", "--stale"], ["set", "k", "v"], ["delete", "k"]):
-        check(first_register, arguments, sentence, 2)
+        check_output(first_register, arguments, message, 2)
 
 
 @pytest.mark.parametrize(
@@ -151,14 +165,14 @@ def test_the_lack_of_keys_in_an_old_chain_is_explained(first_register: LoopbackC
 )
 def test_a_dictionary_requires_a_key(dictionary: LoopbackCluster, arguments: list[str]) -> None:
     """Every command on a dictionary needs one."""
-    sentence = "These servers hold a dictionary: give the key first.\n"
-    check(dictionary, arguments, sentence, 2)
+    message = "These servers hold a dictionary: give the key first.\n"
+    check_output(dictionary, arguments, message, 2)
 
 
 # -- whom they ask ---------------------------------------------------------------------------------
 
 
-def test_a_value_alone_does_not_set_a_dictionary(dictionary: LoopbackCluster) -> None:
+def test_the_keyless_client_command_is_refused_on_a_dictionary(dictionary: LoopbackCluster) -> None:
     """The command of the ancestor is for the register; it says what to use instead."""
     result = run(dictionary, "client", "A", "v")
 
@@ -171,25 +185,25 @@ def test_the_servers_are_asked_in_the_order_given(register: LoopbackCluster) -> 
     """--via names servers of the configuration; one that is dead leaves the request to the next."""
     register.kill(register.by_uid["C"].endpoint)
 
-    check(register, ["set", "v", "--via", "C,B"], "done: link 1\n")
+    check_output(register, ["set", "v", "--via", "C,B"], "done: link 1\n")
 
-    assert register.asked("B", "MULTIPAXOS", "HELLO", "main", "B")
-    assert not register.by_uid["A"].asked
+    assert register.has_received("B", "MULTIPAXOS", "HELLO", "main", "B")
+    assert not register.by_uid["A"].received
 
 
 def test_a_server_given_by_address_may_have_any_name(register: LoopbackCluster) -> None:
     """It is not checked against the configuration."""
     host, port = register.by_uid["B"].endpoint
 
-    check(register, ["set", "v", "--via", f"{host}:{port}"], "done: link 1\n")
+    check_output(register, ["set", "v", "--via", f"{host}:{port}"], "done: link 1\n")
 
-    assert ["MULTIPAXOS", "HELLO"] in register.by_uid["B"].asked
+    assert ["MULTIPAXOS", "HELLO"] in register.by_uid["B"].received
 
 
 def test_servers_of_another_cluster_get_no_request(register: LoopbackCluster) -> None:
     """A configuration of another cluster is a mistake: exit code 2, at once."""
     for uid, server in register.by_uid.items():
-        server.greeting = resp.error(f"OTHER server {uid} of cluster other")
+        server.hello_reply = resp.error(f"OTHER server {uid} of cluster other")
 
     result = run(register, "set", "v", "--timeout", "3600")
 
@@ -202,7 +216,7 @@ def test_servers_of_another_cluster_get_no_request(register: LoopbackCluster) ->
 
 
 @pytest.mark.parametrize("words", [["handover", "B"], ["recover"], ["upgrade"]])
-def test_an_operator_learns_why_no_server_answers(
+def test_admin_commands_report_a_missing_password(
     register: LoopbackCluster, words: list[str]
 ) -> None:
     """The servers run, so "none answers" would mislead."""
@@ -216,9 +230,9 @@ def test_an_operator_learns_why_no_server_answers(
 
 def test_a_server_error_keeps_its_question_mark() -> None:
     """Redis's error for an unneeded password ends with one."""
-    told = failure_of(AuthenticationError("are you sure?"), is_read=True).format_message()
+    error = to_cli_error(AuthenticationError("are you sure?"), is_read=True).format_message()
 
-    assert told.startswith("Are you sure? Nothing was done.")
+    assert error.startswith("Are you sure? Nothing was done.")
 
 
 def test_the_password_comes_from_a_file(register: LoopbackCluster, tmp_path: Path) -> None:
@@ -231,7 +245,7 @@ def test_the_password_comes_from_a_file(register: LoopbackCluster, tmp_path: Pat
     for path in (right, wrong):
         path.chmod(0o600)
 
-    check(register, ["set", "v", "--password-file", str(right)], "done: link 1\n")
+    check_output(register, ["set", "v", "--password-file", str(right)], "done: link 1\n")
     for options in (["--password-file", str(wrong)], []):
         result = run(register, "get", *options)
         assert result.exit_code == 2
@@ -240,9 +254,9 @@ def test_the_password_comes_from_a_file(register: LoopbackCluster, tmp_path: Pat
 
     text = register.config_path.read_text()
     register.config_path.write_text('client_password_file = "right"\n' + text)
-    check(register, ["get"], "v\n")
+    check_output(register, ["get"], "v\n")
     register.config_path.write_text('client_password_file = "missing"\n' + text)
-    check(register, ["get", "--password-file", str(right)], "v\n")
+    check_output(register, ["get", "--password-file", str(right)], "v\n")
     assert run(register, "get").exit_code == 2
 
 
@@ -250,13 +264,17 @@ def test_the_password_comes_from_a_file(register: LoopbackCluster, tmp_path: Pat
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("plan", [HANG, DROP, LOSE, resp.error("UNKNOWN the server stops")])
-def test_a_write_without_an_answer_is_unknown(register: LoopbackCluster, plan: bytes) -> None:
+@pytest.mark.parametrize(
+    "plan", [HANG, DROP_REQUEST, LOSE_REPLY, resp.error("UNKNOWN the server stops")]
+)
+def test_a_write_without_a_reply_reports_an_unknown_outcome(
+    register: LoopbackCluster, plan: bytes
+) -> None:
     """Neither success nor failure is claimed, and the sentence says what to do."""
     for server in register.by_uid.values():
-        server.plans.extend([plan] * 200)
+        server.scripted_replies.extend([plan] * 200)
 
-    result = run(register, "set", "v", *SHORT)
+    result = run(register, "set", "v", *SHORT_TIMEOUT)
 
     assert result.stderr.startswith("outcome unknown: the change may have been made")
     assert "or never (127.0.0.1:" in result.stderr
@@ -267,9 +285,9 @@ def test_a_write_without_an_answer_is_unknown(register: LoopbackCluster, plan: b
 def test_a_read_without_an_answer_changed_nothing(register: LoopbackCluster) -> None:
     """A read may be tried again."""
     for server in register.by_uid.values():
-        server.plans.extend([HANG] * 200)
+        server.scripted_replies.extend([HANG] * 200)
 
-    result = run(register, "get", *SHORT)
+    result = run(register, "get", *SHORT_TIMEOUT)
 
     assert "and nothing was changed" in result.stderr
     assert result.exit_code == 1
@@ -289,7 +307,7 @@ def test_ctrl_c_warns_that_a_write_may_still_be_applied(
 ) -> None:
     """An interrupted read changed nothing."""
     for server in register.by_uid.values():
-        server.plans.extend([HANG] * 200)
+        server.scripted_replies.extend([HANG] * 200)
     name, *rest = arguments
     with subprocess.Popen(
         [sys.executable, "-m", "multipaxos", name, "--config", str(register.config_path), *rest],
@@ -298,13 +316,13 @@ def test_ctrl_c_warns_that_a_write_may_still_be_applied(
         # Who is run in the background ignores SIGINT, and so would its child.
         preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),  # noqa: PLW1509
     ) as process:
-        is_asked = wait_until(
-            lambda: register.asked("A", "MULTIPAXOS", "PROPOSE"), seconds=WAIT_SECONDS_MAX
+        is_received = wait_until(
+            lambda: register.has_received("A", "MULTIPAXOS", "PROPOSE"), seconds=WAIT_SECONDS_MAX
         )
         process.send_signal(signal.SIGINT)
         _, error = process.communicate(timeout=30)
 
-    assert is_asked
+    assert is_received
     assert error.strip().startswith(said)
     assert bool(error.strip()) == bool(said)
     assert process.returncode == 130
@@ -315,12 +333,12 @@ def test_a_refused_write_is_reported_as_not_applied(
 ) -> None:
     """A busy server is skipped; if all are busy, the error says so."""
     for server in register.by_uid.values():
-        server.plans.append(resp.error("REFUSED busy: 7 updates wait already"))
+        server.scripted_replies.append(resp.error("REFUSED busy: 7 updates wait already"))
     # There would be no time left for a second round.
-    for name in ("REST_SECONDS", "REST_SECONDS_MAX"):
+    for name in ("BACKOFF_SECONDS", "REST_SECONDS_MAX"):
         monkeypatch.setattr(f"multipaxos.client.servers.{name}", 1000.0)
 
-    check(
+    check_output(
         register,
         ["set", "v", "--timeout", "60"],
         "refused, nothing was changed: busy: 7 updates wait already. Try again.\n",
@@ -332,46 +350,53 @@ def test_a_refused_write_is_reported_as_not_applied(
 def test_errors_are_available_as_json(register: LoopbackCluster) -> None:
     """A field gives the kind of error, so programs need not parse the message."""
 
-    def kind(*arguments: str, timeout: tuple[str, str] = ("--timeout", "600")) -> str:
+    def error_kind(*arguments: str, timeout: tuple[str, str] = ("--timeout", "600")) -> str:
         result = run(register, *arguments, "--json", *timeout)
         assert result.stdout == ""
         (line,) = result.stderr.splitlines()
-        told = json.loads(line)
-        assert told["reason"]
-        return str(told["error"])
+        error = json.loads(line)
+        assert error["reason"]
+        return str(error["error"])
 
-    assert kind("execute", "sing") == "command"
-    assert kind("set", "a", "b", "c") == "input"
-    assert kind("set") == kind("get", "--sing") == kind("watch", "--count", "x") == "input"
-    register.by_uid["A"].plans.append(resp.error("REFUSED the value is too large"))
-    assert kind("set", "v") == "refused"
+    assert error_kind("execute", "sing") == "command"
+    assert error_kind("set", "a", "b", "c") == "input"
+    assert (
+        error_kind("set")
+        == error_kind("get", "--sing")
+        == error_kind("watch", "--count", "x")
+        == "input"
+    )
+    register.by_uid["A"].scripted_replies.append(resp.error("REFUSED the value is too large"))
+    assert error_kind("set", "v") == "refused"
     for server in register.by_uid.values():
-        server.plans.extend([HANG] * 200)
-    assert kind("set", "v", timeout=SHORT) == "unknown"
+        server.scripted_replies.extend([HANG] * 200)
+    assert error_kind("set", "v", timeout=SHORT_TIMEOUT) == "unknown"
     for uid, server in register.by_uid.items():
-        server.greeting = resp.error(f"OTHER server {uid} of cluster other")
-    assert kind("set", "v") == "other server"
+        server.hello_reply = resp.error(f"OTHER server {uid} of cluster other")
+    assert error_kind("set", "v") == "other server"
     for server in register.by_uid.values():
-        server.greeting = resp.error("NOAUTH Authentication required.")
-    assert kind("set", "v") == "password"
+        server.hello_reply = resp.error("NOAUTH Authentication required.")
+    assert error_kind("set", "v") == "password"
     for server in register.by_uid.values():
         register.kill(server.endpoint)
-    assert kind("set", "v", timeout=SHORT) == "unreachable"
+    assert error_kind("set", "v", timeout=SHORT_TIMEOUT) == "unreachable"
 
 
 # -- to watch --------------------------------------------------------------------------------------
 
 
-def watch(cluster: LoopbackCluster, *arguments: str, does: Sequence[tuple[str, ...]]) -> Result:
+def watch(cluster: LoopbackCluster, *arguments: str, writes: Sequence[tuple[str, ...]]) -> Result:
     """Watch, and let somebody do something as soon as the watch has begun."""
     results: list[Result] = []
-    asked = cluster.by_uid["A"].asked
-    asked.clear()
+    requests = cluster.by_uid["A"].received
+    requests.clear()
     thread = threading.Thread(target=lambda: results.append(run(cluster, "watch", *arguments)))
     thread.start()
-    assert wait_until(lambda: cluster.asked("A", "MULTIPAXOS", "WATCH"), seconds=WAIT_SECONDS_MAX)
-    for command in does:
-        cluster.someone_does(*command)
+    assert wait_until(
+        lambda: cluster.has_received("A", "MULTIPAXOS", "WATCH"), seconds=WAIT_SECONDS_MAX
+    )
+    for command in writes:
+        cluster.run_as_other_client(*command)
     thread.join(WAIT_SECONDS_MAX)
     assert not thread.is_alive()
     return results[0]
@@ -379,34 +404,36 @@ def watch(cluster: LoopbackCluster, *arguments: str, does: Sequence[tuple[str, .
 
 def test_each_new_value_is_printed_once(register: LoopbackCluster) -> None:
     """A line for each change, in order; after the last one that was asked for, it ends."""
-    does = [("SET", "a\n"), ("SET", "a\n"), ("SET", "b"), ("SET", "c")]
+    writes = [("SET", "a\n"), ("SET", "a\n"), ("SET", "b"), ("SET", "c")]
 
-    result = watch(register, "--count", "2", does=does)
+    result = watch(register, "--count", "2", writes=writes)
 
     assert result.stdout == 'link 2  "a\\n"\nlink 4  "b"\n'
     assert result.stderr == "watching all changes, at most 2\n"
     assert result.exit_code == 0
 
 
-def test_keys_are_watched(dictionary: LoopbackCluster) -> None:
+def test_watch_reports_writes_and_deletions_of_all_keys_or_one_key(
+    dictionary: LoopbackCluster,
+) -> None:
     """All keys, or one of them; that a key was deleted is a change."""
-    does = [("MSET", "k", "1", "other", "2"), ("DEL", "k")]
+    writes = [("MSET", "k", "1", "other", "2"), ("DEL", "k")]
 
-    all_keys = watch(dictionary, "--count", "3", does=does)
-    one = watch(dictionary, "k", "--count", "2", "--json", does=does)
+    all_keys = watch(dictionary, "--count", "3", writes=writes)
+    one_key = watch(dictionary, "k", "--count", "2", "--json", writes=writes)
 
     assert all_keys.stdout == 'link 2  "k" = "1"\nlink 2  "other" = "2"\nlink 3  "k" deleted\n'
-    first, second = map(json.loads, one.stdout.splitlines())
+    first, second = map(json.loads, one_key.stdout.splitlines())
     assert first == {"link": 5, "index": 0, "key": "k", "value": "1", "missed": False}
     assert (second["link"], second["value"]) == (6, None)
-    assert one.stderr == ""
+    assert one_key.stderr == ""
 
 
 def test_a_prefix_is_watched(dictionary: LoopbackCluster) -> None:
     """Other keys are left out."""
-    does = [("MSET", "other", "1", "jobs/a", "2")]
+    writes = [("MSET", "other", "1", "jobs/a", "2")]
 
-    result = watch(dictionary, "--prefix", "jobs/", "--count", "1", does=does)
+    result = watch(dictionary, "--prefix", "jobs/", "--count", "1", writes=writes)
 
     assert result.stdout == 'link 2  "jobs/a" = "2"\n'
     assert run(dictionary, "watch", "k", "--prefix", "jobs/").exit_code == 2
@@ -418,18 +445,18 @@ def test_advice_shows_no_password(first_register: LoopbackCluster) -> None:
     assert f" --via {address}'" in run(first_register, "get", "k", "--via", address).stderr
     first_register.by_uid["A"].password = "sesame"
 
-    said = run(first_register, "get", "k", "--via", f"redis://:sesame@{address}").stderr
+    stderr = run(first_register, "get", "k", "--via", f"redis://:sesame@{address}").stderr
 
-    assert said.endswith(" --via ADDRESSES'\n")
+    assert stderr.endswith(" --via ADDRESSES'\n")
 
 
 def test_missed_changes_are_reported(register: LoopbackCluster) -> None:
     """If no server has all changes any more, that is said, and what is there now is printed."""
     for server in register.by_uid.values():
-        server.lacks_below = 5
-    does = [("SET", "1"), ("SET", "2")]
+        server.first_retained_link = 5
+    writes = [("SET", "1"), ("SET", "2")]
 
-    result = watch(register, "--count", "1", does=does)
+    result = watch(register, "--count", "1", writes=writes)
 
     assert "changes were missed: no server still has all of them; " in result.stderr
     assert result.stdout.startswith("link ")
@@ -437,11 +464,11 @@ def test_missed_changes_are_reported(register: LoopbackCluster) -> None:
 
 def test_missed_changes_of_a_dictionary_have_no_value(dictionary: LoopbackCluster) -> None:
     """What a whole dictionary holds now is no value to print: the sentence must do."""
-    dictionary.someone_does("SET", "k", "v")
+    dictionary.run_as_other_client("SET", "k", "v")
     for server in dictionary.by_uid.values():
-        server.lacks_below = 50
+        server.first_retained_link = 50
 
-    result = watch(dictionary, "--count", "1", does=[("SET", "k", "w")])
+    result = watch(dictionary, "--count", "1", writes=[("SET", "k", "w")])
 
     assert "read again what you rely on" in result.stderr
     assert result.stdout == ""

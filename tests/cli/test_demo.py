@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from multipaxos.instruments.cli.demo import _program
+from multipaxos.instruments.cli.demo import _program_command
 
 
 @pytest.mark.parametrize(
@@ -30,4 +30,4 @@ def test_the_demo_names_the_program_as_it_can_be_typed(
     monkeypatch.setenv("PATH", str(tmp_path / "on-path"))
     monkeypatch.setattr(sys, "argv", [started_as.format(here=tmp_path), "demo"])
 
-    assert _program() == typed
+    assert _program_command() == typed

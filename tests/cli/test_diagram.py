@@ -18,7 +18,7 @@ def draw(*arguments: object) -> Result:
     return CliRunner().invoke(main, ["diagram", *map(str, arguments)])
 
 
-def record(path: Path) -> list[TraceEvent]:
+def record_trace(path: Path) -> list[TraceEvent]:
     """Write the trace of one update to *path*, and return it."""
     cluster = SimulatedCluster(seed=1, founded=True)
     cluster.start()
@@ -29,25 +29,30 @@ def record(path: Path) -> list[TraceEvent]:
     return list(read_trace(path))
 
 
-def as_of(server: str, events: list[TraceEvent], **header: Any) -> list[TraceEvent]:
+def single_server_trace(server: str, events: list[TraceEvent], **header: Any) -> list[TraceEvent]:
     """Return what real *server* would have traced of *events*: no network and no choice."""
     (head,) = (event for event in events if event.kind == "trace")
     fields = {**head.fields, "engine": "server", "clock": "boot", **header}
-    own = [TraceEvent(seconds=head.seconds, server=server, kind="trace", fields=fields)]
+    server_events = [TraceEvent(seconds=head.seconds, server=server, kind="trace", fields=fields)]
     for event in events:
         if event.server == server and event.kind not in ("trace", "chosen", "dropped"):
-            bare = {name: value for name, value in event.fields.items() if name != "id"}
-            own.append(
+            fields_without_id = {
+                name: value for name, value in event.fields.items() if name != "id"
+            }
+            server_events.append(
                 TraceEvent(
-                    seconds=event.seconds + 5000.0, server=server, kind=event.kind, fields=bare
+                    seconds=event.seconds + 5000.0,
+                    server=server,
+                    kind=event.kind,
+                    fields=fields_without_id,
                 )
             )
-    return own
+    return server_events
 
 
 def test_a_trace_is_drawn_in_80_columns(tmp_path: Path) -> None:
     """In a pipe there is no terminal to ask for its width."""
-    record(tmp_path / "run.ndjson")
+    record_trace(tmp_path / "run.ndjson")
 
     result = draw(tmp_path / "run.ndjson")
 
@@ -60,15 +65,15 @@ def test_a_trace_is_drawn_in_80_columns(tmp_path: Path) -> None:
 
 def test_traces_of_several_servers_make_one_diagram(tmp_path: Path) -> None:
     """Their times compare; and who chose is found from the votes, before anybody resolves it."""
-    events = record(tmp_path / "run.ndjson")
+    events = record_trace(tmp_path / "run.ndjson")
     for server in "ABC":
-        write_trace(tmp_path / f"{server}.ndjson", as_of(server, events))
+        write_trace(tmp_path / f"{server}.ndjson", single_server_trace(server, events))
 
     result = draw(*(tmp_path / f"{server}.ndjson" for server in "ABC"))
 
     assert result.exit_code == 0
     rows = result.stdout.splitlines()
-    (chosen,) = (place for place, row in enumerate(rows) if "is chosen" in row)
+    (chosen,) = (index for index, row in enumerate(rows) if "is chosen" in row)
     assert not any("link 1 =" in row for row in rows[:chosen])
     assert "?" not in result.stdout
     assert "\n0.0" in result.stdout, "a real server's times count from the trace's first event"
@@ -76,8 +81,8 @@ def test_traces_of_several_servers_make_one_diagram(tmp_path: Path) -> None:
 
 def test_a_single_trace_marks_arrivals_as_unseen(tmp_path: Path) -> None:
     """A's trace tells what it sent; nobody traced the others."""
-    events = record(tmp_path / "run.ndjson")
-    write_trace(tmp_path / "A.ndjson", as_of("A", events))
+    events = record_trace(tmp_path / "run.ndjson")
+    write_trace(tmp_path / "A.ndjson", single_server_trace("A", events))
 
     result = draw(tmp_path / "A.ndjson")
 
@@ -93,9 +98,9 @@ def test_traces_with_incomparable_clocks_are_refused(
     tmp_path: Path, header: dict[str, str]
 ) -> None:
     """An order by times of two clocks would be invented."""
-    events = record(tmp_path / "run.ndjson")
-    write_trace(tmp_path / "A.ndjson", as_of("A", events))
-    write_trace(tmp_path / "B.ndjson", as_of("B", events, **header))
+    events = record_trace(tmp_path / "run.ndjson")
+    write_trace(tmp_path / "A.ndjson", single_server_trace("A", events))
+    write_trace(tmp_path / "B.ndjson", single_server_trace("B", events, **header))
 
     result = draw(tmp_path / "A.ndjson", tmp_path / "B.ndjson")
 
@@ -105,7 +110,7 @@ def test_traces_with_incomparable_clocks_are_refused(
 
 def test_mermaid_and_svg_are_written_to_files(tmp_path: Path) -> None:
     """Only their paths are printed."""
-    record(tmp_path / "run.ndjson")
+    record_trace(tmp_path / "run.ndjson")
 
     result = draw(
         tmp_path / "run.ndjson", "--mermaid", tmp_path / "run.mmd", "--svg", tmp_path / "run.svg"
@@ -119,7 +124,7 @@ def test_mermaid_and_svg_are_written_to_files(tmp_path: Path) -> None:
 
 def test_an_unwritable_file_is_reported(tmp_path: Path) -> None:
     """Exit code 1: what was asked for did not happen."""
-    record(tmp_path / "run.ndjson")
+    record_trace(tmp_path / "run.ndjson")
 
     result = draw(tmp_path / "run.ndjson", "--svg", tmp_path / "missing" / "run.svg")
 
@@ -127,37 +132,37 @@ def test_an_unwritable_file_is_reported(tmp_path: Path) -> None:
     assert "cannot be written" in result.output
 
 
-def other_version(text: str) -> str:
+def with_unknown_version(text: str) -> str:
     """Return the trace *text* as one of version 99."""
     head, end, rest = text.partition("\n")
     return json.dumps({**json.loads(head), "version": 99}) + end + rest
 
 
-SPOILT: dict[str, tuple[Callable[[str], str], str]] = {
+CORRUPTIONS: dict[str, tuple[Callable[[str], str], str]] = {
     "empty": (lambda _: "", "the trace is empty"),
     "cut off": (lambda text: text[:-10], "cut off"),
     "no trace": (lambda _: "hello\n", "not a trace event"),
     "binary": (lambda text: f"\x00{text}", "not a trace event"),
-    "other version": (other_version, "version 99"),
+    "other version": (with_unknown_version, "version 99"),
     "no header": (lambda text: text.partition("\n")[2], "a trace begins with"),
     "unknown kind": (lambda text: text.replace('"sent"', '"shouted"'), "not a kind of event"),
     "no message": (lambda text: text.replace('"Prepare"', "7"), "not a message"),
 }
 
 
-@pytest.mark.parametrize("how", sorted(SPOILT))
+@pytest.mark.parametrize("how", sorted(CORRUPTIONS))
 def test_an_invalid_trace_gets_a_clear_error(tmp_path: Path, how: str) -> None:
     """Each names the file and says what is wrong with it: exit code 2."""
     path = tmp_path / "run.ndjson"
-    record(path)
-    spoil, says = SPOILT[how]
-    path.write_text(spoil(path.read_text(encoding="ascii")), encoding="ascii")
+    record_trace(path)
+    corrupt, message = CORRUPTIONS[how]
+    path.write_text(corrupt(path.read_text(encoding="ascii")), encoding="ascii")
 
     result = draw(path)
 
     assert result.exit_code == 2
     assert "run.ndjson" in result.output
-    assert says in result.output
+    assert message in result.output
     assert len(result.output.splitlines()) == 1
 
 
@@ -189,7 +194,7 @@ def test_invalid_arguments_are_refused(
 ) -> None:
     """Exit code 2, and the sentence says what is wrong."""
     monkeypatch.chdir(tmp_path)
-    record(Path("run.ndjson"))
+    record_trace(Path("run.ndjson"))
 
     result = draw(*arguments)
 

@@ -98,7 +98,7 @@ def test_an_interruption_reports_what_was_covered(monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.slow
-def test_the_chain_is_explored_too() -> None:
+def test_the_chain_model_is_explored_with_master_election() -> None:
     """With masters: every order of an election."""
     result = explore("--model", "chain", "--master", "--links", "1", "--writes", "0")
 
@@ -131,7 +131,7 @@ def test_a_violation_in_the_chain_model_is_drawn() -> None:
     assert "trusts its lease until" in result.stdout
 
 
-def test_the_picture_has_as_many_steps_as_the_verdict() -> None:
+def test_the_diagram_has_as_many_steps_as_the_verdict() -> None:
     """What the learners hear belongs to the last step. The lowest number is put in words."""
     result = explore("--bug", "forgotten-numbers")
 

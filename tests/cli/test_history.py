@@ -1,18 +1,18 @@
 """How ``multipaxos history`` looks."""
 
 from multipaxos.chain.links import Link, NewMaster, Nothing
-from multipaxos.cli.history import lines_of
+from multipaxos.cli.history import format_history
 from multipaxos.client import HistoryLink
 from multipaxos.trace import plain
 
 
 def _history(links: dict[int, Link]) -> list[HistoryLink]:
-    found = []
+    history = []
     for number, link in links.items():
-        holds = plain(link)
-        assert isinstance(holds, dict)
-        found.append(HistoryLink(number=number, holds=holds))
-    return found
+        contents = plain(link)
+        assert isinstance(contents, dict)
+        history.append(HistoryLink(number=number, holds=contents))
+    return history
 
 
 def _lease(uid: str, bid: str) -> NewMaster:
@@ -24,7 +24,7 @@ def test_renewals_in_a_row_share_a_line() -> None:
     links: dict[int, Link] = {number: _lease("C", str(number)) for number in range(18, 38)}
     links |= {38: Nothing(), 39: _lease("C", "x"), 40: _lease("C", "y"), 41: _lease("A", "z")}
 
-    assert lines_of(_history(links)) == [
+    assert format_history(_history(links)) == [
         "links 18 to 37  C is master for 2 s, renewed 19 times",
         "link 38  nothing",
         "links 39 to 40  C is master for 2 s, renewed once",
@@ -42,7 +42,7 @@ def test_merged_renewals_are_not_shown_as_a_gap() -> None:
         99: _lease("A", "renewals:3"),
     }
 
-    assert lines_of(_history(links)) == [
+    assert format_history(_history(links)) == [
         "link 3  nothing",
         "links 4 to 91  A is master for 2 s, renewed 87 times",
         "link 92  nothing",
@@ -59,7 +59,7 @@ def test_a_gap_gets_its_own_line() -> None:
         9: _lease("A", "b"),
     }
 
-    assert lines_of(_history(links)) == [
+    assert format_history(_history(links)) == [
         "link 3  nothing",
         "link 4  not kept here: this server caught up from a snapshot",
         "link 5  A is master for 2 s",
@@ -70,8 +70,8 @@ def test_a_gap_gets_its_own_line() -> None:
 
 def test_noop_links_stay_separate() -> None:
     """Links that close an instance are decided one by one, and shown so."""
-    assert lines_of(_history({1: Nothing(), 2: Nothing()})) == [
+    assert format_history(_history({1: Nothing(), 2: Nothing()})) == [
         "link 1  nothing",
         "link 2  nothing",
     ]
-    assert lines_of([]) == []
+    assert format_history([]) == []

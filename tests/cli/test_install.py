@@ -14,19 +14,19 @@ from zipfile import ZipFile
 import pytest
 import yaml
 from click.testing import Result
-from tests.cli.test_setup import THREE, files, in_a_folder, run  # noqa: F401 - a fixture
+from tests.cli.test_setup import THREE_HOSTS, in_a_folder, read_all_files, run  # noqa: F401 - a fixture
 
+from multipaxos.cli.cluster_access.statuses import StatusResponses
 from multipaxos.cli.deployment import checks, install
-from multipaxos.cli.statuses import Found
 from multipaxos.client import NotReachableError
 from multipaxos.configuration import certificates
-from multipaxos.machines.versions.earlier import NEWEST_VERSION
+from multipaxos.machines.versions.definitions import NEWEST_VERSION
 from multipaxos.runtime.node.operator_log import release
 
 # ---------------------------------------------------------------------------------------- the order
 
 
-def statuses(members: str, serving: str, **more: object) -> Found:
+def fake_statuses(members: str, serving: str, **overrides: object) -> StatusResponses:
     """Return what the *members* say, of which only some are *serving*."""
     chain = {
         "chain": "9c61",
@@ -34,101 +34,124 @@ def statuses(members: str, serving: str, **more: object) -> Found:
         "members": [{"uid": uid, "votes": True} for uid in members],
     }
     machine = {"state": "register", "rules": {"machine_version": 7}}
-    status: dict[str, Any] = {**chain, **machine, "phase": "serving", **more}
-    listed = dict.fromkeys("ABC" + members)
-    return {uid: status if uid in serving else NotReachableError("silent") for uid in listed}
+    status: dict[str, Any] = {**chain, **machine, "phase": "serving", **overrides}
+    uids = dict.fromkeys("ABC" + members)
+    return {uid: status if uid in serving else NotReachableError("silent") for uid in uids}
 
 
-def play(
-    words: str, ask: Callable[[str], Found], codes: Mapping[str, int] = {}
+def simulate_install(
+    arguments: str,
+    statuses_after: Callable[[str], StatusResponses],
+    exit_codes: Mapping[str, int] = {},
 ) -> tuple[str, Result]:
     """
     Install the set-up ``main``; return the visits, and the result.
 
     A small letter is a visit to a host that keeps running, and a capital one a restart. A host's
-    script exits with its entry in *codes*, where ``?a`` stands for the check of A, and ``!a`` for
-    the question whether A has data. ``(A)`` installs A without starting it. *ask* returns the
+    script exits with its entry in *exit_codes*, where ``?a`` stands for the check of A, and ``!a`` for
+    the question whether A has data. ``(A)`` installs A without starting it. *statuses_after* returns the
     statuses after the visits so far.
     """
-    visits: list[str] = []
+    steps: list[str] = []
 
-    def update(_: object, uid: str, *options: str) -> int:
+    def fake_installer(_: object, uid: str, *options: str) -> int:
         if "--has-data" in options:
-            return codes.get(f"!{uid.lower()}", 0)
+            return exit_codes.get(f"!{uid.lower()}", 0)
         if "--check" in options:
-            return codes.get(f"?{uid.lower()}", 0)
+            return exit_codes.get(f"?{uid.lower()}", 0)
         if "--no-start" in options:
-            visits.append(f"({uid})")
-            return codes.get(visits[-1], 0)
-        visits.append(uid.lower() if "--keep-running" in options else uid)
-        return codes.get(visits[-1], install.EXIT_NEEDS_RESTART if options else 0)
+            steps.append(f"({uid})")
+            return exit_codes.get(steps[-1], 0)
+        steps.append(uid.lower() if "--keep-running" in options else uid)
+        return exit_codes.get(steps[-1], install.EXIT_NEEDS_RESTART if options else 0)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(install.Hosts, "statuses", lambda _: ask("".join(visits)))
-        patch.setattr(install.Hosts, "update", update)
+        patch.setattr(install.Hosts, "statuses", lambda _: statuses_after("".join(steps)))
+        patch.setattr(install.Hosts, "run_installer", fake_installer)
         patch.setattr(install, "RELOAD_SECONDS", 0)
         patch.setattr(install, "STEADY_SECONDS", 0)
         patch.setattr(checks, "POLL_SECONDS", 0)
-        result = run(f"install main --wait 0.001 {words}")
-    return "".join(visits), result
+        result = run(f"install main --wait 0.001 {arguments}")
+    return "".join(steps), result
 
 
 @pytest.mark.parametrize(
     "words, found, codes, order, said",
     [
-        ("", statuses("ABC", "ABC"), {}, "abcABC", ""),
-        ("", statuses("ABC", "ABC"), {"b": 0}, "abcAC", ""),
-        ("", statuses("ABC", "ABC"), {"B": 2}, "abcAB", "Not up to date: B, C"),
-        ("", statuses("ABC", "ABC"), {"a": 2}, "abc", "Not up to date: A, B, C"),
-        ("", statuses("ABC", "AC"), {"b": 255}, "abc", "without it and B, nothing"),
-        ("--force", statuses("ABC", "AC"), {"b": 255}, "abcAC", "Not up to date: B."),
-        ("", statuses("ABC", ""), {}, "abc", "no server can be asked (silent)"),
-        ("", statuses("A", "A"), {}, "aA", ""),
-        ("", statuses("ABCD", "ABCD"), {}, "", "lacks the member D"),
-        ("A", statuses("ABCDE", "ABCD"), {}, "aA", ""),
-        ("A", statuses("ABCDE", "ABC"), {}, "a", "without it and D, E, nothing"),
-        ("", statuses("ABC", "ABC", cluster_keys=["other"]), {}, "", "has none of the keys"),
-        ("C", statuses("ABC", "AB", cluster_keys=["other"]), {}, "", "has none of the keys"),
-        ("--force", statuses("ABC", "ABC", cluster_keys=["other"]), {}, "abcABC", ""),
-        ("C", statuses("ABC", "C", cluster_keys=["x"], phase="cut off"), {}, "cC", "not serve"),
-        ("", statuses("ABC", "ABC"), {"?c": 4}, "", "lacks changes that C got"),
-        ("A", statuses("ABC", "ABC"), {"?c": 4}, "", "lacks changes that C got"),
-        ("--force", statuses("ABC", "ABC"), {"?c": 4}, "abcABC", ""),
-        ("", statuses("ABC", "ABC"), {"a": 4}, "a", "lacks changes that A got"),
-        ("A", statuses("A", "A", users="1", users_file="2"), {"a": 0}, "a", "ignores its users"),
-        ("A", statuses("ABC", "ABC"), {"?c": 255}, "aA", ""),
-        ("", statuses("ABC", "AB"), {"?c": 255, "a": 0, "b": 0}, "ab", "Not up to date: C."),
-        ("", statuses("ABC", "AB"), dict.fromkeys("abc", 0), "abc", "C: cannot be asked"),
-        ("C", statuses("ABC", "AB", hears=["C"]), {"c": 0}, "c", ""),
-        ("C", statuses("AB", "ABC", phase="waits to be added"), {"c": 0}, "c", ""),
-        ("C", statuses("AB", "AB"), {"c": 0}, "c", "C: cannot be asked"),
-        ("A", statuses("ABC", "ABC", given_up_for="9c61.2"), {"a": 0}, "a", "was given up"),
-        ("A", statuses("A", "A", alarms={"MultipaxosFilesRefused": "no"}), {"a": 0}, "a", "A: no"),
+        ("", fake_statuses("ABC", "ABC"), {}, "abcABC", ""),
+        ("", fake_statuses("ABC", "ABC"), {"b": 0}, "abcAC", ""),
+        ("", fake_statuses("ABC", "ABC"), {"B": 2}, "abcAB", "Not up to date: B, C"),
+        ("", fake_statuses("ABC", "ABC"), {"a": 2}, "abc", "Not up to date: A, B, C"),
+        ("", fake_statuses("ABC", "AC"), {"b": 255}, "abc", "without it and B, nothing"),
+        ("--force", fake_statuses("ABC", "AC"), {"b": 255}, "abcAC", "Not up to date: B."),
+        ("", fake_statuses("ABC", ""), {}, "abc", "no server can be asked (silent)"),
+        ("", fake_statuses("A", "A"), {}, "aA", ""),
+        ("", fake_statuses("ABCD", "ABCD"), {}, "", "lacks the member D"),
+        ("A", fake_statuses("ABCDE", "ABCD"), {}, "aA", ""),
+        ("A", fake_statuses("ABCDE", "ABC"), {}, "a", "without it and D, E, nothing"),
+        ("", fake_statuses("ABC", "ABC", cluster_keys=["other"]), {}, "", "has none of the keys"),
+        ("C", fake_statuses("ABC", "AB", cluster_keys=["other"]), {}, "", "has none of the keys"),
+        ("--force", fake_statuses("ABC", "ABC", cluster_keys=["other"]), {}, "abcABC", ""),
+        (
+            "C",
+            fake_statuses("ABC", "C", cluster_keys=["x"], phase="cut off"),
+            {},
+            "cC",
+            "not serve",
+        ),
+        ("", fake_statuses("ABC", "ABC"), {"?c": 4}, "", "lacks changes that C got"),
+        ("A", fake_statuses("ABC", "ABC"), {"?c": 4}, "", "lacks changes that C got"),
+        ("--force", fake_statuses("ABC", "ABC"), {"?c": 4}, "abcABC", ""),
+        ("", fake_statuses("ABC", "ABC"), {"a": 4}, "a", "lacks changes that A got"),
+        (
+            "A",
+            fake_statuses("A", "A", users="1", users_file="2"),
+            {"a": 0},
+            "a",
+            "ignores its users",
+        ),
+        ("A", fake_statuses("ABC", "ABC"), {"?c": 255}, "aA", ""),
+        ("", fake_statuses("ABC", "AB"), {"?c": 255, "a": 0, "b": 0}, "ab", "Not up to date: C."),
+        ("", fake_statuses("ABC", "AB"), dict.fromkeys("abc", 0), "abc", "C: cannot be asked"),
+        ("C", fake_statuses("ABC", "AB", hears=["C"]), {"c": 0}, "c", ""),
+        ("C", fake_statuses("AB", "ABC", phase="waits to be added"), {"c": 0}, "c", ""),
+        ("C", fake_statuses("AB", "AB"), {"c": 0}, "c", "C: cannot be asked"),
+        ("A", fake_statuses("ABC", "ABC", given_up_for="9c61.2"), {"a": 0}, "a", "was given up"),
+        (
+            "A",
+            fake_statuses("A", "A", alarms={"MultipaxosFilesRefused": "no"}),
+            {"a": 0},
+            "a",
+            "A: no",
+        ),
     ],
 )
-def test_servers_restart_last_and_only_if_they_can_be_spared(
-    words: str, found: Found, codes: dict[str, int], order: str, said: str
+def test_servers_restart_last_and_only_if_a_quorum_remains(
+    words: str, found: StatusResponses, codes: dict[str, int], order: str, said: str
 ) -> None:
     """It succeeds only if all of them serve afterwards."""
-    run(f"setup main {THREE}")
+    run(f"setup main {THREE_HOSTS}")
 
-    visits, result = play(words, lambda _: found, codes)
+    steps, result = simulate_install(words, lambda _: found, codes)
 
-    assert visits == order
+    assert steps == order
     assert said in result.output
     assert result.exit_code == bool(said)
 
 
 def test_a_server_that_does_not_stay_up_ends_the_restarts() -> None:
     """It served when it had just started. The others would fail alike."""
-    run(f"setup main {THREE}")
-    lasts = iter(["ABC"])
+    run(f"setup main {THREE_HOSTS}")
+    serving_after_restart = iter(["ABC"])
 
-    visits, result = play(
-        "", lambda done: statuses("ABC", next(lasts, "BC") if "A" in done else "ABC")
+    steps, result = simulate_install(
+        "",
+        lambda steps_done: fake_statuses(
+            "ABC", next(serving_after_restart, "BC") if "A" in steps_done else "ABC"
+        ),
     )
 
-    assert (visits, result.exit_code) == ("abcA", 1)
+    assert (steps, result.exit_code) == ("abcA", 1)
     assert "A: did not stay up" in result.output
 
 
@@ -146,11 +169,11 @@ def test_a_release_that_cannot_read_the_state_reaches_no_host(
 ) -> None:
     """Not even with --force: its server could never start."""
     ZipFile(wheel := f"multipaxos-{release}-py3-none-any.whl", "w").close()
-    run(f"setup main {THREE} --wheel {wheel}")
+    run(f"setup main {THREE_HOSTS} --wheel {wheel}")
 
-    visits, result = play("--force", lambda _: statuses("ABC", "ABC", **more))
+    steps, result = simulate_install("--force", lambda _: fake_statuses("ABC", "ABC", **more))
 
-    assert visits == ("" if is_refused else "abcABC")
+    assert steps == ("" if is_refused else "abcABC")
     assert ("cannot read the cluster's state" in result.output) == is_refused
 
 
@@ -164,14 +187,16 @@ def test_the_machine_version_of_this_release_is_known() -> None:
 @pytest.mark.parametrize("codes, order", [({}, "abcABCP"), ({"B": 2}, "abcABp")])
 def test_proxies_restart_after_the_servers(codes: dict[str, int], order: str) -> None:
     """They get their files in any case, and with them the name of a recovered chain."""
-    run(f"setup main {THREE} --proxy P=10.0.0.7")
-    recovered = statuses("ABC", "ABC", chain="9c61.2", succeeds="9c61")
+    run(f"setup main {THREE_HOSTS} --proxy P=10.0.0.7")
+    recovered = fake_statuses("ABC", "ABC", chain="9c61.2", succeeds="9c61")
 
-    assert play("", lambda _: recovered, codes)[0] == order
+    assert simulate_install("", lambda _: recovered, codes)[0] == order
 
-    assert b"9c61.2" in files()["main/P/cluster.chain"]
-    assert files()["main/clients/cluster.chain"] == files()["main/P/cluster.chain"]
-    assert b"10.0.0.1:7001" in files()["main/clients/cluster.chains"]
+    assert b"9c61.2" in read_all_files()["main/P/cluster.chain"]
+    assert (
+        read_all_files()["main/clients/cluster.chain"] == read_all_files()["main/P/cluster.chain"]
+    )
+    assert b"10.0.0.1:7001" in read_all_files()["main/clients/cluster.chains"]
 
 
 @pytest.mark.parametrize(
@@ -182,15 +207,17 @@ def test_a_certificate_that_clients_would_refuse_reaches_no_host(
     source: str, said: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """All servers would load theirs at once, and no client could connect."""
-    run(f"setup main {THREE}")
-    run(f"setup other {THREE}")
+    run(f"setup main {THREE_HOSTS}")
+    run(f"setup other {THREE_HOSTS}")
     with monkeypatch.context() as patch:
         patch.setattr(certificates, "SERVER_DAYS", -0.5)
         run(f"setup {shutil.copytree('main', 'old')} --renew")
     for path in Path(source).glob("server.*"):
         shutil.copy(path, "main/B")
-    monkeypatch.setattr(install.Hosts, "statuses", lambda _: statuses("ABC", "ABC"))
-    monkeypatch.setattr(install.Hosts, "update", lambda *_: pytest.fail("a host was changed"))
+    monkeypatch.setattr(install.Hosts, "statuses", lambda _: fake_statuses("ABC", "ABC"))
+    monkeypatch.setattr(
+        install.Hosts, "run_installer", lambda *_: pytest.fail("a host was changed")
+    )
 
     result = run("install main --force")
 
@@ -200,14 +227,14 @@ def test_a_certificate_that_clients_would_refuse_reaches_no_host(
     assert not run("setup main --renew").stderr
 
 
-def test_the_play_finds_its_commands_in_the_manual() -> None:
+def test_the_real_hosts_tool_finds_the_install_command_in_the_manual() -> None:
     """It is not part of these tests, so a renamed heading would break it unnoticed."""
     assert runpy.run_module("tools.hosts.steps")["INSTALL"] == ["multipaxos install ~/main"]
 
 
 # --------------------------------------------------------------------------------------- the script
 
-PROGRAMS = {
+FAKE_PROGRAMS = {
     "bin/id": "echo 0",
     "bin/sleep": "",
     "bin/sync": "",
@@ -236,52 +263,52 @@ def host(tmp_path: Path) -> Path:
     if sys.platform != "linux":
         pytest.skip("hosts run Linux")
     root = tmp_path / "host"
-    for name, text in PROGRAMS.items():
+    for name, text in FAKE_PROGRAMS.items():
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text(f"#!/bin/sh\n{text}\n")
         (root / name).chmod(0o755)
     for name in ("etc/systemd/system/multi-user.target.wants", "usr/local/bin"):
         (root / name).mkdir(parents=True)
     (root / "state").write_text("dead\n")
-    run(f"setup main {THREE}")
+    run(f"setup main {THREE_HOSTS}")
     config = Path("main/cluster.toml")
     config.write_text(config.read_text().replace("/var/lib/multipaxos", str(root / "var")))
-    code, said = script(root)
-    assert code == 0, said
+    code, output = run_install_script(root)
+    assert code == 0, output
     (root / "var/A.state").touch()
     return root
 
 
-def script(root: Path, *options: str, folder: str = "main/A") -> tuple[int, str]:
+def run_install_script(root: Path, *options: str, folder: str = "main/A") -> tuple[int, str]:
     """Bring the host at *root* its *folder* and run the script; return exit code and output."""
     run("setup main")
     path = Path(shutil.copytree(folder, root / "copy"), "install.sh")
     text = path.read_text().replace(" -g multipaxos", "").replace("_max=1800", "_max=3")
-    for top in ("/etc/", "/opt/", "/usr/local/"):
-        text = text.replace(top, f"{root}{top}")
+    for prefix in ("/etc/", "/opt/", "/usr/local/"):
+        text = text.replace(prefix, f"{root}{prefix}")
     path.write_text(text)
     variables = {"HOME": str(root), "PATH": f"{root}/bin:{os.defpath}"}
-    ended = subprocess.run(
+    process = subprocess.run(
         ["/bin/sh", path, *options], env=variables, capture_output=True, text=True, check=False
     )
     assert not path.parent.exists(), "the copy is deleted, whatever the outcome"
-    return ended.returncode, ended.stdout + ended.stderr
+    return process.returncode, process.stdout + process.stderr
 
 
 def test_only_a_new_configuration_restarts_the_server(host: Path) -> None:
     """The users arrive even while that restart must wait."""
-    assert script(host) == (0, "A: is up to date\n")
+    assert run_install_script(host) == (0, "A: is up to date\n")
     run("setup main --renew")
-    assert script(host) == (0, "A: updated server.crt server.key\n")
+    assert run_install_script(host) == (0, "A: updated server.crt server.key\n")
     run("users main/users.toml remove app")
     run("setup main D=10.0.0.4")
 
-    waiting, (code, said) = script(host, "--keep-running"), script(host)
+    waiting, (code, output) = run_install_script(host, "--keep-running"), run_install_script(host)
 
     assert waiting == (install.EXIT_NEEDS_RESTART, "A: updated users.toml\n")
     assert code == 0
-    assert said.index("stops") < said.index("+[servers.D]") < said.index("starts")
-    assert files()["host/etc/multipaxos/users.toml"] == files()["main/users.toml"]
+    assert output.index("stops") < output.index("+[servers.D]") < output.index("starts")
+    assert read_all_files()["host/etc/multipaxos/users.toml"] == read_all_files()["main/users.toml"]
     assert "Installer on A: updated users.toml" in (host / "journal").read_text()
 
 
@@ -292,7 +319,7 @@ def test_what_an_earlier_installation_left_behind_is_deleted(host: Path) -> None
     shutil.copy("main/admin.password", host / "etc/multipaxos")
     (host / "multipaxos-A/notes").touch()
 
-    script(host)
+    run_install_script(host)
 
     assert not [*host.rglob("admin.password")]
     assert [path.name for path in (host / "multipaxos-A").iterdir()] == ["notes"]
@@ -300,13 +327,13 @@ def test_what_an_earlier_installation_left_behind_is_deleted(host: Path) -> None
 
 def test_the_host_of_another_server_or_cluster_is_left_alone(host: Path) -> None:
     """A mistyped address must not cost a server."""
-    run(f"setup other {THREE}")
+    run(f"setup other {THREE_HOSTS}")
     (host / "etc/systemd/system/multi-user.target.wants/multipaxos@A.service").symlink_to("unit")
-    before = files()
+    before = read_all_files()
 
-    assert "another ca.crt" in script(host, folder="other/A")[1]
-    assert "has another server" in script(host, folder="main/B")[1]
-    assert files() == before
+    assert "another ca.crt" in run_install_script(host, folder="other/A")[1]
+    assert "has another server" in run_install_script(host, folder="main/B")[1]
+    assert read_all_files() == before
 
 
 @pytest.mark.parametrize("name", ["users.toml", "cluster.toml"])
@@ -315,12 +342,12 @@ def test_a_file_that_the_host_s_release_refuses_is_not_installed(host: Path, nam
     (host / "opt/multipaxos/.venv/bin/python").write_text(f'exec "{sys.executable}" "$@"')
     path = Path(shutil.copytree("main/A", "later"), name)
     path.write_text(path.read_text() + "colour = 1\n")
-    before = files()
+    before = read_all_files()
 
-    code, said = script(host, folder="later")
+    code, output = run_install_script(host, folder="later")
 
-    assert (code, files()) == (2, before)
-    assert "colour" in said
+    assert (code, read_all_files()) == (2, before)
+    assert "colour" in output
 
 
 @pytest.mark.parametrize("signal", ["HUP", "PIPE"])
@@ -330,31 +357,31 @@ def test_a_lost_connection_does_not_leave_the_server_stopped(host: Path, signal:
     systemctl.write_text(systemctl.read_text().replace("stop*)", f"stop*) kill -{signal} $PPID;"))
     run("setup main D=10.0.0.4")
 
-    script(host)
+    run_install_script(host)
 
     assert (host / "state").read_text() == "running\n"
 
 
-def test_a_new_state_directory_needs_the_state(host: Path) -> None:
+def test_a_new_state_directory_is_refused_until_the_state_is_moved(host: Path) -> None:
     """A server that is alone would begin again with no data, and a copy may lack votes."""
     config, old = Path("main/cluster.toml"), host / "var"
     config.write_text(config.read_text().replace(str(old), str(host / "new")))
 
-    assert f"its state is in {old}" in script(host)[1]
+    assert f"its state is in {old}" in run_install_script(host)[1]
     shutil.copytree(old, host / "new")
-    assert f"its state is in {old}" in script(host)[1]
+    assert f"its state is in {old}" in run_install_script(host)[1]
     (old / "A.state").unlink()
-    assert "starts the server" in script(host)[1]
+    assert "starts the server" in run_install_script(host)[1]
 
 
-def test_a_halted_server_is_not_started_as_it_is(host: Path) -> None:
+def test_a_halted_server_is_not_started_until_its_state_is_removed(host: Path) -> None:
     """Its state may differ from the others'."""
     (host / "state").write_text("failed\n")
 
-    assert script(host)[0] == 2
+    assert run_install_script(host)[0] == 2
     assert (host / "state").read_text() == "failed\n"
     (host / "var/A.state").unlink()
-    assert "starts the server" in script(host)[1]
+    assert "starts the server" in run_install_script(host)[1]
 
 
 def test_a_new_configuration_does_not_start_a_halted_server(host: Path) -> None:
@@ -362,25 +389,25 @@ def test_a_new_configuration_does_not_start_a_halted_server(host: Path) -> None:
     (host / "state").write_text("failed\n")
     run("setup main D=10.0.0.4")
 
-    code, said = script(host)
+    code, output = run_install_script(host)
 
-    assert (code, "updated cluster.toml" in said) == (2, True)
+    assert (code, "updated cluster.toml" in output) == (2, True)
     assert (host / "state").read_text() == "failed\n"
 
 
 @pytest.mark.parametrize("state, why", [("failed", "does not start"), ("start", "is not ready")])
-def test_an_installation_that_fails_can_be_taken_back(host: Path, state: str, why: str) -> None:
+def test_a_failed_installation_can_be_rolled_back(host: Path, state: str, why: str) -> None:
     """It does not wait for ever, and the next one starts the server again."""
     systemctl = host / "bin/systemctl"
-    usual = systemctl.read_text()
-    systemctl.write_text(usual.replace("echo running", f"echo {state}"))
+    original = systemctl.read_text()
+    systemctl.write_text(original.replace("echo running", f"echo {state}"))
     run("setup main D=10.0.0.4")
-    assert why in script(host)[1]
+    assert why in run_install_script(host)[1]
 
-    systemctl.write_text(usual.replace("s/running/active/", "s/start/activating/"))
+    systemctl.write_text(original.replace("s/running/active/", "s/start/activating/"))
     run("setup main --remove D")
 
-    assert script(host)[0] == 0
+    assert run_install_script(host)[0] == 0
     assert (host / "state").read_text() == "running\n"
 
 
@@ -389,31 +416,31 @@ def test_an_older_copy_of_the_folder_is_refused(host: Path, is_edited: bool) -> 
     """A later edit does not make it current. After --force, the other copy is refused."""
     shutil.copytree("main", "old")
     run("users main/users.toml remove app")
-    script(host)
+    run_install_script(host)
     if is_edited:
         run("setup old --renew")
-    before = files()
+    before = read_all_files()
 
-    codes = [script(host, *options, folder="old/A")[0] for options in (["--check"], [])]
+    codes = [run_install_script(host, *options, folder="old/A")[0] for options in (["--check"], [])]
 
-    assert (codes, files()) == ([install.EXIT_OLD_FOLDER] * 2, before)
-    assert script(host, "--force", folder="old/A")[0] == 0
-    assert script(host)[0] == (install.EXIT_OLD_FOLDER if is_edited else 0)
+    assert (codes, read_all_files()) == ([install.EXIT_OLD_FOLDER] * 2, before)
+    assert run_install_script(host, "--force", folder="old/A")[0] == 0
+    assert run_install_script(host)[0] == (install.EXIT_OLD_FOLDER if is_edited else 0)
 
 
-def test_a_folder_that_has_taken_a_change_back_is_current(host: Path) -> None:
+def test_a_folder_with_a_reverted_change_is_not_outdated(host: Path) -> None:
     """And a host that has missed some revisions, or has none from release 0.6.0, catches up."""
     users = Path("main/users.toml").read_bytes()
     run("users main/users.toml remove app")
-    script(host)
+    run_install_script(host)
     Path("main/users.toml").write_bytes(users)
     run("setup main --renew")
     run("setup main --renew")
 
-    assert script(host)[0] == 0
+    assert run_install_script(host)[0] == 0
     for path in (*Path().glob("main/**/revisions"), host / "etc/multipaxos/revisions"):
         path.unlink()
-    assert script(host) == (0, "A: is up to date\n")
+    assert run_install_script(host) == (0, "A: is up to date\n")
 
 
 def test_the_users_that_change_are_named(host: Path) -> None:
@@ -422,13 +449,13 @@ def test_the_users_that_change_are_named(host: Path) -> None:
     for change in ("remove app", "add new --certificate new", "grant admin --read logs/"):
         run(f"users main/users.toml {change}")
 
-    said = script(host)[1]
+    output = run_install_script(host)[1]
 
-    assert "A: removes the user app; adds the user new; changes the user admin: read\n" in said
+    assert "A: removes the user app; adds the user new; changes the user admin: read\n" in output
     assert "removes the user app" in (host / "journal").read_text()
 
 
-def test_an_earlier_release_needs_the_word_of_the_servers(host: Path) -> None:
+def test_a_downgrade_needs_confirmation_that_the_state_is_readable(host: Path) -> None:
     """They may all be down, and the chain may have switched."""
     (host / "opt/multipaxos/.venv/bin/python").write_text(
         "case $2 in *metadata*) echo 0.10.0; esac"
@@ -436,8 +463,10 @@ def test_an_earlier_release_needs_the_word_of_the_servers(host: Path) -> None:
     ZipFile(wheel := "multipaxos-0.9.0-py3-none-any.whl", "w").close()
     run(f"setup main --wheel {wheel}")
 
-    assert "may be unable to read the state of 0.10.0" in script(host)[1]
-    assert script(host, "--keep-running", "--may-go-back")[0] == install.EXIT_NEEDS_RESTART
+    assert "may be unable to read the state of 0.10.0" in run_install_script(host)[1]
+    assert (
+        run_install_script(host, "--keep-running", "--may-go-back")[0] == install.EXIT_NEEDS_RESTART
+    )
 
 
 FAKE_PYTHON = """#!/bin/sh
@@ -452,7 +481,9 @@ esac
 
 
 @pytest.mark.parametrize("is_interrupted", [False, True])
-def test_a_program_is_installed_beside_the_one_that_runs(host: Path, is_interrupted: bool) -> None:
+def test_a_new_release_is_installed_atomically_while_the_old_one_runs(
+    host: Path, is_interrupted: bool
+) -> None:
     """The host has a whole program at any time, and keeps the packages that an operator added."""
     venv = host / "opt/multipaxos/.venv"
     (venv / "bin/python").write_text(FAKE_PYTHON.format(python=sys.executable))
@@ -463,33 +494,33 @@ def test_a_program_is_installed_beside_the_one_that_runs(host: Path, is_interrup
     run(f"setup main --wheel {wheel}")
     if is_interrupted:
         (host / "cut").touch()
-        assert script(host)[0] == 1
+        assert run_install_script(host)[0] == 1
         assert (venv / "bin/multipaxos").read_text() == old
         (host / "cut").unlink()
 
-    code, said = script(host)
+    code, output = run_install_script(host)
 
-    assert code == 0, said
+    assert code == 0, output
     assert (host / "state-meanwhile").read_text() == "running\n"
     assert (venv / "bin/multipaxos").read_text() == f"#!{venv}/bin/python new\n"
     assert (venv / "own_machine.py").exists()
     assert [*venv.parent.iterdir()] == [venv]
 
 
-def test_a_drill_does_not_take_the_real_proxies(host: Path) -> None:
+def test_a_restore_drill_does_not_redirect_production_proxies(host: Path) -> None:
     """Its folder is a copy of the set-up, and lists them. A restore that replaces takes them."""
     run("setup main --proxy shop=10.0.0.7")
     (host / "status").write_text("Serving.")
-    script(host, folder="main/shop")
+    run_install_script(host, folder="main/shop")
     run(f"setup {shutil.copytree('main', 'drill')} D=10.0.0.4 --remove A --remove B --remove C")
-    before = files()
+    before = read_all_files()
 
-    assert "has none of the proxy's servers" in script(host, folder="drill/shop")[1]
+    assert "has none of the proxy's servers" in run_install_script(host, folder="drill/shop")[1]
 
-    assert files() == before
+    assert read_all_files() == before
     Path("drill/cluster.chain").write_text('{"chain_id": "9c.2", "succeeds": "9c", "link": 5}')
     run("setup drill")
-    assert script(host, folder="drill/shop")[0] == 0
+    assert run_install_script(host, folder="drill/shop")[0] == 0
 
 
 def test_a_proxy_gets_new_files_without_a_restart(host: Path) -> None:
@@ -497,31 +528,36 @@ def test_a_proxy_gets_new_files_without_a_restart(host: Path) -> None:
     run("setup main --proxy shop=10.0.0.1")
     (host / "etc/systemd/system/multi-user.target.wants/multipaxos@A.service").symlink_to("unit")
     (host / "status").write_text("Serving.")
-    assert script(host, folder="main/shop")[1].endswith("starts the proxy\nshop: Serving.\n")
+    assert run_install_script(host, folder="main/shop")[1].endswith(
+        "starts the proxy\nshop: Serving.\n"
+    )
     Path("main/clients/app.password").write_text("new\n")
     run("setup main D=10.0.0.4")
 
-    assert script(host, folder="main/shop") == (0, "shop: updated app.password cluster.toml\n")
+    assert run_install_script(host, folder="main/shop") == (
+        0,
+        "shop: updated app.password cluster.toml\n",
+    )
 
-    kept = {path.name for path in (host / "etc/multipaxos-proxy").iterdir()}
-    assert kept == {"app.password", "ca.crt", "cluster.toml", "revisions"}
+    installed = {path.name for path in (host / "etc/multipaxos-proxy").iterdir()}
+    assert installed == {"app.password", "ca.crt", "cluster.toml", "revisions"}
     unit = (host / "etc/systemd/system/multipaxos-proxy.service").read_text()
     assert "--listen 127.0.0.1:6379 --metrics 10.0.0.1:9121" in unit
     (host / "status").write_text("Not ready: it can use no server.")
-    assert "the proxy does not serve. Not ready" in script(host, folder="main/shop")[1]
+    assert "the proxy does not serve. Not ready" in run_install_script(host, folder="main/shop")[1]
 
 
 # --------------------------------------------------------------------------------------------- pods
 
 
-def test_pods_refuse_an_older_copy_too(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_kubernetes_install_refuses_an_outdated_folder(monkeypatch: pytest.MonkeyPatch) -> None:
     """Their secret has the revisions, and the users to compare with."""
     applied: dict[str, object] = {}
 
-    def kubectl(words: list[str], **_: object) -> subprocess.CompletedProcess[bytes]:
-        if words[1] == "apply":
-            applied.update(yaml.safe_load(Path(words[-1], "pods/secret.yaml").read_text()))
-        return subprocess.CompletedProcess(words, 0, json.dumps(applied).encode())
+    def kubectl(arguments: list[str], **_: object) -> subprocess.CompletedProcess[bytes]:
+        if arguments[1] == "apply":
+            applied.update(yaml.safe_load(Path(arguments[-1], "pods/secret.yaml").read_text()))
+        return subprocess.CompletedProcess(arguments, 0, json.dumps(applied).encode())
 
     monkeypatch.setattr(subprocess, "run", kubectl)
     run("setup main --kubernetes store")

@@ -6,11 +6,11 @@ import shutil
 from pathlib import Path
 
 import pytest
-from tests.cli.test_install import host, play, script, statuses  # noqa: F401 - a fixture
-from tests.cli.test_setup import THREE, files, in_a_folder, run, shake_hands  # noqa: F401
+from tests.cli.test_install import fake_statuses, host, run_install_script, simulate_install  # noqa: F401 - a fixture
+from tests.cli.test_setup import THREE_HOSTS, in_a_folder, read_all_files, run, tls_handshake  # noqa: F401
 
 from multipaxos.configuration.config import load_config
-from multipaxos.configuration.password_hash import matches
+from multipaxos.configuration.password_hash import verify_password
 from multipaxos.configuration.users import read_users
 from multipaxos.valkey.settings import read_settings
 
@@ -20,13 +20,13 @@ HOSTS = "--valkey V=10.0.0.1,v.example.org --valkey W=10.0.0.2 --forwarder F=10.
 @pytest.mark.slow
 def test_valkey_gets_a_login_for_its_own_keys_only() -> None:
     """Each host has its certificate. The application's host gets none of Valkey's secrets."""
-    run(f"setup main {THREE} {HOSTS}")
-    before = files()
+    run(f"setup main {THREE_HOSTS} {HOSTS}")
+    before = read_all_files()
 
     user = read_users(Path("main/A/users.toml"))["valkey"]
 
     assert (user.write, user.read, user.admin) == (("valkey/",), (), False)
-    assert matches(before["main/V/valkey.password"].strip(), user.passwords[0])
+    assert verify_password(before["main/V/valkey.password"].strip(), user.passwords[0])
     assert "main/V/app.password" not in before
     # An installation loads this file, with the password that it names.
     config = load_config(Path("main/V/cluster.toml"))
@@ -35,25 +35,25 @@ def test_valkey_gets_a_login_for_its_own_keys_only() -> None:
     assert not [name for name in before if re.match(r"main/F/(valkey|server)\.", name)]
     assert b"--forward-only" in before["main/F/multipaxos-valkey.service"]
     assert b"--lease-reads" in before["main/V/multipaxos-valkey.service"]
-    shake_hands("V", "v.example.org")
+    tls_handshake("V", "v.example.org")
     run(f"setup main {HOSTS}")
-    assert files() == before
+    assert read_all_files() == before
 
 
 @pytest.mark.slow
 def test_operators_own_settings_are_kept() -> None:
     """A valkey.conf that is in the folder already goes to the hosts."""
-    run(f"setup main {THREE}")
+    run(f"setup main {THREE_HOSTS}")
     Path("main/valkey.conf").write_text("maxmemory 1gb\n")
 
     run(f"setup main {HOSTS}")
 
-    assert files()["main/W/valkey.conf"] == b"maxmemory 1gb\n"
+    assert read_all_files()["main/W/valkey.conf"] == b"maxmemory 1gb\n"
 
 
-def test_host_has_one_role() -> None:
+def test_a_host_cannot_run_both_a_proxy_and_valkey() -> None:
     """Both would want the same ports."""
-    run(f"setup main {THREE} --proxy P=10.0.0.7")
+    run(f"setup main {THREE_HOSTS} --proxy P=10.0.0.7")
 
     assert "has a proxy already" in run("setup main --valkey P=10.0.0.7").output
 
@@ -62,9 +62,9 @@ def test_host_has_one_role() -> None:
 @pytest.mark.parametrize("codes, order", [({}, "abcABCVWF"), ({"V": 2}, "abcABCVwF")])
 def test_valkeys_restart_one_at_a_time(codes: dict[str, int], order: str) -> None:
     """If one does not come back, the next keeps running."""
-    run(f"setup main {THREE} {HOSTS}")
+    run(f"setup main {THREE_HOSTS} {HOSTS}")
 
-    assert play("", lambda _: statuses("ABC", "ABC"), codes)[0] == order
+    assert simulate_install("", lambda _: fake_statuses("ABC", "ABC"), codes)[0] == order
 
 
 @pytest.mark.slow
@@ -74,28 +74,28 @@ def test_only_new_settings_restart_valkey(host: Path) -> None:
     (host / "opt/multipaxos-proxy").rename(host / "opt/multipaxos-valkey")
     (host / "etc/systemd/system/multi-user.target.wants/multipaxos@A.service").symlink_to("unit")
     (host / "status").write_text("Serving.")
-    assert script(host, folder="main/V")[1].endswith("starts the valkey\nV: Serving.\n")
+    assert run_install_script(host, folder="main/V")[1].endswith("starts the valkey\nV: Serving.\n")
 
     run("setup main --renew")
-    assert script(host, folder="main/V") == (0, "V: updated server.crt server.key\n")
+    assert run_install_script(host, folder="main/V") == (0, "V: updated server.crt server.key\n")
     Path("main/valkey.conf").write_text("maxmemory 1gb\n")
 
-    assert "stops the valkey" in script(host, folder="main/V")[1]
+    assert "stops the valkey" in run_install_script(host, folder="main/V")[1]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("words, order", [("V W", "Wv"), ("V", "v"), ("V --force", "V")])
-def test_last_serving_keeper_is_not_stopped(words: str, order: str) -> None:
+def test_the_last_serving_valkey_host_is_stopped_only_by_force(words: str, order: str) -> None:
     """The keeper that is down comes first. While it stays down, the other needs --force."""
-    run(f"setup main {THREE} {HOSTS}")
+    run(f"setup main {THREE_HOSTS} {HOSTS}")
 
-    assert play(words, lambda _: statuses("ABC", "ABC"), {"?w": 5})[0] == order
+    assert simulate_install(words, lambda _: fake_statuses("ABC", "ABC"), {"?w": 5})[0] == order
 
 
 @pytest.mark.slow
 def test_hosts_get_the_files_that_the_settings_name() -> None:
     """An error on a host still names the operator's own file and line."""
-    run(f"setup main {THREE} {HOSTS}")
+    run(f"setup main {THREE_HOSTS} {HOSTS}")
     Path("main/conf.d").mkdir()
     Path("main/conf.d/my own.conf").write_text("\nmaxmemory 1gb\naclfile users.acl\n")
     Path("main/users.acl").write_text("user ann on >it's\"\n")
@@ -103,7 +103,7 @@ def test_hosts_get_the_files_that_the_settings_name() -> None:
 
     run("setup main")
 
-    assert read_settings(Path("main/V/valkey.conf")).passed == [
+    assert read_settings(Path("main/V/valkey.conf")).effective_directives == [
         ("conf.d/my own.conf, line 2", "maxmemory", ("1gb",)),
         ("users.acl, line 1", "user", ("ann", "on", ">it's\"")),
     ]
@@ -112,19 +112,19 @@ def test_hosts_get_the_files_that_the_settings_name() -> None:
 @pytest.mark.slow
 def test_a_relative_dir_hides_no_included_file() -> None:
     """The hosts would otherwise have no password."""
-    run(f"setup main {THREE} {HOSTS}")
+    run(f"setup main {THREE_HOSTS} {HOSTS}")
     Path("main/data/auth").mkdir(parents=True)
     Path("main/data/auth/pw.conf").write_text("requirepass secret\n")
     Path("main/valkey.conf").write_text("dir data\ninclude auth/*.conf\n")
 
     run("setup main")
 
-    assert read_settings(Path("main/V/valkey.conf")).last("requirepass").value == "secret"
+    assert read_settings(Path("main/V/valkey.conf")).last_directive("requirepass").value == "secret"
 
 
-def test_removing_a_keeper_says_how_to_retire_it() -> None:
+def test_removing_a_valkey_host_prints_how_to_disable_its_service() -> None:
     """It would otherwise go on, and could become the primary."""
-    run(f"setup main {THREE} {HOSTS}")
+    run(f"setup main {THREE_HOSTS} {HOSTS}")
 
     assert (
         "root@10.0.0.2 'systemctl disable --now multipaxos-valkey"
@@ -135,12 +135,14 @@ def test_removing_a_keeper_says_how_to_retire_it() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["V", "F", "P"])
 @pytest.mark.parametrize("first", [["--origin=9c"], []], ids=["known", "installed by 0.8.0"])
-def test_host_stays_with_its_cluster(host: Path, name: str, first: list[str]) -> None:
+def test_a_host_moves_to_another_cluster_only_by_force(
+    host: Path, name: str, first: list[str]
+) -> None:
     """A copy that was itself restored has a successor's record too, but another origin."""
     run(f"setup main {HOSTS} --proxy P=10.0.0.8")
     shutil.copytree(host / "opt/multipaxos-proxy", host / "opt/multipaxos-valkey")
     (host / "status").write_text("Serving.")
-    script(host, *first, folder=f"main/{name}")
+    run_install_script(host, *first, folder=f"main/{name}")
     run(f"setup {shutil.copytree('main', 'drill')} D=10.0.0.4 --remove A --remove B --remove C")
     Path("drill/cluster.chain").write_text(
         '{"chain_id": "copy-1.3", "succeeds": "copy-1.2", "link": 5}'
@@ -148,6 +150,8 @@ def test_host_stays_with_its_cluster(host: Path, name: str, first: list[str]) ->
     run("setup drill")
 
     for options in (["--origin=copy-1"], ["--origin=unknown"], []):
-        assert "nothing was changed" in script(host, *options, folder=f"drill/{name}")[1]
+        assert (
+            "nothing was changed" in run_install_script(host, *options, folder=f"drill/{name}")[1]
+        )
 
-    assert script(host, "--origin=copy-1", "--force", folder=f"drill/{name}")[0] == 0
+    assert run_install_script(host, "--origin=copy-1", "--force", folder=f"drill/{name}")[0] == 0

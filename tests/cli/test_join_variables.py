@@ -7,36 +7,38 @@ import click
 import pytest
 from click.testing import CliRunner, Result
 
-from multipaxos.cli.connections import opener
-from multipaxos.cli.failures import completed
-from multipaxos.cli.targets import Targets, client_options
+from multipaxos.cli.cluster_access.connections import socket_opener
+from multipaxos.cli.cluster_access.failures import add_cluster_options
+from multipaxos.cli.cluster_access.targets import Targets, client_options
 
 VARIABLES = {
     "MULTIPAXOS_PEERS": "app-0, app-1",
     "MULTIPAXOS_SECRET": "s" * 32,
     "MULTIPAXOS_STATE_DIR": "state",
 }
-OTHER = 'cluster = "other"\n[servers.X]\npeer = "127.0.0.1:2"\nclient = "127.0.0.1:1"\n'
+OTHER_CLUSTER_TOML = (
+    'cluster = "other"\n[servers.X]\npeer = "127.0.0.1:2"\nclient = "127.0.0.1:1"\n'
+)
 
 
 @click.command()
 @client_options
 def show(targets: Targets) -> None:
     """Print the servers that a command would ask, and a piece of advice."""
-    opener(targets.config)  # This loads the keys.
+    socket_opener(targets.config)  # This loads the keys.
     click.echo(",".join(targets.servers))
-    click.echo(completed("Run 'multipaxos status'."))
+    click.echo(add_cluster_options("Run 'multipaxos status'."))
 
 
-def run(*words: str, **variables: str) -> Result:
+def run(*arguments: str, **variables: str) -> Result:
     """Run that command with the variables of a replica."""
-    return CliRunner().invoke(show, words, env=VARIABLES | variables)
+    return CliRunner().invoke(show, arguments, env=VARIABLES | variables)
 
 
 @pytest.fixture(autouse=True)
 def _folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    Path("other.toml").write_text(OTHER, encoding="utf-8")
+    Path("other.toml").write_text(OTHER_CLUSTER_TOML, encoding="utf-8")
 
 
 @pytest.mark.parametrize("config", ["", "state/cluster.toml"])
@@ -52,7 +54,7 @@ def test_a_file_or_a_server_wins_over_the_variables() -> None:
     assert run("--via", "A").output.startswith("A\n")
 
 
-def test_a_mistyped_option_does_not_lead_to_the_joined_cluster() -> None:
+def test_a_missing_config_file_does_not_fall_back_to_the_variables() -> None:
     """The command may have been meant for another cluster."""
     result = run("--config", "missing.toml")
 
@@ -68,7 +70,7 @@ def test_a_missing_variable_is_named() -> None:
     assert result.exit_code == 2
 
 
-def test_the_keys_are_deleted_on_a_system_without_files_in_memory(
+def test_temporary_key_files_are_deleted_on_a_system_without_memfd(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """They give all rights in the cluster."""

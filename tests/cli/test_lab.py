@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from click.testing import CliRunner, Result
-from tests.lab.pages import Parsed, use_pages
+from tests.lab.pages import ParsedPage, use_fake_static_files
 
 from multipaxos.cli import main
 from multipaxos.instruments.cli import lab as command
@@ -21,17 +21,17 @@ SCRIPT = "# A run of two\npropose A <b>x\ndeliver all\n"
 @pytest.fixture(autouse=True)
 def small_page(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let the page be a small one."""
-    use_pages(monkeypatch)
+    use_fake_static_files(monkeypatch)
 
 
-def lab(*arguments: object) -> Result:
+def run_lab(*arguments: object) -> Result:
     """Run ``multipaxos lab`` with *arguments*."""
     return CliRunner().invoke(main, ["lab", *map(str, arguments)])
 
 
-def saved(path: Path) -> Any:
+def read_saved_run(path: Path) -> Any:
     """Return the run in the page at *path*."""
-    return json.loads(Parsed(path.read_text(encoding="utf-8")).scripts[0][1])
+    return json.loads(ParsedPage(path.read_text(encoding="utf-8")).scripts[0][1])
 
 
 @pytest.fixture
@@ -45,10 +45,10 @@ def test_a_script_is_saved_as_a_page(tmp_path: Path) -> None:
     """Without a server or a browser."""
     (tmp_path / "mine.txt").write_text(SCRIPT, encoding="utf-8")
 
-    result = lab("--script", tmp_path / "mine.txt", "--save", tmp_path / "run.html")
+    result = run_lab("--script", tmp_path / "mine.txt", "--save", tmp_path / "run.html")
 
     assert result.output == f"Wrote {tmp_path / 'run.html'}: open it with a browser.\n"
-    run = saved(tmp_path / "run.html")
+    run = read_saved_run(tmp_path / "run.html")
     assert run["title"] == "A run of two"
     assert run["script"] == SCRIPT
     assert run["decisions"][0]["value"] == '"<b>x"'
@@ -58,16 +58,16 @@ def test_a_scenario_file_with_its_golden_trace_is_a_script(tmp_path: Path) -> No
     """What `Copy as scenario` gave is opened again."""
     (tmp_path / "mine.txt").write_text(f"{SCRIPT}----\n> propose A x\n", encoding="utf-8")
 
-    lab("--script", tmp_path / "mine.txt", "--save", tmp_path / "run.html")
+    run_lab("--script", tmp_path / "mine.txt", "--save", tmp_path / "run.html")
 
-    assert saved(tmp_path / "run.html")["decisions"]
+    assert read_saved_run(tmp_path / "run.html")["decisions"]
 
 
 def test_without_a_trace_and_a_script_the_first_scenario_is_saved(tmp_path: Path) -> None:
     """It is what the lab opens with."""
-    lab("--save", tmp_path / "run.html")
+    run_lab("--save", tmp_path / "run.html")
 
-    assert saved(tmp_path / "run.html")["scenario"]["name"] == "01_happy_path"
+    assert read_saved_run(tmp_path / "run.html")["scenario"]["name"] == "01_happy_path"
 
 
 def test_a_trace_is_saved_as_a_page(tmp_path: Path) -> None:
@@ -78,10 +78,10 @@ def test_a_trace_is_saved_as_a_page(tmp_path: Path) -> None:
     cluster.run_until(lambda: call.answered, limit_seconds=10)
     write_trace(tmp_path / "run.ndjson", cluster.trace.events)
 
-    result = lab(tmp_path / "run.ndjson", "--save", tmp_path / "run.html")
+    result = run_lab(tmp_path / "run.ndjson", "--save", tmp_path / "run.html")
 
     assert result.exit_code == 0, result.output
-    run = saved(tmp_path / "run.html")
+    run = read_saved_run(tmp_path / "run.html")
     assert (run["source"], run["script"]) == ("trace", "")
     assert run["decisions"][0]["value"] == '"hello"'
 
@@ -102,7 +102,7 @@ def test_an_invalid_script_gets_a_clear_error(
     """And nothing is written."""
     (tmp_path / "mine.txt").write_bytes(content)
 
-    result = lab("--script", tmp_path / "mine.txt", "--save", tmp_path / "run.html")
+    result = run_lab("--script", tmp_path / "mine.txt", "--save", tmp_path / "run.html")
 
     assert result.exit_code == 2
     assert sentence in result.output
@@ -113,7 +113,7 @@ def test_a_script_is_not_overwritten_by_its_page(tmp_path: Path) -> None:
     """A slip of the hand must not cost what somebody wrote."""
     (tmp_path / "mine.txt").write_text(SCRIPT, encoding="utf-8")
 
-    result = lab("--script", tmp_path / "mine.txt", "--save", tmp_path / "mine.txt")
+    result = run_lab("--script", tmp_path / "mine.txt", "--save", tmp_path / "mine.txt")
 
     assert result.exit_code == 2
     assert "--save would overwrite" in result.output
@@ -124,7 +124,7 @@ def test_an_endless_script_file_is_refused(monkeypatch: pytest.MonkeyPatch) -> N
     """Such as a device."""
     monkeypatch.setattr(command, "SCRIPT_LENGTH_MAX", 1000)
 
-    result = lab("--script", "/dev/zero")
+    result = run_lab("--script", "/dev/zero")
 
     assert result.exit_code == 2
     assert result.output == "Error: /dev/zero is not a script: it has more than 1,000 characters.\n"
@@ -135,7 +135,7 @@ def test_an_invalid_trace_gets_a_clear_error(tmp_path: Path, text: str) -> None:
     """Whatever stands in it."""
     (tmp_path / "run.ndjson").write_text(text, encoding="utf-8")
 
-    result = lab(tmp_path / "run.ndjson")
+    result = run_lab(tmp_path / "run.ndjson")
 
     assert result.exit_code == 2
     assert result.output.startswith("Error: Cannot show this: ")
@@ -157,7 +157,7 @@ def test_an_invalid_trace_gets_a_clear_error(tmp_path: Path, text: str) -> None:
 )
 def test_invalid_arguments_get_a_clear_error(arguments: list[str], sentence: str) -> None:
     """Before anything is played or listened on."""
-    result = lab(*arguments)
+    result = run_lab(*arguments)
 
     assert result.exit_code == 2
     assert sentence in result.output
@@ -166,7 +166,7 @@ def test_invalid_arguments_get_a_clear_error(arguments: list[str], sentence: str
 
 def test_an_unwritable_page_gets_a_clear_error(tmp_path: Path) -> None:
     """The exit code is 1."""
-    result = lab("--save", tmp_path / "none" / "run.html")
+    result = run_lab("--save", tmp_path / "none" / "run.html")
 
     assert result.exit_code == 1
     assert "none/run.html cannot be written: No such file or directory." in result.output
@@ -176,7 +176,7 @@ def test_an_unwritable_page_gets_a_clear_error(tmp_path: Path) -> None:
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 def test_a_port_in_use_gets_a_clear_error(taken_port: int) -> None:
     """It suggests --port 0."""
-    result = lab("--no-browser", "--port", taken_port)
+    result = run_lab("--no-browser", "--port", taken_port)
 
     assert result.exit_code == 1
     assert f"cannot listen on port {taken_port} of 127.0.0.1: Address already in use." in (

@@ -8,11 +8,15 @@ from click.testing import CliRunner, Result
 
 from multipaxos.cli import main
 
-WRITTEN = "{:process 0, :type :invoke, :f :write, :value 1}\n{:process 0, :type :ok, :f :write}\n"
-READ = "{:process 1, :type :invoke, :f :read}\n{:process 1, :type :ok, :f :read, :value %s}\n"
+WRITE_EVENTS = (
+    "{:process 0, :type :invoke, :f :write, :value 1}\n{:process 0, :type :ok, :f :write}\n"
+)
+READ_EVENTS = (
+    "{:process 1, :type :invoke, :f :read}\n{:process 1, :type :ok, :f :read, :value %s}\n"
+)
 
 
-def judge(path: Path, text: str, *options: str) -> Result:
+def check_history(path: Path, text: str, *options: str) -> Result:
     """Run the command on *text*."""
     path.write_text(text, encoding="utf-8")
     return CliRunner().invoke(main, ["linearizable", str(path), *options])
@@ -20,9 +24,9 @@ def judge(path: Path, text: str, *options: str) -> Result:
 
 def test_a_linearizable_history_gives_yes(tmp_path: Path) -> None:
     """Exit code 0; compressed and out of a pipe, too."""
-    result = judge(tmp_path / "history.edn", WRITTEN + READ % 1)
-    given = gzip.compress((WRITTEN + READ % 1).encode())
-    piped = CliRunner().invoke(main, ["linearizable", "-"], input=given)
+    result = check_history(tmp_path / "history.edn", WRITE_EVENTS + READ_EVENTS % 1)
+    compressed = gzip.compress((WRITE_EVENTS + READ_EVENTS % 1).encode())
+    piped = CliRunner().invoke(main, ["linearizable", "-"], input=compressed)
 
     assert result.exit_code == piped.exit_code == 0
     assert result.output == piped.output
@@ -31,7 +35,7 @@ def test_a_linearizable_history_gives_yes(tmp_path: Path) -> None:
 
 def test_a_violation_gives_no(tmp_path: Path) -> None:
     """Exit code 1, and the reason."""
-    result = judge(tmp_path / "history.edn", WRITTEN + READ % 2)
+    result = check_history(tmp_path / "history.edn", WRITE_EVENTS + READ_EVENTS % 2)
 
     assert result.exit_code == 1
     assert result.output.startswith('no: 1/2 GET -> "2"')
@@ -41,7 +45,7 @@ def test_a_violation_gives_no(tmp_path: Path) -> None:
 @pytest.mark.usefixtures("search_gives_up")
 def test_an_undecided_search_gives_unknown(tmp_path: Path) -> None:
     """Exit code 4: it is no verdict, and does not look like one."""
-    result = judge(tmp_path / "history.edn", WRITTEN + READ % 1)
+    result = check_history(tmp_path / "history.edn", WRITE_EVENTS + READ_EVENTS % 1)
 
     assert result.exit_code == 4
     assert result.output.startswith("unknown: cannot tell whether an order of single steps")
@@ -49,7 +53,7 @@ def test_an_undecided_search_gives_unknown(tmp_path: Path) -> None:
 
 def test_an_invalid_history_gets_a_clear_error(tmp_path: Path) -> None:
     """Exit code 2."""
-    result = judge(tmp_path / "history.edn", "hello")
+    result = check_history(tmp_path / "history.edn", "hello")
     absent = CliRunner().invoke(main, ["linearizable", str(tmp_path / "none")])
 
     assert result.exit_code == absent.exit_code == 2
@@ -76,7 +80,7 @@ def test_invalid_times_are_refused(tmp_path: Path, fields: str, cause: str) -> N
     """A stale read must not pass because nobody can tell when it happened."""
     read = f'{{"name": "a/1", "command": ["GET"], "status": "ok", "result": null, {fields}}}'
 
-    result = judge(tmp_path / "history.jsonl", read)
+    result = check_history(tmp_path / "history.jsonl", read)
 
     assert result.exit_code == 2
     assert cause in result.output

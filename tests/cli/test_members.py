@@ -8,17 +8,17 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from multipaxos.chain.succession import Successor
+from multipaxos.chain.successor_chains import SuccessorChain
 from multipaxos.cli import main
-from multipaxos.cli.entry import FailedError
-from multipaxos.cli.members import lines_of
-from multipaxos.cli.recover import survivor_of, write_down
-from multipaxos.cli.status import lines_of as status_lines_of
-from multipaxos.cli.targets import Server, Targets
+from multipaxos.cli.cluster_access.targets import Targets, TargetServer
+from multipaxos.cli.framework.entry_point import CommandFailedError
+from multipaxos.cli.members import format_members
+from multipaxos.cli.recover import choose_survivor, record_successor
+from multipaxos.cli.status import format_statuses as status_lines_of
 from multipaxos.client import Member, NotReachableError
 from multipaxos.configuration.config import built_in_config, load_config
 
-WHERE = ["--peer", "10.0.0.4:7101", "--client", "10.0.0.4:7001"]
+ADDRESS_OPTIONS = ["--peer", "10.0.0.4:7101", "--client", "10.0.0.4:7001"]
 
 
 @pytest.mark.parametrize(
@@ -27,11 +27,17 @@ WHERE = ["--peer", "10.0.0.4:7101", "--client", "10.0.0.4:7001"]
         (["members", "ad", "D"], "Use 'members', 'members add SERVER --peer"),
         (["members", "add"], "not 'members add'."),
         (["members", "add", "D"], "Give the addresses of server D: --peer HOST:PORT"),
-        (["members", "add", "D d", *WHERE], '"D d" is not a valid server name: use 1 to'),
-        (["members", "add", "D", *WHERE[:2], "--client", "x"], '--client must be "host:port"'),
-        (["members", "add", "D", *WHERE[:2], "--client", "10.0.0.4:7101"], "D needs two addresses"),
-        (["members", "remove", "B", *WHERE], "--peer and --client describe a new server"),
-        (["members", *WHERE], "use them with add or replace"),
+        (["members", "add", "D d", *ADDRESS_OPTIONS], '"D d" is not a valid server name: use 1 to'),
+        (
+            ["members", "add", "D", *ADDRESS_OPTIONS[:2], "--client", "x"],
+            '--client must be "host:port"',
+        ),
+        (
+            ["members", "add", "D", *ADDRESS_OPTIONS[:2], "--client", "10.0.0.4:7101"],
+            "D needs two addresses",
+        ),
+        (["members", "remove", "B", *ADDRESS_OPTIONS], "--peer and --client describe a new server"),
+        (["members", *ADDRESS_OPTIONS], "use them with add or replace"),
         (["rules", "set", "sessions_max", "many"], 'A rule is a whole number, not "many".'),
         (["rules", "sessions_max", "7"], "Use 'rules' or 'rules set NAME VALUE'"),
     ],
@@ -47,13 +53,13 @@ def test_a_mistyped_command_gets_its_usage(arguments: list[str], said: str) -> N
 def test_members_are_listed_with_their_status() -> None:
     """A change that is not complete can be seen."""
     members = [
-        member("A", votes=True, client="10.0.0.1:7001"),
-        member("B", votes=True),
-        member("D", replaces="B", client="10.0.0.4:7001"),
-        member("E"),
+        make_member("A", votes=True, client="10.0.0.1:7001"),
+        make_member("B", votes=True),
+        make_member("D", replaces="B", client="10.0.0.4:7001"),
+        make_member("E"),
     ]
 
-    assert lines_of(members) == [
+    assert format_members(members) == [
         "server  is               for servers  for clients",
         "A       a member         -            10.0.0.1:7001",
         "B       a member         -            -",
@@ -62,7 +68,7 @@ def test_members_are_listed_with_their_status() -> None:
     ]
 
 
-def member(
+def make_member(
     uid: str, *, votes: bool = False, replaces: str | None = None, client: str | None = None
 ) -> Member:
     """Return a member of whom not much is known."""
@@ -80,7 +86,7 @@ def member(
 # ----------------------------------------------------------------------------------- after disaster
 
 
-def status(link: int, accepted: str | None = None, **more: Any) -> dict[str, Any]:
+def make_status(link: int, accepted: str | None = None, **overrides: Any) -> dict[str, Any]:
     """Return the status of a server of A, B, C, D and E."""
     return {
         "chain": "old",
@@ -89,14 +95,18 @@ def status(link: int, accepted: str | None = None, **more: Any) -> dict[str, Any
         "accepted": accepted,
         "members": [{"uid": uid, "votes": True} for uid in "ABCDE"],
         "rules": {"sessions_max": 7},
-        **more,
+        **overrides,
     }
 
 
 def test_best_survivor_has_the_highest_link_and_then_the_highest_acceptance() -> None:
     """What it accepted last may have been decided."""
-    best = survivor_of(
-        {"A": status(8, "9.A"), "B": status(9, "2.C"), "C": status(9, "10.A", phase="joining")}
+    best = choose_survivor(
+        {
+            "A": make_status(8, "9.A"),
+            "B": make_status(9, "2.C"),
+            "C": make_status(9, "10.A", phase="joining"),
+        }
     )
 
     assert best == "C"
@@ -106,19 +116,22 @@ def test_best_survivor_has_the_highest_link_and_then_the_highest_acceptance() ->
     "found, said",
     [
         ({}, "No server that answers has a chain"),
-        ({"A": status(-1, chain="")}, "No server that answers has a chain"),
-        ({"A": status(3), "B": status(4, chain="new")}, "A has old; B has new. Stop those"),
-        (dict.fromkeys("ABC", status(3)), "A, B, C answer, which is enough of A, B, C, D, E"),
+        ({"A": make_status(-1, chain="")}, "No server that answers has a chain"),
         (
-            {"C": status(3, members=[{"uid": "C", "votes": True}])},
+            {"A": make_status(3), "B": make_status(4, chain="new")},
+            "A has old; B has new. Stop those",
+        ),
+        (dict.fromkeys("ABC", make_status(3)), "A, B, C answer, which is enough of A, B, C, D, E"),
+        (
+            {"C": make_status(3, members=[{"uid": "C", "votes": True}])},
             "C answers and is the only member, which is enough to continue without loss.",
         ),
     ],
 )
 def test_recovery_is_refused_with_the_reason(found: dict[str, Any], said: str) -> None:
     """It is for when nothing else helps."""
-    with pytest.raises(FailedError) as refused:
-        survivor_of(found)
+    with pytest.raises(CommandFailedError) as refused:
+        choose_survivor(found)
 
     assert said in str(refused.value)
 
@@ -126,19 +139,21 @@ def test_recovery_is_refused_with_the_reason(found: dict[str, Any], said: str) -
 @pytest.mark.parametrize(
     "heard_by_b, code, said", [("BCD", 1, "A, B, C, D answer"), ("B", 3, "Nothing was done")]
 )
-def test_recovery_counts_the_members_that_only_a_survivor_hears(
+def test_recovery_counts_members_that_only_a_survivor_can_reach(
     monkeypatch: pytest.MonkeyPatch, heard_by_b: str, code: int, said: str
 ) -> None:
     """The operator reaches only A and B. A is cut off, but B may still decide with C and D."""
     members = [{"uid": uid, "votes": True, "peer": None, "client": None} for uid in "ABCDE"]
-    found = {uid: status(3, uid=uid, members=members) for uid in "AB"}
+    statuses = {uid: make_status(3, uid=uid, members=members) for uid in "AB"}
     ports = {server.client.port: uid for uid, server in built_in_config(3).servers.items()}
 
-    def client(_: Targets, server: Server) -> AbstractContextManager[object]:
-        heard = {"A": "A", "B": heard_by_b}[ports[server.endpoint[1]]]
-        return nullcontext(SimpleNamespace(voters_heard=lambda **_: [*heard]))
+    def client(_: Targets, server: TargetServer) -> AbstractContextManager[object]:
+        reachable = {"A": "A", "B": heard_by_b}[ports[server.endpoint[1]]]
+        return nullcontext(SimpleNamespace(voters_heard=lambda **_: [*reachable]))
 
-    monkeypatch.setattr("multipaxos.cli.statuses.ask_all", lambda _: found)
+    monkeypatch.setattr(
+        "multipaxos.cli.cluster_access.statuses.fetch_target_statuses", lambda _: statuses
+    )
     monkeypatch.setattr(Targets, "client", client)
 
     result = CliRunner().invoke(main, ["recover"])
@@ -148,21 +163,21 @@ def test_recovery_counts_the_members_that_only_a_survivor_hears(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("via, is_told", [("10.0.0.1:7001", True), ("10.9.9.9:7001", False)])
-def test_a_set_up_learns_only_of_the_recovery_of_its_own_servers(
+def test_a_deployment_records_only_the_recovery_of_its_own_servers(
     tmp_path: Path, via: str, is_told: bool
 ) -> None:
     """After the recovery of a drill, its proxies would otherwise refuse the real cluster."""
     CliRunner().invoke(main, ["setup", str(tmp_path / "main"), "A=10.0.0.1"])
-    targets = Targets.of(load_config(tmp_path / "main/cluster.toml"), 1, via)
+    targets = Targets.from_config(load_config(tmp_path / "main/cluster.toml"), 1, via)
 
-    write_down(targets, Successor("9c61.2", "9c61", 10**15))
+    record_successor(targets, SuccessorChain("9c61.2", "9c61", 10**15))
 
     assert (tmp_path / "main/clients/cluster.chain").exists() == is_told
 
 
 def test_status_marks_an_unreachable_non_member() -> None:
     """A removed server may still be in the configuration."""
-    serving = status(3, state="register", value=None, master=None, lease=None, promised=None)
+    serving = make_status(3, state="register", value=None, master=None, lease=None, promised=None)
     dead = NotReachableError("Connection refused")
 
     lines = [line.plain for line in status_lines_of({"A": serving, "B": dead, "F": dead}, 100)]

@@ -20,8 +20,8 @@ from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.machines.state_machine import Command, Result, State
 from multipaxos.trace import read_trace
 
-HERE = "tests.cli.test_own_classes"
-VERSIONS = "tests.chain.test_versions"
+THIS_MODULE = "tests.cli.test_own_classes"
+VERSIONS_MODULE = "tests.chain.test_versions"
 PRE_VOTING = ("--with", "tests.strategies.pre_vote:PreVoting")
 SIMULATE = ("simulate", "--seed", "1", "--seconds", "2")
 EXPLORE = ("explore", "--model", "chain", "--writes", "1")
@@ -46,7 +46,7 @@ def test_a_users_messages_are_simulated_drawn_and_explained(tmp_path: Path) -> N
     assert "The timer 'pre vote' belongs to a user's strategy." in reasons
 
 
-def test_a_class_that_cannot_be_loaded_shows_where(
+def test_an_import_error_shows_only_the_users_traceback(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With the user's own lines, and none of ours."""
@@ -74,7 +74,7 @@ class Height:
     number: int
 
 
-class Boasting(BaseReplicatedValue):
+class SendsOversizedNumber(BaseReplicatedValue):
     """Sends a number that is too large for the wire."""
 
     @override
@@ -89,13 +89,13 @@ class Boasting(BaseReplicatedValue):
 @pytest.mark.parametrize("command", [SIMULATE, EXPLORE], ids=["simulate", "explore"])
 def test_a_message_that_real_servers_cannot_send_fails_the_run(command: tuple[str, ...]) -> None:
     """The output names the field."""
-    code, output = run(*command, "--with", f"{HERE}:Boasting")
+    code, output = run(*command, "--with", f"{THIS_MODULE}:SendsOversizedNumber")
 
     assert code == 1
     assert "real servers cannot send this message: Height.number cannot hold" in output
 
 
-class Hasty(BaseReplicatedValue):
+class ProposesAsNonMember(BaseReplicatedValue):
     """Begins a round although it may not vote."""
 
     def timeout_hurry(self) -> None:
@@ -111,7 +111,7 @@ class Hasty(BaseReplicatedValue):
 
 def test_a_broken_precondition_names_the_line_of_the_call() -> None:
     """The sentence takes the place of a traceback."""
-    code, output = run(*SIMULATE, "--with", f"{HERE}:Hasty")
+    code, output = run(*SIMULATE, "--with", f"{THIS_MODULE}:ProposesAsNonMember")
 
     assert code == 1
     assert "test_own_classes.py, line " in output
@@ -134,7 +134,7 @@ class Counter(StateMachine):
         return state, state
 
 
-class Erratic(Counter):
+class NondeterministicCounter(Counter):
     """Depends on something besides its state."""
 
     calls: ClassVar = count()
@@ -144,7 +144,7 @@ class Erratic(Counter):
         return next(self.calls), None
 
 
-class Unreadable(Counter):
+class WriteOnlyCounter(Counter):
     """Has no read."""
 
     forms: ClassVar = {"ADD": CommandForm(usage="ADD")}
@@ -154,34 +154,44 @@ class Unreadable(Counter):
     "options, code, words",
     [
         (("dictionary", "--swaps", "1"), 0, "on the state machine dictionary (SET k v1; CAS k s1)"),
-        ((f"{HERE}:Counter", "--reads", "1"), 0, "on the state machine counter (ADD; GET)"),
-        ((f"{HERE}:Erratic",), 1, "I9 AppliedOnce is broken"),
-        ((f"{HERE}:Counter", "--swaps", "1"), 2, "Only the built-in state machines have swaps"),
-        ((f"{HERE}:Unreadable", "--reads", "1"), 2, "use --reads 0"),
+        ((f"{THIS_MODULE}:Counter", "--reads", "1"), 0, "on the state machine counter (ADD; GET)"),
+        ((f"{THIS_MODULE}:NondeterministicCounter",), 1, "I9 AppliedOnce is broken"),
+        (
+            (f"{THIS_MODULE}:Counter", "--swaps", "1"),
+            2,
+            "Only the built-in state machines have swaps",
+        ),
+        ((f"{THIS_MODULE}:WriteOnlyCounter", "--reads", "1"), 2, "use --reads 0"),
         (("dictionary", "--model", "roles"), 2, "--state-machine needs the chain model"),
     ],
 )
 def test_explore_takes_a_state_machine(options: tuple[str, ...], code: int, words: str) -> None:
     """The title shows the commands that the clients send."""
-    found, output = run(*EXPLORE, "--state-machine", *options)
+    exit_code, output = run(*EXPLORE, "--state-machine", *options)
 
-    assert (found, words in output) == (code, True), output
+    assert (exit_code, words in output) == (code, True), output
 
 
 @pytest.mark.parametrize("name", ["CounterByTen", "OnlyTheNewest"])
-def test_a_later_version_of_a_machine_gets_no_inherited_chain(name: str) -> None:
+def test_a_later_machine_version_is_not_simulated_on_a_legacy_chain(name: str) -> None:
     """That chain would run version 1, which has other results, or is gone."""
-    state = f"{VERSIONS}:{name}"
+    state = f"{VERSIONS_MODULE}:{name}"
     campaign = CampaignPlan(seed=1, runs=100, pattern=RunPlan(seed=0, state=state))
 
     code, output = run(*SIMULATE, "--inherited", "--state-machine", state)
 
     assert (code, "runs version 1" in output) == (2, True)
-    assert not any(campaign.run(number).plan.inherited for number in range(campaign.runs))
+    assert not any(campaign.plan_run(number).plan.inherited for number in range(campaign.runs))
 
 
 def test_a_simulated_operator_needs_no_earlier_version_of_a_machine() -> None:
     """It writes to see that a majority decides."""
-    options = ("--operations", "--seconds", 20, "--state-machine", f"{VERSIONS}:OnlyTheNewest")
+    options = (
+        "--operations",
+        "--seconds",
+        20,
+        "--state-machine",
+        f"{VERSIONS_MODULE}:OnlyTheNewest",
+    )
 
     assert run("simulate", "--seed", 1, *options)[0] == 0

@@ -61,7 +61,7 @@ def test_progress_is_remembered_until_the_solution_changes() -> None:
 )
 def test_invalid_arguments_get_a_clear_error(arguments: tuple[str, ...], said: str) -> None:
     """With exit code 2, and without a traceback."""
-    told = practice(*arguments)
+    result = practice(*arguments)
 
-    assert told.exit_code == 2
-    assert said in told.output
+    assert result.exit_code == 2
+    assert said in result.output

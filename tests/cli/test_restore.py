@@ -7,17 +7,18 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 from msgspec import structs
-from tests.runtime.test_backup_file import SMALL, backup_of
+from tests.runtime.test_backup_file import SMALL_STATE, make_backup
 
-from multipaxos.cli import main, old_servers
+from multipaxos.cli import main
+from multipaxos.cli.cluster_access import liveness_probes
 from multipaxos.client import AuthenticationError
 from multipaxos.configuration.address import Address
-from multipaxos.configuration.advice import JOINED
+from multipaxos.configuration.advice import JOIN_CLUSTER_NAME
 from multipaxos.configuration.config import Config, built_in_config
-from multipaxos.configuration.user_editions import stamped
+from multipaxos.configuration.user_editions import with_new_stamp
 from multipaxos.instruments.cli.processes import loopback_servers, write_config
-from multipaxos.runtime.peers.bulletins import Bulletin
-from multipaxos.runtime.storage.backup_file import end_line
+from multipaxos.runtime.peers.removal_notices import RemovalNotice
+from multipaxos.runtime.storage.backup_file import trailer_line
 
 
 @pytest.fixture
@@ -35,23 +36,23 @@ def restore(config: Path, backup: Path, uid: str, *options: str) -> Result:
     return CliRunner().invoke(main, [*arguments, *options])
 
 
-def test_one_server_gets_a_checked_copy(config: Path, tmp_path: Path) -> None:
+def test_only_one_server_may_be_given_the_backup(config: Path, tmp_path: Path) -> None:
     """A second server gets none: it could be another backup."""
     backup = tmp_path / "monday"
-    backup.write_bytes(backup_of(SMALL))
+    backup.write_bytes(make_backup(SMALL_STATE))
 
-    given = restore(config, backup, "B")
+    restored = restore(config, backup, "B")
     second = restore(config, backup, "A")
 
-    assert given.exit_code == 0, given.output
-    assert "Now start all servers of cluster new" in given.output
-    assert f"B with --state-dir {tmp_path / 'state'}, the others without state" in given.output
+    assert restored.exit_code == 0, restored.output
+    assert "Now start all servers of cluster new" in restored.output
+    assert f"B with --state-dir {tmp_path / 'state'}, the others without state" in restored.output
     assert (tmp_path / "state" / "B.backup").read_bytes() == backup.read_bytes()
     assert second.exit_code == 2
     assert "Server B was already given a backup" in second.output
 
 
-@pytest.mark.parametrize("content", [b"", b"# notes\n", backup_of(SMALL)[:-5]])
+@pytest.mark.parametrize("content", [b"", b"# notes\n", make_backup(SMALL_STATE)[:-5]])
 def test_a_broken_backup_leaves_nothing_behind(
     config: Path, tmp_path: Path, content: bytes
 ) -> None:
@@ -68,7 +69,7 @@ def test_a_broken_backup_leaves_nothing_behind(
 
 def test_root_restores_for_the_owner_of_the_directory(config: Path, tmp_path: Path) -> None:
     """That is the service's user, on a host."""
-    (tmp_path / "monday").write_bytes(backup_of(SMALL))
+    (tmp_path / "monday").write_bytes(make_backup(SMALL_STATE))
     (tmp_path / "state").mkdir(0o700)
     os.chown(tmp_path / "state", owner := os.geteuid() or 4242, -1)
 
@@ -77,20 +78,24 @@ def test_root_restores_for_the_owner_of_the_directory(config: Path, tmp_path: Pa
     assert (tmp_path / "state/B.backup").stat().st_uid == owner
 
 
-def test_a_server_that_wants_a_login_may_have_data(
+def test_a_server_that_requires_a_login_counts_as_running(
     config: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A host has no password to ask it with."""
-    monkeypatch.setattr("multipaxos.cli.restore.ask_all", lambda _: {"A": AuthenticationError()})
+    monkeypatch.setattr(
+        "multipaxos.cli.restore.fetch_target_statuses", lambda _: {"A": AuthenticationError()}
+    )
 
     assert "Server A is running" in restore(config, Path("monday"), "B").output
 
 
 def test_a_backup_of_a_later_release_is_refused(config: Path, tmp_path: Path) -> None:
     """Otherwise the operator would find out only when the server does not start."""
-    *lines, _ = backup_of(SMALL).replace(b'"version":2', b'"version":99').splitlines(keepends=True)
+    *lines, _ = (
+        make_backup(SMALL_STATE).replace(b'"version":2', b'"version":99').splitlines(keepends=True)
+    )
     backup = tmp_path / "monday"
-    backup.write_bytes(b"".join([*lines, end_line(sha256(b"".join(lines)).hexdigest())]))
+    backup.write_bytes(b"".join([*lines, trailer_line(sha256(b"".join(lines)).hexdigest())]))
 
     refused = restore(config, backup, "B")
 
@@ -102,7 +107,7 @@ def test_a_backup_of_a_later_release_is_refused(config: Path, tmp_path: Path) ->
 def test_a_server_that_has_a_state_keeps_it(config: Path, tmp_path: Path) -> None:
     """The error says how to proceed."""
     backup = tmp_path / "monday"
-    backup.write_bytes(backup_of(SMALL))
+    backup.write_bytes(make_backup(SMALL_STATE))
     (tmp_path / "state").mkdir(mode=0o700)
     (tmp_path / "state" / "B.sqlite3").write_bytes(b"state")
 
@@ -113,18 +118,23 @@ def test_a_server_that_has_a_state_keeps_it(config: Path, tmp_path: Path) -> Non
     assert not (tmp_path / "state" / "B.backup").exists()
 
 
-def test_the_last_word_says_whether_it_is_a_copy(config: Path, tmp_path: Path) -> None:
+def test_the_latest_restore_decides_between_copy_and_replacement(
+    config: Path, tmp_path: Path
+) -> None:
     """An operator who has forgotten --copy repeats the command."""
-    (backup := tmp_path / "monday").write_bytes(backup_of(SMALL))
+    (backup := tmp_path / "monday").write_bytes(make_backup(SMALL_STATE))
 
-    for options, name, said in (([], "B.backup", "replaces"), (["--copy"], "B.copy", "a copy")) * 2:
-        assert said in restore(config, backup, "B", *options).output
+    for options, name, message in (
+        ([], "B.backup", "replaces"),
+        (["--copy"], "B.copy", "a copy"),
+    ) * 2:
+        assert message in restore(config, backup, "B", *options).output
         assert [path.name for path in (tmp_path / "state").iterdir()] == [name]
 
 
 def test_an_unreadable_list_of_former_servers_is_refused(config: Path, tmp_path: Path) -> None:
     """Nobody could tell which servers the restore would stop."""
-    (backup := tmp_path / "monday").write_bytes(backup_of(SMALL))
+    (backup := tmp_path / "monday").write_bytes(make_backup(SMALL_STATE))
     config.with_suffix(".former").symlink_to("gone")
 
     refused = restore(config, backup, "B")
@@ -135,15 +145,17 @@ def test_an_unreadable_list_of_former_servers_is_refused(config: Path, tmp_path:
 @pytest.mark.parametrize(
     "number, options, code", [(6, "", 2), (7, "", 0), (6, "--force", 0), (6, "--copy", 0)]
 )
-def test_older_users_than_the_backup_s_are_refused(
+def test_a_users_file_older_than_the_backup_is_refused(
     config: Path, tmp_path: Path, number: int, options: str, code: int
 ) -> None:
     """The servers' files are all that the new chain knows of users."""
-    noted = b'"rules":{"users_number":7,"users_digest":1,'
-    *lines, _ = backup_of(SMALL).replace(b'"rules":{', noted).splitlines(keepends=True)
+    rules_with_users = b'"rules":{"users_number":7,"users_digest":1,'
+    *lines, _ = (
+        make_backup(SMALL_STATE).replace(b'"rules":{', rules_with_users).splitlines(keepends=True)
+    )
     backup, users = tmp_path / "monday", tmp_path / "users.toml"
-    backup.write_bytes(b"".join([*lines, end_line(sha256(b"".join(lines)).hexdigest())]))
-    users.write_text(stamped("[users.leaver]\n", before="", now_milliseconds=number))
+    backup.write_bytes(b"".join([*lines, trailer_line(sha256(b"".join(lines)).hexdigest())]))
+    users.write_text(with_new_stamp("[users.leaver]\n", old_text="", now_milliseconds=number))
     users.chmod(0o600)
     config.write_text(f'users_file = "users.toml"\n{config.read_text()}')
 
@@ -153,46 +165,48 @@ def test_older_users_than_the_backup_s_are_refused(
     assert ("a removed user could return" in result.output) == bool(code)
 
 
-NEWS = Bulletin(cluster="main", chain="old", succeeds="", link=5, births=("a", "b", "c"))
-ALONE = structs.replace(NEWS, lacks_majority=True)
+REPLY_WITH_QUORUM = RemovalNotice(
+    cluster="main", chain="old", succeeds="", link=5, births=("a", "b", "c")
+)
+REPLY_WITHOUT_QUORUM = structs.replace(REPLY_WITH_QUORUM, lacks_majority=True)
 
 
 @pytest.mark.parametrize(
     "told, may_decide",
     [
         ([], False),
-        ([ALONE], False),
-        ([structs.replace(NEWS, chain="unrelated")], False),
-        ([NEWS], True),
+        ([REPLY_WITHOUT_QUORUM], False),
+        ([structs.replace(REPLY_WITH_QUORUM, chain="unrelated")], False),
+        ([REPLY_WITH_QUORUM], True),
         ([None], True),
-        ([ALONE, ALONE], True),
+        ([REPLY_WITHOUT_QUORUM, REPLY_WITHOUT_QUORUM], True),
     ],
 )
-def test_old_servers_have_stopped_only_if_they_say_so_and_are_too_few(
-    monkeypatch: pytest.MonkeyPatch, told: list[Bulletin | None], may_decide: bool
+def test_old_servers_count_as_inactive_only_if_a_minority_that_reports_no_quorum(
+    monkeypatch: pytest.MonkeyPatch, told: list[RemovalNotice | None], may_decide: bool
 ) -> None:
     """A server of 0.7.0 does not say, a frozen one sends nothing, and two may find each other."""
-    running = {Address(host="old", port=port): one for port, one in enumerate(told, 1)}
-    monkeypatch.setattr(old_servers, "is_open", lambda _: True)
-    monkeypatch.setattr(old_servers, "_bulletin_from", lambda _, peer: running[peer])
+    running = {Address(host="old", port=port): reply for port, reply in enumerate(told, 1)}
+    monkeypatch.setattr(liveness_probes, "accepts_connections", lambda _: True)
+    monkeypatch.setattr(liveness_probes, "_probe_peer", lambda _, peer: running[peer])
 
-    found = old_servers.still_deciding(built_in_config(), [*running], "old")
+    active_peers = liveness_probes.possibly_active_peers(built_in_config(), [*running], "old")
 
-    assert bool(found) == may_decide
+    assert bool(active_peers) == may_decide
 
 
-def test_a_user_of_join_is_advised_no_option_of_a_server(config: Path, tmp_path: Path) -> None:
+def test_advice_for_join_mentions_no_server_options(config: Path, tmp_path: Path) -> None:
     """Nobody can give options to a server that join starts."""
-    write_config(config, Config(cluster=JOINED, servers=loopback_servers("ABC")))
+    write_config(config, Config(cluster=JOIN_CLUSTER_NAME, servers=loopback_servers("ABC")))
     backup = tmp_path / "monday"
-    backup.write_bytes(backup_of(SMALL))
+    backup.write_bytes(make_backup(SMALL_STATE))
 
-    given = restore(config, backup, "B").output
+    restored = restore(config, backup, "B").output
     (tmp_path / "state/B.state").touch()
     refused = restore(config, backup, "B").output
     unlisted = CliRunner().invoke(main, ["members", "add", "D", "--config", str(config)]).output
 
-    assert "B with the directory" in given
+    assert "B with the directory" in restored
     assert "with MULTIPAXOS_STATE_DIR" in refused
     assert "deploy a list" in unlisted
-    assert "--state-dir" not in given + refused
+    assert "--state-dir" not in restored + refused

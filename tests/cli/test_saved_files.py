@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from tests.lab.pages import Parsed, use_pages
+from tests.lab.pages import ParsedPage, use_fake_static_files
 
 from multipaxos.cli import main
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
@@ -16,7 +16,7 @@ from multipaxos.trace import write_trace
 
 SCRIPT = "# Größer\npropose A x\ndeliver all\n"
 
-SAVED: dict[str, Callable[[str], bytes]] = {
+ENCODERS: dict[str, Callable[[str], bytes]] = {
     "with a byte-order mark": lambda text: text.encode("utf-8-sig"),
     "in UTF-16": lambda text: text.encode("utf-16"),
     "with the ends of Windows": lambda text: text.replace("\n", "\r\n").encode(),
@@ -29,7 +29,7 @@ SAVED: dict[str, Callable[[str], bytes]] = {
 @pytest.fixture(autouse=True)
 def small_page(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let the lab's page be a small one."""
-    use_pages(monkeypatch)
+    use_fake_static_files(monkeypatch)
 
 
 @pytest.fixture(scope="module")
@@ -44,58 +44,58 @@ def trace(tmp_path_factory: pytest.TempPathFactory) -> str:
     return path.read_text(encoding="ascii")
 
 
-def seen(command: str, name: object, tmp_path: Path, given: bytes | None = None) -> str:
-    """Return what *command* shows of the trace *name*, with *given* as standard input."""
+def command_output(command: str, name: object, tmp_path: Path, stdin: bytes | None = None) -> str:
+    """Return what *command* shows of the trace *name*, with *stdin* as standard input."""
     page = tmp_path / "page.html"
-    saves = ["--save", str(page)] if command == "lab" else []
-    result = CliRunner().invoke(main, [command, str(name), *saves], input=given)
+    save_options = ["--save", str(page)] if command == "lab" else []
+    result = CliRunner().invoke(main, [command, str(name), *save_options], input=stdin)
     assert result.exit_code == 0, result.output
     if command != "lab":
         return result.output
-    run = json.loads(Parsed(page.read_text(encoding="utf-8")).scripts[0][1])
+    run = json.loads(ParsedPage(page.read_text(encoding="utf-8")).scripts[0][1])
     return str(run["events"])
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("command", ["conform", "diagram", "lab"])
-def test_a_trace_is_read_in_any_saved_form(command: str, trace: str, tmp_path: Path) -> None:
+def test_a_trace_is_read_in_any_file_encoding(command: str, trace: str, tmp_path: Path) -> None:
     """Saved by an editor, compressed, or out of a pipe, which can be read once."""
     path = tmp_path / "run.ndjson"
     path.write_text(trace, encoding="ascii")
-    expected = seen(command, path, tmp_path)
+    expected = command_output(command, path, tmp_path)
 
-    for how, save in SAVED.items():
-        path.write_bytes(save(trace))
-        assert seen(command, path, tmp_path) == expected, how
-        assert seen(command, "-", tmp_path, save(trace)) == expected, how
-    reading, writing = os.pipe()
-    with os.fdopen(writing, "wb") as file:
+    for encoding_name, encode in ENCODERS.items():
+        path.write_bytes(encode(trace))
+        assert command_output(command, path, tmp_path) == expected, encoding_name
+        assert command_output(command, "-", tmp_path, encode(trace)) == expected, encoding_name
+    read_fd, write_fd = os.pipe()
+    with os.fdopen(write_fd, "wb") as file:
         file.write(gzip.compress(trace.encode()))
-    assert seen(command, f"/dev/fd/{reading}", tmp_path) == expected
-    os.close(reading)
+    assert command_output(command, f"/dev/fd/{read_fd}", tmp_path) == expected
+    os.close(read_fd)
 
 
-@pytest.mark.parametrize("how", SAVED)
-def test_a_script_is_read_in_any_saved_form(how: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("how", ENCODERS)
+def test_a_script_is_read_in_any_file_encoding(how: str, tmp_path: Path) -> None:
     """The lab shows it, with its title."""
     path, page = tmp_path / "mine.txt", tmp_path / "page.html"
-    path.write_bytes(SAVED[how](SCRIPT))
+    path.write_bytes(ENCODERS[how](SCRIPT))
 
-    for name, given in ((str(path), None), ("-", path.read_bytes())):
+    for name, stdin in ((str(path), None), ("-", path.read_bytes())):
         options = ["--script", name, "--save", str(page)]
-        result = CliRunner().invoke(main, ["lab", *options], input=given)
+        result = CliRunner().invoke(main, ["lab", *options], input=stdin)
         assert result.exit_code == 0, result.output
-        run = json.loads(Parsed(page.read_text(encoding="utf-8")).scripts[0][1])
+        run = json.loads(ParsedPage(page.read_text(encoding="utf-8")).scripts[0][1])
         assert run["title"] == "Größer"
         assert run["script"].rstrip("\n") == SCRIPT.rstrip("\n")
 
 
-@pytest.mark.parametrize("how", SAVED)
-def test_a_configuration_is_read_in_any_saved_form(how: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("how", ENCODERS)
+def test_a_configuration_is_read_in_any_file_encoding(how: str, tmp_path: Path) -> None:
     """The error for an unknown server shows that the file was parsed."""
     path = tmp_path / "cluster.toml"
     toml = '# Größer\ncluster = "main"\n[servers.X]\npeer = "127.0.0.1:1"\nclient = "127.0.0.1:2"\n'
-    path.write_bytes(SAVED[how](toml))
+    path.write_bytes(ENCODERS[how](toml))
 
     result = CliRunner().invoke(main, ["server", "B", "--config", str(path)])
 

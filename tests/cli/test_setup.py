@@ -9,27 +9,27 @@ from zipfile import ZipFile
 
 import pytest
 from click.testing import CliRunner, Result
-from tests.cli.test_members import member
+from tests.cli.test_members import make_member
 from tests.docs.documents import blocks_in
 
 from multipaxos.cli import main, members
-from multipaxos.cli.deployment import plan
+from multipaxos.cli.deployment import file_contents
 from multipaxos.configuration.config import load_config
 from multipaxos.configuration.former_servers import read_former_servers
-from multipaxos.configuration.password_hash import hash_password, matches
+from multipaxos.configuration.password_hash import hash_password, verify_password
 from multipaxos.configuration.users import read_users
 from multipaxos.runtime.options import ServerOptions
 
-THREE = "A=10.0.0.1 B=10.0.0.2,b.example.org C=10.0.0.3"
+THREE_HOSTS = "A=10.0.0.1 B=10.0.0.2,b.example.org C=10.0.0.3"
 
 
 @pytest.fixture(autouse=True)
 def in_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Work in an empty folder, with quick hashes and no servers."""
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(plan, "hash_password", lambda text: hash_password(text, cost=1))
-    monkeypatch.setattr("multipaxos.cli.deployment.setup.ask_all", lambda _: {})
-    monkeypatch.setattr("multipaxos.cli.deployment.setup.is_open", lambda _: False)
+    monkeypatch.setattr(file_contents, "hash_password", lambda text: hash_password(text, cost=1))
+    monkeypatch.setattr("multipaxos.cli.deployment.setup.fetch_target_statuses", lambda _: {})
+    monkeypatch.setattr("multipaxos.cli.deployment.setup.accepts_connections", lambda _: False)
 
 
 def run(line: str) -> Result:
@@ -37,114 +37,116 @@ def run(line: str) -> Result:
     return CliRunner().invoke(main, line, catch_exceptions=False)
 
 
-def files() -> dict[str, bytes]:
+def read_all_files() -> dict[str, bytes]:
     """Return all files below the current folder."""
     return {path.as_posix(): path.read_bytes() for path in Path().rglob("*") if path.is_file()}
 
 
-def shake_hands(uid: str, host: str) -> None:
+def tls_handshake(uid: str, host: str) -> None:
     """Let a strict client with the clients' folder greet the server *uid* as *host*."""
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.load_cert_chain(f"main/{uid}/server.crt", f"main/{uid}/server.key")
     client = ssl.create_default_context(cafile="main/clients/ca.crt")
     client.verify_flags |= ssl.VERIFY_X509_STRICT
-    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-    asking = client.wrap_bio(back, there, server_hostname=host)
-    for end in (asking, server.wrap_bio(there, back, server_side=True)):
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client_side = client.wrap_bio(to_client, to_server, server_hostname=host)
+    for end in (client_side, server.wrap_bio(to_server, to_client, server_side=True)):
         with suppress(ssl.SSLWantReadError):
             end.do_handshake()
-    asking.do_handshake()
+    client_side.do_handshake()
 
 
-def test_each_folder_has_what_its_reader_needs_and_no_other_secret() -> None:
+def test_each_folder_has_only_the_secrets_that_it_needs() -> None:
     """The CA's key and the admin's password go nowhere, and clients get no cluster key."""
-    run(f"setup main {THREE}")
+    run(f"setup main {THREE_HOSTS}")
 
     host, clients = load_config("main/B/cluster.toml"), load_config("main/clients/cluster.toml")
     users = read_users(Path("main/B/users.toml"))
-    private = {name for name in files() if not Path(name).stat().st_mode & 0o077}
-    admin = files()["main/admin.password"].strip()
-    assert [name for name, contents in files().items() if admin in contents] == [
+    private = {name for name in read_all_files() if not Path(name).stat().st_mode & 0o077}
+    admin = read_all_files()["main/admin.password"].strip()
+    assert [name for name, contents in read_all_files().items() if admin in contents] == [
         "main/admin.password"
     ]
     assert host.servers == clients.servers
     assert str(host.server("C").metrics) == "10.0.0.3:9101"
     assert host.hold_version
-    assert [name for name in files() if name.endswith("ca.key")] == ["main/ca.key"]
+    assert [name for name in read_all_files() if name.endswith("ca.key")] == ["main/ca.key"]
     assert {path.name for path in Path("main/clients").iterdir()} == {
         *("cluster.toml", "ca.crt", "app.password")
     }
-    assert private >= {name for name in files() if name.endswith(("key", "word", "users.toml"))}
+    assert private >= {
+        name for name in read_all_files() if name.endswith(("key", "word", "users.toml"))
+    }
     assert stat.S_IMODE(Path("main").stat().st_mode) == 0o700
     for config, is_admin in ((load_config("main/cluster.toml"), True), (clients, False)):
         user = users[str(config.client_user)]
-        assert matches(str(config.client_password).encode(), user.passwords[0])
+        assert verify_password(str(config.client_password).encode(), user.passwords[0])
         assert user.admin is is_admin
         assert len(user.databases) == 16
 
 
 def test_the_manual_shows_the_commands_that_are_printed() -> None:
     """They follow the two that make the set-up."""
-    _, _, *second = blocks_in("docs/running.md")[0].text.splitlines()
+    _, _, *later_lines = blocks_in("docs/running.md")[0].text.splitlines()
 
-    output = run(f"setup main {THREE}").output.replace(str(Path.cwd()), "~")
+    output = run(f"setup main {THREE_HOSTS}").output.replace(str(Path.cwd()), "~")
 
-    shown = [line.replace(" ~/", " ").replace(".venv/bin/", "")[2:] for line in second]
-    assert [line.strip() for line in output.splitlines() if line.startswith(" ")] == shown
+    documented = [line.replace(" ~/", " ").replace(".venv/bin/", "")[2:] for line in later_lines]
+    assert [line.strip() for line in output.splitlines() if line.startswith(" ")] == documented
 
 
-def test_a_certificate_is_good_for_its_own_host_alone() -> None:
+def test_a_certificate_is_valid_only_for_its_own_host() -> None:
     """It has each name that was given, also for a host that is added later."""
-    run(f"setup main {THREE}")
+    run(f"setup main {THREE_HOSTS}")
     run("setup main D=D.example.org.,2001:db8::4")
 
     for uid, host in (("B", "10.0.0.2"), ("B", "b.example.org"), ("D", "2001:db8::4")):
-        shake_hands(uid, host)
+        tls_handshake(uid, host)
     with pytest.raises(ssl.SSLCertVerificationError):
-        shake_hands("B", "10.0.0.1")
+        tls_handshake("B", "10.0.0.1")
 
 
 def test_servers_on_one_host_get_a_warning() -> None:
     """It is right for a trial, and more often a typo."""
-    assert "share a host" not in run(f"setup main {THREE}").stderr
+    assert "share a host" not in run(f"setup main {THREE_HOSTS}").stderr
     assert "share a host" in run("setup main D=10.0.0.1").stderr
 
 
 @pytest.mark.slow
 def test_all_hosts_get_what_the_operator_has_changed() -> None:
     """Old and new ones have today's users, settings and servers. Certificates stay."""
-    run(f"setup main {THREE}")
+    run(f"setup main {THREE_HOSTS}")
     run("users main/users.toml add team --certificate team")
     config = Path("main/cluster.toml")
     config.write_text(config.read_text() + "[settings]\nlease_seconds = 2.0")
-    before = files()
+    before = read_all_files()
 
     run("setup main D=10.0.0.4")
-    result = run(f"setup main {THREE} E=10.0.0.4")
+    result = run(f"setup main {THREE_HOSTS} E=10.0.0.4")
 
     added = load_config("main/E/cluster.toml")
-    assert files()["main/A/server.crt"] == before["main/A/server.crt"]
-    assert files()["main/A/cluster.toml"] == files()["main/E/cluster.toml"]
-    assert files()["main/A/users.toml"] == before["main/users.toml"]
+    assert read_all_files()["main/A/server.crt"] == before["main/A/server.crt"]
+    assert read_all_files()["main/A/cluster.toml"] == read_all_files()["main/E/cluster.toml"]
+    assert read_all_files()["main/A/users.toml"] == before["main/users.toml"]
     assert load_config("main/clients/cluster.toml").servers == added.servers
     assert [*added.servers] == [*"ABCDE"]
     assert added.settings.lease_seconds == 2
-    assert files()["main/E/users.toml"] == before["main/users.toml"]
-    assert files()["main/E/cluster.key"] == before["main/A/cluster.key"]
+    assert read_all_files()["main/E/users.toml"] == before["main/users.toml"]
+    assert read_all_files()["main/E/cluster.key"] == before["main/A/cluster.key"]
     assert str(added.server("E").peer) == "10.0.0.4:7102"
     assert "members add E" in result.output
-    assert "Changed nothing" in run(f"setup main {THREE}").output
+    assert "Changed nothing" in run(f"setup main {THREE_HOSTS}").output
 
 
 def test_a_renewed_certificate_keeps_its_names() -> None:
     """The configuration has only the first of them."""
-    run(f"setup main {THREE}")
-    before = files()
+    run(f"setup main {THREE_HOSTS}")
+    before = read_all_files()
 
     run("setup main --renew")
 
-    assert files()["main/B/server.key"] != before["main/B/server.key"]
-    shake_hands("B", "b.example.org")
+    assert read_all_files()["main/B/server.key"] != before["main/B/server.key"]
+    tls_handshake("B", "b.example.org")
 
 
 @pytest.mark.slow
@@ -153,12 +155,12 @@ def test_a_renewed_certificate_keeps_its_names() -> None:
 )
 def test_no_configuration_lists_a_former_member(line: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The operator's comments stay."""
-    run(f"setup main {THREE} D=10.0.0.4")
+    run(f"setup main {THREE_HOSTS} D=10.0.0.4")
     config = Path("main/cluster.toml")
     config.write_text(config.read_text().replace("[servers.C]", "# In Oslo.\n[servers.C]"))
     monkeypatch.setenv("MULTIPAXOS_CONFIG", str(config))
-    monkeypatch.setattr(members, "ask_chain", lambda *_, **__: [*map(member, "ABC")])
-    for name in ("_await_vote", "_await_next_link"):
+    monkeypatch.setattr(members, "run_admin_request", lambda *_, **__: [*map(make_member, "ABC")])
+    for name in ("_wait_until_voter", "_await_next_link"):
         monkeypatch.setattr(members, name, lambda *_: None)
 
     run(line)
@@ -169,12 +171,12 @@ def test_no_configuration_lists_a_former_member(line: str, monkeypatch: pytest.M
     assert "Changed nothing" in run("setup main").output
 
 
-def test_a_folder_of_release_0_5_0_is_taken_over() -> None:
+def test_a_folder_of_release_0_5_0_is_migrated() -> None:
     """It lists a later host only in that host's folder, and its wheel may be out of date."""
-    run(f"setup main {THREE}")
-    first = files()
+    run(f"setup main {THREE_HOSTS}")
+    first = read_all_files()
     run("setup main D=10.0.0.4")
-    Path("main/D/cluster.toml").write_bytes(old := files()["main/cluster.toml"])
+    Path("main/D/cluster.toml").write_bytes(old := read_all_files()["main/cluster.toml"])
     Path("main/cluster.toml").write_bytes(first["main/cluster.toml"])
     Path("main/D/admin.password").write_bytes(first["main/admin.password"])
     Path("main/D/multipaxos-0.5.0-py3-none-any.whl").touch()
@@ -182,9 +184,9 @@ def test_a_folder_of_release_0_5_0_is_taken_over() -> None:
     run("setup main")
 
     assert [*load_config("main/cluster.toml").servers] == [*"ABCD"]
-    assert "main/D/admin.password" not in files()
-    assert files()["main/D/cluster.toml.old"] == old
-    assert b'wheel=""' in files()["main/D/install.sh"]
+    assert "main/D/admin.password" not in read_all_files()
+    assert read_all_files()["main/D/cluster.toml.old"] == old
+    assert b'wheel=""' in read_all_files()["main/D/install.sh"]
 
 
 def test_hosts_get_the_last_wheel_with_its_own_locked_dependencies() -> None:
@@ -192,41 +194,41 @@ def test_hosts_get_the_last_wheel_with_its_own_locked_dependencies() -> None:
     ZipFile("multipaxos-1.whl", "w").close()
     with ZipFile("multipaxos-2.whl", "w") as wheel:
         wheel.writestr("multipaxos/cli/setup_files/runtime.txt", "click==9")
-    run(f"setup main {THREE} --wheel multipaxos-2.whl")
-    assert files()["main/A/requirements.txt"] == b"click==9"
+    run(f"setup main {THREE_HOSTS} --wheel multipaxos-2.whl")
+    assert read_all_files()["main/A/requirements.txt"] == b"click==9"
 
     run("setup main --wheel multipaxos-1.whl")
     run("setup main D=10.0.0.4")
 
     assert [path.name for path in Path("main").rglob("*.whl")] == ["multipaxos-1.whl"] * 5
-    assert b"--hash=sha256:" in files()["main/D/requirements.txt"]
+    assert b"--hash=sha256:" in read_all_files()["main/D/requirements.txt"]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "name", ["users.toml", "cluster.key", "cluster.toml", "B/server.key", "ca.crt"]
 )
-def test_a_damaged_original_reaches_no_host(name: str) -> None:
+def test_a_damaged_source_file_reaches_no_host(name: str) -> None:
     """A server would not start with it."""
-    run(f"setup main {THREE}")
+    run(f"setup main {THREE_HOSTS}")
     Path("main", name).write_text("[oops")
-    before = files()
+    before = read_all_files()
 
     result = run("setup main")
 
-    assert (result.exit_code, files()) == (2, before)
+    assert (result.exit_code, read_all_files()) == (2, before)
     assert name in result.output
 
 
 def test_a_folder_that_was_moved_away_is_made_again() -> None:
     """That renews its certificate."""
-    run(f"setup main {THREE}")
+    run(f"setup main {THREE_HOSTS}")
     Path("main/A").rename("old")
 
     result = run("setup main A=10.0.0.1")
 
-    shake_hands("A", "10.0.0.1")
-    assert files()["main/A/server.crt"] != files()["old/server.crt"]
+    tls_handshake("A", "10.0.0.1")
+    assert read_all_files()["main/A/server.crt"] != read_all_files()["old/server.crt"]
     assert "members add" not in result.output
 
 
@@ -260,23 +262,23 @@ def test_a_folder_that_was_moved_away_is_made_again() -> None:
         ("taken A=a B=b", "server.key cannot be written: File exists"),
     ],
 )
-def test_a_refused_set_up_writes_nothing(line: str, said: str) -> None:
+def test_a_refused_setup_writes_nothing(line: str, said: str) -> None:
     """That holds also if a file is in the way of the very last folder."""
-    run(f"setup main {THREE}")
+    run(f"setup main {THREE_HOSTS}")
     Path("taken/B").mkdir(parents=True)
     Path("taken/B/server.key").write_text("mine")
-    before = files(), sorted(Path().rglob("*"))
+    before = read_all_files(), sorted(Path().rglob("*"))
 
     result = run(f"setup {line}")
 
     assert result.exit_code == 2
     assert said in result.output
-    assert (files(), sorted(Path().rglob("*"))) == before
+    assert (read_all_files(), sorted(Path().rglob("*"))) == before
 
 
 def test_the_unit_and_its_script_leave_the_options_to_the_configuration() -> None:
     """Otherwise a change there would have no effect."""
-    run(f"setup main {THREE}")
+    run(f"setup main {THREE_HOSTS}")
 
     unit = Path("main/A/multipaxos@.service").read_text()
 
@@ -287,12 +289,12 @@ def test_the_unit_and_its_script_leave_the_options_to_the_configuration() -> Non
     subprocess.run(["/bin/sh", "-n", "main/A/install.sh"], check=True)
 
 
-def started(line: str, monkeypatch: pytest.MonkeyPatch) -> ServerOptions:
+def server_options_for(line: str, monkeypatch: pytest.MonkeyPatch) -> ServerOptions:
     """Return the options with which *line* would start a server."""
-    found: list[ServerOptions] = []
-    monkeypatch.setattr("multipaxos.runtime.process.run_server", found.append)
+    captured: list[ServerOptions] = []
+    monkeypatch.setattr("multipaxos.runtime.process.run_server", captured.append)
     run(line)
-    return found[0]
+    return captured[0]
 
 
 def test_a_server_needs_only_its_name(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -302,14 +304,26 @@ def test_a_server_needs_only_its_name(monkeypatch: pytest.MonkeyPatch) -> None:
     config.write_text(config.read_text().replace("quiet", 'transport = "tcp"\nquiet'))
     monkeypatch.setenv("MULTIPAXOS_CONFIG", str(config))
 
-    plain = started("server A", monkeypatch)
-    told = started("server A --transport auto --state-dir here --verbose", monkeypatch)
-    other = started("server A --config main/clients/cluster.toml --state-dir here", monkeypatch)
+    from_config = server_options_for("server A", monkeypatch)
+    overridden = server_options_for(
+        "server A --transport auto --state-dir here --verbose", monkeypatch
+    )
+    other = server_options_for(
+        "server A --config main/clients/cluster.toml --state-dir here", monkeypatch
+    )
 
-    assert (plain.is_master, plain.is_quiet, plain.holds_version) == (True, True, True)
-    assert (plain.transport, plain.listen) == ("tcp", "0.0.0.0")  # noqa: S104
-    assert plain.directory == Path("/var/lib/multipaxos")
-    assert (told.transport, told.directory, told.is_quiet) == ("auto", Path("here"), False)
+    assert (from_config.is_master, from_config.is_quiet, from_config.holds_version) == (
+        True,
+        True,
+        True,
+    )
+    assert (from_config.transport, from_config.listen) == ("tcp", "0.0.0.0")  # noqa: S104
+    assert from_config.directory == Path("/var/lib/multipaxos")
+    assert (overridden.transport, overridden.directory, overridden.is_quiet) == (
+        "auto",
+        Path("here"),
+        False,
+    )
     assert (other.is_master, other.is_quiet, other.transport) == (False, False, "auto")
 
 
@@ -325,15 +339,17 @@ def test_the_command_line_overrides_a_configured_option(
     key: str, field: str, configured: str, given: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Even if it gives the default."""
-    monkeypatch.setattr("multipaxos.runtime.operations.json_log.speak_json", lambda _: None)
+    monkeypatch.setattr(
+        "multipaxos.runtime.operations.json_log.switch_output_to_json", lambda _: None
+    )
     servers = "[servers.A]\npeer = '127.0.0.1:1'\nclient = '127.0.0.1:2'"
     Path("c.toml").write_text(f"cluster = 'main'\n{servers}\n[options]\n{key} = '{configured}'")
     line = "server A --config c.toml --state-dir here"
 
-    plain = started(line, monkeypatch)
-    told = started(f"{line} --{key.replace('_', '-')} {given}", monkeypatch)
+    from_config = server_options_for(line, monkeypatch)
+    overridden = server_options_for(f"{line} --{key.replace('_', '-')} {given}", monkeypatch)
 
-    assert (getattr(plain, field), getattr(told, field)) == (configured, given)
+    assert (getattr(from_config, field), getattr(overridden, field)) == (configured, given)
 
 
 @pytest.mark.parametrize(
@@ -357,23 +373,25 @@ def test_a_bad_option_in_the_configuration_is_named(line: str, said: str) -> Non
     assert said in result.output
 
 
-def test_the_help_has_a_section_for_each_reader() -> None:
+def test_the_help_has_a_section_for_each_audience() -> None:
     """Each command is in one of them."""
     sections = run("--help").output.split("\nFor ")[1:]
 
     names = [
-        [line.split()[0] for line in each.splitlines()[1:] if line[2:3].strip()]
-        for each in sections
+        [line.split()[0] for line in section.splitlines()[1:] if line[2:3].strip()]
+        for section in sections
     ]
 
-    assert [each.split(",")[0] for each in sections] == ["users", "operators", "learners"]
-    assert [each[0] for each in names] == ["get", "setup", "demo"]
-    assert sorted(name for each in names for name in each) == sorted(main.homes)
+    assert [section.split(",")[0] for section in sections] == ["users", "operators", "learners"]
+    assert [section[0] for section in names] == ["get", "setup", "demo"]
+    assert sorted(name for section in names for name in section) == sorted(
+        main.modules_and_summaries
+    )
 
 
-def test_a_removed_server_becomes_a_former_one_on_all_hosts() -> None:
+def test_a_removed_server_is_added_to_the_list_of_former_servers() -> None:
     """A successor keeps calling it. A removed proxy is just forgotten."""
-    run(f"setup main {THREE} --proxy shop=10.0.0.7")
+    run(f"setup main {THREE_HOSTS} --proxy shop=10.0.0.7")
 
     run("setup main --remove B --remove shop")
     run("setup main --remove C")
@@ -396,45 +414,47 @@ def test_a_removed_server_becomes_a_former_one_on_all_hosts() -> None:
         ("", "colour = 1", "In proxies.toml"),
     ],
 )
-def test_a_proxy_that_does_not_fit_changes_nothing(words: str, listed: str, said: str) -> None:
+def test_an_invalid_or_conflicting_proxy_changes_nothing(
+    words: str, listed: str, said: str
+) -> None:
     """Each has its own name and host."""
-    run(f"setup main {THREE} --proxy shop=10.0.0.7")
+    run(f"setup main {THREE_HOSTS} --proxy shop=10.0.0.7")
     with Path("main/proxies.toml").open("a") as file:
         file.write(listed)
-    before = files()
+    before = read_all_files()
 
     result = run(f"setup main {words}")
 
-    assert (result.exit_code, files()) == (2, before)
+    assert (result.exit_code, read_all_files()) == (2, before)
     assert said in result.stderr
 
 
-def test_removing_a_server_that_serves_says_what_follows(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_removing_a_serving_server_warns_about_restores(monkeypatch: pytest.MonkeyPatch) -> None:
     """That is how a drill begins. A dead or retired server is removed without a word."""
-    run(f"setup main {THREE}")
-    found = {"B": {"phase": "serving", "chain": "9c61"}, "C": {"phase": "removed"}}
-    monkeypatch.setattr("multipaxos.cli.deployment.setup.ask_all", lambda _: found)
+    run(f"setup main {THREE_HOSTS}")
+    statuses = {"B": {"phase": "serving", "chain": "9c61"}, "C": {"phase": "removed"}}
+    monkeypatch.setattr("multipaxos.cli.deployment.setup.fetch_target_statuses", lambda _: statuses)
 
-    said = run("setup main --remove B --remove C").stderr
+    output = run("setup main --remove B --remove C").stderr
 
-    assert "no longer lists B, but" in said
-    assert "A restore from this folder needs --copy for a drill, or --force to stop" in said
+    assert "no longer lists B, but" in output
+    assert "A restore from this folder needs --copy for a drill, or --force to stop" in output
 
 
-def test_a_folder_with_only_new_servers_is_for_a_restore() -> None:
+def test_replacing_all_servers_suggests_a_restore() -> None:
     """No member is left that could add them, and the proxies must not learn of a drill."""
-    run(f"setup main {THREE}")
+    run(f"setup main {THREE_HOSTS}")
 
-    said = run("setup main D=10.0.0.4 --remove A --remove B --remove C").stdout
+    output = run("setup main D=10.0.0.4 --remove A --remove B --remove C").stdout
 
-    assert "members add" not in said
-    assert "restore --copy" in said
-    assert said.endswith("  multipaxos install main D\n")
+    assert "members add" not in output
+    assert "restore --copy" in output
+    assert output.endswith("  multipaxos install main D\n")
 
 
 def test_comments_in_the_list_of_proxies_stay() -> None:
     """They survive a new proxy and a removal, also in a file that Windows has saved."""
-    run(f"setup main {THREE} --proxy p=10.0.1.1 --proxy q=10.0.1.2")
+    run(f"setup main {THREE_HOSTS} --proxy p=10.0.1.1 --proxy q=10.0.1.2")
     path = Path("main/proxies.toml")
     text = path.read_text().replace("[q]", "# The shop\n[q]")
     path.write_text(text, encoding="utf-8-sig", newline="\r\n")
@@ -445,9 +465,9 @@ def test_comments_in_the_list_of_proxies_stay() -> None:
     assert ("[p]" in path.read_text(), "[r]" in path.read_text()) == (False, True)
 
 
-def test_a_change_opens_no_file_to_more_readers() -> None:
+def test_an_edit_keeps_file_permissions() -> None:
     """The operator may have closed it on purpose."""
-    run(f"setup main {THREE}")
+    run(f"setup main {THREE_HOSTS}")
     Path("main/cluster.toml").chmod(0o640)
 
     run("setup main D=10.0.0.4")

@@ -8,27 +8,29 @@ from typing import Any
 
 import pytest
 import yaml
-from tests.cli.test_setup import files, in_a_folder, run, shake_hands  # noqa: F401 - a fixture
+from tests.cli.test_setup import in_a_folder, read_all_files, run, tls_handshake  # noqa: F401 - a fixture
 from tests.docs.commands import check_command
 from tests.docs.documents import ROOT
 from tests.packaging.test_containers import PORTS, hosts_of, ports_of
 
 from multipaxos.configuration.config import Config, load_config
-from multipaxos.runtime.monitoring.http_port import INDEX
+from multipaxos.runtime.monitoring.http_port import INDEX_PAGE
 
-SET_UP = "setup main --kubernetes store --image example.org/mp:1"
+SETUP_COMMAND = "setup main --kubernetes store --image example.org/mp:1"
 
 
 def spec_of(kind: str) -> Any:
     """Return the first spec of that *kind*."""
     documents = yaml.safe_load_all(Path("main/pods/servers.yaml").read_text())
-    return next(each["spec"] for each in documents if each["kind"] == kind)
+    return next(document["spec"] for document in documents if document["kind"] == kind)
 
 
-def mounted(folder: str) -> Config:
+def mount_secret(folder: str) -> Config:
     """Unpack the Secret in *folder*, as a pod sees it; return its configuration."""
     Path(folder).mkdir()
-    for name, text in yaml.safe_load(files()[f"main/{folder}/secret.yaml"])["data"].items():
+    for name, text in yaml.safe_load(read_all_files()[f"main/{folder}/secret.yaml"])[
+        "data"
+    ].items():
         Path(folder, name).write_bytes(b64decode(text))
         Path(folder, name).chmod(0o440)
     return load_config(f"{folder}/cluster.toml")
@@ -36,9 +38,9 @@ def mounted(folder: str) -> Config:
 
 def test_pods_are_secured_and_get_no_secret_of_the_operator() -> None:
     """Their certificate has the names that clients in other namespaces use."""
-    run(SET_UP)
+    run(SETUP_COMMAND)
 
-    config, clients = mounted("pods"), mounted("clients")
+    config, clients = mount_secret("pods"), mount_secret("clients")
 
     assert {path.name for path in Path("pods").iterdir()} == {
         *("cluster.toml", "cluster.key", "users.toml", "ca.crt", "server.crt", "server.key"),
@@ -48,15 +50,15 @@ def test_pods_are_secured_and_get_no_secret_of_the_operator() -> None:
     assert (config.client_password, clients.client_user) == (None, "app")
     assert not Path("main/pods/secret.yaml").stat().st_mode & 0o077
     for host in ("multipaxos-client.store.svc", clients.server("multipaxos-2").client.host):
-        shake_hands("pods", host)
+        tls_handshake("pods", host)
 
 
 def test_each_pod_is_a_server_of_the_configuration() -> None:
     """Its name is the pod's, in the service that tells of pods before they are ready."""
-    run(SET_UP)
+    run(SETUP_COMMAND)
     run("setup main multipaxos-3=multipaxos-3.multipaxos.store.svc")
 
-    config, pods, service = mounted("pods"), spec_of("StatefulSet"), spec_of("Service")
+    config, pods, service = mount_secret("pods"), spec_of("StatefulSet"), spec_of("Service")
 
     (container,) = pods["template"]["spec"]["containers"]
     mounts = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
@@ -68,7 +70,7 @@ def test_each_pod_is_a_server_of_the_configuration() -> None:
     assert container["env"][1]["value"] == f"{mounts['config']}/cluster.toml"
     assert config.options.state_dir == Path(mounts["state"], "state")
     for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
-        assert f"{container[probe]['httpGet']['path']} " in INDEX
+        assert f"{container[probe]['httpGet']['path']} " in INDEX_PAGE
     assert {port["containerPort"] for port in container["ports"]} == PORTS
     assert {port["port"] for port in service["ports"]} == PORTS
     assert service["publishNotReadyAddresses"]
@@ -77,12 +79,12 @@ def test_each_pod_is_a_server_of_the_configuration() -> None:
 
 def test_the_sidecar_runs_the_proxy_with_the_clients_files() -> None:
     """They come from the Secret beside it."""
-    run(SET_UP)
+    run(SETUP_COMMAND)
 
-    pod = yaml.safe_load(files()["main/clients/sidecar.yaml"])["spec"]["template"]["spec"]
+    pod = yaml.safe_load(read_all_files()["main/clients/sidecar.yaml"])["spec"]["template"]["spec"]
 
     (proxy,), (state, volume) = pod["initContainers"], pod["volumes"]
-    secret = yaml.safe_load(files()["main/clients/secret.yaml"])
+    secret = yaml.safe_load(read_all_files()["main/clients/secret.yaml"])
     check_command(shlex.join(["multipaxos", *proxy["args"]]))
     assert f"--config={proxy['volumeMounts'][0]['mountPath']}/cluster.toml" in proxy["args"]
     assert volume["secret"]["secretName"] == secret["metadata"]["name"]
@@ -93,13 +95,13 @@ def test_the_sidecar_runs_the_proxy_with_the_clients_files() -> None:
 @pytest.mark.slow
 def test_only_a_new_configuration_restarts_the_pods() -> None:
     """Users and certificates change just the Secret."""
-    run(SET_UP)
+    run(SETUP_COMMAND)
     first, config = spec_of("StatefulSet"), Path("main/cluster.toml")
 
     run("users main/users.toml remove app")
     run("setup main --renew")
     assert spec_of("StatefulSet") == first
-    assert "users.app" not in Path(str(mounted("pods").users_file)).read_text()
+    assert "users.app" not in Path(str(mount_secret("pods").users_file)).read_text()
     config.write_text(config.read_text().replace("/state", "/monday"))
     run("setup main")
 
@@ -118,22 +120,22 @@ def test_the_image_s_tag_is_not_part_of_its_name(image: str, fields: dict[str, s
     """Otherwise kustomize turns multipaxos:1 into multipaxos:1:1."""
     run(f"setup main --kubernetes store --image {image}")
 
-    own = yaml.safe_load(Path("main/kustomization.yaml").read_text())
-    assert own["images"] == [{"name": "multipaxos", **fields}]
+    kustomization = yaml.safe_load(Path("main/kustomization.yaml").read_text())
+    assert kustomization["images"] == [{"name": "multipaxos", **fields}]
     assert f'"{image}"' in Path("main/pods/restore.yaml").read_text()
 
 
 def test_the_files_that_the_manual_names_follow_the_operator_s_image() -> None:
     """The operator's own file stays as it was edited."""
-    run(SET_UP)
-    own = Path("main/kustomization.yaml")
-    own.write_text(text := own.read_text().replace('newTag: "1"', "newTag: v2"))
+    run(SETUP_COMMAND)
+    kustomization = Path("main/kustomization.yaml")
+    kustomization.write_text(text := kustomization.read_text().replace('newTag: "1"', "newTag: v2"))
 
     run("setup main")
 
-    assert own.read_text() == text
+    assert kustomization.read_text() == text
     assert {*re.findall(r"~/(main/[\w./]+)", (ROOT / "docs/kubernetes.md").read_text())} < {
-        *files()
+        *read_all_files()
     }
     for name in ("pods/restore.yaml", "clients/sidecar.yaml"):
-        assert b'"example.org/mp:v2"' in files()[f"main/{name}"]
+        assert b'"example.org/mp:v2"' in read_all_files()[f"main/{name}"]

@@ -10,24 +10,28 @@ from hypothesis import given
 from hypothesis import strategies as st
 from prompt_toolkit.completion import CompleteEvent
 from prompt_toolkit.document import Document
-from tests.cli.fake import LoopbackCluster
-from tests.client.cluster import HANG
+from tests.cli.loopback_cluster import LoopbackCluster
+from tests.client.fake_cluster import HANG
 
-from multipaxos.cli import main, results, shell_prompt, shell_words
-from multipaxos.cli.entry import BadInputError
-from multipaxos.cli.hints import usage_hint
-from multipaxos.cli.results import in_quotes, result_lines
-from multipaxos.cli.shell_prompt import NameCompleter, still_to_type
-from multipaxos.cli.shell_words import words_of
-from multipaxos.client.fixed_texts import kind_of
+from multipaxos.cli import main
+from multipaxos.cli.cluster_access.hints import usage_hint
+from multipaxos.cli.framework import result_formatting
+from multipaxos.cli.framework.entry_point import BadInputError
+from multipaxos.cli.framework.result_formatting import quote_string, result_lines
+from multipaxos.cli.repl import prompt, tokenizer
+from multipaxos.cli.repl.prompt import NameCompleter, remaining_usage
+from multipaxos.cli.repl.tokenizer import split_line
+from multipaxos.client.protocol.error_messages import classify_error
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Failure
 
-SET = "SET key value [NX | XX] [GET]"
-NOT_CLOSED = "The quote ' is not closed. If it belongs to a word, put the word in double quotes."
+SET_USAGE = "SET key value [NX | XX] [GET]"
+UNCLOSED_QUOTE_ERROR = (
+    "The quote ' is not closed. If it belongs to a word, put the word in double quotes."
+)
 
 
-@pytest.mark.parametrize("module", [results, shell_prompt, shell_words])
+@pytest.mark.parametrize("module", [result_formatting, prompt, tokenizer])
 def test_examples_in_docstrings_hold(module: ModuleType) -> None:
     """Every example is run as it stands."""
     assert doctest.testmod(module).failed == 0
@@ -49,9 +53,9 @@ def test_examples_in_docstrings_hold(module: ModuleType) -> None:
         ("a\u00a0b", ["a\u00a0b"]),
     ],
 )
-def test_a_line_is_cut_into_words(line: str, words: list[str]) -> None:
+def test_a_line_is_split_into_arguments(line: str, words: list[str]) -> None:
     """Blanks separate words; quotes keep them together."""
-    assert words_of(line) == words
+    assert split_line(line) == words
 
 
 @pytest.mark.parametrize(
@@ -59,7 +63,7 @@ def test_a_line_is_cut_into_words(line: str, words: list[str]) -> None:
     [
         (
             "set k it's",
-            NOT_CLOSED,
+            UNCLOSED_QUOTE_ERROR,
         ),
         (
             'set k 12"',
@@ -74,7 +78,7 @@ def test_a_line_is_cut_into_words(line: str, words: list[str]) -> None:
 def test_invalid_quoting_is_refused(line: str, sentence: str) -> None:
     """The sentence says what to write instead."""
     with pytest.raises(BadInputError) as refused:
-        words_of(line)
+        split_line(line)
 
     assert sentence in str(refused.value)
 
@@ -82,10 +86,10 @@ def test_invalid_quoting_is_refused(line: str, sentence: str) -> None:
 @given(st.lists(st.text(st.characters(exclude_categories=["Cs"]))))
 def test_quoted_output_can_be_typed_back(texts: list[str]) -> None:
     """Every text in quotes, as a result is shown, is one word, and reads as itself."""
-    shown = " ".join(map(in_quotes, texts))
+    quoted = " ".join(map(quote_string, texts))
 
-    assert words_of(shown) == texts
-    assert shown.isprintable()
+    assert split_line(quoted) == texts
+    assert quoted.isprintable()
 
 
 # -- results ---------------------------------------------------------------------------------------
@@ -93,7 +97,9 @@ def test_quoted_output_can_be_typed_back(texts: list[str]) -> None:
 
 def test_each_kind_of_result_looks_different() -> None:
     """A number and its digits, an empty string and nil, success and failure all differ."""
-    lines = [result_lines(each) for each in (True, False, None, 3, "3", "", (), Failure("ERR no"))]
+    lines = [
+        result_lines(result) for result in (True, False, None, 3, "3", "", (), Failure("ERR no"))
+    ]
 
     assert [line for (line,) in lines] == [
         "OK",
@@ -118,12 +124,15 @@ def test_list_numbers_are_aligned() -> None:
 
 def test_hints_name_what_is_wrong() -> None:
     """How a command is written is told where that helps, and only there."""
-    known = {"SET": SET}
+    usages = {"SET": SET_USAGE}
 
-    assert usage_hint("SET", kind_of("syntax error"), known) == f" Usage: {SET}"
-    assert usage_hint("SET", kind_of("no such key 'syntax error'"), known) == ""
-    assert usage_hint("FLY", kind_of("unknown command 'FLY'"), known) == " Known commands: SET."
-    assert usage_hint("FLY", kind_of("unknown command 'FLY'"), {}) == ""
+    assert usage_hint("SET", classify_error("syntax error"), usages) == f" Usage: {SET_USAGE}"
+    assert usage_hint("SET", classify_error("no such key 'syntax error'"), usages) == ""
+    assert (
+        usage_hint("FLY", classify_error("unknown command 'FLY'"), usages)
+        == " Known commands: SET."
+    )
+    assert usage_hint("FLY", classify_error("unknown command 'FLY'"), {}) == ""
 
 
 @pytest.mark.parametrize(
@@ -136,8 +145,8 @@ def test_hints_name_what_is_wrong() -> None:
 )
 def test_the_hint_shows_the_remaining_arguments(words: list[str], rest: str) -> None:
     """Required ones disappear as they are typed; optional ones stay."""
-    assert still_to_type(SET, words) == rest
-    assert still_to_type("GET", ["get"]) == ""
+    assert remaining_usage(SET_USAGE, words) == rest
+    assert remaining_usage("GET", ["get"]) == ""
 
 
 @pytest.mark.parametrize(
@@ -153,12 +162,12 @@ def test_the_hint_shows_the_remaining_arguments(words: list[str], rest: str) -> 
 )
 def test_command_names_are_completed(typed: str, names: list[str]) -> None:
     """Only the first word, in any case, and the word after help."""
-    completer = NameCompleter({"SET": SET, "status": "status", "help": "help [command]"})
+    completer = NameCompleter({"SET": SET_USAGE, "status": "status", "help": "help [command]"})
 
-    found = list(completer.get_completions(Document(typed), CompleteEvent()))
+    completions = list(completer.get_completions(Document(typed), CompleteEvent()))
 
-    assert [each.text for each in found] == names
-    assert all(each.display_meta_text for each in found)
+    assert [completion.text for completion in completions] == names
+    assert all(completion.display_meta_text for completion in completions)
 
 
 # -- a pipe ----------------------------------------------------------------------------------------
@@ -190,7 +199,7 @@ def test_a_failure_names_its_line_and_later_lines_still_run(dictionary: Loopback
     assert result.stdout == "(not done)  link 1\nOK  link 2\n"
     assert result.stderr.splitlines() == [
         "line 2: Unknown command 'FLY'. Type \"help\" for the list.",
-        f"line 3: {NOT_CLOSED}",
+        f"line 3: {UNCLOSED_QUOTE_ERROR}",
         "line 4: Wrong number of arguments for 'incr' command. Usage: INCR key",
         'line 5: There is no command "fly". Type "help" for the list.',
         "line 6: Usage: status",
@@ -202,7 +211,7 @@ def test_a_failure_names_its_line_and_later_lines_still_run(dictionary: Loopback
 def test_an_unknown_outcome_stops_the_remaining_lines(register: LoopbackCluster) -> None:
     """Later lines may depend on this one, and would time out, too."""
     for server in register.by_uid.values():
-        server.plans.extend([HANG] * 200)
+        server.scripted_replies.extend([HANG] * 200)
 
     result = run(register, "set a\nset b\n", "--timeout", "0.3")
 

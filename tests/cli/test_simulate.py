@@ -16,7 +16,7 @@ from multipaxos.instruments.bugs import BUGS
 from multipaxos.instruments.bugs.seeds import FIRST_SEEDS
 from multipaxos.instruments.cli import simulate_run
 from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan
-from multipaxos.instruments.simulation.campaigns.shrink import Shrinking
+from multipaxos.instruments.simulation.campaigns.shrink import Shrinker
 from multipaxos.instruments.simulation.plan import RunPlan
 
 WIDTH_MAX = 80
@@ -27,7 +27,7 @@ def simulate(*arguments: str | Path) -> Result:
     return CliRunner().invoke(main, ["simulate", *map(str, arguments)])
 
 
-def repeat(result: Result) -> list[str]:
+def rerun_arguments(result: Result) -> list[str]:
     """Return the arguments of the command that *result* ends with."""
     command = shlex.split(result.stdout.splitlines()[-1])
     assert command[:2] == ["multipaxos", "simulate"]
@@ -45,16 +45,16 @@ def test_a_run_prints_its_fault_rates_and_then_its_results() -> None:
     assert result.exit_code == 0
     lines = result.output.splitlines()
     assert lines[0] == "seed 7: 3 servers, with masters, faults: rough"
-    places = [
-        next(place for place, line in enumerate(lines) if word in line)
+    line_numbers = [
+        next(index for index, line in enumerate(lines) if word in line)
         for word in ("delays", "faults, a second", "No invariant broke", "links", "seen")
     ]
-    assert places == sorted(places)
+    assert line_numbers == sorted(line_numbers)
     assert max(map(len, lines)) <= WIDTH_MAX
 
 
 @pytest.mark.slow
-def test_a_dictionary_run_passes_conform_from_its_trace(tmp_path: Path) -> None:
+def test_a_dictionary_trace_passes_the_conformance_check(tmp_path: Path) -> None:
     """The trace names the state machine, and how many clients it remembers."""
     trace = tmp_path / "run.ndjson"
 
@@ -62,8 +62,11 @@ def test_a_dictionary_run_passes_conform_from_its_trace(tmp_path: Path) -> None:
 
     assert run.exit_code == 0
     assert "state: dictionary" in run.output.splitlines()[0]
-    judged = CliRunner().invoke(main, ["conform", str(trace)])
-    assert (judged.exit_code, "I11 Linearizable          holds" in judged.output) == (0, True)
+    conformance = CliRunner().invoke(main, ["conform", str(trace)])
+    assert (conformance.exit_code, "I11 Linearizable          holds" in conformance.output) == (
+        0,
+        True,
+    )
 
 
 def test_a_custom_state_machine_is_simulated() -> None:
@@ -89,10 +92,10 @@ def test_an_error_in_a_custom_state_machine_is_shown_once(options: tuple[str, ..
 
 
 @pytest.mark.slow
-def test_a_long_search_for_a_smaller_run_is_not_silent(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_shrinking_reports_progress(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without a terminal there is no spinner, and the search may take many minutes."""
-    monkeypatch.setattr(simulate_run, "SILENT_SECONDS", 0.0)
-    monkeypatch.setattr(simulate_run, "Shrinking", partial(Shrinking, attempts_max=2))
+    monkeypatch.setattr(simulate_run, "PROGRESS_INTERVAL_SECONDS", 0.0)
+    monkeypatch.setattr(simulate_run, "Shrinker", partial(Shrinker, attempts_max=2))
 
     result = simulate("--bug", "own-value", "--seed", "1", "--rate", "10", "--seconds", "10")
 
@@ -102,7 +105,7 @@ def test_a_long_search_for_a_smaller_run_is_not_silent(monkeypatch: pytest.Monke
 @pytest.mark.slow
 def test_a_session_expiry_bug_is_found_and_reproduced(monkeypatch: pytest.MonkeyPatch) -> None:
     """The command that reproduces it includes the session limit and the state machine."""
-    monkeypatch.setattr(simulate_run, "Shrinking", partial(Shrinking, attempts_max=20))
+    monkeypatch.setattr(simulate_run, "Shrinker", partial(Shrinker, attempts_max=20))
 
     result = simulate(
         *("--bug", "age-of-newest-try", "--seed", "6", "--rate", "10", "--clients", "20"),
@@ -112,7 +115,7 @@ def test_a_session_expiry_bug_is_found_and_reproduced(monkeypatch: pytest.Monkey
 
     assert result.exit_code == 1
     assert "I9 AppliedOnce was broken" in result.output
-    again = repeat(result)
+    again = rerun_arguments(result)
     assert {"--state-machine", "--sessions"} <= set(again)
     assert simulate(*again).exit_code == 1
 
@@ -126,16 +129,16 @@ def test_the_same_seed_gives_the_same_output_and_another_does_not() -> None:
     assert first.output.splitlines()[1:] != other.output.splitlines()[1:]
 
 
-def test_without_a_seed_one_is_drawn_and_repeats_the_run() -> None:
+def test_a_generated_seed_is_printed_and_reproduces_the_run() -> None:
     """The seed that is printed first is all that one needs."""
-    drawn = simulate("--seconds", "5")
-    match = re.match(r"seed (\d+):", drawn.output)
+    unseeded = simulate("--seconds", "5")
+    match = re.match(r"seed (\d+):", unseeded.output)
 
     assert match
-    assert simulate("--seconds", "5", "--seed", match[1]).output == drawn.output
+    assert simulate("--seconds", "5", "--seed", match[1]).output == unseeded.output
 
 
-def test_a_run_without_resolution_requires_no_answers() -> None:
+def test_a_run_without_the_resolution_strategy_requires_no_replies() -> None:
     """Nothing can be chosen, and the output says that answers were not required."""
     result = simulate("--seed", "1", "--without", "resolution", "--seconds", "10")
 
@@ -144,7 +147,7 @@ def test_a_run_without_resolution_requires_no_answers() -> None:
 
 
 @pytest.mark.parametrize("storage", ["simulated", "json"])
-def test_every_storage_survives_a_cruel_run(storage: str) -> None:
+def test_every_storage_survives_the_highest_fault_level(storage: str) -> None:
     """The record and the real server's code on a simulated file system: both keep what counts."""
     result = simulate("--seed", "2", "--faults", "cruel", "--storage", storage)
 
@@ -207,7 +210,7 @@ def test_a_violation_is_explained_drawn_and_reproducible() -> None:
     body = result.stdout.splitlines()[:-1]
     assert max(map(len, body)) <= WIDTH_MAX
 
-    repeated = simulate(*repeat(result))
+    repeated = simulate(*rerun_arguments(result))
     assert repeated.exit_code == 1
     broken = re.search(r"^(I\d+ \w+) was broken", repeated.output, re.MULTILINE)
     assert broken
@@ -342,13 +345,13 @@ def test_a_violation_is_explained_drawn_and_reproducible() -> None:
         ),
     ],
 )
-def test_a_counterexample_shows_what_it_blames_and_little_else(
+def test_a_counterexample_shows_the_violating_steps_and_little_else(
     command: str, shown: tuple[str, ...], left_out: str
 ) -> None:
     """It names the facts in conflict, and draws the steps that have made them."""
     report = " ".join(simulate(*command.split()).stdout.split()).partition("The smallest run")[2]
 
-    assert [words for words in shown if words not in report] == []
+    assert [phrase for phrase in shown if phrase not in report] == []
     assert left_out not in report
     assert "more lines" not in report
 
@@ -367,7 +370,7 @@ def test_the_search_for_a_rare_bug_begins_with_a_seed_that_shows_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Otherwise a learner would wait minutes for the report."""
-    monkeypatch.setattr(simulate_run, "Shrinking", partial(Shrinking, attempts_max=0))
+    monkeypatch.setattr(simulate_run, "Shrinker", partial(Shrinker, attempts_max=0))
 
     result = simulate("--bug", "any-value")
 
@@ -381,35 +384,35 @@ def test_a_bug_that_needs_masters_gets_them() -> None:
 
     assert BUGS["lease-guards-the-log"].master
     assert result.exit_code == 1
-    assert "--elect-master" in repeat(result)
+    assert "--elect-master" in rerun_arguments(result)
 
 
 def test_a_bug_brings_its_own_plan_unless_options_override_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Each option replaces only its own part of the plan."""
-    own: dict[str, int | float | str | bool | tuple[str, ...]] = {
+    bug_plan: dict[str, int | float | str | bool | tuple[str, ...]] = {
         "clients": 9,
         "storage": "json",
         "founded": True,
         "without": ("parts",),
         "rate": 7.0,
     }
-    monkeypatch.setitem(BUGS, "own-value", replace(BUGS["own-value"], plan=own))
+    monkeypatch.setitem(BUGS, "own-value", replace(BUGS["own-value"], plan=bug_plan))
     plans: list[RunPlan] = []
 
-    def note(_page: object, plan: CampaignPlan, **_options: object) -> int:
+    def record_plan(_printer: object, plan: CampaignPlan, **_options: object) -> int:
         plans.append(plan.pattern)
         return 1
 
-    monkeypatch.setattr("multipaxos.instruments.cli.simulate_campaign.simulate_many", note)
+    monkeypatch.setattr("multipaxos.instruments.cli.simulate_campaign.simulate_many", record_plan)
 
     simulate("--bug", "own-value")
     simulate("--bug", "own-value", "--clients", "3", "--storage", "simulated", "--rate", "2")
 
-    usual, said = ({name: getattr(plan, name) for name in own} for plan in plans)
-    assert usual == own
-    assert said == own | {"clients": 3, "storage": "simulated", "rate": 2.0}
+    default, overridden = ({name: getattr(plan, name) for name in bug_plan} for plan in plans)
+    assert default == bug_plan
+    assert overridden == bug_plan | {"clients": 3, "storage": "simulated", "rate": 2.0}
 
 
 def test_a_bug_that_breaks_nothing_in_a_run_is_reported() -> None:
@@ -473,7 +476,7 @@ def test_options_hold_in_every_run_of_a_campaign() -> None:
 def test_a_large_campaign_fails_without_full_coverage(monkeypatch: pytest.MonkeyPatch) -> None:
     """Many runs without a takeover have tested too little: exit code 1."""
     monkeypatch.setattr(
-        "multipaxos.instruments.simulation.campaigns.campaign.DEMANDING_RUNS_MIN", 20
+        "multipaxos.instruments.simulation.campaigns.campaign.COVERAGE_CHECK_RUNS_MIN", 20
     )
 
     result = simulate(
@@ -493,7 +496,7 @@ def test_a_campaign_stops_at_its_first_violation() -> None:
     assert result.exit_code == 1
     assert "failed" in result.output
     assert "I8 SavedBeforeSent" in result.output
-    assert simulate(*repeat(result)).exit_code == 1
+    assert simulate(*rerun_arguments(result)).exit_code == 1
 
 
 @pytest.mark.usefixtures("search_gives_up")
@@ -506,8 +509,8 @@ def test_a_campaign_counts_the_runs_whose_search_gave_up(tmp_path: Path, is_kept
     result = simulate(*plan, *options)
 
     assert result.exit_code == 0
-    said = " ".join(result.output.split())
-    assert "Whether I11 Linearizable holds is unknown in 2 runs: the search" in said
+    output = " ".join(result.output.split())
+    assert "Whether I11 Linearizable holds is unknown in 2 runs: the search" in output
 
 
 # -- bad input -------------------------------------------------------------------------------------
@@ -565,8 +568,8 @@ def test_bad_input_gets_a_clear_error(arguments: list[str], sentence: str) -> No
 
 def test_a_bug_that_simulation_cannot_find_is_refused() -> None:
     """Where simulation cannot find a mistake, it says so instead of searching for ever."""
-    hidden = [bug for bug in BUGS.values() if bug.not_simulated]
-    for bug in hidden:
+    unsimulated = [bug for bug in BUGS.values() if bug.not_simulated]
+    for bug in unsimulated:
         result = simulate("--bug", bug.name)
         assert result.exit_code == 2
         assert bug.not_simulated in result.output
@@ -584,7 +587,7 @@ def test_missing_dask_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("state", ["register", "dictionary"])
-def test_a_run_says_when_its_focus_gets_no_redis_clients(state: str) -> None:
+def test_a_run_warns_if_its_fault_profile_gets_no_redis_clients(state: str) -> None:
     """Otherwise it would seem to have tested the service."""
     result = simulate("--focus", "service", "--state", state, "--seconds", "0.1", "--seed", "1")
 

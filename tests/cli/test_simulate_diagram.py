@@ -2,23 +2,25 @@
 
 import pickle
 
-from multipaxos.instruments.cli.simulate_diagram import diagram_of
-from multipaxos.instruments.cli.simulated_storage import real_run
+from multipaxos.instruments.cli.simulate_diagram import draw_violation
+from multipaxos.instruments.cli.simulated_storage import build_run
 from multipaxos.instruments.invariants.names import HARMLESS_COPY, PROMISE_KEPT
-from multipaxos.instruments.invariants.violation import blame
+from multipaxos.instruments.invariants.violation import server_violation
 from multipaxos.instruments.simulation.plan import RunPlan
 
 
 def test_a_violation_at_a_link_without_any_traced_step_is_drawn() -> None:
     """A strategy of somebody's own may break a rule with its first step on a link."""
     plan = RunPlan(seed=1, seconds=1, faults="none", founded=True, traced=True)
-    run = real_run(plan)
+    run = build_run(plan)
     run.play()
-    violation = blame(PROMISE_KEPT, 999, "A", 'forgets "x, y: z"', ", which it had accepted")
+    violation = server_violation(
+        PROMISE_KEPT, 999, "A", 'forgets "x, y: z"', ", which it had accepted"
+    )
     violation = pickle.loads(pickle.dumps(violation))  # noqa: S301 - as from a campaign's worker
     run.cluster.servers["A"].trace.record("violated", violation.traced)
 
-    drawn = "\n".join(map(str, diagram_of(run.cluster.trace.events, plan, violation, 80)))
+    drawn = "\n".join(map(str, draw_violation(run.cluster.trace.events, plan, violation, 80)))
 
     assert 'HERE: forgets "x, y: z"' in drawn
     assert "I3 PromiseKept is broken" in drawn
@@ -27,13 +29,13 @@ def test_a_violation_at_a_link_without_any_traced_step_is_drawn() -> None:
 def test_a_long_reason_for_a_halt_takes_few_rows_whatever_its_punctuation() -> None:
     """Only its length decides where it is cut."""
     plan = RunPlan(seed=1, seconds=1, faults="none", founded=True, traced=True)
-    run = real_run(plan)
+    run = build_run(plan)
     run.play()
-    violation = blame(HARMLESS_COPY, None, "A", "halts")
+    violation = server_violation(HARMLESS_COPY, None, "A", "halts")
     run.cluster.servers["A"].trace.halted("No. 7: full" + " advice" * 100)
     run.cluster.servers["A"].trace.record("violated", violation.traced)
 
-    rows = [*map(str, diagram_of(run.cluster.trace.events, plan, violation, 80))]
+    rows = [*map(str, draw_violation(run.cluster.trace.events, plan, violation, 80))]
 
     assert any("No. 7: full" in row for row in rows)
     assert sum("advice" in row for row in rows) == 4

@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
-from tests.lab.pages import Parsed, use_pages
+from tests.lab.pages import ParsedPage, use_fake_static_files
 
 from multipaxos.cli import main
-from multipaxos.composition import needs_of, strategy_names
-from multipaxos.instruments.simulation.nemesis.swarm import draw_swarm_config
+from multipaxos.composition import dependencies_of, strategy_names
+from multipaxos.instruments.simulation.nemesis.swarm import random_swarm_config
 
-OWN = "tests.strategies.own"
-FILE = '''\
+CUSTOM_MODULE = "tests.strategies.own"
+STRATEGY_SOURCE = '''\
 """A strategy of my own."""
 
 from multipaxos.chain.replicated_value import BaseReplicatedValue
@@ -29,7 +29,7 @@ def run(*arguments: object) -> Result:
     return CliRunner().invoke(main, [*map(str, arguments)])
 
 
-def counts(result: Result) -> list[str]:
+def state_counts(result: Result) -> list[str]:
     """Return the lines that count what was explored."""
     lines = [line.split() for line in result.output.splitlines()]
     return [" ".join(words) for words in lines if words[:1] in (["states"], ["transitions"])]
@@ -39,7 +39,7 @@ def test_a_strategy_loads_from_the_current_folder(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Nothing has to be installed, and nothing in this package is touched."""
-    (tmp_path / "file_of_mine.py").write_text(FILE, encoding="utf-8")
+    (tmp_path / "file_of_mine.py").write_text(STRATEGY_SOURCE, encoding="utf-8")
     monkeypatch.chdir(tmp_path)
 
     result = run("simulate", "--seed", "3", "--seconds", "5", "--with", "file_of_mine:Mine")
@@ -52,7 +52,7 @@ def test_a_script_finds_a_strategy_in_the_current_folder(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As the option --with does."""
-    (tmp_path / "file_of_a_script.py").write_text(FILE, encoding="utf-8")
+    (tmp_path / "file_of_a_script.py").write_text(STRATEGY_SOURCE, encoding="utf-8")
     (tmp_path / "run.txt").write_text("with file_of_a_script:Mine\npropose A x\n", encoding="utf-8")
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("sys.path", [path for path in sys.path if path])
@@ -62,7 +62,7 @@ def test_a_script_finds_a_strategy_in_the_current_folder(
 
 def test_a_strategy_that_needs_a_master_is_simulated_with_masters() -> None:
     """Otherwise a run would take strategies away that a cluster with a master depends on."""
-    result = run("simulate", "--seed", "1", "--seconds", "1", "--with", f"{OWN}:Elective")
+    result = run("simulate", "--seed", "1", "--seconds", "1", "--with", f"{CUSTOM_MODULE}:Elective")
 
     assert "3 servers, with masters, " in result.output
 
@@ -70,12 +70,12 @@ def test_a_strategy_that_needs_a_master_is_simulated_with_masters() -> None:
 def test_a_simulation_is_repeated_with_its_strategies(tmp_path: Path) -> None:
     """Also the smallest run that breaks a rule; and its trace tells which ones there were."""
     trace = tmp_path / "run.ndjson"
-    options = ("--with", f"{OWN}:Favourite", "--without", "replay")
+    options = ("--with", f"{CUSTOM_MODULE}:Favourite", "--without", "replay")
 
-    found = run("simulate", "--bug", "no-phase-one", "--seed", "3", "--faults", "none", *options)
+    result = run("simulate", "--bug", "no-phase-one", "--seed", "3", "--faults", "none", *options)
 
-    assert found.exit_code == 1
-    command = shlex.split(found.output.splitlines()[-1])[1:]
+    assert result.exit_code == 1
+    command = shlex.split(result.output.splitlines()[-1])[1:]
     assert " ".join(options) in " ".join(command)
     again = run(*command, "--trace", trace)
     assert again.exit_code == 1
@@ -83,7 +83,7 @@ def test_a_simulation_is_repeated_with_its_strategies(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_campaign_leaves_out_nothing_that_is_needed() -> None:
+def test_a_campaign_keeps_the_dependencies_of_an_added_strategy() -> None:
     """Its stacks keep what an added strategy needs."""
     campaign = ("--runs", "24", "--seconds", "1", "--jobs", "1", "--seed", "1")
 
@@ -94,26 +94,28 @@ def test_a_campaign_leaves_out_nothing_that_is_needed() -> None:
     assert "no forwarding" not in result.output
 
 
-def test_a_varied_server_keeps_what_an_added_strategy_needs() -> None:
+def test_swarm_configs_keep_the_dependencies_of_an_added_strategy() -> None:
     """Whatever else it lacks."""
-    stack = strategy_names(master=True, extra=("fixed-order",))
-    configs = [draw_swarm_config(number, "ABC", stack) for number in range(100)]
+    strategies = strategy_names(master=True, extra=("fixed-order",))
+    configs = [random_swarm_config(number, "ABC", strategies) for number in range(100)]
 
     for server in (server for swarm in configs for server in swarm.servers.values()):
-        for name in {*stack} - server.without - {"express"}:
-            assert server.without.isdisjoint(needs_of(name)), name
+        for name in {*strategies} - server.missing_strategies - {"express"}:
+            assert server.missing_strategies.isdisjoint(dependencies_of(name)), name
 
 
 def test_explore_uses_an_added_strategy() -> None:
     """The number of states differs."""
     small = ("explore", "--model", "chain", "--links", "1", "--writes", "2")
 
-    usual, other = run(*small), run(*small, "--with", f"{OWN}:Backwards")
+    default, custom = run(*small), run(*small, "--with", f"{CUSTOM_MODULE}:Backwards")
 
-    assert (usual.exit_code, other.exit_code) == (0, 0)
-    assert "Complete: no invariant breaks" in other.output
-    assert f"kept by the real servers with {OWN}:Backwards" in " ".join(other.output.split())
-    assert counts(usual) != counts(other)
+    assert (default.exit_code, custom.exit_code) == (0, 0)
+    assert "Complete: no invariant breaks" in custom.output
+    assert f"kept by the real servers with {CUSTOM_MODULE}:Backwards" in " ".join(
+        custom.output.split()
+    )
+    assert state_counts(default) != state_counts(custom)
 
 
 @pytest.mark.parametrize(
@@ -126,37 +128,37 @@ def test_explore_uses_an_added_strategy() -> None:
 )
 def test_a_strategy_that_cannot_be_explored_is_refused(name: str, sentence: str) -> None:
     """The error tells its author what to do instead."""
-    result = run("explore", "--model", "chain", "--links", "1", "--with", f"{OWN}:{name}")
+    result = run("explore", "--model", "chain", "--links", "1", "--with", f"{CUSTOM_MODULE}:{name}")
 
     assert result.exit_code == 2
     assert sentence in result.output
 
 
-def test_the_lab_plays_a_script_with_an_added_strategy(
+def test_the_lab_runs_a_script_with_an_added_strategy(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The strategy is added to the script, so the page keeps using it."""
-    use_pages(monkeypatch)
+    use_fake_static_files(monkeypatch)
     script, page = tmp_path / "mine.txt", tmp_path / "run.html"
     script.write_text("# Mine\nservers A B C\npropose A x\nexpect at A 1\n", encoding="utf-8")
 
-    result = run("lab", "--script", script, "--save", page, "--with", f"{OWN}:Favourite")
+    result = run("lab", "--script", script, "--save", page, "--with", f"{CUSTOM_MODULE}:Favourite")
 
     assert result.exit_code == 0, result.output
-    written = Parsed(page.read_text(encoding="utf-8")).scripts[0][1]
-    assert rf"# Mine\nwith {OWN}:Favourite\nservers A B C\npropose A x\n" in written
+    written = ParsedPage(page.read_text(encoding="utf-8")).scripts[0][1]
+    assert rf"# Mine\nwith {CUSTOM_MODULE}:Favourite\nservers A B C\npropose A x\n" in written
 
 
 def test_the_lab_simulates_an_added_strategy_without_a_script(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Other servers may send other messages than a scenario delivers."""
-    use_pages(monkeypatch)
+    use_fake_static_files(monkeypatch)
 
     result = run("lab", "--save", tmp_path / "run.html", "--with", "thrifty", "--without", "replay")
 
     assert result.exit_code == 0, result.output
-    written = Parsed((tmp_path / "run.html").read_text(encoding="utf-8")).scripts[0][1]
+    written = ParsedPage((tmp_path / "run.html").read_text(encoding="utf-8")).scripts[0][1]
     assert "A simulation: 3 servers, seed 0, with thrifty, without replay" in written
 
 
@@ -202,7 +204,10 @@ def test_conform_checks_the_strategies_of_a_trace(
     [
         (("--with", "luck"), "There is no strategy 'luck'; the strategies are "),
         (("--with", "no.such:Thing"), "Cannot import no.such: No module named 'no'"),
-        (("--with", f"{OWN}:Broken"), "No server can be made with these strategies: TypeError"),
+        (
+            ("--with", f"{CUSTOM_MODULE}:Broken"),
+            "No server can be made with these strategies: TypeError",
+        ),
         (("--without", "luck"), 'There is no strategy "luck". You can leave out: pipelining'),
         (("--without", "lease"), "Strategy 'lease' cannot be left out; these can: pipelining"),
         (

@@ -6,7 +6,7 @@ import pytest
 import tomlkit
 from packaging.version import Version
 
-from multipaxos.cli.toml_edits import edited, with_user
+from multipaxos.cli.framework.toml_edits import edit_toml, with_user
 from multipaxos.configuration.users import User, parse_users
 
 LAYOUTS = {
@@ -46,7 +46,7 @@ def test_a_comment_stays_above_its_table() -> None:
     text = "[servers.A]\nx = 1\n\n# Ours\n[tls]\n\n[servers.B]\nx = 2\n"
 
     for keys, value in (("A", None), ("Ay", 2), ("C", {"x": 3})):
-        assert "\n# Ours\n[tls]\n" in edited(text, ("servers", *keys), value)
+        assert "\n# Ours\n[tls]\n" in edit_toml(text, ("servers", *keys), value)
 
 
 @pytest.mark.parametrize("items", [["x", "y", "z"], ["a", "x"], ["x"], ["z", "x", "y"]])
@@ -54,7 +54,7 @@ def test_comments_within_an_array_stay(items: list[str]) -> None:
     """So does the comment beside an item that stays."""
     text = "read = [\n  # first\n  'x', # beside\n  # second\n  'y'\n]\n"
 
-    changed = edited(text, ("read",), items)
+    changed = edit_toml(text, ("read",), items)
 
     assert all(f"# {word}" in changed for word in ("first", "beside", "second"))
 

@@ -12,11 +12,17 @@ from click.testing import CliRunner
 from multipaxos.cli import main
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.password import read_password
-from multipaxos.configuration.password_hash import hash_password, matches
+from multipaxos.configuration.password_hash import hash_password, verify_password
 from multipaxos.configuration.user_editions import edition_of
-from multipaxos.configuration.users import User, digest_of, parse_users, read_users, written
+from multipaxos.configuration.users import (
+    User,
+    format_users_file,
+    parse_users,
+    read_users,
+    users_digest,
+)
 
-STORED = """
+USERS_TOML = """
 [users.ann]
 passwords = [
   "$scrypt$ln=1,r=8,p=1$bZMzA6BcWRMpZTT2+4izgg$10DkGI54Xhlh+XGFOhYVIuxepTm9ddtWtwK4PrzWJFM",
@@ -36,10 +42,10 @@ def _cheap_hashes(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def path(tmp_path: Path) -> Path:
     """Return a file with the user ann."""
-    return saved(tmp_path, STORED.encode())
+    return write_users_file(tmp_path, USERS_TOML.encode())
 
 
-def saved(directory: Path, content: bytes) -> Path:
+def write_users_file(directory: Path, content: bytes) -> Path:
     """Return a private file with *content*."""
     path = directory / "users.toml"
     path.write_bytes(content)
@@ -47,7 +53,7 @@ def saved(directory: Path, content: bytes) -> Path:
     return path
 
 
-def users(*arguments: object) -> Any:
+def run_users(*arguments: object) -> Any:
     """Run the command."""
     return CliRunner().invoke(main, ["users", *map(str, arguments)])
 
@@ -58,18 +64,20 @@ def test_a_stored_file_opens_however_it_was_saved(
     tmp_path: Path, encoding: str, newline: str
 ) -> None:
     """Its digest does not depend on that either."""
-    found = read_users(saved(tmp_path, STORED.replace("\n", newline).encode(encoding)))
+    parsed_users = read_users(
+        write_users_file(tmp_path, USERS_TOML.replace("\n", newline).encode(encoding))
+    )
 
-    (hashed,) = found["ann"].passwords
-    assert found["ann"] == User(
+    (hashed,) = parsed_users["ann"].passwords
+    assert parsed_users["ann"] == User(
         passwords=(hashed,),
         certificates=("ann.example.org",),
         read=("shared/",),
         write=("ann/",),
         admin=True,
     )
-    assert (matches(b"secret", hashed), matches(b"Secret", hashed)) == (True, False)
-    assert digest_of(found) == "268dbcb6"
+    assert (verify_password(b"secret", hashed), verify_password(b"Secret", hashed)) == (True, False)
+    assert users_digest(parsed_users) == "268dbcb6"
 
 
 @pytest.mark.parametrize(
@@ -82,12 +90,12 @@ def test_a_stored_file_opens_however_it_was_saved(
         (b"[users.ann]\npassword = 'hunter2'", "users.ann.password is not a known key"),
         (b"[users.ann]\npasswords = ['hunter2']", "must hold hashes"),
         (b"[users.ann]\npasswords = 'hunter2'", "must be a list of texts"),
-        (STORED.replace("ln=1,", "ln=30,").encode(), "must hold hashes"),
+        (USERS_TOML.replace("ln=1,", "ln=30,").encode(), "must hold hashes"),
         (b"[users.ann]\nread = ['']", 'write "*" for all keys'),
         (b"[users.ann]\nadmin = 'no'", "must be true or false"),
         (b"[users.'a b']", "must be a user's name"),
         (b"[users.a]\ncertificates=['x']\n[users.b]\ncertificates=['x']", "a and b both have"),
-        (gzip.compress(STORED.encode(), mtime=0), "is not UTF-8"),
+        (gzip.compress(USERS_TOML.encode(), mtime=0), "is not UTF-8"),
         (b"#" * (2**20 + 1), "has more than 1048576 bytes"),
     ],
     ids=lambda one: one if isinstance(one, str) else "",
@@ -95,7 +103,7 @@ def test_a_stored_file_opens_however_it_was_saved(
 def test_a_bad_file_is_refused_with_its_cause(tmp_path: Path, content: bytes, cause: str) -> None:
     """The message never shows a password that somebody has written into the file."""
     with pytest.raises(ConfigError) as refused:
-        read_users(saved(tmp_path, content))
+        read_users(write_users_file(tmp_path, content))
 
     assert cause in str(refused.value)
     assert "hunter2" not in str(refused.value)
@@ -104,20 +112,20 @@ def test_a_bad_file_is_refused_with_its_cause(tmp_path: Path, content: bytes, ca
 @pytest.mark.parametrize("prefix", ["", "*", 'a"\\b', "é🙂", "\x7f\n\0", "# ]"])
 def test_any_prefix_reads_back_as_it_was_written(prefix: str) -> None:
     """So does a name with a dot, which TOML would take for a table within a table."""
-    found = {"ann@example.org": User(read=(prefix,))}
+    parsed_users = {"ann@example.org": User(read=(prefix,))}
 
-    assert parse_users(written(found)) == found
+    assert parse_users(format_users_file(parsed_users)) == parsed_users
 
 
 def test_the_first_user_makes_a_private_file_without_the_password(tmp_path: Path) -> None:
     """The password alone goes to standard output."""
     path = tmp_path / "users.toml"
 
-    done = users(path, "add", "bob", "--write", "bob/", "--read", "*")
+    result = run_users(path, "add", "bob", "--write", "bob/", "--read", "*")
 
-    bob, password = read_users(path)["bob"], done.stdout.strip()
+    bob, password = read_users(path)["bob"], result.stdout.strip()
     assert (bob.read, bob.write, bob.admin) == (("",), ("bob/",), False)
-    assert matches(password.encode(), *bob.passwords)
+    assert verify_password(password.encode(), *bob.passwords)
     assert password not in path.read_text()
     assert path.stat().st_mode & 0o777 == 0o600
 
@@ -126,13 +134,13 @@ def test_a_password_is_changed_in_two_steps(path: Path) -> None:
     """Between them, both passwords are valid."""
     new = path.with_name("new")
 
-    users(path, "add-password", "ann", "--password-file", new)
+    run_users(path, "add-password", "ann", "--password-file", new)
     old_hash, new_hash = read_users(path)["ann"].passwords
-    again = users(path, "add-password", "ann", "--password-file", new)
-    users(path, "drop-old-passwords", "ann")
+    again = run_users(path, "add-password", "ann", "--password-file", new)
+    run_users(path, "drop-old-passwords", "ann")
 
-    assert matches(b"secret", old_hash)
-    assert matches(read_password(new, "").encode(), new_hash)
+    assert verify_password(b"secret", old_hash)
+    assert verify_password(read_password(new, "").encode(), new_hash)
     assert (again.exit_code, "already" in again.stderr) == (2, True)
     assert read_users(path)["ann"].passwords == (new_hash,)
 
@@ -142,14 +150,14 @@ def test_edits_keep_comments_and_permissions(tmp_path: Path) -> None:
     text = (
         "# Ops\n[users.ann]\n# till May\nread = [\n 'a/',\n]\n\n# Cron\n[users.bob]  # ticket 7\n"
     )
-    path = saved(tmp_path, text.encode())
+    path = write_users_file(tmp_path, text.encode())
 
-    users(path, "grant", "ann", "--write", "w/*", "--admin")
-    users(path, "revoke", "ann", "--read", "a/")
-    users(path, "add", "eve", "--certificate", "eve.example.org")
+    run_users(path, "grant", "ann", "--write", "w/*", "--admin")
+    run_users(path, "revoke", "ann", "--read", "a/")
+    run_users(path, "add", "eve", "--certificate", "eve.example.org")
 
-    stamp, _, text = path.read_text().partition("\n")
-    assert stamp.startswith("# edition ")
+    edition_line, _, text = path.read_text().partition("\n")
+    assert edition_line.startswith("# edition ")
     assert text == (
         '# Ops\n[users.ann]\n# till May\nwrite = ["w/*"]\nadmin = true\n\n# Cron\n'
         '[users.bob]  # ticket 7\n\n[users.eve]\ncertificates = ["eve.example.org"]\n'
@@ -159,14 +167,14 @@ def test_edits_keep_comments_and_permissions(tmp_path: Path) -> None:
 
 def test_the_last_user_can_be_removed(path: Path) -> None:
     """The file stays valid, so that the servers load it."""
-    users(path, "remove", "ann")
+    run_users(path, "remove", "ann")
 
     assert read_users(path) == {}
 
 
 def test_the_list_shows_rights_and_the_digest(path: Path) -> None:
     """It shows no hash."""
-    assert users(path).stdout.splitlines() == [
+    assert run_users(path).stdout.splitlines() == [
         "user  passwords  certificates     read      write  admin  databases",
         "ann   1          ann.example.org  shared/*  ann/*  yes    0",
         "digest 268dbcb6",
@@ -203,32 +211,32 @@ def test_edits_at_the_same_time_are_all_kept(path: Path) -> None:
 )
 def test_a_bad_edit_changes_nothing(path: Path, words: list[str], cause: str) -> None:
     """The exit code is 2."""
-    done = users(path, *words)
+    result = run_users(path, *words)
 
-    assert (done.exit_code, path.read_text()) == (2, STORED)
-    assert cause in done.stderr
+    assert (result.exit_code, path.read_text()) == (2, USERS_TOML)
+    assert cause in result.stderr
 
 
 def test_databases_are_granted_and_revoked_like_prefixes(path: Path) -> None:
     """A new user gets only those that are named."""
-    users(path, "add", "bob", "--write", "*", "--database", 2, "--database", 1)
-    users(path, "grant", "ann", "--database", "*")
-    users(path, "revoke", "ann", "--database", 0)
+    run_users(path, "add", "bob", "--write", "*", "--database", 2, "--database", 1)
+    run_users(path, "grant", "ann", "--database", "*")
+    run_users(path, "revoke", "ann", "--database", 0)
 
-    assert [one.databases for one in read_users(path).values()] == [(*range(1, 16),), (1, 2)]
-    assert "'0' was not granted" in users(path, "revoke", "bob", "--database", 0).output
+    assert [user.databases for user in read_users(path).values()] == [(*range(1, 16),), (1, 2)]
+    assert "'0' was not granted" in run_users(path, "revoke", "bob", "--database", 0).output
 
 
 def test_each_change_is_newer_than_the_last_even_if_the_clock_goes_back(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """So is a file that is only touched, also after Windows has saved it."""
-    users(path, "add", "cy", "--certificate", "cy")
+    run_users(path, "add", "cy", "--certificate", "cy")
     before = edition_of(path.read_text())
     path.write_bytes(path.read_text().replace("\n", "\r\n").encode("utf-8-sig"))
     monkeypatch.setattr("multipaxos.cli.users.wall_milliseconds", lambda: 5)
 
-    users(path, "touch")
+    run_users(path, "touch")
 
     after = edition_of(path.read_text())
     assert (after.file.digest, after.file.replaced) == (before.file.digest, before.file.replaced)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-CAN_FORK = [
+FORK_MARKS = [
     pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork here"),
     # Newer Pythons warn of a fork beside threads: that is what is tested.
     pytest.mark.filterwarnings("ignore:This process:DeprecationWarning"),
@@ -14,7 +14,7 @@ CAN_FORK = [
 """The marks of a test that forks."""
 
 
-def in_child(check: Callable[[], object]) -> None:
+def run_in_child(check: Callable[[], object]) -> None:
     """Run *check* in a forked process; what fails there fails here."""
     child = os.fork()
     if child == 0:

@@ -7,7 +7,7 @@ from click.testing import CliRunner
 
 from multipaxos import BadArgumentError, connect
 from multipaxos.cli import main
-from multipaxos.client.addresses import Addresses, read_addresses
+from multipaxos.client.sessions.addresses import ParsedAddresses, parse_addresses
 
 
 @pytest.mark.parametrize(
@@ -22,7 +22,7 @@ from multipaxos.client.addresses import Addresses, read_addresses
 )
 def test_addresses_may_be_a_string_or_a_list(addresses: str | list[str]) -> None:
     """All forms name the same servers, in their order."""
-    assert read_addresses(addresses).endpoints() == (("a", 1), ("b", 2), ("::1", 3))
+    assert parse_addresses(addresses).endpoints() == (("a", 1), ("b", 2), ("::1", 3))
 
 
 @pytest.mark.parametrize(
@@ -39,16 +39,18 @@ def test_addresses_may_be_a_string_or_a_list(addresses: str | list[str]) -> None
 )
 def test_a_url_may_hold_the_password(login: str, password: str | None) -> None:
     """It may be escaped or not. Without a port, a URL means Redis' default."""
-    found = read_addresses(f"rediss://{login}host/0")
+    parsed = parse_addresses(f"rediss://{login}host/0")
 
-    assert found == Addresses(servers=("host:6379",), uses_tls=True, database=0, password=password)
+    assert parsed == ParsedAddresses(
+        servers=("host:6379",), uses_tls=True, database=0, password=password
+    )
 
 
 def test_a_url_may_name_a_user() -> None:
     """Like its password, the user applies to all servers."""
-    found = read_addresses("redis://ann%40example.org:secret@a:1, b:2")
+    parsed = parse_addresses("redis://ann%40example.org:secret@a:1, b:2")
 
-    assert (found.user, found.password) == ("ann@example.org", "secret")
+    assert (parsed.user, parsed.password) == ("ann@example.org", "secret")
 
 
 @pytest.mark.parametrize(
@@ -58,7 +60,7 @@ def test_a_url_may_name_a_user() -> None:
 def test_an_invalid_address_is_refused(addresses: str | list[str]) -> None:
     """The error comes as soon as the address is given."""
     with pytest.raises(BadArgumentError, match="addresses"):
-        read_addresses(addresses).endpoints()
+        parse_addresses(addresses).endpoints()
 
 
 @pytest.mark.parametrize(

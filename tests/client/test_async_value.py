@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar
 
 import pytest
-from tests.client.cluster import DROP, HANG, LOSE, A, B, C, SocketCluster
+from tests.client.fake_cluster import DROP_REQUEST, HANG, LOSE_REPLY, A, B, C, SocketCluster
 
 from multipaxos import AsyncValue, Value, connect_async
 from multipaxos.client import (
@@ -20,8 +20,8 @@ from multipaxos.client import (
     Unknown,
 )
 from multipaxos.client.async_value import Connecting
-from multipaxos.client.asynchronous import Streams
 from multipaxos.client.servers import Endpoint
+from multipaxos.client.transport.asyncio_backend import Streams
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.state_machine import StateMachine
 
@@ -30,14 +30,14 @@ T = TypeVar("T")
 ADDRESSES = "a:1,b:2,c:3"
 
 
-def _connecting(cluster: SocketCluster, **options: Any) -> Connecting:
+def _connect(cluster: SocketCluster, **options: Any) -> Connecting:
     async def open_streams(server: Endpoint) -> Streams:
         return await asyncio.open_connection(sock=cluster.connect(server))
 
     return connect_async(ADDRESSES, open_streams=open_streams, **options)
 
 
-def run(
+def run_with_cluster(
     main: Callable[[SocketCluster, AsyncValue], Coroutine[Any, Any, T]],
     machine: StateMachine | None = None,
 ) -> T:
@@ -45,13 +45,13 @@ def run(
     cluster = SocketCluster(A, B, C, machine=machine)
 
     async def connect_and_run() -> T:
-        async with _connecting(cluster) as value:
+        async with _connect(cluster) as value:
             return await main(cluster, value)
 
     try:
         return asyncio.run(connect_and_run())
     finally:
-        cluster.end()
+        cluster.close()
 
 
 def test_register_is_set_and_read() -> None:
@@ -67,7 +67,7 @@ def test_register_is_set_and_read() -> None:
         with pytest.raises(CommandError, match="unknown command"):
             await value.call("SING")
 
-    run(main)
+    run_with_cluster(main)
 
 
 def test_dictionary_has_the_methods_with_keys() -> None:
@@ -88,15 +88,15 @@ def test_dictionary_has_the_methods_with_keys() -> None:
         assert await value.increment("a:1") == 2
         assert await value.delete("k") == 1
 
-    run(main, Dictionary())
+    run_with_cluster(main, Dictionary())
 
 
 def test_methods_are_those_of_the_blocking_value() -> None:
     """Their names and parameters are the same."""
     for name, method in inspect.getmembers(Value, inspect.isfunction):
         if not name.startswith("_"):
-            twin = getattr(AsyncValue, name)
-            assert inspect.signature(twin).parameters.keys() == (
+            async_method = getattr(AsyncValue, name)
+            assert inspect.signature(async_method).parameters.keys() == (
                 inspect.signature(method).parameters.keys()
             )
 
@@ -105,13 +105,13 @@ def test_a_lost_connection_is_retried_transparently() -> None:
     """If its server dies, a request is applied once, through another server."""
 
     async def main(cluster: SocketCluster, value: AsyncValue) -> None:
-        cluster.servers[A].plans.append(LOSE)
-        cluster.servers[B].plans.append(DROP)
+        cluster.servers[A].scripted_replies.append(LOSE_REPLY)
+        cluster.servers[B].scripted_replies.append(DROP_REQUEST)
 
         assert await value.set("x")
         assert len(list(cluster.changes())) == 1
 
-    run(main)
+    run_with_cluster(main)
 
 
 def test_tasks_share_a_value() -> None:
@@ -121,7 +121,7 @@ def test_tasks_share_a_value() -> None:
         await asyncio.gather(*(value.increment("n") for _ in range(100)))
         return await value.get("n")
 
-    assert run(main, Dictionary()) == "100"
+    assert run_with_cluster(main, Dictionary()) == "100"
 
 
 def test_a_hung_server_is_abandoned_in_time() -> None:
@@ -129,19 +129,19 @@ def test_a_hung_server_is_abandoned_in_time() -> None:
 
     async def main(cluster: SocketCluster, _: AsyncValue) -> object:
         cluster.servers[A].is_hung = True
-        async with _connecting(cluster, timeout_seconds=0.3) as value:
+        async with _connect(cluster, timeout_seconds=0.3) as value:
             return await value.set("x")
 
-    assert run(main)
+    assert run_with_cluster(main)
 
 
 def test_a_cancelled_request_discards_its_connection() -> None:
     """Its late reply must not be taken for the answer to the next request."""
 
     async def main(cluster: SocketCluster, value: AsyncValue) -> object:
-        cluster.servers[A].plans.append(HANG)
+        cluster.servers[A].scripted_replies.append(HANG)
         task = asyncio.create_task(value.set("x"))
-        await _asked(cluster)
+        await _wait_for_proposal(cluster)
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task
@@ -149,7 +149,7 @@ def test_a_cancelled_request_discards_its_connection() -> None:
         await value.set("y")
         return cluster.servers[A].proposals()[-1][1]
 
-    assert run(main) == "2"
+    assert run_with_cluster(main) == "2"
 
 
 def test_connect_fails_early_on_a_bad_argument_or_password() -> None:
@@ -162,24 +162,24 @@ def test_connect_fails_early_on_a_bad_argument_or_password() -> None:
             connect_async("a:1", timeout_seconds=-1)
         cluster.servers[A].password = "secret"
         with pytest.raises(AuthenticationError):
-            await _connecting(cluster, password="wrong")
+            await _connect(cluster, password="wrong")
         for server in cluster.servers.values():
             server.is_down = True
         with pytest.raises(NotReachableError, match="Connection refused"):
-            await _connecting(cluster, timeout_seconds=0.05)
+            await _connect(cluster, timeout_seconds=0.05)
 
-    run(main)
+    run_with_cluster(main)
 
 
 def test_value_can_be_awaited() -> None:
     """Awaiting replaces the async with block; the caller must then close the value."""
 
     async def main(cluster: SocketCluster, _: AsyncValue) -> bool:
-        value = await _connecting(cluster)
+        value = await _connect(cluster)
         async with value:
             return await value.set("x")
 
-    assert run(main)
+    assert run_with_cluster(main)
 
 
 def test_watch_begins_when_it_is_entered() -> None:
@@ -191,7 +191,7 @@ def test_watch_begins_when_it_is_entered() -> None:
             await value.set("x")
             return await anext(changes)
 
-    assert run(main) == Change(link=3, index=0, key=None, value="x")
+    assert run_with_cluster(main) == Change(link=3, index=0, key=None, value="x")
 
 
 def test_a_watch_continues_at_another_server() -> None:
@@ -205,7 +205,7 @@ def test_a_watch_continues_at_another_server() -> None:
             await value.set("y")
             return [first.value, (await anext(changes)).value]
 
-    assert run(main) == ["x", "y"]
+    assert run_with_cluster(main) == ["x", "y"]
 
 
 @pytest.mark.parametrize("what", ["watch", "value"])
@@ -229,7 +229,7 @@ def test_close_from_another_task_ends_a_watch(what: str) -> None:
             await task
             return seen
 
-    assert run(main) == ["x"]
+    assert run_with_cluster(main) == ["x"]
 
 
 def test_cancelled_step_of_a_watch_loses_no_change() -> None:
@@ -243,10 +243,10 @@ def test_cancelled_step_of_a_watch_loses_no_change() -> None:
             with pytest.raises(asyncio.CancelledError):
                 await task
             await value.set("x")
-            told: str | None = (await anext(changes)).value
-            return told
+            new_value: str | None = (await anext(changes)).value
+            return new_value
 
-    assert run(main) == "x"
+    assert run_with_cluster(main) == "x"
 
 
 def test_a_closed_value_raises() -> None:
@@ -257,7 +257,7 @@ def test_a_closed_value_raises() -> None:
         with pytest.raises(ClosedError):
             await value.set("x")
 
-    run(main)
+    run_with_cluster(main)
 
 
 def test_closing_makes_a_pending_request_unknown() -> None:
@@ -266,18 +266,18 @@ def test_closing_makes_a_pending_request_unknown() -> None:
     async def main(cluster: SocketCluster, value: AsyncValue) -> object:
         cluster.servers[A].is_hung = True
         task: asyncio.Task[object] = asyncio.create_task(_as_object(value.execute("SET", "x")))
-        await _asked(cluster)
+        await _wait_for_proposal(cluster)
         await value.close()
         return await task
 
-    assert isinstance(run(main), Unknown)
+    assert isinstance(run_with_cluster(main), Unknown)
 
 
 async def _as_object(answer: Awaitable[object]) -> object:
     return await answer
 
 
-async def _asked(cluster: SocketCluster) -> None:
+async def _wait_for_proposal(cluster: SocketCluster) -> None:
     """Wait until a server was asked something: its threads tell nobody."""
     while not cluster.servers[A].proposals():  # noqa: ASYNC110
         await asyncio.sleep(0)

@@ -3,10 +3,10 @@
 from collections.abc import Callable
 
 import pytest
-from tests.client.cluster import A, B, C
+from tests.client.fake_cluster import A, B, C
 from typing_extensions import override
 
-from multipaxos.chain.ledger import outcome_so_far
+from multipaxos.chain.ledger import recorded_outcome
 from multipaxos.chain.links import (
     Chosen,
     Outcome,
@@ -17,7 +17,7 @@ from multipaxos.chain.links import (
     Unknown,
     Update,
 )
-from multipaxos.client.calls import Argument, as_texts
+from multipaxos.client.calls import Argument, to_strings
 from multipaxos.client.errors import (
     AuthenticationError,
     BadArgumentError,
@@ -30,15 +30,21 @@ from multipaxos.client.errors import (
 )
 from multipaxos.client.member_list import MemberList
 from multipaxos.client.methods import BlockingMethods
-from multipaxos.client.reconfiguration import Reconfiguration
-from multipaxos.client.request_state import RequestState
-from multipaxos.client.servers import Progress, Servers, check_name, check_timeout, shown
-from multipaxos.client.wire import refusal_of, text_or_none
+from multipaxos.client.servers import (
+    ChainProgress,
+    Servers,
+    check_name,
+    check_timeout,
+    format_endpoint,
+)
+from multipaxos.client.sessions.reconfiguration import Reconfiguration
+from multipaxos.client.sessions.request_state import RequestState
+from multipaxos.client.wire import decode_optional_string, refusal_if_invalid
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.state_machine import Failure, Result
 
 
-class Canned(BlockingMethods):
+class StubStore(BlockingMethods):
     """A store that gives every command the same *outcome*, and keeps the last *command*."""
 
     def __init__(self, outcome: Outcome) -> None:
@@ -48,7 +54,7 @@ class Canned(BlockingMethods):
     @override
     def execute(self, *command: Argument, timeout_seconds: float | None = None) -> Outcome:
         self.command = command
-        return refusal_of(as_texts(command)) or self.outcome
+        return refusal_if_invalid(to_strings(command)) or self.outcome
 
     @override
     async def _member_list(self) -> MemberList:
@@ -59,7 +65,7 @@ class Canned(BlockingMethods):
         raise NotImplementedError
 
 
-Call = Callable[[Canned], object]
+Call = Callable[[StubStore], object]
 
 
 @pytest.mark.parametrize(
@@ -87,7 +93,7 @@ Call = Callable[[Canned], object]
 )
 def test_method_sends_its_command(call: Call, command: str) -> None:
     """Each method maps to a Redis command, or to one in the same style."""
-    store = Canned(Refused(reason="busy"))
+    store = StubStore(Refused(reason="busy"))
 
     with pytest.raises(RefusedError):
         call(store)
@@ -97,9 +103,9 @@ def test_method_sends_its_command(call: Call, command: str) -> None:
 
 def test_ambiguous_arguments_raise_a_type_error() -> None:
     """The error comes before anything is sent."""
-    store = Canned(Refused(reason="busy"))
+    store = StubStore(Refused(reason="busy"))
 
-    for mistake in (
+    for bad_call in (
         store.set,
         lambda: store.set("v", nx=True),
         lambda: store.set("a", "b", "c"),
@@ -109,10 +115,10 @@ def test_ambiguous_arguments_raise_a_type_error() -> None:
         lambda: store.increment("k", 1.5),  # type: ignore[arg-type]
         lambda: store.increment("k", True),
         lambda: store.compare_and_set("a", None),
-        lambda: refusal_of(("SET", 7)),
+        lambda: refusal_if_invalid(("SET", 7)),
     ):
         with pytest.raises(TypeError):
-            mistake()
+            bad_call()
 
 
 @pytest.mark.parametrize(
@@ -133,7 +139,7 @@ def test_outcome_without_a_result_is_an_error(
 ) -> None:
     """Each kind has its own error class, all under one base class."""
     with pytest.raises(error, match=text) as raised:
-        Canned(outcome).get()
+        StubStore(outcome).get()
 
     assert isinstance(raised.value, MultipaxosError)
 
@@ -150,7 +156,7 @@ def test_outcome_without_a_result_is_an_error(
 def test_a_result_of_the_wrong_type_is_a_protocol_error(call: Call, result: Result) -> None:
     """A server that answers a count with a text is no server of this version."""
     with pytest.raises(ProtocolError):
-        call(Canned(Chosen(link=1, result=result)))
+        call(StubStore(Chosen(link=1, result=result)))
 
 
 def test_an_unknown_outcome_from_the_chain_is_final() -> None:
@@ -160,16 +166,16 @@ def test_an_unknown_outcome_from_the_chain_is_final() -> None:
 
     for client in ("c", "d"):
         update = Update(request_id=RequestID(client, 1), command=("GET",), since=1)
-        outcome = outcome_so_far(update, snapshot.sessions, snapshot.forgotten_before)
+        outcome = recorded_outcome(update, snapshot.sessions, snapshot.forgotten_before)
         assert isinstance(outcome, Unknown)
         reply = _error(f"UNKNOWN {outcome.reason}")
-        assert RequestState().judge(A, reply) == outcome
+        assert RequestState().handle_reply(A, reply) == outcome
 
 
 def test_a_request_without_any_attempt_is_not_reachable() -> None:
     """If there was no time to try anything, nothing was sent."""
     with pytest.raises(NotReachableError, match="no time"):
-        RequestState().outcome()
+        RequestState().outcome_at_timeout()
 
 
 def _error(text: str) -> object:
@@ -196,34 +202,38 @@ def test_servers_are_tried_in_rotation() -> None:
     """Each is preferred until it fails; a server that is named twice is one server."""
     servers = Servers([A, B, A, C])
 
-    servers.failed(B)
-    assert servers.from_preferred() == (A, B, C)
-    servers.failed(A)
-    assert servers.from_preferred() == (B, C, A)
-    assert servers.after(C) == A
+    servers.record_failure(B)
+    assert servers.in_preferred_order() == (A, B, C)
+    servers.record_failure(A)
+    assert servers.in_preferred_order() == (B, C, A)
+    assert servers.next_after(C) == A
 
 
 def test_progress_never_goes_back() -> None:
     """It keeps the newest link in progress, and the server that reported it."""
-    progress = Progress()
-    progress.hear(5, A)
-    progress.hear(3, B)
+    progress = ChainProgress()
+    progress.observe(5, A)
+    progress.observe(3, B)
 
     assert (progress.link, progress.server) == (5, A)
 
 
 def test_addresses_are_shown_as_they_are_written() -> None:
     """Brackets belong to an IPv6 address."""
-    assert [shown(A), shown(("::1", 3))] == ["a:1", "[::1]:3"]
+    assert [format_endpoint(A), format_endpoint(("::1", 3))] == ["a:1", "[::1]:3"]
 
 
 def test_a_text_reply_is_a_string_or_none() -> None:
     """Other types are an error; bytes that are not UTF-8 become surrogate escapes."""
-    assert [text_or_none(b"x"), text_or_none(None), text_or_none(b"\xff")] == ["x", None, "\udcff"]
+    assert [
+        decode_optional_string(b"x"),
+        decode_optional_string(None),
+        decode_optional_string(b"\xff"),
+    ] == ["x", None, "\udcff"]
     with pytest.raises(ProtocolError):
-        text_or_none(7)
+        decode_optional_string(7)
 
 
 def test_empty_command_is_refused() -> None:
     """It is refused before it is sent."""
-    assert refusal_of(()) == Refused(reason="ERR there is no command")
+    assert refusal_if_invalid(()) == Refused(reason="ERR there is no command")

@@ -5,12 +5,21 @@ from pathlib import Path
 
 import pytest
 
-from multipaxos.chain.succession import Successor
-from multipaxos.client.chain_record import ChainRecord, addresses_of, text_of, text_of_entries
+from multipaxos.chain.successor_chains import SuccessorChain
+from multipaxos.client.discovery.chain_record import (
+    ChainRecord,
+    encode_entries,
+    encode_successor,
+    format_addresses,
+)
 from multipaxos.client.servers import Servers
 
 A, B, STAGING = ("a", 7001), ("b", 7001), ("staging", 7001)
-FIRST, SECOND, THIRD = "0123456789abcdef", "0123456789abcde.2", "0123456789abcde.3"
+FIRST_CHAIN, SECOND_CHAIN, THIRD_CHAIN = (
+    "0123456789abcdef",
+    "0123456789abcde.2",
+    "0123456789abcde.3",
+)
 
 
 @pytest.fixture(autouse=True)
@@ -20,87 +29,98 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "state"
 
 
-def started(config: Path | None = None, *endpoints: tuple[str, int]) -> Servers:
+def start_client(config: Path | None = None, *endpoints: tuple[str, int]) -> Servers:
     """Return the servers of a client that has just started."""
     return Servers([A], record=ChainRecord(config, endpoints or [A, B]))
 
 
-def test_nothing_is_written_before_a_disaster(home: Path) -> None:
+def test_nothing_is_written_before_a_recovery_or_restore(home: Path) -> None:
     """Most programs never leave a file behind."""
-    assert started().follow(FIRST, succeeds="", link=7)
+    assert start_client().adopt_chain(FIRST_CHAIN, predecessor="", link=7)
 
     assert not home.exists()
 
 
 def test_a_later_client_refuses_all_earlier_chains_but_no_other() -> None:
     """It follows further disasters, and may use a cluster that has begun anew."""
-    started().follow(THIRD, succeeds=FIRST, link=3000)
+    start_client().adopt_chain(THIRD_CHAIN, predecessor=FIRST_CHAIN, link=3000)
 
-    assert not started(None, B, A).follow(FIRST, succeeds="", link=9)
-    assert not started().follow(SECOND, succeeds=FIRST, link=2000)
-    assert started().follow(THIRD, succeeds=FIRST, link=2999)
-    assert started().follow("fedcba9876543210", succeeds="", link=1)
-    assert started().follow(SECOND, succeeds=THIRD, link=4000)
+    assert not start_client(None, B, A).adopt_chain(FIRST_CHAIN, predecessor="", link=9)
+    assert not start_client().adopt_chain(SECOND_CHAIN, predecessor=FIRST_CHAIN, link=2000)
+    assert start_client().adopt_chain(THIRD_CHAIN, predecessor=FIRST_CHAIN, link=2999)
+    assert start_client().adopt_chain("fedcba9876543210", predecessor="", link=1)
+    assert start_client().adopt_chain(SECOND_CHAIN, predecessor=THIRD_CHAIN, link=4000)
 
 
-def test_a_drill_does_not_turn_the_clients_of_another_configuration_away(tmp_path: Path) -> None:
+def test_a_restore_drill_does_not_affect_clients_of_another_configuration(tmp_path: Path) -> None:
     """Unless it was restored as a copy, it is a successor of the real cluster."""
-    started(tmp_path / "drill.toml").follow(SECOND, succeeds=FIRST, link=2000)
+    start_client(tmp_path / "drill.toml").adopt_chain(
+        SECOND_CHAIN, predecessor=FIRST_CHAIN, link=2000
+    )
 
-    assert started(tmp_path / "real.toml").follow(FIRST, succeeds="", link=9)
-    assert not started(tmp_path / "drill.toml").follow(FIRST, succeeds="", link=9)
+    assert start_client(tmp_path / "real.toml").adopt_chain(FIRST_CHAIN, predecessor="", link=9)
+    assert not start_client(tmp_path / "drill.toml").adopt_chain(
+        FIRST_CHAIN, predecessor="", link=9
+    )
 
 
 @pytest.mark.parametrize(
     "text, is_refused",
     [
-        (f'{{"chain_id": "{SECOND}", "succeeds": "{FIRST}", "link": 2000}}\n', True),
-        (f'{{"chain_id": "{SECOND}", "succeeds": "{FIRST}", "link": "2000"}}', False),
+        (f'{{"chain_id": "{SECOND_CHAIN}", "succeeds": "{FIRST_CHAIN}", "link": 2000}}\n', True),
+        (f'{{"chain_id": "{SECOND_CHAIN}", "succeeds": "{FIRST_CHAIN}", "link": "2000"}}', False),
         ("[]", False),
         ("", False),
     ],
 )
-def test_an_operator_names_the_chain_beside_the_configuration(
+def test_a_chain_file_beside_the_configuration_is_obeyed_if_valid(
     tmp_path: Path, text: str, is_refused: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     """An unusable file does not keep the client from working, but gets a warning."""
     (tmp_path / "cluster.chain").write_text(text)
 
-    assert started(tmp_path / "cluster.toml").follow(FIRST, succeeds="", link=9) != is_refused
+    assert (
+        start_client(tmp_path / "cluster.toml").adopt_chain(FIRST_CHAIN, predecessor="", link=9)
+        != is_refused
+    )
     assert (f"Cannot read {tmp_path / 'cluster.chain'}" in caplog.text) != is_refused
 
 
-def test_a_client_that_cannot_write_goes_on(home: Path) -> None:
+def test_a_client_that_cannot_write_its_record_still_refuses_old_chains(home: Path) -> None:
     """It still never goes back while it runs."""
     home.touch()
-    servers = started()
+    servers = start_client()
 
-    assert servers.follow(SECOND, succeeds=FIRST, link=2000)
+    assert servers.adopt_chain(SECOND_CHAIN, predecessor=FIRST_CHAIN, link=2000)
 
-    assert servers.record is not None
-    assert servers.record.trouble.startswith("cannot write")
-    assert "was given up" in str(servers.why_over(FIRST, succeeds="", link=9))
+    assert servers.chain_record is not None
+    assert servers.chain_record.write_error.startswith("cannot write")
+    assert "was given up" in str(servers.obsolete_chain_reason(FIRST_CHAIN, predecessor="", link=9))
 
 
 def test_a_write_that_failed_is_tried_again(home: Path) -> None:
     """The client learns the members again from time to time."""
     home.touch()
-    servers = started()
-    servers.follow(SECOND, succeeds=FIRST, link=2000)
+    servers = start_client()
+    servers.adopt_chain(SECOND_CHAIN, predecessor=FIRST_CHAIN, link=2000)
     home.unlink()
 
-    servers.follow(SECOND, succeeds=FIRST, link=2001)
+    servers.adopt_chain(SECOND_CHAIN, predecessor=FIRST_CHAIN, link=2001)
 
-    assert servers.record is not None
-    assert not servers.record.trouble
-    assert not started().follow(FIRST, succeeds="", link=9)
+    assert servers.chain_record is not None
+    assert not servers.chain_record.write_error
+    assert not start_client().adopt_chain(FIRST_CHAIN, predecessor="", link=9)
 
 
 def test_a_record_is_found_from_any_working_directory(tmp_path: Path) -> None:
     """The path of the configuration may then lead through a parent."""
-    started(tmp_path / "cluster.toml").follow(SECOND, succeeds=FIRST, link=2000)
+    start_client(tmp_path / "cluster.toml").adopt_chain(
+        SECOND_CHAIN, predecessor=FIRST_CHAIN, link=2000
+    )
 
-    assert not started(tmp_path / "clients/../cluster.toml").follow(FIRST, succeeds="", link=9)
+    assert not start_client(tmp_path / "clients/../cluster.toml").adopt_chain(
+        FIRST_CHAIN, predecessor="", link=9
+    )
 
 
 def test_unlisted_addresses_obey_the_configuration_but_keep_their_own_record(
@@ -108,53 +128,65 @@ def test_unlisted_addresses_obey_the_configuration_but_keep_their_own_record(
 ) -> None:
     """They may be those of an old server, or of a drill."""
     config = tmp_path / "cluster.toml"
-    started(config).follow(SECOND, succeeds=FIRST, link=2000)
+    start_client(config).adopt_chain(SECOND_CHAIN, predecessor=FIRST_CHAIN, link=2000)
 
-    def elsewhere() -> Servers:
-        return Servers([B], record=ChainRecord(config, [B], listed=[A]))
+    def unlisted_client() -> Servers:
+        return Servers([B], record=ChainRecord(config, [B], configured_endpoints=[A]))
 
-    assert not elsewhere().follow(FIRST, succeeds="", link=9)
-    assert elsewhere().follow(THIRD, succeeds=SECOND, link=3000)
-    assert not elsewhere().follow(SECOND, succeeds=FIRST, link=2001)
-    assert started(config).follow(SECOND, succeeds=FIRST, link=2001)
+    assert not unlisted_client().adopt_chain(FIRST_CHAIN, predecessor="", link=9)
+    assert unlisted_client().adopt_chain(THIRD_CHAIN, predecessor=SECOND_CHAIN, link=3000)
+    assert not unlisted_client().adopt_chain(SECOND_CHAIN, predecessor=FIRST_CHAIN, link=2001)
+    assert start_client(config).adopt_chain(SECOND_CHAIN, predecessor=FIRST_CHAIN, link=2001)
 
 
 def test_a_record_applies_only_to_the_cluster_that_it_was_made_for(tmp_path: Path) -> None:
     """One path holds the configuration of production, then of staging, and of production again."""
     config = tmp_path / "cluster.toml"
-    started(config, A, B).follow(SECOND, succeeds=FIRST, link=2000)
+    start_client(config, A, B).adopt_chain(SECOND_CHAIN, predecessor=FIRST_CHAIN, link=2000)
 
-    started(config, STAGING).follow(THIRD, succeeds=SECOND, link=3000)
+    start_client(config, STAGING).adopt_chain(THIRD_CHAIN, predecessor=SECOND_CHAIN, link=3000)
 
-    assert started(config, A, B).follow(SECOND, succeeds=FIRST, link=2001)
-    assert not started(config, B, ("new", 7001)).follow(FIRST, succeeds="", link=9)
-    assert not started(config, STAGING).follow(SECOND, succeeds=FIRST, link=2001)
+    assert start_client(config, A, B).adopt_chain(SECOND_CHAIN, predecessor=FIRST_CHAIN, link=2001)
+    assert not start_client(config, B, ("new", 7001)).adopt_chain(
+        FIRST_CHAIN, predecessor="", link=9
+    )
+    assert not start_client(config, STAGING).adopt_chain(
+        SECOND_CHAIN, predecessor=FIRST_CHAIN, link=2001
+    )
 
 
-def test_a_record_from_the_clients_folder_of_staging_spares_production(tmp_path: Path) -> None:
+def test_a_record_copied_from_staging_does_not_affect_production(tmp_path: Path) -> None:
     """Only the configuration was overwritten with that of production."""
-    staging = Successor(SECOND, FIRST, 2000)
-    (tmp_path / "cluster.chain").write_text(text_of(staging))
-    (tmp_path / "cluster.chains").write_text(text_of_entries({staging: addresses_of([STAGING])}))
+    staging = SuccessorChain(SECOND_CHAIN, FIRST_CHAIN, 2000)
+    (tmp_path / "cluster.chain").write_text(encode_successor(staging))
+    (tmp_path / "cluster.chains").write_text(encode_entries({staging: format_addresses([STAGING])}))
 
-    assert started(tmp_path / "cluster.toml", A).follow(FIRST, succeeds="", link=9)
-    assert not started(tmp_path / "cluster.toml", STAGING).follow(FIRST, succeeds="", link=9)
+    assert start_client(tmp_path / "cluster.toml", A).adopt_chain(
+        FIRST_CHAIN, predecessor="", link=9
+    )
+    assert not start_client(tmp_path / "cluster.toml", STAGING).adopt_chain(
+        FIRST_CHAIN, predecessor="", link=9
+    )
 
 
-def test_a_record_of_the_last_release_counts_and_the_error_names_it(
-    home: Path, tmp_path: Path
-) -> None:
+def test_a_legacy_record_is_obeyed_and_the_error_names_its_file(home: Path, tmp_path: Path) -> None:
     """It has no addresses, until a client meets its chain again."""
     config = tmp_path / "cluster.toml"
-    old = home / "multipaxos-chains" / sha256(bytes(config)).hexdigest()[:16]
-    old.parent.mkdir(parents=True)
-    old.write_text(f'{{"chain_id": "{SECOND}", "succeeds": "{FIRST}", "link": 2000}}\n')
+    legacy_path = home / "multipaxos-chains" / sha256(bytes(config)).hexdigest()[:16]
+    legacy_path.parent.mkdir(parents=True)
+    legacy_path.write_text(
+        f'{{"chain_id": "{SECOND_CHAIN}", "succeeds": "{FIRST_CHAIN}", "link": 2000}}\n'
+    )
 
-    assert f"delete {old} instead" in str(started(config).why_over(FIRST, succeeds="", link=9))
-    started(config, STAGING).follow(SECOND, succeeds=FIRST, link=2001)
-    assert started(config).follow(FIRST, succeeds="", link=9)
-    said = started(config, STAGING).why_over(FIRST, succeeds="", link=9)
-    assert f"delete {old}.chains and {old} instead" in str(said)
+    assert f"delete {legacy_path} instead" in str(
+        start_client(config).obsolete_chain_reason(FIRST_CHAIN, predecessor="", link=9)
+    )
+    start_client(config, STAGING).adopt_chain(SECOND_CHAIN, predecessor=FIRST_CHAIN, link=2001)
+    assert start_client(config).adopt_chain(FIRST_CHAIN, predecessor="", link=9)
+    reason = start_client(config, STAGING).obsolete_chain_reason(
+        FIRST_CHAIN, predecessor="", link=9
+    )
+    assert f"delete {legacy_path}.chains and {legacy_path} instead" in str(reason)
 
 
 @pytest.mark.parametrize("text", ["", "{}", "[1]", '[{"addresses": "a"}]', None])
@@ -162,7 +194,7 @@ def test_a_damaged_record_gets_one_warning(
     home: Path, text: str | None, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A proxy reads it every second."""
-    started().follow(SECOND, succeeds=FIRST, link=2000)
+    start_client().adopt_chain(SECOND_CHAIN, predecessor=FIRST_CHAIN, link=2000)
     (path,) = home.rglob("*.chains")
     path.unlink()
     if text is None:
@@ -171,6 +203,6 @@ def test_a_damaged_record_gets_one_warning(
         path.write_text(text)
 
     for _ in range(2):
-        started()
+        start_client()
 
     assert caplog.text.count(f"Cannot read {path}") == 1

@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 import pytest
 
 from multipaxos.chain.links import NOT_PROPOSED, Code
-from multipaxos.cli.alarms import is_refusal
+from multipaxos.cli.cluster_access.alarms import is_refusal
 from multipaxos.client import (
     AuthenticationError,
     BadArgumentError,
@@ -27,53 +27,53 @@ from multipaxos.client import (
 )
 
 SERVER = ("server", 1)
-HELLO = b"*2\r\n$10\r\nMULTIPAXOS\r\n$5\r\nHELLO\r\n"
-CODES = b"*2\r\n$10\r\nMULTIPAXOS\r\n$5\r\nCODES\r\n"
-LINK = b":4\r\n+OK\r\n"
+HELLO_REQUEST = b"*2\r\n$10\r\nMULTIPAXOS\r\n$5\r\nHELLO\r\n"
+CODES_REQUEST = b"*2\r\n$10\r\nMULTIPAXOS\r\n$5\r\nCODES\r\n"
+HANDSHAKE_REPLIES = b":4\r\n+OK\r\n"
 """The replies to the greeting on a new connection."""
 
 
 @contextmanager
-def talking_to(*replies: bytes, **options: object) -> Iterator[tuple[Client, list[bytes]]]:
+def scripted_client(*replies: bytes, **options: object) -> Iterator[tuple[Client, list[bytes]]]:
     """
     Yield a client whose server gives one of *replies* to each request, and the requests.
 
     After the last reply the server closes the connection.
     """
-    near, far = socket.socketpair()
+    client_socket, server_socket = socket.socketpair()
     requests: list[bytes] = []
 
     def serve() -> None:
         # Who does not wait for a reply may be gone before it comes.
-        with far, suppress(BrokenPipeError, ConnectionResetError):
+        with server_socket, suppress(BrokenPipeError, ConnectionResetError):
             for reply in replies:
-                requests.append(far.recv(65_536))
+                requests.append(server_socket.recv(65_536))
                 if not requests[-1]:
                     return
                 # In two pieces: the client must put them together.
-                far.sendall(reply[:3])
-                far.sendall(reply[3:])
+                server_socket.sendall(reply[:3])
+                server_socket.sendall(reply[3:])
 
     thread = threading.Thread(target=serve)
     thread.start()
     try:
-        with Client([SERVER], client_id="c", connect=lambda *_: near, **options) as client:  # type: ignore[arg-type]
+        with Client([SERVER], client_id="c", connect=lambda *_: client_socket, **options) as client:  # type: ignore[arg-type]
             yield client, requests
     finally:
-        near.close()
+        client_socket.close()
         thread.join()
 
 
 @contextmanager
-def silent_after(*replies: bytes) -> Iterator[Client]:
+def client_hanging_after(*replies: bytes) -> Iterator[Client]:
     """Yield a client whose server gives *replies*, whatever it is asked, and then says nothing."""
-    near, far = socket.socketpair()
-    far.sendall(b"".join(replies))
-    with far, Client([SERVER], connect=lambda *_: near) as client:
+    client_socket, server_socket = socket.socketpair()
+    server_socket.sendall(b"".join(replies))
+    with server_socket, Client([SERVER], connect=lambda *_: client_socket) as client:
         yield client
 
 
-def _raising(error: Exception) -> Callable[..., socket.socket]:
+def _failing_connect(error: Exception) -> Callable[..., socket.socket]:
     def connect(*_: object) -> socket.socket:
         raise error
 
@@ -83,11 +83,11 @@ def _raising(error: Exception) -> Callable[..., socket.socket]:
 def test_value_is_sent_under_a_request_id_and_chosen() -> None:
     """Each request has the client's next id; the reply says which link holds it."""
     chosen = (b"*2\r\n:5\r\n$4\r\ntrue\r\n", b"*2\r\n:6\r\n$4\r\ntrue\r\n")
-    with talking_to(LINK, *chosen) as (client, requests):
+    with scripted_client(HANDSHAKE_REPLIES, *chosen) as (client, requests):
         assert client.propose("hé") == Chosen(link=5, result=True)
         assert client.propose("next") == Chosen(link=6, result=True)
 
-    assert requests[0] == HELLO + CODES
+    assert requests[0] == HELLO_REQUEST + CODES_REQUEST
     assert requests[1] == (
         b"*7\r\n$10\r\nMULTIPAXOS\r\n$7\r\nPROPOSE\r\n$1\r\nc\r\n$1\r\n1\r\n$1\r\n4\r\n"
         b"$3\r\nSET\r\n$3\r\nh\xc3\xa9\r\n"
@@ -98,8 +98,8 @@ def test_value_is_sent_under_a_request_id_and_chosen() -> None:
 def test_request_can_be_repeated() -> None:
     """A retry carries all names of the first attempt, so that it is applied once."""
     with (
-        talking_to(LINK, b"*2\r\n:5\r\n$4\r\ntrue\r\n") as (client, _),
-        talking_to(b":7\r\n+OK\r\n", b"*2\r\n:5\r\n$4\r\ntrue\r\n") as (other, requests),
+        scripted_client(HANDSHAKE_REPLIES, b"*2\r\n:5\r\n$4\r\ntrue\r\n") as (client, _),
+        scripted_client(b":7\r\n+OK\r\n", b"*2\r\n:5\r\n$4\r\ntrue\r\n") as (other, requests),
     ):
         request = client.propose_without_waiting("again")
         assert isinstance(request, Request)
@@ -113,7 +113,7 @@ def test_request_can_be_repeated() -> None:
 
 def test_any_command_can_be_proposed() -> None:
     """Whatever the servers' state machine knows can be asked of it."""
-    with talking_to(LINK, b"*2\r\n:5\r\n$1\r\n3\r\n") as (client, requests):
+    with scripted_client(HANDSHAKE_REPLIES, b"*2\r\n:5\r\n$1\r\n3\r\n") as (client, requests):
         assert client.execute("INCRBY", "visits", "3") == Chosen(link=5, result=3)
 
     assert requests[1].endswith(b"$6\r\nINCRBY\r\n$6\r\nvisits\r\n$1\r\n3\r\n")
@@ -125,7 +125,7 @@ def test_any_command_can_be_proposed() -> None:
 )
 def test_read_gives_the_value_and_its_link(reply: bytes, result: str | None) -> None:
     """A read's result is the value, None before the first one."""
-    with talking_to(LINK, reply) as (client, _):
+    with scripted_client(HANDSHAKE_REPLIES, reply) as (client, _):
         outcome = client.get()
 
     assert isinstance(outcome, Chosen)
@@ -134,31 +134,31 @@ def test_read_gives_the_value_and_its_link(reply: bytes, result: str | None) -> 
 
 def test_refusal_has_its_reason() -> None:
     """A refused request is in no link; the reason is the server's."""
-    with talking_to(LINK, b"-REFUSED the queue is full\r\n") as (client, _):
+    with scripted_client(HANDSHAKE_REPLIES, b"-REFUSED the queue is full\r\n") as (client, _):
         assert client.propose("x") == Refused(reason="the queue is full")
 
 
 def test_malformed_command_is_refused() -> None:
     """What means nothing to the servers was not proposed; the reason has Redis' words."""
-    with talking_to(LINK, b"-ERR unknown command 'FOO'\r\n") as (client, _):
+    with scripted_client(HANDSHAKE_REPLIES, b"-ERR unknown command 'FOO'\r\n") as (client, _):
         assert client.execute("FOO") == Refused(reason="ERR unknown command 'FOO'")
 
 
 def test_an_unknown_reply_gives_an_unknown_outcome() -> None:
     """A server that cannot say what became of a request says so."""
-    with talking_to(LINK, b"-UNKNOWN too long ago\r\n") as (client, _):
+    with scripted_client(HANDSHAKE_REPLIES, b"-UNKNOWN too long ago\r\n") as (client, _):
         assert client.propose("x") == Unknown(reason="too long ago")
 
 
 def test_no_answer_in_time_is_unknown() -> None:
     """After the request was sent, silence is no failure: the outcome is unknown."""
-    with silent_after(LINK) as client:
+    with client_hanging_after(HANDSHAKE_REPLIES) as client:
         assert client.propose("x", timeout_seconds=0.05) == Unknown(reason="no answer in time")
 
 
 def test_connection_that_ends_leaves_the_outcome_unknown() -> None:
     """If the server dies with the request, nobody here knows whether it is in the chain."""
-    with talking_to(LINK, b"") as (client, _):
+    with scripted_client(HANDSHAKE_REPLIES, b"") as (client, _):
         outcome = client.propose("x", timeout_seconds=10)
 
     assert isinstance(outcome, Unknown)
@@ -166,14 +166,18 @@ def test_connection_that_ends_leaves_the_outcome_unknown() -> None:
 
 def test_late_reply_is_not_taken_for_the_next() -> None:
     """After a timeout the connection is left: the late reply belongs to the old request."""
-    near, far = socket.socketpair()
-    second_near, second_far = socket.socketpair()
-    connections = [near, second_near]
-    far.sendall(LINK)
-    second_far.sendall(LINK)
-    with far, second_far, Client([SERVER], connect=lambda *_: connections.pop(0)) as client:
+    client_socket, server_socket = socket.socketpair()
+    second_client_socket, second_server_socket = socket.socketpair()
+    connections = [client_socket, second_client_socket]
+    server_socket.sendall(HANDSHAKE_REPLIES)
+    second_server_socket.sendall(HANDSHAKE_REPLIES)
+    with (
+        server_socket,
+        second_server_socket,
+        Client([SERVER], connect=lambda *_: connections.pop(0)) as client,
+    ):
         client.propose("first", timeout_seconds=0.05)
-        second_far.sendall(b"*2\r\n:9\r\n$4\r\ntrue\r\n")
+        second_server_socket.sendall(b"*2\r\n:9\r\n$4\r\ntrue\r\n")
 
         outcome = client.propose("second", timeout_seconds=10)
 
@@ -182,12 +186,16 @@ def test_late_reply_is_not_taken_for_the_next() -> None:
 
 def test_the_reply_to_an_unawaited_request_is_discarded() -> None:
     """The reply that nobody waits for is not taken for that to the next request."""
-    near, far = socket.socketpair()
-    second_near, second_far = socket.socketpair()
-    connections = [near, second_near]
-    far.sendall(LINK + b"*2\r\n:8\r\n$4\r\ntrue\r\n")
-    second_far.sendall(LINK + b"*2\r\n:9\r\n$4\r\ntrue\r\n")
-    with far, second_far, Client([SERVER], connect=lambda *_: connections.pop(0)) as client:
+    client_socket, server_socket = socket.socketpair()
+    second_client_socket, second_server_socket = socket.socketpair()
+    connections = [client_socket, second_client_socket]
+    server_socket.sendall(HANDSHAKE_REPLIES + b"*2\r\n:8\r\n$4\r\ntrue\r\n")
+    second_server_socket.sendall(HANDSHAKE_REPLIES + b"*2\r\n:9\r\n$4\r\ntrue\r\n")
+    with (
+        server_socket,
+        second_server_socket,
+        Client([SERVER], connect=lambda *_: connections.pop(0)) as client,
+    ):
         client.propose_without_waiting("first")
 
         assert client.propose("second") == Chosen(link=9, result=True)
@@ -195,30 +203,33 @@ def test_the_reply_to_an_unawaited_request_is_discarded() -> None:
 
 def test_server_that_closed_an_idle_connection_is_connected_again() -> None:
     """A server may restart between two requests: the next one opens a new connection."""
-    near, far = socket.socketpair()
-    second_near, second_far = socket.socketpair()
-    connections = [near, second_near]
-    with second_far, Client([SERVER], connect=lambda *_: connections.pop(0)) as client:
-        far.sendall(LINK + b"$2\r\n{}\r\n")
+    client_socket, server_socket = socket.socketpair()
+    second_client_socket, second_server_socket = socket.socketpair()
+    connections = [client_socket, second_client_socket]
+    with second_server_socket, Client([SERVER], connect=lambda *_: connections.pop(0)) as client:
+        server_socket.sendall(HANDSHAKE_REPLIES + b"$2\r\n{}\r\n")
         assert client.status() == {}
-        far.close()
-        second_far.sendall(LINK + b"$2\r\n{}\r\n")
+        server_socket.close()
+        second_server_socket.sendall(HANDSHAKE_REPLIES + b"$2\r\n{}\r\n")
 
         assert client.status() == {}
 
 
 def test_refused_connection_means_that_nothing_was_sent() -> None:
     """A server that cannot be reached is an error that says so, for each server."""
-    connect = _raising(ConnectionRefusedError(111, "Connection refused"))
+    connect = _failing_connect(ConnectionRefusedError(111, "Connection refused"))
     client = Client([("a", 1), ("b", 2)], connect=connect)
 
     with pytest.raises(NotReachableError, match="a:1: Connection refused; b:2: Connection refused"):
         client.propose("x")
 
 
-def test_a_server_that_hangs_at_the_greeting_gets_no_request() -> None:
+def test_a_server_that_hangs_in_the_handshake_gets_no_request() -> None:
     """The client therefore knows that nothing was sent."""
-    with silent_after() as client, pytest.raises(NotReachableError, match="no answer in time"):
+    with (
+        client_hanging_after() as client,
+        pytest.raises(NotReachableError, match="no answer in time"),
+    ):
         client.propose("x", timeout_seconds=0.05)
 
 
@@ -236,15 +247,15 @@ def test_a_client_without_servers_raises() -> None:
 
 def test_next_server_is_tried() -> None:
     """The first server that can be reached takes the request."""
-    near, far = socket.socketpair()
+    client_socket, server_socket = socket.socketpair()
 
     def connect(endpoint: tuple[str, int], _: float) -> socket.socket:
         if endpoint == ("dead", 1):
             raise ConnectionRefusedError(111, "Connection refused")
-        return near
+        return client_socket
 
-    far.sendall(LINK + b"*2\r\n:1\r\n$4\r\ntrue\r\n")
-    with far, Client([("dead", 1), ("alive", 2)], connect=connect) as client:
+    server_socket.sendall(HANDSHAKE_REPLIES + b"*2\r\n:1\r\n$4\r\ntrue\r\n")
+    with server_socket, Client([("dead", 1), ("alive", 2)], connect=connect) as client:
         assert client.propose("x") == Chosen(link=1, result=True)
 
 
@@ -262,13 +273,13 @@ def test_next_server_is_tried() -> None:
 )
 def test_an_unexpected_reply_is_a_protocol_error(reply: bytes) -> None:
     """The error quotes the reply."""
-    with talking_to(LINK, reply) as (client, _), pytest.raises(ProtocolError):
+    with scripted_client(HANDSHAKE_REPLIES, reply) as (client, _), pytest.raises(ProtocolError):
         client.propose("x")
 
 
 def test_an_unsendable_value_is_refused_at_once() -> None:
     """It has lone surrogates, or exceeds what any server reads."""
-    client = Client([], connect=_raising(AssertionError("nothing may be sent")))
+    client = Client([], connect=_failing_connect(AssertionError("nothing may be sent")))
 
     for value in ("\ud800", "x" * (64 * 1024 * 1024 + 1)):
         assert isinstance(client.propose(value), Refused)
@@ -278,7 +289,10 @@ def test_an_unsendable_value_is_refused_at_once() -> None:
 def test_history_and_status_are_json() -> None:
     """Status and history come as JSON, and are asked with the count."""
     history = b'[{"link": 3, "holds": {"type": "Nothing"}}]'
-    with talking_to(LINK, b"$%d\r\n%b\r\n" % (len(history), history)) as (client, requests):
+    with scripted_client(HANDSHAKE_REPLIES, b"$%d\r\n%b\r\n" % (len(history), history)) as (
+        client,
+        requests,
+    ):
         (link,) = client.history(7)
 
     assert (link.number, link.holds) == (3, {"type": "Nothing"})
@@ -287,7 +301,10 @@ def test_history_and_status_are_json() -> None:
 
 def test_an_unanswered_status_raises_not_reachable() -> None:
     """A status that does not come changes nothing: the server counts as not reachable."""
-    with silent_after(LINK) as client, pytest.raises(NotReachableError, match="no answer in time"):
+    with (
+        client_hanging_after(HANDSHAKE_REPLIES) as client,
+        pytest.raises(NotReachableError, match="no answer in time"),
+    ):
         client.status(timeout_seconds=0.05)
 
 
@@ -296,22 +313,27 @@ def test_an_unanswered_recovery_or_hand_over_has_an_unknown_outcome(
     method: Callable[..., object],
 ) -> None:
     """The server may have done it, so the operator must not be told that nothing was done."""
-    with silent_after(LINK) as client, pytest.raises(UnknownOutcomeError):
+    with client_hanging_after(HANDSHAKE_REPLIES) as client, pytest.raises(UnknownOutcomeError):
         method(client, "B", timeout_seconds=0.05)
 
 
-def _client_of_a(near: socket.socket) -> Client:
-    return Client([SERVER], identities={SERVER: Identity("main", "A")}, connect=lambda *_: near)
+def _client_expecting_server_a(client_socket: socket.socket) -> Client:
+    return Client(
+        [SERVER], identities={SERVER: Identity("main", "A")}, connect=lambda *_: client_socket
+    )
 
 
-def test_the_greeting_names_the_expected_server() -> None:
+def test_the_handshake_names_the_expected_server() -> None:
     """It is sent once, before the first request."""
-    replies = (LINK, b"*2\r\n:5\r\n$4\r\ntrue\r\n", b"*2\r\n:6\r\n$4\r\ntrue\r\n")
-    with talking_to(*replies, identities={SERVER: Identity("main", "A")}) as (client, requests):
+    replies = (HANDSHAKE_REPLIES, b"*2\r\n:5\r\n$4\r\ntrue\r\n", b"*2\r\n:6\r\n$4\r\ntrue\r\n")
+    with scripted_client(*replies, identities={SERVER: Identity("main", "A")}) as (
+        client,
+        requests,
+    ):
         client.propose("first")
         client.propose("second")
 
-    assert requests[0] == b"*4" + HELLO[2:] + b"$4\r\nmain\r\n$1\r\nA\r\n" + CODES
+    assert requests[0] == b"*4" + HELLO_REQUEST[2:] + b"$4\r\nmain\r\n$1\r\nA\r\n" + CODES_REQUEST
     assert not any(b"HELLO" in request for request in requests[1:])
 
 
@@ -320,9 +342,13 @@ def test_the_error_for_a_wrong_server_names_both_servers(
     ask: Callable[[Client, str], object],
 ) -> None:
     """It is raised even if the caller does not wait for the outcome."""
-    near, far = socket.socketpair()
-    far.sendall(b"-OTHER server A of cluster main-of-5\r\n")
-    with far, _client_of_a(near) as client, pytest.raises(OtherServerError) as raised:
+    client_socket, server_socket = socket.socketpair()
+    server_socket.sendall(b"-OTHER server A of cluster main-of-5\r\n")
+    with (
+        server_socket,
+        _client_expecting_server_a(client_socket) as client,
+        pytest.raises(OtherServerError) as raised,
+    ):
         ask(client, "x")
 
     assert str(raised.value) == (
@@ -332,17 +358,21 @@ def test_the_error_for_a_wrong_server_names_both_servers(
 
 def test_a_server_without_hello_is_a_protocol_error() -> None:
     """It must be of another version."""
-    near, far = socket.socketpair()
-    far.sendall(b"-ERR unknown subcommand 'HELLO'.\r\n")
-    with far, _client_of_a(near) as client, pytest.raises(ProtocolError, match="HELLO"):
+    client_socket, server_socket = socket.socketpair()
+    server_socket.sendall(b"-ERR unknown subcommand 'HELLO'.\r\n")
+    with (
+        server_socket,
+        _client_expecting_server_a(client_socket) as client,
+        pytest.raises(ProtocolError, match="HELLO"),
+    ):
         client.status()
 
 
-def test_the_password_is_sent_before_the_greeting() -> None:
+def test_the_password_is_sent_before_hello() -> None:
     """Both travel in one packet; a wrong password is an error that says so."""
     wrong = b"-WRONGPASS invalid username-password pair or user is disabled.\r\n"
     with (
-        talking_to(wrong + b"-NOAUTH Authentication required.\r\n", password="p") as (
+        scripted_client(wrong + b"-NOAUTH Authentication required.\r\n", password="p") as (
             client,
             requests,
         ),
@@ -350,10 +380,10 @@ def test_the_password_is_sent_before_the_greeting() -> None:
     ):
         client.status()
 
-    assert requests[0] == b"*2\r\n$4\r\nAUTH\r\n$1\r\np\r\n" + HELLO + CODES
+    assert requests[0] == b"*2\r\n$4\r\nAUTH\r\n$1\r\np\r\n" + HELLO_REQUEST + CODES_REQUEST
 
 
-DOCS = (
+COMMAND_DOCS_REPLY = (
     b"*4\r\n$3\r\nget\r\n*4\r\n$7\r\nsummary\r\n$7\r\nGET key\r\n$5\r\ngroup\r\n$7\r\ngeneric\r\n"
     b"$4\r\nping\r\n*4\r\n$7\r\nsummary\r\n$4\r\nPING\r\n$5\r\ngroup\r\n$10\r\nconnection\r\n"
 )
@@ -361,7 +391,7 @@ DOCS = (
 
 def test_usages_list_only_state_machine_commands() -> None:
     """Commands about the connection are left out."""
-    with talking_to(LINK, DOCS) as (client, requests):
+    with scripted_client(HANDSHAKE_REPLIES, COMMAND_DOCS_REPLY) as (client, requests):
         assert client.usages() == {"GET": "GET key"}
 
     assert requests[-1] == b"*2\r\n$7\r\nCOMMAND\r\n$4\r\nDOCS\r\n"
@@ -370,28 +400,28 @@ def test_usages_list_only_state_machine_commands() -> None:
 def test_a_server_without_command_docs_is_a_protocol_error() -> None:
     """An answer that describes nothing is an error, not an empty description."""
     with (
-        talking_to(LINK, b"-ERR unknown subcommand 'DOCS'.\r\n") as (client, _),
+        scripted_client(HANDSHAKE_REPLIES, b"-ERR unknown subcommand 'DOCS'.\r\n") as (client, _),
         pytest.raises(ProtocolError, match="COMMAND DOCS"),
     ):
         client.usages()
 
 
-def test_a_forgotten_client_resends_under_a_new_id() -> None:
+def test_a_client_whose_session_was_evicted_resends_under_a_new_id() -> None:
     """The server did not propose the request, so a new one cannot be a duplicate."""
-    forgotten = f"-UNKNOWN {NOT_PROPOSED.reason}\r\n".encode()
+    evicted_reply = f"-UNKNOWN {NOT_PROPOSED.reason}\r\n".encode()
     chosen = b"*2\r\n:9\r\n$4\r\ntrue\r\n"
-    with talking_to(LINK, forgotten, b":9\r\n", chosen) as (client, requests):
+    with scripted_client(HANDSHAKE_REPLIES, evicted_reply, b":9\r\n", chosen) as (client, requests):
         assert client.propose("x") == Chosen(link=9, result=True)
         assert client.sequence == 2
 
-    assert requests[2] == HELLO
+    assert requests[2] == HELLO_REQUEST
     assert b"$1\r\n2\r\n$1\r\n9\r\n" in requests[3]
 
 
 def test_a_repeated_request_keeps_its_id() -> None:
     """It may have been applied before it was forgotten."""
-    forgotten = f"-UNKNOWN {NOT_PROPOSED.reason}\r\n".encode()
-    with talking_to(LINK, forgotten) as (client, requests):
+    evicted_reply = f"-UNKNOWN {NOT_PROPOSED.reason}\r\n".encode()
+    with scripted_client(HANDSHAKE_REPLIES, evicted_reply) as (client, requests):
         request = Request(request_id=RequestID("c", 1), since=1, command=("SET", "x"))
 
         assert client.repeat(request) == NOT_PROPOSED
@@ -412,7 +442,10 @@ def test_a_repeated_request_keeps_its_id() -> None:
 )
 def test_a_recovery_that_must_wait_has_a_code(replies: list[bytes]) -> None:
     """The caller need not read the server's words."""
-    with talking_to(LINK, *replies) as (client, _), pytest.raises(RefusedError) as refused:
+    with (
+        scripted_client(HANDSHAKE_REPLIES, *replies) as (client, _),
+        pytest.raises(RefusedError) as refused,
+    ):
         client.go_on_alone("chain")
 
     assert refused.value.code is Code.BUSY
@@ -428,17 +461,19 @@ def test_a_recovery_that_must_wait_has_a_code(replies: list[bytes]) -> None:
 )
 def test_a_lack_of_memory_has_a_code(error: bytes) -> None:
     """A keeper goes by it."""
-    with talking_to(LINK, error) as (client, _):
+    with scripted_client(HANDSHAKE_REPLIES, error) as (client, _):
         assert client.propose("x").code == "NO_MEMORY"
 
 
-def test_the_name_of_a_host_does_not_make_an_error_one_of_tls() -> None:
+def test_a_host_name_does_not_make_a_connection_error_look_like_a_tls_error() -> None:
     """Otherwise a stopped server would count as running."""
-    stopped = Client([("certificates.invalid", 1)], connect=_raising(ConnectionRefusedError()))
+    stopped = Client(
+        [("certificates.invalid", 1)], connect=_failing_connect(ConnectionRefusedError())
+    )
     with stopped, pytest.raises(NotReachableError) as down:
         stopped.status()
     tls_only = b"-ERR this server takes clients with TLS only\r\n"
-    with talking_to(tls_only) as (client, _), pytest.raises(NotReachableError) as running:
+    with scripted_client(tls_only) as (client, _), pytest.raises(NotReachableError) as running:
         client.status()
 
     assert (is_refusal(down.value), is_refusal(running.value)) == (False, True)

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.client.cluster import SocketCluster
+from tests.client.fake_cluster import SocketCluster
 
 from multipaxos import (
     AsyncValue,
@@ -25,11 +25,11 @@ from multipaxos import (
     connect_async,
 )
 from multipaxos.client import methods
-from multipaxos.client.asynchronous import Streams
-from multipaxos.client.blocking import BlockingShell
-from multipaxos.client.cluster import pool_for
 from multipaxos.client.methods import AsyncMethods
 from multipaxos.client.servers import Endpoint, Identity
+from multipaxos.client.sessions.pool_builder import build_pool
+from multipaxos.client.transport.asyncio_backend import Streams
+from multipaxos.client.transport.blocking_backend import BlockingBackend
 from multipaxos.configuration.config import built_in_config
 from multipaxos.machines.dictionary import Dictionary
 
@@ -49,7 +49,7 @@ def cluster() -> Iterator[SocketCluster]:
     """Give three servers with a dictionary."""
     cluster = SocketCluster(*ENDPOINTS, machine=Dictionary())
     yield cluster
-    cluster.end()
+    cluster.close()
 
 
 @pytest.fixture
@@ -118,20 +118,24 @@ def test_a_configuration_gives_addresses_names_and_the_password(tmp_path: Path) 
     path = tmp_path / "cluster.toml"
     path.write_text(TOML)
 
-    def found(where: Any, password: str | None = None) -> tuple[object, ...]:
+    def identities_and_password(config: Any, password: str | None = None) -> tuple[object, ...]:
         files = (None, None, None)
-        pool = pool_for(
-            where, lambda _: BlockingShell(), name="c", password=password, tls_files=files
+        pool = build_pool(
+            config, lambda _: BlockingBackend(), name="c", password=password, tls_files=files
         )
         return {
-            each: pool.servers.identity_of(each) for each in pool.servers.endpoints
+            endpoint: pool.servers.expected_identity(endpoint)
+            for endpoint in pool.servers.endpoints
         }, pool.password
 
-    assert found(path, "mine") == ({ENDPOINTS[0]: Identity("shop", "A")}, "mine")
+    assert identities_and_password(path, "mine") == ({ENDPOINTS[0]: Identity("shop", "A")}, "mine")
     (tmp_path / "password").write_text("secret\n")
     (tmp_path / "password").chmod(0o600)
-    assert found(str(path)) == ({ENDPOINTS[0]: Identity("shop", "A")}, "secret")
-    assert found(built_in_config(1)) == ({ENDPOINTS[0]: Identity("main", "A")}, None)
+    assert identities_and_password(str(path)) == ({ENDPOINTS[0]: Identity("shop", "A")}, "secret")
+    assert identities_and_password(built_in_config(1)) == (
+        {ENDPOINTS[0]: Identity("main", "A")},
+        None,
+    )
     with pytest.raises(BadArgumentError, match=r"cannot read missing\.toml"):
         connect("missing.toml")
 
@@ -140,21 +144,33 @@ def test_a_replicated_dict_behaves_like_a_dict(store: Value) -> None:
     """The same operations give the same results; other keys of the store are left alone."""
     store.set("s1/other", "not JSON")
     results = []
-    for each in (dict[str, Any](), ReplicatedDict(store, "s?/")):
-        each["a"] = {"b": [1, 2.5, None, "é"]}
-        each.update({"": None, "*": 0}, z=False)
-        del each["z"]
-        seen = [each.setdefault("", 1), each.setdefault("n", 2), each.pop("*"), each.pop("*", 9)]
-        seen += [len(each), sorted(each), "" in each, "q" in each, each.get("q"), each.copy()]
-        results.append([*seen, sorted(each.items()), len(each.values())])
-        each.clear()
-        each["last"] = 1
-        assert each.popitem() == ("last", 1)
-        for missing in (each.__getitem__, each.__delitem__, each.pop):
+    for mapping in (dict[str, Any](), ReplicatedDict(store, "s?/")):
+        mapping["a"] = {"b": [1, 2.5, None, "é"]}
+        mapping.update({"": None, "*": 0}, z=False)
+        del mapping["z"]
+        observed = [
+            mapping.setdefault("", 1),
+            mapping.setdefault("n", 2),
+            mapping.pop("*"),
+            mapping.pop("*", 9),
+        ]
+        observed += [
+            len(mapping),
+            sorted(mapping),
+            "" in mapping,
+            "q" in mapping,
+            mapping.get("q"),
+            mapping.copy(),
+        ]
+        results.append([*observed, sorted(mapping.items()), len(mapping.values())])
+        mapping.clear()
+        mapping["last"] = 1
+        assert mapping.popitem() == ("last", 1)
+        for missing in (mapping.__getitem__, mapping.__delitem__, mapping.pop):
             with pytest.raises(KeyError):
                 missing("q")
         with pytest.raises(KeyError):
-            each.popitem()
+            mapping.popitem()
 
     assert results[0] == results[1]
     assert store.keys() == ["s1/other"]
@@ -195,7 +211,7 @@ def test_a_replicated_dict_names_what_is_not_json(store: Value) -> None:
     assert store.keys() == ["dict/raw"]
 
 
-def test_a_replicated_dict_changes_no_value_in_silence(store: Value) -> None:
+def test_a_replicated_dict_never_converts_a_value_silently(store: Value) -> None:
     """JSON would turn other keys into texts, and turns tuples into lists."""
     shared = ReplicatedDict(store)
 
@@ -225,30 +241,30 @@ def test_an_asyncio_store_has_prefix_calls_but_no_dict(cluster: SocketCluster) -
     asyncio.run(main())
 
 
-def test_a_version_sees_a_change_and_its_undoing(store: Value) -> None:
+def test_a_version_detects_a_change_that_was_reverted(store: Value) -> None:
     """Whoever writes, and with whichever command; a comparison of values sees nothing."""
     store.set("n", 1)
-    seen = store.get_versions("n")
-    assert store.get_versions("n") == seen
-    assert seen["n"].value == "1"
+    versions = store.get_versions("n")
+    assert store.get_versions("n") == versions
+    assert versions["n"].value == "1"
 
     store.increment("n")
     store.increment("n", -1)
 
-    assert store.transaction(seen, ("SET", "n", 2)) is None
+    assert store.transaction(versions, ("SET", "n", 2)) is None
     assert store.transaction({"n": "1"}) == []
     assert store.transaction(store.get_versions("n"), ("SET", "n", 2)) == [True]
 
 
 def test_the_version_of_a_missing_key_requires_that_it_is_missing(store: Value) -> None:
     """A new key has no stamp either, but is no match. Bytes work as texts do."""
-    seen = store.get_versions(b"\xff")
+    versions = store.get_versions(b"\xff")
     store.set(b"\xff", b"\xfe")
 
-    assert seen == {b"\xff": Version(None, None)}
-    assert store.transaction(seen) is None
-    assert (seen := store.get_versions(b"\xff"))[b"\xff"].value == b"\xfe"
-    assert store.transaction(seen) == []
+    assert versions == {b"\xff": Version(None, None)}
+    assert store.transaction(versions) is None
+    assert (versions := store.get_versions(b"\xff"))[b"\xff"].value == b"\xfe"
+    assert store.transaction(versions) == []
 
 
 @pytest.mark.parametrize(

@@ -1,91 +1,91 @@
 """A store sends its commands to the master, if it was given that address and can reach it."""
 
 import pytest
-from tests.client.cluster import A, B, C, FakeClock, FakeCluster, VirtualShell
+from tests.client.fake_cluster import A, B, C, FakeClock, FakeCluster, VirtualBackend
 
-from multipaxos.client.master_route import MOVE_SECONDS_MAX, MasterRoute
-from multipaxos.client.pool import Pool
 from multipaxos.client.servers import Endpoint, Servers
+from multipaxos.client.sessions.master_route import MASTER_CONNECT_SECONDS_MAX, MasterRoute
+from multipaxos.client.sessions.pool import SessionPool
 from multipaxos.client.value import connect_pool
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.keyspace.lock_records import bell_key
+from multipaxos.machines.keyspace.lock_records import wakeup_key
 
 
-class Scene:
+class Harness:
     """A store that was *given* some addresses of a cluster whose master is C."""
 
-    def __init__(self, *given: Endpoint) -> None:
+    def __init__(self, *endpoints: Endpoint) -> None:
         self.cluster, self.clock = FakeCluster(machine=Dictionary()), FakeClock()
-        self.cluster.name_members(A, B, C)
+        self.cluster.set_members(A, B, C)
         self.cluster.master = "c"
-        pool = Pool(
+        pool = SessionPool(
             name="store",
-            servers=Servers(given),
+            servers=Servers(endpoints),
             password=None,
-            make_shell=lambda: VirtualShell(self.cluster, self.clock),
-            seconds=self.clock.seconds,
-            route=MasterRoute(given),
+            make_backend=lambda: VirtualBackend(self.cluster, self.clock),
+            clock=self.clock.now,
+            route=MasterRoute(endpoints),
         )
         self.store = connect_pool(pool, 5)
-        self.waits: list[float] = []
+        self.latencies: list[float] = []
 
     def write_for(self, seconds: int) -> list[Endpoint]:
         """Write once a second; return the servers that got the last write."""
         for _ in range(seconds):
             for server in self.cluster.servers.values():
-                server.asked.clear()
-            self.clock.advance_to(began := self.clock.time + 1)
+                server.received.clear()
+            self.clock.advance_to(started_at := self.clock.time + 1)
             self.store.increment("n")
-            self.waits.append(self.clock.time - began)
-        return [one for one in (A, B, C) if self.cluster.servers[one].proposals()]
+            self.latencies.append(self.clock.time - started_at)
+        return [endpoint for endpoint in (A, B, C) if self.cluster.servers[endpoint].proposals()]
 
 
-def test_commands_follow_the_master_and_questions_stay() -> None:
+def test_commands_follow_the_master_but_status_and_stale_reads_do_not() -> None:
     """``status`` and ``stale_get`` still ask the first server."""
-    scene = Scene(A, B, C)
+    harness = Harness(A, B, C)
 
-    assert scene.write_for(2) == [C]
-    assert (scene.store.status()["uid"], scene.store.stale_get("n").server) == ("a", "a:1")
-    scene.cluster.master = "b"
-    assert scene.write_for(6) == [B]
+    assert harness.write_for(2) == [C]
+    assert (harness.store.status()["uid"], harness.store.stale_get("n").server) == ("a", "a:1")
+    harness.cluster.master = "b"
+    assert harness.write_for(6) == [B]
 
 
-def test_a_master_that_was_not_given_is_left_alone() -> None:
+def test_a_master_at_an_unconfigured_address_is_not_contacted() -> None:
     """Its address may be closed to this program."""
-    assert Scene(A, B).write_for(10) == [A]
+    assert Harness(A, B).write_for(10) == [A]
 
 
 def test_the_master_is_found_under_another_name() -> None:
     """The store asks who answers at the addresses that the servers do not list."""
-    scene = Scene(A, ("beta", 2), ("gamma", 3))
-    servers = scene.cluster.servers
+    harness = Harness(A, ("beta", 2), ("gamma", 3))
+    servers = harness.cluster.servers
     servers["beta", 2], servers["gamma", 3] = servers[B], servers[C]
 
-    assert scene.write_for(3) == [C]
+    assert harness.write_for(3) == [C]
 
 
-def test_a_silent_master_is_tried_briefly_and_ever_less_often() -> None:
+def test_a_hung_master_is_tried_briefly_and_with_backoff() -> None:
     """The store returns to it once it answers."""
-    scene = Scene(A, B, C)
-    scene.cluster.servers[C].is_hung = True
+    harness = Harness(A, B, C)
+    harness.cluster.servers[C].is_hung = True
 
-    assert scene.write_for(100) == [A]
-    assert [*filter(None, scene.waits)] == [MOVE_SECONDS_MAX] * 5
-    scene.cluster.servers[C].is_hung = False
-    assert scene.write_for(100) == [C]
+    assert harness.write_for(100) == [A]
+    assert [*filter(None, harness.latencies)] == [MASTER_CONNECT_SECONDS_MAX] * 5
+    harness.cluster.servers[C].is_hung = False
+    assert harness.write_for(100) == [C]
 
 
-@pytest.mark.parametrize("key, expected", [(bell_key("lock", "me"), C), ("other", A)])
+@pytest.mark.parametrize("key, expected", [(wakeup_key("lock", "me"), C), ("other", A)])
 def test_only_the_waiter_for_a_lock_watches_at_the_master(key: str, expected: Endpoint) -> None:
     """It moves there once it knows the master, and leaves a master that fails."""
-    scene = Scene(A, B, C)
-    watch = scene.store.watch(key, from_link=1)
+    harness = Harness(A, B, C)
+    watch = harness.store.watch(key, from_link=1)
 
     def source_after(seconds: int) -> Endpoint:
-        scene.clock.plan(seconds, lambda: scene.cluster.someone_does("INCR", key))
+        harness.clock.call_later(seconds, lambda: harness.cluster.run_as_other_client("INCR", key))
         assert watch.next(seconds + 2) is not None
-        return watch._subscription.stream.watching.source  # noqa: SLF001 - its server
+        return watch._subscription.stream.watcher.source  # noqa: SLF001 - its server
 
     assert source_after(3) == expected
-    scene.cluster.servers[C].is_down = True
+    harness.cluster.servers[C].is_down = True
     assert source_after(3) == A

@@ -6,14 +6,14 @@ from itertools import permutations
 from typing import Any
 
 import pytest
-from tests.client.cluster import (
+from tests.client.fake_cluster import (
     A,
     B,
     C,
     FakeClock,
     FakeCluster,
     SocketCluster,
-    VirtualShell,
+    VirtualBackend,
     make_session,
 )
 
@@ -21,35 +21,35 @@ from multipaxos import Value, connect
 from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.client import CommandError, OtherServerError, RefusedError
 from multipaxos.client.member_list import Member, MemberList
-from multipaxos.client.reconfiguration import Access, charter_of, reconfigure
 from multipaxos.client.servers import Servers
-from multipaxos.client.session import LEARN_AFTER_SECONDS, LEARN_SECONDS
-from multipaxos.client.shell import finish
-from multipaxos.machines.charter import CHANGED_MEANWHILE, amend
+from multipaxos.client.sessions.reconfiguration import ServerOperations, reconfigure, to_charter
+from multipaxos.client.sessions.session import DISCOVERY_INTERVAL_SECONDS, FIRST_DISCOVERY_SECONDS
+from multipaxos.client.transport.backend import run_blocking
+from multipaxos.machines.charter import CONCURRENT_CHANGE_ERROR, apply_charter_command
 from multipaxos.machines.state_machine import Command, Failure
 
-SENT_AWAY = b"-REFUSED a is not a member of the cluster: ask b or c\r\n"
+NOT_MEMBER_REPLY = b"-REFUSED a is not a member of the cluster: ask b or c\r\n"
 
 
-class Scene:
+class Harness:
     """A cluster of a, b and c, and a client that was told of a alone."""
 
     def __init__(self) -> None:
         self.cluster = FakeCluster()
-        self.cluster.name_members(A, B, C)
+        self.cluster.set_members(A, B, C)
         self.clock = FakeClock()
-        self.shell = VirtualShell(self.cluster, self.clock)
-        self.session = make_session(self.shell, A)
+        self.backend = VirtualBackend(self.cluster, self.clock)
+        self.session = make_session(self.backend, A)
 
     def set(self, text: str) -> Outcome:
         """Return what becomes of a write."""
         deadline = self.clock.time + 6
-        return finish(self.session.execute(("SET", text), deadline=deadline))
+        return run_blocking(self.session.execute(("SET", text), deadline=deadline))
 
-    def questions(self) -> int:
+    def member_query_count(self) -> int:
         """Return how often the members were asked for."""
         servers = self.cluster.servers.values()
-        return sum(words[1:2] == ["MEMBERS"] for server in servers for words in server.asked)
+        return sum(request[1:2] == ["MEMBERS"] for server in servers for request in server.received)
 
 
 # ----------------------------------------------------------------------------------------- learning
@@ -57,77 +57,77 @@ class Scene:
 
 def test_a_client_survives_the_loss_of_its_only_known_server() -> None:
     """It learned of the other members while that server was up."""
-    scene = Scene()
-    scene.set("x")
-    scene.clock.time += LEARN_AFTER_SECONDS
-    scene.set("y")
-    scene.cluster.servers[A].is_down = True
+    harness = Harness()
+    harness.set("x")
+    harness.clock.time += FIRST_DISCOVERY_SECONDS
+    harness.set("y")
+    harness.cluster.servers[A].is_down = True
 
-    assert scene.set("z") == Chosen(link=3, result=True)
+    assert harness.set("z") == Chosen(link=3, result=True)
 
 
 def test_members_are_refreshed_periodically() -> None:
     """A client that ends soon never asks; one that works on does so every few seconds."""
-    scene = Scene()
-    scene.set("x")
-    assert scene.questions() == 0
+    harness = Harness()
+    harness.set("x")
+    assert harness.member_query_count() == 0
 
     for _ in range(20):
-        scene.clock.time += LEARN_SECONDS / 10
-        scene.set("y")
+        harness.clock.time += DISCOVERY_INTERVAL_SECONDS / 10
+        harness.set("y")
 
-    assert scene.questions() == 2
+    assert harness.member_query_count() == 2
 
 
 def test_a_removed_server_redirects_its_clients_to_the_members() -> None:
     """Even a new client learns of them at once."""
-    scene = Scene()
-    scene.cluster.servers[A].plans.append(SENT_AWAY)
+    harness = Harness()
+    harness.cluster.servers[A].scripted_replies.append(NOT_MEMBER_REPLY)
 
-    assert scene.set("x") == Chosen(link=1, result=True)
+    assert harness.set("x") == Chosen(link=1, result=True)
 
-    assert scene.shell.opened == [A, B]
+    assert harness.backend.opened == [A, B]
 
 
-def test_a_server_that_stops_after_its_redirection_is_passed_over(
+def test_a_server_that_stops_after_redirecting_is_skipped(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A removed server is about to be stopped. The client goes on to the others that it knows."""
-    scene = Scene()
-    scene.session = make_session(scene.shell, A, B)
-    scene.cluster.servers[A].plans.append(SENT_AWAY)
+    harness = Harness()
+    harness.session = make_session(harness.backend, A, B)
+    harness.cluster.servers[A].scripted_replies.append(NOT_MEMBER_REPLY)
     monkeypatch.setattr(
-        scene.cluster, "member_list", lambda server: setattr(server, "is_down", True)
+        harness.cluster, "member_list", lambda server: setattr(server, "is_down", True)
     )
 
-    assert scene.set("x") == Chosen(link=1, result=True)
+    assert harness.set("x") == Chosen(link=1, result=True)
 
 
 def test_a_client_works_with_servers_that_list_no_members() -> None:
     """They are of an older version."""
-    scene = Scene()
-    scene.cluster = scene.shell.cluster = FakeCluster()
-    scene.set("x")
-    scene.clock.time += LEARN_AFTER_SECONDS
+    harness = Harness()
+    harness.cluster = harness.backend.cluster = FakeCluster()
+    harness.set("x")
+    harness.clock.time += FIRST_DISCOVERY_SECONDS
 
-    assert scene.set("y") == Chosen(link=2, result=True)
+    assert harness.set("y") == Chosen(link=2, result=True)
 
 
-def test_another_chain_is_refused_unless_it_was_announced() -> None:
+def test_another_chain_is_refused_unless_it_is_a_successor() -> None:
     """What the client knows, such as a fencing token, would be of something else."""
-    scene = Scene()
-    scene.set("x")
-    scene.clock.time += LEARN_AFTER_SECONDS
-    scene.set("y")
+    harness = Harness()
+    harness.set("x")
+    harness.clock.time += FIRST_DISCOVERY_SECONDS
+    harness.set("y")
 
-    scene.cluster.chain, scene.cluster.succeeds = "second", "first"
-    scene.clock.time += LEARN_SECONDS
-    assert isinstance(scene.set("z"), Chosen)
+    harness.cluster.chain, harness.cluster.predecessor_chain = "second", "first"
+    harness.clock.time += DISCOVERY_INTERVAL_SECONDS
+    assert isinstance(harness.set("z"), Chosen)
 
-    scene.cluster.chain, scene.cluster.succeeds = "third", ""
-    scene.clock.time += LEARN_SECONDS
+    harness.cluster.chain, harness.cluster.predecessor_chain = "third", ""
+    harness.clock.time += DISCOVERY_INTERVAL_SECONDS
     with pytest.raises(OtherServerError, match=r"another cluster \(third\) than this client"):
-        scene.set("z")
+        harness.set("z")
 
 
 @pytest.mark.parametrize(
@@ -146,25 +146,25 @@ def test_client_follows_later_chains_of_the_same_origin(
 ) -> None:
     """Never an earlier one, whose servers may still run somewhere."""
     servers = Servers([A])
-    assert servers.follow("first.b", succeeds="first", link=200)
+    assert servers.adopt_chain("first.b", predecessor="first", link=200)
 
-    assert servers.follow(chain, succeeds=succeeds, link=link) is is_followed
+    assert servers.adopt_chain(chain, predecessor=succeeds, link=link) is is_followed
     assert servers.chain == (chain if is_followed else "first.b")
 
 
 def test_links_of_a_refused_chain_do_not_advance_the_progress() -> None:
     """A request that claims too late a link could be applied twice."""
-    scene = Scene()
-    scene.clock.time += LEARN_AFTER_SECONDS
-    scene.set("x")
-    scene.cluster.chain = "other"
-    scene.cluster.someone_does("SET", "y")
-    scene.clock.time += LEARN_SECONDS
+    harness = Harness()
+    harness.clock.time += FIRST_DISCOVERY_SECONDS
+    harness.set("x")
+    harness.cluster.chain = "other"
+    harness.cluster.run_as_other_client("SET", "y")
+    harness.clock.time += DISCOVERY_INTERVAL_SECONDS
 
     with pytest.raises(OtherServerError):
-        scene.set("z")
+        harness.set("z")
 
-    assert scene.session.progress.link == 2
+    assert harness.session.progress.link == 2
 
 
 # ----------------------------------------------------------------------------------------- changing
@@ -174,15 +174,17 @@ def test_links_of_a_refused_chain_do_not_advance_the_progress() -> None:
 def cluster() -> Iterator[SocketCluster]:
     """Yield three servers that know that they are the members."""
     cluster = SocketCluster(A, B, C)
-    cluster.name_members(A, B, C)
+    cluster.set_members(A, B, C)
     yield cluster
-    cluster.end()
+    cluster.close()
 
 
 @pytest.fixture
 def value(cluster: SocketCluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[Value]:
     """Yield the value that they keep. It soon gives up on a member, but never on a slow machine."""
-    monkeypatch.setattr("multipaxos.client.reconfiguration.PATIENCE_SECONDS_MAX", 0.25)
+    monkeypatch.setattr(
+        "multipaxos.client.sessions.reconfiguration.PROBE_TIMEOUT_SECONDS_MAX", 0.25
+    )
     with connect("a:1", open_socket=cluster.connect, timeout_seconds=600) as value:
         yield value
 
@@ -209,13 +211,13 @@ def test_members_and_rules_can_be_read_and_changed(value: Value) -> None:
 @pytest.mark.parametrize("force", [False, True])
 def test_a_second_change_is_refused_until_the_first_is_over(value: Value, force: bool) -> None:
     """Together they could leave fewer voters than either operator meant. Rules still change."""
-    where: dict[str, Any] = {"peer": "f:9", "client": "f:4", "force": force}
+    options: dict[str, Any] = {"peer": "f:9", "client": "f:4", "force": force}
     value.replace_member("b", "e", peer="e:9", client="e:4")
 
     for second in (
         partial(value.remove_member, "c", force=force),
-        partial(value.add_member, "f", **where),
-        partial(value.replace_member, "e", "f", **where),
+        partial(value.add_member, "f", **options),
+        partial(value.replace_member, "e", "f", **options),
     ):
         with pytest.raises(RefusedError, match=r"is pending .* e is to replace b"):
             second()
@@ -265,31 +267,31 @@ def test_member_that_cannot_vote_does_not_count(
 ) -> None:
     """It answers, but it has lost its votes, or has to learn thousands of links first."""
     if fault == "newborn":
-        cluster.newborn.add("c")
+        cluster.members_without_state.add("c")
     else:
-        cluster.progress |= {"a": 5000, "b": 5000, "c": 7}
+        cluster.link_by_member |= {"a": 5000, "b": 5000, "c": 7}
 
     with pytest.raises(RefusedError, match=r"c has lost its state|c is far behind, at link 7"):
         value.remove_member("b")
 
 
-class Changing:
+class ChangingMembershipServer:
     """A server whose members change between the look and the change."""
 
     def __init__(self, *member_lists: MemberList) -> None:
         self.member_lists = list(member_lists)
         self.commands: list[Command] = []
 
-    async def look(self, *, asks_around: bool) -> MemberList:
+    async def fetch_members(self, *, probes_peers: bool) -> MemberList:
         """Return the next member list."""
-        assert not asks_around
+        assert not probes_peers
         return self.member_lists.pop(0)
 
     async def execute(self, command: Command) -> Outcome:
         """Refuse what was decided on an older link than 5."""
         self.commands.append(command)
         is_late = command[3] != "5"
-        text = CHANGED_MEANWHILE.format(5)
+        text = CONCURRENT_CHANGE_ERROR.format(5)
         return Chosen(link=6, result=Failure(text) if is_late else True)
 
     async def pause(self, seconds: float) -> None:
@@ -298,9 +300,9 @@ class Changing:
 
     def remove_b(self) -> int:
         """Return the link in which B is removed."""
-        access = Access(self.look, self.execute, self.pause)
+        operations = ServerOperations(self.fetch_members, self.execute, self.pause)
         change = ("MEMBERS", "REMOVE", "B")
-        return finish(reconfigure(access, change, force=True, patience_seconds=1))
+        return run_blocking(reconfigure(operations, change, force=True, probe_timeout_seconds=1))
 
 
 def member_list(since: int, *members: str) -> MemberList:
@@ -328,9 +330,9 @@ def member_list(since: int, *members: str) -> MemberList:
     )
 
 
-def test_a_change_is_retried_if_only_an_expected_server_joined() -> None:
+def test_a_change_is_retried_if_only_a_pending_member_joined() -> None:
     """No other operator has changed anything."""
-    server = Changing(member_list(3, "A", "b"), member_list(5, "A", "B"))
+    server = ChangingMembershipServer(member_list(3, "A", "b"), member_list(5, "A", "B"))
 
     link = server.remove_b()
 
@@ -340,7 +342,7 @@ def test_a_change_is_retried_if_only_an_expected_server_joined() -> None:
 
 def test_a_change_is_not_retried_after_a_concurrent_change() -> None:
     """Two operators do not undo each other."""
-    server = Changing(member_list(3, "A", "B"), member_list(5, "A", "B", "c"))
+    server = ChangingMembershipServer(member_list(3, "A", "B"), member_list(5, "A", "B", "c"))
 
     with pytest.raises(CommandError, match="the members or rules changed at link 5"):
         server.remove_b()
@@ -350,19 +352,25 @@ CHANGES = [("ADD", "D", "d:9", "d:4"), ("REPLACE", "B", "E", "e:9", "e:4"), ("RE
 
 
 @pytest.mark.parametrize("first, second", [*permutations(CHANGES, 2)])
-def test_of_two_changes_that_both_saw_none_pending_the_chain_takes_one(
+def test_only_one_of_two_concurrent_membership_changes_is_applied(
     first: Command, second: Command
 ) -> None:
     """Each names the members that its client has checked, so that check cannot be overtaken."""
     before = member_list(3, "A", "B", "C")
-    charter, _ = amend(charter_of(before), 5, ("MULTIPAXOS", "MEMBERS", first[0], "3", *first[1:]))
+    charter, _ = apply_charter_command(
+        to_charter(before), 5, ("MULTIPAXOS", "MEMBERS", first[0], "3", *first[1:])
+    )
     assert charter is not None
-    after = member_list(5, *(one.uid if one.birth else one.uid.lower() for one in charter.members))
-    server = Changing(before, after)
+    after = member_list(
+        5, *(member.uid if member.birth else member.uid.lower() for member in charter.members)
+    )
+    server = ChangingMembershipServer(before, after)
 
     async def execute(command: Command) -> Outcome:
-        return Chosen(link=6, result=amend(charter, 6, command)[1])
+        return Chosen(link=6, result=apply_charter_command(charter, 6, command)[1])
 
-    access = Access(server.look, execute, server.pause)
+    operations = ServerOperations(server.fetch_members, execute, server.pause)
     with pytest.raises(CommandError, match="changed at link 5"):
-        finish(reconfigure(access, ("MEMBERS", *second), force=True, patience_seconds=1))
+        run_blocking(
+            reconfigure(operations, ("MEMBERS", *second), force=True, probe_timeout_seconds=1)
+        )

@@ -9,7 +9,7 @@ from types import ModuleType
 from typing import Any
 
 import pytest
-from tests.client.cluster import SocketCluster
+from tests.client.fake_cluster import SocketCluster
 
 import multipaxos
 from multipaxos import client
@@ -17,7 +17,6 @@ from multipaxos.client import (
     async_value,
     base_value,
     calls,
-    command_kinds,
     connect,
     connect_async,
     errors,
@@ -26,10 +25,11 @@ from multipaxos.client import (
     servers,
     value,
 )
-from multipaxos.client.asynchronous import Streams
+from multipaxos.client.protocol import command_kinds
 from multipaxos.client.servers import Endpoint
+from multipaxos.client.transport.asyncio_backend import Streams
 from multipaxos.errors import MultipaxosError
-from multipaxos.machines import keyed
+from multipaxos.machines import keyed_machine
 from multipaxos.machines.dictionary import Dictionary
 
 ENDPOINTS = [("127.0.0.1", port) for port in (7001, 7002, 7003)]
@@ -63,8 +63,11 @@ def test_a_client_does_not_load_the_servers_code() -> None:
 
 def test_a_client_knows_the_kinds_of_the_declared_commands() -> None:
     """It has a list of its own, so a new command must be added there."""
-    assert command_kinds.WALKING == keyed.WALKING
-    assert command_kinds.SLOW_OR_TAKING == keyed.HEAVY | keyed.TAKING
+    assert command_kinds.KEYSPACE_SCANS == keyed_machine.SCANNING_COMMANDS
+    assert (
+        command_kinds.SLOW_OR_RETURNING_OLD_VALUE
+        == keyed_machine.EXPENSIVE_COMMANDS | keyed_machine.POP_LIKE_COMMANDS
+    )
 
 
 def test_all_names_can_be_loaded() -> None:
@@ -92,18 +95,18 @@ def test_examples_in_docstrings_hold(module: ModuleType) -> None:
     """Every example is run as it stands; each docstring has a cluster of its own."""
     runner = doctest.DocTestRunner(optionflags=doctest.IGNORE_EXCEPTION_DETAIL)
     for example in doctest.DocTestFinder(exclude_empty=True).find(module):
-        with _Surroundings() as names:
+        with _DoctestEnvironment() as names:
             example.globs.update(names)
             assert runner.run(example, clear_globs=False).failed == 0
 
 
-class _Surroundings:
+class _DoctestEnvironment:
     """A register and a dictionary, each on servers of its own, and what the examples call them."""
 
     def __init__(self) -> None:
         self.register = SocketCluster(*ENDPOINTS)
         self.dictionary = SocketCluster(*ENDPOINTS, machine=Dictionary())
-        self.dictionary.name_members(*ENDPOINTS)
+        self.dictionary.set_members(*ENDPOINTS)
 
     def __enter__(self) -> dict[str, Any]:
         async def open_streams(server: Endpoint) -> Streams:
@@ -122,7 +125,7 @@ class _Surroundings:
         }
 
     def __exit__(self, *_: object) -> None:
-        for each in self.values:
-            each.close()
+        for store in self.values:
+            store.close()
         for cluster in (self.register, self.dictionary):
-            cluster.end()
+            cluster.close()

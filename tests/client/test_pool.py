@@ -6,14 +6,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 import hiredis
 import pytest
-from tests.client.cluster import A, SocketCluster
-from tests.client.test_async_value import run
+from tests.client.fake_cluster import A, SocketCluster
+from tests.client.test_async_value import run_with_cluster
 
 from multipaxos import AsyncValue, ClosedError, NotReachableError, connect
-from multipaxos.client import pool
-from multipaxos.client.pool import Pool
-from multipaxos.client.session import ClientSession
-from multipaxos.client.wire import pack
+from multipaxos.client.sessions import pool
+from multipaxos.client.sessions.pool import SessionPool
+from multipaxos.client.sessions.session import ClientSession
+from multipaxos.client.wire import encode_resp
 from multipaxos.machines.dictionary import Dictionary
 
 
@@ -22,12 +22,14 @@ def _few_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pool, "SESSIONS_MAX", 2)
 
 
-def pool_of(value: AsyncValue) -> Pool:
+def pool_of(value: AsyncValue) -> SessionPool:
     """Return the pool."""
     return value._pool  # noqa: SLF001 - to see what it keeps
 
 
-async def occupy(value: AsyncValue) -> tuple[asyncio.Event, asyncio.Future[list[None]]]:
+async def occupy_all_sessions(
+    value: AsyncValue,
+) -> tuple[asyncio.Event, asyncio.Future[list[None]]]:
     """Keep all sessions busy until the returned event is set."""
     done = asyncio.Event()
 
@@ -39,27 +41,27 @@ async def occupy(value: AsyncValue) -> tuple[asyncio.Event, asyncio.Future[list[
     return done, holders
 
 
-def test_a_crowd_of_tasks_shares_the_connections() -> None:
+def test_many_tasks_share_the_connections() -> None:
     """A call with a timeout of its own shares no request."""
 
     async def main(_: SocketCluster, value: AsyncValue) -> None:
         calls = [value.call("INCR", "n", timeout_seconds=100) for _ in range(50)]
 
         assert sorted(await asyncio.gather(*calls)) == list(range(1, 51))
-        assert len(pool_of(value).shells) == 2
+        assert len(pool_of(value).backends) == 2
 
-    run(main, Dictionary())
+    run_with_cluster(main, Dictionary())
 
 
-def test_a_crowd_of_threads_shares_the_connections() -> None:
+def test_many_threads_share_the_connections() -> None:
     """The same for the blocking client."""
     cluster = SocketCluster(A, machine=Dictionary())
     with connect("a:1", open_socket=cluster.connect) as value, ThreadPoolExecutor(10) as threads:
         calls = [threads.submit(value.call, "INCR", "n", timeout_seconds=100) for _ in range(50)]
 
         assert sorted(call.result() for call in calls) == list(range(1, 51))
-        assert len(value._pool.shells) <= 2  # noqa: SLF001 - to see what it keeps
-    cluster.end()
+        assert len(value._pool.backends) <= 2  # noqa: SLF001 - to see what it keeps
+    cluster.close()
 
 
 def test_the_earliest_deadline_goes_first_and_a_cancelled_call_takes_nothing() -> None:
@@ -68,13 +70,15 @@ def test_the_earliest_deadline_goes_first_and_a_cancelled_call_takes_nothing() -
     async def main(_: SocketCluster, value: AsyncValue) -> None:
         order: list[float] = []
 
-        async def note(_: ClientSession, *, deadline: float) -> None:
+        async def record_deadline(_: ClientSession, *, deadline: float) -> None:
             order.append(deadline - now)
 
-        done, holders = await occupy(value)
-        now = int(pool_of(value).seconds())
+        done, holders = await occupy_all_sessions(value)
+        now = int(pool_of(value).clock())
         calls = {
-            seconds: asyncio.create_task(pool_of(value).run(note, deadline=now + seconds))
+            seconds: asyncio.create_task(
+                pool_of(value).run(record_deadline, deadline=now + seconds)
+            )
             for seconds in (400, 300, 100, 200)
         }
         await asyncio.sleep(0)
@@ -86,14 +90,14 @@ def test_the_earliest_deadline_goes_first_and_a_cancelled_call_takes_nothing() -
         assert order == [200, 300, 400]
         assert len(pool_of(value).idle) == 2
 
-    run(main)
+    run_with_cluster(main)
 
 
-def test_a_call_that_waits_in_vain_was_certainly_not_sent() -> None:
+def test_a_call_that_gets_no_session_is_reported_as_not_sent() -> None:
     """Its timeout ends, or the client is closed."""
 
     async def main(cluster: SocketCluster, value: AsyncValue) -> None:
-        done, holders = await occupy(value)
+        done, holders = await occupy_all_sessions(value)
 
         with pytest.raises(NotReachableError, match="all 2 connections"):
             await value.set("x", timeout_seconds=0.001)
@@ -107,23 +111,23 @@ def test_a_call_that_waits_in_vain_was_certainly_not_sent() -> None:
         done.set()
         await holders
 
-    run(main)
+    run_with_cluster(main)
 
 
-def test_a_session_that_an_interrupt_has_dropped_frees_its_place() -> None:
+def test_a_session_dropped_by_an_interrupt_frees_its_pool_slot() -> None:
     """Ctrl+C may strike between any two steps of the pool."""
 
     async def main(_: SocketCluster, value: AsyncValue) -> None:
         for number in range(5):
             await value.set(str(number))
-            pool_of(value).idle.pop().shell.close()
+            pool_of(value).idle.pop().backend.close()
             gc.collect()
 
-    run(main)
+    run_with_cluster(main)
 
 
 def test_hiredis_gets_no_number_to_format(monkeypatch: pytest.MonkeyPatch) -> None:
     """It would crash the interpreter if a signal handler raised meanwhile."""
     monkeypatch.setattr(hiredis, "pack_command", b" ".join)
 
-    assert pack("SET", b"k", 7) == b"SET k 7"
+    assert encode_resp("SET", b"k", 7) == b"SET k 7"

@@ -3,17 +3,17 @@
 import json
 
 import pytest
-from tests.client.cluster import (
-    DROP,
+from tests.client.fake_cluster import (
+    ALL_ENDPOINTS,
+    DROP_REQUEST,
     HANG,
-    LOSE,
-    THREE,
+    LOSE_REPLY,
     A,
     B,
     C,
     FakeClock,
     FakeCluster,
-    VirtualShell,
+    VirtualBackend,
     interrupt,
     make_session,
 )
@@ -26,47 +26,49 @@ from multipaxos.client.errors import (
     NotReachableError,
 )
 from multipaxos.client.servers import Endpoint, Servers
-from multipaxos.client.session import IDLE_SECONDS_MAX, ClientSession
-from multipaxos.client.shell import finish
-from multipaxos.client.wire import Request, pack
+from multipaxos.client.sessions.session import IDLE_SECONDS_MAX, ClientSession
+from multipaxos.client.transport.backend import run_blocking
+from multipaxos.client.wire import Request, encode_resp
 from multipaxos.machines.dictionary import Dictionary
 
 TIMEOUT_SECONDS = 6.0
 
 
-class Scene:
+class Harness:
     """A cluster, a clock, and one client session."""
 
     def __init__(self, *endpoints: Endpoint, password: str | None = None) -> None:
         self.cluster = FakeCluster(*endpoints)
         self.clock = FakeClock()
-        self.shell = VirtualShell(self.cluster, self.clock)
-        self.session = make_session(self.shell, *endpoints, password=password)
+        self.backend = VirtualBackend(self.cluster, self.clock)
+        self.session = make_session(self.backend, *endpoints, password=password)
 
     def execute(self, *command: str | bytes) -> Outcome:
         """Return what becomes of *command*, in the usual time."""
         deadline = self.clock.time + TIMEOUT_SECONDS
-        return finish(self.session.execute(command, deadline=deadline))
+        return run_blocking(self.session.execute(command, deadline=deadline))
 
     def proposals(self) -> list[list[str]]:
         """Return the proposals that any server was asked."""
-        return [each for server in self.cluster.servers.values() for each in server.proposals()]
+        return [
+            proposal for server in self.cluster.servers.values() for proposal in server.proposals()
+        ]
 
 
 @pytest.fixture
-def scene() -> Scene:
+def scene() -> Harness:
     """Return a cluster of three servers, and a client session."""
-    return Scene()
+    return Harness()
 
 
-def test_request_is_chosen_by_the_first_server(scene: Scene) -> None:
+def test_request_is_chosen_by_the_first_server(scene: Harness) -> None:
     """With all well, the first server is asked, once, and its link is told."""
     assert scene.execute("SET", "x") == Chosen(link=1, result=True)
     assert scene.execute("GET") == Chosen(link=2, result="x")
 
-    assert scene.shell.opened == [A]
-    asked = [words[1] for words in scene.cluster.servers[A].asked]
-    assert asked == ["HELLO", "CODES", "PROPOSE", "PROPOSE"]
+    assert scene.backend.opened == [A]
+    received = [request[1] for request in scene.cluster.servers[A].received]
+    assert received == ["HELLO", "CODES", "PROPOSE", "PROPOSE"]
 
 
 @pytest.mark.parametrize(
@@ -92,46 +94,48 @@ def test_request_is_chosen_by_the_first_server(scene: Scene) -> None:
         ),
     ],
 )
-def test_the_code_of_an_error_decides_on_a_retry(scene: Scene, error: str, sequences: str) -> None:
+def test_the_code_of_an_error_decides_on_a_retry(
+    scene: Harness, error: str, sequences: str
+) -> None:
     """Its words count only if there is none, as with servers up to release 0.4."""
-    scene.cluster.servers[A].plans.append(f"-{error}\r\n".encode())
+    scene.cluster.servers[A].scripted_replies.append(f"-{error}\r\n".encode())
 
     scene.execute("SET", "x")
 
-    assert "".join(words[1] for words in scene.proposals()) == sequences
+    assert "".join(request[1] for request in scene.proposals()) == sequences
 
 
-def test_since_is_the_newest_known_link_in_progress() -> None:
+def test_a_request_carries_the_newest_known_link_in_progress() -> None:
     """Before its first request the client hears of it by a greeting, later from the answers."""
-    scene = Scene()
-    scene.cluster.links += [()] * 41
-    scene.cluster.snapshots += [scene.cluster.snapshots[0]] * 41
+    harness = Harness()
+    harness.cluster.links += [()] * 41
+    harness.cluster.snapshots += [harness.cluster.snapshots[0]] * 41
 
-    scene.execute("SET", "x")
-    scene.execute("SET", "y")
+    harness.execute("SET", "x")
+    harness.execute("SET", "y")
 
-    assert scene.proposals() == [["c", "1", "42", "SET", "x"], ["c", "2", "43", "SET", "y"]]
+    assert harness.proposals() == [["c", "1", "42", "SET", "x"], ["c", "2", "43", "SET", "y"]]
 
 
-def test_sessions_share_their_progress() -> None:
+def test_sessions_share_the_newest_known_link() -> None:
     """A link that one session has heard of dates the requests of all."""
-    scene = Scene()
-    servers = Servers(THREE)
-    first, second = (make_session(scene.shell, servers=servers) for _ in range(2))
-    finish(first.execute(("SET", "x"), deadline=200))
-    scene.cluster.servers[A].cut_off_at = 1
+    harness = Harness()
+    servers = Servers(ALL_ENDPOINTS)
+    first, second = (make_session(harness.backend, servers=servers) for _ in range(2))
+    run_blocking(first.execute(("SET", "x"), deadline=200))
+    harness.cluster.servers[A].partitioned_at_link = 1
 
-    finish(second.execute(("SET", "y"), deadline=200))
+    run_blocking(second.execute(("SET", "y"), deadline=200))
 
-    assert scene.proposals()[1][2] == "2"
+    assert harness.proposals()[1][2] == "2"
 
 
 @pytest.mark.parametrize(
-    "plan", [LOSE, DROP, HANG, b"-UNKNOWN no idea\r\n", b"*bad*\r\n", b"+OK\r\n"]
+    "plan", [LOSE_REPLY, DROP_REQUEST, HANG, b"-UNKNOWN no idea\r\n", b"*bad*\r\n", b"+OK\r\n"]
 )
-def test_retry_goes_to_the_next_server_under_the_same_id(scene: Scene, plan: bytes) -> None:
+def test_retry_goes_to_the_next_server_under_the_same_id(scene: Harness, plan: bytes) -> None:
     """A request whose attempt came to nothing is repeated unchanged, and applied once."""
-    scene.cluster.servers[A].plans.append(plan)
+    scene.cluster.servers[A].scripted_replies.append(plan)
 
     outcome = scene.execute("SET", "x")
 
@@ -140,17 +144,17 @@ def test_retry_goes_to_the_next_server_under_the_same_id(scene: Scene, plan: byt
     assert scene.cluster.servers[A].proposals() == scene.cluster.servers[B].proposals()
 
 
-def test_a_retry_keeps_its_since(scene: Scene) -> None:
+def test_a_retry_carries_the_same_link_number_as_the_first_attempt(scene: Harness) -> None:
     """A retry does not name a newer link, though more were decided meanwhile."""
-    scene.cluster.servers[A].plans.append(LOSE)
-    scene.clock.plan(0, lambda: None)
+    scene.cluster.servers[A].scripted_replies.append(LOSE_REPLY)
+    scene.clock.call_later(0, lambda: None)
 
     scene.execute("SET", "x")
 
-    assert {words[2] for words in scene.proposals()} == {"1"}
+    assert {request[2] for request in scene.proposals()} == {"1"}
 
 
-def test_a_hung_server_uses_only_its_share_of_the_timeout(scene: Scene) -> None:
+def test_a_hung_server_uses_only_its_share_of_the_timeout(scene: Harness) -> None:
     """A server that takes connections and says nothing leaves time for the two after it."""
     scene.cluster.servers[A].is_hung = True
 
@@ -160,21 +164,21 @@ def test_a_hung_server_uses_only_its_share_of_the_timeout(scene: Scene) -> None:
     assert scene.clock.time == 100 + TIMEOUT_SECONDS / 3
 
 
-@pytest.mark.parametrize("endpoints", [(A,), THREE])
+@pytest.mark.parametrize("endpoints", [(A,), ALL_ENDPOINTS])
 def test_without_retries_the_last_server_gets_all_the_time(endpoints: tuple[Endpoint, ...]) -> None:
     """A login may be slow, and no later round would wait longer for it."""
-    scene = Scene(*endpoints)
-    for server in scene.cluster.servers.values():
+    harness = Harness(*endpoints)
+    for server in harness.cluster.servers.values():
         server.is_hung = True
-    deadline = scene.clock.time + 10
+    deadline = harness.clock.time + 10
 
     with pytest.raises(NotReachableError):
-        finish(scene.session.meet_first(deadline=deadline))
+        run_blocking(harness.session.connect_without_retry(deadline=deadline))
 
-    assert scene.clock.time == deadline
+    assert harness.clock.time == deadline
 
 
-def test_server_that_hangs_at_the_greeting_got_no_request(scene: Scene) -> None:
+def test_a_server_that_hangs_in_the_handshake_gets_no_request(scene: Harness) -> None:
     """Until a server has said who it is, nothing is proposed to it."""
     for server in scene.cluster.servers.values():
         server.is_hung = True
@@ -185,12 +189,12 @@ def test_server_that_hangs_at_the_greeting_got_no_request(scene: Scene) -> None:
     assert scene.proposals() == []
 
 
-def test_an_unsent_request_is_not_unknown(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unsent_request_is_not_unknown(scene: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
     """When the connection ended right after the greeting, nothing was sent."""
     make_request = scene.session.make_request
 
     def close_first(command: tuple[str, ...]) -> Request:
-        scene.shell.close()
+        scene.backend.close()
         return make_request(command)
 
     monkeypatch.setattr(scene.session, "make_request", close_first)
@@ -202,19 +206,19 @@ def test_an_unsent_request_is_not_unknown(scene: Scene, monkeypatch: pytest.Monk
 
 def test_failed_server_is_not_preferred_any_more() -> None:
     """The next session does not try the failed server first."""
-    scene = Scene()
-    servers = Servers(THREE)
-    scene.cluster.servers[A].is_hung = True
-    first, second = (make_session(scene.shell, servers=servers) for _ in range(2))
-    finish(first.execute(("SET", "x"), deadline=scene.clock.time + 3))
-    before = scene.clock.time
+    harness = Harness()
+    servers = Servers(ALL_ENDPOINTS)
+    harness.cluster.servers[A].is_hung = True
+    first, second = (make_session(harness.backend, servers=servers) for _ in range(2))
+    run_blocking(first.execute(("SET", "x"), deadline=harness.clock.time + 3))
+    before = harness.clock.time
 
-    finish(second.execute(("SET", "y"), deadline=scene.clock.time + 3))
+    run_blocking(second.execute(("SET", "y"), deadline=harness.clock.time + 3))
 
-    assert scene.clock.time == before
+    assert harness.clock.time == before
 
 
-def test_no_reachable_server_raises_not_reachable(scene: Scene) -> None:
+def test_no_reachable_server_raises_not_reachable(scene: Harness) -> None:
     """Nothing was sent, and the error says so."""
     for server in scene.cluster.servers.values():
         server.is_down = True
@@ -226,16 +230,16 @@ def test_no_reachable_server_raises_not_reachable(scene: Scene) -> None:
     assert scene.session.sequence == 0
 
 
-def test_server_that_comes_back_in_time_is_found(scene: Scene) -> None:
+def test_server_that_comes_back_in_time_is_found(scene: Harness) -> None:
     """The client goes on trying while there is time."""
     for server in scene.cluster.servers.values():
         server.is_down = True
-    scene.clock.plan(3, lambda: setattr(scene.cluster.servers[C], "is_down", False))
+    scene.clock.call_later(3, lambda: setattr(scene.cluster.servers[C], "is_down", False))
 
     assert scene.execute("SET", "x") == Chosen(link=1, result=True)
 
 
-def test_the_backoff_grows_and_stays_short(scene: Scene) -> None:
+def test_the_backoff_grows_and_stays_short(scene: Harness) -> None:
     """The pause between rounds grows, with jitter."""
     for server in scene.cluster.servers.values():
         server.is_down = True
@@ -243,19 +247,19 @@ def test_the_backoff_grows_and_stays_short(scene: Scene) -> None:
     with pytest.raises(NotReachableError):
         scene.execute("SET", "x")
 
-    pauses = scene.shell.pauses
+    pauses = scene.backend.pauses
     assert pauses[0] <= 0.02
     assert pauses[3] > pauses[0]
     assert max(pauses) <= 0.5
     assert len(set(pauses)) == len(pauses)
 
 
-def test_the_outcome_is_unknown_once_an_attempt_was_sent(scene: Scene) -> None:
+def test_the_outcome_is_unknown_once_an_attempt_was_sent(scene: Harness) -> None:
     """A request that was sent once may be chosen at any time: no later failure takes that back."""
-    scene.cluster.servers[A].plans.append(HANG)
+    scene.cluster.servers[A].scripted_replies.append(HANG)
     for uid in (B, C):
         scene.cluster.servers[uid].is_down = True
-    scene.clock.plan(1, lambda: setattr(scene.cluster.servers[A], "is_down", True))
+    scene.clock.call_later(1, lambda: setattr(scene.cluster.servers[A], "is_down", True))
 
     outcome = scene.execute("SET", "x")
 
@@ -263,28 +267,30 @@ def test_the_outcome_is_unknown_once_an_attempt_was_sent(scene: Scene) -> None:
     assert "b:2: Connection refused" in outcome.reason
 
 
-def test_a_refusal_after_an_unanswered_attempt_is_unknown(scene: Scene) -> None:
+def test_a_refusal_after_an_unanswered_attempt_is_unknown(scene: Harness) -> None:
     """One server refuses for itself; another may have taken the same request before."""
-    scene.cluster.servers[A].plans.append(HANG)
+    scene.cluster.servers[A].scripted_replies.append(HANG)
     for _ in range(50):
-        for uid in THREE:
-            scene.cluster.servers[uid].plans.append(b"-REFUSED the value is too large\r\n")
+        for uid in ALL_ENDPOINTS:
+            scene.cluster.servers[uid].scripted_replies.append(
+                b"-REFUSED the value is too large\r\n"
+            )
 
     assert isinstance(scene.execute("SET", "x"), Unknown)
 
 
-def test_first_refusal_is_final(scene: Scene) -> None:
+def test_first_refusal_is_final(scene: Harness) -> None:
     """A value that a server never takes is not carried from server to server."""
-    scene.cluster.servers[A].plans.append(b"-REFUSED the value is too large\r\n")
+    scene.cluster.servers[A].scripted_replies.append(b"-REFUSED the value is too large\r\n")
 
     assert scene.execute("SET", "x") == Refused(reason="the value is too large")
     assert len(scene.proposals()) == 1
 
 
-def test_a_bulk_length_error_is_reported_as_too_large(scene: Scene) -> None:
+def test_a_bulk_length_error_is_reported_as_too_large(scene: Harness) -> None:
     """The server answers in Redis's terms; the user gets a plain reason."""
     reply = b"-ERR Protocol error: invalid bulk length\r\n"
-    scene.cluster.servers[A].plans.append(reply)
+    scene.cluster.servers[A].scripted_replies.append(reply)
 
     outcome = scene.execute("SET", "x")
 
@@ -292,157 +298,164 @@ def test_a_bulk_length_error_is_reported_as_too_large(scene: Scene) -> None:
     assert outcome.reason.startswith("the value is too large: ")
 
 
-def test_a_busy_server_is_skipped_after_a_pause(scene: Scene) -> None:
+def test_a_busy_server_is_skipped_after_a_pause(scene: Harness) -> None:
     """A busy server has not taken the request; the next may, under the same id."""
-    scene.cluster.servers[A].plans.append(b"-REFUSED busy: 200 updates wait already\r\n")
+    scene.cluster.servers[A].scripted_replies.append(b"-REFUSED busy: 200 updates wait already\r\n")
 
     assert scene.execute("SET", "x") == Chosen(link=1, result=True)
-    assert len(scene.shell.pauses) == 1
+    assert len(scene.backend.pauses) == 1
     assert scene.session.server == B
 
 
-def test_a_request_is_refused_if_all_servers_stay_busy(scene: Scene) -> None:
+def test_a_request_is_refused_if_all_servers_stay_busy(scene: Harness) -> None:
     """If all were busy all the time, the request is in no link: that is known, and said."""
     for server in scene.cluster.servers.values():
-        server.plans.extend([b"-REFUSED busy: 200 updates wait already\r\n"] * 100)
+        server.scripted_replies.extend([b"-REFUSED busy: 200 updates wait already\r\n"] * 100)
 
     assert scene.execute("SET", "x") == Refused(reason="busy: 200 updates wait already")
 
 
-def test_malformed_command_is_refused_in_redis_words(scene: Scene) -> None:
+def test_a_malformed_command_is_refused_with_the_redis_error(scene: Harness) -> None:
     """It is not proposed."""
     assert scene.execute("FOO") == Refused(reason="ERR unknown command 'FOO'")
 
 
-def scene_that_forgets() -> Scene:
+def harness_with_evicted_session() -> Harness:
     """Return a scene whose chain remembers one client, and has just forgotten this one."""
-    scene = Scene()
-    scene.cluster.sessions_max = 1
-    scene.execute("SET", "x")
+    harness = Harness()
+    harness.cluster.sessions_max = 1
+    harness.execute("SET", "x")
     for _ in range(3):
-        scene.cluster.someone_does("SET", "y")
-    return scene
+        harness.cluster.run_as_other_client("SET", "y")
+    return harness
 
 
-def test_a_forgotten_client_can_keep_writing() -> None:
+def test_a_client_whose_session_was_evicted_can_keep_writing() -> None:
     """A request that it never sent before is resent under a new id."""
-    scene = scene_that_forgets()
+    harness = harness_with_evicted_session()
 
-    assert scene.execute("SET", "z") == Chosen(link=5, result=True)
-    assert scene.execute("SET", "zz") == Chosen(link=6, result=True)
-    assert scene.proposals()[1:] == [
+    assert harness.execute("SET", "z") == Chosen(link=5, result=True)
+    assert harness.execute("SET", "zz") == Chosen(link=6, result=True)
+    assert harness.proposals()[1:] == [
         ["c", "2", "2", "SET", "z"],
         ["c", "3", "5", "SET", "z"],
         ["c", "4", "6", "SET", "zz"],
     ]
 
 
-def test_a_hung_server_is_abandoned_after_two_seconds(scene: Scene) -> None:
+def test_a_hung_server_is_abandoned_after_two_seconds(scene: Harness) -> None:
     """However long the client's timeout is."""
-    scene.cluster.servers[A].plans.append(HANG)
-    began = scene.clock.time
+    scene.cluster.servers[A].scripted_replies.append(HANG)
+    started_at = scene.clock.time
 
-    outcome = finish(scene.session.execute(("SET", "x"), deadline=began + 600))
+    outcome = run_blocking(scene.session.execute(("SET", "x"), deadline=started_at + 600))
 
     assert outcome == Chosen(link=1, result=True)
-    assert scene.clock.time - began == pytest.approx(2.0, abs=0.1)
+    assert scene.clock.time - started_at == pytest.approx(2.0, abs=0.1)
 
 
-def test_keys_gets_a_longer_attempt_timeout(scene: Scene) -> None:
+def test_keys_gets_a_longer_attempt_timeout(scene: Harness) -> None:
     """The server has just answered a greeting, and another would have to start over."""
     scene.execute("SET", "x")
-    scene.cluster.servers[A].plans.append(HANG)
+    scene.cluster.servers[A].scripted_replies.append(HANG)
 
     scene.execute("KEYS", "*")
 
-    assert [words[1] for words in scene.cluster.servers[A].asked[-2:]] == ["HELLO", "PROPOSE"]
-    assert scene.cluster.servers[B].asked == []
+    assert [request[1] for request in scene.cluster.servers[A].received[-2:]] == [
+        "HELLO",
+        "PROPOSE",
+    ]
+    assert scene.cluster.servers[B].received == []
 
 
-def test_a_slow_cluster_gets_more_time_in_each_round(scene: Scene) -> None:
+def test_a_slow_cluster_gets_more_time_in_each_round(scene: Harness) -> None:
     """After all servers time out, the client waits longer for each."""
     for server in scene.cluster.servers.values():
-        server.plans.extend([HANG] * 2)
-    began = scene.clock.time
+        server.scripted_replies.extend([HANG] * 2)
+    started_at = scene.clock.time
 
-    outcome = finish(scene.session.execute(("SET", "x"), deadline=began + 600))
+    outcome = run_blocking(scene.session.execute(("SET", "x"), deadline=started_at + 600))
 
     assert outcome == Chosen(link=1, result=True)
-    assert scene.clock.time - began == pytest.approx(3 * 2 + 3 * 5, abs=0.1)
+    assert scene.clock.time - started_at == pytest.approx(3 * 2 + 3 * 5, abs=0.1)
 
 
-def test_calls_stay_longer_with_a_server_while_all_servers_are_slow(scene: Scene) -> None:
+def test_calls_stay_longer_with_a_server_while_all_servers_are_slow(scene: Harness) -> None:
     """Short calls still try each server, and so do all calls after a quick answer."""
 
     def servers_tried(seconds: float) -> int:
         for server in scene.cluster.servers.values():
-            server.asked.clear()
-            server.plans.append(HANG)
-        finish(scene.session.execute(("SET", "x"), deadline=scene.clock.time + seconds))
+            server.received.clear()
+            server.scripted_replies.append(HANG)
+        run_blocking(scene.session.execute(("SET", "x"), deadline=scene.clock.time + seconds))
         for server in scene.cluster.servers.values():
-            server.plans.clear()
-        return sum(bool(server.asked) for server in scene.cluster.servers.values())
+            server.scripted_replies.clear()
+        return sum(bool(server.received) for server in scene.cluster.servers.values())
 
     assert [servers_tried(seconds) for seconds in (2, 5, 5, 5, 2)] == [3, 3, 2, 2, 3]
     assert isinstance(scene.execute("SET", "x"), Chosen)
     assert servers_tried(5) == 3
 
 
-def test_a_server_that_stays_silent_after_an_outage_fails_no_call(scene: Scene) -> None:
+def test_a_server_that_stays_silent_after_an_outage_fails_no_call(scene: Harness) -> None:
     """The outage has looked like an overload."""
     servers = scene.session.servers
     servers.are_slow = True
     scene.cluster.servers[servers.preferred].is_hung = True
 
-    outcome = finish(scene.session.execute(("SET", "x"), deadline=scene.clock.time + 5))
+    outcome = run_blocking(scene.session.execute(("SET", "x"), deadline=scene.clock.time + 5))
 
     assert isinstance(outcome, Chosen)
 
 
-@pytest.mark.parametrize("plan, done", [(LOSE, 1), (HANG, 0), (b"-UNKNOWN no idea\r\n", 0)])
-def test_a_retry_that_may_have_been_forgotten_keeps_its_id(plan: bytes, done: int) -> None:
+@pytest.mark.parametrize("plan, done", [(LOSE_REPLY, 1), (HANG, 0), (b"-UNKNOWN no idea\r\n", 0)])
+def test_a_retry_after_session_eviction_keeps_its_id(plan: bytes, done: int) -> None:
     """The unanswered attempt may have been applied, or may be later: the outcome is unknown."""
-    scene = Scene()
-    scene.cluster.sessions_max = 1
-    scene.cluster.servers[A].plans.append(plan)
-    scene.cluster.servers[B].plans.append(HANG)
+    harness = Harness()
+    harness.cluster.sessions_max = 1
+    harness.cluster.servers[A].scripted_replies.append(plan)
+    harness.cluster.servers[B].scripted_replies.append(HANG)
     for _ in range(3):
-        scene.clock.plan(1.5, lambda: scene.cluster.someone_does("SET", "y"))
+        harness.clock.call_later(1.5, lambda: harness.cluster.run_as_other_client("SET", "y"))
 
-    outcome = scene.execute("SET", "z")
+    outcome = harness.execute("SET", "z")
 
     assert outcome == NOT_PROPOSED
-    assert {words[1] for words in scene.proposals()} == {"1"}
-    assert [value for _, (_, value) in scene.cluster.changes()].count("z") == done
+    assert {request[1] for request in harness.proposals()} == {"1"}
+    assert [value for _, (_, value) in harness.cluster.changes()].count("z") == done
 
 
-@pytest.mark.parametrize("plan", [LOSE, HANG])
+@pytest.mark.parametrize("plan", [LOSE_REPLY, HANG])
 def test_a_resent_request_is_retried_under_its_new_id(plan: bytes) -> None:
     """It may have been applied under that id, and is applied once."""
-    scene = scene_that_forgets()
+    harness = harness_with_evicted_session()
     not_proposed = f"-UNKNOWN {NOT_PROPOSED.reason}\r\n".encode()
-    scene.cluster.servers[A].plans.extend([not_proposed, plan])
+    harness.cluster.servers[A].scripted_replies.extend([not_proposed, plan])
 
-    assert isinstance(scene.execute("SET", "z"), Chosen)
-    assert [words[:2] for words in scene.proposals()[1:]] == [["c", "2"], ["c", "3"], ["c", "3"]]
-    assert [value for _, (_, value) in scene.cluster.changes()].count("z") == 1
+    assert isinstance(harness.execute("SET", "z"), Chosen)
+    assert [request[:2] for request in harness.proposals()[1:]] == [
+        ["c", "2"],
+        ["c", "3"],
+        ["c", "3"],
+    ]
+    assert [value for _, (_, value) in harness.cluster.changes()].count("z") == 1
 
 
-def test_idle_connection_is_greeted_before_the_next_request() -> None:
+def test_an_idle_connection_sends_hello_before_the_next_request() -> None:
     """After some silence the client hears of the newest link first: its request is not too old."""
-    scene = Scene()
-    scene.cluster.sessions_max = 1
-    scene.execute("SET", "x")
+    harness = Harness()
+    harness.cluster.sessions_max = 1
+    harness.execute("SET", "x")
     for _ in range(3):
-        scene.cluster.someone_does("SET", "y")
-    scene.clock.advance_to(scene.clock.time + IDLE_SECONDS_MAX + 0.1)
+        harness.cluster.run_as_other_client("SET", "y")
+    harness.clock.advance_to(harness.clock.time + IDLE_SECONDS_MAX + 0.1)
 
-    assert scene.execute("SET", "z") == Chosen(link=5, result=True)
-    assert scene.proposals()[1][2] == "5"
-    assert scene.shell.opened == [A]
+    assert harness.execute("SET", "z") == Chosen(link=5, result=True)
+    assert harness.proposals()[1][2] == "5"
+    assert harness.backend.opened == [A]
 
 
-def test_a_hung_idle_connection_is_detected_before_sending(scene: Scene) -> None:
+def test_a_hung_idle_connection_is_detected_before_sending(scene: Harness) -> None:
     """The greeting finds out that the server hangs: the request is sent to another only."""
     scene.execute("SET", "x")
     scene.cluster.servers[A].is_hung = True
@@ -454,95 +467,95 @@ def test_a_hung_idle_connection_is_detected_before_sending(scene: Scene) -> None
     assert len(scene.cluster.servers[B].proposals()) == 1
 
 
-def test_server_that_closed_the_connection_is_connected_again(scene: Scene) -> None:
+def test_server_that_closed_the_connection_is_connected_again(scene: Harness) -> None:
     """A connection that the server closed between two requests is no failure of the server."""
     scene.execute("SET", "x")
-    scene.shell.connection.is_closed = True
+    scene.backend.connection.is_closed = True
 
     assert scene.execute("SET", "y") == Chosen(link=2, result=True)
-    assert scene.shell.opened == [A, A]
+    assert scene.backend.opened == [A, A]
 
 
-def test_a_later_request_supersedes_one_with_an_unknown_outcome(scene: Scene) -> None:
+def test_a_later_request_supersedes_one_with_an_unknown_outcome(scene: Harness) -> None:
     """Once the later one is chosen, the old one can no longer be applied."""
     for server in scene.cluster.servers.values():
-        server.plans.extend([HANG] * 100)
+        server.scripted_replies.extend([HANG] * 100)
     assert isinstance(scene.execute("SET", "old"), Unknown)
     for server in scene.cluster.servers.values():
-        server.plans.clear()
+        server.scripted_replies.clear()
     old = scene.cluster.servers[A].proposals()[0]
 
     scene.execute("SET", "new")
     late = ClientSession.execute(scene.session, ("GET",), deadline=scene.clock.time + 1)
-    finish(late)
-    scene.shell.connection.feed(pack("MULTIPAXOS", "PROPOSE", *old))
+    run_blocking(late)
+    scene.backend.connection.feed(encode_resp("MULTIPAXOS", "PROPOSE", *old))
 
     assert scene.cluster.snapshots[-1].value == "new"
 
 
-def test_an_interrupted_request_discards_its_connection(scene: Scene) -> None:
+def test_an_interrupted_request_discards_its_connection(scene: Harness) -> None:
     """Its late reply must not be taken for the answer to the next request."""
     scene.execute("SET", "x")
-    scene.cluster.servers[A].plans.append(HANG)
-    scene.clock.plan(0.1, interrupt)
+    scene.cluster.servers[A].scripted_replies.append(HANG)
+    scene.clock.call_later(0.1, interrupt)
     with pytest.raises(KeyboardInterrupt):
         scene.execute("SET", "y")
 
     scene.execute("SET", "z")
 
-    assert scene.shell.opened == [A, A]
+    assert scene.backend.opened == [A, A]
     assert scene.proposals()[-1][1] == "3"
 
 
 def test_the_password_is_sent_first() -> None:
     """The password goes in front of the greeting, once for a connection."""
-    scene = Scene(password="secret")
-    scene.cluster.servers[A].password = "secret"
+    harness = Harness(password="secret")
+    harness.cluster.servers[A].password = "secret"
 
-    assert scene.execute("SET", "x") == Chosen(link=1, result=True)
-    assert scene.cluster.servers[A].asked[0] == ["AUTH", "secret"]
+    assert harness.execute("SET", "x") == Chosen(link=1, result=True)
+    assert harness.cluster.servers[A].received[0] == ["AUTH", "secret"]
 
 
 @pytest.mark.parametrize("password, reason", [(None, "requires a password"), ("wrong", "no")])
 def test_missing_or_wrong_password_is_an_error_at_once(password: str | None, reason: str) -> None:
     """Other servers would refuse it too."""
-    scene = Scene(password=password)
-    scene.cluster.servers[A].password = "secret"
+    harness = Harness(password=password)
+    harness.cluster.servers[A].password = "secret"
 
     with pytest.raises(AuthenticationError, match=reason):
-        scene.execute("SET", "x")
+        harness.execute("SET", "x")
 
-    assert scene.cluster.servers[B].asked == []
+    assert harness.cluster.servers[B].received == []
 
 
 def test_a_password_that_is_revoked_after_the_login_is_not_called_missing() -> None:
     """The server still answers the requests that it has received, with NOAUTH."""
-    scene = Scene(password="secret")
-    scene.cluster.servers[A].password = "secret"
-    scene.cluster.servers[A].greeting = b"-NOAUTH Authentication required.\r\n"
+    harness = Harness(password="secret")
+    harness.cluster.servers[A].password = "secret"
+    harness.cluster.servers[A].hello_reply = b"-NOAUTH Authentication required.\r\n"
 
     with pytest.raises(AuthenticationError, match="refuses the password"):
-        scene.execute("SET", "x")
+        harness.execute("SET", "x")
 
 
 def test_a_wrong_password_after_a_sent_attempt_gives_unknown() -> None:
     """What was sent may be chosen, whatever the next server says of the password."""
-    scene = Scene()
-    scene.cluster.servers[A].plans.append(HANG)
-    scene.cluster.servers[A].cut_off_at = 0
+    harness = Harness()
+    harness.cluster.servers[A].scripted_replies.append(HANG)
+    harness.cluster.servers[A].partitioned_at_link = 0
     for uid in (B, C):
-        scene.cluster.servers[uid].password = "secret"
-    scene.clock.plan(1, lambda: setattr(scene.cluster.servers[A], "is_down", True))
+        harness.cluster.servers[uid].password = "secret"
+    harness.clock.call_later(1, lambda: setattr(harness.cluster.servers[A], "is_down", True))
 
-    assert isinstance(scene.execute("SET", "x"), Unknown)
+    assert isinstance(harness.execute("SET", "x"), Unknown)
 
 
 @pytest.mark.parametrize(
     "greeting", [b"+OK\r\n", b"-ERR max number of clients reached\r\n", b"-ERR what?\r\n"]
 )
-def test_a_server_with_an_invalid_greeting_is_skipped(scene: Scene, greeting: bytes) -> None:
+def test_a_server_with_an_invalid_hello_reply_is_skipped(scene: Harness, greeting: bytes) -> None:
     """A greeting must be answered with a link number."""
-    scene.cluster.servers[A].greeting = greeting
+    scene.cluster.servers[A].hello_reply = greeting
 
     assert scene.execute("SET", "x") == Chosen(link=1, result=True)
     assert scene.cluster.servers[A].proposals() == []
@@ -552,49 +565,49 @@ def test_a_server_with_an_invalid_greeting_is_skipped(scene: Scene, greeting: by
     "value, reason", [("\ud800", "lone surrogates"), ("x" * (2**26 + 1), "large")]
 )
 def test_an_unsendable_value_is_refused_before_sending(
-    scene: Scene, value: str, reason: str
+    scene: Harness, value: str, reason: str
 ) -> None:
     """It has lone surrogates, or exceeds what any server reads."""
     outcome = scene.execute("SET", value)
 
     assert isinstance(outcome, Refused)
     assert reason in outcome.reason
-    assert scene.shell.opened == []
+    assert scene.backend.opened == []
 
 
-def test_a_query_moves_on_to_a_server_that_answers(scene: Scene) -> None:
+def test_a_query_moves_on_to_a_server_that_answers(scene: Harness) -> None:
     """It changes nothing, so it can be repeated freely."""
     scene.cluster.servers[A].is_hung = True
-    packed = pack("MULTIPAXOS", "STATUS")
+    request = encode_resp("MULTIPAXOS", "STATUS")
 
-    server, reply = finish(scene.session.question(packed, deadline=scene.clock.time + 3))
+    server, reply = run_blocking(scene.session.query(request, deadline=scene.clock.time + 3))
 
     assert (server, json.loads(reply)["uid"]) == (B, "b")
 
 
-def test_an_unknown_query_is_an_error(scene: Scene) -> None:
+def test_an_unknown_query_is_an_error(scene: Harness) -> None:
     """What one server does not understand, no other will."""
     with pytest.raises(CommandError, match="unknown command"):
-        finish(scene.session.question(pack("FOO"), deadline=scene.clock.time + 3))
+        run_blocking(scene.session.query(encode_resp("FOO"), deadline=scene.clock.time + 3))
 
 
-def test_an_unanswered_query_raises_not_reachable(scene: Scene) -> None:
+def test_an_unanswered_query_raises_not_reachable(scene: Harness) -> None:
     """A lost query has no effect, so its outcome is never unknown."""
     for server in scene.cluster.servers.values():
         server.is_hung = True
 
     with pytest.raises(NotReachableError):
-        finish(scene.session.question(pack("FOO"), deadline=scene.clock.time + 3))
+        run_blocking(scene.session.query(encode_resp("FOO"), deadline=scene.clock.time + 3))
 
 
 def test_any_command_can_be_proposed() -> None:
     """The results of a dictionary come with their exact types."""
     cluster = FakeCluster(machine=Dictionary())
     clock = FakeClock()
-    session = make_session(VirtualShell(cluster, clock))
+    session = make_session(VirtualBackend(cluster, clock))
 
     def execute(*command: str) -> Outcome:
-        return finish(session.execute(command, deadline=clock.time + 3))
+        return run_blocking(session.execute(command, deadline=clock.time + 3))
 
     assert execute("SET", "k", "OK") == Chosen(link=1, result=True)
     assert execute("GET", "k") == Chosen(link=2, result="OK")
@@ -602,16 +615,16 @@ def test_any_command_can_be_proposed() -> None:
     assert execute("MGET", "k", "none") == Chosen(link=4, result=("OK", None))
 
 
-def test_a_session_with_bytes_asks_each_server_once_for_packed_values(scene: Scene) -> None:
+def test_a_session_with_bytes_asks_each_server_once_for_base64_values(scene: Harness) -> None:
     """These servers refuse, as older ones do, and their escapes are understood."""
-    asked = scene.cluster.servers[A].asked
+    received = scene.cluster.servers[A].received
     scene.execute("SET", "k", "text")
-    assert ["MULTIPAXOS", "PACKED"] not in asked
+    assert ["MULTIPAXOS", "PACKED"] not in received
 
     scene.execute("SET", "k", b"\xff\0")
 
     assert scene.execute("GET", b"k") == Chosen(link=3, result=b"\xff\0")  # type: ignore[arg-type]
-    assert asked.count(["MULTIPAXOS", "PACKED"]) == 1
+    assert received.count(["MULTIPAXOS", "PACKED"]) == 1
     scene.cluster.servers[A].is_down = True
     assert scene.execute("GET", "k") == Chosen(link=4, result="\udcff\0")
-    assert ["MULTIPAXOS", "PACKED"] in scene.cluster.servers[B].asked
+    assert ["MULTIPAXOS", "PACKED"] in scene.cluster.servers[B].received

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Any
 
 import pytest
-from tests.client.cluster import DROP, LOSE, A, B, C, SocketCluster
+from tests.client.fake_cluster import DROP_REQUEST, LOSE_REPLY, A, B, C, SocketCluster
 
 from multipaxos import Value, connect
 from multipaxos.client import (
@@ -25,9 +25,9 @@ from multipaxos.client import (
     Unknown,
     UnknownOutcomeError,
 )
-from multipaxos.client.blocking import BlockingShell
 from multipaxos.client.errors import NoReplyError
-from multipaxos.client.shell import finish
+from multipaxos.client.transport.backend import run_blocking
+from multipaxos.client.transport.blocking_backend import BlockingBackend
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.state_machine import Failure
 
@@ -43,7 +43,7 @@ def cluster() -> Iterator[SocketCluster]:
     """Yield a register on three servers."""
     cluster = SocketCluster(A, B, C)
     yield cluster
-    cluster.end()
+    cluster.close()
 
 
 @pytest.fixture
@@ -59,7 +59,7 @@ def dictionary() -> Iterator[Value]:
     cluster = SocketCluster(A, B, C, machine=Dictionary())
     with _connect(cluster) as value:
         yield value
-    cluster.end()
+    cluster.close()
 
 
 def test_register_is_set_and_read(value: Value) -> None:
@@ -95,8 +95,8 @@ def test_dictionary_has_the_methods_with_keys(dictionary: Value) -> None:
 
 def test_a_lost_connection_is_retried_transparently(cluster: SocketCluster, value: Value) -> None:
     """If its server dies, a request is applied once, through another server."""
-    cluster.servers[A].plans.extend([LOSE])
-    cluster.servers[B].plans.extend([DROP])
+    cluster.servers[A].scripted_replies.extend([LOSE_REPLY])
+    cluster.servers[B].scripted_replies.extend([DROP_REQUEST])
 
     assert value.set("x")
     assert len(list(cluster.changes())) == 1
@@ -125,15 +125,17 @@ def test_one_thread_keeps_one_client_id(cluster: SocketCluster, value: Value) ->
     for text in ("x", "y", "z"):
         value.set(text)
 
-    assert len({words[0] for words in cluster.servers[A].proposals()}) == 1
+    assert len({proposal[0] for proposal in cluster.servers[A].proposals()}) == 1
 
 
 def test_outcomes_without_a_result_are_errors(cluster: SocketCluster, value: Value) -> None:
     """Methods raise what execute returns."""
-    cluster.servers[A].plans.append(b"-REFUSED the value is too large\r\n")
+    cluster.servers[A].scripted_replies.append(b"-REFUSED the value is too large\r\n")
     with pytest.raises(RefusedError, match="too large"):
         value.set("x")
-    cluster.servers[A].plans.append(b"-UNKNOWN it waited so long that it may be forgotten\r\n")
+    cluster.servers[A].scripted_replies.append(
+        b"-UNKNOWN it waited so long that it may be forgotten\r\n"
+    )
     with pytest.raises(UnknownOutcomeError, match="it waited so long"):
         value.set("x")
     with pytest.raises(CommandError, match="unknown command"):
@@ -152,7 +154,7 @@ def test_call_raises_for_a_failed_command() -> None:
             value.call("INCR", "colour")
         with pytest.raises(CommandError, match="wrong number of arguments"):
             value.call("INCR")
-    cluster.end()
+    cluster.close()
 
 
 def test_connect_fails_early_on_a_bad_argument_or_password(cluster: SocketCluster) -> None:
@@ -213,10 +215,10 @@ def test_a_watch_continues_at_another_server(cluster: SocketCluster, value: Valu
 
 def test_a_watch_knows_its_chain_before_it_is_read(cluster: SocketCluster, value: Value) -> None:
     """Its first link means nothing to servers that were wiped meanwhile."""
-    cluster.name_members(A, B, C)
+    cluster.set_members(A, B, C)
     with value.watch() as changes:
         cluster.chain = "second"
-        cluster.someone_does("SET", "x")
+        cluster.run_as_other_client("SET", "x")
 
         with pytest.raises(OtherServerError, match=r"another cluster \(second\)"):
             next(changes)
@@ -248,16 +250,16 @@ def test_close_from_another_thread_ends_a_watch(value: Value, what: str) -> None
 def test_an_unreferenced_watch_releases_its_connection(value: Value) -> None:
     """Even if it was never closed."""
     value.set("x")
-    shells = value._pool.shells  # noqa: SLF001 - to see what it keeps
+    backends = value._pool.backends  # noqa: SLF001 - to see what it keeps
 
     changes = value.watch()
     value.set("y")
     assert next(changes).value == "y"
-    assert len(shells) == 2
+    assert len(backends) == 2
     del changes
     gc.collect()
 
-    assert len(shells) == 1
+    assert len(backends) == 1
 
 
 def test_a_closed_value_raises(cluster: SocketCluster) -> None:
@@ -275,7 +277,7 @@ def test_closing_makes_a_pending_request_unknown(cluster: SocketCluster) -> None
     """A request that was sent may be chosen, closed or not."""
     value = _connect(cluster, timeout_seconds=60)
     cluster.servers[A].is_hung = True
-    shell = next(iter(value._pool.shells))  # noqa: SLF001 - to see that it was sent
+    backend = next(iter(value._pool.backends))  # noqa: SLF001 - to see that it was sent
     outcomes: list[object] = []
     thread = threading.Thread(target=lambda: outcomes.append(value.execute("SET", "x")))
     thread.start()
@@ -285,40 +287,40 @@ def test_closing_makes_a_pending_request_unknown(cluster: SocketCluster) -> None
     thread.join()
 
     assert isinstance(outcomes[0], Unknown)
-    assert not shell.is_open()
+    assert not backend.is_open()
 
 
-def test_a_closed_shell_waits_for_nothing() -> None:
+def test_a_closed_backend_never_blocks() -> None:
     """Failures raise the errors that the core expects; closing the shell ends a pause."""
-    near, far = socket.socketpair()
-    shell = BlockingShell(lambda *_: near, seconds=lambda: 10.0)
+    client_socket, server_socket = socket.socketpair()
+    backend = BlockingBackend(lambda *_: client_socket, clock=lambda: 10.0)
 
-    finish(shell.open(A, deadline=11))
-    finish(shell.send(b"x", deadline=11))
+    run_blocking(backend.open(A, deadline=11))
+    run_blocking(backend.send(b"x", deadline=11))
 
-    shell.close()
+    backend.close()
 
-    finish(shell.pause(1000))
+    run_blocking(backend.pause(1000))
     with pytest.raises(NoReplyError, match="the connection is closed"):
-        finish(shell.receive(deadline=11))
-    assert far.recv(10) == b"x"
-    assert far.recv(10) == b""
-    far.close()
+        run_blocking(backend.receive(deadline=11))
+    assert server_socket.recv(10) == b"x"
+    assert server_socket.recv(10) == b""
+    server_socket.close()
 
 
-def test_shell_that_is_closed_while_it_connects_keeps_no_connection() -> None:
+def test_a_backend_closed_while_connecting_keeps_no_connection() -> None:
     """close() sees no socket yet, so the connecting thread must check again."""
-    near, far = socket.socketpair()
+    client_socket, server_socket = socket.socketpair()
 
     def connect_and_close(*_: object) -> socket.socket:
-        shell.close()
-        return near
+        backend.close()
+        return client_socket
 
-    shell = BlockingShell(connect_and_close, seconds=lambda: 10.0)
+    backend = BlockingBackend(connect_and_close, clock=lambda: 10.0)
 
-    with far, pytest.raises(ClosedError):
-        finish(shell.open(A, deadline=11))
-    assert near.fileno() < 0
+    with server_socket, pytest.raises(ClosedError):
+        run_blocking(backend.open(A, deadline=11))
+    assert client_socket.fileno() < 0
 
 
 # -- whom it means ---------------------------------------------------------------------------------
@@ -329,7 +331,7 @@ IDENTITIES = {A: Identity("main", "A"), B: Identity("main", "B")}
 def test_servers_of_another_cluster_get_no_request(cluster: SocketCluster) -> None:
     """If all servers are the wrong ones, the error comes at once."""
     for server in cluster.servers.values():
-        server.greeting = b"-OTHER server A of cluster other\r\n"
+        server.hello_reply = b"-OTHER server A of cluster other\r\n"
     identities = {**IDENTITIES, C: Identity("main", "C")}
 
     with pytest.raises(OtherServerError) as raised:
@@ -343,18 +345,18 @@ def test_servers_of_another_cluster_get_no_request(cluster: SocketCluster) -> No
 
 def test_a_server_of_another_cluster_is_skipped(cluster: SocketCluster) -> None:
     """One wrong address among others does no harm."""
-    cluster.servers[A].greeting = b"-OTHER server A of cluster other\r\n"
+    cluster.servers[A].hello_reply = b"-OTHER server A of cluster other\r\n"
 
     with _connect(cluster, identities=IDENTITIES) as value:
         assert value.set("x")
 
-    assert ["MULTIPAXOS", "HELLO", "main", "B"] in cluster.servers[B].asked
+    assert ["MULTIPAXOS", "HELLO", "main", "B"] in cluster.servers[B].received
     assert not cluster.servers[A].proposals()
 
 
 def test_a_wrong_server_is_not_final_while_others_are_down(cluster: SocketCluster) -> None:
     """One of the unreachable servers may be the right one."""
-    cluster.servers[A].greeting = b"-OTHER server A of cluster other\r\n"
+    cluster.servers[A].hello_reply = b"-OTHER server A of cluster other\r\n"
     for server in (B, C):
         cluster.servers[server].is_down = True
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 from zlib import crc32
 
-from tests.chain.support import applied_by
+from tests.chain.support import applied_commands
 
 from multipaxos.chain.ledger import apply_link
 from multipaxos.chain.links import RequestID, Snapshot, Update, Updates
@@ -22,37 +22,39 @@ from multipaxos.machines.keyspace.quota import size_of
 from multipaxos.machines.state_machine import Failure, changes_of
 
 
-def plain(result: Any, version: int) -> Any:
+def result_as_json(result: Any, version: int) -> Any:
     """Return *result* as JSON. Before version 7, only the first word of an error is promised."""
     if isinstance(result, Failure):
         return {"error": result.text if version >= 7 else result.text.split()[0]}
-    return [plain(one, version) for one in result] if isinstance(result, tuple) else result
+    return (
+        [result_as_json(item, version) for item in result] if isinstance(result, tuple) else result
+    )
 
 
 def replay(lines: Iterable[str]) -> Iterator[str]:
     """Yield a checksum for each link: of its digest, size, state, result and changes."""
-    newest, snapshot = find_machine("dictionary"), Snapshot(value=None)
+    newest_machine, snapshot = find_machine("dictionary"), Snapshot(value=None)
     for number, line in enumerate(map(json.loads, lines)):
         if isinstance(line, dict):
-            newest = find_machine(line["machine"])
+            newest_machine = find_machine(line["machine"])
             rules = Rules(
                 sessions_max=9, machine_version=line["version"], quota_mib=line["quota_mib"]
             )
             snapshot = Snapshot(
-                value=newest.initial(), charter=Charter(members=(), rules=rules, since=0)
+                value=newest_machine.initial(), charter=Charter(members=(), rules=rules, since=0)
             )
             continue
-        passed, *command = line
+        elapsed, *command = line
         update = Update(request_id=RequestID("c", number), command=tuple(command), since=number)
-        link = Updates(updates=(update,), passed=passed)
-        effect = apply_link(snapshot, number, link, machine=newest, sessions_max=9)
+        link = Updates(updates=(update,), passed=elapsed)
+        effect = apply_link(snapshot, number, link, machine=newest_machine, sessions_max=9)
         after, outcome = effect.snapshot, effect.outcomes[0][1]
-        machine = newest.of_version(after.charter.rules.machine_version).at(after.time)  # type: ignore[union-attr]
-        changes = changes_of(applied_by(effect), snapshot.value, machine)
+        machine = newest_machine.of_version(after.charter.rules.machine_version).at(after.time)  # type: ignore[union-attr]
+        changes = changes_of(applied_commands(effect), snapshot.value, machine)
         state = crc32(json.dumps(thaw(after.value), sort_keys=True).encode())
-        result = plain(outcome.result, machine.version)  # type: ignore[union-attr]
-        seen = [after.digest, size_of(after.value), state, result, changes]
-        yield f"{crc32(json.dumps(seen).encode()):08x}"
+        result = result_as_json(outcome.result, machine.version)  # type: ignore[union-attr]
+        observed = [after.digest, size_of(after.value), state, result, changes]
+        yield f"{crc32(json.dumps(observed).encode()):08x}"
         snapshot = after
 
 

@@ -3,10 +3,10 @@
 from typing import Any
 
 import pytest
-from tests.commands.lines import replies_to
-from tests.commands.ways import Store
+from tests.commands.command_lines import replies_to
+from tests.commands.request_paths import SimulatedStore
 
-STRINGS = "SET a \xff\xf0\x00; SET b \x0f; RPUSH list x"
+SETUP = "SET a \xff\xf0\x00; SET b \x0f; RPUSH list x"
 
 
 @pytest.mark.parametrize(
@@ -50,12 +50,12 @@ STRINGS = "SET a \xff\xf0\x00; SET b \x0f; RPUSH list x"
 )
 def test_a_command_on_bits_replies_as_in_redis(lines: str, reply: Any) -> None:
     """Strings continue with zeros, and a range counts bytes unless it says BIT."""
-    assert replies_to(STRINGS, lines)[-1] == reply
+    assert replies_to(SETUP, lines)[-1] == reply
 
 
-def test_a_bitmap_keeps_the_limit_on_values() -> None:
+def test_setbit_respects_the_value_size_limit() -> None:
     """A far offset is refused before any memory is taken."""
-    store = Store(value_bytes_max=5000)
+    store = SimulatedStore(value_bytes_max=5000)
 
     fits, beyond, far = store.send(
         [(b"SETBIT", b"k", b"%d" % offset, b"1") for offset in (8 * 4999, 8 * 5000, 2**32 - 1)]
@@ -77,9 +77,9 @@ def test_a_bitmap_keeps_the_limit_on_values() -> None:
 )
 def test_watch_notices_what_redis_counts_as_a_write(line: str, is_write: bool) -> None:
     """A bit that keeps its value is none, unless the string grows."""
-    store = Store()
+    store = SimulatedStore()
     store.send([(b"SETBIT", b"k", b"0", b"1"), (b"WATCH", b"k"), (*line.encode().split(),)])
 
-    *_, executed = store.send([(b"MULTI",), (b"DEL", b"k"), (b"EXEC",)])
+    *_, exec_reply = store.send([(b"MULTI",), (b"DEL", b"k"), (b"EXEC",)])
 
-    assert executed == (None if is_write else [1])
+    assert exec_reply == (None if is_write else [1])

@@ -2,19 +2,19 @@
 
 import pytest
 
-from multipaxos.machines.commands.publishing import messages_in, touched_by
-from multipaxos.machines.commands.waits import Wait, undoing, wait_of
+from multipaxos.machines.commands.publishing import keys_or_channel, publish_commands
+from multipaxos.machines.commands.waits import BlockingWait, parse_wait, push_back_command
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution.applying import apply_within
-from multipaxos.machines.execution.pipelined import Pipelined
-from multipaxos.machines.keyspace.quota import sized_state_of
+from multipaxos.machines.execution.applying import apply_within_quota
+from multipaxos.machines.execution.pipelined import PipelinedMachine
+from multipaxos.machines.keyspace.quota import measure_state
 from multipaxos.machines.pipelines import pack, pack_transaction
-from multipaxos.machines.requests import TAKEN_BYTES_MAX, is_kept_as_taken
+from multipaxos.machines.requests import POPPED_RESULT_BYTES_MAX, must_remember_in_full
 from multipaxos.machines.state_machine import Command, Failure, State
 
-MACHINE = Pipelined(Dictionary())
+MACHINE = PipelinedMachine(Dictionary())
 PUBLISH = ("PUBLISH", "news", "x")
-CONTENTS = pack(
+READ_ALL_KEYS = pack(
     [
         ("LRANGE", "q", "0", "-1"),
         ("LRANGE", "to", "0", "-1"),
@@ -24,7 +24,7 @@ CONTENTS = pack(
 )
 
 
-def filled() -> State:
+def populated_state() -> State:
     """Return a state with two lists and a sorted set."""
     pushes = [("RPUSH", "q", *"abc"), ("RPUSH", "to", "t"), ("ZADD", "z", "-inf", "a", "2.5", "b")]
     return MACHINE.apply_all(MACHINE.initial(), pushes)[0]
@@ -33,28 +33,32 @@ def filled() -> State:
 @pytest.mark.parametrize(
     "pop, wait",
     [
-        ("BLPOP none q none 0", Wait("list", ("none", "q"), 0)),
-        ("BRPOP q 0.0001", Wait("list", ("q",), 0.001)),
-        ("BLMOVE q to left RIGHT 1", Wait("list", ("q",), 1)),
-        ("BRPOPLPUSH q q 1", Wait("list", ("q",), 1)),
-        ("BLMPOP 1e1 2 none q RIGHT COUNT 2", Wait("list", ("none", "q"), 10)),
-        ("BZPOPMIN z 2.5", Wait("zset", ("z",), 2.5)),
-        ("BZMPOP 1 1 z MAX COUNT 9", Wait("zset", ("z",), 1)),
+        ("BLPOP none q none 0", BlockingWait("list", ("none", "q"), 0)),
+        ("BRPOP q 0.0001", BlockingWait("list", ("q",), 0.001)),
+        ("BLMOVE q to left RIGHT 1", BlockingWait("list", ("q",), 1)),
+        ("BRPOPLPUSH q q 1", BlockingWait("list", ("q",), 1)),
+        ("BLMPOP 1e1 2 none q RIGHT COUNT 2", BlockingWait("list", ("none", "q"), 10)),
+        ("BZPOPMIN z 2.5", BlockingWait("zset", ("z",), 2.5)),
+        ("BZMPOP 1 1 z MAX COUNT 9", BlockingWait("zset", ("z",), 1)),
     ],
 )
-def test_a_pop_says_what_it_waits_for_and_can_be_undone(pop: str, wait: Wait) -> None:
+def test_a_pop_says_what_it_waits_for_and_can_be_undone(pop: str, wait: BlockingWait) -> None:
     """A timeout is rounded up, or a very short one would mean for ever. A move stays."""
-    command, before = tuple(pop.split()), filled()
+    command, before = tuple(pop.split()), populated_state()
 
-    taken, result = MACHINE.apply(before, command)
-    undo = undoing(command, result)
-    after = taken if undo is None else MACHINE.apply(taken, undo)[0]
+    after_pop, result = MACHINE.apply(before, command)
+    undo = push_back_command(command, result)
+    after = after_pop if undo is None else MACHINE.apply(after_pop, undo)[0]
 
-    assert wait_of(command) == wait
-    first, second, third = (MACHINE.apply(one, CONTENTS)[1] for one in (before, taken, after))
+    assert parse_wait(command) == wait
+    first, second, third = (
+        MACHINE.apply(state, READ_ALL_KEYS)[1] for state in (before, after_pop, after)
+    )
     assert first != second
     assert third == (second if command[0] in ("BLMOVE", "BRPOPLPUSH") else first)
-    assert undoing(command, None) is undoing(command, Failure("WRONGTYPE")) is None
+    assert (
+        push_back_command(command, None) is push_back_command(command, Failure("WRONGTYPE")) is None
+    )
 
 
 @pytest.mark.parametrize(
@@ -68,7 +72,7 @@ def test_a_pop_says_what_it_waits_for_and_can_be_undone(pop: str, wait: Wait) ->
     ],
     ids=range(5),
 )
-def test_a_wrong_timeout_or_channel_is_named(command: Command, error: str) -> None:
+def test_an_invalid_timeout_or_channel_is_refused(command: Command, error: str) -> None:
     """Before anything is proposed."""
     assert (MACHINE.refusal(command) or "").startswith(error)
 
@@ -84,29 +88,29 @@ def test_a_wrong_timeout_or_channel_is_named(command: Command, error: str) -> No
         (("DEL", "PUBLISH", "x"), 6, 0),
     ],
 )
-def test_a_link_holds_the_messages_that_were_run(
+def test_only_applied_publish_commands_yield_messages(
     request_: Command, version: int, messages: int
 ) -> None:
     """They change nothing."""
     machine = MACHINE.of_version(version)
 
-    after, _, applied, _ = apply_within(
-        0, machine, sized_state_of(machine.initial()), request_, time=0
+    after, _, applied, _ = apply_within_quota(
+        0, machine, measure_state(machine.initial()), request_, time=0
     )
 
-    assert [*messages_in(machine, applied)] == [("PUBLISH", "news", "x")] * messages
+    assert [*publish_commands(machine, applied)] == [("PUBLISH", "news", "x")] * messages
     assert after.state == machine.initial()
 
 
-def test_a_channel_is_touched_but_is_no_key() -> None:
+def test_a_channel_is_audited_but_is_not_a_key() -> None:
     """The audit log names it, and no watcher, script or storage looks at it."""
-    assert (touched_by(MACHINE, PUBLISH), MACHINE.keys_of_all([PUBLISH])) == (("news",), ())
+    assert (keys_or_channel(MACHINE, PUBLISH), MACHINE.keys_of_all([PUBLISH])) == (("news",), ())
 
 
-def test_only_the_sixth_version_remembers_more_of_what_was_taken() -> None:
+def test_sessions_keep_long_popped_results_since_version_6() -> None:
     """Older members must keep the same sessions."""
-    long, getdel = "x" * (TAKEN_BYTES_MAX - 2), ("GETDEL", "k")
+    long_result, getdel = "x" * (POPPED_RESULT_BYTES_MAX - 2), ("GETDEL", "k")
 
-    assert is_kept_as_taken(MACHINE, getdel, long)
-    assert not is_kept_as_taken(MACHINE, getdel, f"{long}x")
-    assert not is_kept_as_taken(MACHINE.of_version(5), getdel, long)
+    assert must_remember_in_full(MACHINE, getdel, long_result)
+    assert not must_remember_in_full(MACHINE, getdel, f"{long_result}x")
+    assert not must_remember_in_full(MACHINE.of_version(5), getdel, long_result)

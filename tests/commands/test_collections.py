@@ -8,23 +8,23 @@ from typing import Any, ClassVar
 import hiredis
 import pytest
 from immutables import Map
-from tests.commands.ways import Store
+from tests.commands.request_paths import SimulatedStore
 
 from multipaxos.front_end.commands import resp
-from multipaxos.front_end.commands.actions import CommandRules, ConnectionState, Propose
+from multipaxos.front_end.commands.actions import CommandConfig, ConnectionState, Propose
 from multipaxos.front_end.commands.interpreter import interpret
-from multipaxos.instruments.simulation.workloads.redis.declared import (
-    FILLINGS,
-    Drawing,
-    Words,
-    fillings_for,
+from multipaxos.instruments.simulation.workloads.redis.command_generator import (
+    SETUP_COMMANDS,
+    RawCommand,
+    RedisCommandGenerator,
+    setup_commands_for,
 )
 from multipaxos.machines.commands import sorted_set_ranges
-from multipaxos.machines.commands.numbers import text_of_double
-from multipaxos.machines.declaring.reply_shapes import MAP, SCORED_PAIRS, SET, Shape
+from multipaxos.machines.commands.numbers import format_double
+from multipaxos.machines.declaring.reply_shapes import MAP, SCORED_PAIRS, SET, ReplyShape
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.keyed import COMMANDS, DRAWN
-from multipaxos.machines.keyspace import work
+from multipaxos.machines.keyed_machine import COMMANDS, RANDOM_COMMANDS
+from multipaxos.machines.keyspace import cost
 from multipaxos.machines.keyspace.keyspace import WRONG_TYPE
 from multipaxos.machines.state_machine import Failure
 from multipaxos.machines.texts import text_of
@@ -32,25 +32,32 @@ from multipaxos.machines.texts import text_of
 MEMBERS = [f"member {number}" for number in range(1000)]
 
 
-class Machine:
+class PopulatedMachine:
     """A dictionary that keeps its state, with a collection of each kind that has the *MEMBERS*."""
 
-    _filled: Any = Map()
+    _cached_state: Any = Map()
 
     def __init__(self) -> None:
         """Fill the keys l, s, h and z."""
-        self.state: Any = Machine._filled
+        self.state: Any = PopulatedMachine._cached_state
         if self.state:
             return
         self("RPUSH l", *MEMBERS)
         self("SADD s", *MEMBERS)
-        self("HSET h", *(word for one in MEMBERS for word in (one, "value")))
-        self("ZADD z", *(word for at, one in enumerate(MEMBERS) for word in (str(at), one)))
-        Machine._filled = self.state
+        self("HSET h", *(argument for member in MEMBERS for argument in (member, "value")))
+        self(
+            "ZADD z",
+            *(
+                argument
+                for index, member in enumerate(MEMBERS)
+                for argument in (str(index), member)
+            ),
+        )
+        PopulatedMachine._cached_state = self.state
 
-    def __call__(self, words: str, *more: str) -> Any:
+    def __call__(self, line: str, *arguments: str) -> Any:
         """Return the result of a command."""
-        self.state, result = Dictionary().apply(self.state, (*words.split(), *more))
+        self.state, result = Dictionary().apply(self.state, (*line.split(), *arguments))
         return result
 
 
@@ -58,9 +65,9 @@ class Machine:
 
 
 @pytest.mark.parametrize("read", ["SRANDMEMBER s", "HRANDFIELD h", "ZRANDMEMBER z"])
-def test_a_positive_count_draws_different_members(read: str) -> None:
+def test_only_a_positive_count_returns_distinct_random_members(read: str) -> None:
     """A negative one may repeat them."""
-    run = Machine()
+    run = PopulatedMachine()
 
     different, repeated = run(f"{read} 900 DRAW 1"), run(f"{read} -1500 DRAW 1")
 
@@ -68,43 +75,43 @@ def test_a_positive_count_draws_different_members(read: str) -> None:
     assert {*different, *repeated} <= {*MEMBERS}
 
 
-def test_a_draw_pops_the_same_on_every_server() -> None:
+def test_spop_with_the_same_seed_pops_the_same_members() -> None:
     """Whatever its version of Python, and the order in which the set was filled."""
-    run = Machine()
+    run = PopulatedMachine()
     run("SADD backwards", *MEMBERS[::-1])
 
     assert run("SPOP s 2 DRAW 7") == run("SPOP backwards 2 DRAW 7") == ("member 41", "member 79")
     assert run("SCARD s") == 998
 
 
-def test_draws_are_fair() -> None:
+def test_random_members_are_uniformly_distributed() -> None:
     """Each pair of four members comes about equally often."""
-    run = Machine()
+    run = PopulatedMachine()
     run("SADD four a b c d")
 
-    pairs = Counter(frozenset(run(f"SRANDMEMBER four 2 DRAW {draw}")) for draw in range(1200))
+    pairs = Counter(frozenset(run(f"SRANDMEMBER four 2 DRAW {seed}")) for seed in range(1200))
 
     assert len(pairs) == 6
     assert all(160 < count < 240 for count in pairs.values())
 
 
-@pytest.mark.parametrize("name", sorted(filter(fillings_for, DRAWN)))
-def test_a_server_draws_anew_for_each_request(name: str) -> None:
+@pytest.mark.parametrize("name", sorted(filter(setup_commands_for, RANDOM_COMMANDS)))
+def test_a_server_uses_a_new_seed_for_each_request(name: str) -> None:
     """By itself, in a transaction with an id, and in a script."""
-    store, (filling, *_) = Store(), fillings_for(name)
-    draw = name.encode(), filling[1]
-    script = b"EVAL", b"return redis.call(ARGV[1], KEYS[1])", b"1", *draw[::-1]
-    transaction = b"TRANSACTION", b"2", *draw
+    store, (setup_command, *_) = SimulatedStore(), setup_commands_for(name)
+    random_command = name.encode(), setup_command[1]
+    script = b"EVAL", b"return redis.call(ARGV[1], KEYS[1])", b"1", *random_command[::-1]
+    transaction = b"TRANSACTION", b"2", *random_command
 
-    def drawn_by(request: Words) -> Any:
-        store.send([filling])
+    def reply_to(request: RawCommand) -> Any:
+        store.send([setup_command])
         return store.propose(request)[0] if request is transaction else store.send([request])[0]
 
-    for request in (draw, script, transaction):
-        first = drawn_by(request)
+    for request in (random_command, script, transaction):
+        first = reply_to(request)
 
         # Forty equal draws among seven members would happen once in 10^33 runs.
-        assert any(drawn_by(request) != first for _ in range(39)), request
+        assert any(reply_to(request) != first for _ in range(39)), request
 
 
 # -------------------------------------------------------------------------------------------- scans
@@ -118,22 +125,24 @@ def test_a_server_draws_anew_for_each_request(name: str) -> None:
         ("ZSCAN z", "ZADD z -1 {}", "ZREM z"),
     ],
 )
-def test_a_scan_finds_all_that_stays(scan: str, add: str, remove: str) -> None:
+def test_a_scan_returns_each_unchanged_member_exactly_once(
+    scan: str, add: str, remove: str
+) -> None:
     """Each once, although others come and go between its steps."""
-    run, rng = Machine(), Random(1)
+    run, rng = PopulatedMachine(), Random(1)
     staying, leaving = MEMBERS[::2], MEMBERS[1::2]
-    found, cursors = Counter[str](), ["0"]
+    times_seen, cursors = Counter[str](), ["0"]
 
     while len(cursors) == 1 or cursors[-1] != "0":
-        cursor, words = run(scan, cursors[-1], "MATCH", "member *", "COUNT", "30")
+        cursor, items = run(scan, cursors[-1], "MATCH", "member *", "COUNT", "30")
         cursors.append(cursor)
-        found.update(words[:: 1 if scan == "SSCAN s" else 2])
+        times_seen.update(items[:: 1 if scan == "SSCAN s" else 2])
         run(remove, *rng.sample(leaving, 20))
         run(add.format(f"new{cursor}"))
 
     assert len(cursors) > 20
-    assert {found[member] for member in staying} == {1}
-    assert found.keys() <= {*MEMBERS}
+    assert {times_seen[member] for member in staying} == {1}
+    assert times_seen.keys() <= {*MEMBERS}
 
 
 # -------------------------------------------------------------------------------------------- sizes
@@ -153,20 +162,22 @@ def test_a_scan_finds_all_that_stays(scan: str, add: str, remove: str) -> None:
         "ZREMRANGEBYRANK z 0 500",
     ],
 )
-def test_too_much_work_is_refused(command: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_command_over_the_cost_limit_changes_nothing(
+    command: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """And nothing has changed."""
-    run = Machine()
+    run = PopulatedMachine()
     before = run.state
-    monkeypatch.setattr(work.Meter, "work_max", 300_000)
+    monkeypatch.setattr(cost.CostMeter, "cost_max", 300_000)
 
-    assert run(command) == work.TOO_COSTLY
+    assert run(command) == cost.TOO_COSTLY
     assert run.state == before
 
 
-def test_many_members_are_removed_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_many_members_are_removed_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     """The last part is shorter than the others."""
-    run = Machine()
-    monkeypatch.setattr(sorted_set_ranges, "REMOVED_TOGETHER", 64)
+    run = PopulatedMachine()
+    monkeypatch.setattr(sorted_set_ranges, "REMOVAL_BATCH_SIZE", 64)
 
     assert run("ZREMRANGEBYRANK z 10 509") == 500
     assert run("ZRANGE z 0 -1") == (*MEMBERS[:10], *MEMBERS[510:])
@@ -179,13 +190,13 @@ def test_many_members_are_removed_in_parts(monkeypatch: pytest.MonkeyPatch) -> N
         ("ZREMRANGEBYSCORE z (0 998", "ZRANGE z 0 -1", [MEMBERS[0], MEMBERS[-1]]),
     ],
 )
-def test_removing_nearly_all_costs_what_stays(
+def test_the_cost_of_removing_nearly_all_elements_depends_on_those_that_remain(
     removal: str, listing: str, kept: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The key keeps its expiry."""
-    run, key = Machine(), removal.split()[1]
+    run, key = PopulatedMachine(), removal.split()[1]
     run(f"EXPIRE {key} 100")
-    monkeypatch.setattr(work.Meter, "work_max", 300_000)
+    monkeypatch.setattr(cost.CostMeter, "cost_max", 300_000)
 
     run(removal)
 
@@ -193,34 +204,36 @@ def test_removing_nearly_all_costs_what_stays(
 
 
 @pytest.mark.parametrize("count", [0, 300, -300])
-def test_many_equal_elements_are_removed_from_the_right_end(count: int) -> None:
+def test_lrem_removes_many_matches_from_the_end_that_its_count_names(count: int) -> None:
     """The others keep their order."""
-    run, elements = Machine(), Random(1).choices("xab", k=1500)
+    run, elements = PopulatedMachine(), Random(1).choices("xab", k=1500)
     run("RPUSH mixed", *elements)
-    places = [place for place, one in enumerate(elements) if one == "x"]
-    gone = {*(places[count:] if count <= 0 else places[:count])}
+    indexes = [index for index, element in enumerate(elements) if element == "x"]
+    removed = {*(indexes[count:] if count <= 0 else indexes[:count])}
 
-    assert run(f"LREM mixed {count} x") == len(gone)
-    assert [*run("LRANGE mixed 0 -1")] == [x for at, x in enumerate(elements) if at not in gone]
+    assert run(f"LREM mixed {count} x") == len(removed)
+    assert [*run("LRANGE mixed 0 -1")] == [
+        x for position, x in enumerate(elements) if position not in removed
+    ]
 
 
 @pytest.mark.parametrize("shape", [SET, MAP, SCORED_PAIRS])
-def test_a_long_reply_keeps_its_shape_in_pieces(shape: Shape) -> None:
+def test_a_chunked_reply_keeps_its_resp3_type(shape: ReplyShape) -> None:
     """Also where a long member ends a piece in the middle of a pair."""
     pairs = [(f"{'x' * 70_000 * (number % 501 == 0)}{number}", number) for number in range(1500)]
-    words = tuple(str(word) for pair in pairs for word in pair)
+    items = tuple(str(item) for pair in pairs for item in pair)
     reader = hiredis.Reader(encoding="ascii")
 
-    pieces = [*resp.Encoding(3).shaped(shape).pieces(words)]
+    chunks = [*resp.Encoding(3).with_shape(shape).chunks(items)]
 
-    reader.feed(b"".join(pieces))
-    wanted = {
-        SET: [*words],
+    reader.feed(b"".join(chunks))
+    expected = {
+        SET: [*items],
         MAP: {member: str(score) for member, score in pairs},
         SCORED_PAIRS: [[member, float(score)] for member, score in pairs],
     }
-    assert reader.gets() == wanted[shape]
-    assert max(map(len, pieces)) < 100_000
+    assert reader.gets() == expected[shape]
+    assert max(map(len, chunks)) < 100_000
 
 
 def test_keys_that_numkeys_counts_are_the_keys_of_the_command() -> None:
@@ -250,12 +263,12 @@ def test_keys_that_numkeys_counts_are_the_keys_of_the_command() -> None:
 )
 def test_a_score_is_written_with_the_fewest_digits(text: str) -> None:
     """In the notation of Redis 7.2. Earlier versions wrote 17 digits."""
-    assert text_of_double(float(text)) == text
+    assert format_double(float(text)) == text
 
 
-def test_a_range_of_bytes_needs_no_equal_scores() -> None:
+def test_bylex_needs_no_equal_scores() -> None:
     """It is enough that they rise with the members, as in Redis' own tests."""
-    run = Machine()
+    run = PopulatedMachine()
     run("ZADD rising 1 a 2 b 3 c 4 d")
 
     assert run("ZRANGE rising [b (d BYLEX") == ("b", "c")
@@ -263,25 +276,25 @@ def test_a_range_of_bytes_needs_no_equal_scores() -> None:
 
 def test_too_few_keys_get_the_error_of_their_command() -> None:
     """Redis has other words for one of them."""
-    run = Machine()
+    run = PopulatedMachine()
 
     assert run("SINTERCARD 2 s").text.startswith("ERR Number of keys can't be greater")
     assert run("ZINTERCARD 2 z").text == "ERR syntax error"
 
 
-def test_a_wrong_type_comes_before_too_long_a_string() -> None:
+def test_setrange_checks_the_type_before_the_length() -> None:
     """As in Redis."""
-    assert Machine()("SETRANGE l 9223372036854775807 x") == Failure(WRONG_TYPE)
+    assert PopulatedMachine()("SETRANGE l 9223372036854775807 x") == Failure(WRONG_TYPE)
 
 
 def test_a_rank_comes_with_its_score() -> None:
     """That is a double in RESP3, and a missing member a null array in RESP2."""
-    run, command = Machine(), ("ZREVRANK", "z", "member 2", "WITHSCORE")
+    run, command = PopulatedMachine(), ("ZREVRANK", "z", "member 2", "WITHSCORE")
 
-    result, shape = run("", *command), COMMANDS["ZREVRANK"].shape_of(command)
+    result, shape = run("", *command), COMMANDS["ZREVRANK"].reply_shape_for(command)
 
-    assert resp.Encoding(3).shaped(shape).result(result) == b"*2\r\n:997\r\n,2\r\n"
-    assert resp.Encoding(2).shaped(shape).result(run("ZRANK z missing WITHSCORE")) == b"*-1\r\n"
+    assert resp.Encoding(3).with_shape(shape).result(result) == b"*2\r\n:997\r\n,2\r\n"
+    assert resp.Encoding(2).with_shape(shape).result(run("ZRANK z missing WITHSCORE")) == b"*-1\r\n"
 
 
 @pytest.mark.parametrize(
@@ -296,21 +309,21 @@ def test_a_rank_comes_with_its_score() -> None:
 )
 def test_rare_errors_are_those_of_redis(words: str, error: str) -> None:
     """Random commands seldom reach them."""
-    run = Machine()
+    run = PopulatedMachine()
     run("ZADD z inf a")
 
     assert run(words) == Failure(error)
 
 
-def test_drawn_commands_meet_collections_of_their_own_kind_and_of_others() -> None:
+def test_generated_commands_both_succeed_and_get_wrongtype() -> None:
     """Or the generated tests would show little. Each gets a result, and each gets WRONGTYPE."""
-    filled, _ = Dictionary().apply_all(Map(), [tuple(map(text_of, one)) for one in FILLINGS])
+    state, _ = Dictionary().apply_all(Map(), [tuple(map(text_of, one)) for one in SETUP_COMMANDS])
 
-    for name in filter(fillings_for, COMMANDS):
-        drawing = Drawing(Random(name), COMMANDS)
-        commands = (tuple(map(text_of, drawing.command(name))) for _ in range(300))
+    for name in filter(setup_commands_for, COMMANDS):
+        generator = RedisCommandGenerator(Random(name), COMMANDS)
+        commands = (tuple(map(text_of, generator.command(name))) for _ in range(300))
 
-        results = (Dictionary().apply(filled, command)[1] for command in commands)
+        results = (Dictionary().apply(state, command)[1] for command in commands)
 
         assert Failure(WRONG_TYPE) in results, name
         assert any(one and not isinstance(one, Failure) for one in results), name
@@ -335,7 +348,7 @@ def test_drawn_commands_meet_collections_of_their_own_kind_and_of_others() -> No
 )
 def test_a_bad_argument_is_named_and_changes_nothing(command: str, error: str) -> None:
     """The words are those of Redis."""
-    run = Machine()
+    run = PopulatedMachine()
     before = run.state
 
     result = run(command)
@@ -346,7 +359,7 @@ def test_a_bad_argument_is_named_and_changes_nothing(command: str, error: str) -
 
 def test_a_command_whose_condition_fails_changes_nothing() -> None:
     """An increment of a member that must exist; a move out of a set that does not."""
-    run = Machine()
+    run = PopulatedMachine()
     before = run.state
 
     results = run("ZADD z XX INCR 1 stranger"), run("SMOVE missing s stranger")
@@ -357,15 +370,15 @@ def test_a_command_whose_condition_fails_changes_nothing() -> None:
 # -------------------------------------------------------------------------------- a user's machine
 
 
-def test_a_users_command_of_the_same_name_is_left_alone() -> None:
+def test_a_custom_command_with_a_built_in_name_gets_no_seed_or_reply_shape() -> None:
     """It may have been written when there were no collections: it gets no draw and no shape."""
 
     class Own(Dictionary):
         forms: ClassVar = {name: replace(COMMANDS[name].form) for name in ("SPOP", "HGETALL")}
 
-    rules, caller = CommandRules(machine=Own(), value_bytes_max=1000), ConnectionState()
+    config, client_state = CommandConfig(machine=Own(), value_bytes_max=1000), ConnectionState()
 
     for name in Own.forms:
-        action = interpret([name.encode(), b"key"], caller=caller, rules=rules)
+        action = interpret([name.encode(), b"key"], client_state=client_state, config=config)
 
-        assert action == Propose(None, (name, "key"), caller.encoding)
+        assert action == Propose(None, (name, "key"), client_state.encoding)

@@ -6,35 +6,36 @@ from functools import partial
 
 import pytest
 from tests.allocations import start_tracing
-from tests.commands.costly import (
-    BYTES_PER_UNIT,
+from tests.commands.cost_search import (
+    COPIED_BYTES_PER_COST_UNIT,
     MACHINE,
     REPEATS,
-    SMALL,
-    Cost,
-    as_command,
-    cost_of,
-    costliest_of,
-    filled,
-    search,
-    together,
+    SMALL_SCALE,
+    MeasuredCost,
+    costliest_cases,
+    measure_cost,
+    populated_state,
+    prepare_command,
+    repeating_requests,
+    sample_costs,
 )
 
-from multipaxos.machines.collections.kinds import ELEMENT_BYTES_MAX, Set
+from multipaxos.machines.collections.data_types import ELEMENT_BYTES_MAX, Set
 from multipaxos.machines.execution import running
-from multipaxos.machines.execution.applying import apply_within
-from multipaxos.machines.execution.pipelined import Pipelined
-from multipaxos.machines.keyed import COMMANDS
-from multipaxos.machines.keyspace import allowances, work
+from multipaxos.machines.execution.applying import apply_within_quota
+from multipaxos.machines.execution.pipelined import PipelinedMachine
+from multipaxos.machines.keyed_machine import COMMANDS
+from multipaxos.machines.keyspace import cost as work
+from multipaxos.machines.keyspace import legacy_cost_limits
 from multipaxos.machines.pipelines import pack_conditional
 from multipaxos.machines.state_machine import Command, Failure
 
-CALLS_PER_WORD = 100
-UNITS_PER_CALL = 25
+FREE_CALLS_PER_ARGUMENT = 100
+COST_PER_CALL_MIN = 25
 """A call is free if the request is longer for it, and otherwise costs at least so much work."""
-PASSES_AHEAD = 4
+UNCHARGED_COPIES_MAX = 4
 """One value may be copied just before that is paid for, but not one for each operand."""
-PASSES_TO_FREE = 3
+COPIES_PER_FREED_BYTE = 3
 """What leaves the state is measured once more. That was paid for when it was added."""
 
 
@@ -47,39 +48,60 @@ def test_a_command_pays_for_its_work_as_it_goes(name: str) -> None:
 
     The costliest are then repeated in a transaction, and in a script whose writes a link applies.
     """
-    found = [*search(name)]
-    for case, cost in found:
-        assert_paid(cost, case.words(SMALL), freed_bytes=max(0, -cost.growth))
-    for case in costliest_of(found):
-        freed_bytes = REPEATS * abs(dict(found)[case].growth)
-        for request in together(case):
-            cost = cost_of(request)
+    samples = [*sample_costs(name)]
+    for case, cost in samples:
+        assert_cost_covers_usage(
+            cost, case.raw_command(SMALL_SCALE), freed_bytes=max(0, -cost.growth_bytes)
+        )
+    for case in costliest_cases(samples):
+        freed_bytes = REPEATS * abs(dict(samples)[case].growth_bytes)
+        for request in repeating_requests(case):
+            cost = measure_cost(request)
 
             assert type(cost.result) is tuple, request
-            assert_paid(cost, request, freed_bytes=freed_bytes)
+            assert_cost_covers_usage(cost, request, freed_bytes=freed_bytes)
             if (
-                cost.spent > work.WORK_BETWEEN_CHECKS
+                cost.charged_cost > work.COST_BETWEEN_CHECKS
             ):  # So its server can move it to the background.
-                keys = MACHINE.keyspace_of(filled().state, filled())
+                keyspace = MACHINE.keyspace_of(populated_state().state, populated_state())
                 with pytest.raises(work.AbandonedError):
-                    work.abandoning(lambda: True).run(running.run, MACHINE, keys, request)
+                    work.abandonable_context(lambda: True).run(
+                        running.run_request, MACHINE, keyspace, request
+                    )
 
 
-def assert_paid(cost: Cost, words: Sized, *, freed_bytes: int) -> None:
-    """Assert that a request of these *words* has spent enough for its real *cost*."""
-    assert cost.calls <= CALLS_PER_WORD * (1 + len(words)) + cost.spent / UNITS_PER_CALL, words
-    free_bytes = SMALL.size / 2 + PASSES_TO_FREE * freed_bytes
-    assert cost.bytes <= BYTES_PER_UNIT * cost.spent + free_bytes, words
-    assert cost.unpaid_bytes <= PASSES_AHEAD * SMALL.size + free_bytes, words
-    assert cost.growth <= work.BYTES_PER_WORK * cost.spent + SMALL.size / 2, words
+def assert_cost_covers_usage(cost: MeasuredCost, arguments: Sized, *, freed_bytes: int) -> None:
+    """Assert that a request of these *arguments* has spent enough for its real *cost*."""
+    assert (
+        cost.python_calls
+        <= FREE_CALLS_PER_ARGUMENT * (1 + len(arguments)) + cost.charged_cost / COST_PER_CALL_MIN
+    ), arguments
+    free_bytes = SMALL_SCALE.value_bytes / 2 + COPIES_PER_FREED_BYTE * freed_bytes
+    assert cost.allocated_bytes <= COPIED_BYTES_PER_COST_UNIT * cost.charged_cost + free_bytes, (
+        arguments
+    )
+    assert cost.uncharged_bytes <= UNCHARGED_COPIES_MAX * SMALL_SCALE.value_bytes + free_bytes, (
+        arguments
+    )
+    assert (
+        cost.growth_bytes
+        <= work.BYTES_PER_COST_UNIT * cost.charged_cost + SMALL_SCALE.value_bytes / 2
+    ), arguments
 
 
-def test_commands_that_their_server_abandons_have_no_result() -> None:
+def test_an_abandoned_request_raises_instead_of_returning_an_error() -> None:
     """Other servers may have more patience, so it must never become an error in the chain."""
-    apply = partial(apply_within, 0, Pipelined(MACHINE), filled(), padded("SUNION s:text"), 0)
+    apply = partial(
+        apply_within_quota,
+        0,
+        PipelinedMachine(MACHINE),
+        populated_state(),
+        padded_transaction("SUNION s:text"),
+        0,
+    )
 
     with pytest.raises(work.AbandonedError):
-        work.abandoning(lambda: True).run(apply)
+        work.abandonable_context(lambda: True).run(apply)
 
     assert type(apply()[1]) is tuple
 
@@ -87,33 +109,37 @@ def test_commands_that_their_server_abandons_have_no_result() -> None:
 @pytest.mark.parametrize("command", [("DEL", "k"), ("SET", "k", "short"), ("PEXPIRE", "k", "0")])
 def test_removing_long_text_that_is_not_ascii_can_be_abandoned(command: Command) -> None:
     """It must be encoded to be measured. That is free of charge, but may need the background."""
-    keys = MACHINE.keyspace_of(filled().state, filled())
-    running.run(MACHINE, keys, ("SET", "k", "é" * 1000))
+    keyspace = MACHINE.keyspace_of(populated_state().state, populated_state())
+    running.run_request(MACHINE, keyspace, ("SET", "k", "é" * 1000))
 
     with pytest.raises(work.AbandonedError):
-        work.abandoning(lambda: True).run(running.run, MACHINE, keys, command)
+        work.abandonable_context(lambda: True).run(running.run_request, MACHINE, keyspace, command)
 
 
-def test_a_reply_that_was_paid_ahead_can_be_abandoned(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_building_a_reply_can_be_abandoned_after_its_cost_was_charged(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Its server would otherwise finish it as a trial, and again in the same turn."""
-    keys, converted = MACHINE.keyspace_of(filled().state, filled()), []
-    running.run(MACHINE, keys, ("SADD", "k", *map(str, range(2000))))
-    monkeypatch.setattr(Set, "_item", converted.append)
+    keyspace, converted = MACHINE.keyspace_of(populated_state().state, populated_state()), []
+    running.run_request(MACHINE, keyspace, ("SADD", "k", *map(str, range(2000))))
+    monkeypatch.setattr(Set, "_parse_record", converted.append)
 
     with pytest.raises(work.AbandonedError):
-        work.abandoning(lambda: bool(converted)).run(running.run, MACHINE, keys, ("SMEMBERS", "k"))
+        work.abandonable_context(lambda: bool(converted)).run(
+            running.run_request, MACHINE, keyspace, ("SMEMBERS", "k")
+        )
 
     assert len(converted) < 1000
 
 
 @pytest.mark.parametrize("name, copies", [("RPUSH", 1), ("SADD", 3)])
-def test_long_elements_are_not_joined_on_their_way_to_their_leaves(name: str, copies: int) -> None:
+def test_adding_long_elements_makes_no_concatenated_copy(name: str, copies: int) -> None:
     """That would be one long step."""
     elements = [str(number).ljust(100_000) for number in range(32)]
-    keys = MACHINE.keyspace_of(filled().state, filled())
+    keyspace = MACHINE.keyspace_of(populated_state().state, populated_state())
     start_tracing()
     try:
-        added = running.run(MACHINE, keys, (name, "k", *elements))
+        added = running.run_request(MACHINE, keyspace, (name, "k", *elements))
         _, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -122,11 +148,17 @@ def test_long_elements_are_not_joined_on_their_way_to_their_leaves(name: str, co
     assert peak < copies * sum(map(len, elements))
 
 
-def padded(*texts: str) -> Command:
+def padded_transaction(*templates: str) -> Command:
     """Return a transaction that may spend the most. It repeats *texts*, with a number for #."""
-    each = (text.replace("#", str(number)) for number in range(120 // len(texts)) for text in texts)
+    lines = (
+        template.replace("#", str(number))
+        for number in range(120 // len(templates))
+        for template in templates
+    )
     padding = ("EXISTS", *["x" * 4096] * 100)
-    return pack_conditional([], [padding, *(as_command((*one.encode().split(),)) for one in each)])
+    return pack_conditional(
+        [], [padding, *(prepare_command((*line.encode().split(),)) for line in lines)]
+    )
 
 
 @pytest.mark.slow
@@ -144,16 +176,16 @@ def padded(*texts: str) -> Command:
     ],
     ids=lambda texts: texts[0],
 )
-def test_a_long_request_builds_no_more_than_a_short_one(
+def test_padding_a_request_does_not_evade_the_allocation_limit(
     texts: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The machine itself stops it, so it also cannot end a server that applies or replays it."""
-    request, state = padded(*texts), filled()
-    monkeypatch.setattr(running, "BUILT_BYTES_MAX", SMALL.size)
-    monkeypatch.setattr(running, "BRIEF_WORK", work.WORK_BETWEEN_CHECKS)
+    request, state = padded_transaction(*texts), populated_state()
+    monkeypatch.setattr(running, "ALLOCATED_BYTES_MAX", SMALL_SCALE.value_bytes)
+    monkeypatch.setattr(running, "QUICK_COST_MAX", work.COST_BETWEEN_CHECKS)
 
     start_tracing()
-    after, result, _, _ = apply_within(0, Pipelined(MACHINE), state, request, 0)
+    after, result, _, _ = apply_within_quota(0, PipelinedMachine(MACHINE), state, request, 0)
     _, peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()
 
@@ -161,30 +193,34 @@ def test_a_long_request_builds_no_more_than_a_short_one(
     assert peak < 3 * running.BYTES_PER_CHARACTER * sum(map(len, request))
 
 
-def test_version_6_copies_for_free_as_its_release_does(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_version_6_charges_no_cost_for_copies(monkeypatch: pytest.MonkeyPatch) -> None:
     """All servers of a chain must refuse the same requests."""
-    monkeypatch.setattr(running, "BUILT_BYTES_MAX", 0)
-    monkeypatch.setattr(allowances, "CHARGE_MAX", 20 * work.PAGE_WORK)
-    monkeypatch.setattr(allowances, "work_allowed", lambda _: allowances.WORK_OF_LONGEST)
-    request = padded("COPY text #", "COPY r:several l#")
+    monkeypatch.setattr(running, "ALLOCATED_BYTES_MAX", 0)
+    monkeypatch.setattr(legacy_cost_limits, "COMMAND_COST_MAX", 20 * work.PAGE_COST)
+    monkeypatch.setattr(
+        legacy_cost_limits, "pipeline_cost_limit", lambda _: legacy_cost_limits.TRANSACTION_COST_MAX
+    )
+    request = padded_transaction("COPY text #", "COPY r:several l#")
 
-    for machine, is_done in (
+    for machine, succeeds in (
         (MACHINE.of_version(6), True),
         (MACHINE.of_version(7), False),
     ):
-        _, result, _, _ = apply_within(0, Pipelined(machine), filled(), request, 0)
+        _, result, _, _ = apply_within_quota(
+            0, PipelinedMachine(machine), populated_state(), request, 0
+        )
 
-        assert (result == (0, *[1] * 120)) if is_done else isinstance(result, Failure)
+        assert (result == (0, *[1] * 120)) if succeeds else isinstance(result, Failure)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("byte", [b"x", b"\xff"])
 def test_the_largest_element_can_be_moved_next_to_another(byte: bytes) -> None:
     """No charge may leave it stuck in its queue."""
-    pushes = (as_command((b"RPUSH", key, byte * ELEMENT_BYTES_MAX)) for key in (b"a", b"b"))
-    keys = MACHINE.keyspace_of(MACHINE.apply_all(MACHINE.initial(), pushes)[0])
+    pushes = (prepare_command((b"RPUSH", key, byte * ELEMENT_BYTES_MAX)) for key in (b"a", b"b"))
+    keyspace = MACHINE.keyspace_of(MACHINE.apply_all(MACHINE.initial(), pushes)[0])
 
-    assert isinstance(running.run(MACHINE, keys, ("RPOPLPUSH", "a", "b")), str)
+    assert isinstance(running.run_request(MACHINE, keyspace, ("RPOPLPUSH", "a", "b")), str)
 
 
 @pytest.mark.slow

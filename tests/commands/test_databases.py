@@ -9,24 +9,29 @@ from tests.servers.clients import Client
 from tests.servers.cluster import Cluster
 
 from multipaxos.chain.links import Snapshot
-from multipaxos.machines import workspace
-from multipaxos.machines.commands.waits import undoing
+from multipaxos.machines import script_keyspace
+from multipaxos.machines.commands.waits import push_back_command
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution.applying import apply_within
-from multipaxos.machines.execution.pipelined import Pipelined
-from multipaxos.machines.keyspace import page_store, work
-from multipaxos.machines.keyspace.databases import entries_of, stored_name, tagged
-from multipaxos.machines.keyspace.flat import StateBuilder, changed_pages, entry_count, flat
-from multipaxos.machines.keyspace.quota import MIB, size_of, sized_state_of
+from multipaxos.machines.execution.applying import apply_within_quota
+from multipaxos.machines.execution.pipelined import PipelinedMachine
+from multipaxos.machines.keyspace import cost, page_store
+from multipaxos.machines.keyspace.databases import append_database, database_entries, qualify_key
+from multipaxos.machines.keyspace.flat_view import (
+    StateBuilder,
+    changed_pages,
+    entry_count,
+    flatten_databases,
+)
+from multipaxos.machines.keyspace.quota import MIB, measure_state, size_of
 from multipaxos.machines.pipelines import expect, expect_value, pack, pack_conditional
 from multipaxos.machines.state_machine import Command
-from multipaxos.machines.versions.conversions import is_too_late
+from multipaxos.machines.versions.conversions import has_outdated_encoding
 from multipaxos.runtime.node import change_log
 from multipaxos.speed.transfer import IncomingSnapshot, OutgoingSnapshot
 
-PAGES = [letter * 3000 for letter in "abcde"]
+PAGE_SIZED_ELEMENTS = [letter * 3000 for letter in "abcde"]
 """Each of these elements fills a page."""
-HELD = '{"holder": "ann", "hold": "5f"}'
+HELD_LOCK_VALUE = '{"holder": "ann", "hold": "5f"}'
 
 
 @pytest.fixture
@@ -35,47 +40,49 @@ def cluster() -> Cluster:
     return Cluster()
 
 
-def client_in(cluster: Cluster, database: int) -> Client:
+def connect_to_database(cluster: Cluster, database: int) -> Client:
     """Return a connection to a follower that has selected *database*."""
     client = cluster.connect(cluster.followers[0])
     assert client.ask("SELECT", database) == "OK"
     return client
 
 
-def ask(client: Client, commands: str) -> list[Any]:
+def send_pipeline(client: Client, commands: str) -> list[Any]:
     """Send *commands*, which semicolons separate, as a pipeline."""
-    return client.ask_all(*(one.split() for one in commands.split(";")))
+    return client.ask_all(*(line.split() for line in commands.split(";")))
 
 
-def state_of(cluster: Cluster) -> Any:
+def converged_state(cluster: Cluster) -> Any:
     """Return the state, once all servers have it."""
     cluster.run(1)
     first, *others = (server.replica.snapshot for server in cluster.servers.values())
-    assert all((one.value, one.digest) == (first.value, first.digest) for one in others)
-    assert first.tally() == sized_state_of(first.value)
+    assert all(
+        (snapshot.value, snapshot.digest) == (first.value, first.digest) for snapshot in others
+    )
+    assert first.tally() == measure_state(first.value)
     return first.value
 
 
 # -------------------------------------------------------------------------------------- connections
 
 
-def test_a_connection_stays_in_its_database_until_it_leaves(cluster: Cluster) -> None:
+def test_only_a_successful_select_or_reset_changes_the_database(cluster: Cluster) -> None:
     """A SELECT that fails, or is discarded, changes nothing. RESET goes back to 0."""
-    client = client_in(cluster, 15)
+    client = connect_to_database(cluster, 15)
 
-    replies = ask(client, "SET k 1; SELECT 16; SELECT x; MULTI; SELECT 1; DISCARD; GET k")
+    replies = send_pipeline(client, "SET k 1; SELECT 16; SELECT x; MULTI; SELECT 1; DISCARD; GET k")
 
     assert (replies[1], replies[-1]) == ("-ERR DB index is out of range", "1")
     assert " db=15 " in client.ask("CLIENT", "INFO")
-    assert ask(client, "RESET; GET k") == ["RESET", None]
+    assert send_pipeline(client, "RESET; GET k") == ["RESET", None]
 
 
 def test_select_outlasts_a_transaction_but_not_a_script(cluster: Cluster) -> None:
     """As in Redis."""
-    client = client_in(cluster, 1)
+    client = connect_to_database(cluster, 1)
     script = "redis.call('select', 1) return {redis.call('incr', 'k'), redis.pcall('select', 16)}"
 
-    ask(client, "MULTI; SET k 10; SELECT 2; SET k 20; EXEC")
+    send_pipeline(client, "MULTI; SET k 10; SELECT 2; SET k 20; EXEC")
 
     assert client.eval(script) == [11, "-ERR DB index is out of range"]
     assert client.eval("return redis.call('get', 'k')") == client.ask("GET", "k") == "20"
@@ -89,54 +96,58 @@ def test_a_key_is_watched_in_the_database_of_its_watch(
     cluster: Cluster, database: int, write: str, *, runs: bool
 ) -> None:
     """Wherever the transaction runs."""
-    client = client_in(cluster, 1)
-    ask(client, "SET k 1; WATCH k; SELECT 2")
+    client = connect_to_database(cluster, 1)
+    send_pipeline(client, "SET k 1; WATCH k; SELECT 2")
 
-    ask(client_in(cluster, database), write)
+    send_pipeline(connect_to_database(cluster, database), write)
 
-    assert ask(client, "MULTI; INCR k; EXEC")[-1] == ([1] if runs else None)
+    assert send_pipeline(client, "MULTI; INCR k; EXEC")[-1] == ([1] if runs else None)
 
 
-def test_the_conditions_of_our_client_are_about_its_database(cluster: Cluster) -> None:
+def test_transaction_conditions_apply_to_the_selected_database(cluster: Cluster) -> None:
     """It sends them together with their commands."""
     request = pack_conditional([expect_value("k", "1"), expect(("GET", "k"), "1")], [("INCR", "k")])
-    client_in(cluster, 1).ask("SET", "k", 1)
+    connect_to_database(cluster, 1).ask("SET", "k", 1)
 
-    assert [client_in(cluster, number).ask(*request) for number in (2, 1)] == [None, [2]]
+    assert [connect_to_database(cluster, number).ask(*request) for number in (2, 1)] == [None, [2]]
 
 
-def test_a_waiter_takes_only_from_its_database(cluster: Cluster) -> None:
+def test_a_blocked_client_pops_only_from_its_database(cluster: Cluster) -> None:
     """A list that is moved there wakes it."""
-    waiter, other = client_in(cluster, 1), client_in(cluster, 2)
+    waiter, other = connect_to_database(cluster, 1), connect_to_database(cluster, 2)
     waiter.send(["BLPOP", "q", 0])
 
-    ask(other, "RPUSH q job")
+    send_pipeline(other, "RPUSH q job")
     cluster.run(1)
     assert waiter.read() == ["OK"]
     other.ask("MOVE", "q", 1)
 
-    assert (state_of(cluster), waiter.read()[-1]) == (None, ["q", "job"])
+    assert (converged_state(cluster), waiter.read()[-1]) == (None, ["q", "job"])
 
 
-def test_what_a_server_does_for_a_waiter_stays_in_its_database(cluster: Cluster) -> None:
+def test_last_id_lookup_and_push_back_use_the_database_of_the_blocked_client(
+    cluster: Cluster,
+) -> None:
     """It looks up the end of a stream, or puts back an element."""
-    reader, writer = client_in(cluster, 1), client_in(cluster, 1)
-    ask(writer, "XADD s 1-0 a old")
+    reader, writer = connect_to_database(cluster, 1), connect_to_database(cluster, 1)
+    send_pipeline(writer, "XADD s 1-0 a old")
     reader.send(["XREAD", "BLOCK", 0, "STREAMS", "s", "$"])
     cluster.run(0.1)
 
-    ask(writer, "XADD s 2-0 a new")
+    send_pipeline(writer, "XADD s 2-0 a new")
     cluster.run(0.1)
 
     assert reader.read()[-1] == [["s", [["2-0", ["a", "new"]]]]]
-    assert undoing(tagged(("BLPOP", "q", "0"), 1), ("q", "a")) == tagged(("LPUSH", "q", "a"), 1)
+    assert push_back_command(
+        append_database(("BLPOP", "q", "0"), 1), ("q", "a")
+    ) == append_database(("LPUSH", "q", "a"), 1)
 
 
 def test_scans_of_two_databases_find_their_own_keys(cluster: Cluster) -> None:
     """Also those that were set after an earlier scan."""
-    one, two = client_in(cluster, 1), client_in(cluster, 2)
-    ask(one, "SET a 1; SCAN 0")
-    ask(two, "SET b 1; SCAN 0; SET c 1; MOVE c 1")
+    one, two = connect_to_database(cluster, 1), connect_to_database(cluster, 2)
+    send_pipeline(one, "SET a 1; SCAN 0")
+    send_pipeline(two, "SET b 1; SCAN 0; SET c 1; MOVE c 1")
 
     assert (one.ask("SCAN", 0), two.ask("SCAN", 0)) == (["0", ["a", "c"]], ["0", ["b"]])
 
@@ -146,99 +157,119 @@ def test_a_watcher_sees_only_its_database(
 ) -> None:
     """FLUSHDB of a small database is no gap for it, however large the others are."""
     monkeypatch.setattr(change_log, "CHANGES_MAX", 20)
-    watchers, writer = [client_in(cluster, 1), client_in(cluster, 1)], client_in(cluster, 0)
+    watchers, writer = (
+        [connect_to_database(cluster, 1), connect_to_database(cluster, 1)],
+        connect_to_database(cluster, 0),
+    )
     writer.ask("MSET", *range(60))
-    for watcher, words in zip(watchers, ([], ["k"]), strict=True):
+    for watcher, key_filter in zip(watchers, ([], ["k"]), strict=True):
         watcher.ask(
-            "MULTIPAXOS", "WATCH", cluster.servers[cluster.followers[0]].instance - 1, 99, *words
+            "MULTIPAXOS",
+            "WATCH",
+            cluster.servers[cluster.followers[0]].instance - 1,
+            99,
+            *key_filter,
         )
 
-    ask(writer, "SET k 0; SELECT 2; SET k 2; SELECT 1; SET k 1; FLUSHDB; SET bare")
+    send_pipeline(writer, "SET k 0; SELECT 2; SET k 2; SELECT 1; SET k 1; FLUSHDB; SET bare")
 
-    every, one = ([push[3:] for push in w.read()[1:] if push[0] != "beat"] for w in watchers)
-    assert (one, every) == ([["k", '"1"'], ["k", "null"]], [*one, [None, '"bare"']])
+    all_changes, key_changes = (
+        [push[3:] for push in w.read()[1:] if push[0] != "beat"] for w in watchers
+    )
+    assert (key_changes, all_changes) == (
+        [["k", '"1"'], ["k", "null"]],
+        [*key_changes, [None, '"bare"']],
+    )
 
 
 # ------------------------------------------------------------------------------------------ scripts
 
 
-def test_many_writes_of_a_script_are_joined_within_their_databases(
+def test_a_scripts_writes_are_merged_only_within_a_database(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The followers get the same lists as the master."""
-    monkeypatch.setattr(workspace, "WRITES_MAX", 2)
-    client = client_in(cluster, 1)
+    monkeypatch.setattr(script_keyspace, "UNMERGED_WRITES_MAX", 2)
+    client = connect_to_database(cluster, 1)
 
     client.eval("for n = 1, 6 do redis.call('select', n % 3) redis.call('rpush', 'q', n) end")
 
-    assert entry_count(state_of(cluster)) == 4
+    assert entry_count(converged_state(cluster)) == 4
     assert client.ask("LRANGE", "q", 0, -1) == ["1", "4"]
 
 
 # ---------------------------------------------------------------------------- expiry, and the quota
 
 
-def test_all_that_expires_or_is_deleted_goes_without_further_writes(
+def test_expired_keys_and_deleted_pages_are_freed_without_further_writes(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The longest key, a tied one, its copy in another database, and the pages of a list."""
-    monkeypatch.setattr(page_store, "FREED_TOGETHER", 1)
-    client = client_in(cluster, 3)
-    client.ask("RPUSH", "list", *PAGES)
-    ask(client, f"SET {'k' * 4096} 1 PX 300; SET anchor 1 PX 300; SET tied 1; TIE tied anchor 1")
+    monkeypatch.setattr(page_store, "PAGES_FREED_PER_WRITE", 1)
+    client = connect_to_database(cluster, 3)
+    client.ask("RPUSH", "list", *PAGE_SIZED_ELEMENTS)
+    send_pipeline(
+        client, f"SET {'k' * 4096} 1 PX 300; SET anchor 1 PX 300; SET tied 1; TIE tied anchor 1"
+    )
 
-    replies = ask(client, "COPY tied tied DB 4; DEL list; SELECT 4; PTTL tied")
+    replies = send_pipeline(client, "COPY tied tied DB 4; DEL list; SELECT 4; PTTL tied")
 
     assert 0 < replies[-1] <= 300
-    assert state_of(cluster) is None
+    assert converged_state(cluster) is None
 
 
 def test_flushdb_leaves_the_expiries_and_locks_of_other_databases(cluster: Cluster) -> None:
     """Its own locks are revoked, and expire."""
     replica: Any = cluster.servers[cluster.master].replica
-    clients = [client_in(cluster, number) for number in range(3)]
+    clients = [connect_to_database(cluster, number) for number in range(3)]
     for client in clients:
         client.ask_all(
-            ["SET", "lock", HELD], ["SET", "k", 1, "PX", 500], ["TIE", "lock", "k", HELD]
+            ["SET", "lock", HELD_LOCK_VALUE],
+            ["SET", "k", 1, "PX", 500],
+            ["TIE", "lock", "k", HELD_LOCK_VALUE],
         )
 
-    ask(clients[0], "MULTI; FLUSHDB; SELECT 1; FLUSHDB; SELECT 3; SET k 1 PX 500; SELECT 0; EXEC")
+    send_pipeline(
+        clients[0], "MULTI; FLUSHDB; SELECT 1; FLUSHDB; SELECT 3; SET k 1 PX 500; SELECT 0; EXEC"
+    )
 
     assert ["lost" in client.ask("GET", "lock") for client in clients] == [True, True, False]
     assert replica.expiring_keys == {0: 1, 1: 1, 2: 2, 3: 1}
-    assert state_of(cluster) is None
+    assert converged_state(cluster) is None
 
 
 def test_databases_share_the_quota_and_its_reserve() -> None:
     """A full cache stops producers elsewhere, but not workers. A key can still be moved."""
     cluster = Cluster(has_master=False, uids="A")
     cluster.set_rules(quota_mib=1)
-    cache, queue = client_in(cluster, 1), client_in(cluster, 2)
-    ask(queue, "RPUSH q a b")
-    cache.ask("SET", "full", "x" * (MIB - size_of(state_of(cluster)) - 132))
+    cache, queue = connect_to_database(cluster, 1), connect_to_database(cluster, 2)
+    send_pipeline(queue, "RPUSH q a b")
+    cache.ask("SET", "full", "x" * (MIB - size_of(converged_state(cluster)) - 132))
 
     assert queue.ask("RPUSH", "q", "c").startswith("-OOM")
-    assert ask(queue, "RPOPLPUSH q taken; MOVE q 3") == ["b", 1]
+    assert send_pipeline(queue, "RPOPLPUSH q taken; MOVE q 3") == ["b", 1]
     cache.ask("FLUSHDB")
     assert queue.ask("RPUSH", "q", "c") == 1
 
 
 def test_a_collection_too_large_to_move_stays_whole(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its pages are copied, which is work like any other."""
-    state, _ = Dictionary().apply(Map(), ("RPUSH", "list", *PAGES))
-    monkeypatch.setattr(work.Meter, "work_max", 2 * work.PAGE_WORK)
-    monkeypatch.setattr(work.Meter, "_check_at", 0)
+    state, _ = Dictionary().apply(Map(), ("RPUSH", "list", *PAGE_SIZED_ELEMENTS))
+    monkeypatch.setattr(cost.CostMeter, "cost_max", 2 * cost.PAGE_COST)
+    monkeypatch.setattr(cost.CostMeter, "_next_check_cost", 0)
 
     after, result = Dictionary().apply(state, ("MOVE", "list", "1"))
 
-    assert (after, result) == (state, work.TOO_COSTLY)
+    assert (after, result) == (state, cost.TOO_COSTLY)
 
 
-def test_many_keys_get_and_tell_their_times_at_once(cluster: Cluster) -> None:
+def test_mfill_sets_only_missing_keys_and_mpttl_returns_all_ttls(cluster: Cluster) -> None:
     """A migration relies on it that MFILL overwrites nothing."""
-    client = client_in(cluster, 1)
+    client = connect_to_database(cluster, 1)
 
-    replies = ask(client, "SADD a x; MFILL a 9 1 b 0 2 c 9000 3; MPTTL a b c d; MFILL d -1 4")
+    replies = send_pipeline(
+        client, "SADD a x; MFILL a 9 1 b 0 2 c 9000 3; MPTTL a b c d; MFILL d -1 4"
+    )
 
     assert replies[1:] == [2, [-1, -1, 9000, -2], "-ERR invalid expire time in 'mfill' command"]
 
@@ -249,103 +280,123 @@ def test_many_keys_get_and_tell_their_times_at_once(cluster: Cluster) -> None:
 def test_there_is_only_database_0_until_the_upgrade_is_finished() -> None:
     """An older member would take the database for an argument, and the way back would close."""
     cluster = Cluster(has_master=False, version=6)
-    client = client_in(cluster, 0)
+    client = connect_to_database(cluster, 0)
 
-    replies = ask(
+    replies = send_pipeline(
         client, "SET k 1; SELECT 1; MOVE k 1; COPY k c DB 1; MULTI; SELECT 1; DEL k; EXEC"
     )
 
     refusals = replies[1], replies[2], replies[5], client.eval("redis.call('select', 1)")
     assert all("'multipaxos upgrade finish'" in refusal for refusal in refusals)
-    assert (replies[-1][:10], state_of(cluster)) == ("-EXECABORT", Map(k="1"))
-    assert (client.ask("FLUSHALL"), state_of(cluster)) == ("OK", None)
+    assert (replies[-1][:10], converged_state(cluster)) == ("-EXECABORT", Map(k="1"))
+    assert (client.ask("FLUSHALL"), converged_state(cluster)) == ("OK", None)
 
 
 def test_only_later_keys_expire_after_a_flush_in_version_6() -> None:
     """Its link does not say which keys it changed, so servers find the expiry times again."""
     cluster = Cluster(has_master=False, version=6)
-    client = client_in(cluster, 0)
-    ask(client, "SET old 1 EX 900")
+    client = connect_to_database(cluster, 0)
+    send_pipeline(client, "SET old 1 EX 900")
 
-    ask(client, "MULTI; FLUSHALL; SET old 2; SET new 1 PX 100; EXEC")
+    send_pipeline(client, "MULTI; FLUSHALL; SET old 2; SET new 1 PX 100; EXEC")
     cluster.run(0.5)
 
-    assert state_of(cluster) == Map(old="2")
+    assert converged_state(cluster) == Map(old="2")
 
 
 @pytest.mark.parametrize("version", [6, 7])
-def test_a_server_without_memory_selects_only_once_it_knows_the_version(version: int) -> None:
+def test_a_server_without_state_answers_select_only_once_it_knows_the_version(version: int) -> None:
     """Until then it could not send a command's database along."""
     cluster = Cluster(has_master=False, version=version)
     cluster.set_rules(Map(k="1"))
     cluster.restart("C", None)
 
-    replies = ask(cluster.connect("C"), "MULTI; SELECT 1; DEL k; EXEC")
+    replies = send_pipeline(cluster.connect("C"), "MULTI; SELECT 1; DEL k; EXEC")
 
     assert replies[-1] == ["OK", 0] if version == 7 else "upgrade finish" in replies[1]
-    assert state_of(cluster) == Map(k="1")
+    assert converged_state(cluster) == Map(k="1")
 
 
-def test_a_server_that_has_missed_the_upgrade_asks_before_it_refuses() -> None:
+def test_a_server_that_missed_the_upgrade_catches_up_instead_of_refusing_select() -> None:
     """And a request that is under way at a change of the rules is not taken for an old one."""
     cluster = Cluster(has_master=False, version=6)
     cluster.cut_off = {"C"}
-    ask(cluster.connect("A"), "MULTIPAXOS RULES SET 0 machine_version 7")
+    send_pipeline(cluster.connect("A"), "MULTIPAXOS RULES SET 0 machine_version 7")
     cluster.cut_off = set()
 
-    assert ask(cluster.connect("C"), "SELECT 1; INCR k; SELECT 0; GET k") == ["OK", 1, "OK", None]
-    assert not is_too_late(Dictionary(), tagged(("DEL", "k"), 1))
-    assert not is_too_late(Dictionary(), ("MOVE", "k", "1"))
+    assert send_pipeline(cluster.connect("C"), "SELECT 1; INCR k; SELECT 0; GET k") == [
+        "OK",
+        1,
+        "OK",
+        None,
+    ]
+    assert not has_outdated_encoding(Dictionary(), append_database(("DEL", "k"), 1))
+    assert not has_outdated_encoding(Dictionary(), ("MOVE", "k", "1"))
 
 
 # ---------------------------------------------------------------------------------- the stored form
 
 
-def drawn_write(rng: Random) -> Command:
+def random_write(rng: Random) -> Command:
     """Return a write in one of three databases."""
     key, other = rng.choice("ab"), str(rng.randrange(3))
-    writes: list[Command] = [("RPUSH", key, *PAGES), ("LPOP", key), ("DEL", key), ("SET", key, "1")]
+    writes: list[Command] = [
+        ("RPUSH", key, *PAGE_SIZED_ELEMENTS),
+        ("LPOP", key),
+        ("DEL", key),
+        ("SET", key, "1"),
+    ]
     writes += [("MOVE", key, other), ("COPY", key, "a", "DB", other, "REPLACE")]
-    return tagged(rng.choice([*writes * 4, ("FLUSHDB",), ("FLUSHALL",)]), rng.randrange(3))
+    return append_database(rng.choice([*writes * 4, ("FLUSHDB",), ("FLUSHALL",)]), rng.randrange(3))
 
 
 def test_the_named_keys_and_their_pages_are_all_that_must_be_saved() -> None:
     """And the size that each write derives is the one that a restart finds."""
-    rng, machine, before = Random(0), Pipelined(Dictionary()), sized_state_of(Map())
+    rng, machine, before = Random(0), PipelinedMachine(Dictionary()), measure_state(Map())
     for _ in range(300):
-        request = pack([drawn_write(rng) for _ in range(rng.randint(1, 4))], reads=False)
+        request = pack([random_write(rng) for _ in range(rng.randint(1, 4))], reads=False)
 
-        after, _, _, _ = apply_within(0, machine, before, request, 0)
+        after, _, _, _ = apply_within_quota(0, machine, before, request, 0)
 
-        saved, now = StateBuilder(before.state), dict(flat(after.state).items())
-        named = machine.keys_of_all([request]) or [*flat(before.state), *now]
-        names = {*named, *changed_pages(before.state, after.state, named)}
-        saved.update({name: now[name] for name in names & now.keys()})
-        saved.remove(names - now.keys())
-        assert all(name in saved for name in now)
-        assert (saved.finish(), after) == (after.state, sized_state_of(after.state))
-        assert entry_count(after.state) == len(flat(after.state)) == len(now)
+        saved, current_entries = (
+            StateBuilder(before.state),
+            dict(flatten_databases(after.state).items()),
+        )
+        named_keys = machine.keys_of_all([request]) or [
+            *flatten_databases(before.state),
+            *current_entries,
+        ]
+        names = {*named_keys, *changed_pages(before.state, after.state, named_keys)}
+        saved.update({name: current_entries[name] for name in names & current_entries.keys()})
+        saved.remove(names - current_entries.keys())
+        assert all(name in saved for name in current_entries)
+        assert (saved.finish(), after) == (after.state, measure_state(after.state))
+        assert (
+            entry_count(after.state) == len(flatten_databases(after.state)) == len(current_entries)
+        )
         before = after
 
 
-def test_a_database_is_sent_in_parts() -> None:
+def test_a_database_is_transferred_in_snapshot_chunks() -> None:
     """The receiver drops what it had in another."""
-    filling = ("MSET", *map(str, range(40)))
-    old, new = (Dictionary().apply(Map(), tagged(filling, number))[0] for number in (1, 2))
+    setup_command = ("MSET", *map(str, range(40)))
+    old, new = (
+        Dictionary().apply(Map(), append_database(setup_command, number))[0] for number in (1, 2)
+    )
     founding: Any = None
-    outgoing = OutgoingSnapshot(1, Snapshot(value=new), part_characters=100)
+    outgoing = OutgoingSnapshot(1, Snapshot(value=new), chunk_characters=100)
     incoming = IncomingSnapshot(1, "A", founding, Snapshot(value=None), old)
 
-    while outgoing.prepare(incoming.number) and (part := outgoing.part(incoming.number)):
-        assert incoming.add(part[0].value)
+    while outgoing.prepare(incoming.next_chunk) and (chunk := outgoing.chunk(incoming.next_chunk)):
+        assert incoming.add(chunk[0].value)
 
-    assert (incoming.number > 4, incoming.finish().value) == (True, new)
+    assert (incoming.next_chunk > 4, incoming.finish().value) == (True, new)
 
 
-def test_a_key_of_an_early_version_may_look_like_a_stored_name() -> None:
+def test_a_key_of_an_early_version_may_look_like_a_database_qualified_key() -> None:
     """It stays where it is."""
-    state, builder = Map({stored_name(1, "k"): "v"}), StateBuilder()
+    state, builder = Map({qualify_key(1, "k"): "v"}), StateBuilder()
 
-    builder.update(flat(state))
+    builder.update(flatten_databases(state))
 
-    assert (builder.finish(), entries_of(state, 1)) == (state, Map())
+    assert (builder.finish(), database_entries(state, 1)) == (state, Map())

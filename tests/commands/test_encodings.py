@@ -3,13 +3,13 @@
 from typing import Any
 
 import pytest
-from tests.commands.lines import replies_to
+from tests.commands.command_lines import replies_to
 
-from multipaxos.machines.commands import bitmaps, encodings, geo, hyperloglogs
+from multipaxos.machines.commands import bitmaps, geo, hyperloglogs, object_encoding
 from multipaxos.machines.dictionary import Dictionary
 
-KEYS = "SADD s 10 -3 9 100; SADD t 9 2 10; ZADD z 3 a 1 b 2 c"
-SEVENTH = Dictionary().of_version(7)
+SETUP = "SADD s 10 -3 9 100; SADD t 9 2 10; ZADD z 3 a 1 b 2 c"
+MACHINE_V7 = Dictionary().of_version(7)
 
 
 @pytest.mark.parametrize(
@@ -30,15 +30,17 @@ SEVENTH = Dictionary().of_version(7)
         ),
     ],
 )
-def test_a_small_collection_comes_in_order(lines: str, reply: Any) -> None:
+def test_a_small_collection_is_returned_in_redis_order_since_version_8(
+    lines: str, reply: Any
+) -> None:
     """Version 7 had another order, and still has."""
-    assert replies_to(KEYS, lines)[-1] == reply
-    assert replies_to(KEYS, lines, machine=SEVENTH)[-1] != reply
+    assert replies_to(SETUP, lines)[-1] == reply
+    assert replies_to(SETUP, lines, machine=MACHINE_V7)[-1] != reply
 
 
-def test_a_stored_sort_without_weights_goes_by_bytes() -> None:
+def test_sort_store_without_weights_orders_by_bytes() -> None:
     """As in Redis, even in a set of integers."""
-    *_, stored = replies_to(KEYS, "SORT s BY nothing STORE l; LRANGE l 0 -1")
+    *_, stored = replies_to(SETUP, "SORT s BY nothing STORE l; LRANGE l 0 -1")
 
     assert stored == [b"-3", b"10", b"100", b"9"]
 
@@ -57,9 +59,9 @@ def test_a_collection_is_compact_up_to_redis_limit(
 ) -> None:
     """Up to there, a scan takes one step."""
     *first, last = (element.replace("#", str(number)) for number in range(most + 1))
-    asking = f"OBJECT ENCODING k; {name[0]}SCAN k 0"
+    queries = f"OBJECT ENCODING k; {name[0]}SCAN k 0"
 
-    replies = replies_to(f"{name} k {' '.join(first)}", asking, f"{name} k {last}", asking)
+    replies = replies_to(f"{name} k {' '.join(first)}", queries, f"{name} k {last}", queries)
 
     assert (replies[1], replies[2][0]) == (compact, b"0")
     assert (replies[4], replies[5][0] != b"0") == (other, True)
@@ -81,7 +83,9 @@ def test_a_collection_is_compact_up_to_redis_limit(
         ("SET other ", 1, None),
     ],
 )
-def test_a_long_text_has_another_encoding(command: str, length: int, encoding: Any) -> None:
+def test_object_encoding_depends_on_the_string_length(
+    command: str, length: int, encoding: Any
+) -> None:
     """The limits are Redis' defaults."""
     assert replies_to(command + "x" * length, "OBJECT ENCODING k")[-1] == encoding
 
@@ -96,5 +100,5 @@ def test_object_has_no_other_subcommand() -> None:
 
 def test_version_7_knows_none_of_the_new_commands() -> None:
     """Servers of its release would refuse them."""
-    for name in bitmaps.COMMANDS | hyperloglogs.COMMANDS | geo.COMMANDS | encodings.COMMANDS:
-        assert replies_to(f"{name} k", machine=SEVENTH) == [f"ERR unknown command '{name}'"]
+    for name in bitmaps.COMMANDS | hyperloglogs.COMMANDS | geo.COMMANDS | object_encoding.COMMANDS:
+        assert replies_to(f"{name} k", machine=MACHINE_V7) == [f"ERR unknown command '{name}'"]

@@ -5,11 +5,11 @@ from random import Random
 from typing import Any
 
 import pytest
-from tests.commands.lines import commands_in, replies_to
-from tests.commands.ways import Store
+from tests.commands.command_lines import parse_commands, replies_to
+from tests.commands.request_paths import SimulatedStore
 
-from multipaxos.machines.collections import globe
-from multipaxos.machines.collections.globe import Area, Point, cell_of, distance, point_of
+from multipaxos.machines.collections import geohash
+from multipaxos.machines.collections.geohash import Point, SearchArea, cell_of, distance, point_of
 
 CITIES = (
     "GEOADD g 13.405 52.52 berlin 11.582 48.135 munich 9.99 53.55 hamburg -74 40.7 york; SET text x"
@@ -103,10 +103,12 @@ def test_a_command_on_positions_replies_as_in_redis(lines: str, reply: Any) -> N
 
 def test_stored_distances_are_the_same_on_every_platform() -> None:
     """These digits are ours. No function of the C library may have a part in them."""
-    storing = "GEORADIUSBYMEMBER g berlin 9000 km STOREDIST d; ZMSCORE d munich york"
-    from_math = {name for name, one in vars(globe).items() if one is getattr(math, name, math)}
+    store_distances = "GEORADIUSBYMEMBER g berlin 9000 km STOREDIST d; ZMSCORE d munich york"
+    from_math = {
+        name for name, value in vars(geohash).items() if value is getattr(math, name, math)
+    }
 
-    assert replies_to(CITIES, storing)[-1] == [b"504.5683626651677", b"6387.426170667271"]
+    assert replies_to(CITIES, store_distances)[-1] == [b"504.5683626651677", b"6387.426170667271"]
     assert from_math == {"pi", "sqrt"}
 
 
@@ -114,14 +116,19 @@ def test_a_distance_is_as_exact_as_with_the_c_library() -> None:
     """From centimeters to thousands of kilometers."""
     rng = Random(1)
     for _ in range(300):
-        one, spread = Point(rng.uniform(-90, 90), rng.uniform(-40, 40)), 10 ** rng.uniform(-7, 1.6)
-        other = Point(*(degrees + rng.uniform(-spread, spread) for degrees in one))
-        (east, north), (other_east, other_north) = (map(math.radians, at) for at in (one, other))
+        point, spread = (
+            Point(rng.uniform(-90, 90), rng.uniform(-40, 40)),
+            10 ** rng.uniform(-7, 1.6),
+        )
+        other = Point(*(degrees + rng.uniform(-spread, spread) for degrees in point))
+        (east, north), (other_east, other_north) = (
+            map(math.radians, position) for position in (point, other)
+        )
         across = math.cos(north) * math.cos(other_north) * math.sin((other_east - east) / 2) ** 2
         half_angle = math.asin(math.sqrt(math.sin((other_north - north) / 2) ** 2 + across))
 
         assert math.isclose(
-            distance(one, other), 2 * globe.EARTH_RADIUS_METERS * half_angle, rel_tol=1e-14
+            distance(point, other), 2 * geohash.EARTH_RADIUS_METERS * half_angle, rel_tol=1e-14
         )
 
 
@@ -132,10 +139,10 @@ def test_the_cells_of_a_search_hold_all_points_of_its_area(is_box: bool) -> None
     for _ in range(100):
         center = Point(rng.choice((rng.uniform(-180, 180), 179.999)), rng.uniform(-75, 75))
         degrees = 10 ** rng.uniform(-3, 0.6)
-        area = Area(center, 80_000 * degrees, 80_000 * degrees, is_box)
-        ranges = [cell.scores() for cell in area.cells()]
+        area = SearchArea(center, 80_000 * degrees, 80_000 * degrees, is_box)
+        ranges = [cell.score_range() for cell in area.cells()]
         for _ in range(10):
-            east, north = (at + rng.uniform(-degrees, degrees) for at in center)
+            east, north = (coordinate + rng.uniform(-degrees, degrees) for coordinate in center)
             score = cell_of(Point((east + 180) % 360 - 180, north)).geohash
             if area.distance_to(point_of(score)) is not None:
                 inside += 1
@@ -147,7 +154,7 @@ def test_the_key_that_a_search_stores_in_may_be_binary() -> None:
     """Any word of a search may be a member or a key, and each is held in its own way."""
     lines = "GEOADD g 1 1 \xff; GEORADIUSBYMEMBER g \xff 1 m STORE \xfe; ZRANGE \xfe 0 -1"
 
-    assert Store().send(commands_in(lines)) == [1, 1, [b"\xff"]]
+    assert SimulatedStore().send(parse_commands(lines)) == [1, 1, [b"\xff"]]
 
 
 @pytest.mark.parametrize("details", ["", "WITHHASH ", "WITHDIST WITHHASH "])
@@ -155,6 +162,8 @@ def test_only_coordinates_are_doubles_in_resp3(details: str) -> None:
     """A distance is a text there too."""
     search = f"GEOSEARCH g FROMMEMBER york BYRADIUS 1 m {details}WITHCOORD"
 
-    *_, ((*others, position),) = Store().send(commands_in(f"HELLO 3; {CITIES}; {search}"))
+    *_, ((*others, position),) = SimulatedStore().send(
+        parse_commands(f"HELLO 3; {CITIES}; {search}")
+    )
 
     assert ([*map(type, position)], float in map(type, others)) == ([float, float], False)

@@ -5,24 +5,24 @@ from typing import Any
 from zlib import crc32
 
 import pytest
-from tests.commands.lines import replies_to
+from tests.commands.command_lines import replies_to
 
-from multipaxos.instruments.simulation.workloads.redis.declared import Words
-from multipaxos.machines.collections.sketches import (
+from multipaxos.instruments.simulation.workloads.redis.command_generator import RawCommand
+from multipaxos.machines.collections.hyperloglog import (
     EMPTY,
     RANK_MAX,
     REGISTERS,
-    Sketch,
+    HyperLogLog,
     estimate,
     is_dense,
     union,
 )
 from multipaxos.machines.keyspace.entries import INTEGER_MAX
 
-KEYS = "PFADD h a b c; PFADD other c d; SET text x; RPUSH list x"
+SETUP = "PFADD h a b c; PFADD other c d; SET text x; RPUSH list x"
 
 
-def adding(key: bytes, numbers: range) -> Words:
+def pfadd_command(key: bytes, numbers: range) -> RawCommand:
     """Return the command that adds these *numbers* to *key*."""
     return b"PFADD", key, *(b"%d" % number for number in numbers)
 
@@ -61,7 +61,7 @@ def adding(key: bytes, numbers: range) -> Words:
 )
 def test_a_command_on_a_hyperloglog_replies_as_in_redis(lines: str, reply: Any) -> None:
     """A count that Redis has cached is used until the registers change."""
-    assert replies_to(KEYS, lines)[-1] == reply
+    assert replies_to(SETUP, lines)[-1] == reply
 
 
 @pytest.mark.parametrize(
@@ -75,33 +75,37 @@ def test_a_command_on_a_hyperloglog_replies_as_in_redis(lines: str, reply: Any) 
         (15000, 12304, 2764440614, 14946),
     ],
 )
-def test_the_string_is_that_of_redis(elements: int, length: int, checksum: int, count: int) -> None:
+def test_the_stored_bytes_match_redis(
+    elements: int, length: int, checksum: int, count: int
+) -> None:
     """It becomes dense at the same size."""
-    _, string, found = replies_to(adding(b"h", range(elements)), "GET h; PFCOUNT h")
+    _, string, estimated = replies_to(pfadd_command(b"h", range(elements)), "GET h; PFCOUNT h")
 
-    assert (len(string), crc32(string), found) == (length, checksum, count)
+    assert (len(string), crc32(string), estimated) == (length, checksum, count)
 
 
 @pytest.mark.parametrize(
     "elements, checksum", [(500, 3678161500), (1500, 1941759224), (3000, 1009488753)]
 )
-def test_a_merged_string_is_that_of_redis(elements: int, checksum: int) -> None:
+def test_the_bytes_after_pfmerge_match_redis(elements: int, checksum: int) -> None:
     """The result may stay sparse, become dense on the way, or have a dense source."""
-    adds = adding(b"a", range(elements)), adding(b"b", range(-600, 9))
+    adds = pfadd_command(b"a", range(elements)), pfadd_command(b"b", range(-600, 9))
 
     assert crc32(replies_to(*adds, "PFMERGE b a; GET b")[-1]) == checksum
 
 
 def test_a_rank_that_no_opcode_holds_makes_the_string_dense() -> None:
     """Only one element in four billion has such a rank."""
-    sketch = Sketch(EMPTY)
+    hyperloglog = HyperLogLog(EMPTY)
 
-    sketch.raise_to(0, 32)
-    was_dense = is_dense(sketch.string())
-    sketch.raise_to(REGISTERS - 1, 33)
+    hyperloglog.update_register(0, 32)
+    was_dense = is_dense(hyperloglog.to_bytes())
+    hyperloglog.update_register(REGISTERS - 1, 33)
 
-    assert (was_dense, is_dense(sketch.string())) == (False, True)
-    assert Sketch(sketch.string()).registers() == bytes([32, *[0] * (REGISTERS - 2), 33])
+    assert (was_dense, is_dense(hyperloglog.to_bytes())) == (False, True)
+    assert HyperLogLog(hyperloglog.to_bytes()).registers() == bytes(
+        [32, *[0] * (REGISTERS - 2), 33]
+    )
 
 
 def test_full_registers_are_estimated_too() -> None:
@@ -112,14 +116,14 @@ def test_full_registers_are_estimated_too() -> None:
 
 def test_a_union_has_the_higher_rank_of_each_register() -> None:
     """For any ranks that six bits hold."""
-    ours, theirs = (bytes(Random(seed).choices(range(64), k=REGISTERS)) for seed in (1, 2))
+    first, second = (bytes(Random(seed).choices(range(64), k=REGISTERS)) for seed in (1, 2))
 
-    assert union(ours, theirs) == bytes(map(max, ours, theirs))
+    assert union(first, second) == bytes(map(max, first, second))
 
 
 def test_one_command_adds_tens_of_thousands_of_elements() -> None:
     """That is more work than a short command may spend."""
-    added, count = replies_to(adding(b"h", range(30_000)), "PFCOUNT h")
+    added, count = replies_to(pfadd_command(b"h", range(30_000)), "PFCOUNT h")
 
     assert (added, count) == (1, pytest.approx(30_000, rel=0.02))
 
@@ -130,8 +134,8 @@ def test_a_year_of_daily_keys_is_counted_together() -> None:
     days = [f"day{number}" for number in range(365)]
     copies = "; ".join(f"COPY h {day}" for day in days)
 
-    *_, one, year = replies_to(
-        adding(b"h", range(1000)), copies, f"PFCOUNT h; PFCOUNT {' '.join(days)}"
+    *_, day_count, year = replies_to(
+        pfadd_command(b"h", range(1000)), copies, f"PFCOUNT h; PFCOUNT {' '.join(days)}"
     )
 
-    assert year == one
+    assert year == day_count

@@ -11,83 +11,89 @@ from typing import Any
 
 import pytest
 from immutables import Map
-from tests.commands.test_pages import assert_no_page_is_lost, changed
+from tests.commands.test_pages import apply_change, assert_no_page_is_leaked
 from tests.runtime import saves
 from tests.servers.cluster import Cluster
 
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import Snapshot
-from multipaxos.cli.backup import in_words, plain
-from multipaxos.embedding.local_watch import _current
+from multipaxos.cli.backup import describe_backup, header_as_dict
+from multipaxos.embedding.local_watch import _current_value
 from multipaxos.machines import find_machine
-from multipaxos.machines.collections.kinds import Hash, List, Set, SortedSet
+from multipaxos.machines.collections.data_types import Hash, List, Set, SortedSet
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution.applying import apply_within
+from multipaxos.machines.execution.applying import apply_within_quota
 from multipaxos.machines.json_values import thaw
-from multipaxos.machines.keyspace import allowances
-from multipaxos.machines.keyspace.allowances import TOO_MANY_ELEMENTS
+from multipaxos.machines.keyspace import legacy_cost_limits
 from multipaxos.machines.keyspace.entries import Entries
 from multipaxos.machines.keyspace.keyspace import WRONG_TYPE, Keyspace
-from multipaxos.machines.keyspace.page_store import FREED_TOGETHER
-from multipaxos.machines.keyspace.pages import HEAD, PAGE, ROLL, changed_pages, key_count
-from multipaxos.machines.keyspace.quota import is_over_quota, sized_state_of
+from multipaxos.machines.keyspace.legacy_cost_limits import TOO_MANY_ELEMENTS
+from multipaxos.machines.keyspace.page_store import PAGES_FREED_PER_WRITE
+from multipaxos.machines.keyspace.pages import (
+    HEADER_PREFIX,
+    META_PAGE_KEY,
+    PAGE_PREFIX,
+    changed_pages,
+    key_count,
+)
+from multipaxos.machines.keyspace.quota import is_over_quota, measure_state
 from multipaxos.machines.state_machine import Failure, changes_of
-from multipaxos.runtime.codec.text import as_json
-from multipaxos.runtime.operations.restore import beginning_of
-from multipaxos.runtime.serving.backups import parts_of
+from multipaxos.runtime.codec.chunked_json import to_json
+from multipaxos.runtime.operations.restore import load_backup
+from multipaxos.runtime.serving.backups import backup_chunks
 from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage, blocks
-from multipaxos.runtime.storage.backup_file import BackupReader, end_line, read_header
-from multipaxos.runtime.storage.link_rows import Checkpoint
+from multipaxos.runtime.storage.backup_file import BackupReader, read_header, trailer_line
+from multipaxos.runtime.storage.link_rows import CheckpointTracker
 from multipaxos.speed.transfer import OutgoingSnapshot
 
 MACHINE = Dictionary()
-EIGHTH: Any = MACHINE.of_version(8)
-MANY = 20_000
+MACHINE_V8: Any = MACHINE.of_version(8)
+LARGE_COUNT = 20_000
 """Enough for two levels of branches, as a million elements have."""
-CHANGES = ["LPUSH list x", "RPOP list", "HSET hash 7 x", "SADD set x", "ZADD zset 3.5 7"]
+SMALL_WRITES = ["LPUSH list x", "RPOP list", "HSET hash 7 x", "SADD set x", "ZADD zset 3.5 7"]
 
 
 @cache
-def filled(count: int) -> Entries:
+def populated_state(count: int) -> Entries:
     """Return a state with *count* elements of each kind, under the name of that kind."""
     names = [*map(str, range(count))]
 
-    def fill(keys: Keyspace) -> None:
-        List(keys, "list").splice(0, 0, names)
-        Hash(keys, "hash").update(zip(names, names, strict=True))
-        Set(keys, "set").update(names)
-        SortedSet(keys, "zset").update((name, float(name)) for name in names)
+    def fill(keyspace: Keyspace) -> None:
+        List(keyspace, "list").splice(0, 0, names)
+        Hash(keyspace, "hash").update(zip(names, names, strict=True))
+        Set(keyspace, "set").update(names)
+        SortedSet(keyspace, "zset").update((name, float(name)) for name in names)
 
-    return changed(Map(), fill)
+    return apply_change(Map(), fill)
 
 
-def run(state: Entries, *lines: str, time: int = 0) -> tuple[Entries, tuple[Any, ...]]:
+def apply_lines(state: Entries, *lines: str, time: int = 0) -> tuple[Entries, tuple[Any, ...]]:
     """Apply the commands in *lines*."""
     return MACHINE.at(time).apply_all(state, [tuple(line.split()) for line in lines])
 
 
 @pytest.mark.slow
 @pytest.mark.uncounted
-@pytest.mark.parametrize("line", CHANGES)
-def test_a_change_among_many_touches_a_few_pages(line: str) -> None:
+@pytest.mark.parametrize("line", SMALL_WRITES)
+def test_a_small_write_to_a_large_collection_touches_few_pages(line: str) -> None:
     """Its work is at most twice that among ten, and a checkpoint has little to write."""
-    state = filled(MANY)
-    few, many = MACHINE.keyspace_of(filled(10)), MACHINE.keyspace_of(state)
+    state = populated_state(LARGE_COUNT)
+    few, many = MACHINE.keyspace_of(populated_state(10)), MACHINE.keyspace_of(state)
 
-    for keys in (few, many):
-        MACHINE.results_in(keys, [tuple(line.split())])
+    for keyspace in (few, many):
+        MACHINE.run_commands(keyspace, [tuple(line.split())])
 
     after = MACHINE.state_after(state, many)
-    assert many.spent <= 2 * few.spent
+    assert many.total_cost <= 2 * few.total_cost
     assert 2 <= len([*changed_pages(state, after, line.split()[1:2])]) <= 10
 
 
-def test_pages_are_no_keys() -> None:
+def test_pages_are_not_visible_as_keys() -> None:
     """Listings, the count, the summary and the expiry times know only the collections."""
-    state, _ = run(filled(300), "SET text 1", "PEXPIRE set 5")
+    state, _ = apply_lines(populated_state(300), "SET text 1", "PEXPIRE set 5")
     names = ("hash", "list", "set", "text", "zset")
 
-    _, results = run(state, "KEYS *", "DBSIZE", "SCAN 0", "SCAN 0 TYPE list", "RANDOMKEY 1")
+    _, results = apply_lines(state, "KEYS *", "DBSIZE", "SCAN 0", "SCAN 0 TYPE list", "RANDOMKEY 1")
 
     assert results[:4] == (names, 5, ("0", names), ("0", ("list",)))
     assert results[4] in names
@@ -97,20 +103,20 @@ def test_pages_are_no_keys() -> None:
 @pytest.mark.parametrize("line", ["GET list", "APPEND set x", "INCR hash", "SET zset 1 GET"])
 def test_commands_on_strings_refuse_a_collection(line: str) -> None:
     """They change nothing."""
-    assert run(filled(300), line) == (filled(300), (Failure(WRONG_TYPE),))
+    assert apply_lines(populated_state(300), line) == (populated_state(300), (Failure(WRONG_TYPE),))
 
 
-def test_readers_of_many_strings_skip_collections() -> None:
+def test_mget_and_getprefix_skip_collections() -> None:
     """So the recipes, which read with these, never see one."""
-    state, _ = run(filled(10), "SET stone 1")
+    state, _ = apply_lines(populated_state(10), "SET stone 1")
 
-    assert run(state, "MGET set stone", "GETPREFIX s")[1] == ((None, "1"), ("stone", "1"))
+    assert apply_lines(state, "MGET set stone", "GETPREFIX s")[1] == ((None, "1"), ("stone", "1"))
 
 
 def test_to_watchers_a_collection_is_a_missing_key() -> None:
     """They hear only of a string that it replaces, or that replaces it."""
-    state, _ = run(filled(300), "SET text 1")
-    lines = [*CHANGES, "DEL hash", "RENAME list text", "SET set 2", "FLUSHDB"]
+    state, _ = apply_lines(populated_state(300), "SET text 1")
+    lines = [*SMALL_WRITES, "DEL hash", "RENAME list text", "SET set 2", "FLUSHDB"]
 
     changes = changes_of([tuple(line.split()) for line in lines], state, MACHINE)
 
@@ -126,32 +132,38 @@ def test_to_watchers_a_collection_is_a_missing_key() -> None:
         ["FLUSHDB"],
     ],
 )
-def test_a_collection_that_ends_leaves_no_page(lines: list[str]) -> None:
+def test_a_removed_collection_leaves_no_page(lines: list[str]) -> None:
     """It may be deleted, replaced, expired or flushed."""
-    state, _ = run(filled(300), *(f"PEXPIRE {key} 1" for key in ("set", "hash", "zset")))
+    state, _ = apply_lines(
+        populated_state(300), *(f"PEXPIRE {key} 1" for key in ("set", "hash", "zset"))
+    )
 
-    state, _ = run(state, *lines, time=1000 * lines[0].startswith("PEXPIRE"))
+    state, _ = apply_lines(state, *lines, time=1000 * lines[0].startswith("PEXPIRE"))
 
-    assert not [key for key in state if key.startswith(PAGE)]
+    assert not [key for key in state if key.startswith(PAGE_PREFIX)]
 
 
-def test_flushing_spares_no_collection() -> None:
+def test_flushdb_deletes_a_collection_even_if_a_read_lock_names_it() -> None:
     """The lock of a revoked reader survives, but a head could not without its pages."""
-    held = '{"holder": "ann", "hold": "5f"}'
-    state, _ = MACHINE.apply(filled(300), ("SET", "list#readers/a", held, "EX", "5"))
+    held_lock_value = '{"holder": "ann", "hold": "5f"}'
+    state, _ = MACHINE.apply(
+        populated_state(300), ("SET", "list#readers/a", held_lock_value, "EX", "5")
+    )
 
-    assert [*run(state, "FLUSHDB")[0]] == ["list#readers/a"]
+    assert [*apply_lines(state, "FLUSHDB")[0]] == ["list#readers/a"]
 
 
 def test_each_write_frees_a_bounded_number_of_pages() -> None:
     """Later writes free the rest."""
-    count = 3 * FREED_TOGETHER // 2
-    state = changed(Map(), lambda keys: List(keys, "list").splice(0, 0, ["x" * 2100] * count))
+    count = 3 * PAGES_FREED_PER_WRITE // 2
+    state = apply_change(
+        Map(), lambda keyspace: List(keyspace, "list").splice(0, 0, ["x" * 2100] * count)
+    )
 
-    after, results = run(state, "DEL list", "DBSIZE")
+    after, results = apply_lines(state, "DEL list", "DBSIZE")
 
-    assert (results, len(state) - len(after)) == ((1, 0), 1 + FREED_TOGETHER)
-    assert run(after, "SET a 1")[0] == Map(a="1")
+    assert (results, len(state) - len(after)) == ((1, 0), 1 + PAGES_FREED_PER_WRITE)
+    assert apply_lines(after, "SET a 1")[0] == Map(a="1")
 
 
 @pytest.mark.uncounted
@@ -159,17 +171,23 @@ def test_a_renamed_or_copied_collection_keeps_its_expiry() -> None:
     """The copy is independent of the original."""
     lines = ["EXPIRE list 9", "COPY list a", "RENAME list b", "RPOP a", "TTL a", "TTL b", "LLEN b"]
 
-    state, results = run(filled(MANY), *lines, "MEMORY USAGE a")
+    state, results = apply_lines(populated_state(LARGE_COUNT), *lines, "MEMORY USAGE a")
 
-    assert results[3:] == (str(MANY - 1), 9, 9, MANY, 1 + len(" ".join(map(str, range(MANY)))) - 5)
-    assert_no_page_is_lost(state)
+    assert results[3:] == (
+        str(LARGE_COUNT - 1),
+        9,
+        9,
+        LARGE_COUNT,
+        1 + len(" ".join(map(str, range(LARGE_COUNT)))) - 5,
+    )
+    assert_no_page_is_leaked(state)
 
 
 @pytest.mark.uncounted
 def test_the_fingerprint_shows_each_change() -> None:
     """That includes one which keeps the number of elements and of bytes, but not a copy's pages."""
-    _, (before, _, same, _, after) = run(
-        filled(MANY),
+    _, (before, _, same, _, after) = apply_lines(
+        populated_state(LARGE_COUNT),
         *["FINGERPRINT hash", "HSET hash 7 7", "FINGERPRINT hash", "HSET hash 7 8"],
         "FINGERPRINT hash",
     )
@@ -180,37 +198,41 @@ def test_the_fingerprint_shows_each_change() -> None:
 @pytest.mark.parametrize(
     "line", ["LRANGE list 0 -1", "HGETALL hash", "LTRIM list 0 9999", "COPY zset a"]
 )
-def test_version_8_limits_each_command(line: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_version_8_limits_the_cost_of_each_command(
+    line: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """It stops at the limit and changes nothing, and the next command has its own allowance."""
-    state, limit = filled(MANY), 10**6
-    monkeypatch.setattr(allowances, "CHARGE_MAX", limit)
-    keys = EIGHTH.keyspace_of(state)
+    state, limit = populated_state(LARGE_COUNT), 10**6
+    monkeypatch.setattr(legacy_cost_limits, "COMMAND_COST_MAX", limit)
+    keyspace = MACHINE_V8.keyspace_of(state)
 
-    results = EIGHTH.results_in(keys, [tuple(line.split()), ("LINDEX", "list", "5")])
+    results = MACHINE_V8.run_commands(keyspace, [tuple(line.split()), ("LINDEX", "list", "5")])
 
     assert results == [Failure(TOO_MANY_ELEMENTS), "5"]
-    assert (MACHINE.state_after(state, keys), keys.growth) == (state, 0)
+    assert (MACHINE.state_after(state, keyspace), keyspace.growth_bytes) == (state, 0)
 
 
-def test_a_long_command_may_spend_more_in_version_8(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_longer_command_has_a_higher_cost_limit_in_version_8(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The elements that it brings along never make it too costly by themselves."""
-    monkeypatch.setattr(allowances, "CHARGE_MAX", 0)
+    monkeypatch.setattr(legacy_cost_limits, "COMMAND_COST_MAX", 0)
 
-    assert EIGHTH.apply(Map(), ("LPUSH", "list", "x" * 2000, "y" * 2000))[1] == 2
+    assert MACHINE_V8.apply(Map(), ("LPUSH", "list", "x" * 2000, "y" * 2000))[1] == 2
 
 
-def test_a_full_state_gives_elements_but_takes_none() -> None:
+def test_a_state_over_its_quota_allows_removals_but_no_additions() -> None:
     """Pages count against the quota."""
-    tally, machine = sized_state_of(filled(MANY)), find_machine("dictionary")
+    sized_state, machine = measure_state(populated_state(LARGE_COUNT)), find_machine("dictionary")
 
     def result(line: str) -> object:
-        return apply_within(1, machine, tally, tuple(line.split()), time=0)[1]
+        return apply_within_quota(1, machine, sized_state, tuple(line.split()), time=0)[1]
 
     assert all(is_over_quota(result(line)) for line in ("LPUSH list x", "COPY set a"))
     assert [*map(result, ("LPOP list", "ZREM zset 7", "DEL hash"))] == ["0", 1, 1]
 
 
-def with_state(state: Entries) -> Cluster:
+def cluster_with_state(state: Entries) -> Cluster:
     """Return servers that have this *state*."""
     cluster = Cluster()
     cluster.set_rules(state)
@@ -219,15 +241,15 @@ def with_state(state: Entries) -> Cluster:
 
 def test_an_embedded_watch_that_missed_changes_sees_no_internals() -> None:
     """It gets the current value: none of a collection, and a string's without its expiry."""
-    state, _ = run(filled(10), "SET text 1 EX 999")
-    replica = with_state(state).servers["A"].replica
+    state, _ = apply_lines(populated_state(10), "SET text 1 EX 999")
+    replica = cluster_with_state(state).servers["A"].replica
 
-    assert [_current(replica, key) for key in ("list", "text")] == [None, "1"]
+    assert [_current_value(replica, key) for key in ("list", "text")] == [None, "1"]
 
 
 def test_a_command_that_fails_in_a_script_is_undone() -> None:
     """The script goes on with the pages as they were."""
-    client = with_state(filled(300)).connect()
+    client = cluster_with_state(populated_state(300)).connect()
     script = """
         redis.pcall('LMOVE', 'list', 'set', 'LEFT', 'LEFT')
         return redis.call('LINDEX', 'list', 0)
@@ -239,13 +261,13 @@ def test_a_command_that_fails_in_a_script_is_undone() -> None:
 def with_stream(state: Entries) -> Entries:
     """Return *state* with a stream of several pages, whose entries are pending."""
     group = "XGROUP CREATE stream g 0", "XREADGROUP GROUP g ann STREAMS stream >"
-    return run(state, *["XADD stream 1-* a 1"] * 200, *group)[0]
+    return apply_lines(state, *["XADD stream 1-* a 1"] * 200, *group)[0]
 
 
 def first_save(value: Entries) -> Save:
     """Return the save of a chain at version 7 that has this *value*."""
-    begin = saves.command("MULTIPAXOS", "BEGIN", "sessions_max=3", "machine_version=7", "A:b")
-    state = saves.after(saves.first(), begin).state
+    begin = saves.command_link("MULTIPAXOS", "BEGIN", "sessions_max=3", "machine_version=7", "A:b")
+    state = saves.save_after(saves.initial_state(), begin).state
     return Save(state=replace(state, snapshot=replace(state.snapshot, value=value)))
 
 
@@ -254,19 +276,23 @@ def test_storages_keep_collections(
     kind: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A checkpoint of SQLite finds the changed pages, although commands name only their keys."""
-    monkeypatch.setattr(Checkpoint, "is_due", lambda _: True)
+    monkeypatch.setattr(CheckpointTracker, "is_due", lambda _: True)
     settings = {"cluster": "main", "uid": "A", "sessions_max": 3, "history_max": 9}
-    save = first_save(with_stream(filled(300)))
-    lines = [*CHANGES, "XGROUP DELCONSUMER stream g ann", "XREADGROUP GROUP g b STREAMS stream >"]
+    save = first_save(with_stream(populated_state(300)))
+    lines = [
+        *SMALL_WRITES,
+        "XGROUP DELCONSUMER stream g ann",
+        "XREADGROUP GROUP g b STREAMS stream >",
+    ]
     with closing(kind(tmp_path, machine=MACHINE, **settings)) as storage:
         storage.save(save)
         for number, line in enumerate([*lines, "COPY hash set REPLACE", "HSET set 7 y"], 2):
-            save = saves.after(save.state, saves.command(*line.split(), sequence=number))
+            save = saves.save_after(save.state, saves.command_link(*line.split(), sequence=number))
             storage.save(save)
 
     with closing(kind(tmp_path, machine=MACHINE, **settings)) as storage:
         assert storage.load() == save.state
-    assert run(save.state.snapshot.value, "HGET set 7", "HGET hash 7")[1] == ("y", "x")
+    assert apply_lines(save.state.snapshot.value, "HGET set 7", "HGET hash 7")[1] == ("y", "x")
 
 
 @pytest.mark.slow
@@ -279,67 +305,74 @@ def test_sqlite_writes_many_pages_in_steps(
     """No save writes much, and a server may stop, or flush its state, after any of them."""
     for name in ("STEP_BYTES", "BLOCK_BYTES", "GARBAGE_BYTES_MIN"):
         monkeypatch.setattr(blocks, name, 10_000)
-    monkeypatch.setattr(blocks, "ENTRIES_FEW", 50)
-    monkeypatch.setattr(Checkpoint, "is_due", lambda _: True)
-    save, count = first_save(filled(2000)), "SELECT count(*) FROM blocks"
-    with closing(saves.storage(tmp_path)) as storage:
+    monkeypatch.setattr(blocks, "ENTRIES_PER_STEP", 50)
+    monkeypatch.setattr(CheckpointTracker, "is_due", lambda _: True)
+    save, count = first_save(populated_state(2000)), "SELECT count(*) FROM blocks"
+    with closing(saves.sqlite_storage(tmp_path)) as storage:
         storage.save(save)
     lines = ["COPY zset a", *["COPY hash a REPLACE", "HSET a 7 y", "RPOP list"] * saves_more, last]
 
     for number in (100, 1000):  # The second run meets what the first has left.
-        with closing(saves.storage(tmp_path)) as storage, closing(connect(storage.path)) as file:
+        with (
+            closing(saves.sqlite_storage(tmp_path)) as storage,
+            closing(connect(storage.path)) as file,
+        ):
             assert storage.load() == save.state
             save = Save(state=storage.load() or save.state)
             for sequence, line in enumerate(lines, number):
                 (before,) = file.execute(count).fetchone()
-                save = saves.after(save.state, saves.command(*line.split(), sequence=sequence))
+                save = saves.save_after(
+                    save.state, saves.command_link(*line.split(), sequence=sequence)
+                )
                 storage.save(save)
                 assert file.execute(count).fetchone()[0] - before <= 3
 
-    with closing(saves.storage(tmp_path)) as storage:
+    with closing(saves.sqlite_storage(tmp_path)) as storage:
         assert storage.load() == save.state
 
 
-def test_a_catch_up_sends_a_collection_in_small_parts() -> None:
+def test_a_catch_up_sends_a_collection_in_small_chunks() -> None:
     """A part ends within a page of its size."""
-    outgoing = OutgoingSnapshot(1, Snapshot(value=filled(MANY)), 50_000)
+    outgoing = OutgoingSnapshot(1, Snapshot(value=populated_state(LARGE_COUNT)), 50_000)
     received, number, is_last = Map[str, Any](), 0, False
     while not is_last:
         assert outgoing.prepare(number)
-        part, is_last = outgoing.part(number) or (Snapshot(), True)
-        assert len(as_json(thaw(part.value))) < 100_000
-        received, number = received.update(part.value), number + 1
+        chunk, is_last = outgoing.chunk(number) or (Snapshot(), True)
+        assert len(to_json(thaw(chunk.value))) < 100_000
+        received, number = received.update(chunk.value), number + 1
 
-    assert received == filled(MANY)
+    assert received == populated_state(LARGE_COUNT)
 
 
-def test_a_backup_holds_a_collection_in_small_parts() -> None:
+def test_a_backup_holds_a_collection_in_small_chunks() -> None:
     """It is restored whole."""
-    state = with_stream(filled(MANY))
-    parts = [*parts_of(with_state(state).servers["A"].replica, 50_000)]
-    text = b"".join(parts)
-    file: Any = BytesIO(text + end_line(sha256(text).hexdigest()))
+    state = with_stream(populated_state(LARGE_COUNT))
+    chunks = [*backup_chunks(cluster_with_state(state).servers["A"].replica, 50_000)]
+    text = b"".join(chunks)
+    file: Any = BytesIO(text + trailer_line(sha256(text).hexdigest()))
 
-    restored = beginning_of(BackupReader(BufferedReader(file)), find_machine("register"), 0)
+    restored = load_backup(BackupReader(BufferedReader(file)), find_machine("register"), 0)
 
-    assert max(map(len, parts)) < 100_000
+    assert max(map(len, chunks)) < 100_000
     assert restored.snapshot.value == state
-    assert ROLL in restored.snapshot.value
+    assert META_PAGE_KEY in restored.snapshot.value
 
 
 def test_a_backup_reports_a_collection_as_one_entry() -> None:
     """That is what `backup`, `inspect` and `restore` print, in words and as JSON."""
-    state = with_stream(filled(300))
-    header = read_header(next(parts_of(with_state(state).servers["A"].replica, 50_000)))
+    state = with_stream(populated_state(300))
+    header = read_header(
+        next(backup_chunks(cluster_with_state(state).servers["A"].replica, 50_000))
+    )
 
     assert header.entries == len(state) > 5
-    assert in_words(header).endswith("with 5 entries")
-    assert plain(header)["entries"] == 5
-    assert "pages" not in plain(header)["rules"]
+    assert describe_backup(header).endswith("with 5 entries")
+    assert header_as_dict(header)["entries"] == 5
+    assert "pages" not in header_as_dict(header)["rules"]
 
 
 @pytest.mark.parametrize("version", [3, 4, 5])
-def test_new_commands_wait_for_the_switch(version: int) -> None:
+def test_collection_commands_are_refused_until_the_version_switch(version: int) -> None:
     """Alone, in a pipeline, in a transaction and in a script, their refusal says what to do."""
     cluster = Cluster()
     cluster.cut_off = {"C"}
@@ -357,7 +390,7 @@ def test_new_commands_wait_for_the_switch(version: int) -> None:
         assert "is not available until the cluster has switched to version 6" in reply
     cluster.cut_off = set()
     cluster.run_until(
-        lambda: all(one.replica.machine.version > 5 for one in cluster.servers.values())
+        lambda: all(server.replica.machine.version > 5 for server in cluster.servers.values())
     )
     assert client.ask(*push) == 1
 
@@ -369,10 +402,12 @@ def test_a_subclass_inherits_no_collections() -> None:
         kind = "own"
 
     assert Own().refusal(("LPUSH", "a", "1")) == "ERR unknown command 'LPUSH'"
-    assert Own().apply(Map(), ("SET", "a", f"{HEAD}list"))[0] == Map(a=f"{HEAD}list")
+    assert Own().apply(Map(), ("SET", "a", f"{HEADER_PREFIX}list"))[0] == Map(
+        a=f"{HEADER_PREFIX}list"
+    )
 
 
-def test_the_switch_converts_nothing() -> None:
+def test_an_upgrade_from_version_4_or_5_leaves_the_state_unchanged() -> None:
     """The state is the same object."""
     state = Map({"a": "1", "b": ("2", 5)})
 

@@ -1,42 +1,42 @@
 """What the state machine does with large elements, and with commands that have many of them."""
 
 import pytest
-from tests.commands.lines import replies_to
+from tests.commands.command_lines import replies_to
 
-from multipaxos.machines.collections import kinds
+from multipaxos.machines.chunking import CHUNK_ITEMS, sorted_in_chunks
+from multipaxos.machines.collections import data_types
 from multipaxos.machines.commands import hashes
-from multipaxos.machines.pieces import PIECE_WORDS, sorted_in_pieces
-from multipaxos.machines.texts import bytes_of, is_packed
-from multipaxos.machines.texts.sizes import TOO_LONG, UNPACKED_BYTES_MAX, compact_value_of
+from multipaxos.machines.texts import bytes_of, is_base64
+from multipaxos.machines.texts.sizes import LEGACY_JSON_BYTES_MAX, REPLY_TOO_LONG, compact_value_of
 
 
 def test_a_member_has_a_lower_limit_than_a_value() -> None:
     """The branches of a tree repeat members."""
-    large = b"x" * (kinds.ELEMENT_BYTES_MAX + 1)
+    large = b"x" * (data_types.ELEMENT_BYTES_MAX + 1)
 
     pushed, added = replies_to((b"RPUSH", b"list", large), (b"SADD", b"set", large))
 
-    assert (pushed, added) == (1, kinds.TOO_LARGE)
+    assert (pushed, added) == (1, data_types.ELEMENT_SIZE_ERROR)
 
 
 def test_an_element_must_fit_a_message_with_its_escapes(monkeypatch: pytest.MonkeyPatch) -> None:
     """A control character takes six bytes there."""
-    monkeypatch.setattr(kinds, "ELEMENT_BYTES_MAX", 10)
-    monkeypatch.setattr(kinds, "LARGE_JSON_BYTES_MAX", 100)
+    monkeypatch.setattr(data_types, "ELEMENT_BYTES_MAX", 10)
+    monkeypatch.setattr(data_types, "LARGE_ELEMENT_JSON_BYTES_MAX", 100)
 
     replies = replies_to(*((b"RPUSH", b"list", byte * 50) for byte in (b"x", b"\x1f")))
 
-    assert replies == [1, kinds.FAR_TOO_LARGE]
+    assert replies == [1, data_types.LARGE_ELEMENT_SIZE_ERROR]
 
 
 def test_a_scan_of_long_members_returns_few_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise a set of so few members would be returned whole."""
-    monkeypatch.setattr(kinds, "SCANNED_CHARACTERS", 150)
+    monkeypatch.setattr(data_types, "SCAN_CHARACTERS_MAX", 150)
     members = (letter.encode() * 100 for letter in "abcd")
 
-    _, (cursor, found) = replies_to((b"SADD", b"set", *members), "SSCAN set 0")
+    _, (cursor, scanned) = replies_to((b"SADD", b"set", *members), "SSCAN set 0")
 
-    assert (int(cursor) > 0, len(found)) == (True, 1)
+    assert (int(cursor) > 0, len(scanned)) == (True, 1)
 
 
 def test_a_reply_of_too_many_values_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -45,22 +45,22 @@ def test_a_reply_of_too_many_values_is_refused(monkeypatch: pytest.MonkeyPatch) 
 
     _, two, three = replies_to("HSET h f 12345; HMGET h f f; HMGET h f f f")
 
-    assert (len(two), three) == (2, TOO_LONG.text)
+    assert (len(two), three) == (2, REPLY_TOO_LONG.text)
 
 
-def test_many_words_are_sorted_in_pieces() -> None:
+def test_sorted_in_chunks_equals_sorted() -> None:
     """The pieces are merged."""
-    words = [str(number * 7919 % 100_003) for number in range(4 * PIECE_WORDS + 9)]
+    strings = [str(number * 7919 % 100_003) for number in range(4 * CHUNK_ITEMS + 9)]
 
-    assert sorted_in_pieces(words) == sorted(words)
+    assert sorted_in_chunks(strings) == sorted(strings)
 
 
-def test_a_long_text_is_packed_only_if_it_has_many_escapes() -> None:
+def test_a_long_string_is_base64_encoded_only_if_it_needs_many_escapes() -> None:
     """JSON would make it up to six times as long."""
-    plain, escaped = (byte * (UNPACKED_BYTES_MAX // 5) for byte in (b"x", b"\x1f"))
+    plain, escaped = (byte * (LEGACY_JSON_BYTES_MAX // 5) for byte in (b"x", b"\x1f"))
 
     values = [*map(compact_value_of, (plain, escaped))]
 
-    assert [*map(is_packed, values)] == [False, True]
+    assert [*map(is_base64, values)] == [False, True]
     are_same = [*map(bytes_of, values)] == [plain, escaped]
     assert are_same

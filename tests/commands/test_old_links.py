@@ -12,34 +12,40 @@ from multipaxos.chain.messages import RELEASE
 from multipaxos.machines.dictionary import Dictionary, SecondDictionary, ThirdDictionary
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import CommandForm, Failure
-from multipaxos.machines.texts import PACKED, value_of
+from multipaxos.machines.texts import BASE64_PREFIX, value_from_bytes
 from multipaxos.machines.texts.escapes import text_of
 
-OLD = Path(__file__).with_name("old_links")
+OLD_LINKS_DIRECTORY = Path(__file__).with_name("old_links")
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("path", sorted(OLD.glob("*.jsonl")), ids=lambda path: path.stem)
+@pytest.mark.parametrize(
+    "path", sorted(OLD_LINKS_DIRECTORY.glob("*.jsonl")), ids=lambda path: path.stem
+)
 def test_old_links_replay_as_they_did_in_their_release(path: Path) -> None:
     """Random links, of which the code of that release wrote the outcomes."""
     lines = path.read_text().splitlines()
     links = [line for line in lines if line.startswith("[")]
 
-    for link, now, then in zip(
+    for link, actual, recorded in zip(
         links, replay(lines), path.with_suffix(".txt").read_text().split(), strict=True
     ):
-        assert now == then, f"{link} has changed: see 'Add a Redis command' in CONTRIBUTING.md"
+        assert actual == recorded, (
+            f"{link} has changed: see 'Add a Redis command' in CONTRIBUTING.md"
+        )
 
 
 def test_the_newest_version_has_old_links() -> None:
     """Otherwise nothing would notice a change to it after its release."""
-    assert any(f'"version": {RELEASE},' in path.read_text() for path in OLD.glob("*.jsonl"))
+    assert any(
+        f'"version": {RELEASE},' in path.read_text() for path in OLD_LINKS_DIRECTORY.glob("*.jsonl")
+    )
 
 
-@pytest.mark.parametrize("data", [b"\xff", b"a\0", PACKED.encode() + b"QQ=="])
-def test_the_fourth_version_packs_the_binary_values_that_it_finds(data: bytes) -> None:
+@pytest.mark.parametrize("data", [b"\xff", b"a\0", BASE64_PREFIX.encode() + b"QQ=="])
+def test_the_upgrade_to_version_4_encodes_binary_values_in_base64(data: bytes) -> None:
     """Their bytes, their expiry and their keys stay."""
-    old, new = text_of(data), value_of(data)
+    old, new = text_of(data), value_from_bytes(data)
 
     assert Dictionary().of_version(4).upgraded(Map({old: old, "b": (old, 5), "c": "é"})) == Map(
         {old: new, "b": (new, 5), "c": "é"}
@@ -48,7 +54,7 @@ def test_the_fourth_version_packs_the_binary_values_that_it_finds(data: bytes) -
     assert ThirdDictionary().upgraded(Map(a=old)) == Map(a=old)
 
 
-def test_a_chain_moves_on_only_when_every_member_has_answered() -> None:
+def test_a_chain_switches_versions_only_when_every_member_has_answered() -> None:
     """Until then, a new command is unknown on all servers alike."""
     cluster = Cluster()
     cluster.cut_off = {"C"}
@@ -59,13 +65,15 @@ def test_a_chain_moves_on_only_when_every_member_has_answered() -> None:
 
     cluster.cut_off = set()
     cluster.run_until(
-        lambda: all(one.replica.machine.version == RELEASE for one in cluster.servers.values())
+        lambda: all(
+            server.replica.machine.version == RELEASE for server in cluster.servers.values()
+        )
     )
 
     assert client.ask_all(["COPY", "a", "b"], ["CAS", "b", "\0", "c"]) == [1, "OK"]
 
 
-def test_a_subclass_of_a_user_goes_on_as_before() -> None:
+def test_a_custom_subclass_keeps_its_old_behavior() -> None:
     """Its own version says nothing of ours, so its old links must not change their meaning."""
 
     class Own(Dictionary):

@@ -11,41 +11,43 @@ import pytest
 from multipaxos.chain.messages import RELEASE
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.register import Register
-from multipaxos.machines.versions.earlier import FOURTH
+from multipaxos.machines.versions.definitions import COMMANDS_V4
 
-RELEASED = [
+RELEASED_DECLARATIONS = [
     (int(version), declaration)
     for line in (Path(__file__).parents[1] / "releases/commands").read_text().splitlines()
     for version, _, declaration in [line.partition(" ")]
 ]
-LAST = max(version for version, _ in RELEASED)
+LAST_RELEASED_VERSION = max(version for version, _ in RELEASED_DECLARATIONS)
 """The newest frozen version."""
 
-STEPS = """
+FAILURE_INSTRUCTIONS = """
 Version {version} differs from what its release has: {difference}.
 A server of that release would apply the same link differently, and lose acknowledged writes.
 1. If version {version} is the newest, begin a new one.
-   In src/multipaxos/machines/versions/earlier.py,
+   In src/multipaxos/machines/versions/definitions.py,
    add one line where it says so, with the names that version {version} had:
-       VERSION_{version} = _before({names}, TODAY)
+       VERSION_{version} = _add_older_version({names}, CURRENT_ENCODING)
    The machines, the protocol's release and the switch of old chains follow from that line.
 2. If you have changed a command, put its old declaration into that table.
 3. When the new version is released, add its new declarations to tests/releases/commands.
 """
 
 
-@pytest.mark.parametrize("version", range(1, LAST + 1))
+@pytest.mark.parametrize("version", range(1, LAST_RELEASED_VERSION + 1))
 def test_a_released_version_has_the_commands_of_its_release(version: int) -> None:
     """No more, no fewer, and with the same arguments."""
-    released = {line.split()[1]: line for since, line in RELEASED if since <= version}
+    released = {line.split()[1]: line for since, line in RELEASED_DECLARATIONS if since <= version}
     forms = Dictionary().of_version(version).forms.values()
 
-    found = {f"{'reads' if form.reads else 'writes'} {form.usage}" for form in forms}
+    declared = {f"{'reads' if form.reads else 'writes'} {form.usage}" for form in forms}
 
-    if difference := found ^ {*released.values()}:
-        later = " ".join(name for name in released if name not in FOURTH)
-        names = f'f"{{_IN_FOURTH}} {later}"' if later else "_IN_FOURTH"
-        steps = STEPS.format(version=version, difference=sorted(difference), names=names)
+    if difference := declared ^ {*released.values()}:
+        later = " ".join(name for name in released if name not in COMMANDS_V4)
+        names = f'f"{{_NAMES_V4}} {later}"' if later else "_NAMES_V4"
+        steps = FAILURE_INSTRUCTIONS.format(
+            version=version, difference=sorted(difference), names=names
+        )
         pytest.fail(steps, pytrace=False)
 
 
@@ -53,5 +55,5 @@ def test_both_machines_have_every_version_up_to_the_release() -> None:
     """Servers tell by each other's release which versions they have."""
     for machine in (Dictionary(), Register()):
         versions = range(1, RELEASE + 1)
-        assert [machine.of_version(one).version for one in versions] == [*versions]
+        assert [machine.of_version(version).version for version in versions] == [*versions]
         assert machine.version == RELEASE

@@ -6,17 +6,17 @@ import pytest
 
 from multipaxos.front_end.rights import Rights
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.keyspace.databases import tagged
-from multipaxos.machines.keyspace.quota import sized_state_of
-from multipaxos.machines.keyspace.work import TOO_COSTLY
+from multipaxos.machines.keyspace.cost import TOO_COSTLY
+from multipaxos.machines.keyspace.databases import append_database
+from multipaxos.machines.keyspace.quota import measure_state
+from multipaxos.machines.script_keyspace import UNMERGED_WRITES_MAX, ScriptKeyspace
 from multipaxos.machines.state_machine import Failure
-from multipaxos.machines.workspace import WRITES_MAX, Workspace
 
 MACHINE = Dictionary()
-FILLING = "RPUSH l 3 10 2; SADD s 3 10 2; ZADD z 1 3 2 10 3 2; MSET w3 1 w10 -1; HSET h2 f x"
+SETUP = "RPUSH l 3 10 2; SADD s 3 10 2; ZADD z 1 3 2 10 3 2; MSET w3 1 w10 -1; HSET h2 f x"
 
 
-def result_of(lines: str) -> Any:
+def last_result(lines: str) -> Any:
     """Return the result of the last command in *lines*, or the text of its error."""
     commands = [tuple(line.split()) for line in lines.split(";")]
     result = MACHINE.apply_all(MACHINE.initial(), commands)[1][-1]
@@ -49,9 +49,9 @@ def result_of(lines: str) -> Any:
         ("BITFIELD_RO w3 GET u16 0", (0x3100,)),
     ],
 )
-def test_results(lines: str, result: Any) -> None:
+def test_sort_and_bitfield_reply_as_in_redis(lines: str, result: Any) -> None:
     """They are those of Redis."""
-    assert result_of(f"{FILLING}; {lines}") == result
+    assert last_result(f"{SETUP}; {lines}") == result
 
 
 @pytest.mark.parametrize(
@@ -60,16 +60,16 @@ def test_results(lines: str, result: Any) -> None:
 )
 def test_a_field_out_of_range_is_refused(words: str, cause: str) -> None:
     """Before any memory is taken for it."""
-    assert cause in result_of(f"BITFIELD b {words}")
+    assert cause in last_result(f"BITFIELD b {words}")
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("options", ["GET *", "BY * ALPHA"])
-def test_sort_pays_for_what_it_looks_up(options: str) -> None:
+def test_sort_is_charged_for_the_values_that_it_looks_up(options: str) -> None:
     """A short list can lead to one long value again and again."""
-    filling = f"SET 1 {'x' * 10**6}; RPUSH l {'1 ' * 600}"
+    setup = f"SET 1 {'x' * 10**6}; RPUSH l {'1 ' * 600}"
 
-    assert result_of(f"{filling}; SORT l {options}") == TOO_COSTLY.text
+    assert last_result(f"{setup}; SORT l {options}") == TOO_COSTLY.text
 
 
 @pytest.mark.parametrize(
@@ -85,22 +85,24 @@ def test_sort_pays_for_what_it_looks_up(options: str) -> None:
         ("LIMIT x y", True),
     ],
 )
-def test_a_template_needs_the_right_to_its_prefix(options: str, is_allowed: bool) -> None:
+def test_a_by_or_get_pattern_needs_permission_for_its_prefix(
+    options: str, is_allowed: bool
+) -> None:
     """Even the order would reveal something of the values."""
     ann = Rights("ann", read=("ann/", "news/"), write=("ann/",), databases=(0, 1))
     command = MACHINE.bounded(("SORT", "ann/1", *options.split()), 1000)
 
     for database in ann.databases:
-        assert (ann.refusal(tagged(command, database), MACHINE) is None) == is_allowed
+        assert (ann.refusal(append_database(command, database), MACHINE) is None) == is_allowed
 
 
-def test_no_write_of_a_long_script_moves_before_a_sort() -> None:
+def test_merging_a_scripts_writes_moves_none_before_a_sort() -> None:
     """Writes to one key are joined, but the other servers must sort what the script has sorted."""
-    keys = Workspace(MACHINE, sized_state_of(MACHINE.initial()))
+    keyspace = ScriptKeyspace(MACHINE, measure_state(MACHINE.initial()))
     lines = ["RPUSH l 1", "HSET h1 f old", "SORT l GET h*->f STORE out"]
-    for line in lines + ["HSET h1 f new"] * WRITES_MAX:
-        keys.apply(tuple(line.split()))
+    for line in lines + ["HSET h1 f new"] * UNMERGED_WRITES_MAX:
+        keyspace.apply(tuple(line.split()))
 
-    commands = [*keys.joined_writes()[0], ("LPOP", "out")]
+    commands = [*keyspace.merged_writes()[0], ("LPOP", "out")]
 
     assert MACHINE.apply_all(MACHINE.initial(), commands)[1][-1] == "old"

@@ -9,47 +9,49 @@ from typing import Any
 
 import pytest
 from immutables import Map
-from tests.commands.test_pages import assert_no_page_is_lost
-from tests.commands.ways import Store
+from tests.commands.request_paths import SimulatedStore
+from tests.commands.test_pages import assert_no_page_is_leaked
 
-from multipaxos.instruments.simulation.workloads.redis.declared import (
-    FILLINGS,
+from multipaxos.instruments.simulation.workloads.redis.command_generator import (
     HIGHEST_ID,
-    ON_STREAMS,
-    Drawing,
+    SETUP_COMMANDS,
+    STREAM_COMMANDS,
+    RedisCommandGenerator,
 )
 from multipaxos.machines.collections import streams, tree
-from multipaxos.machines.collections.kinds import ELEMENT_BYTES_MAX
-from multipaxos.machines.commands.streams import BLOCKING_COUNT
-from multipaxos.machines.commands.waits import SEEN_MILLISECONDS, wait_of
-from multipaxos.machines.declaring.syntax import NO_TIME_OF_DAY
+from multipaxos.machines.collections.data_types import ELEMENT_BYTES_MAX
+from multipaxos.machines.commands.streams import BLOCKING_COUNT_DEFAULT
+from multipaxos.machines.commands.waits import SEEN_TIME_INTERVAL_MS, parse_wait
+from multipaxos.machines.declaring.command_parser import NO_TIME_OF_DAY
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.json_values import freeze
-from multipaxos.machines.keyspace import work
+from multipaxos.machines.keyspace import cost
 from multipaxos.machines.keyspace.entries import MILLISECOND, Entries
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts import text_of
 
-MACHINE, NOW = Dictionary(), 1_800_000_000_000
-MANY = 3000
+MACHINE, NOW_MS = Dictionary(), 1_800_000_000_000
+LARGE_COUNT = 3000
 
 
-def command_in(line: str) -> Command:
+def timestamped_command(line: str) -> Command:
     """Return *line* as a server would propose it."""
-    return MACHINE.dated(tuple(line.split()), NOW)
+    return MACHINE.dated(tuple(line.split()), NOW_MS)
 
 
-def run(state: Entries, *lines: str, milliseconds: int = 0) -> tuple[Entries, tuple[Any, ...]]:
+def apply_lines(
+    state: Entries, *lines: str, milliseconds: int = 0
+) -> tuple[Entries, tuple[Any, ...]]:
     """Apply the commands in *lines* at that time of the chain."""
-    return MACHINE.at(milliseconds * MILLISECOND).apply_all(state, map(command_in, lines))
+    return MACHINE.at(milliseconds * MILLISECOND).apply_all(state, map(timestamped_command, lines))
 
 
 @cache
-def filled(count: int) -> Entries:
+def state_with_stream(count: int) -> Entries:
     """Return a stream with the ids from 1 to *count*, whose first half is pending at ann."""
     adds = (f"XADD s {number + 1} a 1" for number in range(count))
     read = f"XREADGROUP GROUP g ann COUNT {count // 2} STREAMS s >"
-    return run(Map(), *adds, "XGROUP CREATE s g 0", read)[0]
+    return apply_lines(Map(), *adds, "XGROUP CREATE s g 0", read)[0]
 
 
 # --------------------------------------------------------------------------------------------- size
@@ -72,31 +74,39 @@ def filled(count: int) -> Entries:
         "XINFO GROUPS s",
     ],
 )
-def test_the_work_does_not_grow_with_the_stream(line: str) -> None:
+def test_the_cost_does_not_grow_with_the_stream(line: str) -> None:
     """Nor with its pending entries."""
-    few, many = MACHINE.keyspace_of(filled(10)), MACHINE.keyspace_of(filled(MANY))
+    few, many = (
+        MACHINE.keyspace_of(state_with_stream(10)),
+        MACHINE.keyspace_of(state_with_stream(LARGE_COUNT)),
+    )
 
-    for keys in (few, many):
-        assert not isinstance(MACHINE.result_in(keys, command_in(line)), Failure)
+    for keyspace in (few, many):
+        assert not isinstance(MACHINE.run_command(keyspace, timestamped_command(line)), Failure)
 
-    assert many.spent <= 2 * few.spent
+    assert many.total_cost <= 2 * few.total_cost
 
 
-def test_pages_change_no_result(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_results_do_not_depend_on_the_page_size(monkeypatch: pytest.MonkeyPatch) -> None:
     """Redis is compared with streams of one leaf. Here those are compared with deep trees."""
-    drawing = Drawing(Random(1), ON_STREAMS)
-    filling = [one for one in FILLINGS if one[0].decode() in ON_STREAMS]
-    rounds = [[*filling, *(drawing.command() for _ in range(40))] for _ in range(25)]
-    commands = [[MACHINE.dated((*map(text_of, one),), NOW) for one in each] for each in rounds]
-    expected = [MACHINE.apply_all(Map(), each)[1] for each in commands]
-    monkeypatch.setattr(tree, "RECORDS_MAX", 2)
+    generator = RedisCommandGenerator(Random(1), STREAM_COMMANDS)
+    setup = [
+        raw_command for raw_command in SETUP_COMMANDS if raw_command[0].decode() in STREAM_COMMANDS
+    ]
+    rounds = [[*setup, *(generator.command() for _ in range(40))] for _ in range(25)]
+    commands = [
+        [MACHINE.dated((*map(text_of, raw_command),), NOW_MS) for raw_command in batch]
+        for batch in rounds
+    ]
+    expected = [MACHINE.apply_all(Map(), batch)[1] for batch in commands]
+    monkeypatch.setattr(tree, "LEAF_RECORDS_MAX", 2)
     monkeypatch.setattr(tree, "CHILDREN_MAX", 3)
 
-    for each, results in zip(commands, expected, strict=True):
-        state, found = MACHINE.apply_all(Map(), each)
+    for batch, results in zip(commands, expected, strict=True):
+        state, actual = MACHINE.apply_all(Map(), batch)
 
-        assert found == results
-        assert_no_page_is_lost(state)
+        assert actual == results
+        assert_no_page_is_leaked(state)
 
 
 @pytest.mark.parametrize(
@@ -107,73 +117,93 @@ def test_pages_change_no_result(monkeypatch: pytest.MonkeyPatch) -> None:
         ("MINID ~ 250", 200),
         ("MINID 250", 249),
         ("MAXLEN ~ 0 LIMIT 150", 100),
-        ("MAXLEN ~ 0 LIMIT 0", MANY),
+        ("MAXLEN ~ 0 LIMIT 0", LARGE_COUNT),
     ],
 )
-def test_a_rough_trim_takes_whole_steps(options: str, trimmed: int) -> None:
+def test_an_approximate_trim_removes_multiples_of_100_entries(options: str, trimmed: int) -> None:
     """So most calls of XADD trim nothing."""
-    assert run(filled(MANY), f"XTRIM s {options}", "XLEN s")[1] == (trimmed, MANY - trimmed)
+    assert apply_lines(state_with_stream(LARGE_COUNT), f"XTRIM s {options}", "XLEN s")[1] == (
+        trimmed,
+        LARGE_COUNT - trimmed,
+    )
 
 
-def test_a_rough_trim_completes_the_step_that_an_exact_one_began() -> None:
+def test_an_approximate_trim_realigns_after_an_exact_one() -> None:
     """As in Redis."""
-    assert run(filled(MANY), "XTRIM s MINID 31", "XTRIM s MINID ~ 150")[1] == (30, 70)
+    assert apply_lines(state_with_stream(LARGE_COUNT), "XTRIM s MINID 31", "XTRIM s MINID ~ 150")[
+        1
+    ] == (30, 70)
 
 
 def test_long_entries_are_trimmed_one_by_one() -> None:
     """A hundred more than were asked for could fill the store."""
-    assert run(Map(), *[f"XADD s MAXLEN ~ 3 * a {'x' * 5000}"] * 9, "XLEN s")[1][-1] == 3
+    assert apply_lines(Map(), *[f"XADD s MAXLEN ~ 3 * a {'x' * 5000}"] * 9, "XLEN s")[1][-1] == 3
 
 
-def test_a_trim_that_keeps_little_pays_only_for_that(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_trim_that_keeps_few_entries_is_charged_only_for_those(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Groups and the expiry stay, also among commands that share the tree."""
-    state, _ = run(filled(MANY), "XGROUP DELCONSUMER s g ann", "EXPIRE s 9")
-    monkeypatch.setattr(streams, "REFILL_RECORDS_MIN", 100)
-    monkeypatch.setattr(work.Meter, "work_max", 500_000)
+    state, _ = apply_lines(
+        state_with_stream(LARGE_COUNT), "XGROUP DELCONSUMER s g ann", "EXPIRE s 9"
+    )
+    monkeypatch.setattr(streams, "REBUILD_RECORDS_MIN", 100)
+    monkeypatch.setattr(cost.CostMeter, "cost_max", 500_000)
     lines = "XTRIM s MAXLEN 1500", "XADD s * a 1", "XADD s MAXLEN 150 * a 1", "XLEN s"
 
-    state, results = run(state, *lines, "TTL s", "XREADGROUP GROUP g bob COUNT 1 STREAMS s >")
+    state, results = apply_lines(
+        state, *lines, "TTL s", "XREADGROUP GROUP g bob COUNT 1 STREAMS s >"
+    )
 
-    assert results[0] == work.TOO_COSTLY
+    assert results[0] == cost.TOO_COSTLY
     assert results[3:] == (150, 9, (("s", (("2853-0", ("a", "1")),)),))
-    assert_no_page_is_lost(state)
+    assert_no_page_is_leaked(state)
 
 
-def test_a_blocking_read_takes_a_backlog_in_parts() -> None:
+def test_only_a_blocking_read_has_a_default_count() -> None:
     """Any other gets all that it asks for."""
-    _, found = run(filled(MANY), "XREAD BLOCK 0 STREAMS s 0", "XREAD STREAMS s 0")
+    _, results = apply_lines(
+        state_with_stream(LARGE_COUNT), "XREAD BLOCK 0 STREAMS s 0", "XREAD STREAMS s 0"
+    )
 
-    assert [len(one[0][1]) for one in found] == [BLOCKING_COUNT, MANY]
+    assert [len(result[0][1]) for result in results] == [BLOCKING_COUNT_DEFAULT, LARGE_COUNT]
 
 
 def test_an_entry_is_limited_as_one_element() -> None:
     """All its fields count together."""
     half = "x" * (ELEMENT_BYTES_MAX // 2)
 
-    assert run(Map(), f"XADD s * a {half} b {half}") == (Map(), (Failure(streams.ENTRY_TOO_LARGE),))
+    assert apply_lines(Map(), f"XADD s * a {half} b {half}") == (
+        Map(),
+        (Failure(streams.ENTRY_TOO_LARGE),),
+    )
 
 
 # --------------------------------------------------------------------------------------------- time
 
 
-def test_a_field_may_look_like_the_time_of_day() -> None:
+def test_a_field_may_look_like_the_injected_timestamp() -> None:
     """Even if a transaction dates its command again."""
-    state, added = MACHINE.apply(Map(), MACHINE.dated(command_in("XADD s * NOW 5"), 7))
+    state, added = MACHINE.apply(Map(), MACHINE.dated(timestamped_command("XADD s * NOW 5"), 7))
 
     assert MACHINE.refusal(("XADD", "s", "*", "NOW", "5")) == NO_TIME_OF_DAY
-    assert (added, *run(state, "XRANGE s - +")[1]) == ("7-0", (("7-0", ("NOW", "5")),))
+    assert (added, *apply_lines(state, "XRANGE s - +")[1]) == ("7-0", (("7-0", ("NOW", "5")),))
 
 
-def test_an_entry_is_claimed_once_it_is_idle_in_the_chain() -> None:
+def test_idle_times_are_measured_in_chain_time() -> None:
     """A Unix time is converted with the time of day, in both directions."""
-    state, _ = run(filled(4), f"XCLAIM s g ann 0 2 TIME {NOW - 30}", milliseconds=50)
+    state, _ = apply_lines(
+        state_with_stream(4), f"XCLAIM s g ann 0 2 TIME {NOW_MS - 30}", milliseconds=50
+    )
     claim = "XAUTOCLAIM s g bob 100 0 JUSTID"
 
-    claimed = [run(state, claim, milliseconds=then)[1][0][1] for then in (99, 100, 120)]
-    _, (report,) = run(state, "XINFO STREAM s FULL", milliseconds=50)
+    claimed = [
+        apply_lines(state, claim, milliseconds=time_ms)[1][0][1] for time_ms in (99, 100, 120)
+    ]
+    _, (report,) = apply_lines(state, "XINFO STREAM s FULL", milliseconds=50)
 
     assert claimed == [(), ("1-0",), ("1-0", "2-0")]
-    assert report[-1][0][11] == (("1-0", "ann", NOW - 50, 1), ("2-0", "ann", NOW - 30, 2))
+    assert report[-1][0][11] == (("1-0", "ann", NOW_MS - 50, 1), ("2-0", "ann", NOW_MS - 30, 2))
 
 
 # ------------------------------------------------------------------------------------------ waiting
@@ -182,31 +212,33 @@ def test_an_entry_is_claimed_once_it_is_idle_in_the_chain() -> None:
 @pytest.mark.parametrize("group, woken", [("g", 2), ("gone", maxsize)])
 def test_a_group_wakes_one_consumer_for_each_new_entry(group: str, woken: int) -> None:
     """All must hear that their group is gone."""
-    wait = wait_of(command_in(f"XREADGROUP GROUP {group} ann BLOCK 0 STREAMS s >"))
-    keys = MACHINE.keyspace_of(filled(4))
+    wait = parse_wait(timestamped_command(f"XREADGROUP GROUP {group} ann BLOCK 0 STREAMS s >"))
+    keyspace = MACHINE.keyspace_of(state_with_stream(4))
 
     assert wait is not None
-    assert [want.served(keys, key) for key, want in wait.wants()] == [woken]
+    assert [
+        condition.satisfiable_clients(keyspace, key) for key, condition in wait.wake_conditions()
+    ] == [woken]
 
 
 @pytest.mark.parametrize(
     "line, milliseconds, runs",
     [
-        ("XREADGROUP GROUP g ann BLOCK 0 STREAMS s >", SEEN_MILLISECONDS - 1, False),
-        ("XREADGROUP GROUP g ann BLOCK 0 STREAMS s >", SEEN_MILLISECONDS, True),
+        ("XREADGROUP GROUP g ann BLOCK 0 STREAMS s >", SEEN_TIME_INTERVAL_MS - 1, False),
+        ("XREADGROUP GROUP g ann BLOCK 0 STREAMS s >", SEEN_TIME_INTERVAL_MS, True),
         ("XREADGROUP GROUP g bob BLOCK 0 STREAMS s >", 0, True),
         ("BLPOP s 0", 0, True),
     ],
 )
-def test_a_waiter_that_finds_nothing_runs_only_to_be_seen_or_to_fail(
+def test_a_blocked_read_without_entries_runs_only_to_update_its_seen_time_or_fail(
     line: str, milliseconds: int, *, runs: bool
 ) -> None:
     """Each run takes a link."""
-    state, _ = run(filled(4), "XGROUP SETID s g $")
-    wait = wait_of(command_in(line))
+    state, _ = apply_lines(state_with_stream(4), "XGROUP SETID s g $")
+    wait = parse_wait(timestamped_command(line))
 
     assert wait is not None
-    assert wait.must_try(MACHINE.at(milliseconds * MILLISECOND).keyspace_of(state), "s") == runs
+    assert wait.must_run(MACHINE.at(milliseconds * MILLISECOND).keyspace_of(state), "s") == runs
 
 
 # --------------------------------------------------------------------------------------- rare cases
@@ -238,15 +270,17 @@ def test_a_waiter_that_finds_nothing_runs_only_to_be_seen_or_to_fail(
         (f"XCLAIM s g a 0 1 RETRYCOUNT {2**63 - 1}; XCLAIM s g a 0 1; XPENDING s g - + 1", "807)"),
     ],
 )
-def test_the_last_command_gets_this_reply(lines: str, reply: str) -> None:
+def test_stream_edge_cases_get_the_expected_reply(lines: str, reply: str) -> None:
     """The stream has four entries, and two are pending."""
-    assert reply in str(run(filled(4), *lines.split(";"))[1][-1])
+    assert reply in str(apply_lines(state_with_stream(4), *lines.split(";"))[1][-1])
 
 
 def test_the_keys_of_a_read_follow_its_options() -> None:
     """Any name may look like an option. An invalid read has no keys, so it needs all rights."""
-    assert MACHINE.keys(command_in("XREADGROUP GROUP STREAMS a STREAMS COUNT 1")) == ("COUNT",)
-    assert MACHINE.keys(command_in("XREAD STREAMS a b 0")) == ()
+    assert MACHINE.keys(timestamped_command("XREADGROUP GROUP STREAMS a STREAMS COUNT 1")) == (
+        "COUNT",
+    )
+    assert MACHINE.keys(timestamped_command("XREAD STREAMS a b 0")) == ()
 
 
 def test_a_read_is_a_map_to_a_script_in_resp3() -> None:
@@ -254,26 +288,28 @@ def test_a_read_is_a_map_to_a_script_in_resp3() -> None:
     script = b"redis.setresp(3) return redis.call('xread', 'streams', 's', 0).map.s[1][2]"
     read = b"XREAD", b"STREAMS", b"s", b"0"
 
-    replies = Store().send([read, (b"XADD", b"s", b"1", b"\xff", b"\0"), (b"EVAL", script, b"0")])
+    replies = SimulatedStore().send(
+        [read, (b"XADD", b"s", b"1", b"\xff", b"\0"), (b"EVAL", script, b"0")]
+    )
 
     assert replies == [None, b"1-0", [b"\xff", b"\0"]]
 
 
-def test_a_full_report_has_maps_within_maps_in_resp3() -> None:
+def test_xinfo_stream_full_has_nested_maps_in_resp3() -> None:
     """The last option decides the shape of the reply."""
     report = b"redis.call('xinfo', 'stream', 's', 'full')"
     script = b"redis.setresp(3) return %b.map.groups[1].map.name" % report
     create = b"XGROUP", b"CREATE", b"s", b"g", b"0", b"MKSTREAM"
 
-    assert Store().send([create, (b"EVAL", script, b"0")])[-1] == b"g"
+    assert SimulatedStore().send([create, (b"EVAL", script, b"0")])[-1] == b"g"
 
 
-def test_the_first_stored_stream_opens() -> None:
+def test_a_stream_stored_by_version_7_is_still_readable() -> None:
     """The file has the entries of a state with pages, as version 7 first stored them."""
     state = freeze(json.loads(Path(__file__).with_name("stream.json").read_bytes()))
     lines = "XRANGE s 8 +", "XPENDING s g - + 9 ann", "XINFO GROUPS s", "XINFO CONSUMERS s g"
 
-    _, (entries, pending, (group,), (ann,), added) = run(
+    _, (entries, pending, (group,), (ann,), added) = apply_lines(
         state, *lines, "XADD s 10-* a 1", milliseconds=50
     )
 

@@ -4,10 +4,14 @@ from math import inf
 
 import pytest
 
-from multipaxos.machines.declaring.outlines import Outline, outline_of_form, outlines_of
+from multipaxos.machines.declaring.command_info import (
+    CommandInfo,
+    info_by_subcommand,
+    info_from_form,
+)
 from multipaxos.machines.declaring.reply_shapes import PLAIN
-from multipaxos.machines.declaring.usage import read_usage, words_max, words_min
-from multipaxos.machines.keyed import COMMANDS
+from multipaxos.machines.declaring.usage import arguments_max, arguments_min, parse_usage
+from multipaxos.machines.keyed_machine import COMMANDS
 from multipaxos.machines.state_machine import CommandForm
 
 
@@ -23,49 +27,49 @@ from multipaxos.machines.state_machine import CommandForm
         ("A [TYPE type | ID id ...]", 0, inf),
     ],
 )
-def test_a_usage_line_bounds_the_number_of_words(line: str, least: int, most: float) -> None:
+def test_a_usage_line_bounds_the_number_of_arguments(line: str, least: int, most: float) -> None:
     """Brackets count with their longest alternative, and angle brackets also with the shortest."""
-    (parts,) = read_usage(line).variants
+    (parts,) = parse_usage(line).variants
 
-    assert (words_min(parts), words_max(parts)) == (least, most)
+    assert (arguments_min(parts), arguments_max(parts)) == (least, most)
 
 
 @pytest.mark.parametrize(
     "line, outline",
     [
-        ("APPEND key value [bytes_max]", Outline(3, 1, 1, 1)),
-        ("MSET key value [key value ...]", Outline(-3, 1, -1, 2)),
-        ("BLPOP key [key ...] timeout", Outline(-3, 1, -2, 1)),
-        ("COPY sourcekey destinationkey [REPLACE]", Outline(-3, 1, 2, 1)),
-        ("ZDIFF numkeys key [key ...]", Outline(-3, has_movable_keys=True)),
+        ("APPEND key value [bytes_max]", CommandInfo(3, 1, 1, 1)),
+        ("MSET key value [key value ...]", CommandInfo(-3, 1, -1, 2)),
+        ("BLPOP key [key ...] timeout", CommandInfo(-3, 1, -2, 1)),
+        ("COPY sourcekey destinationkey [REPLACE]", CommandInfo(-3, 1, 2, 1)),
+        ("ZDIFF numkeys key [key ...]", CommandInfo(-3, has_movable_keys=True)),
     ],
 )
-def test_a_usage_line_gives_the_row_in_redis_table(line: str, outline: Outline) -> None:
+def test_a_usage_line_determines_arity_and_key_positions(line: str, outline: CommandInfo) -> None:
     """An argument that servers fill in does not count."""
-    assert outlines_of([line]) == {"": outline}
+    assert info_by_subcommand([line]) == {"": outline}
 
 
-def test_each_subcommand_has_its_own_row() -> None:
+def test_each_subcommand_has_its_own_command_info() -> None:
     """The command itself has no keys, and needs a subcommand unless it has a usage without one."""
-    assert outlines_of(["A GET key | HELP"]) == {
-        "": Outline(-2),
-        "GET": Outline(3, 2, 2, 1),
-        "HELP": Outline(2),
+    assert info_by_subcommand(["A GET key | HELP"]) == {
+        "": CommandInfo(-2),
+        "GET": CommandInfo(3, 2, 2, 1),
+        "HELP": CommandInfo(2),
     }
-    assert outlines_of(["A", "A COUNT"])[""] == Outline(-1)
+    assert info_by_subcommand(["A", "A COUNT"])[""] == CommandInfo(-1)
 
 
-def test_the_row_of_a_users_command_follows_from_its_form() -> None:
+def test_the_info_of_a_custom_command_follows_from_its_command_form() -> None:
     """Its usage may be any text, and counts arguments from 0."""
     keyed = CommandForm(usage="[", arguments_min=1, arguments_max=None, first_key=0, last_key=-1)
 
-    assert outline_of_form(keyed) == Outline(-2, 1, -1, 1)
-    assert outline_of_form(CommandForm(usage="[")) == Outline(1)
+    assert info_from_form(keyed) == CommandInfo(-2, 1, -1, 1)
+    assert info_from_form(CommandForm(usage="[")) == CommandInfo(1)
 
 
-def test_a_shape_needs_all_of_its_words() -> None:
+def test_a_reply_shape_applies_only_if_all_its_options_are_given() -> None:
     """Other options leave the reply plain."""
     search = ("GEORADIUSBYMEMBER", "k", "m", "1", "km", "WITHDIST")
 
-    assert COMMANDS[search[0]].shape_of(search) is PLAIN
-    assert COMMANDS[search[0]].shape_of((*search, "WITHCOORD")) is not PLAIN
+    assert COMMANDS[search[0]].reply_shape_for(search) is PLAIN
+    assert COMMANDS[search[0]].reply_shape_for((*search, "WITHCOORD")) is not PLAIN

@@ -4,78 +4,93 @@ from typing import Any
 
 import pytest
 from immutables import Map
-from tests.commands.test_every_way import WAYS
-from tests.commands.ways import Store
+from tests.commands.request_paths import SimulatedStore
+from tests.commands.test_request_paths import REQUEST_PATHS
 
-from multipaxos.machines.declaring.declarations import Table
+from multipaxos.machines.declaring.declarations import DeclarationTable
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.keyed import COMMANDS
+from multipaxos.machines.keyed_machine import COMMANDS
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.pipelines import pack
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Failure
 from multipaxos.machines.texts.sizes import VALUE_BYTES_DEFAULT, VALUE_LIMIT_DEFAULT
-from multipaxos.machines.versions.conversions import asked_of
+from multipaxos.machines.versions.conversions import downgrade_command
 
-CARELESS = Table()
-LARGE = "x" * (VALUE_LIMIT_DEFAULT + 1)
+UNCHECKED_COMMANDS = DeclarationTable()
+OVERSIZED_VALUE = "x" * (VALUE_LIMIT_DEFAULT + 1)
 
 
-@CARELESS.writes("PAD end key [key ...]")
-def _pad(keys: Keyspace, end: int, *names: str) -> int:
+@UNCHECKED_COMMANDS.writes("PAD end key [key ...]")
+def _pad(keyspace: Keyspace, end: int, *names: str) -> int:
     """Pad each value to *end* bytes more than the one before."""
-    for place, key in enumerate(names, 1):
-        keys.put(key, keys.value_of(keys.read(key).ljust(place * end, b".")), keys.expiry(key))
+    for position, key in enumerate(names, 1):
+        keyspace.put(
+            key,
+            keyspace.value_from_bytes(keyspace.read(key).ljust(position * end, b".")),
+            keyspace.expiry(key),
+        )
     return len(names)
 
 
-@CARELESS.writes("TWICE key")
-def _twice(keys: Keyspace, key: str) -> bool:
-    keys.write(key, keys.read(key) * 2, added=keys.length(key))
+@UNCHECKED_COMMANDS.writes("TWICE key")
+def _twice(keyspace: Keyspace, key: str) -> bool:
+    keyspace.write(key, keyspace.read(key) * 2, added=keyspace.length(key))
     return True
 
 
 @pytest.fixture(autouse=True)
 def _with_careless_commands(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name, declared in CARELESS.items():
-        monkeypatch.setitem(COMMANDS, name, declared)
+    for name, declaration in UNCHECKED_COMMANDS.items():
+        monkeypatch.setitem(COMMANDS, name, declaration)
         for machine in (Dictionary, Register):
-            monkeypatch.setitem(machine.forms, name, declared.form)
+            monkeypatch.setitem(machine.forms, name, declaration.form)
 
 
 @pytest.mark.uncounted
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("way", REQUEST_PATHS)
 @pytest.mark.parametrize("limit", [5000, VALUE_BYTES_DEFAULT])
-def test_a_careless_command_keeps_the_limit_of_its_server(way: str, limit: int) -> None:
+def test_the_value_limit_holds_for_a_command_that_does_not_check_it(way: str, limit: int) -> None:
     """And nothing remains of it, although it has written to other keys before."""
-    store = Store(quota_mib=9, value_bytes_max=limit)
+    store = SimulatedStore(quota_mib=9, value_bytes_max=limit)
     store.send([(b"SET", b"a", b"old")])
-    most = limit
+    bytes_max = limit
 
-    (refused,) = WAYS[way](store, [(b"PAD", b"%d" % (most // 3 + 1), b"a", b"b", b"c")])
+    (refused,) = REQUEST_PATHS[way](
+        store, [(b"PAD", b"%d" % (bytes_max // 3 + 1), b"a", b"b", b"c")]
+    )
     assert (refused.startswith("ERR the text would be too large"), store.values) == (
         True,
         {b"a": b"old"},
     )
-    assert WAYS[way](store, [(b"PAD", b"%d" % most, b"a")]) == [1]
-    assert WAYS[way](store, [(b"TWICE", b"a")])[0].startswith("ERR the text would be too large")
-    assert len(store.values[b"a"]) == most
+    assert REQUEST_PATHS[way](store, [(b"PAD", b"%d" % bytes_max, b"a")]) == [1]
+    assert REQUEST_PATHS[way](store, [(b"TWICE", b"a")])[0].startswith(
+        "ERR the text would be too large"
+    )
+    assert len(store.values[b"a"]) == bytes_max
 
 
 @pytest.mark.parametrize(
     "command",
-    [("SET", "b", LARGE), ("MSET", "b", LARGE), ("RENAME", "a", "b"), ("COPY", "a", "b")],
+    [
+        ("SET", "b", OVERSIZED_VALUE),
+        ("MSET", "b", OVERSIZED_VALUE),
+        ("RENAME", "a", "b"),
+        ("COPY", "a", "b"),
+    ],
     ids=lambda command: command[0],
 )
-def test_a_large_value_that_some_server_has_let_in_can_be_stored(command: tuple[str, ...]) -> None:
+def test_an_oversized_value_that_another_server_accepted_can_be_stored(
+    command: tuple[str, ...],
+) -> None:
     """Servers may have different limits, and a limit may be lowered."""
-    assert Dictionary().apply(Map(a=LARGE), command)[0]["b"] == LARGE
+    assert Dictionary().apply(Map(a=OVERSIZED_VALUE), command)[0]["b"] == OVERSIZED_VALUE
 
 
-def test_a_line_that_is_too_long_shrinks_but_does_not_grow() -> None:
+def test_an_oversized_lock_wait_queue_shrinks_but_does_not_grow() -> None:
     """Version 4 let it grow without end."""
-    listing = "x:1 " * (VALUE_BYTES_DEFAULT // 4 + 2)
-    state = Map({"lock": "held", "line": listing, "line/x:1": ("waitingnext", 9)})
+    wait_queue = "x:1 " * (VALUE_BYTES_DEFAULT // 4 + 2)
+    state = Map({"lock": "held", "line": wait_queue, "line/x:1": ("waitingnext", 9)})
     acquire = ("ACQUIRE", "lock", "line", "line/y:2", "mine", "9")
 
     refused: Any = Dictionary().of_version(7).apply(state, acquire)
@@ -84,17 +99,21 @@ def test_a_line_that_is_too_long_shrinks_but_does_not_grow() -> None:
     )
 
     assert (refused[0] is state, type(refused[1])) == (True, Failure)
-    assert released["line"] == listing[4:]
-    assert Dictionary().of_version(4).apply(state, acquire)[0]["line"][0] == f"{listing}y:2 "
+    assert released["line"] == wait_queue[4:]
+    assert Dictionary().of_version(4).apply(state, acquire)[0]["line"][0] == f"{wait_queue}y:2 "
 
 
-def test_the_limit_is_no_argument_and_older_servers_never_see_it() -> None:
+def test_the_injected_limit_is_not_a_key_and_is_removed_for_older_versions() -> None:
     """They would refuse a command that this one applies."""
     machine, command = Dictionary(), ("COPY", "a", "b")
-    limited, fourth = machine.bounded(command, 9), machine.of_version(4)
+    limited, machine_v4 = machine.bounded(command, 9), machine.of_version(4)
 
-    assert machine.bounded(command, VALUE_LIMIT_DEFAULT) == fourth.bounded(command, 9) == command
+    assert (
+        machine.bounded(command, VALUE_LIMIT_DEFAULT) == machine_v4.bounded(command, 9) == command
+    )
     assert machine.bounded(limited, 9) == machine.dated(limited, 1) == limited != command
     assert machine.keys(machine.bounded(("PAD", "1", "a"), 9)) == ("a",)
-    assert asked_of(fourth, limited) == command
-    assert asked_of(fourth, pack([limited], reads=False)) == pack([command], reads=False)
+    assert downgrade_command(machine_v4, limited) == command
+    assert downgrade_command(machine_v4, pack([limited], reads=False)) == pack(
+        [command], reads=False
+    )

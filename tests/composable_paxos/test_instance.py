@@ -124,7 +124,7 @@ def test_a_single_server_agrees_with_itself() -> None:
     ],
     ids=lambda message: type(message).__name__,
 )
-def test_a_round_is_numbered_above_all_that_the_server_has_met(message: Message) -> None:
+def test_a_round_is_numbered_above_every_proposal_seen(message: Message) -> None:
     """A number met in any role is not issued again by the proposer, nor one below it."""
     instance = new_instance()
 
@@ -146,7 +146,7 @@ def test_a_refused_number_does_not_lower_the_next_round(message: Message) -> Non
     assert instance.prepare() == Prepare(proposal_id=ProposalID(5, "A"))
 
 
-def test_numbers_go_on_after_a_restart() -> None:
+def test_proposal_numbers_keep_increasing_after_a_restart() -> None:
     """What the own acceptor promised before the crash is not issued for another value after it."""
     instance = new_instance()
     prepare = instance.prepare()
@@ -186,7 +186,7 @@ def test_a_proposer_knows_the_value_of_its_proposal() -> None:
     assert instance.value_of(FIRST) == "x"
 
 
-def test_a_proposal_that_was_neither_accepted_nor_asked_for_is_unknown() -> None:
+def test_a_proposal_that_was_neither_accepted_nor_proposed_has_no_known_value() -> None:
     """What was accepted under another number, before or after, says nothing of this one."""
     instance = new_instance()
     instance.receive(Accept(proposal_id=FIRST, value="x"))

@@ -106,15 +106,15 @@ def test_an_acceptance_of_nothing_is_no_vote() -> None:
     assert replies == [None, None, None]
 
 
-def test_a_stranger_has_no_vote() -> None:
+def test_a_non_member_has_no_vote() -> None:
     """Only the acceptors of the cluster choose."""
     learner = Learner(Quorums.majority("ABC"))
     learner.receive_accepted(accepted("X", FIRST, "x"))
 
-    with_a_stranger = learner.receive_accepted(accepted("A", FIRST, "x"))
+    with_a_non_member = learner.receive_accepted(accepted("A", FIRST, "x"))
     with_a_quorum = learner.receive_accepted(accepted("B", FIRST, "x"))
 
-    assert with_a_stranger is None
+    assert with_a_non_member is None
     assert with_a_quorum == Resolution(proposal_id=FIRST, value="x", acceptors=frozenset("AB"))
 
 

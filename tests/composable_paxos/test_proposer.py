@@ -64,7 +64,7 @@ def test_rounds_begin_at_the_lowest_number_allowed() -> None:
     assert prepares == [Prepare(proposal_id=ROUND_2), Prepare(proposal_id=ProposalID(3, "A"))]
 
 
-def test_rounds_go_on_above_what_was_seen_before_a_restart() -> None:
+def test_rounds_continue_above_what_was_seen_before_a_restart() -> None:
     """The number that the own acceptor promised is used up, also for its own proposer."""
     proposer = Proposer(
         "A", Quorums.majority("ABC"), highest_seen=ProposalID(4, "A"), lowest_number=2
@@ -115,7 +115,7 @@ def test_none_cannot_be_proposed() -> None:
     assert proposer.value is None
 
 
-def test_the_first_wish_stays() -> None:
+def test_a_second_proposed_value_does_not_replace_the_first() -> None:
     """A second value does not replace the first: one round stands for one value."""
     proposer = new_proposer()
     proposer.propose_value("x")
@@ -142,13 +142,13 @@ def test_a_value_that_looks_empty_is_a_value(value: object) -> None:
 def test_a_value_proposed_before_the_promises_waits_for_them() -> None:
     """The Accept leaves at the promise that completes the quorum."""
     proposer = new_proposer()
-    at_the_wish = proposer.propose_value("x")
+    at_the_proposal = proposer.propose_value("x")
     proposer.prepare()
 
     at_one = proposer.receive_promise(promise("B", ROUND_1))
     at_two = proposer.receive_promise(promise("C", ROUND_1))
 
-    assert at_the_wish is None
+    assert at_the_proposal is None
     assert at_one is None
     assert at_two == Accept(proposal_id=ROUND_1, value="x")
 
@@ -160,13 +160,13 @@ def test_a_value_proposed_after_the_promises_goes_out_at_once() -> None:
     proposer.receive_promise(promise("B", ROUND_1))
     at_the_quorum = proposer.receive_promise(promise("C", ROUND_1))
 
-    at_the_wish = proposer.propose_value("x")
+    at_the_proposal = proposer.propose_value("x")
 
     assert at_the_quorum is None
-    assert at_the_wish == Accept(proposal_id=ROUND_1, value="x")
+    assert at_the_proposal == Accept(proposal_id=ROUND_1, value="x")
 
 
-def test_a_wish_between_two_promises_does_not_end_phase_one_early() -> None:
+def test_a_value_proposed_between_two_promises_does_not_end_phase_one_early() -> None:
     """One promise of three is no quorum, whatever is wished for."""
     proposer = new_proposer()
     proposer.prepare()
@@ -204,7 +204,7 @@ def test_a_duplicated_promise_counts_once() -> None:
     assert proposer.promised_by == {"B"}
 
 
-def test_a_strangers_promise_does_not_complete_a_quorum() -> None:
+def test_a_non_members_promise_does_not_complete_a_quorum() -> None:
     """Only the acceptors of the cluster count."""
     proposer = new_proposer()
     proposer.propose_value("x")
@@ -290,7 +290,7 @@ def test_the_value_of_the_highest_reported_acceptance_is_adopted(order: tuple[st
     assert accept == Accept(proposal_id=ROUND_5, value="newer")
 
 
-def test_one_report_among_empty_promises_binds() -> None:
+def test_a_single_reported_acceptance_determines_the_value() -> None:
     """It needs no majority of reports: a single acceptance may belong to a chosen value."""
     proposer = new_proposer("ABCDE")
     proposer.propose_value("wish")
@@ -304,7 +304,7 @@ def test_one_report_among_empty_promises_binds() -> None:
     assert accept == Accept(proposal_id=ROUND_2, value="reported")
 
 
-def test_a_reported_acceptance_needs_no_wish() -> None:
+def test_a_proposer_without_a_preferred_value_adopts_the_reported_one() -> None:
     """A proposer without a wish carries a reported value on."""
     proposer = new_proposer()
     proposer.note_proposal(ProposalID(1, "B"))
@@ -316,7 +316,7 @@ def test_a_reported_acceptance_needs_no_wish() -> None:
     assert accept == Accept(proposal_id=ROUND_2, value="reported")
 
 
-def test_the_own_wish_is_kept_while_another_value_is_adopted() -> None:
+def test_the_preferred_value_is_kept_while_another_is_adopted() -> None:
     """The round stands for the adopted value; the wish waits behind it."""
     proposer = new_proposer()
     proposer.propose_value("wish")
@@ -329,7 +329,7 @@ def test_the_own_wish_is_kept_while_another_value_is_adopted() -> None:
     assert proposer.wish == "wish"
 
 
-def test_the_own_wish_returns_if_the_adopted_value_is_not_reported_again() -> None:
+def test_the_preferred_value_is_used_if_the_adopted_one_is_not_reported_again() -> None:
     """Each round is bound by its own promises only; a value nobody of them holds was not chosen."""
     proposer = new_proposer()
     proposer.propose_value("wish")
@@ -408,7 +408,7 @@ def test_a_new_round_forgets_the_refusals_of_the_one_before() -> None:
     assert reply is None
 
 
-def test_a_strangers_refusal_does_not_end_a_round() -> None:
+def test_a_non_members_refusal_does_not_end_a_round() -> None:
     """Only the acceptors of the cluster count."""
     proposer = new_proposer()
     proposer.prepare()
@@ -418,7 +418,7 @@ def test_a_strangers_refusal_does_not_end_a_round() -> None:
     assert replies == [None, None, None]
 
 
-def test_the_lowest_number_is_nobodys_round() -> None:
+def test_replies_to_the_lowest_proposal_id_are_ignored() -> None:
     """No round is under way before the first: what names LOWEST concerns nobody."""
     proposer = new_proposer()
 
@@ -500,7 +500,7 @@ def test_one_refused_accept_of_three_does_not_end_the_round() -> None:
     assert proposer.request_in_flight() == Accept(proposal_id=ROUND_1, value="x")
 
 
-def test_refusals_are_held_against_the_quorum_of_their_phase() -> None:
+def test_refusals_are_counted_against_the_quorum_of_their_phase() -> None:
     """With three promises but one acceptance of three, one refusal ends phase 1, not phase 2."""
     quorums = Quorums(acceptors=frozenset("ABC"), promise_size=3, accept_size=1)
     in_phase_1 = Proposer("A", quorums, highest_seen=LOWEST, lowest_number=1)
@@ -509,10 +509,10 @@ def test_refusals_are_held_against_the_quorum_of_their_phase() -> None:
     in_phase_2.skip_prepare(ROUND_1, "x")
 
     ended = in_phase_1.receive_nack(nack("C", ROUND_1, ProposalID(2, "C")))
-    going_on = in_phase_2.receive_nack(nack("C", ROUND_1, ProposalID(2, "C")))
+    still_open = in_phase_2.receive_nack(nack("C", ROUND_1, ProposalID(2, "C")))
 
     assert ended == Prepare(proposal_id=ProposalID(3, "A"))
-    assert going_on is None
+    assert still_open is None
 
 
 # --------------------------------------------------------------------------------- skipping phase 1
@@ -550,7 +550,7 @@ def test_a_skipped_prepare_takes_one_value_only() -> None:
         proposer.skip_prepare(ROUND_1, "y")
 
 
-def test_the_wish_itself_may_skip_the_prepare() -> None:
+def test_the_preferred_value_may_skip_the_prepare() -> None:
     """The same value again is no second value."""
     proposer = new_proposer()
     proposer.propose_value("x")

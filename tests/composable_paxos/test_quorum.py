@@ -17,7 +17,7 @@ def test_a_majority_is_more_than_half(acceptors: str, size: int) -> None:
     assert quorums.accept_size == size
 
 
-def test_the_two_phases_count_to_their_own_size() -> None:
+def test_each_phase_has_its_own_quorum_size() -> None:
     """With three promises and two acceptances of four, two uids suffice for phase 2 only."""
     quorums = Quorums(acceptors=frozenset("ABCD"), promise_size=3, accept_size=2)
 
@@ -27,7 +27,7 @@ def test_the_two_phases_count_to_their_own_size() -> None:
     assert not quorums.have_accepted("A")
 
 
-def test_only_a_quorum_of_both_phases_decides_alone() -> None:
+def test_deciding_needs_a_quorum_of_both_phases() -> None:
     """Of four that need three promises and two acceptances, three need nobody else."""
     quorums = Quorums(acceptors=frozenset("ABCD"), promise_size=3, accept_size=2)
 
@@ -36,7 +36,7 @@ def test_only_a_quorum_of_both_phases_decides_alone() -> None:
     assert not quorums.can_decide("AB")
 
 
-def test_strangers_and_repetitions_do_not_count() -> None:
+def test_non_members_and_duplicates_do_not_count() -> None:
     """A quorum is a set of acceptors: other servers and repeated names add nothing."""
     quorums = Quorums.majority("ABC")
 
@@ -78,7 +78,7 @@ def test_quorums_without_a_common_acceptor_are_refused(
 @pytest.mark.parametrize(
     "acceptors, promise_size, accept_size", [("ABC", 3, 1), ("ABC", 1, 3), ("ABCD", 3, 2)]
 )
-def test_quorums_that_just_intersect_are_taken(
+def test_quorums_with_one_common_acceptor_are_allowed(
     acceptors: str, promise_size: int, accept_size: int
 ) -> None:
     """One acceptor in common is enough."""

@@ -22,42 +22,42 @@ from multipaxos.trace import TraceEvent
 
 M = TypeVar("M")
 
-PLAIN = strategy_names(master=False)
-MASTER = strategy_names(master=True)
-WHOLE = strategy_names(master=False, without=("replay",))
-WHOLE_MASTER = strategy_names(master=True, without=("replay", "brevity"))
+MASTERLESS = strategy_names(master=False)
+WITH_MASTER = strategy_names(master=True)
+SNAPSHOT_CATCH_UP = strategy_names(master=False, without=("replay",))
+SNAPSHOT_CATCH_UP_WITH_MASTER = strategy_names(master=True, without=("replay", "brevity"))
 """With these, who missed a link catches up with all that the links amount to."""
-TRIO = ("A", "B", "C")
+THREE_SERVERS = ("A", "B", "C")
 
 
-class WatchedCluster(SimulatedCluster):
+class RecordingCluster(SimulatedCluster):
     """
     A founded cluster that starts at link 1, with a postman's shorthand for its manual mode.
 
     State of its own: all that was *posted*, each with the true time.
     """
 
-    def __init__(self, servers: tuple[PeerID, ...] = TRIO, **arguments: Any) -> None:
+    def __init__(self, servers: tuple[PeerID, ...] = THREE_SERVERS, **arguments: Any) -> None:
         """Take the arguments of :class:`SimulatedCluster`; nobody runs before :meth:`start`."""
-        self.posted: list[tuple[float, Envelope]] = []
-        super().__init__(servers, **{"founded": True, "strategies": PLAIN, **arguments})
+        self.sent_envelopes: list[tuple[float, Envelope]] = []
+        super().__init__(servers, **{"founded": True, "strategies": MASTERLESS, **arguments})
 
     @override
     def send(self, envelope: Envelope) -> None:
-        self.posted.append((self.time.now, envelope))
+        self.sent_envelopes.append((self.time.now, envelope))
         super().send(envelope)
 
     def sent(self, kind: type[M], *, by: PeerID | None = None, since: float = 0.0) -> list[M]:
         """Return the messages of *kind* that *by* (or anybody) sent, the oldest first."""
         return [
             envelope.message
-            for at, envelope in self.posted
+            for at, envelope in self.sent_envelopes
             if isinstance(envelope.message, kind) and by in (None, envelope.sender) and at >= since
         ]
 
-    def deliver(self, way: str, kind: type) -> None:
-        """Deliver the oldest held message of *kind* on its *way*, written ``A->B``."""
-        sender, receiver = way.split("->")
+    def deliver(self, route: str, kind: type) -> None:
+        """Deliver the oldest held message of *kind* on its *route*, written ``A->B``."""
+        sender, receiver = route.split("->")
         self.manual.deliver(self.manual.find(sender, receiver, kind.__name__))
 
     def drop_all(self) -> None:
@@ -76,14 +76,16 @@ class WatchedCluster(SimulatedCluster):
             self.deliver_among(*uids)
             self.run_for(0.01)
 
-    def let_mail_flow(self) -> None:
+    def end_manual_delivery(self) -> None:
         """Lose what is held, and let the network carry what is sent from now on."""
         self.drop_all()
         self.is_manual = False
 
-    def forge(self, way: str, message: Any, *, instance: int, chain: str = FOUNDED_CHAIN) -> None:
-        """Hand *message* to its receiver as if it had come that *way* on the network."""
-        sender, receiver = way.split("->")
+    def deliver_forged(
+        self, route: str, message: Any, *, instance: int, chain: str = FOUNDED_CHAIN
+    ) -> None:
+        """Hand *message* to its receiver as if it had come that *route* on the network."""
+        sender, receiver = route.split("->")
         self._deliver(
             Envelope(
                 cluster=CLUSTER,
@@ -95,21 +97,21 @@ class WatchedCluster(SimulatedCluster):
             )
         )
 
-    def ask(self, uid: PeerID, value: str) -> ClientCall:
+    def submit_write(self, uid: PeerID, value: str) -> ClientCall:
         """Have a new client ask *uid* to set *value*."""
         return self.submit(uid, ("SET", value))
 
-    def ask_later(self, at: float, uid: PeerID, value: str) -> None:
+    def submit_write_at(self, at: float, uid: PeerID, value: str) -> None:
         """Have a new client ask *uid* to set *value* at the true time *at*."""
 
-        def ask() -> None:
-            self.ask(uid, value)
+        def submit() -> None:
+            self.submit_write(uid, value)
 
-        self.time.call_at(at, ask)
+        self.time.call_at(at, submit)
 
     def write(self, uid: PeerID, value: str) -> ClientCall:
         """Have a new client set *value* through *uid*, and run until it is told that it is."""
-        call = self.ask(uid, value)
+        call = self.submit_write(uid, value)
         self.wait_for(call)
         return call
 
@@ -132,7 +134,7 @@ class WatchedCluster(SimulatedCluster):
         answered = self.run_until(are_answered, limit_seconds=30)
         assert answered, f"without an answer: {self.unanswered}"
 
-    def values(self, uid: PeerID) -> list[str]:
+    def written_values(self, uid: PeerID) -> list[str]:
         """Return what the clients' links on the disk of *uid* set, in order."""
         return [
             update.command[1]
@@ -142,7 +144,7 @@ class WatchedCluster(SimulatedCluster):
             if update.command[0] == "SET"
         ]
 
-    def values_in(self, uid: PeerID, link: int) -> list[str]:
+    def values_in_link(self, uid: PeerID, link: int) -> list[str]:
         """Return what *link*, on the disk of *uid*, sets, in order."""
         return [
             update.command[1]
@@ -172,7 +174,7 @@ class WatchedCluster(SimulatedCluster):
         """Return the trace's events of *kind*, of one server or of all."""
         return [e for e in self.trace.events if e.kind == kind and uid in (None, e.server)]
 
-    def fired(self, uid: PeerID, timer: Timer, *, since: float) -> int:
+    def times_fired(self, uid: PeerID, timer: Timer, *, since: float) -> int:
         """Return how often *timer* of *uid* fired from the true time *since* on."""
         return sum(
             e.fields["timer"] == timer.value and e.seconds >= since
@@ -183,25 +185,25 @@ class WatchedCluster(SimulatedCluster):
         """Return why *uid* refused messages, in its own words."""
         return [str(e.fields["text"]) for e in self.events("refused", uid)]
 
-    def name_master(self, uid: PeerID) -> None:
+    def preset_master(self, uid: PeerID) -> None:
         """Let the chain begin with the election of *uid* at link 1; nobody holds a lease yet."""
-        bid = NewMaster(uid=uid, lease_seconds=self.settings.lease_seconds, bid="the-first")
+        election = NewMaster(uid=uid, lease_seconds=self.settings.lease_seconds, bid="the-first")
         for server in self.servers.values():
             state = server.disk.state
             assert state is not None
-            snapshot = replace(state.snapshot, master=bid)
+            snapshot = replace(state.snapshot, master=election)
             elected = replace(state, instance=2, snapshot=snapshot)
             storage = server.disk.open()
-            storage.save(Save(state=elected, decided=(DecidedLink(number=1, link=bid),)))
+            storage.save(Save(state=elected, decided=(DecidedLink(number=1, link=election),)))
             storage.close()
-        self.invariants.take_as_chosen(1, bid)
+        self.invariants.take_as_chosen(1, election)
 
-    def let_lead(self, uid: PeerID) -> int:
+    def acquire_lease(self, uid: PeerID) -> int:
         """Have *uid*, whom the chain names, win a bid of its present life; return the next link."""
         self.hurry(uid, Timer.ELECTION)
         self.deliver_for(0.2, *self.uids)
         assert self.trusting() == [uid]
-        links = {self.link_in_progress(each) for each in self.uids}
+        links = {self.link_in_progress(peer) for peer in self.uids}
         assert len(links) == 1, links
         return links.pop()
 
@@ -215,7 +217,7 @@ class WatchedCluster(SimulatedCluster):
         self.replica_class = compose(names)
 
 
-def link_of(call: ClientCall) -> int:
+def chosen_link(call: ClientCall) -> int:
     """Return the link that the answered *call* is in."""
     assert isinstance(call.outcome, Chosen), f"{call.request_id} came to {call.outcome}"
     return call.outcome.link

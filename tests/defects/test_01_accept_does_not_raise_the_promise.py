@@ -1,6 +1,6 @@
 """Defect 1: accepting a number above the promise left the saved promise where it was."""
 
-from tests.defects.support import WatchedCluster, link_of
+from tests.defects.support import RecordingCluster, chosen_link
 
 from composable_paxos import Accept, Acceptor, AcceptorState, Prepare, Promise, ProposalID
 
@@ -12,10 +12,10 @@ def test_an_acceptance_is_a_promise_that_outlives_a_restart() -> None:
     The ancestor saved the acceptance of 2.C beside the older promise of 2.B. After a restart the
     late Accept of 2.B replaced a value that was chosen, and a second value was chosen.
     """
-    cluster = WatchedCluster(manual=True)
+    cluster = RecordingCluster(manual=True)
     cluster.start()
-    wanted_by_b = cluster.ask("B", "y")
-    wanted_by_c = cluster.ask("C", "z")
+    write_at_b = cluster.submit_write("B", "y")
+    write_at_c = cluster.submit_write("C", "z")
     cluster.deliver("B->A", Prepare)
     cluster.deliver("C->B", Prepare)
     cluster.deliver("B->C", Promise)
@@ -30,11 +30,11 @@ def test_an_acceptance_is_a_promise_that_outlives_a_restart() -> None:
     on_disk = cluster.servers["A"].disk.state
     assert on_disk is not None
     assert on_disk.acceptor.accepted_id == on_disk.acceptor.promised_id == ProposalID(2, "C")
-    cluster.let_mail_flow()
-    cluster.wait_for(wanted_by_b)
-    assert cluster.values("B") == ["z", "y"]
-    assert link_of(wanted_by_b) == 2
-    assert not wanted_by_c.answered
+    cluster.end_manual_delivery()
+    cluster.wait_for(write_at_b)
+    assert cluster.written_values("B") == ["z", "y"]
+    assert chosen_link(write_at_b) == 2
+    assert not write_at_c.answered
 
 
 def test_a_saved_acceptance_is_also_a_promise() -> None:

@@ -2,25 +2,25 @@
 
 from collections import defaultdict
 
-from tests.defects.support import MASTER, WatchedCluster, link_of
+from tests.defects.support import WITH_MASTER, RecordingCluster, chosen_link
 
 from composable_paxos import Accept, Prepare, Promise, ProposalID
 from multipaxos.composition import compose
 
 
-def test_a_restarted_proposer_numbers_above_what_it_used() -> None:
+def test_a_restarted_proposer_uses_a_higher_proposal_number() -> None:
     """
     A number is used in one round only, whatever happens between.
 
     In the ancestor two values travelled under one number: one before the restart, one after.
     """
-    cluster = WatchedCluster(manual=True)
+    cluster = RecordingCluster(manual=True)
     cluster.start()
-    cluster.ask("A", "x")
+    cluster.submit_write("A", "x")
     cluster.crash("A")
     cluster.start("A")
 
-    wanted = cluster.ask("A", "y")
+    call = cluster.submit_write("A", "y")
 
     before, after = cluster.sent(Prepare, by="A")[0], cluster.sent(Prepare, by="A")[-1]
     assert before.proposal_id == ProposalID(2, "A")
@@ -28,42 +28,42 @@ def test_a_restarted_proposer_numbers_above_what_it_used() -> None:
     cluster.deliver("A->B", Prepare)
     cluster.deliver("B->A", Promise)
     assert cluster.sent(Accept, by="A") == []
-    cluster.let_mail_flow()
-    cluster.wait_for(wanted)
+    cluster.end_manual_delivery()
+    cluster.wait_for(call)
     assert ProposalID(2, "A") not in {a.proposal_id for a in cluster.sent(Accept, by="A")}
-    assert cluster.values("B") == ["y"]
+    assert cluster.written_values("B") == ["y"]
 
 
-def test_a_restarted_master_does_not_use_number_one_again() -> None:
+def test_a_restarted_master_does_not_reuse_its_reserved_proposal_number() -> None:
     """
     The master's own number stands for one value in a link only, also across its restart.
 
     It is used behind a bid of the present life only; so after the restart the master goes through
     phase 1, with a higher number, and finds x.
     """
-    cluster = WatchedCluster(manual=True, replica_class=compose(MASTER))
-    cluster.name_master("A")
+    cluster = RecordingCluster(manual=True, replica_class=compose(WITH_MASTER))
+    cluster.preset_master("A")
     cluster.start()
-    link = cluster.let_lead("A")
-    lost = cluster.ask("A", "x")
+    link = cluster.acquire_lease("A")
+    lost_call = cluster.submit_write("A", "x")
     for uid in "BC":
         cluster.deliver(f"A->{uid}", Accept)
     cluster.crash("A")
     cluster.start("A")
 
-    wanted = cluster.ask("A", "y")
+    call = cluster.submit_write("A", "y")
 
     assert cluster.sent(Prepare, by="A")[-1].proposal_id == ProposalID(2, "A")
-    cluster.let_mail_flow()
-    cluster.wait_for(wanted)
-    asked: dict[int, set[str]] = defaultdict(set)
-    for _, envelope in cluster.posted:
+    cluster.end_manual_delivery()
+    cluster.wait_for(call)
+    values_by_link: dict[int, set[str]] = defaultdict(set)
+    for _, envelope in cluster.sent_envelopes:
         message = envelope.message
         if isinstance(message, Accept) and message.proposal_id == ProposalID(1, "A"):
-            asked[envelope.instance].add(repr(message.value))
-    assert link in asked
-    assert all(len(values) == 1 for values in asked.values())
-    assert cluster.run_until(lambda: len(cluster.values("B")) == 2, limit_seconds=30)
-    assert cluster.values("B") == ["x", "y"]
-    assert link_of(wanted) > link
-    assert not lost.answered
+            values_by_link[envelope.instance].add(repr(message.value))
+    assert link in values_by_link
+    assert all(len(values) == 1 for values in values_by_link.values())
+    assert cluster.run_until(lambda: len(cluster.written_values("B")) == 2, limit_seconds=30)
+    assert cluster.written_values("B") == ["x", "y"]
+    assert chosen_link(call) > link
+    assert not lost_call.answered

@@ -4,7 +4,7 @@ from dataclasses import fields
 from pathlib import Path
 
 import pytest
-from tests.defects.support import WatchedCluster
+from tests.defects.support import RecordingCluster
 from twisted.internet.task import Clock
 
 from composable_paxos import Accept, Prepare, Promise
@@ -15,9 +15,9 @@ from multipaxos.loop.timers import BootTimeClock
 
 def test_a_lost_accept_is_repeated_after_a_second() -> None:
     """The ancestor meant to repeat it each second, and repeated it after 1000."""
-    cluster = WatchedCluster(manual=True)
+    cluster = RecordingCluster(manual=True)
     cluster.start()
-    cluster.ask("A", "x")
+    cluster.submit_write("A", "x")
     cluster.deliver("A->B", Prepare)
     cluster.deliver("B->A", Promise)
     cluster.drop_all()

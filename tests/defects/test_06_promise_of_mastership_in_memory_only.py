@@ -1,7 +1,7 @@
 """Defect 6: the promise that mastership implies was in memory only."""
 
 import pytest
-from tests.defects.support import MASTER, WatchedCluster
+from tests.defects.support import WITH_MASTER, RecordingCluster
 
 from composable_paxos import Accept, Prepare, Promise, ProposalID
 from multipaxos.chain.links import Nothing
@@ -16,11 +16,11 @@ def test_restarts_under_a_master_leave_one_value_in_a_link() -> None:
     upon: both its value and a rival's were chosen in one instance. Here the master's number lies
     below all others, so nothing rests on a promise that nobody wrote down.
     """
-    cluster = WatchedCluster(manual=True, replica_class=compose(MASTER))
-    cluster.name_master("A")
+    cluster = RecordingCluster(manual=True, replica_class=compose(WITH_MASTER))
+    cluster.preset_master("A")
     cluster.start()
-    link = cluster.let_lead("A")
-    wanted = cluster.ask("A", "x")
+    link = cluster.acquire_lease("A")
+    call = cluster.submit_write("A", "x")
     late = cluster.manual.find("A", "B", "Accept")
     cluster.run_for(cluster.settings.lease_seconds + cluster.settings.election_seconds_max)
     cluster.deliver("C->B", Prepare)
@@ -39,17 +39,17 @@ def test_restarts_under_a_master_leave_one_value_in_a_link() -> None:
     state = cluster.servers["B"].disk.state
     assert state is not None
     assert state.acceptor.accepted_value == chosen.value
-    cluster.let_mail_flow()
-    cluster.wait_for(wanted)
+    cluster.end_manual_delivery()
+    cluster.wait_for(call)
     for uid in cluster.uids:
         assert cluster.servers[uid].disk.history[link].link == chosen.value
 
 
 @pytest.mark.parametrize("restarted", [False, True], ids=["running", "restarted"])
-def test_number_one_has_one_owner_by_the_disk(restarted: bool) -> None:
+def test_only_the_saved_master_may_use_proposal_number_one(restarted: bool) -> None:
     """Whom the chain names as master is durable: nobody else may use number 1, restarts or not."""
-    cluster = WatchedCluster(manual=True, replica_class=compose(MASTER))
-    cluster.name_master("A")
+    cluster = RecordingCluster(manual=True, replica_class=compose(WITH_MASTER))
+    cluster.preset_master("A")
     cluster.start()
     if restarted:
         for uid in cluster.uids:
@@ -58,8 +58,8 @@ def test_number_one_has_one_owner_by_the_disk(restarted: bool) -> None:
     cluster.run_for(2 * cluster.settings.lease_seconds)
     before = cluster.servers["B"].disk.state
 
-    usurped = Accept(proposal_id=ProposalID(1, "C"), value=Nothing())
-    cluster.forge("C->B", usurped, instance=2)
+    forged_accept = Accept(proposal_id=ProposalID(1, "C"), value=Nothing())
+    cluster.deliver_forged("C->B", forged_accept, instance=2)
 
     assert cluster.servers["B"].disk.state == before
     assert cluster.refusals("B")[-1] == ("refused Accept 1.C: number 1 belongs to the master, A")

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from tests.defects.support import WatchedCluster
+from tests.defects.support import RecordingCluster
 
 from composable_paxos import AcceptorState, Prepare, Promise, ProposalID
 from multipaxos.chain.effects import Save
@@ -16,79 +16,79 @@ from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.storage import JsonStorage, SqliteStorage
 
 
-def test_a_server_that_cannot_save_says_nothing_and_stops() -> None:
+def test_a_server_that_cannot_save_sends_nothing_and_halts() -> None:
     """
     What is not on the disk is told to nobody, and one vote is never taken for two.
 
     The ancestor went on with what it had in memory: a promise and an acceptance that its file did
     not know decided links.
     """
-    cluster = WatchedCluster(manual=True)
+    cluster = RecordingCluster(manual=True)
     cluster.start()
     cluster.crash("C")
-    wanted = cluster.ask("A", "x")
+    call = cluster.submit_write("A", "x")
     before = cluster.servers["B"].disk.state
-    cluster.servers["B"].disk.full = True
-    said = len([e for _, e in cluster.posted if e.sender == "B"])
+    cluster.servers["B"].disk.is_full = True
+    sent_count = len([e for _, e in cluster.sent_envelopes if e.sender == "B"])
 
     cluster.deliver("A->B", Prepare)
 
     assert cluster.servers["B"].halted == ("the disk is full: make room and start the server again")
     assert not cluster.servers["B"].up
     assert cluster.servers["B"].disk.state == before
-    assert len([e for _, e in cluster.posted if e.sender == "B"]) == said
+    assert len([e for _, e in cluster.sent_envelopes if e.sender == "B"]) == sent_count
     assert cluster.sent(Promise, by="B") == []
-    cluster.servers["B"].disk.full = False
+    cluster.servers["B"].disk.is_full = False
     cluster.start("B")
-    cluster.let_mail_flow()
-    cluster.wait_for(wanted)
-    assert cluster.values("B") == ["x"]
+    cluster.end_manual_delivery()
+    cluster.wait_for(call)
+    assert cluster.written_values("B") == ["x"]
 
 
-def test_a_proposer_that_cannot_save_asks_nobody() -> None:
+def test_a_proposer_that_cannot_save_sends_no_prepare() -> None:
     """Its own vote counts only once it is saved; the requests of its clients stay unanswered."""
-    cluster = WatchedCluster(manual=True)
+    cluster = RecordingCluster(manual=True)
     cluster.start()
     cluster.drop_all()
-    cluster.servers["A"].disk.full = True
+    cluster.servers["A"].disk.is_full = True
 
-    wanted = cluster.ask("A", "x")
+    call = cluster.submit_write("A", "x")
 
     assert cluster.manual.held == []
     assert not cluster.servers["A"].up
-    assert not wanted.answered
+    assert not call.answered
     assert 1 not in cluster.invariants.chosen
 
 
 @pytest.mark.parametrize("kind", [SqliteStorage, JsonStorage])
-def test_a_save_that_fails_is_the_last_one(
+def test_a_storage_refuses_all_saves_after_a_failed_one(
     kind: type[SqliteStorage | JsonStorage], tmp_path: Path
 ) -> None:
     """The real storages tell that a save failed, take no more of them, and keep the one before."""
 
-    def opened() -> SqliteStorage | JsonStorage:
+    def open_storage() -> SqliteStorage | JsonStorage:
         return kind(
             tmp_path, cluster="main", uid="A", machine=Register(), sessions_max=9, history_max=10
         )
 
     old = DurableState(birth="b")
     new = DurableState(birth="b", acceptor=AcceptorState(promised_id=ProposalID(2, "A")))
-    storage = opened()
+    storage = open_storage()
     storage.save(Save(state=old))
 
-    with disk_without_room(), pytest.raises(StorageError, match="cannot save to"):
+    with full_disk(), pytest.raises(StorageError, match="cannot save to"):
         storage.save(Save(state=new))
     with pytest.raises(StorageError, match="an earlier save"):
         storage.save(Save(state=new))
     storage.close()
 
-    again = opened()
-    assert again.load() == old
-    again.close()
+    reopened = open_storage()
+    assert reopened.load() == old
+    reopened.close()
 
 
 @contextmanager
-def disk_without_room() -> Iterator[None]:
+def full_disk() -> Iterator[None]:
     """Let no file of this process grow, as on a full disk."""
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (0, hard))

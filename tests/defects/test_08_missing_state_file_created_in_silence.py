@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from tests.defects.support import WatchedCluster, link_of
+from tests.defects.support import RecordingCluster, chosen_link
 
 from composable_paxos import Accept, Accepted, Prepare, Promise
 from multipaxos.chain.effects import Save
@@ -14,28 +14,28 @@ from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.storage import JsonStorage, SqliteStorage
 
 
-def test_a_server_that_lost_its_file_helps_nobody_to_a_second_value() -> None:
+def test_a_wiped_server_does_not_help_to_choose_a_second_value() -> None:
     """
     Without its file a server has forgotten its votes: it asks, waits, and votes on nothing.
 
     In the ancestor it counted as a fresh acceptor at once. With one of the two that had chosen x
     away, the other two chose y in the same instance.
     """
-    cluster = WatchedCluster(manual=True)
+    cluster = RecordingCluster(manual=True)
     cluster.start()
-    cluster.ask("A", "x")
+    cluster.submit_write("A", "x")
     cluster.deliver("A->C", Prepare)
     cluster.deliver("C->A", Promise)
     cluster.deliver("A->C", Accept)
     cluster.crash("A")
     cluster.crash("C")
     cluster.wipe("C")
-    cluster.let_mail_flow()
+    cluster.end_manual_delivery()
     cluster.run_for(0.01)
     wiped_at = cluster.time.now
     cluster.start("C")
 
-    wanted = cluster.ask("B", "y")
+    call = cluster.submit_write("B", "y")
     cluster.run_for(60)
 
     assert cluster.invariants.chosen[1].acceptors == ("A", "C")
@@ -45,15 +45,15 @@ def test_a_server_that_lost_its_file_helps_nobody_to_a_second_value() -> None:
     assert [e.fields["text"] for e in cluster.events("waiting", "C")] == [
         "knows no chain: waits for word of A, B"
     ]
-    assert not wanted.answered
+    assert not call.answered
     cluster.start("A")
-    cluster.wait_for(wanted)
-    assert cluster.values("B") == ["x", "y"]
+    cluster.wait_for(call)
+    assert cluster.written_values("B") == ["x", "y"]
 
 
-def test_it_votes_on_no_link_that_it_may_have_voted_on() -> None:
+def test_a_wiped_server_votes_on_no_link_that_it_may_have_voted_on() -> None:
     """It votes again behind the link that names it in its new life."""
-    cluster = WatchedCluster()
+    cluster = RecordingCluster()
     cluster.start()
     for value in ("1", "2", "3"):
         cluster.write("A", value)
@@ -61,28 +61,28 @@ def test_it_votes_on_no_link_that_it_may_have_voted_on() -> None:
     cluster.crash("C")
     cluster.wipe("C")
     wiped_at = cluster.time.now
-    at = max(cluster.link_in_progress(uid) for uid in "AB")
+    open_link = max(cluster.link_in_progress(uid) for uid in "AB")
 
     cluster.start("C")
     cluster.run_for(20)
 
-    assert at == 4
+    assert open_link == 4
     state = cluster.servers["C"].disk.state
     assert state is not None
-    assert state.votes_from == at + 1
-    assert state.instance == at + 2
+    assert state.votes_from == open_link + 1
+    assert state.instance == open_link + 2
     cluster.crash("A")
     call = cluster.write("B", "with C's vote")
-    assert link_of(call) == at + 2
+    assert chosen_link(call) == open_link + 2
     votes = [
         envelope.instance
-        for sent_at, envelope in cluster.posted
+        for sent_at, envelope in cluster.sent_envelopes
         if sent_at >= wiped_at
         and envelope.sender == "C"
         and isinstance(envelope.message, Promise | Accepted)
     ]
     assert votes
-    assert min(votes) == at + 1
+    assert min(votes) == open_link + 1
 
 
 @pytest.mark.parametrize("kind", [SqliteStorage, JsonStorage])
@@ -91,12 +91,12 @@ def test_the_real_storages_tell_a_missing_file_from_a_damaged_one(
 ) -> None:
     """A missing file is reported as such, to the protocol; a damaged one stops the start."""
 
-    def opened() -> SqliteStorage | JsonStorage:
+    def open_storage() -> SqliteStorage | JsonStorage:
         return kind(
             tmp_path, cluster="main", uid="A", machine=Register(), sessions_max=9, history_max=10
         )
 
-    first = opened()
+    first = open_storage()
     assert first.load() is None
     first.save(Save(state=DurableState(birth="b")))
     first.close()
@@ -104,11 +104,11 @@ def test_the_real_storages_tell_a_missing_file_from_a_damaged_one(
     intact = path.read_bytes()
 
     path.write_bytes(intact.replace(b'"birth":"b"', b'"birth":"c"'))
-    damaged = opened()
+    damaged = open_storage()
     with pytest.raises(StorageError, match="is damaged"):
         damaged.load()
     path.unlink()
-    missing = opened()
+    missing = open_storage()
 
     assert b'"birth":"b"' in intact
     assert missing.load() is None

@@ -3,7 +3,7 @@
 import time
 
 import pytest
-from tests.defects.support import MASTER, WatchedCluster
+from tests.defects.support import WITH_MASTER, RecordingCluster
 from twisted.internet.base import ReactorBase
 from twisted.internet.task import Clock
 from typing_extensions import override
@@ -65,24 +65,24 @@ def test_boot_time_is_no_wall_clock() -> None:
     """A server's seconds are the operating system's since it booted, not those since 1970."""
     clock_id = time.CLOCK_BOOTTIME
 
-    earliest, shown, latest = (
+    earliest, measured, latest = (
         time.clock_gettime(clock_id),
         boot_seconds(),
         time.clock_gettime(clock_id),
     )
 
-    assert earliest <= shown <= latest
-    assert abs(shown - time.time()) > 3600
+    assert earliest <= measured <= latest
+    assert abs(measured - time.time()) > 3600
 
 
-def test_a_lease_is_respected_in_full_after_the_clock_was_reset() -> None:
+def test_a_follower_waits_out_the_whole_lease_after_its_clock_was_reset() -> None:
     """
     A machine that reboots has a clock that begins at zero: no saved time means anything then.
 
     A server that comes back respects the lease for its whole length, by the clock it has now.
     """
-    cluster = WatchedCluster(manual=True, replica_class=compose(MASTER))
-    cluster.name_master("A")
+    cluster = RecordingCluster(manual=True, replica_class=compose(WITH_MASTER))
+    cluster.preset_master("A")
     cluster.start()
     cluster.run_for(1.5)
     server = cluster.servers["B"]
@@ -92,10 +92,10 @@ def test_a_lease_is_respected_in_full_after_the_clock_was_reset() -> None:
     prepare = Prepare(proposal_id=ProposalID(2, "C"))
 
     cluster.run_for(cluster.settings.lease_seconds - 0.01)
-    cluster.forge("C->B", prepare, instance=2)
+    cluster.deliver_forged("C->B", prepare, instance=2)
     refused = cluster.refusals("B")
     cluster.run_for(0.02)
-    cluster.forge("C->B", prepare, instance=2)
+    cluster.deliver_forged("C->B", prepare, instance=2)
 
     assert refused == ["refused Prepare 2.C: the lease of A still runs"]
     assert cluster.refusals("B") == refused

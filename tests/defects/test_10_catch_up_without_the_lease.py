@@ -1,25 +1,31 @@
 """Defect 10: a catch-up did not carry the lease."""
 
 import pytest
-from tests.defects.support import WHOLE_MASTER, WatchedCluster
+from tests.defects.support import SNAPSHOT_CATCH_UP_WITH_MASTER, RecordingCluster
 
 from composable_paxos import Accept, Accepted, Prepare, Promise
 from multipaxos.chain.messages import CatchUp, Sync
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose
 
-TWO_SECONDS = Settings(lease_seconds=2.0, renewal_head_start_seconds=1.0, election_seconds_max=0.3)
+TWO_SECOND_LEASES = Settings(
+    lease_seconds=2.0, renewal_head_start_seconds=1.0, election_seconds_max=0.3
+)
 """The times below are told for these leases."""
 
 
-def test_a_renewal_learned_by_catch_up_is_respected_in_full() -> None:
+def test_followers_wait_out_a_lease_that_they_learned_by_catch_up() -> None:
     """
     Two servers that know of the master's renewal from a catch-up only elect no other meanwhile.
 
     In the ancestor they would, as soon as the lease before that one was over: two masters.
     """
-    cluster = WatchedCluster(manual=True, replica_class=compose(WHOLE_MASTER), settings=TWO_SECONDS)
-    cluster.name_master("A")
+    cluster = RecordingCluster(
+        manual=True,
+        replica_class=compose(SNAPSHOT_CATCH_UP_WITH_MASTER),
+        settings=TWO_SECOND_LEASES,
+    )
+    cluster.preset_master("A")
     cluster.start("B", "C")
     cluster.run_for(1.5)
     cluster.start("A")
@@ -30,7 +36,7 @@ def test_a_renewal_learned_by_catch_up_is_respected_in_full() -> None:
     cluster.deliver("C->A", Accepted)
     cluster.drop_all()
     assert cluster.trusting() == ["A"]
-    cluster.ask("A", "x")
+    cluster.submit_write("A", "x")
     for uid in "BC":
         cluster.deliver(f"A->{uid}", Accept)
         cluster.deliver(f"{uid}->A", Sync)
@@ -39,12 +45,12 @@ def test_a_renewal_learned_by_catch_up_is_respected_in_full() -> None:
     cluster.drop_all()
 
     cluster.deliver_for(1.4, "B", "C")
-    trusted = cluster.trusting()
-    prepared = cluster.sent(Prepare, since=learned_at)
+    lease_holders = cluster.trusting()
+    prepares = cluster.sent(Prepare, since=learned_at)
     cluster.deliver_for(1.5, "B", "C")
 
-    assert trusted == ["A"]
-    assert prepared == []
+    assert lease_holders == ["A"]
+    assert prepares == []
     assert len(cluster.trusting()) == 1
     assert cluster.trusting()[0] in "BC"
 
@@ -56,8 +62,12 @@ def test_nobody_becomes_master_by_catch_up(restarted: bool) -> None:
 
     It bids anew, and trusts the lease that this bid wins, from the time of this bid.
     """
-    cluster = WatchedCluster(manual=True, replica_class=compose(WHOLE_MASTER), settings=TWO_SECONDS)
-    cluster.name_master("A")
+    cluster = RecordingCluster(
+        manual=True,
+        replica_class=compose(SNAPSHOT_CATCH_UP_WITH_MASTER),
+        settings=TWO_SECOND_LEASES,
+    )
+    cluster.preset_master("A")
     cluster.start()
     cluster.run_for(0.35)
     cluster.deliver("A->B", Prepare)
@@ -72,12 +82,12 @@ def test_nobody_becomes_master_by_catch_up(restarted: bool) -> None:
     if restarted:
         cluster.crash("A")
         cluster.start("A")
-    cluster.forge("A->B", Sync(votes_from=0), instance=2)
+    cluster.deliver_forged("A->B", Sync(votes_from=0), instance=2)
 
     cluster.deliver("B->A", CatchUp)
 
     assert cluster.link_in_progress("A") == 3
     assert cluster.trusting() == []
-    cluster.let_mail_flow()
+    cluster.end_manual_delivery()
     cluster.run_for(1.5)
     assert cluster.trusting() == ["A"]

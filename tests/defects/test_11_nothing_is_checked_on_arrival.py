@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 import pytest
-from tests.defects.support import WatchedCluster
+from tests.defects.support import RecordingCluster
 
 from composable_paxos import Accept, Accepted, Nack, Prepare, Promise, ProposalID
 from multipaxos.chain.links import Founding, Nothing, Snapshot
@@ -19,18 +19,18 @@ from multipaxos.configuration.config import built_in_config
 from multipaxos.instruments.simulation.cluster import CLUSTER, FOUNDED_CHAIN
 from multipaxos.machines.charter import Rules
 from multipaxos.runtime.codec import encode_envelope
-from multipaxos.runtime.peers.arrivals import Refusal
 from multipaxos.runtime.peers.messenger import PeerMessenger
+from multipaxos.runtime.peers.receiving import DropReason
 
 CONFIG = built_in_config(3, cluster=CLUSTER)
 ADDRESS = {uid: (server.peer.host, server.peer.port) for uid, server in CONFIG.servers.items()}
-FOUNDING = Founding(
+BOOTSTRAP_LINK = Founding(
     chain_id=FOUNDED_CHAIN,
     machine_kind="register",
     founders=tuple((uid, f"birth-of-{uid}") for uid in "ABC"),
     rules=Rules(sessions_max=Settings().sessions_max, machine_version=RELEASE, quota_mib=2048),
 )
-GREETING = Envelope(
+SYNC_ENVELOPE = Envelope(
     cluster=CLUSTER,
     chain_id=FOUNDED_CHAIN,
     instance=1,
@@ -44,37 +44,37 @@ def messenger(
     uid: str, on_envelopes: Callable[[Sequence[Envelope]], None], refused: list[str] | None = None
 ) -> PeerMessenger:
     """Return the messenger of *uid*, which knows the others' addresses and has no socket."""
-    said = [] if refused is None else refused
+    reasons = [] if refused is None else refused
     return PeerMessenger(
         CONFIG,
         uid,
         lambda *envelopes: on_envelopes(envelopes),
-        lambda reason, _: said.append(reason),
+        lambda reason, _: reasons.append(reason),
         position=lambda: (FOUNDED_CHAIN, 1),
     )
 
 
-def test_a_message_of_a_known_sender_from_its_address_is_taken() -> None:
+def test_a_message_from_a_known_sender_and_address_is_delivered() -> None:
     """The checks let through what belongs here."""
-    taken: list[Envelope] = []
+    delivered: list[Envelope] = []
 
-    messenger("B", taken.extend).receive([(encode_envelope(GREETING), ADDRESS["A"])])
+    messenger("B", delivered.extend).receive([(encode_envelope(SYNC_ENVELOPE), ADDRESS["A"])])
 
-    assert taken == [GREETING]
+    assert delivered == [SYNC_ENVELOPE]
 
 
 @pytest.mark.parametrize(
     "envelope, address, refusal",
     [
-        (replace(GREETING, cluster="another"), ADDRESS["A"], Refusal.OTHER_CLUSTER),
-        (replace(GREETING, receiver="C"), ADDRESS["A"], Refusal.OTHER_RECEIVER),
-        (replace(GREETING, sender="D"), ADDRESS["A"], Refusal.UNKNOWN_SENDER),
-        (replace(GREETING, sender="B"), ADDRESS["B"], Refusal.UNKNOWN_SENDER),
-        (GREETING, ADDRESS["C"], Refusal.WRONG_ADDRESS),
-        (GREETING, ("127.0.0.1", 49152), Refusal.WRONG_ADDRESS),
-        (GREETING, ("10.9.8.7", ADDRESS["A"][1]), Refusal.WRONG_ADDRESS),
+        (replace(SYNC_ENVELOPE, cluster="another"), ADDRESS["A"], DropReason.OTHER_CLUSTER),
+        (replace(SYNC_ENVELOPE, receiver="C"), ADDRESS["A"], DropReason.OTHER_RECEIVER),
+        (replace(SYNC_ENVELOPE, sender="D"), ADDRESS["A"], DropReason.UNKNOWN_SENDER),
+        (replace(SYNC_ENVELOPE, sender="B"), ADDRESS["B"], DropReason.UNKNOWN_SENDER),
+        (SYNC_ENVELOPE, ADDRESS["C"], DropReason.WRONG_ADDRESS),
+        (SYNC_ENVELOPE, ("127.0.0.1", 49152), DropReason.WRONG_ADDRESS),
+        (SYNC_ENVELOPE, ("10.9.8.7", ADDRESS["A"][1]), DropReason.WRONG_ADDRESS),
         *(
-            (replace(GREETING, message=message), ADDRESS["A"], Refusal.WRONG_SPEAKER)
+            (replace(SYNC_ENVELOPE, message=message), ADDRESS["A"], DropReason.SENDER_MISMATCH)
             for message in (
                 Prepare(proposal_id=ProposalID(2, "C")),
                 Accept(proposal_id=ProposalID(2, "C"), value=Nothing()),
@@ -90,17 +90,17 @@ def test_a_message_of_a_known_sender_from_its_address_is_taken() -> None:
         ),
     ],
 )
-def test_a_message_that_does_not_belong_here_is_refused(
-    envelope: Envelope, address: tuple[str, int], refusal: Refusal
+def test_a_message_with_the_wrong_cluster_receiver_or_sender_is_refused(
+    envelope: Envelope, address: tuple[str, int], refusal: DropReason
 ) -> None:
     """Cluster, receiver, sender, address and speaker must fit; the refusal is told and counted."""
-    taken: list[Envelope] = []
+    delivered: list[Envelope] = []
     reasons: list[str] = []
-    receiver = messenger("B", taken.extend, reasons)
+    receiver = messenger("B", delivered.extend, reasons)
 
     receiver.receive([(encode_envelope(envelope), address)])
 
-    assert taken == []
+    assert delivered == []
     assert receiver.refused == {refusal: 1}
     assert len(reasons) == 1
 
@@ -116,18 +116,18 @@ def test_a_message_that_does_not_belong_here_is_refused(
         (b'"proposal":[2,"A"]', b'"proposal":null'),
     ],
 )
-def test_a_number_out_of_range_is_no_message(written: bytes, forged: bytes) -> None:
+def test_a_message_with_an_out_of_range_number_is_malformed(written: bytes, forged: bytes) -> None:
     """No datagram can push a server to numbers above which none are left."""
-    prepare = replace(GREETING, message=Prepare(proposal_id=ProposalID(2, "A")))
+    prepare = replace(SYNC_ENVELOPE, message=Prepare(proposal_id=ProposalID(2, "A")))
     datagram = encode_envelope(prepare)
-    taken: list[Envelope] = []
-    receiver = messenger("B", taken.extend)
+    delivered: list[Envelope] = []
+    receiver = messenger("B", delivered.extend)
 
     receiver.receive([(datagram.replace(written, forged), ADDRESS["A"])])
 
     assert written in datagram
-    assert taken == []
-    assert receiver.refused == {Refusal.MALFORMED: 1}
+    assert delivered == []
+    assert receiver.refused == {DropReason.MALFORMED: 1}
 
 
 @pytest.mark.parametrize("forger", [("127.0.0.1", 49152), ADDRESS["C"]], ids=["stray", "spoofed"])
@@ -137,28 +137,28 @@ def test_a_forged_catch_up_moves_no_server(forger: tuple[str, int]) -> None:
 
     In the ancestor one such datagram moved two servers there.
     """
-    cluster = WatchedCluster()
+    cluster = RecordingCluster()
     cluster.start()
     cluster.write("A", "x")
     cluster.run_for(1)
     forged = replace(
-        GREETING,
+        SYNC_ENVELOPE,
         instance=999_999_999_999,
         sender="C",
-        message=CatchUp(founding=FOUNDING, snapshot=Snapshot(value="forged")),
+        message=CatchUp(founding=BOOTSTRAP_LINK, snapshot=Snapshot(value="forged")),
     )
     state = cluster.servers["A"].disk.state
     assert state is not None
-    assert state.founding == FOUNDING
+    assert state.founding == BOOTSTRAP_LINK
 
     for uid in "AB":
         driver = cluster.servers[uid].driver
         assert driver is not None
-        taken: list[Envelope] = []
-        messenger(uid, taken.extend).receive(
+        delivered: list[Envelope] = []
+        messenger(uid, delivered.extend).receive(
             [(encode_envelope(replace(forged, receiver=uid)), forger)]
         )
-        driver.receive(*taken)
+        driver.receive(*delivered)
     cluster.run_for(60)
 
     assert {cluster.link_in_progress(uid) for uid in cluster.uids} == {2}
@@ -168,16 +168,16 @@ def test_a_forged_catch_up_moves_no_server(forger: tuple[str, int]) -> None:
 
 def test_a_message_of_another_chain_is_refused() -> None:
     """A server of another chain, of the same cluster's name, is told so; its votes do not count."""
-    cluster = WatchedCluster(manual=True)
+    cluster = RecordingCluster(manual=True)
     cluster.start()
     before = cluster.servers["B"].disk.state
 
-    cluster.forge(
+    cluster.deliver_forged(
         "A->B", Prepare(proposal_id=ProposalID(2, "A")), instance=1, chain="another-chain"
     )
-    cluster.forge(
+    cluster.deliver_forged(
         "A->B",
-        CatchUp(founding=FOUNDING, snapshot=Snapshot(value="foreign")),
+        CatchUp(founding=BOOTSTRAP_LINK, snapshot=Snapshot(value="foreign")),
         instance=7,
         chain="another-chain",
     )
@@ -193,16 +193,16 @@ def test_a_message_of_another_chain_is_refused() -> None:
 
 @pytest.mark.parametrize(
     "founding",
-    [replace(FOUNDING, chain_id="another"), replace(FOUNDING, machine_kind="another")],
+    [replace(BOOTSTRAP_LINK, chain_id="another"), replace(BOOTSTRAP_LINK, machine_kind="another")],
     ids=["chain", "machine"],
 )
-def test_a_catch_up_to_another_beginning_is_refused(founding: Founding) -> None:
+def test_a_catch_up_with_another_first_link_is_refused(founding: Founding) -> None:
     """A chain has one link 0: who knows it takes no other one, and does not stop for it either."""
-    cluster = WatchedCluster(manual=True)
+    cluster = RecordingCluster(manual=True)
     cluster.start()
     before = cluster.servers["B"].disk.state
 
-    cluster.forge(
+    cluster.deliver_forged(
         "A->B", CatchUp(founding=founding, snapshot=Snapshot(value="foreign")), instance=7
     )
 

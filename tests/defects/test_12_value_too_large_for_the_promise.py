@@ -3,12 +3,11 @@
 from typing import Any
 
 import pytest
-from tests.defects.support import WHOLE, WatchedCluster
-from tests.runtime.sockets import Server, from_a
+from tests.defects.support import SNAPSHOT_CATCH_UP, RecordingCluster
+from tests.runtime.fake_sockets import MessengerHarness, from_a
 from typing_extensions import override
 
 from composable_paxos import Accept, Accepted, Prepare, Promise, ProposalID
-from multipaxos.chain.fields import CLIENT_LENGTH_MAX, INTEGER_MAX, NUMBER_MAX
 from multipaxos.chain.links import (
     Chosen,
     Founding,
@@ -19,12 +18,13 @@ from multipaxos.chain.links import (
     Update,
     Updates,
 )
+from multipaxos.chain.message_fields import CLIENT_LENGTH_MAX, INTEGER_MAX, NUMBER_MAX
 from multipaxos.chain.messages import Answered, CatchUp, Envelope, Forward
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose
 from multipaxos.configuration.limits import CLUSTER_LENGTH_MAX
 from multipaxos.front_end.commands import resp
-from multipaxos.front_end.commands.actions import CommandRules, ConnectionState, Propose
+from multipaxos.front_end.commands.actions import CommandConfig, ConnectionState, Propose
 from multipaxos.front_end.commands.interpreter import interpret
 from multipaxos.machines.charter import UID_LENGTH_MAX
 from multipaxos.machines.register import Register
@@ -38,31 +38,33 @@ from multipaxos.runtime.codec import (
 from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX
 
 SESSIONS_MAX = Settings().sessions_max
-LARGEST = VALUE_BYTES_DEFAULT
-TEXTS = {"ascii": "x", "escaped": "\n", "wide": "\N{GREEK SMALL LETTER PI}"}
+LARGEST_VALUE_BYTES = VALUE_BYTES_DEFAULT
+CHARACTERS = {"ascii": "x", "escaped": "\n", "wide": "\N{GREEK SMALL LETTER PI}"}
 
-HIGHEST = INTEGER_MAX
+LARGEST_INTEGER = INTEGER_MAX
 LONG_UID = "S" * UID_LENGTH_MAX
 LONG_NAME = "n" * wire.NAME_LENGTH_MAX
 LONG_PROPOSAL = ProposalID(NUMBER_MAX, LONG_UID)
-LONG_REQUEST = RequestID("c" * CLIENT_LENGTH_MAX, HIGHEST)
-FOUNDING = Founding(chain_id=LONG_NAME, machine_kind=LONG_NAME, founders=())
+LONG_REQUEST = RequestID("c" * CLIENT_LENGTH_MAX, LARGEST_INTEGER)
+BOOTSTRAP_LINK = Founding(chain_id=LONG_NAME, machine_kind=LONG_NAME, founders=())
 
 
-def value_of(size: int, text: str) -> str:
+def value_of_size(size: int, text: str) -> str:
     """Return a value of *text* only (and one x, where need be) that takes *size* bytes as JSON."""
-    room = size - value_bytes("")
-    count, rest = divmod(room, value_bytes(text) - value_bytes(""))
+    content_bytes = size - value_bytes("")
+    count, rest = divmod(content_bytes, value_bytes(text) - value_bytes(""))
     return text * count + "x" * rest
 
 
-def messages_with(value: str) -> list[Any]:
+def largest_messages(value: str) -> list[Any]:
     """Return the longest message of each kind that a value ever travels in."""
-    update = Update(request_id=LONG_REQUEST, command=("SET", value), since=HIGHEST)
+    update = Update(request_id=LONG_REQUEST, command=("SET", value), since=LARGEST_INTEGER)
     link = Updates(updates=(update,))
-    founders = tuple((f"{n}{LONG_UID[1:]}", LONG_NAME) for n in range(wire.SERVERS_MAX))
+    initial_members = tuple((f"{n}{LONG_UID[1:]}", LONG_NAME) for n in range(wire.SERVERS_MAX))
     sessions = {
-        f"{n:0{CLIENT_LENGTH_MAX}}": Session(sequence=HIGHEST, link=HIGHEST, result=None)
+        f"{n:0{CLIENT_LENGTH_MAX}}": Session(
+            sequence=LARGEST_INTEGER, link=LARGEST_INTEGER, result=None
+        )
         for n in range(SESSIONS_MAX)
     }
     return [
@@ -75,83 +77,87 @@ def messages_with(value: str) -> list[Any]:
             accepted_id=LONG_PROPOSAL,
             accepted_value=link,
         ),
-        Answered(request_id=LONG_REQUEST, link=HIGHEST, result=value),
+        Answered(request_id=LONG_REQUEST, link=LARGEST_INTEGER, result=value),
         CatchUp(
-            founding=Founding(chain_id=LONG_NAME, machine_kind=LONG_NAME, founders=founders),
+            founding=Founding(chain_id=LONG_NAME, machine_kind=LONG_NAME, founders=initial_members),
             snapshot=Snapshot(
                 value=value,
                 sessions=sessions,
-                forgotten_before=HIGHEST,
+                forgotten_before=LARGEST_INTEGER,
                 master=NewMaster(uid=LONG_UID, lease_seconds=3599.9999999999995, bid=LONG_NAME),
             ),
         ),
     ]
 
 
-def enveloped(message: Any) -> Envelope:
+def largest_envelope(message: Any) -> Envelope:
     """Return *message* in the longest envelope."""
     return Envelope(
         cluster="c" * CLUSTER_LENGTH_MAX,
         chain_id=LONG_NAME,
-        instance=HIGHEST,
+        instance=LARGEST_INTEGER,
         sender=LONG_UID,
         receiver=LONG_UID,
         message=message,
     )
 
 
-@pytest.mark.parametrize("text", TEXTS.values(), ids=TEXTS.keys())
-def test_a_value_that_is_taken_fits_every_message_it_may_travel_in(text: str) -> None:
+@pytest.mark.parametrize("text", CHARACTERS.values(), ids=CHARACTERS.keys())
+def test_the_largest_allowed_value_fits_every_message_type(text: str) -> None:
     """The largest value fits the promise and the catch-up, with all names at their longest."""
-    value = value_of(LARGEST, text)
+    value = value_of_size(LARGEST_VALUE_BYTES, text)
 
-    sizes = {type(m).__name__: len(encode_envelope(enveloped(m))) for m in messages_with(value)}
+    sizes = {
+        type(m).__name__: len(encode_envelope(largest_envelope(m))) for m in largest_messages(value)
+    }
 
-    assert value_bytes(value) == LARGEST
+    assert value_bytes(value) == LARGEST_VALUE_BYTES
     assert max(sizes.values()) <= MESSAGE_BYTES_MAX
     assert sizes["Accept"] < sizes["Promise"] < sizes["CatchUp"]
 
 
-@pytest.mark.parametrize("text", TEXTS.values(), ids=TEXTS.keys())
+@pytest.mark.parametrize("text", CHARACTERS.values(), ids=CHARACTERS.keys())
 def test_a_larger_value_is_refused_before_it_is_proposed(text: str) -> None:
     """A client is told at once, in words, that its value is too large; nobody votes on it."""
-    fits = text.encode() * (LARGEST // len(text.encode()))
+    fits = text.encode() * (LARGEST_VALUE_BYTES // len(text.encode()))
     too_large = fits + text.encode()
 
-    rules = CommandRules(machine=Register(), value_bytes_max=LARGEST)
-    taken = interpret([b"SET", fits], caller=ConnectionState(), rules=rules)
-    refused = interpret([b"SET", too_large], caller=ConnectionState(), rules=rules)
+    config = CommandConfig(machine=Register(), value_bytes_max=LARGEST_VALUE_BYTES)
+    accepted = interpret([b"SET", fits], client_state=ConnectionState(), config=config)
+    refused = interpret([b"SET", too_large], client_state=ConnectionState(), config=config)
 
-    assert isinstance(taken, Propose)
+    assert isinstance(accepted, Propose)
     assert isinstance(refused, bytes)
     assert refused[:1] == resp.error("")[:1]
     assert b"the value is too large" in refused
 
 
 @pytest.mark.parametrize("size", [DATAGRAM_BYTES_MAX, DATAGRAM_BYTES_MAX + 1, 5 * 2**20])
-def test_no_message_is_cut(size: int) -> None:
+def test_no_message_is_truncated(size: int) -> None:
     """
     What is sent arrives whole, as a datagram or, if it fits none, as a frame in a stream.
 
     The ancestor's socket cut what it received at 8192 bytes.
     """
-    server = Server()
-    empty = len(encode_envelope(from_a(CatchUp(founding=FOUNDING, snapshot=Snapshot(value="")))))
+    server = MessengerHarness()
+    empty = len(
+        encode_envelope(from_a(CatchUp(founding=BOOTSTRAP_LINK, snapshot=Snapshot(value=""))))
+    )
     snapshot = Snapshot(value="x" * (size - empty))
-    envelope = from_a(CatchUp(founding=FOUNDING, snapshot=snapshot))
+    envelope = from_a(CatchUp(founding=BOOTSTRAP_LINK, snapshot=snapshot))
 
     server.messenger.send(envelope)
 
     if size <= DATAGRAM_BYTES_MAX:
-        ((sent, _),) = server.reactor.written
+        ((sent, _),) = server.reactor.sent_datagrams
     else:
         server.reactor.advance(0)
-        sent = server.attempt.succeed().drain()[4:]
+        sent = server.last_attempt.succeed().drain()[4:]
     assert len(sent) == size
     assert decode_envelope(sent) == envelope
 
 
-class WrittenCluster(WatchedCluster):
+class SerializingCluster(RecordingCluster):
     """A cluster whose messages travel as datagrams: written, and read again."""
 
     @override
@@ -168,7 +174,7 @@ def test_the_largest_value_survives_its_proposer() -> None:
     """
     sessions_max = 40
     settings = Settings(sessions_max=sessions_max)
-    cluster = WrittenCluster(replica_class=compose(WHOLE), settings=settings)
+    cluster = SerializingCluster(replica_class=compose(SNAPSHOT_CATCH_UP), settings=settings)
     cluster.start()
     for number in range(sessions_max):
         call = cluster.submit("A", ("SET", "-"), client=f"{number:040}")
@@ -176,13 +182,13 @@ def test_the_largest_value_survives_its_proposer() -> None:
     cluster.run_for(1)
     cluster.crash("C")
     cluster.is_manual = True
-    value = value_of(LARGEST, "x")
+    value = value_of_size(LARGEST_VALUE_BYTES, "x")
     cluster.submit("A", ("SET", value), client="c" * 40)
     cluster.deliver("A->B", Prepare)
     cluster.deliver("B->A", Promise)
     cluster.deliver("A->B", Accept)
     cluster.crash("A")
-    cluster.let_mail_flow()
+    cluster.end_manual_delivery()
     cluster.start("C")
 
     read = cluster.submit("C", ("GET",))

@@ -1,7 +1,13 @@
 """Defect 13: clients' values vanished, without a word: no queue, no reply, no request id."""
 
 import pytest
-from tests.defects.support import MASTER, PLAIN, WHOLE, WatchedCluster, link_of
+from tests.defects.support import (
+    MASTERLESS,
+    SNAPSHOT_CATCH_UP,
+    WITH_MASTER,
+    RecordingCluster,
+    chosen_link,
+)
 
 from composable_paxos import Accept, Prepare, Promise
 from multipaxos.chain.links import Chosen, Unknown, Updates
@@ -10,11 +16,13 @@ from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose
 from multipaxos.instruments.simulation.network import ROUGH
 
-BOTH = pytest.mark.parametrize("strategies", [PLAIN, MASTER], ids=["plain", "master"])
+WITH_AND_WITHOUT_MASTER = pytest.mark.parametrize(
+    "strategies", [MASTERLESS, WITH_MASTER], ids=["plain", "master"]
+)
 
 
-@BOTH
-def test_a_value_that_comes_while_another_is_pending_waits_its_turn(
+@WITH_AND_WITHOUT_MASTER
+def test_a_write_is_queued_while_another_is_pending(
     strategies: tuple[str, ...],
 ) -> None:
     """
@@ -23,82 +31,87 @@ def test_a_value_that_comes_while_another_is_pending_waits_its_turn(
     Without a master in a link of its own, in the order in which they came; a master may let those
     that wait share one.
     """
-    cluster = WatchedCluster(replica_class=compose(strategies))
+    cluster = RecordingCluster(replica_class=compose(strategies))
     cluster.start()
     values = [f"value {number}" for number in range(10)]
 
-    calls = [cluster.ask("A", value) for value in values]
+    calls = [cluster.submit_write("A", value) for value in values]
     cluster.wait_for(*cluster.unanswered)
-    assert cluster.run_until(lambda: len(cluster.values("A")) == len(values), limit_seconds=30)
+    assert cluster.run_until(
+        lambda: len(cluster.written_values("A")) == len(values), limit_seconds=30
+    )
 
-    assert sorted(cluster.values("A")) == sorted(values)
+    assert sorted(cluster.written_values("A")) == sorted(values)
     for call, value in zip(calls, values, strict=True):
-        assert value in cluster.values_in("A", link_of(call))
-    if strategies is PLAIN:
-        assert [link_of(call) for call in calls] == list(range(1, 11))
-        assert cluster.values("A") == values
+        assert value in cluster.values_in_link("A", chosen_link(call))
+    if strategies is MASTERLESS:
+        assert [chosen_link(call) for call in calls] == list(range(1, 11))
+        assert cluster.written_values("A") == values
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
-@BOTH
-def test_of_conflicting_values_none_is_lost(strategies: tuple[str, ...], seed: int) -> None:
+@WITH_AND_WITHOUT_MASTER
+def test_no_concurrent_write_is_lost(strategies: tuple[str, ...], seed: int) -> None:
     """
     Three values at once, at three servers: one wins a link, the others get later ones.
 
     Of the ancestor's, 198 of 300 vanished without a word.
     """
-    cluster = WatchedCluster(seed=seed, replica_class=compose(strategies), weather=ROUGH)
+    cluster = RecordingCluster(seed=seed, replica_class=compose(strategies), weather=ROUGH)
     cluster.start()
 
-    calls = [cluster.ask(uid, f"{uid}{number}") for number in range(3) for uid in "ABC"]
+    calls = [cluster.submit_write(uid, f"{uid}{number}") for number in range(3) for uid in "ABC"]
     cluster.wait_for(*cluster.unanswered)
 
-    last = max(map(link_of, calls))
+    last = max(map(chosen_link, calls))
     assert cluster.run_until(
         lambda: min(map(cluster.link_in_progress, cluster.uids)) > last, limit_seconds=30
     )
     assert len({cluster.value_on_disk(uid) for uid in cluster.uids}) == 1
     assert all(
-        [cluster.values_in(uid, link_of(call)).count(call.command[1]) for uid in cluster.uids]
+        [
+            cluster.values_in_link(uid, chosen_link(call)).count(call.command[1])
+            for uid in cluster.uids
+        ]
         == [1, 1, 1]
         for call in calls
     )
-    if strategies is PLAIN:
-        assert len({link_of(call) for call in calls}) == len(calls)
+    if strategies is MASTERLESS:
+        assert len({chosen_link(call) for call in calls}) == len(calls)
 
 
 def test_a_value_that_lost_its_link_goes_into_the_next() -> None:
     """The proposer that finds another's value in its way carries that to its end, then its own."""
-    cluster = WatchedCluster(manual=True)
+    cluster = RecordingCluster(manual=True)
     cluster.start()
-    first = cluster.ask("A", "x")
+    first = cluster.submit_write("A", "x")
     cluster.deliver("A->B", Prepare)
     cluster.deliver("B->A", Promise)
     cluster.deliver("A->B", Accept)
-    second = cluster.ask("C", "z")
+    second = cluster.submit_write("C", "z")
     cluster.deliver("C->B", Prepare)
     cluster.deliver("B->C", Promise)
     adopted = cluster.sent(Accept, by="C")[0].value
 
-    cluster.let_mail_flow()
+    cluster.end_manual_delivery()
     cluster.wait_for(*cluster.unanswered)
 
     assert isinstance(adopted, Updates)
     assert adopted.updates[0].request_id == first.request_id
-    assert (link_of(first), link_of(second)) == (1, 2)
-    assert cluster.values("A") == ["x", "z"]
+    assert (chosen_link(first), chosen_link(second)) == (1, 2)
+    assert cluster.written_values("A") == ["x", "z"]
 
 
 def test_a_value_survives_a_catch_up() -> None:
     """A server that finds the chain far ahead proposes what waits there, not what it knew."""
-    cluster = WatchedCluster(
-        replica_class=compose(WHOLE),
+    cluster = RecordingCluster(
+        replica_class=compose(SNAPSHOT_CATCH_UP),
     )
     cluster.start()
     cluster.run_for(1)
     cluster.partition("AB", "C")
-    waiting = [cluster.ask("C", "z1"), cluster.ask("C", "z2")]
+    waiting = [cluster.submit_write("C", "z1"), cluster.submit_write("C", "z2")]
     for value in ("1", "2", "3"):
         cluster.write("A", value)
     assert not waiting[0].answered
@@ -106,8 +119,8 @@ def test_a_value_survives_a_catch_up() -> None:
     cluster.heal()
     cluster.wait_for(*cluster.unanswered)
 
-    assert [link_of(call) for call in waiting] == [4, 5]
-    assert cluster.values("A") == ["1", "2", "3", "z1", "z2"]
+    assert [chosen_link(call) for call in waiting] == [4, 5]
+    assert cluster.written_values("A") == ["1", "2", "3", "z1", "z2"]
     assert [e.fields["text"] for e in cluster.events("caught up", "C")] == [
         "caught up with links 1 to 3"
     ]
@@ -115,36 +128,36 @@ def test_a_value_survives_a_catch_up() -> None:
 
 def test_a_client_is_answered_by_a_catch_up_too() -> None:
     """If others got its value chosen meanwhile, the server says so, and proposes it no more."""
-    cluster = WatchedCluster(manual=True, replica_class=compose(WHOLE))
+    cluster = RecordingCluster(manual=True, replica_class=compose(SNAPSHOT_CATCH_UP))
     cluster.start()
-    call = cluster.ask("C", "z")
+    call = cluster.submit_write("C", "z")
     cluster.deliver("C->A", Prepare)
     cluster.deliver("A->C", Promise)
     cluster.deliver("C->A", Accept)
     cluster.drop_all()
     cluster.deliver_for(4.5, "A", "B")
-    assert cluster.values("A") == ["z"]
+    assert cluster.written_values("A") == ["z"]
     assert not call.answered
 
-    cluster.forge("C->A", Sync(votes_from=0), instance=1)
+    cluster.deliver_forged("C->A", Sync(votes_from=0), instance=1)
     cluster.deliver("A->C", CatchUp)
 
     assert call.outcome == Chosen(link=1, result=True)
-    cluster.let_mail_flow()
+    cluster.end_manual_delivery()
     cluster.run_for(20)
-    assert cluster.values("A") == ["z"]
+    assert cluster.written_values("A") == ["z"]
 
 
-def test_a_value_that_comes_to_another_server_reaches_the_master() -> None:
+def test_a_write_sent_to_a_follower_is_forwarded_to_the_master() -> None:
     """Who must not propose hands it to the master, again until it is chosen."""
-    cluster = WatchedCluster(replica_class=compose(MASTER))
+    cluster = RecordingCluster(replica_class=compose(WITH_MASTER))
     cluster.start()
     master = cluster.wait_for_master()
     cluster.run_for(0.1)
     other = next(uid for uid in cluster.uids if uid != master.uid)
     cluster.block(other, master.uid)
     asked_at = cluster.time.now
-    call = cluster.ask(other, "x")
+    call = cluster.submit_write(other, "x")
     cluster.run_for(0.5)
     before = call.answered
 
@@ -152,7 +165,7 @@ def test_a_value_that_comes_to_another_server_reaches_the_master() -> None:
     cluster.wait_for(call)
 
     assert not before
-    assert link_of(call) > 1
+    assert chosen_link(call) > 1
     assert len(cluster.sent(Forward, by=other, since=asked_at)) > 1
     assert cluster.sent(Prepare, by=other, since=asked_at) == []
     assert cluster.trusting() == [master.uid]
@@ -160,12 +173,12 @@ def test_a_value_that_comes_to_another_server_reaches_the_master() -> None:
 
 def test_a_retry_through_another_server_is_applied_once() -> None:
     """A request keeps its id wherever the client asks again, and gets the same answer."""
-    cluster = WatchedCluster()
+    cluster = RecordingCluster()
     cluster.start()
-    call = cluster.ask("A", "x")
+    call = cluster.submit_write("A", "x")
     cluster.retry(call, "B")
     cluster.wait_for(call)
-    other = cluster.ask("C", "y")
+    other = cluster.submit_write("C", "y")
     cluster.wait_for(other)
 
     cluster.retry(call, "C")
@@ -181,20 +194,20 @@ def test_a_retry_through_another_server_is_applied_once() -> None:
     assert all(answer == answers[0] for answer in answers)
 
 
-def test_a_request_that_waited_too_long_is_answered_too() -> None:
+def test_a_request_that_waited_through_session_evictions_is_applied_once() -> None:
     """
     Who waited while more clients wrote than the chain remembers still gets the value written.
 
     Its server has seen every link since, so it knows that the request is not in the chain.
     """
     settings = Settings(sessions_max=4, queue_max=3)
-    cluster = WatchedCluster(replica_class=compose(MASTER), settings=settings)
+    cluster = RecordingCluster(replica_class=compose(WITH_MASTER), settings=settings)
     cluster.start()
     master = cluster.wait_for_master()
     cluster.run_for(0.1)
     other = next(uid for uid in cluster.uids if uid != master.uid)
     cluster.block(other, master.uid)
-    call = cluster.ask(other, "x")
+    call = cluster.submit_write(other, "x")
     for number in range(6):
         cluster.write(master.uid, f"{number}")
     cluster.heal()
@@ -203,12 +216,12 @@ def test_a_request_that_waited_too_long_is_answered_too() -> None:
     cluster.run_for(1)
 
     assert call.result is True
-    assert cluster.values(master.uid).count("x") == 1
+    assert cluster.written_values(master.uid).count("x") == 1
 
 
-def test_a_request_that_its_client_gave_up_does_not_linger() -> None:
+def test_a_superseded_request_is_no_longer_forwarded() -> None:
     """Once a later request of the client is in the chain, no server offers the earlier one."""
-    cluster = WatchedCluster(replica_class=compose(MASTER))
+    cluster = RecordingCluster(replica_class=compose(WITH_MASTER))
     cluster.start()
     master = cluster.wait_for_master()
     cluster.run_for(0.1)

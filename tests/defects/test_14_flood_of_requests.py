@@ -1,7 +1,7 @@
 """Defect 14: each client packet restarted the round, so that a flood was a livelock."""
 
 import pytest
-from tests.defects.support import MASTER, PLAIN, WatchedCluster
+from tests.defects.support import MASTERLESS, WITH_MASTER, RecordingCluster
 
 from composable_paxos import Accept, Prepare, Promise
 from multipaxos.chain.links import Chosen, Refused
@@ -13,14 +13,14 @@ REQUESTS = 2000
 
 def test_a_request_that_comes_during_a_round_does_not_disturb_it() -> None:
     """However many come: there is one Prepare, and then its Accept."""
-    cluster = WatchedCluster(manual=True)
+    cluster = RecordingCluster(manual=True)
     cluster.start()
-    cluster.ask("A", "first")
+    cluster.submit_write("A", "first")
     for number in range(50):
-        cluster.ask("A", f"{number}")
+        cluster.submit_write("A", f"{number}")
     cluster.deliver("A->B", Prepare)
     for number in range(50):
-        cluster.ask("A", f"more {number}")
+        cluster.submit_write("A", f"more {number}")
 
     cluster.deliver("B->A", Promise)
 
@@ -31,7 +31,7 @@ def test_a_request_that_comes_during_a_round_does_not_disturb_it() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("strategies", [PLAIN, MASTER], ids=["plain", "master"])
+@pytest.mark.parametrize("strategies", [MASTERLESS, WITH_MASTER], ids=["plain", "master"])
 def test_links_are_decided_all_through_a_flood(strategies: tuple[str, ...]) -> None:
     """
     Requests that come faster than a round trip hinder no round.
@@ -40,12 +40,12 @@ def test_links_are_decided_all_through_a_flood(strategies: tuple[str, ...]) -> N
     others' values are chosen, and whose request waited behind more clients than the chain remembers
     is told that its outcome is not known.
     """
-    cluster = WatchedCluster(replica_class=compose(strategies), traced=False)
+    cluster = RecordingCluster(replica_class=compose(strategies), traced=False)
     cluster.start()
     cluster.run_for(1)
     start, before = cluster.time.now, cluster.link_in_progress("A")
     for number in range(REQUESTS):
-        cluster.ask_later(start + FLOOD_SECONDS * number / REQUESTS, "A", f"{number}")
+        cluster.submit_write_at(start + FLOOD_SECONDS * number / REQUESTS, "A", f"{number}")
 
     cluster.run_for(FLOOD_SECONDS * 150 / REQUESTS)
     decided_with_room_in_the_queue = cluster.link_in_progress("A") - before

@@ -1,16 +1,16 @@
 """Defect 16: switching ``--master`` with a value in flight wedged the chain."""
 
 import pytest
-from tests.defects.support import MASTER, PLAIN, WatchedCluster, link_of
+from tests.defects.support import MASTERLESS, WITH_MASTER, RecordingCluster, chosen_link
 
 from composable_paxos import Accept, Prepare, Promise
 from multipaxos.composition import compose
 
-MODES = {"on": (PLAIN, MASTER), "off": (MASTER, PLAIN)}
+MODES = {"on": (MASTERLESS, WITH_MASTER), "off": (WITH_MASTER, MASTERLESS)}
 
 
 @pytest.mark.parametrize("before, after", MODES.values(), ids=MODES.keys())
-def test_a_value_in_flight_survives_the_switch(
+def test_a_value_in_flight_survives_switching_master_mode(
     before: tuple[str, ...], after: tuple[str, ...]
 ) -> None:
     """
@@ -18,49 +18,51 @@ def test_a_value_in_flight_survives_the_switch(
 
     Links say what kind they are; the mode says only who proposes.
     """
-    cluster = WatchedCluster(manual=True, replica_class=compose(before))
-    cluster.name_master("A")
+    cluster = RecordingCluster(manual=True, replica_class=compose(before))
+    cluster.preset_master("A")
     cluster.start()
-    if before is MASTER:
-        cluster.let_lead("A")
-    cluster.ask("A", "x")
-    if before is PLAIN:
+    if before is WITH_MASTER:
+        cluster.acquire_lease("A")
+    cluster.submit_write("A", "x")
+    if before is MASTERLESS:
         cluster.deliver("A->B", Prepare)
         cluster.deliver("B->A", Promise)
     for uid in "BC":
         cluster.deliver(f"A->{uid}", Accept)
     for uid in cluster.uids:
         cluster.crash(uid)
-    cluster.let_mail_flow()
+    cluster.end_manual_delivery()
     cluster.switch_strategies(after)
     cluster.start()
 
-    calls = [cluster.ask(uid, uid) for uid in cluster.uids]
+    calls = [cluster.submit_write(uid, uid) for uid in cluster.uids]
     cluster.wait_for(*calls)
-    assert cluster.run_until(lambda: len(cluster.values("B")) == 4, limit_seconds=30)
+    assert cluster.run_until(lambda: len(cluster.written_values("B")) == 4, limit_seconds=30)
 
-    assert min(link_of(call) for call in calls) > 2
-    assert cluster.values("B")[0] == "x"
-    assert sorted(cluster.values("B")[1:]) == ["A", "B", "C"]
+    assert min(chosen_link(call) for call in calls) > 2
+    assert cluster.written_values("B")[0] == "x"
+    assert sorted(cluster.written_values("B")[1:]) == ["A", "B", "C"]
 
 
 @pytest.mark.parametrize("first", ["A", "B", "C"])
 def test_servers_of_both_modes_serve_one_chain(first: str) -> None:
     """They may be switched one by one; those without the strategy respect the leases as well."""
-    cluster = WatchedCluster()
-    cluster.switch_strategies(MASTER)
+    cluster = RecordingCluster()
+    cluster.switch_strategies(WITH_MASTER)
     cluster.start(first)
-    cluster.switch_strategies(PLAIN)
+    cluster.switch_strategies(MASTERLESS)
     cluster.start()
     assert cluster.run_until(lambda: cluster.trusting() == [first], limit_seconds=10)
     cluster.run_for(0.1)
-    named_at = cluster.time.now
+    elected_at = cluster.time.now
 
-    calls = [cluster.ask(uid, uid) for uid in cluster.uids]
+    calls = [cluster.submit_write(uid, uid) for uid in cluster.uids]
     cluster.wait_for(*cluster.unanswered)
     cluster.run_for(20)
 
-    assert sorted(cluster.values(first)) == ["A", "B", "C"]
-    assert all(call.command[1] in cluster.values_in(first, link_of(call)) for call in calls)
+    assert sorted(cluster.written_values(first)) == ["A", "B", "C"]
+    assert all(
+        call.command[1] in cluster.values_in_link(first, chosen_link(call)) for call in calls
+    )
     assert cluster.trusting() == [first]
-    assert cluster.sent(Prepare, since=named_at) == []
+    assert cluster.sent(Prepare, since=elected_at) == []

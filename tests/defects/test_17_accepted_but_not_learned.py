@@ -1,7 +1,7 @@
 """Defect 17: a value accepted but not learned before a full restart stayed stuck, then was lost."""
 
 import pytest
-from tests.defects.support import MASTER, PLAIN, WatchedCluster, link_of
+from tests.defects.support import MASTERLESS, WITH_MASTER, RecordingCluster, chosen_link
 
 from composable_paxos import Accept, Prepare, Promise
 from multipaxos.composition import compose
@@ -16,57 +16,57 @@ def test_an_accepted_value_is_decided_without_a_new_request(
 
     In the ancestor the next request found the value in its way: one of the two was lost.
     """
-    cluster = WatchedCluster(manual=True)
+    cluster = RecordingCluster(manual=True)
     cluster.start()
-    cluster.ask("A", "x")
+    cluster.submit_write("A", "x")
     cluster.deliver("A->B", Prepare)
     cluster.deliver("B->A", Promise)
     if accepted_by_a_quorum:
         cluster.deliver("A->B", Accept)
     for uid in cluster.uids:
         cluster.crash(uid)
-    cluster.let_mail_flow()
+    cluster.end_manual_delivery()
     cluster.start()
 
     cluster.run_for(cluster.settings.takeover_seconds + 1)
 
     assert {cluster.value_on_disk(uid) for uid in cluster.uids} == {"x"}
     call = cluster.write("C", "y")
-    assert link_of(call) == 2
-    assert cluster.values("C") == ["x", "y"]
+    assert chosen_link(call) == 2
+    assert cluster.written_values("C") == ["x", "y"]
 
 
 def test_a_request_right_after_the_restart_displaces_nothing() -> None:
     """The value that may be chosen comes first, the request's own value next."""
-    cluster = WatchedCluster(manual=True)
+    cluster = RecordingCluster(manual=True)
     cluster.start()
-    cluster.ask("A", "x")
+    cluster.submit_write("A", "x")
     cluster.deliver("A->B", Prepare)
     cluster.deliver("B->A", Promise)
     cluster.deliver("A->B", Accept)
     for uid in cluster.uids:
         cluster.crash(uid)
-    cluster.let_mail_flow()
+    cluster.end_manual_delivery()
     cluster.start()
 
     cluster.write("C", "y")
 
-    assert cluster.values("C") == ["x", "y"]
+    assert cluster.written_values("C") == ["x", "y"]
 
 
-def test_it_needs_no_master_to_come_back() -> None:
+def test_followers_decide_the_accepted_value_of_a_dead_master() -> None:
     """A master's value is finished by the others if that master stays away."""
-    cluster = WatchedCluster(manual=True, replica_class=compose(MASTER))
-    cluster.name_master("A")
+    cluster = RecordingCluster(manual=True, replica_class=compose(WITH_MASTER))
+    cluster.preset_master("A")
     cluster.start()
-    cluster.let_lead("A")
-    cluster.ask("A", "x")
+    cluster.acquire_lease("A")
+    cluster.submit_write("A", "x")
     for uid in "BC":
         cluster.deliver(f"A->{uid}", Accept)
     for uid in cluster.uids:
         cluster.crash(uid)
-    cluster.let_mail_flow()
-    cluster.switch_strategies(PLAIN)
+    cluster.end_manual_delivery()
+    cluster.switch_strategies(MASTERLESS)
     cluster.start("B", "C")
 
     cluster.run_for(cluster.settings.lease_seconds + cluster.settings.takeover_seconds + 1)

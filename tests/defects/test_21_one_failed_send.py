@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from tests.defects.support import WatchedCluster
+from tests.defects.support import RecordingCluster
 from typing_extensions import override
 
 from composable_paxos import Accept, PeerID, ProposalID
@@ -11,8 +11,8 @@ from multipaxos.chain.links import RequestID, Update, Updates
 from multipaxos.chain.messages import Envelope
 from multipaxos.configuration.config import built_in_config
 from multipaxos.instruments.simulation.cluster import CLUSTER, FOUNDED_CHAIN
-from multipaxos.runtime.peers.arrivals import Refusal
 from multipaxos.runtime.peers.messenger import PeerMessenger
+from multipaxos.runtime.peers.receiving import DropReason
 
 CONFIG = built_in_config(3, cluster=CLUSTER)
 
@@ -22,7 +22,7 @@ def closed_messenger(uid: PeerID) -> PeerMessenger:
     return PeerMessenger(CONFIG, uid, lambda _: None, lambda *_: None)
 
 
-class UnpluggedCluster(WatchedCluster):
+class UnpluggedCluster(RecordingCluster):
     """A cluster whose servers send by their real messengers, without sockets, while unplugged."""
 
     def __init__(self, **arguments: Any) -> None:
@@ -46,12 +46,12 @@ def test_timers_outlive_failed_sends() -> None:
     """
     cluster = UnpluggedCluster()
     cluster.start()
-    call = cluster.ask("A", "x")
+    call = cluster.submit_write("A", "x")
     cluster.run_for(30.5)
 
-    assert cluster.fired("A", Timer.RETRANSMIT, since=0) == 30
-    assert cluster.fired("B", Timer.SYNC, since=0) == 3
-    assert cluster.messengers["A"].refused[Refusal.UNREACHABLE] >= 60
+    assert cluster.times_fired("A", Timer.RETRANSMIT, since=0) == 30
+    assert cluster.times_fired("B", Timer.SYNC, since=0) == 3
+    assert cluster.messengers["A"].refused[DropReason.UNREACHABLE] >= 60
     assert call.outcome is None
     cluster.unplugged = False
     cluster.wait_for(call)
@@ -59,19 +59,19 @@ def test_timers_outlive_failed_sends() -> None:
     assert cluster.value_on_disk("B") == "x"
 
 
-def test_a_message_that_cannot_be_written_is_counted_not_raised() -> None:
+def test_a_message_that_cannot_be_encoded_is_counted_not_raised() -> None:
     """Whatever is wrong with one message, the ones after it are sent."""
     messenger = closed_messenger("A")
-    no_text = Update(request_id=RequestID("c", 1), command=("SET", "\ud800"), since=1)
+    unencodable = Update(request_id=RequestID("c", 1), command=("SET", "\ud800"), since=1)
     envelope = Envelope(
         cluster=CLUSTER,
         chain_id=FOUNDED_CHAIN,
         instance=1,
         sender="A",
         receiver="B",
-        message=Accept(proposal_id=ProposalID(2, "A"), value=Updates(updates=(no_text,))),
+        message=Accept(proposal_id=ProposalID(2, "A"), value=Updates(updates=(unencodable,))),
     )
 
     messenger.send(envelope)
 
-    assert messenger.refused == {Refusal.UNSENDABLE: 1}
+    assert messenger.refused == {DropReason.UNSENDABLE: 1}

@@ -9,7 +9,7 @@ import resource
 from pathlib import Path
 
 import pytest
-from tests.defects.support import MASTER, PLAIN, WatchedCluster, link_of
+from tests.defects.support import MASTERLESS, WITH_MASTER, RecordingCluster, chosen_link
 
 from composable_paxos import Prepare
 from multipaxos.chain.effects import Save
@@ -31,10 +31,10 @@ def open_storage(kind: type[AnyStorage], directory: Path) -> AnyStorage:
     )
 
 
-@pytest.mark.parametrize("restarted_as", [MASTER, PLAIN], ids=["master", "plain"])
+@pytest.mark.parametrize("restarted_as", [WITH_MASTER, MASTERLESS], ids=["master", "plain"])
 def test_a_restarted_follower_knows_the_master(restarted_as: tuple[str, ...]) -> None:
     """It reads the master off its disk, disturbs no lease, and hands its clients' updates on."""
-    cluster = WatchedCluster(replica_class=compose(MASTER))
+    cluster = RecordingCluster(replica_class=compose(WITH_MASTER))
     cluster.start()
     master = cluster.wait_for_master()
     cluster.run_for(0.2)
@@ -44,13 +44,13 @@ def test_a_restarted_follower_knows_the_master(restarted_as: tuple[str, ...]) ->
     cluster.switch_strategies(restarted_as)
     cluster.start(follower)
 
-    call = cluster.ask(follower, "x")
+    call = cluster.submit_write(follower, "x")
     cluster.run_for(0.1)
     answered = call.answered
     cluster.run_for(20)
 
     assert answered
-    assert link_of(call) > 1
+    assert chosen_link(call) > 1
     assert cluster.sent(Prepare, since=restarted_at) == []
     assert cluster.trusting() == [master.uid]
     assert cluster.events("lease ended") == []
@@ -70,22 +70,24 @@ def test_a_crash_while_the_file_is_made_does_not_stop_the_next_start(
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
     storage.close()
-    half_made = [path.name for path in tmp_path.iterdir()]
+    leftover_names = [path.name for path in tmp_path.iterdir()]
 
-    again = open_storage(kind, tmp_path)
+    reopened = open_storage(kind, tmp_path)
 
-    assert again.path.name + ".new" in half_made
-    assert again.path.name not in half_made
-    assert again.load() is None
-    again.save(Save(state=STATE))
-    again.close()
+    assert reopened.path.name + ".new" in leftover_names
+    assert reopened.path.name not in leftover_names
+    assert reopened.load() is None
+    reopened.save(Save(state=STATE))
+    reopened.close()
     once_more = open_storage(kind, tmp_path)
     assert once_more.load() == STATE
     once_more.close()
 
 
 @STORAGES
-def test_an_empty_file_is_no_missing_one(kind: type[AnyStorage], tmp_path: Path) -> None:
+def test_an_empty_file_counts_as_damaged_not_as_missing(
+    kind: type[AnyStorage], tmp_path: Path
+) -> None:
     """What others emptied is refused with a sentence that says what to do, and that way works."""
     storage = open_storage(kind, tmp_path)
     storage.path.touch()

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from tests.defects.support import MASTER, PLAIN, WatchedCluster, link_of
+from tests.defects.support import MASTERLESS, WITH_MASTER, RecordingCluster, chosen_link
 
 from composable_paxos import (
     LOWEST,
@@ -34,11 +34,11 @@ NAMES = ("north-1", "Z", "a_b", "7", "db-3", "eu", "us-west", "_", "the-ninth")
 
 @pytest.mark.slow
 @pytest.mark.parametrize("size", range(1, 10))
-@pytest.mark.parametrize("strategies", [PLAIN, MASTER], ids=["plain", "master"])
+@pytest.mark.parametrize("strategies", [MASTERLESS, WITH_MASTER], ids=["plain", "master"])
 def test_one_to_nine_servers_of_any_names_agree(strategies: tuple[str, ...], size: int) -> None:
     """They found a chain, decide with a bare majority, and serve whoever comes back."""
     servers: tuple[PeerID, ...] = NAMES[:size]
-    cluster = WatchedCluster(servers, replica_class=compose(strategies), founded=False)
+    cluster = RecordingCluster(servers, replica_class=compose(strategies), founded=False)
     cluster.start()
     first = cluster.write(servers[-1], "x")
     minority = servers[: (size - 1) // 2]
@@ -49,7 +49,7 @@ def test_one_to_nine_servers_of_any_names_agree(strategies: tuple[str, ...], siz
     cluster.start()
     cluster.run_for(20)
 
-    assert 1 <= link_of(first) < link_of(second)
+    assert 1 <= chosen_link(first) < chosen_link(second)
     assert {cluster.value_on_disk(uid) for uid in servers} == {"y"}
 
 
@@ -71,10 +71,10 @@ def test_servers_come_from_a_config_file(tmp_path: Path) -> None:
         load_config(path)
 
 
-@pytest.mark.parametrize("strategies", [PLAIN, MASTER], ids=["plain", "master"])
+@pytest.mark.parametrize("strategies", [MASTERLESS, WITH_MASTER], ids=["plain", "master"])
 def test_any_server_answers_reads(strategies: tuple[str, ...]) -> None:
     """A read returns the newest value that anybody was told of, whichever server is asked."""
-    cluster = WatchedCluster(replica_class=compose(strategies))
+    cluster = RecordingCluster(replica_class=compose(strategies))
     cluster.start()
     cluster.run_for(3)
     seen = []
@@ -88,7 +88,7 @@ def test_any_server_answers_reads(strategies: tuple[str, ...]) -> None:
 
 def test_a_read_before_any_write_finds_nothing() -> None:
     """The register begins empty; to read it is no error."""
-    cluster = WatchedCluster()
+    cluster = RecordingCluster()
     cluster.start()
 
     read = cluster.submit("B", ("GET",))
@@ -99,7 +99,7 @@ def test_a_read_before_any_write_finds_nothing() -> None:
 
 def test_each_server_keeps_the_history() -> None:
     """Every decided link is kept, in order, with its number, beside the state that it led to."""
-    cluster = WatchedCluster(replica_class=compose(MASTER), founded=False)
+    cluster = RecordingCluster(replica_class=compose(WITH_MASTER), founded=False)
     cluster.start()
     cluster.run_for(5)
     for value in ("1", "2", "3"):
@@ -110,7 +110,7 @@ def test_each_server_keeps_the_history() -> None:
 
     for uid, history in zip(cluster.uids, histories, strict=True):
         assert [d.number for d in history] == list(range(cluster.link_in_progress(uid)))
-        assert cluster.values(uid) == ["1", "2", "3"]
+        assert cluster.written_values(uid) == ["1", "2", "3"]
         assert isinstance(history[0].link, Founding)
         assert all(isinstance(d.link, Updates | NewMaster) for d in history[1:])
     assert histories[0] == histories[1] == histories[2]
@@ -122,23 +122,23 @@ def test_the_history_is_on_the_disk(
 ) -> None:
     """The newest links are there after a restart, as many as were asked to be kept."""
 
-    def opened() -> SqliteStorage | JsonStorage:
+    def open_storage() -> SqliteStorage | JsonStorage:
         return kind(
             tmp_path, cluster="main", uid="A", machine=Register(), sessions_max=9, history_max=3
         )
 
     links = [DecidedLink(number=number, link=Nothing()) for number in range(5)]
-    storage = opened()
+    storage = open_storage()
     for link in links:
         state = DurableState(birth="b", instance=link.number + 1)
         storage.save(Save(state=state, decided=(link,)))
     storage.close()
 
-    again = opened()
+    reopened = open_storage()
 
-    assert again.history(10) == links[2:]
-    assert again.history(1) == links[4:]
-    again.close()
+    assert reopened.history(10) == links[2:]
+    assert reopened.history(1) == links[4:]
+    reopened.close()
 
 
 def test_nothing_accepted_is_below_every_acceptance() -> None:

@@ -38,12 +38,12 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         ),
         (
             "The long replies that the servers keep in case a [proxy](proxy.md) retries a request: "
-            "<chain.proxy_sessions.BYTES_MAX> bytes in total."
+            "<chain.proxy_sessions.LARGE_RESULTS_BYTES_MAX> bytes in total."
         ),
         (
             "The published messages that a server keeps in case a proxy has missed them: "
-            "<runtime.serving.message_log.BYTES_MAX> bytes in total. Messages older than "
-            "<runtime.serving.message_log.SECONDS_MAX> s are dropped."
+            "<runtime.serving.pubsub_backlog.BYTES_MAX> bytes in total. Messages older than "
+            "<runtime.serving.pubsub_backlog.AGE_SECONDS_MAX> s are dropped."
         ),
         (
             "The keys that one connection watches with `WATCH`: "
@@ -51,34 +51,34 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         ),
         (
             "The memory that a transaction needs for its results and for the data that it stores: "
-            "<machines.execution.running.BUILT_BYTES_MAX> bytes more than the size of the "
+            "<machines.execution.running.ALLOCATED_BYTES_MAX> bytes more than the size of the "
             "transaction itself."
         ),
         (
             "The memory that one command of a write uses while it runs: "
-            "<machines.keyspace.work.HELD_BYTES_MAX> bytes. A write's [estimated processor "
+            "<machines.keyspace.cost.COMMAND_MEMORY_BYTES_MAX> bytes. A write's [estimated processor "
             "time](quota.md#costly-commands) is also limited."
         ),
         (
-            "A key: <machines.declaring.syntax.KEY_CHARACTERS_MAX> bytes. A pattern for `KEYS` or "
+            "A key: <machines.declaring.command_parser.KEY_CHARACTERS_MAX> bytes. A pattern for `KEYS` or "
             "`SCAN`: <machines.texts.patterns.PATTERN_CHARACTERS_MAX> bytes."
         ),
         (
             "An element of a list, or a value in a hash or a stream: the same limit as for any "
-            "value, but never more than <machines.collections.kinds.LARGE_BYTES_MAX> bytes. With "
+            "value, but never more than <machines.collections.data_types.LARGE_ELEMENT_BYTES_MAX> bytes. With "
             "its control characters escaped as in JSON, the element must also fit in "
-            "<machines.collections.kinds.LARGE_JSON_BYTES_MAX> bytes. Only the quota limits the "
+            "<machines.collections.data_types.LARGE_ELEMENT_JSON_BYTES_MAX> bytes. Only the quota limits the "
             "number of elements in a [collection](explanation/collections.md)."
         ),
         (
             "The name of a field in a hash, or a member of a set: "
-            "<machines.collections.kinds.ELEMENT_BYTES_MAX> bytes."
+            "<machines.collections.data_types.ELEMENT_BYTES_MAX> bytes."
         ),
         (
             "An entry of a stream, with all its fields and values: "
-            "<machines.collections.kinds.ELEMENT_BYTES_MAX> bytes. As an exception, a single value "
+            "<machines.collections.data_types.ELEMENT_BYTES_MAX> bytes. As an exception, a single value "
             "may exceed that size if the rest of the entry fits in "
-            "<machines.collections.streams.BESIDE_LARGE_BYTES_MAX> bytes."
+            "<machines.collections.streams.OTHER_FIELDS_BYTES_MAX> bytes."
         ),
         "An integer for `INCR`: <machines.keyspace.entries.INTEGER_MAX>.",
         (
@@ -89,7 +89,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         (
             "A result that the servers remember in case the client retries: "
             "<machines.requests.RESULT_CHARACTERS_MAX> bytes. For a script, or a command that "
-            "removes data such as `LPOP`, the limit is <machines.requests.TAKEN_BYTES_MAX> bytes "
+            "removes data such as `LPOP`, the limit is <machines.requests.POPPED_RESULT_BYTES_MAX> bytes "
             "of JSON. If the result was longer, a client that retries is told only that its "
             "request was applied."
         ),
@@ -99,13 +99,13 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "<machines.guard.STATE_DEPTH_MAX> levels in the state."
         ),
         (
-            "A compressed input file of a `multipaxos` command: <text_file.UNPACKED_MAX> bytes "
+            "A compressed input file of a `multipaxos` command: <text_file.DECOMPRESSED_CHARACTERS_MAX> bytes "
             "after decompression."
         ),
         (
             "The objects with [unknown fields](reference/clients.md#unknown-fields) that a typed "
             "dict remembers: all that are still in use. It frees the others after reading about "
-            "<client.codecs.memory.SWEEP_BYTES_MIN> more bytes of such values, or more if many are "
+            "<client.codecs.origin_registry.SWEEP_BYTES_MIN> more bytes of such values, or more if many are "
             "in use."
         ),
     ],
@@ -118,7 +118,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         ),
         (
             "The connections that one store object of the Python client opens for requests: "
-            "<client.pool.SESSIONS_MAX>."
+            "<client.sessions.pool.SESSIONS_MAX>."
         ),
         (
             "Connections to the metrics port: <runtime.monitoring.http_port.CONNECTIONS_MAX>. An "
@@ -127,7 +127,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         (
             "The arguments of a request: <front_end.commands.request_reader.ARGUMENTS_MAX>. For a "
             "blocking command, or a command that neither reads nor writes a key, the limit is "
-            "<front_end.commands.command_table.FEW_ARGUMENTS_MAX>."
+            "<front_end.commands.command_table.EVENT_LOOP_ARGUMENTS_MAX>."
         ),
         (
             "A request to a server or proxy that has less than 1 GiB of memory: one argument for "
@@ -145,8 +145,8 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         ),
         (
             "A request from a client that has not logged in yet: "
-            "<front_end.commands.request_reader.STRANGERS_ARGUMENTS_MAX> arguments of "
-            "<front_end.commands.request_reader.STRANGERS_ARGUMENT_BYTES_MAX> bytes each."
+            "<front_end.commands.request_reader.UNAUTHENTICATED_ARGUMENTS_MAX> arguments of "
+            "<front_end.commands.request_reader.UNAUTHENTICATED_ARGUMENT_BYTES_MAX> bytes each."
         ),
         (
             "A password in a file: <configuration.password.PASSWORD_BYTES_MAX> bytes. The users' "
@@ -163,14 +163,14 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         ),
         (
             "A connection's name: <front_end.commands.redis_commands.NAME_BYTES_MAX> bytes. A "
-            "client's id: <chain.fields.CLIENT_LENGTH_MAX> bytes. The `name` that you pass to "
+            "client's id: <chain.message_fields.CLIENT_LENGTH_MAX> bytes. The `name` that you pass to "
             "`connect` becomes part of that id, and may be <client.servers.NAME_LENGTH_MAX> bytes "
             "long."
         ),
         (
             "The distinct patterns that one user subscribes to at one server: "
             "<front_end.port.channels.PATTERNS_MAX> patterns of "
-            "<front_end.commands.subscriptions.NAME_CHARACTERS_MAX> bytes each. The parts of these "
+            "<front_end.commands.subscriptions.PATTERN_CHARACTERS_MAX> bytes each. The parts of these "
             "patterns that follow the first `*` may total "
             "<front_end.port.channels.SEARCHED_CHARACTERS_MAX> bytes. A channel's name may be as "
             "long as a key."
@@ -182,13 +182,13 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         ),
         (
             "The channels whose subscribers a server reports to the other servers, for the counts "
-            "in the replies to `PUBLISH` and `PUBSUB`: <runtime.serving.census.NAMES_MAX> "
-            "channels, whose names may total <runtime.serving.census.CHARACTERS_MAX> bytes. A "
+            "in the replies to `PUBLISH` and `PUBSUB`: <runtime.serving.cluster_subscribers.NAMES_MAX> "
+            "channels, whose names may total <runtime.serving.cluster_subscribers.CHARACTERS_MAX> bytes. A "
             "server with more channels reports those that have had subscribers for the longest "
             "time."
         ),
         (
-            "A reply to `multipaxos history`: <runtime.serving.questions.HISTORY_COUNT_MAX> links, "
+            "A reply to `multipaxos history`: <runtime.serving.introspection.HISTORY_COUNT_MAX> links, "
             "and <runtime.node.status.HISTORY_BYTES_MAX> bytes."
         ),
     ],
@@ -203,27 +203,27 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "<front_end.commands.script_commands.SCRIPT_KEYS_MAX>."
         ),
         (
-            "A script's processor time: <front_end.commands.script_tasks.SECONDS_MAX> s. Each "
+            "A script's processor time: <front_end.commands.script_protocol.SECONDS_MAX> s. Each "
             "Redis command that the script calls extends this limit, up to "
-            "<front_end.commands.script_tasks.SECONDS_WITH_COMMANDS_MAX> s in total. A script may "
-            "call <front_end.commands.script_tasks.COMMANDS_MAX> commands."
+            "<front_end.commands.script_protocol.SECONDS_WITH_COMMANDS_MAX> s in total. A script may "
+            "call <front_end.commands.script_protocol.COMMANDS_MAX> commands."
         ),
-        "A script's wall-clock time: <front_end.commands.script_tasks.WAIT_SECONDS_MAX> s.",
+        "A script's wall-clock time: <front_end.commands.script_protocol.WAIT_SECONDS_MAX> s.",
         (
             "A script's Lua memory, including garbage that has not been collected yet: "
-            "<front_end.commands.script_tasks.MEMORY_BYTES_MAX> bytes. The same limit applies "
+            "<front_end.commands.script_protocol.MEMORY_BYTES_MAX> bytes. The same limit applies "
             "separately to the data that the script adds to the store."
         ),
         (
             "A script's writes and its reply together, encoded as JSON with its escapes: "
-            "<front_end.commands.script_tasks.DATA_BYTES_MAX> bytes. Binary data, which is not "
+            "<front_end.commands.script_protocol.DATA_BYTES_MAX> bytes. Binary data, which is not "
             "UTF-8 or contains a zero byte, is charged a third more than its length. So is a "
             "reply of over 1 MiB that is not ASCII."
         ),
         (
             "The JSON text that a script passes to `cjson.decode`: "
-            "<runtime.scripting.json_reading.JSON_BYTES_MAX> bytes, and "
-            "<runtime.scripting.json_reading.JSON_ITEMS_MAX> items."
+            "<runtime.scripting.json_decoding.JSON_BYTES_MAX> bytes, and "
+            "<runtime.scripting.json_decoding.JSON_ITEMS_MAX> items."
         ),
         "The script cache: <front_end.commands.script_sources.CACHED_BYTES_MAX> bytes.",
     ],
@@ -243,7 +243,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         ),
         (
             "Console output that has not been read yet: "
-            "<runtime.operations.log_output.WAITING_BYTES_MAX> bytes."
+            "<runtime.operations.log_output.BUFFERED_BYTES_MAX> bytes."
         ),
     ],
     "The lab": [
@@ -253,9 +253,9 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "<instruments.lab.forking.COMMANDS_MAX> commands to its script."
         ),
         (
-            "A run: <instruments.lab.play.EVENTS_MAX> events, and "
-            "<instruments.lab.play.PLAY_SECONDS_MAX> s to compute them. The lab checks a run for "
-            "linearizability only if it has at most <instruments.lab.calls.CALLS_MAX> requests."
+            "A run: <instruments.lab.script_runner.EVENTS_MAX> events, and "
+            "<instruments.lab.script_runner.RUN_SECONDS_MAX> s to compute them. The lab checks a run for "
+            "linearizability only if it has at most <instruments.lab.final_checks.CALLS_MAX> requests."
         ),
         "A trace that the lab opens: <instruments.lab.trace_files.EVENTS_MAX> events.",
         (
@@ -269,177 +269,217 @@ BOUNDS: Mapping[str, Sequence[str]] = {
 
 INTERNAL = frozenset(
     {
-        "CHAINS_MAX",
-        "REPLACED_IN_CHAIN_MAX",
-        "REPLACED_IN_STAMP_MAX",
-        "TIME_MAX",
-        "SKIPPED_ARGUMENTS_MAX",
-        "SUBJECTS_MAX",
-        "UNPACKED_BYTES_MAX",
-        "SERIES_COMMANDS_MAX",
-        "CHEAP_WORDS_MAX",
-        "ENTRIES_MAX",
-        "EXIT_SECONDS_MAX",
-        "LINE_CHARACTERS_MAX",
-        "SUBMITTED_MAX",
-        "EVALUATED_MAX",
-        "REMEMBERED_MAX",
-        "SUMMARIZED_MAX",
-        "CALLS_MAX",
-        "SEPARATE_CONDITIONS_MAX",
-        "COMPARED_CHARACTERS_MAX",
-        "CLAIM_CHARACTERS_MAX",
-        "EXPIRY_SECONDS_MAX",
-        "MOVE_SHARE_MAX",
-        "MOVE_SECONDS_MAX",
-        "BOUNDS_CHARACTERS_MAX",
-        "CHILDREN_MAX",
-        "LEAF_CHARACTERS_MAX",
-        "RECORDS_MAX",
-        "ID_MAX",
-        "IDLE_MILLISECONDS_MAX",
-        "STEPS_MAX",
-        "STEP_ENTRIES_MAX",
-        "TRIMMED_BYTES_MAX",
-        "LONGITUDE_MAX",
-        "LATITUDE_MAX",
-        "RANK_MAX",
-        "SPARSE_BYTES_MAX",
-        "SPARSE_RANK_MAX",
-        "RANK_RUN_MAX",
-        "SHORT_ZERO_RUN_MAX",
-        "INTEGERS_MAX",
-        "FIELDS_MAX",
-        "TEXTS_MAX",
-        "TEXT_BYTES_MAX",
-        "STORED_CHARACTERS_MAX",
-        "LIST_BYTES_MAX",
-        "EMBEDDED_BYTES_MAX",
-        "WAITING_MAX",
-        "WORK_MAX",
-        "CHARGE_MAX",
-        "WAITS_MAX",
-        "KEPT_MESSAGES_MAX",
-        "GARBAGE_BYTES_MAX",
-        "THREADS_MAX",
-        "CONFLICTS_MAX",
-        "PATTERN_WORK_MAX",
-        "WRITES_MAX",
-        "SUBSCRIPTIONS_MAX",
-        "RUNS_MAX",
-        "UNDER_WAY_MAX",
-        "PARAMETERS_MAX",
-        "WAIT_SECONDS_MAX",
-        "DIGESTED_MAX",
-        "STRANGERS_MAX",
-        "WHOLE_CHARACTERS_MAX",
-        "ARGUMENT_BYTES_MAX",
-        "AT_ONCE_MAX",
-        "BACKUP_SECONDS_MAX",
-        "BATCH_CHARACTERS_MAX",
-        "BIRTH_LENGTH_MAX",
         "ADDRESS_LENGTH_MAX",
+        "ADMIN_COMMAND_CHARACTERS_MAX",
+        "ARGUMENT_BYTES_MAX",
+        "ATTEMPTS_MAX",
+        "BACKGROUND_SAVE_SECONDS_MAX",
+        "BACKOFF_FRACTION_MAX",
+        "BACKOFF_SLICE_SECONDS_MAX",
+        "BACKUP_IDLE_SECONDS_MAX",
+        "BATCHED_CONFLICTS_MAX",
+        "BATCH_BYTES_MAX",
+        "BATCH_CHARACTERS_MAX",
+        "BATCH_COMMANDS_MAX",
+        "BATCH_MESSAGES_MAX",
+        "BATCH_STEPS_MAX",
         "BEHIND_SECONDS_MAX",
-        "BACKOFF_SHARE_MAX",
-        "SLOW_SHARE_MAX",
-        "HOLD_UP_SECONDS_MAX",
-        "SCHEDULE_RECORD_CHARACTERS_MAX",
+        "BUCKET_SIZE_MAX",
+        "BUFFERED_CHANGES_MAX",
+        "BUFFERED_VALUE_LENGTH_MAX",
+        "BYTES_PER_CHARACTER_MAX",
+        "CACHED_LINKS_MAX",
+        "CALLS_PER_COMMIT_MAX",
+        "CHAINS_MAX",
+        "CHEAP_ARGUMENTS_MAX",
+        "CHILDREN_MAX",
+        "CHUNK_ITEMS_MAX",
+        "CLAIM_BYTES_MAX",
+        "COMMAND_COST_MAX",
+        "COMPARED_CHARACTERS_MAX",
+        "COMPILED_BYTES_MAX",
+        "CONFLICTS_MAX",
         "CONNECTIONS_MAX",
         "CONNECT_SECONDS_MAX",
-        "DATAGRAM_BYTES_MAX",
-        "FINGERPRINTED_CHARACTERS_MAX",
-        "FINISHING_SECONDS_MAX",
-        "FOLLOWED_KEYS_MAX",
-        "HELD_BYTES_MAX",
-        "HOSTS_MAX",
-        "INTEGER_MAX",
-        "JOBS_MAX",
-        "KEPT_CHARACTERS_MAX",
-        "KEPT_LINKS_MAX",
-        "LINE_BYTES_MAX",
-        "LINK_BYTES_MAX",
-        "MESSAGE_BYTES_MAX",
-        "NAME_LENGTH_MAX",
-        "NUMBER_MAX",
-        "PATIENCE_SECONDS_MAX",
-        "PIPELINE_CHARACTERS_MAX",
-        "RECENT_KEYS_MAX",
-        "WRITTEN_KEYS_MAX",
-        "RETRY_SECONDS_MAX",
-        "SESSIONS_MAX",
-        "SHORT_WAITING_BYTES_MAX",
-        "STALL_SECONDS_MAX",
-        "STAMP_CHARACTERS_MAX",
-        "STRING_BYTES_MAX",
-        "UNANSWERED_PROBES_MAX",
-        "WAITING_BYTES_MAX",
-        "CALLERS_MAX",
-        "CLAIM_BYTES_MAX",
-        "REPLIES_MAX",
-        "RETIRED_MAX",
-        "KEPT_MAX",
-        "KEPT_VALUE_MAX",
-        "MISMATCHES_MAX",
-        "NARROW_MAX",
-        "COMPILED_BYTES_MAX",
         "COST_MAX",
+        "CUT_OFF_SECONDS_MAX",
+        "C_SCANNER_KEYS_MAX",
+        "DATAGRAM_BYTES_MAX",
         "DECIDED_LINKS_MAX",
+        "DEDICATED_STREAMS_MAX",
+        "DEFERRED_MESSAGES_MAX",
         "DIGESTS_MAX",
+        "DIGEST_CHARACTERS_MAX",
         "DIGEST_MAX",
-        "DIGITS_MAX",
-        "END_SECONDS_MAX",
+        "DRAIN_SECONDS_MAX",
+        "EMBSTR_BYTES_MAX",
+        "ENTRIES_MAX",
+        "ERROR_CODES_MAX",
         "ESCAPE_BYTES_MAX",
+        "EVALUATED_MAX",
+        "EXIT_SECONDS_MAX",
+        "EXPIRY_SECONDS_MAX",
         "FILE_BYTES_MAX",
-        "RUN_MAX",
+        "FINGERPRINTED_CHARACTERS_MAX",
         "FORWARDS_AT_ONCE_MAX",
         "FORWARD_CHARACTERS_MAX",
         "FRAME_BYTES_MAX",
         "GAP_SECONDS_MAX",
+        "GARBAGE_BYTES_MAX",
+        "GARBAGE_ROOTS_MAX",
+        "GROWTH_FACTOR_MAX",
         "HANDSHAKE_SECONDS_MAX",
+        "HASH_LISTPACK_ENTRIES_MAX",
         "HEADER_BYTES_MAX",
+        "HEADER_FIELDS_CHARACTERS_MAX",
+        "HEX_DIGITS_MAX",
+        "HOSTS_MAX",
+        "IDLE_MILLISECONDS_MAX",
         "IDLE_SECONDS_MAX",
+        "ID_MAX",
+        "INCARNATION_ID_LENGTH_MAX",
+        "INLINE_INDEX_KEYS_MAX",
+        "INLINE_WATCHERS_MAX",
+        "INTEGER_MAX",
+        "INTSET_ENTRIES_MAX",
+        "IN_FLIGHT_MAX",
         "ITEM_BYTES_MAX",
-        "ITEMS_MAX",
-        "DELAY_SECONDS_MAX",
-        "REPEATED_CHARACTERS_MAX",
+        "JOBS_MAX",
+        "JOIN_LAG_LINKS_MAX",
+        "KEPT_CHARACTERS_MAX",
+        "KEPT_LINKS_MAX",
+        "KEYS_IN_FLIGHT_MAX",
         "KEY_FILE_BYTES_MAX",
-        "LAST_LINES_MAX",
+        "KEY_PROBE_BYTES_MAX",
+        "LAG_LINKS_MAX",
+        "LARGE_SAVE_SECONDS_MAX",
+        "LATITUDE_MAX",
+        "LEAF_CHARACTERS_MAX",
+        "LEAF_RECORDS_MAX",
         "LEASE_SECONDS_MAX",
+        "LEGACY_JSON_BYTES_MAX",
+        "LINE_BYTES_MAX",
+        "LINE_CHARACTERS_MAX",
         "LINKS_MAX",
+        "LINK_BYTES_MAX",
         "LINK_CHARACTERS_MAX",
-        "CACHED_LINKS_MAX",
-        "SLOW_LINKS_MAX",
-        "WINDOW_CHARACTERS_MAX",
-        "WINDOW_LINKS_MAX",
+        "LISTPACK_VALUE_BYTES_MAX",
+        "LIST_BYTES_MAX",
         "LOCK_BYTES_MAX",
         "LOG_BYTES_MAX",
+        "LONGITUDE_MAX",
+        "MASTER_CONNECT_FRACTION_MAX",
+        "MASTER_CONNECT_SECONDS_MAX",
+        "MESSAGE_BYTES_MAX",
         "MESSAGE_CHARACTERS_MAX",
-        "CUT_OFF_SECONDS_MAX",
+        "MISMATCHES_MAX",
+        "NAME_LENGTH_MAX",
+        "NUMBER_MAX",
         "OFFERS_MAX",
         "PACKET_BYTES_MAX",
-        "PATIENCE_MAX",
-        "PORT_MAX",
-        "REASON_LENGTH_MAX",
-        "RELEASE_DIGITS_MAX",
-        "REST_SECONDS_MAX",
-        "SCAN_STEPS_MAX",
-        "SCOUT_SECONDS_MAX",
-        "SERVERS_MAX",
+        "PARAMETERS_MAX",
+        "PATTERN_COST_MAX",
+        "PAUSE_SECONDS_MAX",
+        "PENDING_BYTES_MAX",
         "PIPELINED_CHARACTERS_MAX",
         "PIPELINED_RESULTS_MAX",
+        "PIPELINE_CHARACTERS_MAX",
+        "POLLS_MAX",
+        "POPS_IN_FLIGHT_MAX",
+        "PORT_MAX",
+        "PROBES_MAX",
+        "PROBE_ROUND_SECONDS_MAX",
+        "PROBE_TIMEOUT_SECONDS_MAX",
+        "PROBING_PEERS_MAX",
+        "PROCESS_RUNS_MAX",
+        "QUEUE_HEAD_SECONDS_MAX",
+        "QUEUE_WAIT_FRACTION_MAX",
+        "QUEUE_WAIT_SECONDS_MAX",
+        "QUICK_COST_MAX",
+        "RANK_MAX",
+        "RANK_RUN_MAX",
+        "READ_BATCH_MAX",
+        "REASON_LENGTH_MAX",
+        "RECENT_KEYS_MAX",
+        "RELEASE_DIGITS_MAX",
+        "REMOVALS_PER_LINK_MAX",
+        "REPLACED_IN_CHAIN_MAX",
+        "REPLACED_IN_STAMP_MAX",
+        "REPLIES_MAX",
+        "REQUEST_COST_MAX",
+        "RESENT_CHARACTERS_MAX",
+        "RESERVED_KEY_CHARACTERS_MAX",
+        "REST_SECONDS_MAX",
+        "RETIRED_MAX",
+        "RETRY_SECONDS_MAX",
+        "ROLLBACK_PROBES_MAX",
+        "SAMPLED_ITEMS_MAX",
+        "SCAN_CHARACTERS_MAX",
+        "SCAN_STEPS_MAX",
+        "SCHEDULE_RECORD_CHARACTERS_MAX",
+        "SCOUT_SECONDS_MAX",
+        "SELECT_SOCKETS_MAX",
+        "SEPARATE_CONDITIONS_MAX",
+        "SEPARATOR_CHARACTERS_MAX",
+        "SERVERS_MAX",
+        "SESSIONS_MAX",
+        "SET_LISTPACK_ENTRIES_MAX",
+        "SHORT_VALUE_CHARACTERS_MAX",
+        "SHORT_WAITING_BYTES_MAX",
+        "SHORT_ZERO_RUN_MAX",
         "SHOWN_CHARACTERS_MAX",
         "SILENCE_SECONDS_MAX",
+        "SILENT_INTERVALS_MAX",
+        "SINGLE_MESSAGE_CHARACTERS_MAX",
+        "SKIPPED_ARGUMENTS_MAX",
+        "SKIPPED_NUMBERS_MAX",
+        "SLOW_ATTEMPT_FRACTION_MAX",
+        "SLOW_LINKS_MAX",
+        "SPARSE_BYTES_MAX",
+        "SPARSE_RANK_MAX",
+        "STALL_SECONDS_MAX",
+        "STAMP_CHARACTERS_MAX",
+        "STORED_CHARACTERS_MAX",
+        "STRING_BYTES_MAX",
+        "SUBJECTS_MAX",
+        "SUBMITS_IN_FLIGHT_MAX",
         "SUBSCRIBE_SECONDS_MAX",
+        "SUBSCRIPTIONS_MAX",
+        "SUMMARY_KEYS_MAX",
+        "THREADS_MAX",
+        "TIMEOUT_FACTOR_MAX",
+        "TIMER_DELAY_SECONDS_MAX",
+        "TRACKED_SCRIPTS_MAX",
+        "TRAILING_LINES_MAX",
+        "TRANSACTION_COST_MAX",
         "TRANSFER_LINKS_MAX",
-        "TRIED_BYTES_MAX",
         "TRIES_MAX",
-        "UPDATE_BYTES_MAX",
+        "TRIMMED_BYTES_MAX",
+        "TRIM_BATCHES_MAX",
+        "TRIM_BATCH_ENTRIES_MAX",
+        "TTL_MICROSECONDS_MAX",
+        "UNANSWERED_PROBES_MAX",
+        "UNDELAYED_FAILURES_MAX",
+        "UNINTERRUPTED_ITEMS_MAX",
+        "UNKNOWN_HOST_CONNECTIONS_MAX",
+        "UNKNOWN_PEERS_MAX",
+        "UNMERGED_WRITES_MAX",
+        "UNMETERED_RECORDS_MAX",
+        "UNSPLIT_CHILDREN_MAX",
+        "UPDATE_OVERHEAD_BYTES_MAX",
+        "WAITING_BYTES_MAX",
+        "WAITS_MAX",
+        "WAIT_SECONDS_MAX",
+        "WATCHED_KEYS_MAX",
+        "WINDOW_CHARACTERS_MAX",
+        "WINDOW_LINKS_MAX",
+        "WRITTEN_KEYS_MAX",
     }
 )
 """Bounds that only a reader of the code meets; there each says what it is for."""
 
 
-def value_of(name: str) -> float:
+def constant_value(name: str) -> float:
     """Return the constant *name* of a module below ``multipaxos``, or of a script of the lab."""
     script, _, declared = name.partition(":")
     if declared:

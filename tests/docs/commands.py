@@ -13,7 +13,7 @@ from pathlib import Path
 
 import click
 from click.testing import CliRunner
-from tests.docs.documents import ROOT, Block, files_at
+from tests.docs.documents import ROOT, Block, files_defined_before
 
 from multipaxos.cli import main
 
@@ -25,7 +25,7 @@ SUBCOMMANDS = {
 }
 """All commands of ``multipaxos``, by name."""
 
-WRAPPERS = {"server.py": "server", "client.py": "client"}
+WRAPPER_SCRIPTS = {"server.py": "server", "client.py": "client"}
 """The ancestor's two commands, at the root of a checkout."""
 
 KILL = re.compile(r"kill -(?P<signal>9|INT) (?P<process>\d+)( +#.*)?")
@@ -39,29 +39,29 @@ REMOVE = re.compile(r"rm (?P<pattern>state/\w+\.\*)")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TypedCommand:
+class ConsoleCommand:
     """A command of a console block, and the lines that it prints there."""
 
     command: str
     output: list[str] = field(default_factory=list)
 
 
-def steps_of(block: Block) -> Iterator[TypedCommand]:
+def parse_console_block(block: Block) -> Iterator[ConsoleCommand]:
     """Yield the commands of a console *block*."""
-    step: TypedCommand | None = None
+    step: ConsoleCommand | None = None
     for line in block.text.splitlines():
         if line.startswith("$ "):
             if step is not None:
                 yield step
-            step = TypedCommand(command=line.removeprefix("$ "))
+            step = ConsoleCommand(command=line.removeprefix("$ "))
         else:
-            assert step is not None, f"{block.place}: output without a command"
+            assert step is not None, f"{block.location}: output without a command"
             step.output.append(line)
-    assert step is not None, f"{block.place}: no line begins with $"
+    assert step is not None, f"{block.location}: no line begins with $"
     yield step
 
 
-def arguments_of(command: str) -> list[str] | None:
+def multipaxos_arguments(command: str) -> list[str] | None:
     """Return the arguments that *command* gives to ``multipaxos``; None for another program."""
     match shlex.split(command, comments=True):
         case ["multipaxos" | ".venv/bin/multipaxos", *arguments] | [
@@ -71,9 +71,9 @@ def arguments_of(command: str) -> list[str] | None:
             *arguments,
         ]:
             return arguments
-        case ["python", str(wrapper), *arguments] if wrapper in WRAPPERS:
+        case ["python", str(wrapper), *arguments] if wrapper in WRAPPER_SCRIPTS:
             assert (ROOT / wrapper).exists()
-            return [WRAPPERS[wrapper], *arguments]
+            return [WRAPPER_SCRIPTS[wrapper], *arguments]
         case _:
             return None
 
@@ -85,7 +85,7 @@ def check_command(command: str) -> None:
     if shlex.split(command)[0] == "redis-cli":
         assert REDIS_CLI.match(command), f"{command}: the port tells which server is meant"
         return
-    arguments = arguments_of(command)
+    arguments = multipaxos_arguments(command)
     assert arguments, f"{command!r} is no command that the tests know"
     name, *rest = arguments
     assert name in SUBCOMMANDS, f"{name!r} is no command"
@@ -113,8 +113,8 @@ def check_shell(command: str) -> None:  # noqa: C901 - a case for each program
             pass  # tests/tls and tools/hosts run what is said of certificates and of a set-up.
         case ["kubectl", *_] | [".venv/bin/pip", "download", *_]:
             pass  # tests/cli looks for the files that they name.
-        case [str(pip), "install", str(wanted)] if Path(pip).name == "pip":
-            check_requirement(wanted)
+        case [str(pip), "install", str(requirement)] if Path(pip).name == "pip":
+            check_requirement(requirement)
         case [".venv/bin/multipaxos" | "multipaxos" | "/opt/patroni/bin/multipaxos", *_]:
             check_command(command.removeprefix("/opt/patroni/bin/"))
         case ["/opt/patroni/bin/patroni" | "/opt/patroni/bin/patronictl", *_]:
@@ -132,25 +132,27 @@ def check_shell(command: str) -> None:  # noqa: C901 - a case for each program
             raise AssertionError(f"{command!r} is no command that the tests know")
 
 
-def check_requirement(wanted: str) -> None:
+def check_requirement(requirement: str) -> None:
     """Hold a folder, a git URL or a wheel that pip is to install against our distributions."""
     projects = {
         path.parent: tomllib.loads(path.read_text(encoding="utf-8"))["project"]
         for path in (ROOT / "pyproject.toml", *ROOT.glob("packaging/*/pyproject.toml"))
     }
-    found = re.fullmatch(r"(\S+?)(?:\[(\w+)\])?( @ git\+[^#]+(?:#subdirectory=(.+))?)?", wanted)
-    assert found, wanted
-    name, extra, url, subdirectory = found.groups()
+    match = re.fullmatch(
+        r"(\S+?)(?:\[(\w+)\])?( @ git\+[^#]+(?:#subdirectory=(.+))?)?", requirement
+    )
+    assert match, requirement
+    name, extra, url, subdirectory = match.groups()
     if name.endswith(".whl"):
         wheels = {
-            f"{one['name'].replace('-', '_')}-{one['version']}-py3-none-any.whl": one
-            for one in projects.values()
+            f"{metadata['name'].replace('-', '_')}-{metadata['version']}-py3-none-any.whl": metadata
+            for metadata in projects.values()
         }
         project = wheels[Path(name).name]
     else:
         project = projects[ROOT / ((subdirectory or "") if url else name)]
-        assert not url or project["name"] == name, wanted
-    assert extra is None or extra in project["optional-dependencies"], wanted
+        assert not url or project["name"] == name, requirement
+    assert extra is None or extra in project["optional-dependencies"], requirement
 
 
 def check_pytest(arguments: list[str]) -> None:
@@ -160,35 +162,35 @@ def check_pytest(arguments: list[str]) -> None:
         if option in ("-m", "-k"):
             assert next(options, None), f"{option} needs an expression"
         elif option.startswith("--"):
-            added = [
+            conftests = [
                 path.read_text(encoding="utf-8") for path in (ROOT / "tests").rglob("conftest.py")
             ]
-            assert any(f'"{option}"' in text for text in added), f"no test knows {option}"
+            assert any(f'"{option}"' in text for text in conftests), f"no test knows {option}"
         else:
             assert (ROOT / option).exists(), option
 
 
-def run_here(block: Block, directory: Path) -> str:
+def run_in_process(block: Block, directory: Path) -> str:
     """
     Run the commands of *block*, none of which needs a server, and return the session.
 
     They run inside this process, which has imported what they need; but for the reader's own files.
     """
-    for name, text in files_at(block).items():
+    for name, text in files_defined_before(block).items():
         (directory / name).write_text(text, encoding="utf-8")
         sys.modules.pop(Path(name).stem, None)
     terminal = CliRunner(env=environment(directory) | {"FORCE_COLOR": None})
     exit_code = 0
     session: list[str] = []
-    for step in steps_of(block):
+    for step in parse_console_block(block):
         session.append(f"$ {step.command}")
         if step.command == "echo $?":
             session.append(str(exit_code))
         else:
             with chdir(directory):
-                finished = terminal.invoke(main, arguments_of(step.command))
-            exit_code = finished.exit_code
-            session += finished.output.splitlines()
+                result = terminal.invoke(main, multipaxos_arguments(step.command))
+            exit_code = result.exit_code
+            session += result.output.splitlines()
     return "\n".join(session) + "\n"
 
 
@@ -196,7 +198,7 @@ def run(
     command: str, directory: Path, extra: tuple[str, ...] = ()
 ) -> subprocess.CompletedProcess[str]:
     """Run a ``multipaxos`` *command* with *extra* arguments; errors are part of its output."""
-    arguments = arguments_of(command)
+    arguments = multipaxos_arguments(command)
     assert arguments is not None
     return subprocess.run(
         [sys.executable, "-m", "multipaxos", *arguments, *extra],
@@ -213,5 +215,5 @@ def run(
 
 def environment(directory: Path) -> dict[str, str]:
     """Return the environment in which state is kept below *directory* unless --data says else."""
-    plain = {name: value for name, value in os.environ.items() if name != "FORCE_COLOR"}
-    return {**plain, "XDG_STATE_HOME": str(directory / "state-home"), "COLUMNS": "80"}
+    inherited = {name: value for name, value in os.environ.items() if name != "FORCE_COLOR"}
+    return {**inherited, "XDG_STATE_HOME": str(directory / "state-home"), "COLUMNS": "80"}

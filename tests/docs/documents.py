@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-LOCAL_LAB = "http://127.0.0.1:7800"
+LOCAL_LAB_URL = "http://127.0.0.1:7800"
 """Where links to the story's pictures and to runs lead; test_lab.py checks them."""
 
 _FENCE = re.compile(r"(?P<ticks>```+)(?P<info>.*)")
@@ -25,7 +25,7 @@ class Block:
     text: str
 
     @property
-    def place(self) -> str:
+    def location(self) -> str:
         """Where the block stands, for messages and test names."""
         return f"{self.document}:{self.line}"
 
@@ -45,15 +45,15 @@ def read(document: str) -> str:
 
 def blocks_in(document: str) -> list[Block]:
     """Return the fenced blocks of *document*, in their order."""
-    return _blocks(document, read(document))
+    return _parse_blocks(document, read(document))
 
 
-def files_at(block: Block) -> dict[str, str]:
+def files_defined_before(block: Block) -> dict[str, str]:
     """Return what a reader who has come to *block* has written into files, by their names."""
     texts = [
-        each.text
-        for each in blocks_in(block.document)
-        if each.kind == "python file" and each.line < block.line
+        earlier.text
+        for earlier in blocks_in(block.document)
+        if earlier.kind == "python file" and earlier.line < block.line
     ]
     return {text.splitlines()[0].removeprefix("# "): text for text in texts}
 
@@ -63,7 +63,7 @@ def all_blocks() -> list[Block]:
     return [block for document in documents() for block in blocks_in(document)]
 
 
-def prose_of(document: str) -> list[tuple[int, str]]:
+def prose_lines(document: str) -> list[tuple[int, str]]:
     """Return the numbered lines of *document* that are in no block, the fences left out too."""
     lines = list(enumerate(read(document).splitlines(), start=1))
     for block in blocks_in(document):
@@ -77,31 +77,33 @@ def rewrite(block: Block, text: str) -> None:
     path = ROOT / block.document
     lines = path.read_text(encoding="utf-8").splitlines(keepends=True)
     first, last = block.line, block.line + len(block.text.splitlines())
-    assert "".join(lines[first:last]) == block.text, f"{block.place} has moved: run this again"
+    assert "".join(lines[first:last]) == block.text, f"{block.location} has moved: run this again"
     path.write_text("".join([*lines[:first], text, *lines[last:]]), encoding="utf-8")
 
 
 def section(document: str, heading: str) -> str:
     """Return what stands below *heading* in *document*, up to the next one of its rank or above."""
-    rank = len(heading) - len(heading.lstrip("#"))
+    level = len(heading) - len(heading.lstrip("#"))
     _, found, rest = read(document).partition(f"\n{heading}\n")
     assert found, f"{document} has no heading {heading!r}"
-    return re.split(rf"^#{{1,{rank}}} ", rest, maxsplit=1, flags=re.MULTILINE)[0]
+    return re.split(rf"^#{{1,{level}}} ", rest, maxsplit=1, flags=re.MULTILINE)[0]
 
 
-def _blocks(document: str, text: str) -> list[Block]:
+def _parse_blocks(document: str, text: str) -> list[Block]:
     blocks: list[Block] = []
-    opened: tuple[int, str, str] | None = None
-    inside: list[str] = []
+    open_fence: tuple[int, str, str] | None = None
+    body_lines: list[str] = []
     for number, line in enumerate(text.splitlines(), start=1):
         fence = _FENCE.fullmatch(line.strip())
-        if opened is None and fence:
-            opened, inside = (number, fence["ticks"], fence["info"].strip()), []
-        elif opened is not None and line.strip() == opened[1]:
-            content = "\n".join(inside) + "\n"
-            blocks.append(Block(document=document, line=opened[0], kind=opened[2], text=content))
-            opened = None
+        if open_fence is None and fence:
+            open_fence, body_lines = (number, fence["ticks"], fence["info"].strip()), []
+        elif open_fence is not None and line.strip() == open_fence[1]:
+            content = "\n".join(body_lines) + "\n"
+            blocks.append(
+                Block(document=document, line=open_fence[0], kind=open_fence[2], text=content)
+            )
+            open_fence = None
         else:
-            inside.append(line)
-    assert opened is None, f"{document}: a block is never closed: {opened}"
+            body_lines.append(line)
+    assert open_fence is None, f"{document}: a block is never closed: {open_fence}"
     return blocks

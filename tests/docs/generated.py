@@ -12,32 +12,32 @@ from itertools import chain
 
 import click
 import yaml
-from tests.docs.bounds import BOUNDS, PLACEHOLDER, value_of
+from tests.docs.bounds import BOUNDS, PLACEHOLDER, constant_value
 from tests.docs.commands import SUBCOMMANDS
 from tests.docs.documents import ROOT, read
 from tests.docs.hook_order import hook_order
-from tests.runtime.watched import Watched
+from tests.runtime.monitored_server import MonitoredServer
 
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.messages import SHARED
+from multipaxos.chain.messages import SHARED_MESSAGES
 from multipaxos.chain.settings import Settings
 from multipaxos.cli import main
-from multipaxos.cli.parameters import RenamedOption
+from multipaxos.cli.framework.parameters import RenamedOption
 from multipaxos.composition import (
     INDISPENSABLE,
     MASTER_ONLY,
-    ON_REQUEST,
+    OPT_IN,
     STRATEGIES,
     TIMERS,
     messages_of,
     strategy_names,
     timers_of,
 )
-from multipaxos.instruments.bugs.registry import grouped
-from multipaxos.instruments.cli.bugs import numbers_of
+from multipaxos.instruments.bugs.registry import bugs_by_topic
+from multipaxos.instruments.cli.bugs import invariant_numbers
 from multipaxos.instruments.exploration.chain.case import explored_strategies
 from multipaxos.instruments.simulation.scenario import COMMANDS, SETTINGS
-from multipaxos.instruments.simulation.workloads.redis.declared import ON_STREAMS
+from multipaxos.instruments.simulation.workloads.redis.command_generator import STREAM_COMMANDS
 from multipaxos.machines.commands import (
     bit_fields,
     bitmaps,
@@ -55,11 +55,11 @@ from multipaxos.speed.express import Express
 from multipaxos.speed.hooks import SpeedHooks
 
 _BEGIN = "<!-- generated: {} -->\n"
-_PART = re.compile(r"<!-- generated: (?P<name>\w+) -->\n(?P<text>.*?)<!-- end -->", re.DOTALL)
+_SECTION = re.compile(r"<!-- generated: (?P<name>\w+) -->\n(?P<text>.*?)<!-- end -->", re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Part:
+class GeneratedSection:
     """The generated part *name* of *document*, and its *text* as it stands there."""
 
     document: str
@@ -67,29 +67,29 @@ class Part:
     text: str
 
 
-def parts_in(document: str) -> list[Part]:
+def generated_sections(document: str) -> list[GeneratedSection]:
     """Return the generated parts of *document*."""
     return [
-        Part(document=document, name=found["name"], text=found["text"])
-        for found in _PART.finditer(read(document))
+        GeneratedSection(document=document, name=match["name"], text=match["text"])
+        for match in _SECTION.finditer(read(document))
     ]
 
 
-def rewrite_part(part: Part, text: str) -> None:
-    """Put *text* in place of what *part* holds."""
-    path = ROOT / part.document
-    before, begin, rest = path.read_text(encoding="utf-8").partition(_BEGIN.format(part.name))
-    assert rest.startswith(part.text), f"{part.document} has changed: run this again"
-    path.write_text(f"{before}{begin}{text}{rest[len(part.text) :]}", encoding="utf-8")
+def rewrite_section(section: GeneratedSection, text: str) -> None:
+    """Put *text* in place of what *section* holds."""
+    path = ROOT / section.document
+    before, begin, rest = path.read_text(encoding="utf-8").partition(_BEGIN.format(section.name))
+    assert rest.startswith(section.text), f"{section.document} has changed: run this again"
+    path.write_text(f"{before}{begin}{text}{rest[len(section.text) :]}", encoding="utf-8")
 
 
 # ----------------------------------------------------------------------------------------- Markdown
 
 
-def _table(head: Sequence[str], lines: Iterable[Sequence[str]]) -> str:
+def _table(header: Sequence[str], lines: Iterable[Sequence[str]]) -> str:
     """Return a table, with an empty line before and after it."""
     escaped = ([cell.replace("|", "\\|") for cell in line] for line in lines)
-    written = (f"| {' | '.join(line)} |\n" for line in (head, ["---"] * len(head), *escaped))
+    written = (f"| {' | '.join(line)} |\n" for line in (header, ["---"] * len(header), *escaped))
     return f"\n{''.join(written)}\n"
 
 
@@ -98,11 +98,11 @@ def _list(items: Iterable[str]) -> str:
     return "\n" + "".join(f"- {item}\n" for item in items) + "\n"
 
 
-def _names(names: Iterable[str]) -> str:
+def _code_list(names: Iterable[str]) -> str:
     return ", ".join(f"`{name}`" for name in names)
 
 
-def _number(value: float) -> str:
+def _format_number(value: float) -> str:
     return f"{value:,}" if isinstance(value, int) else f"{value:g}"
 
 
@@ -111,19 +111,19 @@ def _first_line(documented: object) -> str:
     return (inspect.getdoc(documented) or "").partition("\n")[0].replace("``", "`")
 
 
-def _docs_of_attributes(holder: type) -> Mapping[str, str]:
+def _attribute_docstrings(cls: type) -> Mapping[str, str]:
     """Return the strings that stand below the attributes of a class, by the attribute's name."""
-    (tree,) = ast.parse(textwrap.dedent(inspect.getsource(holder))).body
+    (tree,) = ast.parse(textwrap.dedent(inspect.getsource(cls))).body
     assert isinstance(tree, ast.ClassDef)
-    found = {}
+    docstrings = {}
     for attribute, below in zip(tree.body, tree.body[1:], strict=False):
         match attribute, below:
             case (
                 ast.Assign(targets=[ast.Name(id=name)]) | ast.AnnAssign(target=ast.Name(id=name)),
                 ast.Expr(value=ast.Constant(value=str(text))),
             ):
-                found[name] = text
-    return found
+                docstrings[name] = text
+    return docstrings
 
 
 # ----------------------------------------------------------------------------------------- commands
@@ -145,25 +145,27 @@ _DEFAULT = re.compile(r"  \[default: (.*)\]$")
 _RANGE = re.compile(r"  \[(\d+)<=x<=(\d+)\]$")
 
 
-def _options_of(name: str) -> Mapping[str, str]:
+def _option_help(name: str) -> Mapping[str, str]:
     """Return what ``--help`` says of each option of a command."""
     command = SUBCOMMANDS[name]
     context = click.Context(command, info_name=name)
     options = [param for param in command.params if isinstance(param, click.Option)]
     return {
-        usage: _RANGE.sub(r" From \1 to \2.", _DEFAULT.sub(r" Default: \1.", says))
-        for usage, says in filter(None, (option.get_help_record(context) for option in options))
+        usage: _RANGE.sub(r" From \1 to \2.", _DEFAULT.sub(r" Default: \1.", help_text))
+        for usage, help_text in filter(
+            None, (option.get_help_record(context) for option in options)
+        )
     }
 
 
 @cache
 def _shared_options() -> Mapping[str, str]:
     """Return the options that several commands have, and describe alike."""
-    counted = Counter(option for name in SUBCOMMANDS for option in _options_of(name).items())
+    counted = Counter(option for name in SUBCOMMANDS for option in _option_help(name).items())
     return dict(sorted(option for option, count in counted.items() if count > 1))
 
 
-def _grouped(options: Sequence[str]) -> Sequence[str]:
+def _collapse_groups(options: Sequence[str]) -> Sequence[str]:
     """Replace each complete group among *options* with its name."""
     for group, members in _OPTION_GROUPS.items():
         if set(members) <= set(options):
@@ -192,38 +194,42 @@ _TOOLS = (
 """Commands for study and testing. The page names their options, and ``--help`` explains them."""
 
 
-def _command(name: str) -> str:
+def _describe_command(name: str) -> str:
     command = SUBCOMMANDS[name]
     # Click keeps the first help option that a command makes, so this one must have -h too.
     context = click.Context(command, info_name=name, **main.context_settings)
     pieces = command.collect_usage_pieces(context)
     usage = " ".join([name, *(piece for piece in pieces if piece != "[OPTIONS]")])
-    own = {u: says for u, says in _options_of(name).items() if _shared_options().get(u) != says}
-    described = {} if name in _TOOLS else own
-    named = [usage.split()[0] for usage in _options_of(name) if usage not in described]
-    says = " ".join((command.help or "").strip().partition("\n\n")[0].split())
+    specific_options = {
+        u: help_text
+        for u, help_text in _option_help(name).items()
+        if _shared_options().get(u) != help_text
+    }
+    described = {} if name in _TOOLS else specific_options
+    named = [usage.split()[0] for usage in _option_help(name) if usage not in described]
+    help_text = " ".join((command.help or "").strip().partition("\n\n")[0].split())
     return "".join(
         (
-            f"### {name}\n\n{f'`{usage}`: ' if usage != name else ''}{says}",
-            f" Options: {_option_names(_grouped(named))}" if named else "",
+            f"### {name}\n\n{f'`{usage}`: ' if usage != name else ''}{help_text}",
+            f" Options: {_option_names(_collapse_groups(named))}" if named else "",
             "\n" if not named else ", and:\n" if described else ".\n",
-            _described(described) if described else "\n",
+            _definition_list(described) if described else "\n",
         )
     )
 
 
-def _described(described: Mapping[str, str]) -> str:
-    return _list(f"`{name}`: {says}" for name, says in described.items())
+def _definition_list(described: Mapping[str, str]) -> str:
+    return _list(f"`{name}`: {help_text}" for name, help_text in described.items())
 
 
 def commands() -> str:
     """Describe the commands that run or use a cluster, with their own options."""
-    return "\n" + "".join(_command(name) for name in SUBCOMMANDS if name not in _TOOLS)
+    return "\n" + "".join(_describe_command(name) for name in SUBCOMMANDS if name not in _TOOLS)
 
 
 def tools() -> str:
     """Describe the other commands."""
-    return "\n" + "".join(map(_command, _TOOLS))
+    return "\n" + "".join(map(_describe_command, _TOOLS))
 
 
 def shared_options() -> str:
@@ -237,7 +243,7 @@ def shared_options() -> str:
     names = ", ".join(f"`{old}` for `{new}`" for new, old in sorted(former.items()))
     groups = [(f"*{group}*", _option_names(members)) for group, members in _OPTION_GROUPS.items()]
     return (
-        f"{_described(_shared_options())}Former names still work: {names}.\n\n"
+        f"{_definition_list(_shared_options())}Former names still work: {names}.\n\n"
         f"The commands below refer to these groups:\n{_table(('group', 'options'), groups)}"
     )
 
@@ -245,7 +251,7 @@ def shared_options() -> str:
 # ------------------------------------------------------------------------------- what a server does
 
 
-_OF_COLLECTIONS = [
+_COLLECTION_COMMANDS = [
     *chain(
         *(
             one.COMMANDS
@@ -254,31 +260,36 @@ _OF_COLLECTIONS = [
     ),
     "SORT",
     "SORT_RO",
-    *ON_STREAMS,
+    *STREAM_COMMANDS,
 ]
 
 
-_OF_OTHER_TYPES = [*bitmaps.COMMANDS, *bit_fields.COMMANDS, *hyperloglogs.COMMANDS, *geo.COMMANDS]
+_OTHER_TYPE_COMMANDS = [
+    *bitmaps.COMMANDS,
+    *bit_fields.COMMANDS,
+    *hyperloglogs.COMMANDS,
+    *geo.COMMANDS,
+]
 
 
 def strings() -> str:
     """List the syntax of the commands on strings and keys."""
     # The machine has EVALSHA only for old links.
-    others = (*_OF_COLLECTIONS, *_OF_OTHER_TYPES, "EVALSHA")
-    return _syntax_of(one for one in Dictionary.forms if one not in others)
+    others = (*_COLLECTION_COMMANDS, *_OTHER_TYPE_COMMANDS, "EVALSHA")
+    return _syntax_table(name for name in Dictionary.forms if name not in others)
 
 
 def other_types() -> str:
     """List the syntax of the commands on bitmaps, HyperLogLogs and geo indexes."""
-    return _syntax_of(_OF_OTHER_TYPES, by_kind=True)
+    return _syntax_table(_OTHER_TYPE_COMMANDS, by_kind=True)
 
 
 def collections() -> str:
     """List the syntax of the commands on collections."""
-    return _syntax_of(_OF_COLLECTIONS, by_kind=True)
+    return _syntax_table(_COLLECTION_COMMANDS, by_kind=True)
 
 
-def _syntax_of(commands: Iterable[str], *, by_kind: bool = False) -> str:
+def _syntax_table(commands: Iterable[str], *, by_kind: bool = False) -> str:
     """Return a table in which those with the same arguments share a row."""
     by_arguments = defaultdict(list)
     for name in commands:
@@ -286,24 +297,27 @@ def _syntax_of(commands: Iterable[str], *, by_kind: bool = False) -> str:
         by_arguments[kind, Dictionary.forms[name].usage.partition(" ")[2]].append(name)
     return _table(
         ("commands", "arguments"),
-        [(_names(names), f"`{each}`" if each else "") for (_, each), names in by_arguments.items()],
+        [
+            (_code_list(names), f"`{arguments}`" if arguments else "")
+            for (_, arguments), names in by_arguments.items()
+        ],
     )
 
 
 def settings() -> str:
     """List the settings."""
-    says = _docs_of_attributes(Settings)
+    help_text = _attribute_docstrings(Settings)
     names = [field.name for field in fields(Settings)]
-    retired = [name for name in names if says[name].startswith("No effect")]
+    retired = [name for name in names if help_text[name].startswith("No effect")]
     table = _table(
         ("setting", "default", "meaning"),
         [
-            (f"`{name}`", _number(getattr(Settings(), name)), says[name])
+            (f"`{name}`", _format_number(getattr(Settings(), name)), help_text[name])
             for name in names
             if name not in retired
         ],
     )
-    return f"{table}Accepted, but without effect: {_names(retired)}.\n\n"
+    return f"{table}Accepted, but without effect: {_code_list(retired)}.\n\n"
 
 
 def unexplored() -> str:
@@ -311,7 +325,7 @@ def unexplored() -> str:
 
     def left_out(*, master: bool, has_bug: bool = False) -> str:
         explored = explored_strategies(master=master, has_bug=has_bug)
-        return _names(name for name in strategy_names(master=master) if name not in explored)
+        return _code_list(name for name in strategy_names(master=master) if name not in explored)
 
     return _table(
         ("servers", "left out unless `--with` names them"),
@@ -332,17 +346,19 @@ def strategies() -> str:
             (
                 f"`{name}`",
                 _first_line(mixin),
-                _who_has(name),
-                _names(list(timers_of(mixin))),
-                _names([kind.__name__ for kind in messages_of(mixin) if kind not in SHARED]),
+                _when_enabled(name),
+                _code_list(list(timers_of(mixin))),
+                _code_list(
+                    [kind.__name__ for kind in messages_of(mixin) if kind not in SHARED_MESSAGES]
+                ),
             )
             for name, mixin in STRATEGIES.items()
         ],
     )
 
 
-def _who_has(name: str) -> str:
-    if name in ON_REQUEST:
+def _when_enabled(name: str) -> str:
+    if name in OPT_IN:
         return "on request"
     if name in INDISPENSABLE:
         return "always"
@@ -378,7 +394,7 @@ def hooks() -> str:
         if getattr(value, "__override__", False)
     } | {"may_propose", "receive_from_ahead"}  # Only users' strategies extend these.
     # These serve the fast path and heartbeats, which a user's strategy turns off.
-    extended -= {"is_steady", "enlist_learners"}
+    extended -= {"is_steady", "add_learners"}
     on_base = dict.fromkeys(name for layer in reversed(SpeedHooks.__mro__) for name in vars(layer))
     assert not extended - on_base.keys(), "an overridden method must be a hook of the base class"
     names = [name for name in on_base if name in extended and name[0] != "_"]
@@ -386,17 +402,17 @@ def hooks() -> str:
     receiving = [name for name in names if re.match(r"receive_(?!from_)", name)]
     others = [name for name in names if name not in (*_MAIN_HOOKS, *receiving)]
     return (
-        f"{_described({name: _first_line(getattr(SpeedHooks, name)) for name in _MAIN_HOOKS})}"
-        f"The other hooks are {_names(others)}, and the `receive_` methods for "
+        f"{_definition_list({name: _first_line(getattr(SpeedHooks, name)) for name in _MAIN_HOOKS})}"
+        f"The other hooks are {_code_list(others)}, and the `receive_` methods for "
         "[messages](wire-format.md#messages), such as `receive_prepare`.\n\n"
     )
 
 
 def metrics() -> str:
     """List the metrics by type, as they describe themselves."""
-    server = Watched()
-    server.silence = {"B": 1.0}
-    server.hear_clock("B")
+    server = MonitoredServer()
+    server.peer_silence_seconds = {"B": 1.0}
+    server.sample_peer_clock("B")
     suffixes = {"counter": "_total", "info": "_info"}
     headings = {
         "counter": "Counters",
@@ -404,7 +420,7 @@ def metrics() -> str:
         "gauge": "Gauges",
         "info": "Gauges",
     }
-    own: dict[str, dict[str, str]] = defaultdict(dict)
+    by_heading: dict[str, dict[str, str]] = defaultdict(dict)
     standard = []
     for family in server.metrics.registry.collect():
         labels = {label for sample in family.samples for label in sample.labels} - {"le"}
@@ -413,9 +429,12 @@ def metrics() -> str:
         if name.startswith("process_"):
             standard.append(name)
         else:
-            own[headings[family.type]][name] = family.documentation
-    lists = "".join(f"## {heading}\n{_described(each)}" for heading, each in own.items())
-    return f"\n{lists}Servers also export the standard {_names(standard)}.\n\n"
+            by_heading[headings[family.type]][name] = family.documentation
+    lists = "".join(
+        f"## {heading}\n{_definition_list(descriptions)}"
+        for heading, descriptions in by_heading.items()
+    )
+    return f"\n{lists}Servers also export the standard {_code_list(standard)}.\n\n"
 
 
 def alarms() -> str:
@@ -438,19 +457,19 @@ def alarms() -> str:
 def bounds() -> str:
     """List what is bounded, with the values in the code."""
     return "\n" + "".join(
-        f"### {heading}\n" + _list(PLACEHOLDER.sub(_bound, line) for line in lines)
+        f"### {heading}\n" + _list(PLACEHOLDER.sub(_format_bound, line) for line in lines)
         for heading, lines in BOUNDS.items()
     )
 
 
-def _bound(placeholder: re.Match[str]) -> str:
-    value = value_of(placeholder["constant"])
+def _format_bound(placeholder: re.Match[str]) -> str:
+    value = constant_value(placeholder["constant"])
     for unit, size in (("MiB", 2**20), ("MB", 10**6), ("KiB", 2**10), ("KB", 10**3)):
         if placeholder["bytes"] and value % size == 0:
             return f"{value // size} {unit}"
     if value == 2**63 - 1:
         return "2<sup>63</sup>-1"
-    return _number(value) + (placeholder["bytes"] or "")
+    return _format_number(value) + (placeholder["bytes"] or "")
 
 
 # ------------------------------------------------------------------------------- how it is attacked
@@ -459,10 +478,14 @@ def _bound(placeholder: re.Match[str]) -> str:
 def bugs() -> str:
     """List the bugs, by topic."""
     rows = []
-    for topic, members in grouped().items():
+    for topic, members in bugs_by_topic().items():
         rows.append((f"**{topic}**", "", ""))
         rows += [
-            (f"`{bug.name}`", numbers_of(bug), f"{bug.summary[:1].lower()}{bug.summary[1:-1]}")
+            (
+                f"`{bug.name}`",
+                invariant_numbers(bug),
+                f"{bug.summary[:1].lower()}{bug.summary[1:-1]}",
+            )
             for bug in members
         ]
     return _table(("bug", "breaks", "a server ..."), rows)
@@ -479,14 +502,18 @@ def script_commands() -> str:
 
 
 def _commands_of_scripts(*, are_settings: bool) -> str:
-    says = {n: _first_line(do) for n, do in COMMANDS.items() if (n in SETTINGS) is are_settings}
+    help_text = {
+        n: _first_line(handler)
+        for n, handler in COMMANDS.items()
+        if (n in SETTINGS) is are_settings
+    }
     return _list(
         line if line.startswith(f"`{name}") else f"`{name}`: {line[0].lower()}{line[1:]}"
-        for name, line in says.items()
+        for name, line in help_text.items()
     )
 
 
-GENERATED: Mapping[str, Callable[[], str]] = {
+GENERATORS: Mapping[str, Callable[[], str]] = {
     write.__name__: write
     for write in (
         alarms,

@@ -15,7 +15,8 @@ def hook_order() -> str:
     hooks = sorted(
         name
         for name in dir(BaseReplicatedValue)
-        if name[0] != "_" and any(isinstance(vars(one).get(name), FunctionType) for one in ORDER)
+        if name[0] != "_"
+        and any(isinstance(vars(strategy).get(name), FunctionType) for strategy in ORDER)
     )
     rows = ["| hook | strategies, in call order | `express` bypasses |", "|---|---|---|"]
     for hook in hooks:
@@ -26,8 +27,8 @@ def hook_order() -> str:
         }
         with_base = codes | {"the base class": getattr(BaseReplicatedValue, hook).__code__}
         skipped = [name for name, code in with_base.items() if code in bypassed]
-        said = "all" if len(skipped) == len(with_base) else ", ".join(skipped)
-        rows.append(f"| `{hook}` | {', '.join(codes)} | {said} |")
+        cell = "all" if len(skipped) == len(with_base) else ", ".join(skipped)
+        rows.append(f"| `{hook}` | {', '.join(codes)} | {cell} |")
     return "\n" + "\n".join(rows) + "\n\n"
 
 
@@ -35,12 +36,12 @@ def _run_in_steady_state(*, without: tuple[str, ...]) -> set[CodeType]:
     """Return the functions that run for a write and a read, at a master and at a follower."""
     called = set()
 
-    def note(frame: FrameType, *_: object) -> None:
+    def record_call(frame: FrameType, *_: object) -> None:
         called.add(frame.f_code)
 
     with Cluster(options={"without": without}) as cluster:
         clients = [cluster.connect(uid) for uid in (cluster.master, cluster.followers[0])]
-        for profiler in (None, None, note):  # The first writes open the fast path.
+        for profiler in (None, None, record_call):  # The first writes open the fast path.
             sys.setprofile(profiler)
             try:
                 for client in clients:

@@ -3,21 +3,21 @@
 from collections.abc import Sequence
 
 
-def rows(text: str, head: Sequence[str]) -> list[tuple[str, ...]]:
-    """Return the rows of all tables in *text* that have the columns *head*; there must be one."""
-    found: list[tuple[str, ...]] = []
+def table_rows(text: str, header: Sequence[str]) -> list[tuple[str, ...]]:
+    """Return the rows of all tables in *text* that have the columns *header*; there must be one."""
+    body_rows: list[tuple[str, ...]] = []
     is_inside = is_found = False
     for line in text.splitlines():
         cells = _cells(line)
-        if cells == tuple(head):
+        if cells == tuple(header):
             is_inside = is_found = True
         elif not line.startswith("|"):
             is_inside = False
         elif is_inside and set("".join(cells)) != {"-"}:
-            assert len(cells) == len(head), line
-            found.append(cells)
-    assert is_found, f"there is no table with the columns {', '.join(head)}"
-    return found
+            assert len(cells) == len(header), line
+            body_rows.append(cells)
+    assert is_found, f"there is no table with the columns {', '.join(header)}"
+    return body_rows
 
 
 def _cells(line: str) -> tuple[str, ...]:

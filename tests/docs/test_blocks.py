@@ -16,19 +16,27 @@ from pathlib import Path
 
 import pytest
 import yaml
-from tests.docs.commands import check_command, check_shell, run_here
-from tests.docs.documents import ROOT, Block, all_blocks, blocks_in, documents, files_at, rewrite
-from tests.docs.picture import picture_of_an_update
-from tests.docs.wire import expanded, messages
+from tests.docs.commands import check_command, check_shell, run_in_process
+from tests.docs.documents import (
+    ROOT,
+    Block,
+    all_blocks,
+    blocks_in,
+    documents,
+    files_defined_before,
+    rewrite,
+)
+from tests.docs.wire import expand_placeholders, message_examples
+from tests.docs.write_diagram import diagram_of_a_write
 
 from multipaxos import trace
-from multipaxos.composition import compose, describe, strategy_names
+from multipaxos.composition import compose, describe_strategies, strategy_names
 from multipaxos.configuration.config import load_config
 from multipaxos.configuration.users import parse_users
 from multipaxos.instruments.attack.cluster import init_line
-from multipaxos.instruments.attack.protocol import Message, notice_in
-from multipaxos.joining.settings import VARIABLES
-from multipaxos.patroni.section import read_section
+from multipaxos.instruments.attack.protocol import Message, parse_control_message
+from multipaxos.joining.settings import ENVIRONMENT_VARIABLES
+from multipaxos.patroni.config_section import read_section
 from multipaxos.runtime import codec
 from multipaxos.runtime.storage.backup_file import BackupReader
 
@@ -41,7 +49,7 @@ def check_python(_block: Block, _directory: Path) -> None:
 
 def check_live_python(block: Block, _directory: Path) -> None:
     """Compile it; tests/live runs it, and compares what it prints."""
-    compile(block.text, block.place, "exec")
+    compile(block.text, block.location, "exec")
 
 
 def check_toml(block: Block, directory: Path) -> None:
@@ -58,9 +66,11 @@ def check_users(block: Block, _directory: Path) -> None:
 
 def check_pyproject(block: Block, _directory: Path) -> None:
     """Find the distribution of each of its dependencies in the folder that it names."""
-    for wanted in tomllib.loads(block.text)["project"]["dependencies"]:
-        project = ROOT / wanted.partition("#subdirectory=")[2] / "pyproject.toml"
-        assert tomllib.loads(project.read_text("utf-8"))["project"]["name"] == wanted.split()[0]
+    for requirement in tomllib.loads(block.text)["project"]["dependencies"]:
+        project = ROOT / requirement.partition("#subdirectory=")[2] / "pyproject.toml"
+        assert (
+            tomllib.loads(project.read_text("utf-8"))["project"]["name"] == requirement.split()[0]
+        )
 
 
 def check_datagram(block: Block, _directory: Path) -> None:
@@ -71,13 +81,13 @@ def check_datagram(block: Block, _directory: Path) -> None:
 
 def check_snapshot(block: Block, _directory: Path) -> None:
     """Find it in the example of a catch-up, which another test decodes."""
-    assert json.loads(messages()["catch_up"])["snapshot"] == json.loads(block.text)
+    assert json.loads(message_examples()["catch_up"])["snapshot"] == json.loads(block.text)
 
 
 def check_votes_and_snapshot(block: Block, _directory: Path) -> None:
     """Decode it as a durable state, and encode that again."""
-    state = codec.decode_state(expanded(block.text).encode())
-    assert json.loads(codec.encode_state(state)) == json.loads(expanded(block.text))
+    state = codec.decode_state(expand_placeholders(block.text).encode())
+    assert json.loads(codec.encode_state(state)) == json.loads(expand_placeholders(block.text))
 
 
 def check_backup(block: Block, _directory: Path) -> None:
@@ -112,26 +122,36 @@ def check_compose(block: Block, _directory: Path) -> None:
     """Find a service for each voter, with its name and a volume for its directory."""
     services = yaml.safe_load(block.text)["services"]
     variables = services["app-0"]["environment"]
-    for voter in variables[VARIABLES["peers"]].split(", "):
+    for voter in variables[ENVIRONMENT_VARIABLES["peers"]].split(", "):
         assert services[voter]["hostname"] == voter
-        assert services[voter]["volumes"][0].endswith(f":{variables[VARIABLES['directory']]}")
+        assert services[voter]["volumes"][0].endswith(
+            f":{variables[ENVIRONMENT_VARIABLES['directory']]}"
+        )
 
 
 def check_stateful_set(block: Block, _directory: Path) -> None:
     """Find the pods' names on the list of voters, and the directory on their volume."""
     service, budget, pods = yaml.safe_load_all(block.text)
     (container,) = pods["spec"]["template"]["spec"]["containers"]
-    variables = {each["name"]: each.get("value") for each in container["env"]}
+    variables = {variable["name"]: variable.get("value") for variable in container["env"]}
     name, domain = pods["metadata"]["name"], service["metadata"]["name"]
-    assert variables[VARIABLES["peers"]] == ", ".join(f"{name}-{n}.{domain}" for n in range(3))
-    assert variables[VARIABLES["directory"]].startswith(container["volumeMounts"][0]["mountPath"])
-    assert variables[VARIABLES["me"]] == f"$(POD_NAME).{domain}"
+    assert variables[ENVIRONMENT_VARIABLES["peers"]] == ", ".join(
+        f"{name}-{n}.{domain}" for n in range(3)
+    )
+    assert variables[ENVIRONMENT_VARIABLES["directory"]].startswith(
+        container["volumeMounts"][0]["mountPath"]
+    )
+    assert variables[ENVIRONMENT_VARIABLES["me"]] == f"$(POD_NAME).{domain}"
     assert budget["spec"]["selector"] == pods["spec"]["selector"]
 
 
 def check_one_off_pod(block: Block, _directory: Path) -> None:
     """Find the StatefulSet's image, list and secret in it; tools/containers runs it."""
-    (pods,) = (each for each in blocks_in("docs/deploy.md") if each.kind == "yaml kubernetes")
+    (pods,) = (
+        other_block
+        for other_block in blocks_in("docs/deploy.md")
+        if other_block.kind == "yaml kubernetes"
+    )
     assert all(yaml.safe_load_all(block.text))
     for line in re.findall(r"(?:image:|MULTIPAXOS_PEERS|MULTIPAXOS_SECRET).*", pods.text):
         assert line in block.text
@@ -140,7 +160,7 @@ def check_one_off_pod(block: Block, _directory: Path) -> None:
 def check_service(block: Block, _directory: Path) -> None:
     """Find its command in the Django guide; tools/hosts runs it."""
     (command,) = re.findall(r"ExecStart=/opt/hall/.venv/bin/(.*)", block.text)
-    assert any(command in each.text for each in blocks_in("docs/django.md"))
+    assert any(command in other_block.text for other_block in blocks_in("docs/django.md"))
     assert "KillMode=process" in block.text.splitlines()
 
 
@@ -153,7 +173,7 @@ def check_procedure(block: Block, _directory: Path) -> None:
         check_command(command)
 
 
-def check_shown(_block: Block, _directory: Path) -> None:
+def checked_by_another_test(_block: Block, _directory: Path) -> None:
     """Leave it to test_generated_blocks_match_the_code, which can rewrite it."""
 
 
@@ -164,8 +184,8 @@ def check_layers(block: Block, _directory: Path) -> None:
     assert found, "pyproject.toml has no contract of that id"
     enforced = re.findall(r'"([^"]+)"', rest.partition("layers = [")[2].partition("]")[0])
     boxes = [line.split("|")[1:-1] for line in block.text.splitlines() if line.startswith("|")]
-    shown = [" | ".join(name.strip() for name in layer) for layer in boxes]
-    assert shown == enforced
+    documented = [" | ".join(name.strip() for name in layer) for layer in boxes]
+    assert documented == enforced
 
 
 def check_scenario(block: Block, _directory: Path) -> None:
@@ -174,23 +194,23 @@ def check_scenario(block: Block, _directory: Path) -> None:
     assert any(block.text in path.read_text(encoding="utf-8") for path in scenarios)
 
 
-def check_live(block: Block, _directory: Path) -> None:
+def check_live_console(block: Block, _directory: Path) -> None:
     """Hold each command against the command line's definition; tests/live runs them."""
     check_command_lines(block)
 
 
-def check_here(block: Block, _directory: Path) -> None:
+def check_serverless_console(block: Block, _directory: Path) -> None:
     """Hold each command against the command line's definition; another test runs them."""
     check_command_lines(block)
 
 
-def check_exchange(block: Block, _directory: Path) -> None:
+def check_attack_transcript(block: Block, _directory: Path) -> None:
     """Hold init against what the attack sends, and each reply against the request before it."""
     lines = [json.loads(line[2:]) for line in block.text.splitlines()]
     assert lines[0] == init_line("n1", lines[0]["body"]["node_ids"])
     for before, line in itertools.pairwise(lines):
         if line["dest"] == "attack":
-            notice_in(Message(**line))
+            parse_control_message(Message(**line))
         elif line["dest"].startswith("c"):
             assert line["dest"] == before["src"]
             assert line["body"]["in_reply_to"] == before["body"]["msg_id"]
@@ -203,7 +223,7 @@ def check_unit(block: Block, _directory: Path) -> None:
     check_command(command.removeprefix("ExecStart=/opt/multipaxos/.venv/bin/").replace("%i", "A"))
 
 
-def check_elsewhere(block: Block, _directory: Path) -> None:
+def check_shell_block(block: Block, _directory: Path) -> None:
     """Hold what is typed into a shell against what the checkout offers."""
     for line in block.text.replace(" && \\\n", "\n").replace("\\\n", " ").splitlines():
         check_shell(line.removeprefix("$ "))
@@ -242,33 +262,37 @@ CHECKS: dict[str, Callable[[Block, Path], None]] = {
     "json state": check_votes_and_snapshot,
     "json backup": check_backup,
     "json trace": check_trace,
-    "text picture": check_shown,
-    "text stack": check_shown,
-    "text one-value": check_shown,  # tests/spec compares it.
-    "text exchange": check_exchange,
+    "text picture": checked_by_another_test,
+    "text stack": checked_by_another_test,
+    "text one-value": checked_by_another_test,  # tests/spec compares it.
+    "text exchange": check_attack_transcript,
     "text layers": check_layers,
     "text runtime-layers": check_layers,
     "text machine-layers": check_layers,
     "text scenario": check_scenario,
-    "console": check_here,
-    "console live": check_live,
-    "console course": check_here,  # tests/attack runs it, after the starter is written.
-    "console hall": check_shown,  # tests/live/test_objects.py runs it.
-    "console join": check_shown,  # tests/live/test_join_guide.py runs it.
+    "console": check_serverless_console,
+    "console live": check_live_console,
+    "console course": check_serverless_console,  # tests/attack runs it, after the starter is written.
+    "console hall": checked_by_another_test,  # tests/live/test_objects.py runs it.
+    "console join": checked_by_another_test,  # tests/live/test_join_guide.py runs it.
     "console compose": check_procedure,
     "console kubernetes": check_procedure,
     "console systemd": check_procedure,
-    "console shell": check_elsewhere,
+    "console shell": check_shell_block,
 }
 """Whatever is not in here must not be in a document."""
 
 
-@pytest.mark.parametrize("block", [pytest.param(block, id=block.place) for block in all_blocks()])
-def test_a_block_shows_what_is_so(block: Block, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "block", [pytest.param(block, id=block.location) for block in all_blocks()]
+)
+def test_each_block_passes_the_check_for_its_kind(block: Block, tmp_path: Path) -> None:
     """Nothing in the documents is only claimed: each kind of block has its check."""
-    assert block.kind in CHECKS, f"{block.place}: no test knows blocks of the kind {block.kind!r}"
+    assert block.kind in CHECKS, (
+        f"{block.location}: no test knows blocks of the kind {block.kind!r}"
+    )
 
-    with importable(files_at(block), tmp_path):
+    with importable(files_defined_before(block), tmp_path):
         CHECKS[block.kind](block, tmp_path)
 
 
@@ -287,29 +311,33 @@ def importable(files: dict[str, str], directory: Path) -> Iterator[None]:
                 sys.modules.pop(Path(name).stem, None)
 
 
-def stack_of_a_master() -> str:
+def describe_master_strategies() -> str:
     """Return the strategies of a server that seeks mastership, as it prints them."""
-    return describe(compose(strategy_names(master=True))) + "\n"
+    return describe_strategies(compose(strategy_names(master=True))) + "\n"
 
 
-GIVEN = {
-    "text picture": picture_of_an_update,
-    "text stack": stack_of_a_master,
+BLOCK_GENERATORS = {
+    "text picture": diagram_of_a_write,
+    "text stack": describe_master_strategies,
 }
 
 
 @pytest.mark.parametrize(
     "block",
-    [pytest.param(block, id=block.place) for block in all_blocks() if block.kind in GIVEN],
+    [
+        pytest.param(block, id=block.location)
+        for block in all_blocks()
+        if block.kind in BLOCK_GENERATORS
+    ],
 )
 def test_generated_blocks_match_the_code(block: Block, request: pytest.FixtureRequest) -> None:
     """A picture of a run is drawn again, a stack of strategies printed again."""
-    expect(block, GIVEN[block.kind](), request)
+    assert_or_rewrite(block, BLOCK_GENERATORS[block.kind](), request)
 
 
 @pytest.mark.parametrize(
     "block",
-    [pytest.param(block, id=block.place) for block in all_blocks() if block.kind == "console"],
+    [pytest.param(block, id=block.location) for block in all_blocks() if block.kind == "console"],
 )
 def test_a_session_prints_what_is_shown(
     block: Block, tmp_path: Path, request: pytest.FixtureRequest
@@ -319,27 +347,29 @@ def test_a_session_prints_what_is_shown(
 
     How fast the machine is, and how much memory it takes, is another time another number.
     """
-    printed = run_here(block, tmp_path)
-    if not re.fullmatch(pattern_of(unmeasured(block.text)), unmeasured(printed)):
-        expect(block, printed, request)
+    printed = run_in_process(block, tmp_path)
+    if not re.fullmatch(
+        session_pattern(strip_measurements(block.text)), strip_measurements(printed)
+    ):
+        assert_or_rewrite(block, printed, request)
 
 
-def pattern_of(shown: str) -> re.Pattern[str]:
-    """Return what matches a session that is *shown*, where a line ``...`` stands for any lines."""
-    parts = re.split(r"^\.\.\.\n", shown, flags=re.MULTILINE)
+def session_pattern(documented: str) -> re.Pattern[str]:
+    """Return what matches a session that is *documented*, where a line ``...`` stands for any lines."""
+    parts = re.split(r"^\.\.\.\n", documented, flags=re.MULTILINE)
     return re.compile("(?:.*\n)*".join(map(re.escape, parts)))
 
 
-def unmeasured(text: str) -> str:
+def strip_measurements(text: str) -> str:
     """Return *text* without what was measured."""
     return re.sub(r"^( +(?:speed|memory) +).*$", r"\1", text, flags=re.MULTILINE)
 
 
-def expect(block: Block, text: str, request: pytest.FixtureRequest) -> None:
+def assert_or_rewrite(block: Block, text: str, request: pytest.FixtureRequest) -> None:
     """Compare *block* with *text*; or, if a person wants that, put *text* there."""
     if block.text != text and request.config.getoption("--rewrite-docs", default=False):
         rewrite(block, text)
-        pytest.skip(f"{block.place} was rewritten: run this again")
+        pytest.skip(f"{block.location} was rewritten: run this again")
     assert block.text == text, "after a wanted change: pytest tests/docs --rewrite-docs"
 
 
@@ -386,24 +416,24 @@ def test_python_runs_and_prints_what_is_shown(
     monkeypatch.setitem(sys.modules, name, module)
 
     blocks = [block for block in blocks_in(document) if block.kind in ("python", "text output")]
-    for place, block in enumerate(blocks):
+    for index, block in enumerate(blocks):
         if block.kind == "python":
-            with importable(files_at(block), tmp_path):
+            with importable(files_defined_before(block), tmp_path):
                 printed = _execute(block, module)
-            following = blocks[place + 1] if place + 1 < len(blocks) else None
+            following = blocks[index + 1] if index + 1 < len(blocks) else None
             if following is None or following.kind == "python":
-                assert printed == "", f"{block.place} prints what the document does not show"
+                assert printed == "", f"{block.location} prints what the document does not show"
             else:
-                expect(following, printed, request)
+                assert_or_rewrite(following, printed, request)
 
 
-def test_output_stands_behind_what_prints_it() -> None:
+def test_each_output_block_follows_a_python_block() -> None:
     """An output block that no Python block precedes would be compared with nothing."""
     for document in documents():
         before = ""
         for block in blocks_in(document):
             if block.kind.startswith("text output"):
-                assert before == block.kind.replace("text output", "python"), block.place
+                assert before == block.kind.replace("text output", "python"), block.location
             before = block.kind
 
 
@@ -411,10 +441,10 @@ def _execute(block: Block, module: types.ModuleType) -> str:
     # The lines keep their numbers, so that a traceback points into the document.
     source = "\n" * block.line + block.text
     lines = source.splitlines(keepends=True)
-    linecache.cache[block.place] = (len(source), None, lines, block.place)
+    linecache.cache[block.location] = (len(source), None, lines, block.location)
     printed = io.StringIO()
     with contextlib.redirect_stdout(printed):
-        exec(compile(source, block.place, "exec"), module.__dict__)  # noqa: S102 - our own documents
+        exec(compile(source, block.location, "exec"), module.__dict__)  # noqa: S102 - our own documents
     return printed.getvalue()
 
 

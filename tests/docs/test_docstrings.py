@@ -10,7 +10,7 @@ import pytest
 import composable_paxos
 import multipaxos
 
-ELSEWHERE = (
+SKIPPED_MODULES = (
     "multipaxos.client",
     "multipaxos.embedding.",
     "multipaxos.patroni.",
@@ -24,14 +24,15 @@ ELSEWHERE = (
 def module_names() -> list[str]:
     """Return the names of all modules that have an example."""
     return [
-        found.name
+        module.name
         for package in (composable_paxos, multipaxos)
-        for found in pkgutil.walk_packages(package.__path__, f"{package.__name__}.")
-        if not found.name.startswith(ELSEWHERE) and ">>>" in getsource(import_module(found.name))
+        for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}.")
+        if not module.name.startswith(SKIPPED_MODULES)
+        and ">>>" in getsource(import_module(module.name))
     ]
 
 
 @pytest.mark.parametrize("name", module_names())
-def test_examples_hold(name: str) -> None:
+def test_doctests_pass(name: str) -> None:
     """Each is run as it stands."""
     assert doctest.testmod(import_module(name)).failed == 0

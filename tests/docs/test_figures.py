@@ -5,12 +5,17 @@ import re
 import pytest
 from tests.docs.documents import ROOT, read
 
-from multipaxos.client.pool import SESSIONS_MAX
-from multipaxos.embedding.keeper import REMINDER_SECONDS, RESTART_SECONDS
-from multipaxos.patroni.health import CHECKS_PER_REMINDER, PAUSE_SECONDS, PROBE_SECONDS, PROBES
+from multipaxos.client.sessions.pool import SESSIONS_MAX
+from multipaxos.embedding.supervisor import REMINDER_SECONDS, RESTART_SECONDS
+from multipaxos.patroni.health import (
+    CHECK_INTERVAL_SECONDS,
+    CHECKS_PER_REMINDER,
+    PROBE_SECONDS,
+    PROBES,
+)
 from multipaxos.runtime.peers.resolver import RESOLVE_SECONDS
 
-WARNING_SECONDS = CHECKS_PER_REMINDER * (PAUSE_SECONDS + PROBES * PROBE_SECONDS)
+WARNING_SECONDS = CHECKS_PER_REMINDER * (CHECK_INTERVAL_SECONDS + PROBES * PROBE_SECONDS)
 
 
 @pytest.mark.parametrize(
@@ -25,12 +30,12 @@ WARNING_SECONDS = CHECKS_PER_REMINDER * (PAUSE_SECONDS + PROBES * PROBE_SECONDS)
         ("reference/embedding", f"says so there every {REMINDER_SECONDS:g} s"),
     ],
 )
-def test_a_figure_is_that_of_the_code(page: str, words: str) -> None:
+def test_a_documented_number_matches_the_code(page: str, words: str) -> None:
     """The tests of these behaviours change the constants or import them, so any value passes."""
     assert words in " ".join(read(f"docs/{page}.md").split())
 
 
-def lines_in(*folders: str) -> int:
+def count_lines(*folders: str) -> int:
     """Return the number of lines of Python and of web pages below *folders*."""
     files = (path for folder in folders for path in (ROOT / folder).rglob("*"))
     sources = (path for path in files if path.suffix in (".py", ".js", ".css", ".html"))
@@ -39,19 +44,19 @@ def lines_in(*folders: str) -> int:
 
 def test_the_documents_say_how_large_each_part_is() -> None:
     """Their rounded numbers of lines are within a tenth of the truth."""
-    lab = lines_in("src/multipaxos/instruments/lab")
-    instruments = lines_in("src/multipaxos/instruments")
-    protocol = lines_in(*(f"src/multipaxos/{name}" for name in ("chain", "strategies", "speed")))
+    lab = count_lines("src/multipaxos/instruments/lab")
+    instruments = count_lines("src/multipaxos/instruments")
+    protocol = count_lines(*(f"src/multipaxos/{name}" for name in ("chain", "strategies", "speed")))
     sizes = {
-        "all of multi-Paxos in # lines": lines_in("example") - lines_in("example/store"),
-        "# for Paxos itself": lines_in("src/composable_paxos"),
+        "all of multi-Paxos in # lines": count_lines("example") - count_lines("example/store"),
+        "# for Paxos itself": count_lines("src/composable_paxos"),
         "The lab has # lines": lab,
         "# for the simulator": instruments - lab,
-        "The service has # lines": lines_in("src/multipaxos") - instruments,
+        "The service has # lines": count_lines("src/multipaxos") - instruments,
         "the protocol takes #": protocol,
     }
     text = " ".join((read("README.md") + read("ARCHITECTURE.md")).split())
 
-    for words, lines in sizes.items():
-        (stated,) = re.findall(words.replace("#", r"([\d,]+)"), text)
-        assert int(stated.replace(",", "")) == pytest.approx(lines, rel=0.1), words
+    for phrase, lines in sizes.items():
+        (stated,) = re.findall(phrase.replace("#", r"([\d,]+)"), text)
+        assert int(stated.replace(",", "")) == pytest.approx(lines, rel=0.1), phrase

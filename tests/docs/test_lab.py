@@ -5,33 +5,41 @@ import re
 from itertools import takewhile
 
 import pytest
-from tests.docs.documents import LOCAL_LAB, documents, read
-from tests.docs.tables import rows
+from tests.docs.documents import LOCAL_LAB_URL, documents, read
+from tests.docs.tables import table_rows
 
-from multipaxos.instruments.cli.options import PORT
-from multipaxos.instruments.diagram.index import TRIGGERS
+from multipaxos.instruments.cli.options import DEFAULT_LAB_PORT
+from multipaxos.instruments.diagram.index import TRIGGER_KINDS
 from multipaxos.instruments.lab import Simulation
-from multipaxos.instruments.lab import run as run_form
+from multipaxos.instruments.lab import run_json as run_form
 from multipaxos.instruments.lab.gallery import scenarios
-from multipaxos.instruments.lab.play import play
-from multipaxos.instruments.lab.run import Run, run_of
-from multipaxos.instruments.lab.story.reading import chapters
-from multipaxos.instruments.lab.story.road import ways
+from multipaxos.instruments.lab.run_json import RunJson, script_run_to_json
+from multipaxos.instruments.lab.script_runner import run_script
+from multipaxos.instruments.lab.story.chapter_parser import chapters
+from multipaxos.instruments.lab.story.navigation import build_navigation
 
 PAGE = "docs/reference/lab.md"
 
 NAME = re.compile(r"``(\w+)``")
-MATTERS = {"accepted", "accepted early", "refused", "learned", "returned", "crashed", "takeover"}
+SIGNIFICANT_EVENT_KINDS = {
+    "accepted",
+    "accepted early",
+    "refused",
+    "learned",
+    "returned",
+    "crashed",
+    "takeover",
+}
 
 
 @pytest.fixture(scope="module")
-def run() -> Run:
+def run() -> RunJson:
     """Return a run with everything in it, a broken invariant too."""
     script = Simulation(bug="own-value", faults="cruel", rate=4.0, seed=42).script
-    return run_of(play(f"{script}show\n"))
+    return script_run_to_json(run_script(f"{script}show\n"))
 
 
-def fields_described() -> dict[str, str]:
+def documented_fields() -> dict[str, str]:
     """Return what the form's module says of each field."""
     return dict(
         re.findall(r"^- ``(\w+)``: (.+?)(?=\n- |\Z)", run_form.__doc__, re.MULTILINE | re.DOTALL)
@@ -42,7 +50,7 @@ def test_every_argument_of_a_simulation_is_described_with_its_default() -> None:
     """In their order."""
     described = [
         (name.strip("`"), default.strip("`"))
-        for name, default, _ in rows(read(PAGE), ("argument", "default", "meaning"))
+        for name, default, _ in table_rows(read(PAGE), ("argument", "default", "meaning"))
     ]
 
     assert described == [
@@ -50,45 +58,47 @@ def test_every_argument_of_a_simulation_is_described_with_its_default() -> None:
     ]
 
 
-def test_every_field_of_a_run_is_described(run: Run) -> None:
+def test_every_field_of_a_run_is_described(run: RunJson) -> None:
     """Neither more nor fewer."""
-    assert fields_described().keys() == run.keys()
+    assert documented_fields().keys() == run.keys()
 
 
 @pytest.mark.parametrize(
     "field", ["messages", "marks", "decisions", "proposals", "violations", "invariants"]
 )
-def test_every_field_of_the_parts_is_named(run: Run, field: str) -> None:
+def test_every_nested_field_of_a_run_is_documented(run: RunJson, field: str) -> None:
     """So that a program can read them."""
-    described = fields_described()[field]
+    described = documented_fields()[field]
 
     assert run[field], "a run without any shows nothing"
     assert set(run[field][0]) <= set(NAME.findall(described))
 
 
-def test_every_panel_s_choice_is_described() -> None:
+def test_every_option_of_the_share_panel_is_documented() -> None:
     """What the panel offers, by the words on its buttons."""
     view = read("src/multipaxos/instruments/lab/static/share-view.js")
     offered = set(re.findall(r'\["[\w-]+", "([^"]+)"[,\]]', view))
-    listed = ", ".join(choice for choice, _ in rows(read(PAGE), ("to share", "what you get")))
+    listed = ", ".join(choice for choice, _ in table_rows(read(PAGE), ("to share", "what you get")))
 
     assert offered == set(listed.split(", "))
 
 
 def test_links_into_the_lab_lead_to_the_picture_or_run_that_they_name() -> None:
     """At the lab's default port."""
-    places = {f"picture {name}": f"/story#{name}" for name in ways(chapters())}
-    runs = {(f"run {one.number}", f"/lab#scenario={one.name}") for one in scenarios()}
-    link = re.compile(rf"\[([^]]+)\]\({re.escape(LOCAL_LAB)}([^)]*)\)")
+    frame_urls = {f"picture {name}": f"/story#{name}" for name in build_navigation(chapters())}
+    runs = {
+        (f"run {scenario.number}", f"/lab#scenario={scenario.name}") for scenario in scenarios()
+    }
+    link = re.compile(rf"\[([^]]+)\]\({re.escape(LOCAL_LAB_URL)}([^)]*)\)")
 
     links = {
-        (text.lower(), to.partition("&at=")[0])
+        (text.lower(), target.partition("&at=")[0])
         for page in documents()
-        for text, to in link.findall(read(page))
+        for text, target in link.findall(read(page))
     }
 
-    assert LOCAL_LAB.endswith(f":{PORT}")
-    assert links - {*places.items(), *runs} == set()
+    assert LOCAL_LAB_URL.endswith(f":{DEFAULT_LAB_PORT}")
+    assert links - {*frame_urls.items(), *runs} == set()
 
 
 def test_every_answer_to_a_learner_links_to_a_picture_or_a_run() -> None:
@@ -96,19 +106,19 @@ def test_every_answer_to_a_learner_links_to_a_picture_or_a_run() -> None:
     _, *answers = read("docs/questions.md").split("\n### ")
 
     assert len(answers) >= 20
-    assert [answer for answer in answers if LOCAL_LAB not in answer] == []
+    assert [answer for answer in answers if LOCAL_LAB_URL not in answer] == []
 
 
-def test_a_link_to_a_run_opens_it_after_a_step_that_matters() -> None:
+def test_a_url_opens_its_run_after_a_complete_significant_step() -> None:
     """A change of the protocol moves the steps. Halfway through one, a server's card is wrong."""
     links = re.findall(r"#scenario=(\w+)(?:&at=(\d+))?", read("docs/questions.md"))
-    scripts = {one.name: one.script for one in scenarios()}
-    events = {name: run_of(play(scripts[name]))["events"] for name in dict(links)}
+    scripts = {scenario.name: scenario.script for scenario in scenarios()}
+    events = {name: script_run_to_json(run_script(scripts[name]))["events"] for name in dict(links)}
 
-    for name, at in links:
+    for name, position in links:
         kinds = [event["kind"] for event in events[name]]
-        done = takewhile(lambda kind: kind != "delivered", reversed(kinds[: int(at)]))
-        left = takewhile(lambda kind: kind not in TRIGGERS, kinds[int(at) :])
+        before = takewhile(lambda kind: kind != "delivered", reversed(kinds[: int(position)]))
+        after = takewhile(lambda kind: kind not in TRIGGER_KINDS, kinds[int(position) :])
 
-        assert MATTERS & set(done), (name, at)
-        assert set(left) <= {"sent", "dropped", "timer set", "timer cancelled"}, (name, at)
+        assert SIGNIFICANT_EVENT_KINDS & set(before), (name, position)
+        assert set(after) <= {"sent", "dropped", "timer set", "timer cancelled"}, (name, position)

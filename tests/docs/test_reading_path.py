@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 from tests.docs.documents import read
-from tests.docs.tables import rows
+from tests.docs.tables import table_rows
 
 from multipaxos.composition import NOT_PLAIN
-from multipaxos.instruments.simulation.nemesis.long_links import SimulatedBackground
+from multipaxos.instruments.simulation.nemesis.slow_apply import SimulatedApplyThread
 from multipaxos.instruments.simulation.stage import Stage
 
 
@@ -21,7 +21,7 @@ def test_a_write_calls_each_function_and_they_have_about_500_lines() -> None:
     stage.begin()
     for server in stage.cluster.live():
         # A real server has one, and therefore applies a link before it learns it.
-        server.replica.background = SimulatedBackground(server, lambda _: 0.0)
+        server.replica.background = SimulatedApplyThread(server, lambda _: 0.0)
 
     with cProfile.Profile() as profile:
         stage.perform("propose A x")
@@ -29,7 +29,9 @@ def test_a_write_calls_each_function_and_they_have_about_500_lines() -> None:
 
     codes = [entry.code for entry in profile.getstats() if not isinstance(entry.code, str)]
     called = {("/".join(Path(c.co_filename).parts[-2:]), c.co_name): c for c in codes}
-    steps = rows(read("docs/reading-the-code.md"), ("step", "file", "functions", "what happens"))
+    steps = table_rows(
+        read("docs/reading-the-code.md"), ("step", "file", "functions", "what happens")
+    )
     path = [
         called[file.strip("`"), name]
         for _, file, names, _ in steps

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from tests.docs.documents import Block, blocks_in
 
-PROGRAM = """#!/bin/sh
+STUB_PROGRAM = """#!/bin/sh
 echo call >>calls
 [ "$(wc -l <calls)" -ne "$FAILING" ]
 """
@@ -23,24 +23,24 @@ BLOCKS = [
 
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform == "win32", reason="the runbook is for a POSIX shell")
-@pytest.mark.parametrize("block", [pytest.param(block, id=block.place) for block in BLOCKS])
+@pytest.mark.parametrize("block", [pytest.param(block, id=block.location) for block in BLOCKS])
 def test_a_block_stops_at_its_first_failure(block: Block, tmp_path: Path) -> None:
     """Otherwise a mistyped backup would be followed by the start of an empty cluster."""
     for name in ("multipaxos", "ssh", "docker", "kubectl", "with_volume", "cp", "rm", "sleep"):
-        (tmp_path / name).write_text(PROGRAM)
+        (tmp_path / name).write_text(STUB_PROGRAM)
         (tmp_path / name).chmod(0o755)
     for name in ("monday.backup", "reader.toml"):
         (tmp_path / name).touch()
     pasted = "\n".join(line.removeprefix("$ ") for line in block.text.splitlines())
 
-    def calls_if(failing: int) -> int:
+    def count_calls(failing: int) -> int:
         (tmp_path / "calls").write_text("")
         path = f"{tmp_path}:{os.defpath}"
         variables = {"PATH": path, "HOME": str(tmp_path), "FAILING": str(failing)}
         subprocess.run(["/bin/sh", "-c", pasted], cwd=tmp_path, env=variables, check=False)
         return (tmp_path / "calls").read_text().count("call")
 
-    numbers = range(1, calls_if(0) + 1)
+    numbers = range(1, count_calls(0) + 1)
 
     assert numbers
-    assert [calls_if(number) for number in numbers] == [*numbers]
+    assert [count_calls(number) for number in numbers] == [*numbers]

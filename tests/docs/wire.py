@@ -4,12 +4,12 @@ import json
 import re
 
 from tests.docs.documents import blocks_in, read
-from tests.docs.tables import rows
+from tests.docs.tables import table_rows
 
 PAGE = "docs/reference/wire-format.md"
 
 
-def links() -> dict[str, str]:
+def link_examples() -> dict[str, str]:
     """Return the JSON of each example of a link, by kind."""
     return {
         kind: json.dumps({"kind": kind} | json.loads(fields))
@@ -17,27 +17,27 @@ def links() -> dict[str, str]:
     }
 
 
-def messages() -> dict[str, str]:
+def message_examples() -> dict[str, str]:
     """Return the JSON of each example of a message, by type, in the first example's envelope."""
     envelope = dict(list(json.loads(_block("json datagram")).items())[:6])
     return {
-        name: json.dumps(envelope | {"type": name} | json.loads(expanded(fields)))
+        name: json.dumps(envelope | {"type": name} | json.loads(expand_placeholders(fields)))
         for name, fields in _examples("type").items()
     }
 
 
-def expanded(text: str) -> str:
+def expand_placeholders(text: str) -> str:
     """Replace the placeholders in *text* with the examples that they stand for."""
     examples = {
-        "LINK": links()["nothing"],
-        "FOUNDING": links()["founding"],
+        "LINK": link_examples()["nothing"],
+        "FOUNDING": link_examples()["founding"],
         "SNAPSHOT": _block("json snapshot"),
     }
     return re.sub("|".join(examples), lambda found: examples[found[0]], text)
 
 
 def _examples(tag: str) -> dict[str, str]:
-    table = rows(read(PAGE), (tag, "example fields", "meaning"))
+    table = table_rows(read(PAGE), (tag, "example fields", "meaning"))
     return {name.strip("`"): f"{{{fields.strip('`')}}}" for name, fields, _ in table}
 
 

@@ -9,32 +9,32 @@ from unittest.mock import patch
 
 from multipaxos.instruments.example import example_folder
 
-PROTOCOL = ("replicated_value", "resolution_strategy", "sync_strategy", "master_strategy")
-STORE = ("messages", "running", "step1_commands", "step2_retries", "step3_reads")
+PROTOCOL_MODULES = ("replicated_value", "resolution_strategy", "sync_strategy", "master_strategy")
+STORE_MODULES = ("messages", "running", "step1_commands", "step2_retries", "step3_reads")
 
 
 class Edit(NamedTuple):
-    """Replaces the text *right*, which occurs once in the protocol, by *wrong*."""
+    """Replaces the text *old*, which occurs once in the protocol, by *new*."""
 
-    right: str
-    wrong: str
+    old: str
+    new: str
 
 
 @cache
-def load(edit: Edit | None = None, extra: str = "", *, with_store: bool = False) -> Any:
+def load_example(edit: Edit | None = None, extra: str = "", *, with_store: bool = False) -> Any:
     """
     Return every name that the protocol and the source *extra* define, as attributes.
 
     The modules do not stay in sys.modules, where their names would clash with others.
     """
     folder = example_folder()
-    store = [f"store.{name}" for name in STORE if with_store]
+    store = [f"store.{name}" for name in STORE_MODULES if with_store]
     sources = {
         name: (folder / f"{name.replace('.', '/')}.py").read_text(encoding="utf-8")
-        for name in ("config", *PROTOCOL, "messenger", "server", *store)
+        for name in ("config", *PROTOCOL_MODULES, "messenger", "server", *store)
     }
     if edit is not None:
-        assert sum(source.count(edit.right) for source in sources.values()) == 1, edit.right
+        assert sum(source.count(edit.old) for source in sources.values()) == 1, edit.old
         sources = {name: source.replace(*edit) for name, source in sources.items()}
     names: dict[str, Any] = {}
     # The messenger would install Twisted's global reactor in the tests' process.
@@ -50,9 +50,9 @@ def load(edit: Edit | None = None, extra: str = "", *, with_store: bool = False)
     return SimpleNamespace(**names)
 
 
-def with_mixin(source: str, name: str) -> Any:
+def load_with_mixin(source: str, name: str) -> Any:
     """Return the example with the class *name* of *source* first in line."""
-    return load(
+    return load_example(
         extra=f"{source}\nimport server\n"
         f"class Server({name}, server.Server): pass\n"
         "class MasterServer(Server, server.MasterStrategy): pass\n"

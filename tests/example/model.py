@@ -33,31 +33,31 @@ class Bounds:
     What may happen in a run.
 
     *values* go to a server in order, each at any time. *timers* names those that may fire at each
-    server. Proposals stay within the first *links* instances, and within *numbers*. Each server in
+    server. Proposals stay within the first *links_max* instances, and within *proposal_number_max*. Each server in
     *crashes* may restart once. With a *master*, link 0 names it.
     """
 
     values: Mapping[PeerID, str]
     timers: Mapping[PeerID, str] = field(default_factory=dict)
-    links: int = 1
-    numbers: int = 2
+    links_max: int = 1
+    proposal_number_max: int = 2
     crashes: str = ""
     master: PeerID | None = None
 
 
 EXPLORATIONS = {
     "duel": Bounds(values={"A": "x", "B": "y"}),
-    "proposer restarts": Bounds(values={"A": "xy"}, crashes="A", numbers=3),
+    "proposer restarts": Bounds(values={"A": "xy"}, crashes="A", proposal_number_max=3),
     "acceptor restarts": Bounds(values={"A": "x", "B": "y"}, crashes="C"),
-    "takeover": Bounds(values={"A": "x"}, timers={"B": "drive"}, numbers=3),
-    "two links": Bounds(values={"A": "xy"}, links=2),
+    "takeover": Bounds(values={"A": "x"}, timers={"B": "drive"}, proposal_number_max=3),
+    "two links": Bounds(values={"A": "xy"}, links_max=2),
     "master restarts": Bounds(values={"A": "xy"}, master="A", crashes="A"),
     "master and rival": Bounds(values={"B": "x"}, master="B", timers={"A": "bid"}),
-    "master's chain": Bounds(values={"A": "xyz"}, master="A", links=3, numbers=1),
+    "master's chain": Bounds(values={"A": "xyz"}, master="A", links_max=3, proposal_number_max=1),
 }
 
 
-class Sent(NamedTuple):
+class SentMessage(NamedTuple):
     """A message in the network."""
 
     sender: PeerID
@@ -66,10 +66,10 @@ class Sent(NamedTuple):
     message: Any
 
 
-Action = str | Sent
+Action = str | SentMessage
 
 
-class World(NamedTuple):
+class GlobalState(NamedTuple):
     """The number of each server's local state, and one bit for each message that was sent."""
 
     servers: tuple[int, ...]
@@ -87,14 +87,14 @@ class RecordingHost:
         self.values = values
         self.may_crash = may_crash
         self.timers: dict[str, Callable[[], None]] = {}
-        self.sent: list[Sent] = []
+        self.sent: list[SentMessage] = []
 
     def send(self, receiver: PeerID, instance: int, message: object) -> None:
         """Record *message*. Syncs are lost: a proposer that is behind gets a CatchUp anyway."""
         kind = type(message).__name__
         sender = "" if kind == "CatchUp" else self.server.uid  # Who sent it makes no difference.
         if kind != "Sync":
-            self.sent.append(Sent(sender, receiver, instance, message))
+            self.sent.append(SentMessage(sender, receiver, instance, message))
 
     def save(self, state: Any) -> None:
         """Keep *state*."""
@@ -116,95 +116,101 @@ class RecordingHost:
         """Show nothing."""
 
 
-def frozen(thing: Any) -> Hashable:
-    """Return a hashable form of all in *thing* that can affect what happens next."""
-    if isinstance(thing, dict):
+def state_key(value: Any) -> Hashable:
+    """Return a hashable form of all in *value* that can affect what happens next."""
+    if isinstance(value, dict):
         ignored: tuple[str, ...] = ("host", "backoff_window")
-        if thing.get("asked_to_accept"):
+        if value.get("asked_to_accept"):
             ignored += ("promised_by",)
-        return frozenset((key, frozen(each)) for key, each in thing.items() if key not in ignored)
-    if isinstance(thing, set):
-        return frozenset(thing)
-    if isinstance(thing, list | deque):
-        return tuple(thing)
-    if isinstance(thing, RecordingHost | PaxosInstance) or hasattr(thing, "paxos"):
-        return frozen(vars(thing))
-    return thing.__name__ if callable(thing) else thing  # type: ignore[no-any-return]
+        return frozenset(
+            (key, state_key(item)) for key, item in value.items() if key not in ignored
+        )
+    if isinstance(value, set):
+        return frozenset(value)
+    if isinstance(value, list | deque):
+        return tuple(value)
+    if isinstance(value, RecordingHost | PaxosInstance) or hasattr(value, "paxos"):
+        return state_key(vars(value))
+    return value.__name__ if callable(value) else value  # type: ignore[no-any-return]
 
 
-class ExampleModel(Model[World, Action]):
+class ExampleModel(Model[GlobalState, Action]):
     """Numbers local states and messages as it meets them, and computes each local step once."""
 
     def __init__(self, example: Any, bounds: Bounds) -> None:
         self.example = example
         self.bounds = bounds
         self.hosts: list[RecordingHost] = []
-        self.messages: list[Sent] = []
-        self.numbers: dict[Hashable, int] = {}
-        self.inboxes: dict[PeerID, int] = defaultdict(int)
-        self.votes = 0
+        self.messages: list[SentMessage] = []
+        self.ids: dict[Hashable, int] = {}
+        self.inbox_masks: dict[PeerID, int] = defaultdict(int)
+        self.vote_mask = 0
         self._step = cache(self._compute_step)
-        self._moves = cache(self._compute_moves)
-        self._dead = cache(self._compute_dead)
+        self._transitions = cache(self._compute_transitions)
+        self._obsolete = cache(self._compute_obsolete)
         self._chosen = cache(self._compute_chosen)
         self.sometimes = {"all learn the last link": self._have_all_learned}
 
     @override
-    def initial(self) -> Iterable[World]:
+    def initial(self) -> Iterable[GlobalState]:
         disk = self.example.State(last_link=self.example.Link(master=self.bounds.master))
         servers = []
         for uid in UIDS:
             values = self.bounds.values.get(uid, "")
             host = RecordingHost(disk, values, may_crash=uid in self.bounds.crashes)
             self._start(uid, host)
-            servers.append(self._number_of(host))
-        return [World(tuple(servers), 0)]
+            servers.append(self._intern_state(host))
+        return [GlobalState(tuple(servers), 0)]
 
     @override
-    def successors(self, state: World) -> Iterator[tuple[Action, World]]:
+    def successors(self, state: GlobalState) -> Iterator[tuple[Action, GlobalState]]:
         servers, network = state
-        for place, uid in enumerate(UIDS):
-            moves = self._moves(servers[place], network & self.inboxes[uid])
-            left, right, known = servers[:place], servers[place + 1 :], len(self.messages)
-            dead_elsewhere = sum([self._dead(each, known) for each in left + right])
-            for action, local, sent in moves:
-                dead = dead_elsewhere | self._dead(local, known)
-                yield action, World((*left, local, *right), (network | sent) & ~dead)
+        for index, uid in enumerate(UIDS):
+            transitions = self._transitions(servers[index], network & self.inbox_masks[uid])
+            left, right, message_count = servers[:index], servers[index + 1 :], len(self.messages)
+            obsolete_elsewhere = sum(
+                [self._obsolete(other_id, message_count) for other_id in left + right]
+            )
+            for action, state_id, sent in transitions:
+                obsolete = obsolete_elsewhere | self._obsolete(state_id, message_count)
+                yield action, GlobalState((*left, state_id, *right), (network | sent) & ~obsolete)
 
     @override
-    def violation(self, state: World) -> InvariantViolation | None:
-        chosen = self._chosen(state.network & self.votes)
+    def violation(self, state: GlobalState) -> InvariantViolation | None:
+        chosen = self._chosen(state.network & self.vote_mask)
         if isinstance(chosen, InvariantViolation):
             return chosen
-        for local in state.servers:
-            disk = self.hosts[local].disk
+        for state_id in state.servers:
+            disk = self.hosts[state_id].disk
             if disk.instance > 1 and chosen.get(disk.instance - 1) != disk.last_link:
                 return InvariantViolation(RESOLVED_MEANS_CHOSEN, disk.instance - 1, str(disk))
         return None
 
-    def _have_all_learned(self, state: World) -> bool:
-        return all(self.hosts[local].disk.instance > self.bounds.links for local in state.servers)
+    def _have_all_learned(self, state: GlobalState) -> bool:
+        return all(
+            self.hosts[state_id].disk.instance > self.bounds.links_max for state_id in state.servers
+        )
 
-    def _compute_dead(self, local: int, known: int) -> int:
-        """Return the bits of the *known* messages that can never again affect this server."""
-        server = self.hosts[local].server
+    def _compute_obsolete(self, state_id: int, message_count: int) -> int:
+        """Return the bits of the *message_count* messages that can never again affect this server."""
+        server = self.hosts[state_id].server
         position, paxos = server.state.instance, server.paxos
-        dead = 0
-        for bit, (_, receiver, instance, message) in enumerate(self.messages[:known]):
+        obsolete = 0
+        for bit, (_, receiver, instance, message) in enumerate(self.messages[:message_count]):
             if isinstance(message, Promise) and instance == position:
-                is_dead = message.proposal_id != paxos.proposal_id or paxos.asked_to_accept
+                is_obsolete = message.proposal_id != paxos.proposal_id or paxos.asked_to_accept
             elif isinstance(message, Promise | Nack):
-                is_dead = instance < position
+                is_obsolete = instance < position
             else:
-                is_dead = isinstance(message, self.example.CatchUp) and instance <= position
-            dead |= (is_dead and receiver == server.uid) << bit
-        return dead
+                is_obsolete = isinstance(message, self.example.CatchUp) and instance <= position
+            obsolete |= (is_obsolete and receiver == server.uid) << bit
+        return obsolete
 
     def _compute_chosen(self, votes: int) -> dict[int, Any] | InvariantViolation:
         proposals: dict[Hashable, Any] = {}
         acceptors = defaultdict(set)
         chosen: dict[int, Any] = {}
-        for sender, _, instance, message in (self.messages[bit] for bit in bits(votes)):
+        for sender, _, instance, message in (self.messages[bit] for bit in set_bits(votes)):
             key, link = (instance, message.proposal_id), message.value
             if proposals.setdefault(key, link) != link:
                 return InvariantViolation(ONE_VALUE_PER_NUMBER, instance, str(message))
@@ -214,43 +220,47 @@ class ExampleModel(Model[World, Action]):
                     return InvariantViolation(AGREEMENT, instance, f"{chosen[instance]}, {link}")
         return chosen
 
-    def _compute_moves(self, local: int, inbox: int) -> list[tuple[Action, int, int]]:
-        host = self.hosts[local]
+    def _compute_transitions(self, state_id: int, inbox: int) -> list[tuple[Action, int, int]]:
+        host = self.hosts[state_id]
         uid = host.server.uid
         events = [name for name in host.timers if name in self.bounds.timers.get(uid, "")]
         events += ["propose"] * bool(host.values) + ["crash"] * host.may_crash
-        moves: dict[tuple[int, int] | None, Action] = {
-            self._step(local, event): f"{uid}: {event}" for event in events
+        transitions: dict[tuple[int, int] | None, Action] = {
+            self._step(state_id, event): f"{uid}: {event}" for event in events
         }
-        for bit in bits(inbox):
-            for step in self._deliveries(local, bit, inbox):
-                moves.setdefault(step, self.messages[bit])
-        return [(action, *step) for step, action in moves.items() if step is not None]
+        for bit in set_bits(inbox):
+            for step in self._deliveries(state_id, bit, inbox):
+                transitions.setdefault(step, self.messages[bit])
+        return [(action, *step) for step, action in transitions.items() if step is not None]
 
-    def _deliveries(self, local: int, bit: int, inbox: int) -> Iterator[tuple[int, int] | None]:
+    def _deliveries(self, state_id: int, bit: int, inbox: int) -> Iterator[tuple[int, int] | None]:
         """
         Deliver a message; if it is only counted, deliver others of its kind until they add up.
 
         No run is lost: a count affects nothing until it is a majority, so it can be made then.
         """
-        step, kind = self._step(local, bit), type(self.messages[bit].message)
-        if step is None or step == (local, 0):
+        step, kind = self._step(state_id, bit), type(self.messages[bit].message)
+        if step is None or step == (state_id, 0):
             return
-        counted, sent = step
-        if kind in (Promise, Accepted) and not sent and self._disk(counted) == self._disk(local):
-            for other in bits(inbox & ~(1 << bit)):
+        next_state_id, sent = step
+        if (
+            kind in (Promise, Accepted)
+            and not sent
+            and self._disk(next_state_id) == self._disk(state_id)
+        ):
+            for other in set_bits(inbox & ~(1 << bit)):
                 if isinstance(self.messages[other].message, kind):
-                    yield from self._deliveries(counted, other, inbox & ~(1 << bit))
+                    yield from self._deliveries(next_state_id, other, inbox & ~(1 << bit))
         else:
             yield step
 
-    def _disk(self, local: int) -> Any:
-        return self.hosts[local].disk
+    def _disk(self, state_id: int) -> Any:
+        return self.hosts[state_id].disk
 
-    def _compute_step(self, local: int, event: str | int) -> tuple[int, int] | None:
+    def _compute_step(self, state_id: int, event: str | int) -> tuple[int, int] | None:
         """Return the next local state and the bits of what is sent; None beyond the bounds."""
-        disk = self._disk(local)
-        host = deepcopy(self.hosts[local], {id(disk): disk})  # A saved state is immutable.
+        disk = self._disk(state_id)
+        host = deepcopy(self.hosts[state_id], {id(disk): disk})  # A saved state is immutable.
         if isinstance(event, int):
             sender, _, instance, message = self.messages[event]
             host.server.receive(sender, instance, message)
@@ -263,14 +273,17 @@ class ExampleModel(Model[World, Action]):
         else:
             host.timers.pop(event)()
         sent, host.sent = host.sent, []
-        proposals = [each for each in sent if hasattr(each.message, "proposal_id")]
-        if any(each.message.proposal_id.number > self.bounds.numbers for each in proposals):
+        proposals = [packet for packet in sent if hasattr(packet.message, "proposal_id")]
+        if any(
+            packet.message.proposal_id.number > self.bounds.proposal_number_max
+            for packet in proposals
+        ):
             return None
-        lost = [each for each in proposals if each.instance > self.bounds.links]
-        if lost and event in self.hosts[local].timers:
+        lost = [packet for packet in proposals if packet.instance > self.bounds.links_max]
+        if lost and event in self.hosts[state_id].timers:
             return None
-        network = sum({1 << self._bit_of(each) for each in sent if each not in lost})
-        return self._number_of(host), network
+        network = sum({1 << self._intern_message(packet) for packet in sent if packet not in lost})
+        return self._intern_state(host), network
 
     def _start(self, uid: PeerID, host: RecordingHost) -> None:
         server_class = self.example.MasterServer if self.bounds.master else self.example.Server
@@ -280,22 +293,22 @@ class ExampleModel(Model[World, Action]):
         if uid == self.bounds.master:
             host.server.trusted_until = 1  # Whatever its clock does, agreement must hold.
 
-    def _number_of(self, host: RecordingHost) -> int:
-        number = self.numbers.setdefault(frozen(host), len(self.hosts))
+    def _intern_state(self, host: RecordingHost) -> int:
+        number = self.ids.setdefault(state_key(host), len(self.hosts))
         if number == len(self.hosts):
             self.hosts.append(host)
         return number
 
-    def _bit_of(self, sent: Sent) -> int:
-        bit = self.numbers.setdefault(sent, len(self.messages))
+    def _intern_message(self, sent: SentMessage) -> int:
+        bit = self.ids.setdefault(sent, len(self.messages))
         if bit == len(self.messages):
             self.messages.append(sent)
-            self.inboxes[sent.receiver] |= 1 << bit
-            self.votes |= isinstance(sent.message, Accept | Accepted) << bit
+            self.inbox_masks[sent.receiver] |= 1 << bit
+            self.vote_mask |= isinstance(sent.message, Accept | Accepted) << bit
         return bit
 
 
 @cache
-def bits(number: int) -> list[int]:
+def set_bits(number: int) -> list[int]:
     """Return the positions of the bits that are set in *number*."""
     return [bit for bit in range(number.bit_length()) if number >> bit & 1]

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any
 
 from composable_paxos import Accept, Accepted, Nack, Prepare, ProposalID
-from multipaxos.instruments.example.cluster import Cluster
+from multipaxos.instruments.example.cluster import ExampleCluster
 
 SCENARIOS: dict[str, Callable[[Any], None]] = {}
 
@@ -20,107 +20,109 @@ def scenario(function: Callable[[Any], None]) -> Callable[[Any], None]:
     return function
 
 
-def plain(example: Any, uids: str = "ABC") -> Cluster:
+def start_without_master(example: Any, uids: str = "ABC") -> ExampleCluster:
     """Start *uids* of three servers without a master."""
-    return Cluster(example, example.Server, "ABC", 0, None).start(uids)
+    return ExampleCluster(example, example.Server, "ABC", 0, None).start(uids)
 
 
-def with_master(example: Any) -> Cluster:
+def start_with_master(example: Any) -> ExampleCluster:
     """Start three servers of which A has just become master."""
-    cluster = Cluster(example, example.MasterServer, "ABC", 0, example.TRUSTED_SECONDS)
-    cluster.loses = lambda sent: isinstance(sent.message, Prepare) and sent.sender != "A"
+    cluster = ExampleCluster(example, example.MasterServer, "ABC", 0, example.TRUSTED_SECONDS)
+    cluster.should_drop = lambda sent: isinstance(sent.message, Prepare) and sent.sender != "A"
     cluster.start().run(1)
-    cluster.loses = lambda _: False
+    cluster.should_drop = lambda _: False
     assert cluster.masters() == ["A"]
     return cluster
 
 
-def lose(cluster: Cluster, *kinds: type) -> None:
+def drop_only(cluster: ExampleCluster, *kinds: type) -> None:
     """From now on, lose all messages of these *kinds*, and no others."""
-    cluster.loses = lambda sent: isinstance(sent.message, kinds)
+    cluster.should_drop = lambda sent: isinstance(sent.message, kinds)
 
 
-def cut_off(cluster: Cluster, uid: str) -> None:
+def isolate(cluster: ExampleCluster, uid: str) -> None:
     """From now on, lose all messages between *uid* and the others, and no more."""
-    cluster.loses = lambda sent: (sent.sender == uid) != (sent.receiver == uid)
+    cluster.should_drop = lambda sent: (sent.sender == uid) != (sent.receiver == uid)
 
 
-def values(cluster: Cluster) -> dict[str, str]:
+def values(cluster: ExampleCluster) -> dict[str, str]:
     """Return the value of each running server."""
     return {uid: host.disk.last_link.value for uid, host in cluster.hosts.items() if host.server}
 
 
-def console(cluster: Cluster, uid: str) -> list[str]:
+def console(cluster: ExampleCluster, uid: str) -> list[str]:
     """Return the lines that *uid* has printed."""
-    remarks = [row.words for row in cluster.history if row.uid == uid]
-    return [words.removeprefix("prints: ") for words in remarks if words.startswith("prints: ")]
+    lines = [row.text for row in cluster.history if row.uid == uid]
+    return [line.removeprefix("prints: ") for line in lines if line.startswith("prints: ")]
 
 
-def sent(cluster: Cluster, kind: type, sender: str = "") -> list[Any]:
+def sent_messages(cluster: ExampleCluster, kind: type, sender: str = "") -> list[Any]:
     """Return the messages of this *kind* so far, from *sender* or from anyone."""
-    messages = [each.message for each in cluster.sent if sender in ("", each.sender)]
+    messages = [packet.message for packet in cluster.sent if sender in ("", packet.sender)]
     return [message for message in messages if isinstance(message, kind)]
 
 
-def history(cluster: Cluster) -> list[str]:
+def chosen_values(cluster: ExampleCluster) -> list[str]:
     """Return the values of the links, without renewals."""
-    return [v.content.value for v in cluster.steps.chain[1:] if not v.content.is_renewal]
+    return [v.content.value for v in cluster.checker.chain[1:] if not v.content.is_renewal]
 
 
 @scenario
 def an_acceptance_is_a_promise_after_a_restart(example: Any) -> None:
     """Defect 1."""
-    cluster = plain(example)
-    cluster.loses = lambda each: each.receiver == "B" or isinstance(each.message, Accept)
+    cluster = start_without_master(example)
+    cluster.should_drop = lambda packet: (
+        packet.receiver == "B" or isinstance(packet.message, Accept)
+    )
     for uid in "AC":
         cluster.propose(uid, uid.lower())
         cluster.run(0.01)
-    (lower,), (higher,) = (cluster.sent_alike[uid, "B", Accept] for uid in "AC")
+    (lower,), (higher,) = (cluster.sent_by_route_and_type[uid, "B", Accept] for uid in "AC")
     cluster.deliver(higher)
     cluster.crash("B")
     cluster.start()
 
     cluster.deliver(lower)
 
-    assert [nack.promised_id for nack in sent(cluster, Nack, "B")] == [ProposalID(3, "C")]
+    assert [nack.promised_id for nack in sent_messages(cluster, Nack, "B")] == [ProposalID(3, "C")]
 
 
 @scenario
-def numbers_go_on_after_a_restart(example: Any) -> None:
+def proposal_numbers_keep_rising_after_a_restart(example: Any) -> None:
     """Defect 2: even if the proposer's own acceptor never heard its Prepare."""
-    cluster = plain(example, "A")
-    lose(cluster, Prepare)
+    cluster = start_without_master(example, "A")
+    drop_only(cluster, Prepare)
     cluster.propose("A", "x")
     cluster.crash()
 
     cluster.start("A").propose("A", "y")
 
-    assert {prepare.proposal_id.number for prepare in sent(cluster, Prepare)} == {2, 3}
+    assert {prepare.proposal_id.number for prepare in sent_messages(cluster, Prepare)} == {2, 3}
 
 
 @scenario
 def a_lost_accept_is_repeated_soon_and_not_forever(example: Any) -> None:
     """Defects 3 and 4."""
-    cluster = plain(example)
-    lose(cluster, Accept)
+    cluster = start_without_master(example)
+    drop_only(cluster, Accept)
     cluster.propose("A", "x")
     cluster.run(0.1)
-    lose(cluster)
+    drop_only(cluster)
 
     cluster.run(0.3)
-    assert history(cluster) == ["x"]
+    assert chosen_values(cluster) == ["x"]
     cluster.sent.clear()
     cluster.run(10)
 
-    assert {type(each.message) for each in cluster.sent} == {example.Sync}
+    assert {type(packet.message) for packet in cluster.sent} == {example.Sync}
 
 
 @scenario
 def asking_for_a_renewal_does_not_extend_the_lease(example: Any) -> None:
     """Defect 5."""
-    cluster = with_master(example)
+    cluster = start_with_master(example)
 
-    cut_off(cluster, "A")
+    isolate(cluster, "A")
     cluster.run(8)
 
     assert cluster.masters() in (["B"], ["C"])
@@ -129,26 +131,26 @@ def asking_for_a_renewal_does_not_extend_the_lease(example: Any) -> None:
 @scenario
 def a_restarted_master_does_not_use_number_one_again(example: Any) -> None:
     """Defect 6."""
-    cluster = with_master(example)
-    lose(cluster, Accept)
+    cluster = start_with_master(example)
+    drop_only(cluster, Accept)
     cluster.propose("A", "x")
     cluster.crash()
     cluster.sent.clear()
-    lose(cluster)
+    drop_only(cluster)
 
     cluster.start().run(1)
 
-    assert sent(cluster, Accept)[0].proposal_id == ProposalID(2, "A")
+    assert sent_messages(cluster, Accept)[0].proposal_id == ProposalID(2, "A")
 
 
 @scenario
-def a_bid_from_before_a_crash_starts_no_lease(example: Any) -> None:
+def a_renewal_from_before_a_crash_starts_no_lease(example: Any) -> None:
     """A's renewal is chosen, and B waits it out. A restarts, bids again, and learns the old bid."""
-    cluster = with_master(example)
-    cluster.loses = lambda each: each.receiver == "A"
+    cluster = start_with_master(example)
+    cluster.should_drop = lambda packet: packet.receiver == "A"
     cluster.run(4)
     cluster.crash("A")
-    cluster.loses = lambda each: each.sender == "A" and isinstance(each.message, Accept)
+    cluster.should_drop = lambda packet: packet.sender == "A" and isinstance(packet.message, Accept)
 
     cluster.start().run(0.1)
 
@@ -158,10 +160,10 @@ def a_bid_from_before_a_crash_starts_no_lease(example: Any) -> None:
 @scenario
 def a_renewal_that_is_learned_late_ends_in_time(example: Any) -> None:
     """Defect 5: A learns of its own renewal seconds after the others, and is then cut off."""
-    cluster = with_master(example)
-    cluster.loses = lambda each: each.receiver == "A"
+    cluster = start_with_master(example)
+    cluster.should_drop = lambda packet: packet.receiver == "A"
     cluster.run(4)
-    cluster.loses = lambda each: each.sender == "A" and each.instance > 2
+    cluster.should_drop = lambda packet: packet.sender == "A" and packet.instance > 2
 
     cluster.run(5)
 
@@ -172,7 +174,7 @@ def a_renewal_that_is_learned_late_ends_in_time(example: Any) -> None:
 @scenario
 def a_catch_up_carries_the_value_and_the_lease(example: Any) -> None:
     """Defects 10 and 22: a restarted follower leaves a live master alone."""
-    cluster = with_master(example)
+    cluster = start_with_master(example)
     cluster.crash("C")
     cluster.propose("A", "x")
     cluster.run(10)
@@ -183,69 +185,69 @@ def a_catch_up_carries_the_value_and_the_lease(example: Any) -> None:
 
     assert values(cluster)["C"] == "x"
     assert console(cluster, "C")[-1] == "refused 'y': the master is A"
-    assert not sent(cluster, Prepare)
+    assert not sent_messages(cluster, Prepare)
 
 
 @scenario
 def simultaneous_values_are_all_chosen(example: Any) -> None:
     """Defect 13."""
-    cluster = plain(example)
-    wishes = [f"{uid}{count}" for count in range(5) for uid in "ABC"]
+    cluster = start_without_master(example)
+    proposed = [f"{uid}{count}" for count in range(5) for uid in "ABC"]
 
-    for value in wishes:
+    for value in proposed:
         cluster.propose(value[0], value)
     cluster.run(5)
 
-    assert sorted(history(cluster)) == sorted(wishes)
+    assert sorted(chosen_values(cluster)) == sorted(proposed)
 
 
 @scenario
 def a_proposer_that_is_behind_catches_up_and_keeps_its_value(example: Any) -> None:
     """Defects 13 and 20."""
-    cluster = plain(example, "AB")
+    cluster = start_without_master(example, "AB")
     for value in "xyz":
         cluster.propose("A", value)
     cluster.run(1)
-    lose(cluster, example.Sync)
+    drop_only(cluster, example.Sync)
 
     cluster.start().propose("C", "late")
     cluster.run(0.1)
 
-    assert history(cluster) == ["x", "y", "z", "late"]
+    assert chosen_values(cluster) == ["x", "y", "z", "late"]
 
 
 @scenario
 def an_acceptor_that_is_behind_asks_the_proposer(example: Any) -> None:
     """B is needed for a majority, and has missed a link."""
-    cluster = plain(example)
-    cut_off(cluster, "B")
+    cluster = start_without_master(example)
+    isolate(cluster, "B")
     cluster.propose("A", "x")
     cluster.run(0.1)
-    cut_off(cluster, "C")
+    isolate(cluster, "C")
 
     cluster.propose("A", "y")
     cluster.run(0.4)
 
-    assert history(cluster) == ["x", "y"]
+    assert chosen_values(cluster) == ["x", "y"]
 
 
 @scenario
 def a_flood_is_served_up_to_the_limit_of_the_queue(example: Any) -> None:
     """Defect 14."""
-    cluster = plain(example)
+    cluster = start_without_master(example)
 
     for count in range(example.WAITING_MAX + 1):
         cluster.propose("A", str(count))
     assert console(cluster, "A") == ["refused '1000': 1000 values are waiting already"]
     cluster.run(0.1)
 
-    assert history(cluster)[:20] == [str(count) for count in range(20)]
+    assert chosen_values(cluster)[:20] == [str(count) for count in range(20)]
 
 
 @scenario
 def a_master_stays_master_whether_busy_or_idle(example: Any) -> None:
     """Defect 15. Its renewals stay off the console."""
-    cluster = with_master(example)
+    cluster = start_with_master(example)
     cluster.sent.clear()
 
     for tick in range(300):
@@ -254,20 +256,20 @@ def a_master_stays_master_whether_busy_or_idle(example: Any) -> None:
         cluster.run(0.1)
         assert cluster.masters() == ["A"]
 
-    assert not sent(cluster, Prepare)
+    assert not sent_messages(cluster, Prepare)
     assert console(cluster, "B")[-1].endswith("= '99' (master A)")
 
 
 @scenario
 def the_mode_can_be_switched_with_a_value_in_flight(example: Any) -> None:
     """Defects 16 and 17: what was accepted is decided after a restart, without a request."""
-    cluster = with_master(example)
+    cluster = start_with_master(example)
     for value, server_class in (("x", example.Server), ("y", example.MasterServer)):
-        lose(cluster, Accepted)
+        drop_only(cluster, Accepted)
         cluster.propose("A", value)
         cluster.run(0.1)
         cluster.crash()
-        lose(cluster)
+        drop_only(cluster)
 
         cluster.server_class = server_class
         cluster.start().run(3)
@@ -278,63 +280,66 @@ def the_mode_can_be_switched_with_a_value_in_flight(example: Any) -> None:
 @scenario
 def a_stray_nack_starts_nothing(example: Any) -> None:
     """Defect 18."""
-    cluster = plain(example)
+    cluster = start_without_master(example)
 
     for uid in "BC":
         nack = Nack(acceptor=uid, proposal_id=ProposalID(2, "A"), promised_id=ProposalID(7, "C"))
         cluster.hosts["A"].server.receive(uid, 1, nack)
     cluster.run(5)
 
-    assert not sent(cluster, Prepare)
+    assert not sent_messages(cluster, Prepare)
 
 
 @scenario
 def one_nack_of_three_does_not_end_a_round(example: Any) -> None:
     """Defect 19."""
-    cluster = plain(example)
+    cluster = start_without_master(example)
     cluster.hosts["B"].server.receive("C", 1, Prepare(proposal_id=ProposalID(9, "C")))
 
     cluster.propose("A", "x")
     cluster.run(0.1)
 
-    assert history(cluster) == ["x"]
-    assert {prepare.proposal_id.number for prepare in sent(cluster, Prepare)} == {2}
+    assert chosen_values(cluster) == ["x"]
+    assert {prepare.proposal_id.number for prepare in sent_messages(cluster, Prepare)} == {2}
 
 
 @scenario
 def one_nack_ends_a_round_if_the_third_server_is_down(example: Any) -> None:
     """C got a high promise from B, and died."""
-    cluster = plain(example, "AB")
+    cluster = start_without_master(example, "AB")
     cluster.hosts["B"].server.receive("C", 1, Prepare(proposal_id=ProposalID(9, "C")))
 
     cluster.propose("A", "x")
     cluster.run(1)
 
-    assert history(cluster) == ["x"]
+    assert chosen_values(cluster) == ["x"]
 
 
 @scenario
 def a_server_never_syncs_with_itself(example: Any) -> None:
     """Defect 20. A cluster of one works too."""
-    three, one = plain(example), Cluster(example, example.Server, "A", 0, None).start()
+    three, one = (
+        start_without_master(example),
+        ExampleCluster(example, example.Server, "A", 0, None).start(),
+    )
 
     one.propose("A", "x")
     for cluster in (three, one):
         cluster.run(20)
 
-    assert all(each.sender != each.receiver for each in three.sent)
-    assert history(one) == ["x"]
+    assert all(packet.sender != packet.receiver for packet in three.sent)
+    assert chosen_values(one) == ["x"]
 
 
 @scenario
 def backoff_ends_a_duel(example: Any) -> None:
     """Every Accept is slow, so that a rival that retries at once always overtakes it."""
-    cluster = plain(example)
-    cluster.delay = lambda each: 0.05 if isinstance(each.message, Accept) else 0.001
+    cluster = start_without_master(example)
+    cluster.delay = lambda packet: 0.05 if isinstance(packet.message, Accept) else 0.001
 
     cluster.propose("A", "x")
     cluster.run(0.025)
     cluster.propose("B", "y")
     cluster.run(10)
 
-    assert sorted(history(cluster)) == ["x", "y"]
+    assert sorted(chosen_values(cluster)) == ["x", "y"]

@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 from tests.example.guide import GUIDE, STORE_GUIDE, blocks, solution
-from tests.example.loading import Edit, load, with_mixin
+from tests.example.loading import Edit, load_example, load_with_mixin
 
 from multipaxos.cli import main
 from multipaxos.instruments.example import FILES, example_folder
-from multipaxos.instruments.example.checking import runs
+from multipaxos.instruments.example.checking import generate_runs
 
 ROOT = Path(__file__).parents[2]
 SOURCES = [example_folder() / name for name in FILES if name.endswith(".py")]
@@ -22,22 +22,22 @@ SOURCES = [example_folder() / name for name in FILES if name.endswith(".py")]
 
 def test_the_folder_holds_the_listed_files_only() -> None:
     """A copy lacks nothing."""
-    found = {path.name for path in example_folder().iterdir() if path.suffix in (".py", ".md")}
+    file_names = {path.name for path in example_folder().iterdir() if path.suffix in (".py", ".md")}
 
-    assert found == set(FILES)
+    assert file_names == set(FILES)
 
 
 @pytest.mark.parametrize("program", ["server.py", "client.py"])
-def test_a_python_without_the_packages_is_told_what_is_missing(program: str) -> None:
+def test_missing_packages_are_named_in_the_error(program: str) -> None:
     """The option -S hides all installed packages."""
     command = (sys.executable, "-S", "-E", "-B", example_folder() / program, "--help")
 
-    said = subprocess.run(command, capture_output=True, text=True, check=False).stderr
+    output = subprocess.run(command, capture_output=True, text=True, check=False).stderr
 
-    assert said.startswith("This Python lacks composable_paxos, msgspec, twisted. In a checkout")
+    assert output.startswith("This Python lacks composable_paxos, msgspec, twisted. In a checkout")
 
 
-def test_it_imports_only_the_roles_twisted_and_msgspec() -> None:
+def test_the_example_imports_only_composable_paxos_twisted_and_msgspec() -> None:
     """It owes nothing to the service."""
     imported = set()
     for node in (n for path in SOURCES for n in ast.walk(ast.parse(path.read_bytes()))):
@@ -46,8 +46,8 @@ def test_it_imports_only_the_roles_twisted_and_msgspec() -> None:
         elif isinstance(node, ast.ImportFrom):
             imported.add(str(node.module))
 
-    outside = {name.partition(".")[0] for name in imported} - {path.stem for path in SOURCES}
-    assert outside - sys.stdlib_module_names == {"composable_paxos", "msgspec", "twisted"}
+    external = {name.partition(".")[0] for name in imported} - {path.stem for path in SOURCES}
+    assert external - sys.stdlib_module_names == {"composable_paxos", "msgspec", "twisted"}
 
 
 @pytest.mark.parametrize("quote", blocks("python", "Why it is safe"))
@@ -82,32 +82,32 @@ def test_the_mixins_print_21(capsys: pytest.CaptureFixture[str]) -> None:
 )
 def test_a_solution_survives_random_runs(file_name: str, mixin: str) -> None:
     """With and without a master."""
-    played = runs(with_mixin(solution(file_name), mixin), range(500, 508))
+    runs = generate_runs(load_with_mixin(solution(file_name), mixin), range(500, 508))
 
-    assert [run.error for run in played if run.error] == []
+    assert [run.error for run in runs if run.error] == []
 
 
-def test_a_mixin_that_is_first_in_line_comes_before_the_master_too() -> None:
+def test_the_first_mixin_precedes_the_master_strategy_in_the_mro() -> None:
     """MasterStrategy does not pass every call on."""
-    example = load(
+    example = load_example(
         Edit("class Server(", "class Mine(SyncStrategy): pass\nclass Server(Mine, "),
     )
 
-    line = example.MasterServer.mro()
+    mro = example.MasterServer.mro()
 
-    assert line.index(example.Mine) < line.index(example.MasterStrategy)
+    assert mro.index(example.Mine) < mro.index(example.MasterStrategy)
 
 
-def check(copy: Path, seconds_max: float = 300) -> tuple[int, str]:
+def check_copy(copy: Path, seconds_max: float = 300) -> tuple[int, str]:
     """Check *copy* in a process of its own, which imports it; return the exit code and output."""
     program = (
-        "from multipaxos.instruments.example import checking, stuck\n"
-        f"checking.RUNS, stuck.SECONDS_MAX = 4, {seconds_max}\n"
+        "from multipaxos.instruments.example import checking, watchdog\n"
+        f"checking.RUNS, watchdog.CALL_SECONDS_MAX = 4, {seconds_max}\n"
         "from multipaxos.cli import main; main()"
     )
     command = [sys.executable, "-c", program, "example", "--check", str(copy)]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    return done.returncode, done.stdout + done.stderr
+    process = subprocess.run(command, capture_output=True, text=True, check=False)
+    return process.returncode, process.stdout + process.stderr
 
 
 @pytest.mark.parametrize(
@@ -130,7 +130,7 @@ def test_one_command_checks_a_copy(tmp_path: Path, edit: Edit, code: int, said: 
     for path in tmp_path.glob("*.py"):
         path.write_text(path.read_text("utf-8").replace(*first).replace(*edit), "utf-8")
 
-    result = check(tmp_path)
+    result = check_copy(tmp_path)
 
     assert (result[0], said in result[1]) == (code, True), result[1]
 
@@ -148,11 +148,11 @@ def test_a_method_that_never_returns_fails_the_check(tmp_path: Path, endless: st
     with (tmp_path / "server.py").open("a") as file:
         file.write(f"def spin(self):\n    {endless}\nServer.start = MasterServer.start = spin\n")
 
-    code, said = check(tmp_path, seconds_max=0.5)
+    code, output = check_copy(tmp_path, seconds_max=0.5)
 
     assert code == 1
-    assert said.startswith("Your code has not returned for 0.5 seconds.")
-    assert ", in spin\n" in said
+    assert output.startswith("Your code has not returned for 0.5 seconds.")
+    assert ", in spin\n" in output
 
 
 def test_a_folder_without_the_example_is_not_checked(tmp_path: Path) -> None:
@@ -162,7 +162,7 @@ def test_a_folder_without_the_example_is_not_checked(tmp_path: Path) -> None:
     assert (refused.exit_code, "is no copy of the example" in refused.output) == (2, True)
 
 
-def test_a_copy_with_its_own_roles_is_not_checked(tmp_path: Path) -> None:
+def test_a_copy_that_shadows_composable_paxos_is_not_checked(tmp_path: Path) -> None:
     """Its servers would import them, while the check would pass the installed ones."""
     CliRunner().invoke(main, ["example", str(tmp_path)])
     (tmp_path / "composable_paxos.py").touch()

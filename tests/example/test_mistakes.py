@@ -7,17 +7,17 @@ from typing import Any
 
 import pytest
 from tests.example import scenarios
-from tests.example.loading import Edit, load
+from tests.example.loading import Edit, load_example
 from tests.example.model import EXPLORATIONS, ExampleModel
 
-from multipaxos.instruments.example.checking import RUNS, runs, shortest_failure
-from multipaxos.instruments.example.steps import BrokenRule
+from multipaxos.instruments.example.checking import RUNS, generate_runs, shortest_failure
+from multipaxos.instruments.example.refinement import BrokenRule
 from multipaxos.instruments.exploration.engine import explore
 
 Check = Callable[[Any], None]
 
 
-def exploration(name: str, invariant: str) -> Check:
+def found_by_model_checker(name: str, invariant: str) -> Check:
     """Expect the exploration *name* to find a run that breaks *invariant*."""
 
     def check(example: Any) -> None:
@@ -28,7 +28,7 @@ def exploration(name: str, invariant: str) -> Check:
     return check
 
 
-def directed_run(scenario: Check) -> Check:
+def found_by_scenario(scenario: Check) -> Check:
     """Expect *scenario* to fail."""
 
     def check(example: Any) -> None:
@@ -153,62 +153,64 @@ def test_the_check_names_the_rule_that_a_mistake_breaks(name: str) -> None:
     """Within the runs that the command plays."""
     edit, rule = MISTAKES[name]
 
-    played = runs(load(edit), range(FIRST_SEEDS.get(name, 0), RUNS))
+    runs = generate_runs(load_example(edit), range(FIRST_SEEDS.get(name, 0), RUNS))
 
-    assert any(str(rule) in str(run.error) for run in played)
+    assert any(str(rule) in str(run.error) for run in runs)
 
 
 @pytest.mark.parametrize(
     "name, request_",
     [("a restart reuses numbers", "Prepare"), ("number 1 is used again", "Accept")],
 )
-def test_the_picture_shows_both_uses_of_a_number(name: str, request_: str) -> None:
+def test_the_diagram_shows_both_uses_of_a_proposal_number(name: str, request_: str) -> None:
     """Although nothing that was sent under it the first time has arrived."""
-    played = runs(load(MISTAKES[name][0]), range(FIRST_SEEDS.get(name, 0), RUNS))
-    run = shortest_failure(islice((run for run in played if run.error), 1))
+    runs = generate_runs(load_example(MISTAKES[name][0]), range(FIRST_SEEDS.get(name, 0), RUNS))
+    run = shortest_failure(islice((run for run in runs if run.error), 1))
     assert run is not None
 
     *earlier, last = run.rows()
 
-    again = re.match(rf"sends (link \d+: )?{request_} \S+", last.words)
-    assert again is not None
-    assert [row.uid for row in earlier if row.words.startswith(again[0])] == [last.uid]
+    reuse = re.match(rf"sends (link \d+: )?{request_} \S+", last.text)
+    assert reuse is not None
+    assert [row.uid for row in earlier if row.text.startswith(reuse[0])] == [last.uid]
 
 
 ALSO_FOUND_BY = {
-    "votes count in any instance": exploration("two links", "ResolvedMeansChosen"),
-    "send does not save": exploration("acceptor restarts", "Agreement"),
-    "a restart reuses numbers": exploration("proposer restarts", "OneValuePerNumber"),
-    "anyone may use number 1": exploration("master and rival", "Agreement"),
-    "a quorum of too few": exploration("duel", "ResolvedMeansChosen"),
-    "a refused number is repeated": directed_run(
+    "votes count in any instance": found_by_model_checker("two links", "ResolvedMeansChosen"),
+    "send does not save": found_by_model_checker("acceptor restarts", "Agreement"),
+    "a restart reuses numbers": found_by_model_checker("proposer restarts", "OneValuePerNumber"),
+    "anyone may use number 1": found_by_model_checker("master and rival", "Agreement"),
+    "a quorum of too few": found_by_model_checker("duel", "ResolvedMeansChosen"),
+    "a refused number is repeated": found_by_scenario(
         scenarios.one_nack_ends_a_round_if_the_third_server_is_down
     ),
-    "no backoff": directed_run(scenarios.backoff_ends_a_duel),
-    "no takeover": directed_run(scenarios.the_mode_can_be_switched_with_a_value_in_flight),
-    "no takeover after a restart": directed_run(
+    "no backoff": found_by_scenario(scenarios.backoff_ends_a_duel),
+    "no takeover": found_by_scenario(scenarios.the_mode_can_be_switched_with_a_value_in_flight),
+    "no takeover after a restart": found_by_scenario(
         scenarios.the_mode_can_be_switched_with_a_value_in_flight
     ),
-    "a timer outlives its instance": directed_run(
+    "a timer outlives its instance": found_by_scenario(
         scenarios.a_lost_accept_is_repeated_soon_and_not_forever
     ),
-    "a late proposer is ignored": directed_run(
+    "a late proposer is ignored": found_by_scenario(
         scenarios.a_proposer_that_is_behind_catches_up_and_keeps_its_value
     ),
-    "a late acceptor does not ask": directed_run(
+    "a late acceptor does not ask": found_by_scenario(
         scenarios.an_acceptor_that_is_behind_asks_the_proposer
     ),
-    "any candidate skips phase 1": exploration("master and rival", "Agreement"),
-    "number 1 is used again": exploration("master restarts", "OneValuePerNumber"),
-    "the lease counts from learning": directed_run(
+    "any candidate skips phase 1": found_by_model_checker("master and rival", "Agreement"),
+    "number 1 is used again": found_by_model_checker("master restarts", "OneValuePerNumber"),
+    "the lease counts from learning": found_by_scenario(
         scenarios.a_renewal_that_is_learned_late_ends_in_time
     ),
-    "an old bid starts a lease": directed_run(scenarios.a_bid_from_before_a_crash_starts_no_lease),
-    "no renewal": directed_run(scenarios.a_master_stays_master_whether_busy_or_idle),
+    "an old bid starts a lease": found_by_scenario(
+        scenarios.a_renewal_from_before_a_crash_starts_no_lease
+    ),
+    "no renewal": found_by_scenario(scenarios.a_master_stays_master_whether_busy_or_idle),
 }
 
 
 @pytest.mark.parametrize("name", ALSO_FOUND_BY)
-def test_the_explorations_and_directed_runs_can_fail(name: str) -> None:
+def test_the_model_checker_and_the_scenarios_catch_injected_bugs(name: str) -> None:
     """They also notice the two shortcuts."""
-    ALSO_FOUND_BY[name](load(MISTAKES[name][0]))
+    ALSO_FOUND_BY[name](load_example(MISTAKES[name][0]))

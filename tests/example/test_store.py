@@ -8,11 +8,11 @@ from random import Random
 from typing import Any
 
 import pytest
-from tests.example.loading import Edit, load
+from tests.example.loading import Edit, load_example
 
 from composable_paxos import Promise, ProposalID
 from multipaxos.instruments.example import example_folder
-from multipaxos.instruments.example.cluster import Cluster
+from multipaxos.instruments.example.cluster import ExampleCluster
 from multipaxos.instruments.invariants.linearizability import (
     UNTOLD,
     Operation,
@@ -26,76 +26,80 @@ SEEDS = range(40)
 VERBS = {"get": "GET", "set": "SET", "add": "INCRBY", "delete": "DEL"}
 
 
-class Store(Cluster):
+class StoreCluster(ExampleCluster):
     """Three simulated servers of the last step, perhaps with an *edit*."""
 
     def __init__(self, seed: int = 0, edit: Edit | None = None, *, master: bool = False) -> None:
-        example = load(edit, with_store=True)
+        example = load_example(edit, with_store=True)
         bases = example.Reads, example.MasterServer if master else example.Server
         super().__init__(example, type("StoreServer", bases, {}), "ABC", seed, None)
         self.start()
 
-    def tell(self, uid: str, address: str, *words: str) -> None:
+    def send_command(self, uid: str, address: str, *arguments: str) -> None:
         """Hand *uid* a command from *address*, if it is running."""
         if (host := self.hosts[uid]).server:
-            host.perform(host.server.receive, address, 0, self.example.Command(*words))
+            host.handle_event(host.server.receive, address, 0, self.example.Command(*arguments))
 
     def answers(self, uid: str, address: str) -> list[Any]:
         """Return what *uid* has answered to *address*."""
-        return [sent.message for sent in self.sent_alike[uid, address, self.example.Answer]]
+        return [
+            sent.message for sent in self.sent_by_route_and_type[uid, address, self.example.Answer]
+        ]
 
-    def ask(self, *words: str) -> str:
+    def execute(self, *arguments: str) -> str:
         """Send A a command, and return its answer."""
-        self.tell("A", address := f"client at {self.now}", *words)
+        self.send_command("A", address := f"client at {self.now}", *arguments)
         self.run(0.1)
         (answer,) = self.answers("A", address)
         return f"{answer.status}: {answer.text}"
 
 
-def client(store: Store, name: str, random: Random, history: list[Operation]) -> Iterator[None]:
+def client(
+    store: StoreCluster, name: str, random: Random, history: list[Operation]
+) -> Iterator[None]:
     """Send commands, each until it is answered, and late duplicates. Yield to let time pass."""
     sent = []
     for number in range(1, 1000):
         verb, key = random.choice([*VERBS, "get", "add", "add"]), random.choice("xxxy")
         value = {"set": str(random.randrange(10**6)), "add": "1"}.get(verb, "")
-        request_id, place = f"{name}/{number}", len(history)
+        request_id, index = f"{name}/{number}", len(history)
         sent.append((verb, key, value, request_id if verb != "get" else ""))
         command = tuple(filter(None, (VERBS[verb], key, value)))
         call = Operation(name=request_id, command=command, called_at=store.now)
         history.append(replace(call, status=Status.UNKNOWN))
-        texts: list[str] = []
-        while not texts:
-            store.tell(uid := random.choice("ABC"), request_id, *sent[-1])
+        replies: list[str] = []
+        while not replies:
+            store.send_command(uid := random.choice("ABC"), request_id, *sent[-1])
             for _ in range(random.randint(1, 10)):
                 yield
-            texts = [a.text for a in store.answers(uid, request_id) if a.status == "ok"]
-        result: Any = int(texts[0]) if verb == "add" else texts[0] or None
+            replies = [a.text for a in store.answers(uid, request_id) if a.status == "ok"]
+        result: Any = int(replies[0]) if verb == "add" else replies[0] or None
         result = result if verb in ("get", "add") else UNTOLD
-        history[place] = replace(call, result=result, returned_at=store.now)
+        history[index] = replace(call, result=result, returned_at=store.now)
         if random.random() < 0.2:
-            store.tell(random.choice("ABC"), "a closed port", *random.choice(sent))
+            store.send_command(random.choice("ABC"), "a closed port", *random.choice(sent))
         yield
 
 
 def history_under_faults(seed: int, edit: Edit | None = None) -> list[Operation]:
     """Return what four clients see amid crashes, cuts, and lost, late and repeated messages."""
-    store, random, cut_off = Store(seed, edit, master=seed % 4 == 3), Random(seed), ""
-    store.loses = lambda s: (
-        random.random() < 0.05 or (s.sender == cut_off) != (s.receiver == cut_off)
+    store, random, isolated = StoreCluster(seed, edit, master=seed % 4 == 3), Random(seed), ""
+    store.should_drop = lambda s: (
+        random.random() < 0.05 or (s.sender == isolated) != (s.receiver == isolated)
     )
     store.delay = lambda _: random.random() * random.choice([0.01] * 9 + [0.5])
     history: list[Operation] = []
     clients = [client(store, name, random, history) for name in ("ann", "bob", "cat", "dan")]
     for _ in range(200):
-        for each in clients:
-            next(each)
+        for client_steps in clients:
+            next(client_steps)
         store.run(0.05)
         store.deliver(random.choice(store.sent[-50:]))
         match random.randrange(60):
             case 0:
                 store.crash(random.choice("ABC"))
             case 1 | 2:
-                cut_off = random.choice(["", *"ABC"])
+                isolated = random.choice(["", *"ABC"])
             case fault if fault < 10:
                 store.start()
     return history
@@ -125,12 +129,12 @@ def test_the_same_check_fails_without_a_step(edit: Edit) -> None:
             check_linearizable(history_under_faults(seed, edit), Dictionary())
 
 
-def test_equal_commands_at_two_servers_both_count() -> None:
+def test_equal_commands_at_two_servers_are_both_applied() -> None:
     """Even in step 1, where no id tells them apart."""
-    store = Store(edit=Edit("class Reads(", "Reads = Retries.__base__\nclass Unused("))
+    store = StoreCluster(edit=Edit("class Reads(", "Reads = Retries.__base__\nclass Unused("))
 
     for uid in "AB":
-        store.tell(uid, "client", "add", "n", "1")
+        store.send_command(uid, "client", "add", "n", "1")
     store.run(5)
 
     assert {answer.text for uid in "AB" for answer in store.answers(uid, "client")} == {"1", "2"}
@@ -138,55 +142,55 @@ def test_equal_commands_at_two_servers_both_count() -> None:
 
 def test_a_write_with_a_wrong_id_changes_nothing() -> None:
     """The answer says what is wrong."""
-    store = Store()
-    store.ask("set", "k", "kept", "ann/2")
+    store = StoreCluster()
+    store.execute("set", "k", "kept", "ann/2")
 
-    assert "--id ann/1" in store.ask("set", "k", "x")
-    assert "has gone on to number 2" in store.ask("set", "k", "x", "ann/1")
-    assert "was another write" in store.ask("set", "k", "x", "ann/2")
-    assert store.ask("get", "k") == "ok: kept"
+    assert "--id ann/1" in store.execute("set", "k", "x")
+    assert "has gone on to number 2" in store.execute("set", "k", "x", "ann/1")
+    assert "was another write" in store.execute("set", "k", "x", "ann/2")
+    assert store.execute("get", "k") == "ok: kept"
 
 
 def test_a_refused_write_stays_refused() -> None:
     """Its late duplicate could succeed by now."""
-    store = Store()
-    store.ask("set", "k", "text", "bob/1")
-    refusal = store.ask("add", "k", "1", "ann/1")
+    store = StoreCluster()
+    store.execute("set", "k", "text", "bob/1")
+    refusal = store.execute("add", "k", "1", "ann/1")
 
-    store.ask("delete", "k", "", "bob/2")
+    store.execute("delete", "k", "", "bob/2")
 
     assert refusal.startswith("refused: add needs integers")
-    assert store.ask("add", "k", "1", "ann/1") == refusal
+    assert store.execute("add", "k", "1", "ann/1") == refusal
 
 
 @pytest.mark.parametrize("letter", ["x", '"', "\x1b", "\N{GRINNING FACE}"])
 def test_the_fullest_store_fits_a_datagram_and_can_be_emptied(letter: str) -> None:
     """With the most clients, each with the longest name, number and answer."""
-    store = Store()
+    store = StoreCluster()
     names = [f"{number:016}" for number in range(store.example.CLIENTS_MAX)]
     for number, length in enumerate([250] * 16 + [20] * 13 + [1] * 20):
-        store.ask("set", str(number), letter * length, f"{names[0]}/{number}")
+        store.execute("set", str(number), letter * length, f"{names[0]}/{number}")
 
     for name in names:
-        assert "would not fit" in store.ask("set", "more", letter * 9, f"{name}/999999998")
+        assert "would not fit" in store.execute("set", "more", letter * 9, f"{name}/999999998")
 
     high, link = ProposalID(10**9, "A"), store.hosts["A"].disk.last_link
     promise = Promise(acceptor="A", proposal_id=high, accepted_id=high, accepted_value=link)
     assert len(store.example.encode(10**9, promise)) <= 8192
-    assert "room for no clients but" in store.ask("delete", "0", "", "new/1")
-    assert store.ask("get", "0") == f"ok: {letter * 250}"
-    assert store.ask("delete", "0", "", f"{names[1]}/999999999") == "ok: OK"
+    assert "room for no clients but" in store.execute("delete", "0", "", "new/1")
+    assert store.execute("get", "0") == f"ok: {letter * 250}"
+    assert store.execute("delete", "0", "", f"{names[1]}/999999999") == "ok: OK"
 
 
 def test_a_follower_names_the_master_in_its_refusal() -> None:
     """Before the election, it says that there may be none."""
-    store = Store(master=True)
-    assert "no master is elected" in store.ask("set", "k", "x", "ann/1")
+    store = StoreCluster(master=True)
+    assert "no master is elected" in store.execute("set", "k", "x", "ann/1")
     store.run(2)
     master = store.hosts["A"].disk.last_link.master
 
     for uid in sorted({*"ABC"} - {master}):
-        store.tell(uid, "client", "set", "k", "x", "ann/1")
+        store.send_command(uid, "client", "set", "k", "x", "ann/1")
 
         (answer,) = store.answers(uid, "client")
         assert (answer.status, answer.text) == ("refused", f"the master is {master}")
@@ -197,7 +201,7 @@ def test_a_file_that_is_run_by_its_path_says_how_to_run_it(name: str) -> None:
     """It could not import the example's modules."""
     command = [sys.executable, str(example_folder() / "store" / f"{name}.py"), "A"]
 
-    ended = subprocess.run(command, capture_output=True, text=True, check=False)
+    process = subprocess.run(command, capture_output=True, text=True, check=False)
 
-    assert ended.returncode == 1
-    assert ended.stderr.startswith(f"Run this in the example's folder: python -m store.{name} A")
+    assert process.returncode == 1
+    assert process.stderr.startswith(f"Run this in the example's folder: python -m store.{name} A")

@@ -5,11 +5,16 @@ from typing import Any
 
 import pytest
 from tests.example.guide import blocks, solution
-from tests.example.loading import Edit, load, with_mixin
+from tests.example.loading import Edit, load_example, load_with_mixin
 
-from multipaxos.instruments.example.checking import RUNS, report, runs, shortest_failure
+from multipaxos.instruments.example.checking import (
+    RUNS,
+    format_failure,
+    generate_runs,
+    shortest_failure,
+)
 
-HEAD = """
+MIXIN_PREAMBLE = """
 import hashlib, json, random
 from dataclasses import replace
 from composable_paxos import *
@@ -17,12 +22,12 @@ from replicated_value import *
 class Mine(BaseReplicatedValue):"""
 
 
-def mixin(body: str) -> Any:
+def example_with_mixin(body: str) -> Any:
     """Return the example with a mixin of this *body*."""
-    return with_mixin(HEAD + body, "Mine")
+    return load_with_mixin(MIXIN_PREAMBLE + body, "Mine")
 
 
-WRONG = {
+WRONG_MIXINS = {
     "the last report wins": (
         "highest-wins",
         """
@@ -76,17 +81,17 @@ WRONG = {
 }
 
 
-@pytest.mark.parametrize("name", WRONG)
+@pytest.mark.parametrize("name", WRONG_MIXINS)
 def test_a_wrong_mixin_breaks_its_rule(name: str) -> None:
     """The first failure names it."""
-    rule, body = WRONG[name]
+    rule, body = WRONG_MIXINS[name]
 
-    first = next(run for run in runs(mixin(body), range(RUNS)) if run.error)
+    first = next(run for run in generate_runs(example_with_mixin(body), range(RUNS)) if run.error)
 
     assert f'rule "{rule}"' in str(first.error)
 
 
-RIGHT = {
+CORRECT_MIXINS = {
     "a link appends to a list": """
     def link_for(self, value):
         before = json.loads(self.state.last_link.value or "[]")
@@ -141,29 +146,37 @@ class Weighted(Quorums):
         self.host.log(f"{sender}: {message}")
         super().receive(sender, instance, message)""",
 }
-RIGHT_EDITS = {
+CORRECT_EDITS = {
     "a long lease": Edit("LEASE_SECONDS = 5.0", "LEASE_SECONDS = 60.0"),
     "a short lease": Edit("LEASE_SECONDS = 5.0", "LEASE_SECONDS = 0.5"),
     "rare syncs": Edit("SYNC_SECONDS = 1.0", "SYNC_SECONDS = 10.0"),
 }
 
 
-@pytest.mark.parametrize("name", [*RIGHT, *RIGHT_EDITS])
-def test_a_right_variation_is_not_blamed(name: str) -> None:
+@pytest.mark.parametrize("name", [*CORRECT_MIXINS, *CORRECT_EDITS])
+def test_a_correct_variation_passes_the_check(name: str) -> None:
     """The check knows the rules, not the example's own choices."""
-    example = mixin(RIGHT[name]) if name in RIGHT else load(RIGHT_EDITS[name])
+    example = (
+        example_with_mixin(CORRECT_MIXINS[name])
+        if name in CORRECT_MIXINS
+        else load_example(CORRECT_EDITS[name])
+    )
 
-    played = runs(example, [40, *range(500, 508)])
+    runs = generate_runs(example, [40, *range(500, 508)])
 
-    assert [run.error for run in played if run.error] == []
+    assert [run.error for run in runs if run.error] == []
 
 
 def test_a_failure_is_shrunk_and_drawn_as_in_the_guide() -> None:
     """No move of it can be left out."""
-    run = shortest_failure(runs(with_mixin(solution("stubborn.py"), "Stubborn"), [50]))
+    run = shortest_failure(
+        generate_runs(load_with_mixin(solution("stubborn.py"), "Stubborn"), [50])
+    )
 
     assert run is not None
     diagram, explanation = blocks("text", "Change it")[0].split("\n\n")
-    assert report(run, Path()).endswith(f"{diagram}\n\n{' '.join(explanation.split())}")
-    fewer = (run.moves[:place] + run.moves[place + 1 :] for place in range(len(run.moves)))
-    assert not any(run.replayed(moves).error for moves in fewer)
+    assert format_failure(run, Path()).endswith(f"{diagram}\n\n{' '.join(explanation.split())}")
+    shorter_schedules = (
+        run.actions[:index] + run.actions[index + 1 :] for index in range(len(run.actions))
+    )
+    assert not any(run.replay(actions).error for actions in shorter_schedules)

@@ -17,13 +17,13 @@ def _collecting_afterwards(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     needs several.
     """
     servers: list[ChainServer] = []
-    begin = ChainServer.__post_init__
+    original_post_init = ChainServer.__post_init__
 
-    def note(server: ChainServer) -> None:
+    def record_server(server: ChainServer) -> None:
         servers.append(server)
-        begin(server)
+        original_post_init(server)
 
-    monkeypatch.setattr(ChainServer, "__post_init__", note)
+    monkeypatch.setattr(ChainServer, "__post_init__", record_server)
     gc.disable()
     yield
     for server in servers:

@@ -17,22 +17,22 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 Delta = tuple[str, int]
 """A step by name, and the bits that it flips."""
 
-NONE = -1
+NO_BALLOT = -1
 """No ballot: nothing promised, nothing voted for."""
 
 
-class Part:
+class StepCache:
     """Steps that depend on the bits of *mask* alone, worked out once for each pattern of these."""
 
     def __init__(self, mask: int, steps: Callable[[int], Iterator[Delta]]) -> None:
         self.mask = mask
         self.steps = steps
-        self.known: dict[int, list[Delta]] = {}
+        self.deltas_by_bits: dict[int, list[Delta]] = {}
 
-    def deltas(self, bits: int) -> list[Delta]:
+    def compute_deltas(self, bits: int) -> list[Delta]:
         """Return the steps for a pattern that is new."""
-        found = self.known[bits] = list(self.steps(bits))
-        return found
+        deltas = self.deltas_by_bits[bits] = list(self.steps(bits))
+        return deltas
 
 
 class LamportPaxos(Model[int, str]):
@@ -50,24 +50,24 @@ class LamportPaxos(Model[int, str]):
         self.values = range(values)
         self.ballots = range(ballots)
         self.quorums = list(combinations(self.acceptors, acceptors // 2 + 1))
-        self.votes = [(NONE, NONE), *product(self.ballots, self.values)]
+        self.votes = [(NO_BALLOT, NO_BALLOT), *product(self.ballots, self.values)]
         assert len(self.votes) <= 8
         assert ballots < 4
         self.bit: dict[tuple[object, ...], int] = {}
         for message in self._messages():
             self.bit[message] = 1 << (5 * acceptors + len(self.bit))
-        kinds: dict[tuple[object, ...], int] = {}
+        masks: dict[tuple[object, ...], int] = {}
         for message, bit in self.bit.items():
             for kind in ((message[0],), (message[0], message[1])):
-                kinds[kind] = kinds.get(kind, 0) | bit
-        self.accepted = kinds["2b",]
-        self.parts: list[Part] = [Part(kinds["1a",], self._phase_1a)]
+                masks[kind] = masks.get(kind, 0) | bit
+        self.phase_2b_mask = masks["2b",]
+        self.step_caches: list[StepCache] = [StepCache(masks["1a",], self._phase_1a)]
         for acceptor in self.acceptors:
-            mask = (31 << 5 * acceptor) | kinds["1a",] | kinds["2a",]
-            self.parts.append(Part(mask, partial(self._acceptor, acceptor)))
+            mask = (31 << 5 * acceptor) | masks["1a",] | masks["2a",]
+            self.step_caches.append(StepCache(mask, partial(self._acceptor_steps, acceptor)))
         for ballot in self.ballots:
-            mask = kinds["1b", ballot] | kinds["2a", ballot]
-            self.parts.append(Part(mask, partial(self._phase_2a, ballot)))
+            mask = masks["1b", ballot] | masks["2a", ballot]
+            self.step_caches.append(StepCache(mask, partial(self._phase_2a, ballot)))
         self.verdicts: dict[int, InvariantViolation | None] = {}
 
     def _messages(self) -> Iterator[tuple[object, ...]]:
@@ -92,17 +92,17 @@ class LamportPaxos(Model[int, str]):
 
     @override
     def successors(self, state: int) -> list[tuple[str, int]]:
-        found = []
-        for part in self.parts:
-            bits = state & part.mask
-            deltas = part.known.get(bits)
-            for name, delta in part.deltas(bits) if deltas is None else deltas:
-                found.append((name, state ^ delta))
-        return found
+        successors = []
+        for cache in self.step_caches:
+            bits = state & cache.mask
+            deltas = cache.deltas_by_bits.get(bits)
+            for name, delta in cache.compute_deltas(bits) if deltas is None else deltas:
+                successors.append((name, state ^ delta))
+        return successors
 
     @override
     def violation(self, state: int) -> InvariantViolation | None:
-        bits = state & self.accepted
+        bits = state & self.phase_2b_mask
         if bits not in self.verdicts:
             chosen = {
                 value
@@ -123,21 +123,21 @@ class LamportPaxos(Model[int, str]):
             if not bits & self.bit["1a", ballot]:
                 yield f"Phase1a({ballot})", self.bit["1a", ballot]
 
-    def _acceptor(self, a: int, bits: int) -> Iterator[Delta]:
-        own = bits >> 5 * a & 31
-        max_bal, vote = (own & 3) - 1, self.votes[own >> 2]
+    def _acceptor_steps(self, a: int, bits: int) -> Iterator[Delta]:
+        acceptor_bits = bits >> 5 * a & 31
+        max_bal, vote = (acceptor_bits & 3) - 1, self.votes[acceptor_bits >> 2]
 
         def after(ballot: int, vote: tuple[int, int], message: tuple[object, ...]) -> int:
             new = ballot + 1 | self.votes.index(vote) << 2
-            return (own ^ new) << 5 * a | self.bit[message]
+            return (acceptor_bits ^ new) << 5 * a | self.bit[message]
 
         for ballot in self.ballots:
             if bits & self.bit["1a", ballot] and ballot > max_bal:
                 yield f"Phase1b({a}) {ballot}", after(ballot, vote, ("1b", ballot, a, vote))
             for value in self.values:
-                is_asked = bits & self.bit["2a", ballot, value]
+                has_2a = bits & self.bit["2a", ballot, value]
                 # Who voted for it before would only say so again.
-                if is_asked and ballot >= max_bal and vote != (ballot, value):
+                if has_2a and ballot >= max_bal and vote != (ballot, value):
                     delta = after(ballot, (ballot, value), ("2b", ballot, a, value))
                     yield f"Phase2b({a}) {ballot} {value}", delta
 
@@ -158,7 +158,7 @@ class LamportPaxos(Model[int, str]):
         if {a for a, _ in promises} != set(quorum):
             return False
         highest = max(vote[0] for _, vote in promises)
-        return highest == NONE or (highest, value) in (vote for _, vote in promises)
+        return highest == NO_BALLOT or (highest, value) in (vote for _, vote in promises)
 
 
 def _paxos(acceptors: int, values: int, ballots: int) -> LamportPaxos:
@@ -179,7 +179,7 @@ class LamportVoting(Model[tuple[Acceptor, ...], str]):
 
     @override
     def initial(self) -> Iterable[tuple[Acceptor, ...]]:
-        return [((NONE, frozenset()),) * len(self.acceptors)]
+        return [((NO_BALLOT, frozenset()),) * len(self.acceptors)]
 
     @override
     def successors(self, state: tuple[Acceptor, ...]) -> Iterator[tuple[str, tuple[Acceptor, ...]]]:
@@ -217,5 +217,5 @@ class LamportVoting(Model[tuple[Acceptor, ...], str]):
         if any(state[a][0] < ballot for a in quorum):
             return False
         below = [vote for a in quorum for vote in state[a][1] if vote[0] < ballot]
-        highest = max((vote[0] for vote in below), default=NONE)
-        return highest == NONE or (highest, value) in below
+        highest = max((vote[0] for vote in below), default=NO_BALLOT)
+        return highest == NO_BALLOT or (highest, value) in below

@@ -41,7 +41,7 @@ class Client(NamedTuple):
     operations: int = 1
 
 
-class Thread(NamedTuple):
+class ClientHistory(NamedTuple):
     """What one client saw: complete operations with their results, and the one in flight."""
 
     complete: tuple[tuple[Any, ...], ...] = ()
@@ -53,7 +53,7 @@ class System(NamedTuple):
 
     actors: tuple[Server | Client, ...]
     network: frozenset[tuple[Envelope, int]]
-    history: tuple[Thread, ...]
+    history: tuple[ClientHistory, ...]
 
 
 class StaterightPaxos(Model[System, Envelope]):
@@ -64,7 +64,7 @@ class StaterightPaxos(Model[System, Envelope]):
         self.majority = servers // 2 + 1
         self.clients = clients
         self.sometimes = {"value chosen": _is_value_chosen}
-        self.verdicts: dict[tuple[Thread, ...], bool] = {}
+        self.verdicts: dict[tuple[ClientHistory, ...], bool] = {}
 
     @override
     def initial(self) -> Iterator[System]:
@@ -80,7 +80,7 @@ class StaterightPaxos(Model[System, Envelope]):
             actors=(*(Server() for _ in range(self.servers)), *(Client(n) for n in numbers)),
             network=frozenset(network.items()),
             history=tuple(
-                Thread(in_flight=((), ("write", chr(65 + n)))) for n in range(self.clients)
+                ClientHistory(in_flight=((), ("write", chr(65 + n)))) for n in range(self.clients)
             ),
         )
 
@@ -105,26 +105,26 @@ class StaterightPaxos(Model[System, Envelope]):
         sends: Sends = []
         new: Server | Client | None
         if isinstance(actor, Server):
-            new = self._serve(target, actor, source, message, sends)
+            new = self._server_step(target, actor, source, message, sends)
         else:
-            new = self._follow_up(target, actor, message, sends)
+            new = self._client_step(target, actor, message, sends)
         if new is None and not sends:
             return None
         network = dict(state.network)
         network[envelope] -= 1
         if not network[envelope]:
             del network[envelope]
-        history = self._returned(state.history, target, message)
+        history = self._record_return(state.history, target, message)
         for receiver, sent in sends:
             network[target, receiver, sent] = network.get((target, receiver, sent), 0) + 1
-            history = self._invoked(history, target, sent)
+            history = self._record_invocation(history, target, sent)
         actors = list(state.actors)
         actors[target] = actor if new is None else new
         return System(tuple(actors), frozenset(network.items()), history)
 
     # -- the actors --------------------------------------------------------------------------------
 
-    def _serve(
+    def _server_step(
         self, me: int, state: Server, source: int, message: Message, sends: Sends
     ) -> Server | None:
         """Return the server's new state; None if *message* does not touch it."""
@@ -190,57 +190,57 @@ class StaterightPaxos(Model[System, Envelope]):
     def _broadcast(self, me: int, message: Message, sends: Sends) -> None:
         sends.extend((peer, message) for peer in range(self.servers) if peer != me)
 
-    def _follow_up(self, me: int, state: Client, message: Message, sends: Sends) -> Client | None:
+    def _client_step(self, me: int, state: Client, message: Message, sends: Sends) -> Client | None:
         match message:
             case ("PutOk", request) if request == state.awaiting:
-                following = (state.operations + 1) * me
-                sends.append(((me + state.operations) % self.servers, ("Get", following)))
-                return Client(following, state.operations + 1)
+                next_request = (state.operations + 1) * me
+                sends.append(((me + state.operations) % self.servers, ("Get", next_request)))
+                return Client(next_request, state.operations + 1)
             case ("GetOk", request, _) if request == state.awaiting:
                 return Client(0, state.operations + 1)
         return None
 
     # -- what the clients see ----------------------------------------------------------------------
 
-    def _invoked(
-        self, history: tuple[Thread, ...], actor: int, message: Message
-    ) -> tuple[Thread, ...]:
+    def _record_invocation(
+        self, history: tuple[ClientHistory, ...], actor: int, message: Message
+    ) -> tuple[ClientHistory, ...]:
         if message[0] != "Get":
             return history
         me = actor - self.servers
         before = tuple(
-            (other, len(thread.complete) - 1)
-            for other, thread in enumerate(history)
-            if other != me and thread.complete
+            (other, len(client.complete) - 1)
+            for other, client in enumerate(history)
+            if other != me and client.complete
         )
         new = history[me]._replace(in_flight=(before, ("read",)))
         return (*history[:me], new, *history[me + 1 :])
 
-    def _returned(
-        self, history: tuple[Thread, ...], actor: int, message: Message
-    ) -> tuple[Thread, ...]:
+    def _record_return(
+        self, history: tuple[ClientHistory, ...], actor: int, message: Message
+    ) -> tuple[ClientHistory, ...]:
         if message[0] not in ("PutOk", "GetOk"):
             return history
         me = actor - self.servers
         complete = (*history[me].complete, (*history[me].in_flight, message[2:]))
-        return (*history[:me], Thread(complete), *history[me + 1 :])
+        return (*history[:me], ClientHistory(complete), *history[me + 1 :])
 
 
 def _is_value_chosen(state: System) -> bool:
     return any(message[0] == "GetOk" for (_, _, message), _ in state.network)
 
 
-def _is_linearizable(history: tuple[Thread, ...]) -> bool:
+def _is_linearizable(history: tuple[ClientHistory, ...]) -> bool:
     """Tell whether some order of the operations, those in flight included or not, explains all."""
 
     def extend(done: tuple[int, ...], value: str) -> bool:
         if all(count >= len(t.complete) for count, t in zip(done, history, strict=True)):
             return True
-        for me, thread in enumerate(history):
-            if done[me] < len(thread.complete):
-                before, operation, result = thread.complete[done[me]]
-            elif done[me] == len(thread.complete) and thread.in_flight:
-                (before, operation), result = thread.in_flight, None
+        for me, client in enumerate(history):
+            if done[me] < len(client.complete):
+                before, operation, result = client.complete[done[me]]
+            elif done[me] == len(client.complete) and client.in_flight:
+                (before, operation), result = client.in_flight, None
             else:
                 continue
             if any(done[other] <= index for other, index in before):

@@ -3,10 +3,10 @@
 from functools import cache
 
 import pytest
-from tests.exploration.disasters import case_of, disaster_of
+from tests.exploration.counterexamples import case_for_bug, find_counterexample
 
 from composable_paxos import PaxosInstance, Quorums
-from multipaxos.composition import NEEDLESS_IN_EXPLORATION, compose, strategy_names
+from multipaxos.composition import NOT_EXPLORED, compose, strategy_names
 from multipaxos.instruments.bugs import BUGS, Bug, Disaster, Model
 from multipaxos.instruments.exploration.chain.bounds import ChainBounds
 from multipaxos.instruments.exploration.chain.model import ChainModel
@@ -16,13 +16,13 @@ from multipaxos.instruments.exploration.roles.model import RolesModel
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.trace import check_trace
 
-OF_ROLES = [
+ROLE_BUGS = [
     pytest.param(bug, disaster, id=f"{bug.name}-{disaster.breaks.split()[0]}")
     for bug in BUGS.values()
     if bug.model is Model.ROLES
     for disaster in bug.shortest
 ]
-OF_CHAINS = [
+CHAIN_BUGS = [
     pytest.param(bug, disaster, id=bug.name)
     for bug in BUGS.values()
     if bug.model is Model.CHAIN
@@ -30,13 +30,13 @@ OF_CHAINS = [
 ]
 
 
-@pytest.mark.parametrize("bug, disaster", OF_ROLES)
+@pytest.mark.parametrize("bug, disaster", ROLE_BUGS)
 def test_the_shortest_counterexample_of_a_role_bug_is_found(bug: Bug, disaster: Disaster) -> None:
     """Steps and states are those that are told."""
-    found = disaster_of(bug.name)
-    assert found.violation is not None
-    if found.violation.name != disaster.breaks:
-        found = explore(
+    result = find_counterexample(bug.name)
+    assert result.violation is not None
+    if result.violation.name != disaster.breaks:
+        result = explore(
             RolesModel(
                 RoleBounds(**{"crashes": 0, **bug.bounds}),
                 roles=bug.roles or PaxosInstance,
@@ -45,48 +45,48 @@ def test_the_shortest_counterexample_of_a_role_bug_is_found(bug: Bug, disaster: 
             )
         )
 
-    assert found.violation is not None
-    assert found.violation.name == disaster.breaks
-    assert (len(found.path), found.states) == (disaster.steps, disaster.states)
+    assert result.violation is not None
+    assert result.violation.name == disaster.breaks
+    assert (len(result.path), result.states) == (disaster.steps, disaster.states)
 
 
 @pytest.mark.parametrize("bounds", [{"servers": 4}, {"servers": 5}, {"rounds": 2}], ids=str)
 def test_the_correct_roles_pass_within_each_bugs_bounds(bounds: dict[str, int]) -> None:
     """The other bounds in which a bug is found are searched completely: test_roles.py."""
-    found = explore(RolesModel(RoleBounds(crashes=0, **bounds)), states_max=10_000)
+    result = explore(RolesModel(RoleBounds(crashes=0, **bounds)), states_max=10_000)
 
-    assert found.violation is None
+    assert result.violation is None
 
 
-@pytest.mark.parametrize("bug, disaster", OF_CHAINS)
+@pytest.mark.parametrize("bug, disaster", CHAIN_BUGS)
 def test_the_shortest_counterexample_of_a_chain_bug_is_found(bug: Bug, disaster: Disaster) -> None:
     """Steps and states are those that are told; the right servers pass through many states."""
-    found = disaster_of(bug.name)
+    result = find_counterexample(bug.name)
 
-    assert found.violation is not None
-    assert found.violation.name == disaster.breaks
-    assert (len(found.path), found.states) == (disaster.steps, disaster.states)
-    without = (*NEEDLESS_IN_EXPLORATION, *bug.unexplored)
+    assert result.violation is not None
+    assert result.violation.name == disaster.breaks
+    assert (len(result.path), result.states) == (disaster.steps, disaster.states)
+    without = (*NOT_EXPLORED, *bug.unexplored)
     strategies = strategy_names(master=bug.master, without=without)
     bounds = ChainBounds(**{"master": bug.master, **bug.bounds})  # type: ignore[arg-type]
-    assert violation_of_the_right(strategies, bounds) is None
+    assert violation_without_bug(strategies, bounds) is None
 
 
 @pytest.mark.parametrize("bug", [bug.name for bug in BUGS.values() if "sessions" in bug.bounds])
 def test_a_session_counterexample_is_replayed_to_its_end(bug: str) -> None:
     """The trace includes the wrong link, even if choosing it is what breaks the invariant."""
-    found = disaster_of(bug)
+    result = find_counterexample(bug)
 
-    events = case_of(bug).tell(found)
+    events = case_for_bug(bug).build_trace(result)
 
     check_trace(events)
-    assert found.violation is not None
+    assert result.violation is not None
     chosen = [event.fields["instance"] for event in events if event.kind == "chosen"]
-    assert chosen[-1] == found.violation.link
+    assert chosen[-1] == result.violation.link
 
 
 @cache
-def violation_of_the_right(
+def violation_without_bug(
     strategies: tuple[str, ...], bounds: ChainBounds
 ) -> InvariantViolation | None:
     """Return what servers without a bug break in their first states: several bugs share bounds."""

@@ -14,64 +14,64 @@ from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Chosen
 from multipaxos.chain.messages import CatchUp, Decided, Envelope, Sync
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.composition import NEEDLESS_IN_EXPLORATION, compose, strategy_names, with_quorums
+from multipaxos.composition import NOT_EXPLORED, compose, strategy_names, with_quorums
 from multipaxos.instruments.exploration.chain.bounds import ChainBounds
-from multipaxos.instruments.exploration.chain.case import PARTS, chain_case
+from multipaxos.instruments.exploration.chain.case import DEFAULT_CASES, chain_case
 from multipaxos.instruments.exploration.chain.events import (
     Event,
-    EventPlayer,
-    Fire,
+    EventRunner,
+    FireTimer,
     Receive,
     Restart,
-    parts_of,
+    split_at_save,
 )
 from multipaxos.instruments.exploration.chain.model import Action, ChainModel, State
-from multipaxos.instruments.exploration.chain.process import NEEDLESS, Process
-from multipaxos.instruments.exploration.contents import WHOLE, Contents, copy_of
+from multipaxos.instruments.exploration.chain.process import IGNORED_TIMERS, ProcessState
 from multipaxos.instruments.exploration.engine import explore
 from multipaxos.instruments.exploration.result import Exploration
 from multipaxos.instruments.exploration.roles.bounds import BoundsError
+from multipaxos.instruments.exploration.state_keys import PORTABLE_KEYS, KeyBuilder, clone
 
 Bounds = Mapping[str, int]
 
 
-def chain(*without: str, **bounds: Any) -> ChainModel:
+def chain_model(*without: str, **bounds: Any) -> ChainModel:
     """Return the model of the right servers, some strategies left out."""
     master = bool(bounds.pop("master", 1))
-    names = strategy_names(master=master, without=(*NEEDLESS_IN_EXPLORATION, *without))
+    names = strategy_names(master=master, without=(*NOT_EXPLORED, *without))
     replica_class = compose(names)
     return ChainModel(ChainBounds(master=master, **bounds), replica_class)
 
 
 @dataclass(frozen=True)
-class Explored:
+class ExploredModel:
     """A model after its exploration."""
 
     model: ChainModel
-    found: Exploration[State, Action]
+    result: Exploration[State, Action]
 
 
 @pytest.fixture(scope="module")
-def explored() -> Explored:
+def explored() -> ExploredModel:
     """
     Return what became of two servers and two links, where two timers fire at any moment.
 
     The servers know each process by all that it held when it was met, to be compared later.
     """
-    model = chain(links=2, firings=2)
+    model = chain_model(links=2, firings=2)
     for server in model.servers:
-        server.contents = WHOLE
-    return Explored(model, explore(model))
+        server.key_builder = PORTABLE_KEYS
+    return ExploredModel(model, explore(model))
 
 
-def test_two_links_with_a_master_are_safe(explored: Explored) -> None:
+def test_two_links_with_a_master_are_safe(explored: ExploredModel) -> None:
     """An election, a second one or a renewal, and all that may cross them."""
-    found = explored.found
+    result = explored.result
 
-    assert found.complete
-    assert found.violation is None
-    assert found.missing == ()
-    assert (found.states, found.transitions, found.depth) == (17_233, 67_100, 22)
+    assert result.complete
+    assert result.violation is None
+    assert result.missing == ()
+    assert (result.states, result.transitions, result.depth) == (17_233, 67_100, 22)
 
 
 @pytest.mark.parametrize(
@@ -93,12 +93,12 @@ def test_the_correct_chain_is_safe(
     bounds: Bounds, states: int, transitions: int, depth: int
 ) -> None:
     """Every order of events is explored, nothing breaks, and what should happen does."""
-    found = explore(chain(**bounds))
+    result = explore(chain_model(**bounds))
 
-    assert found.complete
-    assert found.violation is None
-    assert found.missing == ()
-    assert (found.states, found.transitions, found.depth) == (states, transitions, depth)
+    assert result.complete
+    assert result.violation is None
+    assert result.missing == ()
+    assert (result.states, result.transitions, result.depth) == (states, transitions, depth)
 
 
 @pytest.mark.parametrize(
@@ -122,16 +122,16 @@ def test_the_correct_chain_is_safe(
         ),
     ],
 )
-def test_a_smaller_stack_is_safe(
+def test_a_subset_of_the_strategies_is_safe(
     without: tuple[str, ...], bounds: Bounds, states: int, transitions: int, depth: int
 ) -> None:
     """Where strategies that multiply the states are left out, others can be explored further."""
-    found = explore(chain(*without, **bounds))
+    result = explore(chain_model(*without, **bounds))
 
-    assert found.complete
-    assert found.violation is None
-    assert found.missing == ()
-    assert (found.states, found.transitions, found.depth) == (states, transitions, depth)
+    assert result.complete
+    assert result.violation is None
+    assert result.missing == ()
+    assert (result.states, result.transitions, result.depth) == (states, transitions, depth)
 
 
 @pytest.mark.parametrize(
@@ -176,12 +176,12 @@ def test_an_added_strategy_is_safe(
     extra: str, bounds: Bounds, states: int, transitions: int, depth: int
 ) -> None:
     """Those that are there on request, in every order of events."""
-    found = explore(chain_case(bounds, extra=(extra,)).model)
+    result = explore(chain_case(bounds, extra=(extra,)).model)
 
-    assert found.complete
-    assert found.violation is None
-    assert found.missing == ()
-    assert (found.states, found.transitions, found.depth) == (states, transitions, depth)
+    assert result.complete
+    assert result.violation is None
+    assert result.missing == ()
+    assert (result.states, result.transitions, result.depth) == (states, transitions, depth)
 
 
 @pytest.mark.parametrize(
@@ -198,10 +198,10 @@ def test_links_learned_from_a_peer_are_safe(bounds: Bounds) -> None:
     strategies = strategy_names(master=bool(limits["master"]), without=("comparison",))
     model = ChainModel(ChainBounds(**limits), compose(strategies))  # type: ignore[arg-type]
 
-    found = explore(model, states_max=20_000)
+    result = explore(model, states_max=20_000)
 
-    assert found.violation is None
-    assert any(isinstance(e.message, Decided) for server in model.servers for e in server.mail)
+    assert result.violation is None
+    assert any(isinstance(e.message, Decided) for server in model.servers for e in server.messages)
 
 
 @pytest.mark.parametrize("promise_size, accept_size", [(2, 1), (1, 2)])
@@ -209,45 +209,49 @@ def test_flexible_quorums_are_checked_with_their_own_sizes(
     promise_size: int, accept_size: int
 ) -> None:
     """Where one of two decides, nobody is told that its choice was none."""
-    names = strategy_names(master=False, without=NEEDLESS_IN_EXPLORATION)
+    names = strategy_names(master=False, without=NOT_EXPLORED)
     flexible = with_quorums(compose(names), promise_size=promise_size, accept_size=accept_size)
 
-    found = explore(ChainModel(ChainBounds(writes=2, crashes=1), flexible))
+    result = explore(ChainModel(ChainBounds(writes=2, crashes=1), flexible))
 
-    assert found.violation is None
-    assert found.complete
+    assert result.violation is None
+    assert result.complete
 
 
-def part(title: str, mixin: type[BaseReplicatedValue] = BaseReplicatedValue) -> ChainModel:
+def default_case_model(
+    title: str, mixin: type[BaseReplicatedValue] = BaseReplicatedValue
+) -> ChainModel:
     """Return a part of what is explored by default, with *mixin* around the right servers."""
-    bounds: dict[str, Any] = dict(PARTS[title])
+    bounds: dict[str, Any] = dict(DEFAULT_CASES[title])
     master = bool(bounds.pop("master", 0))
-    woven = compose(strategy_names(master=master, without=NEEDLESS_IN_EXPLORATION))
-    layers = (woven,) if mixin is BaseReplicatedValue else (mixin, woven)
+    replica_class = compose(strategy_names(master=master, without=NOT_EXPLORED))
+    layers = (replica_class,) if mixin is BaseReplicatedValue else (mixin, replica_class)
     return ChainModel(ChainBounds(master=master, **bounds), type("Changed", layers, {}))
 
 
-def test_a_chain_that_forgets_clients_is_safe() -> None:
+def test_a_chain_that_evicts_sessions_is_safe() -> None:
     """Whoever asks again after it was forgotten is told so, and nothing is done twice."""
-    found = explore(part("clients that the chain forgets"))
+    result = explore(default_case_model("clients that the chain forgets"))
 
-    assert found.complete
-    assert found.violation is None
-    assert found.missing == ()
-    assert (found.states, found.transitions, found.depth) == (1_675, 5_745, 15)
+    assert result.complete
+    assert result.violation is None
+    assert result.missing == ()
+    assert (result.states, result.transitions, result.depth) == (1_675, 5_745, 15)
 
 
-def test_reapplying_a_forgotten_request_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reapplying_a_request_of_an_evicted_session_is_found(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The default bounds are wide enough for a client to be forgotten, and to ask again."""
     monkeypatch.setattr(ledger, "FORGOTTEN", None)
 
-    found = explore(part("clients that the chain forgets"))
+    result = explore(default_case_model("clients that the chain forgets"))
 
-    assert found.violation is not None
-    assert found.violation.name == "I9 AppliedOnce"
+    assert result.violation is not None
+    assert result.violation.name == "I9 AppliedOnce"
 
 
-class RespectsTooShort(BaseReplicatedValue):
+class EndsForeignLeaseEarly(BaseReplicatedValue):
     """Takes off the lease what has passed since its holder asked for it."""
 
     @override
@@ -256,51 +260,51 @@ class RespectsTooShort(BaseReplicatedValue):
         super().set_timer(timer, seconds - 0.05 * (timer is Timer.FOREIGN_LEASE))
 
 
-class RespectsFromTheBid(BaseReplicatedValue):
+class TimesForeignLeaseFromPrepare(BaseReplicatedValue):
     """Counts another's lease from the first word of its bid, not from its success."""
 
-    counts = False
+    is_timer_started = False
 
     @override
     def receive_prepare(self, message: Prepare) -> None:
         """Begin to count."""
         super().receive_prepare(message)
-        if message.proposal_id.uid != self.uid and not self.counts:
+        if message.proposal_id.uid != self.uid and not self.is_timer_started:
             self.set_timer(Timer.FOREIGN_LEASE, self.settings.lease_seconds)
-            self.counts = True
+            self.is_timer_started = True
 
     @override
     def set_timer(self, timer: Timer, seconds: float) -> None:
         """Set *timer*, unless it counts already."""
-        if timer is not Timer.FOREIGN_LEASE or not self.counts:
+        if timer is not Timer.FOREIGN_LEASE or not self.is_timer_started:
             super().set_timer(timer, seconds)
 
 
-@pytest.mark.parametrize("mixin", [RespectsTooShort, RespectsFromTheBid])
-def test_the_model_does_not_assume_that_leases_are_respected(
+@pytest.mark.parametrize("mixin", [EndsForeignLeaseEarly, TimesForeignLeaseFromPrepare])
+def test_a_follower_that_ends_the_masters_lease_early_is_found(
     mixin: type[BaseReplicatedValue],
 ) -> None:
     """It ends too early if it is too short, or begins before its holder counts."""
-    found = explore(part("a rival of the master, and a write", mixin))
+    result = explore(default_case_model("a rival of the master, and a write", mixin))
 
-    assert found.violation is not None
-    assert found.violation.name == "I10 OneReader"
+    assert result.violation is not None
+    assert result.violation.name == "I10 OneReader"
 
 
 def test_only_one_of_two_conditional_writes_succeeds() -> None:
     """Whatever happens, whoever asks again, and whoever comes first."""
-    model = chain(master=0, swaps=2, retries=1)
+    model = chain_model(master=0, swaps=2, retries=1)
     assert explore(model).violation is None
 
-    ended = {
-        tuple(call.outcome.result for call in past.calls if isinstance(call.outcome, Chosen))
-        for past in model.pasts
+    outcomes = {
+        tuple(call.outcome.result for call in history.calls if isinstance(call.outcome, Chosen))
+        for history in model.histories
     }
 
-    assert ended == {(), (True,), (True, False), (False, True)}
+    assert outcomes == {(), (True,), (True, False), (False, True)}
 
 
-def test_states_share_nothing_mutable(explored: Explored) -> None:
+def test_states_share_nothing_mutable(explored: ExploredModel) -> None:
     """After thousands of events on copies, each process still is what it was when it was met."""
     for server in explored.model.servers:
         keys = [process.key() for process in server.processes]
@@ -309,21 +313,21 @@ def test_states_share_nothing_mutable(explored: Explored) -> None:
         assert keys == list(server.process_numbers)
 
 
-def test_a_copy_is_equal_but_independent(explored: Explored) -> None:
+def test_a_copy_is_equal_but_independent(explored: ExploredModel) -> None:
     """What happens to a copy does not happen to the original."""
     process = explored.model.servers[0].processes[0]
-    before = WHOLE.of(process.replica)
+    before = PORTABLE_KEYS.key(process.replica)
 
-    twin = copy_of(process.replica)
-    assert WHOLE.of(twin) == before
-    twin.timeout(Timer.ELECTION)
+    copy = clone(process.replica)
+    assert PORTABLE_KEYS.key(copy) == before
+    copy.timeout(Timer.ELECTION)
 
-    assert WHOLE.of(twin) != before
-    assert WHOLE.of(process.replica) == before
+    assert PORTABLE_KEYS.key(copy) != before
+    assert PORTABLE_KEYS.key(process.replica) == before
 
 
 @dataclass(frozen=True)
-class Dated:
+class DateHolder:
     """A message of somebody's own strategy may hold one."""
 
     day: date
@@ -331,67 +335,77 @@ class Dated:
 
 def test_a_message_may_hold_any_comparable_value() -> None:
     """Own strategies may send more than the kinds that servers keep."""
-    contents = Contents()
+    key_builder = KeyBuilder()
 
-    assert contents.of(Dated(date(2026, 1, 2))) == contents.of(Dated(date(2026, 1, 2)))
-    assert contents.of(Dated(date(2026, 1, 2))) != contents.of(Dated(date(2026, 1, 3)))
+    assert key_builder.key(DateHolder(date(2026, 1, 2))) == key_builder.key(
+        DateHolder(date(2026, 1, 2))
+    )
+    assert key_builder.key(DateHolder(date(2026, 1, 2))) != key_builder.key(
+        DateHolder(date(2026, 1, 3))
+    )
 
 
-def test_an_unknown_kind_of_object_is_not_shared() -> None:
+def test_an_object_of_unknown_type_cannot_be_cloned_or_compared() -> None:
     """Rather than share what may change, the model refuses."""
     with pytest.raises(TypeError, match="cannot copy objects of type object"):
-        copy_of(object())
+        clone(object())
     with pytest.raises(TypeError, match="cannot compare objects of type object"):
-        WHOLE.of(object())
+        PORTABLE_KEYS.key(object())
 
 
-def events_without_effect(model: ChainModel) -> Iterator[tuple[EventPlayer, int, Event]]:
+def events_without_effect(model: ChainModel) -> Iterator[tuple[EventRunner, int, Event]]:
     """Yield what the model leaves out: with the stage, and the number of the process."""
     for server in model.servers:
         for number, process in enumerate(server.processes):
-            if process.reads:
+            if process.pending_reads:
                 continue
-            local = server.locals[server.local(number, (1 << len(server.mail)) - 1)]
-            alive = {id(each) for place, each in enumerate(server.mail) if local.inbox >> place & 1}
+            local = server.local_states[
+                server.local_state_number(number, (1 << len(server.messages)) - 1)
+            ]
+            deliverable = {
+                id(message)
+                for index, message in enumerate(server.messages)
+                if local.inbox >> index & 1
+            }
             # Each message reaches every third process: hundreds of them, at each link.
-            for place, envelope in enumerate(server.mail):
-                if id(envelope) not in alive and (number + place) % 3 == 0:
-                    yield server.stage, number, Receive(envelope)
-            for timer in sorted(NEEDLESS):
-                yield server.stage, number, Fire(timer)
+            for index, envelope in enumerate(server.messages):
+                if id(envelope) not in deliverable and (number + index) % 3 == 0:
+                    yield server.runner, number, Receive(envelope)
+            for timer in sorted(IGNORED_TIMERS):
+                yield server.runner, number, FireTimer(timer)
             for peer in model.bounds.uids:
-                if peer != server.stage.membership.uid:
-                    yield server.stage, number, Receive(greeting(model, server.stage, peer))
+                if peer != server.runner.membership.uid:
+                    yield server.runner, number, Receive(sync_envelope(model, server.runner, peer))
 
 
-def greeting(model: ChainModel, stage: EventPlayer, peer: str) -> Envelope:
+def sync_envelope(model: ChainModel, runner: EventRunner, peer: str) -> Envelope:
     """Return a Sync of *peer* about the last link."""
     return Envelope(
-        cluster=stage.membership.cluster,
-        chain_id=stage.founding.chain_id,
+        cluster=runner.membership.cluster,
+        chain_id=runner.founding.chain_id,
         instance=model.bounds.links,
         sender=peer,
-        receiver=stage.membership.uid,
+        receiver=runner.membership.uid,
         message=Sync(votes_from=0),
     )
 
 
-def test_the_reductions_do_not_change_the_result(explored: Explored) -> None:
+def test_the_reductions_do_not_change_the_result(explored: ExploredModel) -> None:
     """Old votes, further greetings and their timers change nothing: at most, help is sent."""
     tried = 0
     keys = [list(server.process_numbers) for server in explored.model.servers]
-    for stage, number, event in events_without_effect(explored.model):
-        process = explored.model.servers[stage.server].processes[number]
-        with_choice = isinstance(event, Fire) and event.timer is Timer.SYNC
-        if with_choice:
+    for runner, number, event in events_without_effect(explored.model):
+        process = explored.model.servers[runner.server].processes[number]
+        is_random = isinstance(event, FireTimer) and event.timer is Timer.SYNC
+        if is_random:
             continue
-        played = stage.play(process, event)
+        outcome = runner.run_event(process, event)
 
-        assert played.process.key() == keys[stage.server][number]
+        assert outcome.process.key() == keys[runner.server][number]
         sent = [
             e.message
-            for _, outbox in played.outboxes
-            for part in parts_of(outbox)
+            for _, outbox in outcome.outboxes
+            for part in split_at_save(outbox)
             for e in part.send
         ]
         assert all(isinstance(message, CatchUp | Sync) for message in sent)
@@ -399,35 +413,38 @@ def test_the_reductions_do_not_change_the_result(explored: Explored) -> None:
     assert tried > 1_000
 
 
-def crashes_in_mid_event(model: ChainModel) -> Iterator[tuple[Process, Restart]]:
+def crashes_in_mid_event(model: ChainModel) -> Iterator[tuple[ProcessState, Restart]]:
     """Yield those of the first server of *model*, each with the process that it befalls."""
     server = model.servers[0]
-    for local in server.locals:
+    for local in server.local_states:
         for outcome in local.outcomes or ():
             if isinstance(outcome.event, Restart) and outcome.event.during is not None:
                 yield server.processes[local.process], outcome.event
 
 
-def test_a_crash_may_come_between_a_send_and_the_save_that_it_overtakes() -> None:
+def test_a_crash_may_come_between_an_early_send_and_its_save() -> None:
     """What need not wait for the save was sent by the life that ends; its disk knows nothing."""
-    model = chain(writes=0, crashes=1, firings=1, elected=1)
-    found = explore(model)
-    assert found.complete
-    assert found.violation is None, "others know a bid that its master had not saved"
-    assert found.missing == ()
-    assert (found.states, found.transitions, found.depth) == (35_458, 144_830, 19)
+    model = chain_model(writes=0, crashes=1, firings=1, elected=1)
+    result = explore(model)
+    assert result.complete
+    assert result.violation is None, "others know a bid that its master had not saved"
+    assert result.missing == ()
+    assert (result.states, result.transitions, result.depth) == (35_458, 144_830, 19)
     crashes = list(crashes_in_mid_event(model))
     assert crashes
 
     for process, crash in crashes:
         assert crash.during is not None
-        whole = model.servers[0].stage.play(process, crash.during)
-        cut = model.servers[0].stage.play(process, crash)
+        completed = model.servers[0].runner.run_event(process, crash.during)
+        crashed = model.servers[0].runner.run_event(process, crash)
 
-        assert (cut.process.life, cut.process.disk) == (process.life + 1, process.disk)
-        left = cut.outboxes[0][1]
-        saving = next(outbox for _, outbox in whole.outboxes if outbox.save is not None)
-        assert left == saving.before_save
+        assert (crashed.process.restarts, crashed.process.disk) == (
+            process.restarts + 1,
+            process.disk,
+        )
+        sent_before_crash = crashed.outboxes[0][1]
+        saving = next(outbox for _, outbox in completed.outboxes if outbox.save is not None)
+        assert sent_before_crash == saving.before_save
 
 
 def test_impossible_bounds_are_refused() -> None:
@@ -448,6 +465,6 @@ def test_a_master_may_crash_while_it_sends_a_late_read_through_the_chain() -> No
     """The read's link leaves before the save, so that crash is a step of its own."""
     bounds = {"master": 1, "elected": 1, "writes": 0, "reads": 1, "crashes": 1, "firings": 0}
 
-    found = explore(chain_case(bounds).model)
+    result = explore(chain_case(bounds).model)
 
-    assert (found.complete, found.violation) == (True, None)
+    assert (result.complete, result.violation) == (True, None)

@@ -3,9 +3,9 @@
 from typing import Any
 
 import pytest
-from tests.exploration.disasters import case_of, disaster_of
+from tests.exploration.counterexamples import case_for_bug, find_counterexample
 
-from multipaxos.composition import NEEDLESS_IN_EXPLORATION, STRATEGIES, compose, strategy_names
+from multipaxos.composition import NOT_EXPLORED, STRATEGIES, compose, strategy_names
 from multipaxos.instruments.exploration.chain.bounds import ChainBounds
 from multipaxos.instruments.exploration.chain.model import ChainModel
 from multipaxos.instruments.exploration.engine import explore
@@ -33,21 +33,21 @@ def test_changes_of_the_members_are_safe(
     bounds: dict[str, int], states: int, transitions: int, depth: int
 ) -> None:
     """Whoever counts, and whatever comes late, no link has two values, and nobody votes twice."""
-    strategies = strategy_names(master=False, without=NEEDLESS_IN_EXPLORATION)
+    strategies = strategy_names(master=False, without=NOT_EXPLORED)
     limits = ChainBounds(**{"servers": 3, "firings": 0, **bounds})  # type: ignore[arg-type]
 
-    found = explore(ChainModel(limits, compose(strategies)))
+    result = explore(ChainModel(limits, compose(strategies)))
 
-    assert found.complete
-    assert found.violation is None
-    assert set(found.missing) <= {"a server restarts within a link"}
-    assert (found.states, found.transitions, found.depth) == (states, transitions, depth)
+    assert result.complete
+    assert result.violation is None
+    assert set(result.missing) <= {"a server restarts within a link"}
+    assert (result.states, result.transitions, result.depth) == (states, transitions, depth)
 
 
-def master_is_removed(**bounds: Any) -> ChainModel:
+def master_removal_model(**bounds: Any) -> ChainModel:
     """Return a model in which link 1 has elected a master, and an operator removes it."""
-    quick = ("batching", "brevity", "group-commit")
-    strategies = strategy_names(master=True, without=(*NEEDLESS_IN_EXPLORATION, *quick))
+    optimizations = ("batching", "brevity", "group-commit")
+    strategies = strategy_names(master=True, without=(*NOT_EXPLORED, *optimizations))
     limits = ChainBounds(master=True, elected=1, firings=0, leaves=1, **bounds)
     return ChainModel(limits, compose(strategies))
 
@@ -63,21 +63,21 @@ def test_removing_the_master_is_safe(
     bounds: dict[str, int], counts: tuple[int, int, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It gives up its lease before it proposes its removal, or two servers would hold one."""
-    found = explore(master_is_removed(servers=2, links=3, **bounds))
+    result = explore(master_removal_model(servers=2, links=3, **bounds))
     monkeypatch.setattr(STRATEGIES["master"], "_deposes_us", lambda *_: False)
-    if_it_kept_its_lease = explore(master_is_removed(servers=2, links=3, **bounds))
+    if_it_kept_its_lease = explore(master_removal_model(servers=2, links=3, **bounds))
 
-    assert found.violation is None
-    assert found.complete
-    assert found.missing == ()
-    assert (found.states, found.transitions, found.depth) == counts
+    assert result.violation is None
+    assert result.complete
+    assert result.missing == ()
+    assert (result.states, result.transitions, result.depth) == counts
     assert if_it_kept_its_lease.violation is not None
     assert if_it_kept_its_lease.violation.name == "I10 OneReader"
 
 
 def test_the_search_ends_though_a_sole_master_needs_no_message_to_renew_its_lease() -> None:
     """The bound on links also holds for what a server decides alone."""
-    strategies = strategy_names(master=True, without=NEEDLESS_IN_EXPLORATION)
+    strategies = strategy_names(master=True, without=NOT_EXPLORED)
     model = ChainModel(ChainBounds(servers=1, master=True, reads=1), compose(strategies))
 
     assert explore(model, states_max=1_000).complete
@@ -94,12 +94,12 @@ def test_three_servers_agree_on_the_removal_of_their_master(
     bounds: dict[str, int], states: int, transitions: int, depth: int
 ) -> None:
     """The search ends with that link, before a successor is elected."""
-    found = explore(master_is_removed(servers=3, links=2, **bounds))
+    result = explore(master_removal_model(servers=3, links=2, **bounds))
 
-    assert found.complete
-    assert found.violation is None
-    assert found.missing == ()
-    assert (found.states, found.transitions, found.depth) == (states, transitions, depth)
+    assert result.complete
+    assert result.violation is None
+    assert result.missing == ()
+    assert (result.states, result.transitions, result.depth) == (states, transitions, depth)
 
 
 @pytest.mark.parametrize(
@@ -107,13 +107,13 @@ def test_three_servers_agree_on_the_removal_of_their_master(
 )
 def test_a_replay_shows_lost_disks_and_non_members(name: str) -> None:
     """The path is played again as a trace, for a diagram and the lab."""
-    events = case_of(name).tell(disaster_of(name))
+    events = case_for_bug(name).build_trace(find_counterexample(name))
 
     assert events[0].fields["about"]["bug"] == name
     assert any(event.kind == "wiped" for event in events) is (name == "memory-not-waited-out")
 
 
-def test_a_chain_has_members() -> None:
+def test_bounds_that_leave_no_member_are_refused() -> None:
     """The last one cannot leave, and somebody is there from the start."""
     with pytest.raises(BoundsError, match="the last member cannot leave"):
         ChainBounds(servers=1, leaves=1)

@@ -6,17 +6,17 @@ from unittest.mock import patch
 
 import pytest
 
-from multipaxos.composition import names_in, strategy_names
+from multipaxos.composition import strategy_names, strategy_names_in
 from multipaxos.instruments.exploration.chain.case import chain_case
 from multipaxos.instruments.exploration.engine import explore
 from multipaxos.speed.express import Express
 from multipaxos.speed.heartbeats import Heartbeats
 
-LED = {"master": 1, "elected": 1, "firings": 0, "writes": 0, "swaps": 1}
-QUICK = ("brevity", "group-commit")
-RENEWED = Heartbeats.lease_renewed
-COUNTED = vars(Express)["_count_masters_vote"]
-STEPS = ("_propose", "_vote", "_count")
+ELECTED_BOUNDS = {"master": 1, "elected": 1, "firings": 0, "writes": 0, "swaps": 1}
+OPTIMIZATIONS = ("brevity", "group-commit")
+ORIGINAL_LEASE_RENEWED = Heartbeats.lease_renewed
+ORIGINAL_COUNT_MASTERS_VOTE = vars(Express)["_count_masters_vote"]
+FAST_PATH_METHODS = ("_propose", "_vote", "_count_follower_vote")
 
 
 @pytest.mark.parametrize(
@@ -33,89 +33,93 @@ def test_the_default_master_is_safe(
 ) -> None:
     """Each step of the fast path is taken in some run."""
     taken: set[str] = set()
-    for name in STEPS:
+    for name in FAST_PATH_METHODS:
         step = getattr(Express, name)
 
-        def note(*arguments: object, name: str = name, step: object = step) -> None:
+        def record_call(*arguments: object, name: str = name, step: object = step) -> None:
             taken.add(name)
             step(*arguments)  # type: ignore[operator]
 
-        monkeypatch.setattr(Express, name, note)
+        monkeypatch.setattr(Express, name, record_call)
 
-    found = explore(chain_case({**LED, **bounds}, state=state).model)
+    result = explore(chain_case({**ELECTED_BOUNDS, **bounds}, state=state).model)
 
-    assert (found.complete, found.violation, found.missing) == (True, None, ())
-    assert taken == {*STEPS}
-    assert found.states == states
+    assert (result.complete, result.violation, result.missing) == (True, None, ())
+    assert taken == {*FAST_PATH_METHODS}
+    assert result.states == states
 
 
-def test_a_read_between_events_is_safe_beside_a_renewal() -> None:
+def test_a_local_read_is_safe_during_a_lease_renewal() -> None:
     """The lease may run out between the read and the look at the clock."""
-    bounds = LED | {"swaps": 0, "reads": 1, "firings": 1, "proposers": 1}
+    bounds = ELECTED_BOUNDS | {"swaps": 0, "reads": 1, "firings": 1, "proposers": 1}
 
-    with patch.object(Express, "avoids", autospec=True, side_effect=Express.avoids) as avoids:
-        found = explore(chain_case(bounds, state="dictionary").model)
+    with patch.object(
+        Express, "is_read_unaffected", autospec=True, side_effect=Express.is_read_unaffected
+    ) as is_read_unaffected:
+        result = explore(chain_case(bounds, state="dictionary").model)
 
-    assert (found.complete, found.violation, found.missing) == (True, None, ())
-    assert any(call.args[2] == frozenset() for call in avoids.call_args_list)
+    assert (result.complete, result.violation, result.missing) == (True, None, ())
+    assert any(call.args[2] == frozenset() for call in is_read_unaffected.call_args_list)
 
 
-def test_a_renewal_without_a_link_is_safe_beside_a_rival() -> None:
+def test_a_heartbeat_lease_renewal_is_safe_with_a_competing_proposer() -> None:
     """The request and its grant may come at any time, also after the rival's round has begun."""
-    case = chain_case(LED | {"swaps": 0, "firings": 2}, extra=("heartbeats",), without=QUICK)
+    case = chain_case(
+        ELECTED_BOUNDS | {"swaps": 0, "firings": 2}, extra=("heartbeats",), without=OPTIMIZATIONS
+    )
 
     with patch.object(Heartbeats, "lease_renewed", autospec=True) as renewed:
-        renewed.side_effect = RENEWED
-        found = explore(case.model)
+        renewed.side_effect = ORIGINAL_LEASE_RENEWED
+        result = explore(case.model)
 
-    assert (found.complete, found.violation, found.missing) == (True, None, ())
+    assert (result.complete, result.violation, result.missing) == (True, None, ())
     assert {call.args[0].uid for call in renewed.call_args_list} == {"A", "B"}
 
 
-def test_a_lease_that_is_regained_during_a_long_link_is_safe() -> None:
+def test_a_lease_regained_while_a_slow_link_is_applied_is_safe() -> None:
     """The link may end at any time between the request, its grant, and a read."""
-    bounds = LED | {"slow": 1, "reads": 1, "firings": 1, "proposers": 1}
-    case, regained = chain_case(bounds, extra=("heartbeats",), without=QUICK), set()
+    bounds = ELECTED_BOUNDS | {"slow": 1, "reads": 1, "firings": 1, "proposers": 1}
+    case, regained = chain_case(bounds, extra=("heartbeats",), without=OPTIMIZATIONS), set()
     receive = Heartbeats.receive_lease_renewed
 
-    def note(master: Heartbeats, *arguments: Any) -> None:
+    def record_call(master: Heartbeats, *arguments: Any) -> None:
         before = master.lease
         receive(master, *arguments)
         if master.lease and not before:
             regained.add(master.is_applying)
 
-    with patch.object(Heartbeats, "receive_lease_renewed", note):
-        found = explore(case.model)
+    with patch.object(Heartbeats, "receive_lease_renewed", record_call):
+        result = explore(case.model)
 
-    assert (found.complete, found.violation, found.missing) == (True, None, ())
+    assert (result.complete, result.violation, result.missing) == (True, None, ())
     assert regained == {True}
 
 
 def test_a_follower_that_counts_the_masters_vote_is_safe() -> None:
     """Its client writes, and may have the answer before the master knows of the decision."""
-    case = chain_case(LED | {"swaps": 0, "writes": 1}, extra=("heartbeats",))
+    case = chain_case(ELECTED_BOUNDS | {"swaps": 0, "writes": 1}, extra=("heartbeats",))
 
     with patch.object(Express, "_count_masters_vote", autospec=True) as counted:
-        counted.side_effect = COUNTED
-        found = explore(case.model)
+        counted.side_effect = ORIGINAL_COUNT_MASTERS_VOTE
+        result = explore(case.model)
 
-    assert (found.complete, found.violation, found.missing) == (True, None, ())
+    assert (result.complete, result.violation, result.missing) == (True, None, ())
     assert {call.args[0].uid for call in counted.call_args_list} == {"B"}
 
 
-def test_with_pipelining_and_heartbeats_nothing_is_left_out() -> None:
+def test_adding_pipelining_and_heartbeats_explores_all_default_strategies() -> None:
     """Those explorations are among the ones of added strategies."""
-    model = chain_case(LED, extra=("pipelining", "heartbeats")).model
+    model = chain_case(ELECTED_BOUNDS, extra=("pipelining", "heartbeats")).model
 
-    explored = names_in(model.servers[0].stage.replica_class)  # type: ignore[attr-defined]
+    explored = strategy_names_in(model.servers[0].runner.replica_class)  # type: ignore[attr-defined]
 
     assert explored == strategy_names(master=True)
 
 
-def test_a_mistake_in_the_fast_path_is_found() -> None:
+def test_a_bug_in_the_fast_path_is_found() -> None:
     """Here a follower sends its vote without saving it."""
     with patch.object(Express, "_save_vote", lambda _: None):
-        found = explore(chain_case(LED).model)
+        result = explore(chain_case(ELECTED_BOUNDS).model)
 
-    assert found.violation is not None
-    assert found.violation.name == "I8 SavedBeforeSent"
+    assert result.violation is not None
+    assert result.violation.name == "I8 SavedBeforeSent"

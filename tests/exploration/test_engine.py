@@ -23,17 +23,19 @@ class Grid(Model[int, str]):
     paths has 2 side - 1 states.
     """
 
-    def __init__(self, side: int = 5, forbidden: int | None = None, *, trap: bool = False) -> None:
+    def __init__(
+        self, side: int = 5, forbidden: int | None = None, *, forbids_dead_ends: bool = False
+    ) -> None:
         self.side = side
         self.forbidden = forbidden
-        self.trap = trap
-        self.sometimes = {"far": self.is_far, "beyond": self.is_beyond}
+        self.forbids_dead_ends = forbids_dead_ends
+        self.sometimes = {"far": self.is_last_cell, "beyond": self.is_outside}
 
-    def is_far(self, state: int) -> bool:
+    def is_last_cell(self, state: int) -> bool:
         """Tell whether it is the last field."""
         return state == self.side**2 - 1
 
-    def is_beyond(self, state: int) -> bool:
+    def is_outside(self, state: int) -> bool:
         """Tell whether it is a field that there is not."""
         return state >= self.side**2
 
@@ -57,10 +59,14 @@ class Grid(Model[int, str]):
 
     @override
     def dead_end(self, state: int) -> InvariantViolation | None:
-        return InvariantViolation("I12 Progress", None, f"stuck at {state}") if self.trap else None
+        return (
+            InvariantViolation("I12 Progress", None, f"stuck at {state}")
+            if self.forbids_dead_ends
+            else None
+        )
 
 
-class Interrupted(Grid):
+class InterruptedGrid(Grid):
     """A grid whose walker is interrupted at field 7."""
 
     @override
@@ -73,13 +79,13 @@ class Interrupted(Grid):
 @pytest.mark.parametrize("jobs", [1, 2, 3])
 def test_all_states_and_transitions_are_counted_once(jobs: int) -> None:
     """The counts are exact, and the same however many processes share the work."""
-    found = explore(Grid(), jobs=jobs)
+    result = explore(Grid(), jobs=jobs)
 
-    assert (found.states, found.transitions, found.depth) == (25, 40, 9)
-    assert found.complete
-    assert not found.interrupted
-    assert found.violation is None
-    assert found.path == ()
+    assert (result.states, result.transitions, result.depth) == (25, 40, 9)
+    assert result.complete
+    assert not result.interrupted
+    assert result.violation is None
+    assert result.path == ()
 
 
 @pytest.mark.parametrize("jobs", [1, 2])
@@ -87,15 +93,15 @@ def test_the_path_to_a_violation_is_a_shortest_one(jobs: int) -> None:
     """Field 13 is two rows up and three columns right: five steps, and no run needs fewer."""
     model = Grid(forbidden=13)
 
-    found = explore(model, jobs=jobs)
+    result = explore(model, jobs=jobs)
 
-    assert found.violation is not None
-    assert found.violation.explanation == "field 13 is taken"
-    assert not found.complete
-    assert sorted(found.path) == ["right"] * 3 + ["up"] * 2
-    assert (found.states_on_path[0], found.states_on_path[-1]) == (0, 13)
+    assert result.violation is not None
+    assert result.violation.explanation == "field 13 is taken"
+    assert not result.complete
+    assert sorted(result.path) == ["right"] * 3 + ["up"] * 2
+    assert (result.states_on_path[0], result.states_on_path[-1]) == (0, 13)
     state = 0
-    for action, after in zip(found.path, found.states_on_path[1:], strict=True):
+    for action, after in zip(result.path, result.states_on_path[1:], strict=True):
         state = dict(model.successors(state))[action]
         assert state == after
 
@@ -103,21 +109,21 @@ def test_the_path_to_a_violation_is_a_shortest_one(jobs: int) -> None:
 @pytest.mark.parametrize("jobs", [1, 2])
 def test_a_dead_end_is_checked(jobs: int) -> None:
     """The last field of the grid is the only one where a walk must end."""
-    found = explore(Grid(side=3, trap=True), jobs=jobs)
+    result = explore(Grid(side=3, forbids_dead_ends=True), jobs=jobs)
 
-    assert found.violation is not None
-    assert found.violation.name == "I12 Progress"
-    assert len(found.path) == 4
+    assert result.violation is not None
+    assert result.violation.name == "I12 Progress"
+    assert len(result.path) == 4
 
 
 @pytest.mark.parametrize("jobs", [1, 2])
 def test_the_initial_state_is_checked(jobs: int) -> None:
     """Then the path has no step."""
-    found = explore(Grid(forbidden=0), jobs=jobs)
+    result = explore(Grid(forbidden=0), jobs=jobs)
 
-    assert found.violation is not None
-    assert found.path == ()
-    assert found.depth == 1
+    assert result.violation is not None
+    assert result.path == ()
+    assert result.depth == 1
 
 
 @pytest.mark.parametrize("jobs", [1, 2])
@@ -129,42 +135,42 @@ def test_unreached_sometimes_properties_are_listed(jobs: int) -> None:
 @pytest.mark.parametrize("jobs", [1, 2])
 def test_a_search_stops_at_the_number_of_states_given(jobs: int) -> None:
     """It is not complete then, and says so."""
-    found = explore(Grid(side=100), jobs=jobs, states_max=300)
+    result = explore(Grid(side=100), jobs=jobs, states_max=300)
 
-    assert not found.complete
-    assert found.violation is None
-    assert 300 <= found.states < 10_000
+    assert not result.complete
+    assert result.violation is None
+    assert 300 <= result.states < 10_000
 
 
 def test_an_interruption_returns_what_was_covered() -> None:
     """Ctrl+C loses nothing: the counts so far come back."""
-    found = explore(Interrupted(side=3))
+    result = explore(InterruptedGrid(side=3))
 
-    assert found.interrupted
-    assert not found.complete
-    assert found.states == 8
+    assert result.interrupted
+    assert not result.complete
+    assert result.states == 8
 
 
 def test_progress_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     """A long search tells how far it is, with numbers that only grow."""
-    told: list[Progress] = []
+    reports: list[Progress] = []
     monkeypatch.setattr(engine, "PROGRESS_SECONDS", 0)
 
-    explore(Grid(side=50), on_progress=told.append)
+    explore(Grid(side=50), on_progress=reports.append)
 
-    assert told
-    assert [p.states for p in told] == sorted(p.states for p in told)
-    assert all(p.memory_bytes > 8 * p.states and p.states_per_second > 0 for p in told)
+    assert reports
+    assert [p.states for p in reports] == sorted(p.states for p in reports)
+    assert all(p.memory_bytes > 8 * p.states and p.states_per_second > 0 for p in reports)
 
 
 def test_a_state_takes_few_bytes() -> None:
     """The set, the way back, and the state itself stay far below 300 bytes, and are counted."""
-    found = explore(Grid(side=150))
+    result = explore(Grid(side=150))
 
-    assert 28 < found.bytes_per_state < 150
+    assert 28 < result.bytes_per_state < 150
 
 
-class Deadly(Grid):
+class WorkerKillingGrid(Grid):
     """A grid with a field on which the process that looks at it dies."""
 
     @override
@@ -177,4 +183,4 @@ class Deadly(Grid):
 def test_a_dead_worker_gives_a_clear_error() -> None:
     """The operating system may kill one for want of memory: the others do not wait for ever."""
     with pytest.raises(WorkerLostError, match=r"a process of the search ended after [0-9]+ states"):
-        explore(Deadly(), jobs=2)
+        explore(WorkerKillingGrid(), jobs=2)

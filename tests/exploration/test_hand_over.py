@@ -8,9 +8,9 @@ def test_a_hand_over_never_leaves_two_masters() -> None:
     """Leases may run out at any moment, and in some run the successor is master."""
     bounds = {"master": 1, "elected": 1, "handovers": 1, "links": 3, "writes": 0, "firings": 0}
 
-    found = explore(chain_case(bounds).model)
+    result = explore(chain_case(bounds).model)
 
-    assert found.complete
-    assert found.violation is None
-    assert not found.missing
-    assert (found.states, found.transitions, found.depth) == (21_976, 116_856, 20)
+    assert result.complete
+    assert result.violation is None
+    assert not result.missing
+    assert (result.states, result.transitions, result.depth) == (21_976, 116_856, 20)

@@ -1,18 +1,18 @@
 """A write that lingers at an explored master, whose timer may fire at any moment or never."""
 
-from multipaxos.composition import NEEDLESS_IN_EXPLORATION, compose, strategy_names
+from multipaxos.composition import NOT_EXPLORED, compose, strategy_names
 from multipaxos.instruments.exploration.chain.bounds import ChainBounds
 from multipaxos.instruments.exploration.chain.model import ChainModel
 from multipaxos.instruments.exploration.engine import explore
 
 
-def test_lingering_is_safe_in_every_order_of_events() -> None:
+def test_delaying_a_write_for_batching_is_safe_in_every_order_of_events() -> None:
     """The write may come from either server, and leases may run out while it waits."""
-    strategies = strategy_names(master=True, without=NEEDLESS_IN_EXPLORATION)
-    patient = "tests.simulation.machines:PatientBids"
-    bounds = ChainBounds(state=patient, master=True, elected=1, writes=1, firings=1)
+    strategies = strategy_names(master=True, without=NOT_EXPLORED)
+    machine_name = "tests.simulation.machines:PatientBids"
+    bounds = ChainBounds(state=machine_name, master=True, elected=1, writes=1, firings=1)
 
-    found = explore(ChainModel(bounds, compose(strategies)))
+    result = explore(ChainModel(bounds, compose(strategies)))
 
-    assert (found.complete, found.violation, found.missing) == (True, None, ())
-    assert (found.states, found.transitions, found.depth) == (77_248, 337_156, 20)
+    assert (result.complete, result.violation, result.missing) == (True, None, ())
+    assert (result.states, result.transitions, result.depth) == (77_248, 337_156, 20)

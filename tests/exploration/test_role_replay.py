@@ -3,44 +3,44 @@
 from collections import Counter
 
 import pytest
-from tests.exploration.disasters import case_of, disaster_of
+from tests.exploration.counterexamples import case_for_bug, find_counterexample
 
 from multipaxos.instruments.bugs import BUGS, Bug
 from multipaxos.instruments.bugs.bug import Model
 from multipaxos.instruments.exploration.roles.model import RolesModel
 from multipaxos.instruments.exploration.roles.replay import RoleReplay
-from multipaxos.instruments.exploration.roles.server import Begin, Deliver
+from multipaxos.instruments.exploration.roles.server import Deliver, Propose
 from multipaxos.instruments.invariants.names import AGREEMENT
 from multipaxos.trace import check_trace
 
-QUICK = [
+SMALL_ROLE_BUGS = [
     bug
     for bug in BUGS.values()
     if bug.model is Model.ROLES and all(d.states < 100_000 for d in bug.shortest)
 ]
 
 
-@pytest.mark.parametrize("bug", QUICK, ids=lambda bug: bug.name)
+@pytest.mark.parametrize("bug", SMALL_ROLE_BUGS, ids=lambda bug: bug.name)
 def test_a_replay_follows_a_bug_to_the_second_chosen_value(bug: Bug) -> None:
     """
     A command shows two chosen values, and says which rules broke on the way to them.
 
     The trace fits the schema, counts steps as time, and delivers nothing that was not sent.
     """
-    case, found = case_of(bug.name), disaster_of(bug.name)
+    case, result = case_for_bug(bug.name), find_counterexample(bug.name)
 
-    assert found.violation is not None
+    assert result.violation is not None
     explored = [example.breaks for example in bug.shortest]
-    assert found.violation.name == (AGREEMENT if AGREEMENT in explored else bug.breaks[0])
-    on_the_way = case.on_the_way(found)
-    assert {broken.violation.name for broken in on_the_way} & set(bug.breaks)
-    assert on_the_way[-1].step == len(found.path)
-    events = list(check_trace(case.tell(found)))
+    assert result.violation.name == (AGREEMENT if AGREEMENT in explored else bug.breaks[0])
+    violations = case.violations_on_path(result)
+    assert {broken.violation.name for broken in violations} & set(bug.breaks)
+    assert violations[-1].step == len(result.path)
+    events = list(check_trace(case.build_trace(result)))
 
     assert events[0].fields["engine"] == "exploration"
     times = [event.seconds for event in events]
     assert times == sorted(times)
-    assert times[-1] >= len(found.path) - 1
+    assert times[-1] >= len(result.path) - 1
     sent = {event.fields["id"] for event in events if event.kind == "sent"}
     assert {e.fields["id"] for e in events if e.kind in ("delivered", "duplicated")} <= sent
 
@@ -49,10 +49,10 @@ def test_a_second_delivery_is_a_duplicate() -> None:
     """A message that arrives again is told to have been doubled, under the same id."""
     model = RolesModel()
     replay = RoleReplay(model, {})
-    replay.play([Begin("A", "x")])
+    replay.replay([Propose("A", "x")])
     (prepare,) = (sent for (_, receiver), sent in replay.sent.items() if receiver == "B")
 
-    replay.play([Deliver("B", prepare), Deliver("B", prepare)])
+    replay.replay([Deliver("B", prepare), Deliver("B", prepare)])
 
     kinds = Counter(event.kind for event in replay.trace.events)
     assert kinds["duplicated"] == 1
@@ -64,7 +64,7 @@ def test_a_save_is_traced_before_the_message_that_reveals_it() -> None:
     """As in every engine: saved, then what the protocol says, then what leaves."""
     replay = RoleReplay(RolesModel(), {})
 
-    replay.play([Begin("A", "x")])
+    replay.replay([Propose("A", "x")])
 
     assert [event.kind for event in replay.trace.events if event.server == "A"] == [
         "started",

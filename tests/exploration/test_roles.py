@@ -8,14 +8,14 @@ import pytest
 from composable_paxos import AcceptorState, PaxosInstance, PeerID, Quorums
 from multipaxos.instruments.bugs import BUGS, Bug
 from multipaxos.instruments.bugs.bug import Model
-from multipaxos.instruments.exploration.contents import content_of, copy_of
 from multipaxos.instruments.exploration.engine import explore
 from multipaxos.instruments.exploration.roles.bounds import BoundsError, RoleBounds
 from multipaxos.instruments.exploration.roles.case import role_case
 from multipaxos.instruments.exploration.roles.model import RolesModel
+from multipaxos.instruments.exploration.state_keys import clone, paxos_instance_key
 from multipaxos.instruments.invariants.names import (
     AGREEMENT,
-    NAMES,
+    INVARIANT_NAMES,
     QUORUMS_INTERSECT,
     VALUE_IS_SAFE,
 )
@@ -32,7 +32,7 @@ class FlexibleQuorums(Quorums):
         return cls(acceptors=frozenset(acceptors), promise_size=len(acceptors), accept_size=1)
 
 
-def model_with(
+def model_with_bug(
     bug: Bug, bounds: RoleBounds, *, reduced: bool, checked: Sequence[str]
 ) -> RolesModel:
     """Return the model of *bug* within *bounds*."""
@@ -41,8 +41,8 @@ def model_with(
         roles=bug.roles or PaxosInstance,
         quorums_of=bug.quorums or Quorums.majority,
         checked=checked,
-        learners_apart=reduced,
-        values_in_order=reduced,
+        separate_learners=reduced,
+        value_symmetry=reduced,
     )
 
 
@@ -62,43 +62,43 @@ def test_no_order_of_events_breaks_the_roles(
     bounds: RoleBounds, counts: tuple[int, int, int]
 ) -> None:
     """Two proposers and one crash, searched completely; and what there is to see happens."""
-    found = explore(RolesModel(bounds))
+    result = explore(RolesModel(bounds))
 
-    assert found.violation is None
-    assert found.complete
-    assert found.missing == ()
-    assert (found.states, found.transitions, found.depth) == counts
-    assert found.bytes_per_state < 300
+    assert result.violation is None
+    assert result.complete
+    assert result.missing == ()
+    assert (result.states, result.transitions, result.depth) == counts
+    assert result.bytes_per_state < 300
 
 
 def test_parallel_search_gives_the_same_counts() -> None:
     """Two processes that number local states and messages on their own agree on every count."""
     bounds = RoleBounds(proposers=1, rounds=2)
 
-    found = explore(RolesModel(bounds), jobs=2)
+    result = explore(RolesModel(bounds), jobs=2)
 
-    assert (found.states, found.transitions, found.depth) == (15_876, 56_626, 20)
-    assert found.complete
-    assert found.missing == ()
+    assert (result.states, result.transitions, result.depth) == (15_876, 56_626, 20)
+    assert result.complete
+    assert result.missing == ()
 
 
 def test_parallel_search_finds_an_equally_short_counterexample() -> None:
     """The path that two processes find together is as short, and leads where it says."""
     bug = BUGS["forgotten-promise"]
 
-    found = explore(role_case({}, bug).model, jobs=2)
+    result = explore(role_case({}, bug).model, jobs=2)
 
-    assert found.violation is not None
-    assert found.violation.name == AGREEMENT
-    assert len(found.path) == 9
+    assert result.violation is not None
+    assert result.violation.name == AGREEMENT
+    assert len(result.path) == 9
 
 
-def test_flexible_quorums_that_meet_are_safe() -> None:
+def test_flexible_quorums_that_intersect_are_safe() -> None:
     """With 3 promises and 1 acceptance of 3 every two quorums meet: nothing breaks."""
-    found = explore(RolesModel(RoleBounds(crashes=0), quorums_of=FlexibleQuorums.of))
+    result = explore(RolesModel(RoleBounds(crashes=0), quorums_of=FlexibleQuorums.of))
 
-    assert found.complete
-    assert found.violation is None
+    assert result.complete
+    assert result.violation is None
 
 
 # -- the broken ones -------------------------------------------------------------------------------
@@ -108,26 +108,26 @@ def test_skipping_phase_one_is_safe_if_the_number_has_one_owner() -> None:
     """One proposer alone may skip phase 1 once: nothing can have been accepted below it."""
     bug = BUGS["no-phase-one"]
     bounds = RoleBounds(proposers=1, crashes=0)
-    rules = [name for name in NAMES if name != VALUE_IS_SAFE]
+    invariants = [name for name in INVARIANT_NAMES if name != VALUE_IS_SAFE]
 
-    found = explore(model_with(bug, bounds, reduced=True, checked=rules))
+    result = explore(model_with_bug(bug, bounds, reduced=True, checked=invariants))
 
-    assert found.complete
-    assert found.violation is None
+    assert result.complete
+    assert result.violation is None
 
 
 def test_quorums_without_a_common_acceptor_are_named() -> None:
     """I6 says which quorums miss each other, before anything has happened."""
     bug = BUGS["half-is-enough"]
 
-    found = explore(
-        model_with(bug, RoleBounds(servers=4), reduced=True, checked=[QUORUMS_INTERSECT])
+    result = explore(
+        model_with_bug(bug, RoleBounds(servers=4), reduced=True, checked=[QUORUMS_INTERSECT])
     )
 
-    assert found.violation is not None
-    assert found.path == ()
-    assert "promises of A and B for a quorum" in found.violation.explanation
-    assert "acceptances of C and D for one" in found.violation.explanation
+    assert result.violation is not None
+    assert result.path == ()
+    assert "promises of A and B for a quorum" in result.violation.explanation
+    assert "acceptances of C and D for one" in result.violation.explanation
 
 
 # -- the reductions --------------------------------------------------------------------------------
@@ -139,9 +139,9 @@ def test_reduced_and_unreduced_searches_agree(bug: Bug | None) -> None:
     correct = replace(BUGS["own-value"], roles=None)
     bounds = RoleBounds(servers=2, crashes=1)
 
-    for checked in (NAMES, [AGREEMENT]):
+    for checked in (INVARIANT_NAMES, [AGREEMENT]):
         reduced, unreduced = (
-            explore(model_with(bug or correct, bounds, reduced=is_reduced, checked=checked))
+            explore(model_with_bug(bug or correct, bounds, reduced=is_reduced, checked=checked))
             for is_reduced in (True, False)
         )
 
@@ -155,14 +155,14 @@ def test_reduced_and_unreduced_searches_agree(bug: Bug | None) -> None:
         assert len(reduced.path) <= len(unreduced.path)
 
 
-def test_learners_in_place_never_break_the_roles_of_three_servers() -> None:
+def test_three_servers_are_safe_without_the_learner_reduction() -> None:
     """One proposer, one crash, and each order in which three learners hear of acceptances."""
     bounds = RoleBounds(proposers=1)
 
-    found = explore(RolesModel(bounds, learners_apart=False, values_in_order=False))
+    result = explore(RolesModel(bounds, separate_learners=False, value_symmetry=False))
 
-    assert found.complete
-    assert found.violation is None
+    assert result.complete
+    assert result.violation is None
 
 
 # -- states of their own ---------------------------------------------------------------------------
@@ -171,14 +171,14 @@ def test_learners_in_place_never_break_the_roles_of_three_servers() -> None:
 def test_a_copy_shares_nothing_mutable() -> None:
     """Two explored states that shared a set would hide what happens in either of them."""
     original = PaxosInstance("A", Quorums.majority("ABC"), AcceptorState())
-    before = content_of(original)
+    before = paxos_instance_key(original)
 
-    copy = copy_of(original)
+    copy = clone(original)
     copy.promised_by.add("B")
     copy.prepare()
 
-    assert content_of(original) == before
-    assert content_of(copy) != before
+    assert paxos_instance_key(original) == before
+    assert paxos_instance_key(copy) != before
 
 
 @pytest.mark.parametrize(

@@ -9,16 +9,16 @@ from typing import Any
 
 import pytest
 from tests.docs.documents import read
-from tools.fuzz.playing import finding_in
+from tools.fuzz.command_generator import USER
+from tools.fuzz.documented_differences import DOCUMENTED
 from tools.fuzz.servers import UNANSWERED, Servers
-from tools.fuzz.sessions import ROUTES, USERS, WAYS, Mutator, Session, Step, shrunk
-from tools.fuzz.stated import STATED
-from tools.fuzz.words import USER
+from tools.fuzz.session_runner import run_session
+from tools.fuzz.sessions import ROUTES, SEND_MODES, USERS, Mutator, Session, Step, shrink
 
-from multipaxos.machines.keyed import COMMANDS
+from multipaxos.machines.keyed_machine import COMMANDS
 
-SESSIONS = 100
-PORT = "multipaxos.front_end.port"
+SESSION_COUNT = 100
+PORT_PACKAGE = "multipaxos.front_end.port"
 _numbers = count()
 
 
@@ -29,13 +29,13 @@ def servers() -> Iterator[Servers]:
         yield servers
 
 
-def kind_in(session: Session, servers: Servers) -> str:
+def finding_kind(session: Session, servers: Servers) -> str:
     """Return the kind of the finding in *session*, or nothing."""
-    finding = finding_in(session, servers, None, Counter())
+    finding = run_session(session, servers, None, Counter())
     return "" if finding is None else finding.kind
 
 
-def session_of(lines: str, user: str = "default") -> Session:
+def make_session(lines: str, user: str = "default") -> Session:
     """Return a session that sends the commands between the semicolons, one by one."""
     steps = (Step("alone", tuple(line.encode().split())) for line in lines.split(";"))
     return Session("follower", user, tuple(steps))
@@ -43,14 +43,18 @@ def session_of(lines: str, user: str = "default") -> Session:
 
 def test_a_seeded_run_finds_nothing(servers: Servers) -> None:
     """It takes every way and every route, as each user. A session survives its file."""
-    mutator, session, unused = Mutator(Random(0)), Session.parse(b""), {*WAYS, *ROUTES, *USERS}
+    mutator, session, unused = (
+        Mutator(Random(0)),
+        Session.parse(b""),
+        {*SEND_MODES, *ROUTES, *USERS},
+    )
 
-    for number in range(10 * SESSIONS):
-        session = mutator.mutated(session)
-        used = {*session[:2], *(step.way for step in session.steps)}
-        if number < SESSIONS or used & unused:
+    for number in range(10 * SESSION_COUNT):
+        session = mutator.mutate(session)
+        used = {*session[:2], *(step.mode for step in session.steps)}
+        if number < SESSION_COUNT or used & unused:
             assert Session.parse(session.text()) == session
-            assert finding_in(session, servers, None, Counter()) is None, session.text().decode()
+            assert run_session(session, servers, None, Counter()) is None, session.text().decode()
             unused -= used
 
     assert not unused
@@ -61,14 +65,14 @@ def bug(*_: object, **__: object) -> Any:
     raise LookupError
 
 
-def waiting_for_ever(proposals: Any, _: object) -> None:
+def never_reply(submitter: Any, _: object) -> None:
     """Keep the connection busy."""
-    proposals.pending = "never answered"
+    submitter.pending = "never answered"
 
 
-def diverging(keys: Any, key: str) -> None:
+def store_diverging_value(keyspace: Any, key: str) -> None:
     """Store something else at each server."""
-    keys.put(key, str(next(_numbers)))
+    keyspace.put(key, str(next(_numbers)))
 
 
 @pytest.mark.parametrize(
@@ -76,23 +80,23 @@ def diverging(keys: Any, key: str) -> None:
     [
         ((COMMANDS["INCR"], "function"), bug, "LookupError in bug"),
         (("multipaxos.chain.ledger.digest_after",), bug, "LookupError in bug"),
-        ((COMMANDS["INCR"], "function"), diverging, "the servers' states differ"),
+        ((COMMANDS["INCR"], "function"), store_diverging_value, "the servers' states differ"),
         (
             ("multipaxos.front_end.commands.resp.integer",),
             lambda *_: b"1\r\n",
-            "MalformedError in _reply_at",
+            "MalformedReplyError in _reply_at",
         ),
         (
             ("multipaxos.front_end.commands.resp.integer",),
             lambda *_: b"*1\r\n",
             "a reply is incomplete",
         ),
-        ((f"{PORT}.dispatch.watch_keys",), lambda *_: None, UNANSWERED),
-        ((f"{PORT}.dispatch.watch_keys",), waiting_for_ever, UNANSWERED),
+        ((f"{PORT_PACKAGE}.dispatch.watch_keys",), lambda *_: None, UNANSWERED),
+        ((f"{PORT_PACKAGE}.dispatch.watch_keys",), never_reply, UNANSWERED),
     ],
     ids=["contained", "fatal", "divergence", "malformed", "incomplete", "dropped", "hanging"],
 )
-def test_a_planted_bug_is_found(
+def test_an_injected_bug_is_found(
     place: tuple[Any, ...],
     planted: Any,
     kind: str,
@@ -101,48 +105,54 @@ def test_a_planted_bug_is_found(
     internal_errors: list[Exception],
 ) -> None:
     """The servers are then replaced, so that the next session finds them whole."""
-    session = session_of("INCR a;WATCH a")
-    assert not kind_in(session, servers)
+    session = make_session("INCR a;WATCH a")
+    assert not finding_kind(session, servers)
 
     with monkeypatch.context() as patch:
         patch.setattr(*place, planted)
-        assert kind_in(session, servers).startswith(kind)
+        assert finding_kind(session, servers).startswith(kind)
 
-    assert not kind_in(session, servers)
+    assert not finding_kind(session, servers)
     internal_errors.clear()
 
 
 @pytest.mark.parametrize("line, verb", [("GET private", "read"), ("SET b 1", "changed")])
-def test_a_breach_of_rights_is_found(
+def test_an_acl_violation_is_found(
     line: str, verb: str, servers: Servers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Here no right is checked."""
     monkeypatch.setattr("multipaxos.front_end.rights.Rights.refusal", lambda *_: None)
 
-    assert kind_in(session_of(line, USER), servers) == f"a user has {verb} a key without the right"
+    assert (
+        finding_kind(make_session(line, USER), servers)
+        == f"a user has {verb} a key without the right"
+    )
 
 
-def test_a_forgotten_subscription_is_found(
-    servers: Servers, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_leaked_subscription_is_found(servers: Servers, monkeypatch: pytest.MonkeyPatch) -> None:
     """The next session would count it."""
-    monkeypatch.setattr("multipaxos.runtime.serving.census.Census.names", lambda *_: ["a"])
+    monkeypatch.setattr(
+        "multipaxos.runtime.serving.cluster_subscribers.ClusterSubscribers.names", lambda *_: ["a"]
+    )
 
-    assert kind_in(session_of("SUBSCRIBE a"), servers).startswith("a subscription has outlived")
+    assert finding_kind(make_session("SUBSCRIBE a"), servers).startswith(
+        "a subscription has outlived"
+    )
 
 
 def test_a_finding_is_shrunk_to_the_steps_that_it_needs() -> None:
     """They are sent alone, to the master."""
-    needed = session_of("SELECT 1;WATCH a").steps
-    piped = tuple(step._replace(way="pipeline") for step in needed)
+    needed = make_session("SELECT 1;WATCH a").steps
+    piped = tuple(step._replace(mode="pipeline") for step in needed)
     session = Mutator(Random(0)).new()
     session = session._replace(steps=(piped[0], *session.steps, piped[1]))
 
-    found = shrunk(
-        session, lambda one: all(a.words in [b.words for b in one.steps] for a in needed)
+    smallest = shrink(
+        session,
+        lambda candidate: all(a.command in [b.command for b in candidate.steps] for a in needed),
     )
 
-    assert found == Session("master", "default", needed)
+    assert smallest == Session("master", "default", needed)
 
 
 def test_the_manual_states_each_difference_that_the_fuzzer_accepts() -> None:
@@ -151,4 +161,4 @@ def test_the_manual_states_each_difference_that_the_fuzzer_accepts() -> None:
     pages = (read(f"docs/{name}.md") for name in names)
     manual = " ".join(" ".join(pages).split())
 
-    assert [words for words in STATED if words not in manual] == []
+    assert [phrase for phrase in DOCUMENTED if phrase not in manual] == []

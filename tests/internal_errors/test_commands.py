@@ -6,113 +6,124 @@ from random import Random
 from typing import Any
 
 import pytest
-from tests.commands.ways import AT_ONCE, ONE_BY_ONE, Store, Way
+from tests.commands.request_paths import ATOMIC_PATHS, NON_ATOMIC_PATHS, RequestPath, SimulatedStore
 
 from multipaxos.chain.ledger import apply_link
 from multipaxos.chain.links import Chosen, RequestID, Snapshot, Update, Updates
-from multipaxos.front_end.commands.interpreter import TABLE
-from multipaxos.instruments.simulation.workloads.redis.declared import FILLINGS, Drawing, Words
+from multipaxos.front_end.commands.interpreter import COMMAND_TABLE
+from multipaxos.instruments.simulation.workloads.redis.command_generator import (
+    SETUP_COMMANDS,
+    RawCommand,
+    RedisCommandGenerator,
+)
 from multipaxos.machines import find_machine
 from multipaxos.machines.charter import Charter, Rules
 from multipaxos.machines.collections.tree import Tree
-from multipaxos.machines.commands.waits import BLOCKING
-from multipaxos.machines.declaring.declarations import Declaration, finished
+from multipaxos.machines.commands.waits import BLOCKING_COMMANDS
+from multipaxos.machines.declaring.declarations import Declaration, run_to_completion
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution.applying import apply_within
-from multipaxos.machines.execution.arguments import command_from
-from multipaxos.machines.internal_errors import INTERNAL_ERROR, OUR_BUG, not_contained
-from multipaxos.machines.keyed import COMMANDS
-from multipaxos.machines.pipelines import effects_of, pack, pack_conditional
-from multipaxos.machines.state_machine import Command, FailedError, Failure
-from multipaxos.machines.versions.earlier import NEWEST_VERSION
+from multipaxos.machines.execution.applying import apply_within_quota
+from multipaxos.machines.execution.arguments import decode_command
+from multipaxos.machines.internal_errors import INTERNAL_ERROR, INTERNAL_ERROR_TEXT, reraise_bugs
+from multipaxos.machines.keyed_machine import COMMANDS
+from multipaxos.machines.pipelines import pack, pack_conditional, pack_script_effects
+from multipaxos.machines.state_machine import Command, CommandFailedError, Failure
+from multipaxos.machines.versions.definitions import NEWEST_VERSION
 
 MACHINE = find_machine("dictionary")
-SERVED = [name for name in COMMANDS if name not in TABLE]
-FILLED: list[Words] = [*FILLINGS, (b"MSET", b"a", b"1", b"b", b"2")]
-INNOCENT: Words = (b"SETNX", b"innocent", b"1")
+MACHINE_COMMANDS = [name for name in COMMANDS if name not in COMMAND_TABLE]
+SETUP: list[RawCommand] = [*SETUP_COMMANDS, (b"MSET", b"a", b"1", b"b", b"2")]
+UNRELATED_WRITE: RawCommand = (b"SETNX", b"innocent", b"1")
 
 
-class PlantedError(Exception):
+class InjectedError(Exception):
     """Stands for a bug."""
 
 
-def _after_watch(store: Store, commands: Sequence[Words]) -> list[Any]:
+def _send_after_watch(store: SimulatedStore, commands: Sequence[RawCommand]) -> list[Any]:
     store.send([(b"WATCH", b"a", b"al")])
-    return AT_ONCE["transaction"](store, commands)
+    return ATOMIC_PATHS["transaction"](store, commands)
 
 
-WAYS: dict[str, Way] = ONE_BY_ONE | AT_ONCE | {"after WATCH": _after_watch}
-THROUGH_A_PROXY = ("pipeline", "transaction", "script", "after WATCH")
+REQUEST_PATHS: dict[str, RequestPath] = (
+    NON_ATOMIC_PATHS | ATOMIC_PATHS | {"after WATCH": _send_after_watch}
+)
+PROXIED_PATHS = ("pipeline", "transaction", "script", "after WATCH")
 
 
-def with_bug(declared: Declaration) -> Callable[..., Any]:
-    """Return a function that does all the work of *declared*, and then raises an exception."""
-    function = declared.function
+def with_bug(declaration: Declaration) -> Callable[..., Any]:
+    """Return a function that does all the work of *declaration*, and then raises an exception."""
+    function = declaration.function
 
     def failing(*arguments: Any) -> None:
-        with suppress(FailedError):
+        with suppress(CommandFailedError):
             result = function(*arguments)
-            if declared.walks:
-                finished(result)
-        raise PlantedError
+            if declaration.scans_keys:
+                run_to_completion(result)
+        raise InjectedError
 
-    def failing_walk(*arguments: Any) -> Iterator[None]:
+    def failing_scan(*arguments: Any) -> Iterator[None]:
         yield failing(*arguments)  # type: ignore[func-returns-value]
 
-    return failing_walk if declared.walks else failing
+    return failing_scan if declaration.scans_keys else failing
 
 
-def valid(name: str) -> tuple[Words, Command]:
+def generate_valid_command(name: str) -> tuple[RawCommand, Command]:
     """Return a valid command of this *name*; if it can wait, one that finds something."""
 
-    def proposed(words: Words) -> Command:
-        return MACHINE.dated(command_from(MACHINE, words[0].decode(), words[1:]), drawing.now)
+    def prepare(raw_command: RawCommand) -> Command:
+        return MACHINE.dated(
+            decode_command(MACHINE, raw_command[0].decode(), raw_command[1:]), generator.now
+        )
 
-    drawing = Drawing(Random(name), COMMANDS)
-    state, _ = MACHINE.apply_all(MACHINE.initial(), map(proposed, FILLED))
+    generator = RedisCommandGenerator(Random(name), COMMANDS)
+    state, _ = MACHINE.apply_all(MACHINE.initial(), map(prepare, SETUP))
     while True:
-        command = proposed(words := drawing.command(name))
+        command = prepare(raw_command := generator.command(name))
         result = MACHINE.apply(state, command)[1]
-        if not (isinstance(result, Failure) or (name in BLOCKING and result is None)):
-            return words, command
+        if not (isinstance(result, Failure) or (name in BLOCKING_COMMANDS and result is None)):
+            return raw_command, command
 
 
-EXAMPLES = {name: valid(name) for name in SERVED}
+EXAMPLES = {name: generate_valid_command(name) for name in MACHINE_COMMANDS}
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "way, is_proxied", [(way, False) for way in WAYS] + [(way, True) for way in THROUGH_A_PROXY]
+    "way, is_proxied",
+    [(way, False) for way in REQUEST_PATHS] + [(way, True) for way in PROXIED_PATHS],
 )
 def test_a_bug_in_a_command_fails_its_request_and_changes_nothing(
     way: str, is_proxied: bool, internal_errors: list[Exception]
 ) -> None:
     """All three servers go on, with the state that they had and equal digests."""
-    store = Store(has_master=True)
+    store = SimulatedStore(has_master=True)
     if is_proxied:
         store.use_proxy()
-    store.send(FILLED)
+    store.send(SETUP)
     replicas = [server.replica for server in store.cluster.servers.values()]
     store.cluster.run(0.1)
     before = replicas[0].snapshot.value
 
-    for name in SERVED:
+    for name in MACHINE_COMMANDS:
         # Where all commands are one request, the write before the bug must be taken back too.
-        is_one_request = way not in ONE_BY_ONE and name != "SETNX"
+        is_one_request = way not in NON_ATOMIC_PATHS and name != "SETNX"
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(COMMANDS[name], "function", with_bug(COMMANDS[name]))
-            *_, reply = WAYS[way](store, [*[INNOCENT] * is_one_request, EXAMPLES[name][0]])
+            *_, reply = REQUEST_PATHS[way](
+                store, [*[UNRELATED_WRITE] * is_one_request, EXAMPLES[name][0]]
+            )
             store.cluster.run(0.02)
 
-        assert OUR_BUG in reply, name
-        assert {*map(type, internal_errors)} == {PlantedError}, name
+        assert INTERNAL_ERROR_TEXT in reply, name
+        assert {*map(type, internal_errors)} == {InjectedError}, name
         internal_errors.clear()
-        assert [one.snapshot.value for one in replicas] == [before] * 3, name
-        assert len({(one.instance, one.snapshot.digest) for one in replicas}) == 1, name
-    assert store.send([INNOCENT]) == [1]
+        assert [replica.snapshot.value for replica in replicas] == [before] * 3, name
+        assert len({(replica.instance, replica.snapshot.digest) for replica in replicas}) == 1, name
+    assert store.send([UNRELATED_WRITE]) == [1]
 
 
-def _applied(*commands: Command, version: int = NEWEST_VERSION) -> tuple[Snapshot, list[Any]]:
+def _apply_in_link(*commands: Command, version: int = NEWEST_VERSION) -> tuple[Snapshot, list[Any]]:
     """Return the snapshot after a link with *commands*, and their results."""
     rules = Rules(sessions_max=9, machine_version=version, quota_mib=1)
     before = Snapshot(value=MACHINE.initial(), charter=Charter(members=(), rules=rules, since=0))
@@ -121,10 +132,12 @@ def _applied(*commands: Command, version: int = NEWEST_VERSION) -> tuple[Snapsho
         for number, command in enumerate(commands)
     ]
     effect = apply_link(before, 1, Updates(updates=tuple(updates)), machine=MACHINE, sessions_max=9)
-    return effect.snapshot, [one.result for _, one in effect.outcomes if isinstance(one, Chosen)]
+    return effect.snapshot, [
+        outcome.result for _, outcome in effect.outcomes if isinstance(outcome, Chosen)
+    ]
 
 
-def _raising(error: type[Exception]) -> Callable[..., Any]:
+def _failing_function(error: type[Exception]) -> Callable[..., Any]:
     def fail(*_: object) -> None:
         raise error
 
@@ -132,18 +145,20 @@ def _raising(error: type[Exception]) -> Callable[..., Any]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", SERVED)
+@pytest.mark.parametrize("name", MACHINE_COMMANDS)
 def test_a_link_is_applied_although_a_parser_fails(
     name: str, monkeypatch: pytest.MonkeyPatch, internal_errors: list[Exception]
 ) -> None:
     """Another release may have proposed the command. Those that share its pipeline succeed."""
-    declared, command = COMMANDS[name], EXAMPLES[name][1]
-    monkeypatch.setattr(declared, "plain_words", 0)
+    declaration, command = COMMANDS[name], EXAMPLES[name][1]
+    monkeypatch.setattr(declaration, "fast_path_length", 0)
     for method in ("parse", "split"):
-        monkeypatch.setattr(declared.syntax, method, _raising(PlantedError), raising=False)
+        monkeypatch.setattr(
+            declaration.syntax, method, _failing_function(InjectedError), raising=False
+        )
     other = ("INCR", "n") if name != "INCR" else ("INCRBY", "n", "1")
 
-    _, results = _applied(command, pack([other, command, other], reads=False))
+    _, results = _apply_in_link(command, pack([other, command, other], reads=False))
 
     assert results == [INTERNAL_ERROR, (1, INTERNAL_ERROR, 2)]
     internal_errors.clear()
@@ -153,7 +168,7 @@ def test_only_one_of_the_reads_that_share_a_request_fails(
     monkeypatch: pytest.MonkeyPatch, internal_errors: list[Exception]
 ) -> None:
     """They may come from different clients."""
-    monkeypatch.setattr(COMMANDS["GET"], "function", _raising(PlantedError))
+    monkeypatch.setattr(COMMANDS["GET"], "function", _failing_function(InjectedError))
     reads, state = [("EXISTS", "a"), ("GET", "a")], MACHINE.initial()
 
     assert MACHINE.apply(state, pack(reads, reads=True))[1] == (0, INTERNAL_ERROR)
@@ -161,81 +176,83 @@ def test_only_one_of_the_reads_that_share_a_request_fails(
     internal_errors.clear()
 
 
-def test_a_transaction_with_a_bug_leaves_the_state_that_a_machine_was_given(
+def test_a_transaction_with_a_bug_leaves_the_state_unchanged(
     monkeypatch: pytest.MonkeyPatch, internal_errors: list[Exception]
 ) -> None:
     """Tools that replay a log call the machine without a link."""
-    monkeypatch.setattr(COMMANDS["INCR"], "function", _raising(PlantedError))
+    monkeypatch.setattr(COMMANDS["INCR"], "function", _failing_function(InjectedError))
     transaction = pack_conditional([], [("SET", "a", "1"), ("INCR", "n")])
 
     assert MACHINE.apply(MACHINE.initial(), transaction) == (MACHINE.initial(), INTERNAL_ERROR)
     assert internal_errors.pop()
 
 
-def test_a_bug_in_a_users_machine_is_not_called_ours(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_bug_in_a_custom_machine_is_not_an_internal_error(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """It is left to the guard of such machines, even if the machine extends one of ours."""
 
     class Own(Dictionary):
         """A user's machine."""
 
     machine = Own()
-    monkeypatch.setattr(machine.commands["INCR"], "function", _raising(PlantedError))
+    monkeypatch.setattr(machine.commands["INCR"], "function", _failing_function(InjectedError))
 
-    with pytest.raises(PlantedError):
-        apply_within(0, machine, Snapshot(value=machine.initial()).tally(), ("INCR", "n"), 0)
+    with pytest.raises(InjectedError):
+        apply_within_quota(0, machine, Snapshot(value=machine.initial()).tally(), ("INCR", "n"), 0)
 
 
-def test_a_search_for_bugs_sees_the_exception(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reraise_bugs_propagates_the_exception(monkeypatch: pytest.MonkeyPatch) -> None:
     """The simulator and the fuzzer must not overlook it."""
-    monkeypatch.setattr(COMMANDS["INCR"], "function", _raising(PlantedError))
+    monkeypatch.setattr(COMMANDS["INCR"], "function", _failing_function(InjectedError))
 
-    with pytest.raises(PlantedError), not_contained():
-        _applied(("INCR", "n"))
+    with pytest.raises(InjectedError), reraise_bugs():
+        _apply_in_link(("INCR", "n"))
 
 
-def test_a_bug_in_what_a_command_tells_others_stops_no_server(
+def test_a_bug_in_a_commands_delay_or_notification_hook_stops_no_server(
     monkeypatch: pytest.MonkeyPatch, internal_errors: list[Exception]
 ) -> None:
     """The master asks whether it can wait, and a server with watchers what it announces."""
     state, command = MACHINE.initial(), ("ACQUIRE", "a", "q", "q/x:1", "mine", "5000")
     after, _ = MACHINE.apply(state, command)
     changes = MACHINE.changes(state, after, command)
-    for field in ("waits", "announces"):
-        monkeypatch.setattr(COMMANDS["ACQUIRE"], field, _raising(PlantedError))
+    for field in ("may_delay", "notifications"):
+        monkeypatch.setattr(COMMANDS["ACQUIRE"], field, _failing_function(InjectedError))
 
     assert not MACHINE.can_wait(state, command)
     assert MACHINE.changes(state, after, command) == changes != ()
-    assert [*map(type, internal_errors)] == [PlantedError] * 2
+    assert [*map(type, internal_errors)] == [InjectedError] * 2
     internal_errors.clear()
 
 
 @pytest.mark.parametrize("error", [MemoryError, RecursionError])
-def test_a_failure_that_may_differ_between_servers_is_no_result(
+def test_a_nondeterministic_failure_is_raised_instead_of_becoming_a_result(
     error: type[Exception], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Another server may have applied the command, so this one must halt."""
-    monkeypatch.setattr(COMMANDS["INCR"], "function", _raising(error))
+    monkeypatch.setattr(COMMANDS["INCR"], "function", _failing_function(error))
 
     with pytest.raises(error):
-        _applied(("INCR", "n"))
+        _apply_in_link(("INCR", "n"))
 
 
-def test_the_writes_of_a_script_survive_a_bug_in_a_shortcut_of_their_replay(
+def test_a_scripts_writes_survive_a_bug_in_the_fast_path_of_their_replay(
     monkeypatch: pytest.MonkeyPatch, internal_errors: list[Exception]
 ) -> None:
     """Its proposer has not taken that shortcut, and has told the client that they are done."""
     writes = [("RPUSH", "l", *"abc" * 500), ("RPUSH", "l", "d"), ("RPUSH", "l", "e")]
-    effects, store = effects_of(("reply",), writes), Tree.store
-    expected, _ = _applied(effects)
+    effects, flush = pack_script_effects(("reply",), writes), Tree.flush
+    expected, _ = _apply_in_link(effects)
 
-    def store_unless_shared(tree: Any, *arguments: Any) -> Any:
-        if tree._keys.open_trees is not None:  # noqa: SLF001 - it has no public name
-            raise PlantedError
-        return store(tree, *arguments)
+    def flush_unless_shared(tree: Any, *arguments: Any) -> Any:
+        if tree._keyspace.open_trees is not None:  # noqa: SLF001 - it has no public name
+            raise InjectedError
+        return flush(tree, *arguments)
 
-    monkeypatch.setattr(Tree, "store", store_unless_shared)
+    monkeypatch.setattr(Tree, "flush", flush_unless_shared)
 
-    assert _applied(effects) == (expected, [("reply",)])
+    assert _apply_in_link(effects) == (expected, [("reply",)])
     assert internal_errors.pop()
 
 
@@ -243,7 +260,7 @@ def test_the_writes_of_a_script_survive_a_bug_in_a_shortcut_of_their_replay(
 @pytest.mark.parametrize("word", ["\N{LATIN SMALL LETTER DOTLESS I}nf", "-İNF"])
 def test_only_ascii_letters_spell_infinity(word: str, version: int) -> None:
     """Such a link stopped every server of release 0.6.0, at each start."""
-    _, (_, sort, add) = _applied(
+    _, (_, sort, add) = _apply_in_link(
         ("RPUSH", "l", word), ("SORT", "l"), ("ZADD", "z", word, "m"), version=version
     )
 

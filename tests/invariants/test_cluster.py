@@ -36,19 +36,19 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.register import Register
 from multipaxos.machines.requests import RESULT_CHARACTERS_MAX
 from multipaxos.machines.state_machine import Command, StateMachine
-from multipaxos.machines.texts.sizes import TOO_LARGE
+from multipaxos.machines.texts.sizes import RESULT_TOO_LARGE
 
-FOUNDING = Founding(chain_id="c", machine_kind="register", founders=())
-AT_LINK_1 = DurableState(birth="b", founding=FOUNDING, instance=1)
+BOOTSTRAP_LINK = Founding(chain_id="c", machine_kind="register", founders=())
+AT_LINK_1 = DurableState(birth="b", founding=BOOTSTRAP_LINK, instance=1)
 
 
-def link(value: str, *, request: str = "r") -> Updates:
+def write_link(value: str, *, request: str = "r") -> Updates:
     """Return a link that sets *value*."""
     update = Update(request_id=RequestID(request, 1), command=("SET", value), since=1)
     return Updates(updates=(update,))
 
 
-X, Y = link("x", request="rx"), link("y", request="ry")
+X, Y = write_link("x", request="rx"), write_link("y", request="ry")
 TWO_A, TWO_B, THREE_C = ProposalID(2, "A"), ProposalID(2, "B"), ProposalID(3, "C")
 
 
@@ -60,7 +60,7 @@ class Disk:
     life: int = 0
 
 
-class Watch:
+class CheckedCluster:
     """Invariants over the disks of *servers* at link 1 of a chain, and what was *chosen*."""
 
     def __init__(
@@ -75,7 +75,7 @@ class Watch:
         self.invariants = Invariants(
             self.disks, machine=machine or Register(), sessions_max=2, on_chosen=self.chosen.append
         )
-        self.invariants.take_as_chosen(0, FOUNDING)
+        self.invariants.take_as_chosen(0, BOOTSTRAP_LINK)
         self.checks = {uid: self.invariants.observer(uid, quorums) for uid in servers}
 
     def save(
@@ -93,7 +93,7 @@ class Watch:
         self.checks[uid].saved(Outbox(save=Save(state=state, decided=decided)))
         return self.checks[uid]
 
-    def promise(self, uid: str, proposal_id: ProposalID, *, reaches: bool = True) -> None:
+    def promise(self, uid: str, proposal_id: ProposalID, *, is_delivered: bool = True) -> None:
         """Let *uid* promise, and its promise reach the proposer."""
         state = self.disks[uid].state
         assert state is not None
@@ -101,10 +101,10 @@ class Watch:
         message = Promise(
             acceptor=uid, proposal_id=proposal_id, accepted_id=LOWEST, accepted_value=None
         )
-        if reaches:
-            self.checks[proposal_id.uid].delivered(letter(uid, message))
+        if is_delivered:
+            self.checks[proposal_id.uid].delivered(make_envelope(uid, message))
 
-    def lose_memory(self, uid: str) -> None:
+    def wipe_disk(self, uid: str) -> None:
         """Let *uid* lose its file, and start without."""
         self.disks[uid] = Disk(None, self.disks[uid].life + 1)
         self.invariants.disks = self.disks
@@ -122,7 +122,7 @@ def accepted(proposal_id: ProposalID, value: Updates) -> AcceptorState:
     return AcceptorState(promised_id=proposal_id, accepted_id=proposal_id, accepted_value=value)
 
 
-def letter(
+def make_envelope(
     sender: str, message: Prepare | Promise | Accept | Accepted, *, instance: int = 1
 ) -> Envelope:
     """Return an envelope from *sender*."""
@@ -138,147 +138,151 @@ def letter(
 
 def test_a_value_is_chosen_at_the_instant_a_quorum_has_saved_it() -> None:
     """Two acceptances of one number, not one, and not two of different numbers."""
-    watch = Watch()
-    watch.save("A", accepted(TWO_A, X))
-    watch.save("B", accepted(TWO_B, Y))
-    assert watch.chosen == []
+    cluster = CheckedCluster()
+    cluster.save("A", accepted(TWO_A, X))
+    cluster.save("B", accepted(TWO_B, Y))
+    assert cluster.chosen == []
 
-    watch.save("C", accepted(TWO_B, Y))
+    cluster.save("C", accepted(TWO_B, Y))
 
-    (chosen,) = watch.chosen
+    (chosen,) = cluster.chosen
     assert (chosen.link, chosen.proposal_id, chosen.value) == (1, TWO_B, Y)
     assert chosen.acceptors == ("B", "C")
 
 
 def test_two_values_chosen_for_one_link_are_a_violation() -> None:
     """I1, with both choices in the message."""
-    watch = Watch()
-    watch.save("A", accepted(TWO_A, X))
-    watch.save("B", accepted(TWO_A, X))
-    watch.save("B", accepted(THREE_C, Y))
+    cluster = CheckedCluster()
+    cluster.save("A", accepted(TWO_A, X))
+    cluster.save("B", accepted(TWO_A, X))
+    cluster.save("B", accepted(THREE_C, Y))
 
     with pytest.raises(
         InvariantViolation,
         match=r"I1 .* link 1: two values are chosen: \"x\" under 2.A, .*A and B.*\"y\" under 3.C",
     ):
-        watch.save("C", accepted(THREE_C, Y))
+        cluster.save("C", accepted(THREE_C, Y))
 
 
 def test_two_values_under_one_number_are_a_violation() -> None:
     """I2, whether they were accepted or only asked for."""
-    watch = Watch()
-    check = watch.save("A", accepted(TWO_A, X))
+    cluster = CheckedCluster()
+    check = cluster.save("A", accepted(TWO_A, X))
 
     with pytest.raises(InvariantViolation, match=r"I2 OneValuePerNumber at link 1"):
-        check.sent(letter("A", Accept(proposal_id=TWO_A, value=Y)))
+        check.sent(make_envelope("A", Accept(proposal_id=TWO_A, value=Y)))
 
 
 def test_a_promise_that_goes_down_is_a_violation() -> None:
     """I3, by the disk."""
-    watch = Watch()
-    watch.save("A", promised(THREE_C))
+    cluster = CheckedCluster()
+    cluster.save("A", promised(THREE_C))
 
     with pytest.raises(
         InvariantViolation, match=r"I3 PromiseKept at link 1: A had promised 3.C and has only 2.A"
     ):
-        watch.save("A", promised(TWO_A))
+        cluster.save("A", promised(TWO_A))
 
 
 def test_an_acceptance_below_the_promise_is_a_violation() -> None:
     """I3, by the vote."""
-    watch = Watch()
-    watch.save("A", promised(THREE_C))
+    cluster = CheckedCluster()
+    cluster.save("A", promised(THREE_C))
     below = AcceptorState(promised_id=THREE_C, accepted_id=TWO_A, accepted_value=X)
 
     with pytest.raises(
         InvariantViolation, match=r"A accepted \"x\" under 2.A, though it had promised 3.C"
     ):
-        watch.save("A", below)
+        cluster.save("A", below)
 
 
-def test_a_vote_after_a_forgotten_vote_is_a_violation() -> None:
+def test_voting_again_on_a_link_after_a_disk_loss_is_a_violation() -> None:
     """I3, across a loss of memory; sitting the link out is none."""
-    watch = Watch()
-    watch.save("A", promised(TWO_A))
-    watch.lose_memory("A")
-    watch.save("A", votes_from=3)
+    cluster = CheckedCluster()
+    cluster.save("A", promised(TWO_A))
+    cluster.wipe_disk("A")
+    cluster.save("A", votes_from=3)
 
     with pytest.raises(InvariantViolation, match=r"A votes on 3.C although it has lost its memory"):
-        watch.save("A", promised(THREE_C))
+        cluster.save("A", promised(THREE_C))
 
 
 def test_an_unsafe_value_is_a_violation() -> None:
     """I4: no quorum that promised 3.C leaves y free, since x may be chosen below."""
-    watch = Watch()
-    watch.save("A", accepted(TWO_A, X))
-    watch.save("A", AcceptorState(promised_id=THREE_C, accepted_id=TWO_A, accepted_value=X))
-    check = watch.save("C", promised(THREE_C))
+    cluster = CheckedCluster()
+    cluster.save("A", accepted(TWO_A, X))
+    cluster.save("A", AcceptorState(promised_id=THREE_C, accepted_id=TWO_A, accepted_value=X))
+    check = cluster.save("C", promised(THREE_C))
 
     with pytest.raises(InvariantViolation, match=r"I4 ValueIsSafe at link 1"):
-        check.sent(letter("C", Accept(proposal_id=THREE_C, value=Y)))
+        check.sent(make_envelope("C", Accept(proposal_id=THREE_C, value=Y)))
 
 
-def test_the_inherited_value_and_a_free_one_are_safe() -> None:
+def test_a_reported_value_is_safe_and_any_value_is_if_none_was_reported() -> None:
     """I4: x, if the quorum reports it; anything, if another quorum reports nothing."""
-    watch = Watch()
-    watch.save("A", accepted(TWO_A, X))
-    watch.save("A", AcceptorState(promised_id=THREE_C, accepted_id=TWO_A, accepted_value=X))
-    check = watch.save("C", promised(THREE_C))
-    check.sent(letter("C", Accept(proposal_id=THREE_C, value=X)))
+    cluster = CheckedCluster()
+    cluster.save("A", accepted(TWO_A, X))
+    cluster.save("A", AcceptorState(promised_id=THREE_C, accepted_id=TWO_A, accepted_value=X))
+    check = cluster.save("C", promised(THREE_C))
+    check.sent(make_envelope("C", Accept(proposal_id=THREE_C, value=X)))
 
-    free = Watch()
-    free.save("A", accepted(TWO_A, X))
-    free.save("B", promised(THREE_C))
-    free.save("C", promised(THREE_C)).sent(letter("C", Accept(proposal_id=THREE_C, value=Y)))
+    unconstrained = CheckedCluster()
+    unconstrained.save("A", accepted(TWO_A, X))
+    unconstrained.save("B", promised(THREE_C))
+    unconstrained.save("C", promised(THREE_C)).sent(
+        make_envelope("C", Accept(proposal_id=THREE_C, value=Y))
+    )
 
 
 def test_an_acceptance_above_the_promise_is_a_violation() -> None:
     """I5: a state that no correct acceptor can reach."""
-    watch = Watch()
+    cluster = CheckedCluster()
     above = promised(TWO_A)
     object.__setattr__(above, "accepted_id", THREE_C)
     object.__setattr__(above, "accepted_value", X)
 
     with pytest.raises(InvariantViolation, match=r"I5 AcceptedWithinPromise at link 1"):
-        watch.save("A", above)
+        cluster.save("A", above)
 
 
 def test_a_link_resolved_before_it_is_chosen_is_a_violation() -> None:
     """I7: one acceptance is no quorum."""
-    watch = Watch()
-    watch.save("A", accepted(TWO_A, X))
+    cluster = CheckedCluster()
+    cluster.save("A", accepted(TWO_A, X))
 
     with pytest.raises(InvariantViolation, match=r"I7 ResolvedMeansChosen at link 1"):
-        watch.save("A", AcceptorState(), instance=2, decided=(DecidedLink(number=1, link=X),))
+        cluster.save("A", AcceptorState(), instance=2, decided=(DecidedLink(number=1, link=X),))
 
 
 def test_an_answer_for_a_link_that_holds_something_else_is_a_violation() -> None:
     """I7: an acknowledged write is in the chain."""
-    watch = Watch()
-    watch.save("A", accepted(TWO_A, X))
-    watch.save("B", accepted(TWO_A, X))
-    watch.save(
+    cluster = CheckedCluster()
+    cluster.save("A", accepted(TWO_A, X))
+    cluster.save("B", accepted(TWO_A, X))
+    cluster.save(
         "A",
         AcceptorState(),
         instance=2,
-        snapshot=snapshot_of("x", sequence_of="rx"),
+        snapshot=snapshot_after_write("x", client="rx"),
         decided=(DecidedLink(number=1, link=X),),
     )
     outcome = Chosen(link=1, result=True)
     mine, other = (Answer(request_id=RequestID(r, 1), outcome=outcome) for r in ("rx", "ry"))
 
-    watch.invariants.check_return("A", ("SET", "x"), mine, earlier=None)
+    cluster.invariants.check_return("A", ("SET", "x"), mine, earlier=None)
     with pytest.raises(InvariantViolation, match=r"I7 ResolvedMeansChosen at link 1: A says"):
-        watch.invariants.check_return("A", ("SET", "y"), other, earlier=None)
+        cluster.invariants.check_return("A", ("SET", "y"), other, earlier=None)
     # B has not saved that link 1 is decided: a quorum has saved the votes that make it so.
-    watch.invariants.check_return("B", ("SET", "x"), mine, earlier=None)
+    cluster.invariants.check_return("B", ("SET", "x"), mine, earlier=None)
     with pytest.raises(InvariantViolation, match=r"I9 AppliedOnce at link 1: request rx/1"):
-        watch.invariants.check_return("A", ("SET", "x"), mine, earlier=Chosen(link=0, result=True))
+        cluster.invariants.check_return(
+            "A", ("SET", "x"), mine, earlier=Chosen(link=0, result=True)
+        )
 
 
-def snapshot_of(value: str, *, sequence_of: str) -> Snapshot:
-    """Return what link 1, which sets *value* for the request of *sequence_of*, amounts to."""
-    return Snapshot(value=value, sessions={sequence_of: Session(sequence=1, link=1, result=True)})
+def snapshot_after_write(value: str, *, client: str) -> Snapshot:
+    """Return what link 1, which sets *value* for the request of *client*, amounts to."""
+    return Snapshot(value=value, sessions={client: Session(sequence=1, link=1, result=True)})
 
 
 def test_a_message_that_reveals_what_is_not_saved_is_a_violation() -> None:
@@ -288,76 +292,82 @@ def test_a_message_that_reveals_what_is_not_saved_is_a_violation() -> None:
 
     for instance, message in ((1, promise), (1, acceptance), (2, promise)):
         with pytest.raises(InvariantViolation, match=r"I8 SavedBeforeSent"):
-            Watch().checks["B"].sent(letter("B", message, instance=instance))
+            CheckedCluster().checks["B"].sent(make_envelope("B", message, instance=instance))
 
 
 def test_a_state_that_does_not_follow_from_the_links_is_a_violation() -> None:
     """I9: the link was skipped, or applied in another place."""
-    watch = Watch()
-    watch.save("A", accepted(TWO_A, X))
-    watch.save("B", accepted(TWO_A, X))
+    cluster = CheckedCluster()
+    cluster.save("A", accepted(TWO_A, X))
+    cluster.save("B", accepted(TWO_A, X))
     decided = (DecidedLink(number=1, link=X),)
 
     with pytest.raises(InvariantViolation, match=r"I9 AppliedOnce at link 1: A has no value"):
-        watch.save("A", AcceptorState(), instance=2, snapshot=Snapshot(), decided=decided)
+        cluster.save("A", AcceptorState(), instance=2, snapshot=Snapshot(), decided=decided)
     with pytest.raises(InvariantViolation, match=r"I9 AppliedOnce at link 1: B has sessions"):
-        watch.save("B", AcceptorState(), instance=2, snapshot=Snapshot(value="x"), decided=decided)
+        cluster.save(
+            "B", AcceptorState(), instance=2, snapshot=Snapshot(value="x"), decided=decided
+        )
 
 
 def test_another_link_than_the_chosen_one_is_a_violation() -> None:
     """I1 at a learner, and I9 for a chain that goes back."""
-    watch = Watch()
-    watch.save("A", accepted(TWO_A, X))
-    watch.save("B", accepted(TWO_A, X))
+    cluster = CheckedCluster()
+    cluster.save("A", accepted(TWO_A, X))
+    cluster.save("B", accepted(TWO_A, X))
 
     with pytest.raises(InvariantViolation, match=r"I1 Agreement at link 1: A resolved"):
-        watch.save(
+        cluster.save(
             "A", AcceptorState(), instance=2, decided=(DecidedLink(number=1, link=Nothing()),)
         )
     with pytest.raises(InvariantViolation, match=r"I9 AppliedOnce"):
-        watch.save("C", AcceptorState(), instance=0)
+        cluster.save("C", AcceptorState(), instance=0)
 
 
 def test_two_lease_holders_are_a_violation() -> None:
     """I10: one is none, and one whose lease has ended since it was looked at is none."""
-    leases = Watch().invariants.leases
-    believing = {"A": True, "C": True}
-    leases.look("A", lambda: believing["A"])
-    leases.look("B", lambda: False)
+    leases = CheckedCluster().invariants.leases
+    holds_lease = {"A": True, "C": True}
+    leases.check_server("A", lambda: holds_lease["A"])
+    leases.check_server("B", lambda: False)
 
     with pytest.raises(InvariantViolation, match=r"I10 OneReader: A and C each trust a lease"):
-        leases.look("C", lambda: believing["C"])
-    believing["A"] = False
-    leases.look("C", lambda: believing["C"])
+        leases.check_server("C", lambda: holds_lease["C"])
+    holds_lease["A"] = False
+    leases.check_server("C", lambda: holds_lease["C"])
 
 
 # ------------------------------------------------------------------------------------- quorums
 
 
-def test_quorums_that_need_not_meet_are_a_violation() -> None:
+def test_quorums_that_need_not_intersect_are_a_violation() -> None:
     """I6, of what the servers would take for enough: majorities meet, halves of four do not."""
-    Watch("ABCD").invariants.quorums.check()
+    CheckedCluster("ABCD").invariants.quorums.check_intersection()
     flexible = Quorums(acceptors=frozenset("ABC"), promise_size=3, accept_size=1)
-    Watch(quorums=flexible).invariants.quorums.check()
+    CheckedCluster(quorums=flexible).invariants.quorums.check_intersection()
 
     with pytest.raises(InvariantViolation, match=r"I6 .*A and B.* C and D.* no server is in both"):
-        Watch("ABCD", quorums=Sizes("ABCD", promise=2, accept=2)).invariants.quorums.check()
+        CheckedCluster(
+            "ABCD", quorums=UncheckedQuorums("ABCD", promise=2, accept=2)
+        ).invariants.quorums.check_intersection()
     with pytest.raises(InvariantViolation, match=r"I6 .* promises of A for .* of B and C for"):
-        Watch(quorums=Sizes("ABC", promise=1, accept=2)).invariants.quorums.check()
+        CheckedCluster(
+            quorums=UncheckedQuorums("ABC", promise=1, accept=2)
+        ).invariants.quorums.check_intersection()
 
 
 def test_one_server_with_other_quorums_is_enough_for_a_violation() -> None:
     """I6 is a rule for each pair of servers, not for each by itself."""
-    watch = Watch()
-    watch.invariants.quorums.use("B", Sizes("ABC", promise=1, accept=3))
+    cluster = CheckedCluster()
+    cluster.invariants.quorums.set_quorums("B", UncheckedQuorums("ABC", promise=1, accept=3))
 
     with pytest.raises(
         InvariantViolation, match=r"I6 .*: B takes the promises of A .*, and A takes"
     ):
-        watch.invariants.quorums.check()
+        cluster.invariants.quorums.check_intersection()
 
 
-class Sizes(Quorums):
+class UncheckedQuorums(Quorums):
     """Quorums by size, without the check that they meet."""
 
     def __init__(self, acceptors: Collection[str], *, promise: int, accept: int) -> None:
@@ -369,53 +379,53 @@ class Sizes(Quorums):
 
 def test_two_quorums_in_use_without_a_common_server_are_a_violation() -> None:
     """I6: whether the choice or the other request to accept comes first."""
-    wrong = Sizes("ABC", promise=1, accept=2)
-    asks_later, asks_first = Watch(quorums=wrong), Watch(quorums=wrong)
-    for watch in (asks_later, asks_first):
-        watch.promise("A", TWO_A)
-        watch.promise("C", THREE_C)
-        watch.save("A", accepted(TWO_A, X))
+    wrong = UncheckedQuorums("ABC", promise=1, accept=2)
+    chosen_first, accept_sent_first = CheckedCluster(quorums=wrong), CheckedCluster(quorums=wrong)
+    for cluster in (chosen_first, accept_sent_first):
+        cluster.promise("A", TWO_A)
+        cluster.promise("C", THREE_C)
+        cluster.save("A", accepted(TWO_A, X))
 
-    asks_later.save("B", accepted(TWO_A, X))
-    assert asks_later.chosen
-    said = r"I6 .* 3.C was promised by C and .* 2.A was accepted by A and B"
-    with pytest.raises(InvariantViolation, match=said):
-        asks_later.checks["C"].sent(letter("C", Accept(proposal_id=THREE_C, value=Y)))
-    asks_first.checks["C"].sent(letter("C", Accept(proposal_id=THREE_C, value=Y)))
-    with pytest.raises(InvariantViolation, match=said):
-        asks_first.save("B", accepted(TWO_A, X))
+    chosen_first.save("B", accepted(TWO_A, X))
+    assert chosen_first.chosen
+    expected_message = r"I6 .* 3.C was promised by C and .* 2.A was accepted by A and B"
+    with pytest.raises(InvariantViolation, match=expected_message):
+        chosen_first.checks["C"].sent(make_envelope("C", Accept(proposal_id=THREE_C, value=Y)))
+    accept_sent_first.checks["C"].sent(make_envelope("C", Accept(proposal_id=THREE_C, value=Y)))
+    with pytest.raises(InvariantViolation, match=expected_message):
+        accept_sent_first.save("B", accepted(TWO_A, X))
 
 
 def test_a_promise_that_is_counted_twice_is_a_violation() -> None:
     """I6: of five, the promises of two are no quorum, however often one of them arrived."""
-    watch = Watch("ABCDE")
-    watch.promise("A", TWO_A)
-    watch.promise("B", TWO_A)
-    watch.promise("B", TWO_A)
+    cluster = CheckedCluster("ABCDE")
+    cluster.promise("A", TWO_A)
+    cluster.promise("B", TWO_A)
+    cluster.promise("B", TWO_A)
 
     with pytest.raises(
         InvariantViolation, match=r"I6 .* promises of A and B only.* C, D and E may"
     ):
-        watch.checks["A"].sent(letter("A", Accept(proposal_id=TWO_A, value=X)))
+        cluster.checks["A"].sent(make_envelope("A", Accept(proposal_id=TWO_A, value=X)))
 
 
 def test_a_link_is_chosen_by_the_quorums_in_use() -> None:
     """With flexible quorums one acceptance may do."""
     flexible = Quorums(acceptors=frozenset("ABC"), promise_size=3, accept_size=1)
-    watch = Watch(quorums=flexible)
+    cluster = CheckedCluster(quorums=flexible)
 
-    watch.save("A", accepted(TWO_A, X))
+    cluster.save("A", accepted(TWO_A, X))
 
-    assert [chosen.acceptors for chosen in watch.chosen] == [("A",)]
+    assert [chosen.acceptors for chosen in cluster.chosen] == [("A",)]
 
 
 def test_phase_1_skipped_is_a_violation() -> None:
     """I4: nobody but the proposer has promised, so the others may accept something lower."""
-    watch = Watch()
-    watch.promise("A", TWO_A)
+    cluster = CheckedCluster()
+    cluster.promise("A", TWO_A)
 
     with pytest.raises(InvariantViolation, match=r"I4 .* 2.A, which only A promised: B and C may"):
-        watch.checks["A"].sent(letter("A", Accept(proposal_id=TWO_A, value=X)))
+        cluster.checks["A"].sent(make_envelope("A", Accept(proposal_id=TWO_A, value=X)))
 
 
 # --------------------------------------------------------------------------------------- disks
@@ -423,61 +433,61 @@ def test_phase_1_skipped_is_a_violation() -> None:
 
 def test_a_disk_that_lost_what_was_saved_is_a_violation_at_the_start() -> None:
     """I3 and I9, before the process says anything."""
-    watch = Watch()
-    watch.save("A", promised(THREE_C))
-    watch.disks["A"].state = AT_LINK_1
+    cluster = CheckedCluster()
+    cluster.save("A", promised(THREE_C))
+    cluster.disks["A"].state = AT_LINK_1
 
     with pytest.raises(InvariantViolation, match=r"I3 .* A had promised 3.C and has no promise"):
-        watch.invariants.observer("A")
+        cluster.invariants.observer("A")
 
 
 def test_an_unreported_save_is_counted_at_the_next_save() -> None:
     """A process may die between its save and the news of it."""
-    watch = Watch()
+    cluster = CheckedCluster()
     state = replace(AT_LINK_1, acceptor=accepted(TWO_A, X))
-    watch.disks["A"].state = state
-    check = watch.invariants.observer("A")
+    cluster.disks["A"].state = state
+    check = cluster.invariants.observer("A")
     check.saved(Outbox(save=Save(state=state)))
 
-    watch.save("B", accepted(TWO_A, X))
+    cluster.save("B", accepted(TWO_A, X))
 
-    assert [chosen.acceptors for chosen in watch.chosen] == [("A", "B")]
+    assert [chosen.acceptors for chosen in cluster.chosen] == [("A", "B")]
 
 
-def test_number_1_with_two_owners_is_a_violation() -> None:
+def test_two_proposers_that_use_the_masters_proposal_number_are_a_violation() -> None:
     """I2: it belongs to the master that the links before name."""
-    watch = Watch()
-    watch.save("A", accepted(ProposalID(1, "A"), X))
+    cluster = CheckedCluster()
+    cluster.save("A", accepted(ProposalID(1, "A"), X))
 
     with pytest.raises(InvariantViolation, match=r"I2 .* number 1 .* A for .x., B for .y."):
-        watch.save("B", accepted(ProposalID(1, "B"), Y))
+        cluster.save("B", accepted(ProposalID(1, "B"), Y))
 
 
-def test_a_number_that_is_not_on_the_disk_is_a_violation() -> None:
+def test_sending_an_unsaved_proposal_number_is_a_violation() -> None:
     """I8, for a proposer: after a crash it would use the number again."""
-    watch = Watch()
+    cluster = CheckedCluster()
 
     with pytest.raises(InvariantViolation, match=r"I8 .* A sends Prepare 2.A to B before it saved"):
-        watch.checks["A"].sent(letter("A", Prepare(proposal_id=TWO_A)))
+        cluster.checks["A"].sent(make_envelope("A", Prepare(proposal_id=TWO_A)))
 
 
 # ------------------------------------------------------------------------------------ sessions
 
 
-def choose(watch: Watch, number: int, value: object) -> None:
+def choose(cluster: CheckedCluster, number: int, value: object) -> None:
     """Let A and B accept *value* for link *number*, the one in progress."""
     state = AcceptorState(promised_id=TWO_A, accepted_id=TWO_A, accepted_value=value)
     for uid in "AB":
-        on_disk = watch.disks[uid].state
+        on_disk = cluster.disks[uid].state
         assert on_disk is not None
         assert on_disk.instance == number
-        watch.save(uid, state)
+        cluster.save(uid, state)
 
 
-def apply(watch: Watch, number: int, value: object, snapshot: Snapshot) -> None:
+def apply(cluster: CheckedCluster, number: int, value: object, snapshot: Snapshot) -> None:
     """Let A and B resolve it."""
     for uid in "AB":
-        watch.save(
+        cluster.save(
             uid,
             AcceptorState(),
             instance=number + 1,
@@ -486,30 +496,30 @@ def apply(watch: Watch, number: int, value: object, snapshot: Snapshot) -> None:
         )
 
 
-def test_the_oldest_session_is_forgotten_where_there_is_no_room() -> None:
+def test_the_oldest_session_is_evicted_when_the_table_is_full() -> None:
     """With room for two, the third client's request pushes the first one's out, and no other."""
-    watch = Watch()
+    cluster = CheckedCluster()
     sessions: dict[str, Session] = {}
     for number, client in enumerate(("c1", "c2", "c3"), start=1):
-        value = link(f"v{number}", request=client)
-        choose(watch, number, value)
+        value = write_link(f"v{number}", request=client)
+        choose(cluster, number, value)
         sessions = {**sessions, client: Session(sequence=1, link=number, result=True)}
         if number == 3:
             del sessions["c1"]
-        apply(watch, number, value, Snapshot(value=f"v{number}", sessions=sessions))
+        apply(cluster, number, value, Snapshot(value=f"v{number}", sessions=sessions))
 
-    watch.save("C", snapshot=Snapshot(value="v3", sessions=sessions), instance=4)
-    kept = {**sessions, "c1": Session(sequence=1, link=1, result=True)}
-    del kept["c2"]
+    cluster.save("C", snapshot=Snapshot(value="v3", sessions=sessions), instance=4)
+    wrong_sessions = {**sessions, "c1": Session(sequence=1, link=1, result=True)}
+    del wrong_sessions["c2"]
     with pytest.raises(
         InvariantViolation, match=r"I9 .*C has sessions .* of c1 number 1 in link 1, done, and not"
     ):
-        watch.save("C", snapshot=Snapshot(value="v3", sessions=kept))
+        cluster.save("C", snapshot=Snapshot(value="v3", sessions=wrong_sessions))
 
 
-def test_sessions_are_known_at_every_earlier_link() -> None:
+def test_sessions_are_checked_at_earlier_links_too() -> None:
     """A server that catches up to the middle of a long chain is held against that middle."""
-    watch = Watch()
+    cluster = CheckedCluster()
     sessions: dict[str, Session] = {}
     at_100 = Snapshot()
     for number in range(1, 150):
@@ -518,70 +528,72 @@ def test_sessions_are_known_at_every_earlier_link() -> None:
             request_id=RequestID(client, number), command=("SET", f"v{number}"), since=number
         )
         value = Updates(updates=(update,))
-        choose(watch, number, value)
+        choose(cluster, number, value)
         sessions = {**sessions, client: Session(sequence=number, link=number, result=True)}
         snapshot = Snapshot(value=f"v{number}", sessions=sessions)
-        apply(watch, number, value, snapshot)
+        apply(cluster, number, value, snapshot)
         if number == 100:
             at_100 = snapshot
 
-    watch.save("C", snapshot=at_100, instance=101)
+    cluster.save("C", snapshot=at_100, instance=101)
     wrong = {**at_100.sessions, "c1": Session(sequence=98, link=98, result=True)}
     with pytest.raises(
         InvariantViolation, match=r"I9 .*of c1 number 98 in link 98, done, and not number 99"
     ):
-        watch.save("C", snapshot=replace(at_100, sessions=wrong))
+        cluster.save("C", snapshot=replace(at_100, sessions=wrong))
 
 
 def test_a_master_that_the_links_do_not_name_is_a_violation() -> None:
     """I9, in words."""
-    watch = Watch()
+    cluster = CheckedCluster()
     master = NewMaster(uid="A", lease_seconds=2.0, bid="b")
-    choose(watch, 1, master)
+    choose(cluster, 1, master)
 
     with pytest.raises(InvariantViolation, match=r"I9 .* no value; .* A is master for 2 s"):
-        apply(watch, 1, master, Snapshot())
+        apply(cluster, 1, master, Snapshot())
 
 
 def test_a_read_of_what_the_link_does_not_hold_is_a_violation() -> None:
     """I9 and I7: a read names the link as of which its value was the newest."""
-    watch = Watch()
-    choose(watch, 1, X)
+    cluster = CheckedCluster()
+    choose(cluster, 1, X)
     read, wrong, ahead = (
         Answer(request_id=RequestID("r", 1), outcome=Chosen(link=number, result=result))
         for number, result in ((1, "x"), (1, "y"), (2, "x"))
     )
 
-    watch.invariants.check_return("A", ("GET",), read, earlier=None)
+    cluster.invariants.check_return("A", ("GET",), read, earlier=None)
     with pytest.raises(InvariantViolation, match=r'I9 .* A answers the read r/1 .GET. with "y"'):
-        watch.invariants.check_return("A", ("GET",), wrong, earlier=None)
+        cluster.invariants.check_return("A", ("GET",), wrong, earlier=None)
     with pytest.raises(InvariantViolation, match=r"I7 .* at link 2: A treats it as decided"):
-        watch.invariants.check_return("A", ("GET",), ahead, earlier=None)
+        cluster.invariants.check_return("A", ("GET",), ahead, earlier=None)
 
 
 # ------------------------------------------------------------------------------------- results
 
 
-def dictionary_with(*commands: Command) -> Watch:
+def cluster_after_commands(*commands: Command) -> CheckedCluster:
     """Return a watch over a dictionary's chain, of which each link holds one of *commands*."""
-    watch = Watch(machine=Dictionary())
+    cluster = CheckedCluster(machine=Dictionary())
     for number, command in enumerate(commands, start=1):
         update = Update(request_id=RequestID("c", number), command=command, since=1)
-        close(watch, number, update)
-    return watch
+        choose_and_advance(cluster, number, update)
+    return cluster
 
 
-def close(watch: Watch, number: int, update: Update) -> None:
+def choose_and_advance(cluster: CheckedCluster, number: int, update: Update) -> None:
     """Let A and B accept *update* as link *number*, and go on to the next."""
-    choose(watch, number, Updates(updates=(update,)))
+    choose(cluster, number, Updates(updates=(update,)))
     for uid in "AB":
-        watch.disks[uid].state = replace(AT_LINK_1, instance=number + 1)
+        cluster.disks[uid].state = replace(AT_LINK_1, instance=number + 1)
 
 
-def answer(watch: Watch, number: int, command: Command, result: object, link: int = 0) -> None:
+def check_reply(
+    cluster: CheckedCluster, number: int, command: Command, result: object, link: int = 0
+) -> None:
     """Let A answer request c/*number*, for *command*."""
     outcome = Chosen(link=link or number, result=result)  # type: ignore[arg-type]
-    watch.invariants.check_return(
+    cluster.invariants.check_return(
         "A",
         command,
         Answer(request_id=RequestID("c", number), outcome=outcome),
@@ -592,64 +604,64 @@ def answer(watch: Watch, number: int, command: Command, result: object, link: in
 def test_a_result_that_the_links_do_not_give_is_a_violation() -> None:
     """I9: two increments come to 2, and what was done is no number."""
     increment = ("INCR", "n")
-    watch = dictionary_with(increment, increment, ("SET", "k", "x"))
-    answer(watch, 1, increment, 1)
-    answer(watch, 2, increment, 2)
-    answer(watch, 3, ("SET", "k", "x"), True)
+    cluster = cluster_after_commands(increment, increment, ("SET", "k", "x"))
+    check_reply(cluster, 1, increment, 1)
+    check_reply(cluster, 2, increment, 2)
+    check_reply(cluster, 3, ("SET", "k", "x"), True)
 
     with pytest.raises(
         InvariantViolation, match=r"I9 .* link 2: A answers c/2 with 1; .* it comes to 2"
     ):
-        answer(watch, 2, increment, 1)
+        check_reply(cluster, 2, increment, 1)
     with pytest.raises(InvariantViolation, match=r"I9 .* with 1; .* it comes to done"):
-        answer(watch, 3, ("SET", "k", "x"), 1)
+        check_reply(cluster, 3, ("SET", "k", "x"), 1)
 
 
-def test_a_long_result_may_be_told_once_and_then_as_too_large() -> None:
+def test_a_large_result_may_be_returned_once_and_then_reported_as_too_large() -> None:
     """A session keeps no long text; who asks again is told that it was one."""
     long = "x" * (RESULT_CHARACTERS_MAX + 1)
     get = ("SET", "k", "y", "GET")
-    watch = dictionary_with(("SET", "k", long), get)
+    cluster = cluster_after_commands(("SET", "k", long), get)
 
-    answer(watch, 2, get, long)
-    answer(watch, 2, get, TOO_LARGE)
+    check_reply(cluster, 2, get, long)
+    check_reply(cluster, 2, get, RESULT_TOO_LARGE)
     with pytest.raises(InvariantViolation, match=r"I9 .* A answers c/2 with nothing"):
-        answer(watch, 2, get, None)
+        check_reply(cluster, 2, get, None)
 
 
-def test_a_request_that_is_in_two_links_was_done_in_the_first() -> None:
+def test_a_request_in_two_links_is_applied_in_the_first() -> None:
     """I9: whoever names the second one would have done it twice."""
-    watch = Watch(machine=Dictionary())
+    cluster = CheckedCluster(machine=Dictionary())
     update = Update(request_id=RequestID("c", 1), command=("INCR", "n"), since=1)
     for number in (1, 2):
-        close(watch, number, update)
+        choose_and_advance(cluster, number, update)
 
-    answer(watch, 1, ("INCR", "n"), 1, link=1)
+    check_reply(cluster, 1, ("INCR", "n"), 1, link=1)
     with pytest.raises(InvariantViolation, match=r"I9 .* the request was applied in link 1"):
-        answer(watch, 1, ("INCR", "n"), 1, link=2)
+        check_reply(cluster, 1, ("INCR", "n"), 1, link=2)
 
 
-def test_a_request_that_is_applied_again_after_it_was_forgotten_is_a_violation() -> None:
+def test_reapplying_a_request_after_its_session_was_evicted_is_a_violation() -> None:
     """I9: with room for two clients, the third one's request hides that the first one's was."""
-    watch = Watch(machine=Dictionary())
+    cluster = CheckedCluster(machine=Dictionary())
     for number, client in enumerate(("c1", "c2", "c3"), start=1):
         update = Update(request_id=RequestID(client, 1), command=("INCR", "n"), since=number)
-        close(watch, number, update)
-    honest, anew = (
+        choose_and_advance(cluster, number, update)
+    correct_retry, retry_with_reset_age = (
         Update(request_id=RequestID("c1", 1), command=("INCR", "n"), since=at) for at in (1, 4)
     )
 
-    close(watch, 4, honest)
+    choose_and_advance(cluster, 4, correct_retry)
     with pytest.raises(
         InvariantViolation, match=r"I9 .* link 5: request c1/1 was applied in link 1 and is applied"
     ):
-        close(watch, 5, anew)
+        choose_and_advance(cluster, 5, retry_with_reset_age)
 
 
 def test_only_the_differing_keys_of_a_large_state_are_shown() -> None:
     """I9, for a dictionary: the other keys would hide it."""
-    watch = dictionary_with(("MSET", "a", "1", "b", "2", "c", "3"), ("INCR", "b"))
+    cluster = cluster_after_commands(("MSET", "a", "1", "b", "2", "c", "3"), ("INCR", "b"))
     wrong = Dictionary().apply(Dictionary().initial(), ("MSET", "a", "1", "b", "2", "c", "3"))[0]
 
     with pytest.raises(InvariantViolation, match=r'I9 .* C has b "2"; the chosen links give b "3"'):
-        watch.save("C", snapshot=Snapshot(value=wrong), instance=3)
+        cluster.save("C", snapshot=Snapshot(value=wrong), instance=3)

@@ -10,47 +10,59 @@ from typing import Any
 
 import pytest
 from click.testing import CliRunner
-from tests.invariants.traces import Fields, counted, find, split, worked, write
+from tests.invariants.traces import (
+    TraceLine,
+    find_index,
+    run_commands,
+    run_sample_cluster,
+    split_by_server,
+    write_traces,
+)
 
 from multipaxos.cli import main
 from multipaxos.composition import compose, strategy_names, with_quorums
-from multipaxos.instruments.diagram.reading import with_choices
-from multipaxos.instruments.invariants.conformance import BadTracesError, Verdict, judge, source
+from multipaxos.instruments.diagram.trace_merge import infer_choices_if_absent
+from multipaxos.instruments.invariants.conformance import (
+    BadTracesError,
+    Verdict,
+    judge,
+    trace_files,
+)
 from multipaxos.instruments.invariants.linearizability import find_violation
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.text_file import read_lines
 from multipaxos.trace import TraceEvent, check_trace, parse_line, write_trace
 
-Files = dict[str, list[Fields]]
+TracesByServer = dict[str, list[TraceLine]]
 
 
 @pytest.fixture(scope="module")
-def original() -> Files:
+def original() -> TracesByServer:
     """Return the files of a cluster that has done nothing wrong."""
-    return split(worked().trace.events)
+    return split_by_server(run_sample_cluster().trace.events)
 
 
 @pytest.fixture
-def files(original: Files) -> Files:
+def files(original: TracesByServer) -> TracesByServer:
     """Return a copy of them, to be tampered with."""
     return copy.deepcopy(original)
 
 
-def verdict_on(tmp_path: Path, files: Files) -> Verdict:
+def check_traces(tmp_path: Path, files: TracesByServer) -> Verdict:
     """Judge *files*."""
-    return judge(write(tmp_path, files))
+    return judge(write_traces(tmp_path, files))
 
 
-def violated(tmp_path: Path, files: Files) -> str:
+def violation_message(tmp_path: Path, files: TracesByServer) -> str:
     """Judge *files*, which break a rule; return what is said."""
-    verdict = verdict_on(tmp_path, files)
+    verdict = check_traces(tmp_path, files)
     assert verdict.violation is not None
     assert verdict.evidence
     return str(verdict.violation)
 
 
-def message(name: str, **fields: Any) -> Any:
+def sent_message_matcher(name: str, **fields: Any) -> Any:
     """Return a test for messages called *name* with these *fields*."""
     wanted = {"type": name, **fields}
     return lambda line: (
@@ -61,9 +73,11 @@ def message(name: str, **fields: Any) -> Any:
 @pytest.fixture(scope="module")
 def flexible() -> list[TraceEvent]:
     """Return the trace of a cluster in which three promise, and one acceptance decides."""
-    woven = compose(strategy_names(master=False))
+    replica_class = compose(strategy_names(master=False))
     cluster = SimulatedCluster(
-        replica_class=with_quorums(woven, promise_size=3, accept_size=1), founded=True, seed=3
+        replica_class=with_quorums(replica_class, promise_size=3, accept_size=1),
+        founded=True,
+        seed=3,
     )
     cluster.start()
     for number in range(3):
@@ -78,23 +92,23 @@ def test_quorums_come_from_the_trace(tmp_path: Path, flexible: list[TraceEvent])
     path = tmp_path / "engine.ndjson"
     write_trace(path, flexible)
 
-    of_engine = judge([path])
-    of_servers = verdict_on(tmp_path, split(flexible, about={"quorums": [3, 1]}))
+    simulator_verdict = judge([path])
+    servers_verdict = check_traces(tmp_path, split_by_server(flexible, about={"quorums": [3, 1]}))
 
-    assert of_engine.violation is None, of_engine.violation
-    assert of_servers.violation is None, of_servers.violation
-    assert of_engine.links == of_servers.links == 3
+    assert simulator_verdict.violation is None, simulator_verdict.violation
+    assert servers_verdict.violation is None, servers_verdict.violation
+    assert simulator_verdict.links == servers_verdict.links == 3
 
 
-def test_a_choice_is_drawn_where_the_quorums_make_it(flexible: list[TraceEvent]) -> None:
+def test_chosen_events_are_inferred_from_votes_and_quorum_sizes(flexible: list[TraceEvent]) -> None:
     """The first acceptance chooses, also where only the votes tell."""
-    told = [event for event in flexible if event.kind == "chosen"]
-    seen = [event for event in flexible if event.kind != "chosen"]
+    recorded = [event for event in flexible if event.kind == "chosen"]
+    other_events = [event for event in flexible if event.kind != "chosen"]
 
-    found = [event for event in with_choices(seen) if event.kind == "chosen"]
+    inferred = [event for event in infer_choices_if_absent(other_events) if event.kind == "chosen"]
 
-    assert [event.fields["acceptors"] for event in found] == [["A"], ["B"], ["C"]]
-    assert [event.seconds for event in found] == [event.seconds for event in told]
+    assert [event.fields["acceptors"] for event in inferred] == [["A"], ["B"], ["C"]]
+    assert [event.seconds for event in inferred] == [event.seconds for event in recorded]
 
 
 @pytest.mark.parametrize(
@@ -102,49 +116,49 @@ def test_a_choice_is_drawn_where_the_quorums_make_it(flexible: list[TraceEvent])
     [([2, 1], "may have no acceptor in common"), ([9, 9], "between 1 and 3"), ("all", "two sizes")],
 )
 def test_impossible_quorums_are_refused(
-    tmp_path: Path, files: Files, quorums: object, sentence: str
+    tmp_path: Path, files: TracesByServer, quorums: object, sentence: str
 ) -> None:
     """No verdict is based on them."""
     files["A"][0]["about"]["quorums"] = quorums
 
     with pytest.raises(BadTracesError, match=sentence):
-        verdict_on(tmp_path, files)
+        check_traces(tmp_path, files)
 
 
-def test_a_cluster_that_did_nothing_wrong_conforms(tmp_path: Path, files: Files) -> None:
+def test_a_cluster_that_did_nothing_wrong_conforms(tmp_path: Path, files: TracesByServer) -> None:
     """All but I12 is judged, and what there was to judge is counted."""
-    verdict = verdict_on(tmp_path, files)
+    verdict = check_traces(tmp_path, files)
 
     assert verdict.violation is None, verdict.violation
     assert list(verdict.not_judged) == ["I12 Progress", "I13 NothingEndsEarly"]
     assert verdict.remarks == []
-    assert (verdict.links, verdict.calls) == (len(worked().invariants.chosen), 9)
+    assert (verdict.links, verdict.calls) == (len(run_sample_cluster().invariants.chosen), 9)
     assert all(not text.startswith("0 ") for text in verdict.seen.values()), verdict.seen
     assert find_violation(verdict.history, verdict.machine) == ()
 
 
-def test_the_merged_trace_has_the_choices_where_the_simulator_saw_them(
-    tmp_path: Path, files: Files
+def test_the_merged_trace_has_the_same_chosen_events_as_the_simulation(
+    tmp_path: Path, files: TracesByServer
 ) -> None:
     """It is a trace like any other: every link, its number, value and acceptors, in order."""
-    verdict = verdict_on(tmp_path, files)
+    verdict = check_traces(tmp_path, files)
 
     merged = [event for event in verdict.merged if event.kind == "chosen"]
-    seen = [event for event in worked().trace.events if event.kind == "chosen"]
+    recorded = [event for event in run_sample_cluster().trace.events if event.kind == "chosen"]
     assert [event.fields for event in merged] == [
-        json.loads(json.dumps(event.fields)) for event in seen
+        json.loads(json.dumps(event.fields)) for event in recorded
     ]
     assert [round(event.seconds, 6) for event in merged] == [
-        round(event.seconds, 6) for event in seen
+        round(event.seconds, 6) for event in recorded
     ]
     assert list(check_trace(verdict.merged)) == verdict.merged
     path = tmp_path / "merged.ndjson"
     write_trace(path, verdict.merged)
-    again = judge([path])
-    assert (again.violation, again.links) == (None, verdict.links)
+    merged_verdict = judge([path])
+    assert (merged_verdict.violation, merged_verdict.links) == (None, verdict.links)
 
 
-def test_a_choice_may_come_between_the_lines_of_one_event(tmp_path: Path) -> None:
+def test_a_chosen_event_may_come_between_the_lines_of_one_save(tmp_path: Path) -> None:
     """Servers save at the same time: a merged trace tells of one's vote before the other's."""
     cluster = SimulatedCluster(founded=True, strategies=strategy_names(master=False))
     cluster.start()
@@ -156,19 +170,19 @@ def test_a_choice_may_come_between_the_lines_of_one_event(tmp_path: Path) -> Non
     cluster.run_for(0.5)
     events = [event for event in cluster.trace.events if event.kind != "chosen"]
     (choice,) = (event for event in cluster.trace.events if event.kind == "chosen")
-    place = next(i for i, e in enumerate(events) if (e.kind, e.server) == ("saved", "B"))
-    assert [event.kind for event in events[place + 1 :][:2]] == ["promised", "accepted"]
+    index = next(i for i, e in enumerate(events) if (e.kind, e.server) == ("saved", "B"))
+    assert [event.kind for event in events[index + 1 :][:2]] == ["promised", "accepted"]
     path = tmp_path / "merged.ndjson"
-    choice = replace(choice, seconds=events[place].seconds)
+    choice = replace(choice, seconds=events[index].seconds)
 
-    write_trace(path, [*events[: place + 1], choice, *events[place + 1 :]])
+    write_trace(path, [*events[: index + 1], choice, *events[index + 1 :]])
 
     assert judge([path]).violation is None
 
 
 def test_the_trace_of_a_simulation_conforms(tmp_path: Path) -> None:
     """One file of an engine that sees all, with everything in it."""
-    cluster = worked()
+    cluster = run_sample_cluster()
     path = tmp_path / "simulated.ndjson"
     write_trace(path, cluster.trace.events)
 
@@ -180,151 +194,167 @@ def test_the_trace_of_a_simulation_conforms(tmp_path: Path) -> None:
 # -------------------------------------------------------------------------------- tampered with
 
 
-def test_a_resolved_value_that_was_changed_breaks_i1(tmp_path: Path, files: Files) -> None:
+def test_a_forged_resolved_value_violates_agreement(tmp_path: Path, files: TracesByServer) -> None:
     """C closes a link with another value than the one that was chosen."""
     lines = files["C"]
-    place = find(lines, lambda line: line["kind"] == "saved" and _sets(line, "v1"))
-    lines[place]["decided"][0]["link"]["updates"][0]["command"][1] = "forged"
+    index = find_index(lines, lambda line: line["kind"] == "saved" and _decides_value(line, "v1"))
+    lines[index]["decided"][0]["link"]["updates"][0]["command"][1] = "forged"
 
-    assert 'C resolved "forged", and "v1" was chosen' in violated(tmp_path, files)
-    assert violated(tmp_path, files).startswith("I1 Agreement")
+    assert 'C resolved "forged", and "v1" was chosen' in violation_message(tmp_path, files)
+    assert violation_message(tmp_path, files).startswith("I1 Agreement")
 
 
-def _sets(line: Fields, value: str) -> bool:
+def _decides_value(line: TraceLine, value: str) -> bool:
     return any(json.dumps(value) in json.dumps(decided) for decided in line["decided"])
 
 
-def test_a_request_whose_value_was_changed_breaks_i2(tmp_path: Path, files: Files) -> None:
+def test_a_forged_accept_value_violates_one_value_per_number(
+    tmp_path: Path, files: TracesByServer
+) -> None:
     """A asks C to accept something else under the number under which it asked B."""
     lines = files["A"]
-    place = find(lines, lambda line: message("Accept")(line) and line["receiver"] == "C")
-    lines[place]["message"]["value"] = {"type": "Nothing"}
+    index = find_index(
+        lines, lambda line: sent_message_matcher("Accept")(line) and line["receiver"] == "C"
+    )
+    lines[index]["message"]["value"] = {"type": "Nothing"}
 
-    assert violated(tmp_path, files).startswith("I2 OneValuePerNumber")
+    assert violation_message(tmp_path, files).startswith("I2 OneValuePerNumber")
 
 
-def test_a_promise_that_was_lowered_breaks_i3(tmp_path: Path, files: Files) -> None:
+def test_a_lowered_promise_violates_promise_kept(tmp_path: Path, files: TracesByServer) -> None:
     """B's disk goes back from a promise, as if it had forgotten it."""
     lines = files["B"]
-    place = find(
+    index = find_index(
         lines,
         lambda line: line["kind"] == "saved" and line["promised"] != "0." and line["instance"] > 0,
     )
     lower: dict[str, Any] = {
-        **lines[place],
+        **lines[index],
         "promised": "0.",
         "accepted": "0.",
         "value": None,
         "decided": [],
     }
-    lines.insert(place + 1, lower)
+    lines.insert(index + 1, lower)
 
-    said = violated(tmp_path, files)
+    explanation = violation_message(tmp_path, files)
 
-    assert said.startswith("I3 PromiseKept")
-    assert "B had promised" in said
-    assert "no promise on its disk now" in said
+    assert explanation.startswith("I3 PromiseKept")
+    assert "B had promised" in explanation
+    assert "no promise on its disk now" in explanation
 
 
-def test_a_request_before_its_promises_breaks_i4(tmp_path: Path, files: Files) -> None:
+def test_an_accept_before_its_promises_violates_value_is_safe(
+    tmp_path: Path, files: TracesByServer
+) -> None:
     """The Accept stands where the Prepare left: nobody else can have promised yet."""
     lines = files["C"]
-    accept = find(lines, message("Accept", proposal_id="2.C"))
+    accept = find_index(lines, sent_message_matcher("Accept", proposal_id="2.C"))
     link = lines[accept]["instance"]
-    prepare = find(lines, lambda line: message("Prepare")(line) and line["instance"] == link)
+    prepare = find_index(
+        lines, lambda line: sent_message_matcher("Prepare")(line) and line["instance"] == link
+    )
     moved = lines.pop(accept)
     lines.insert(prepare, {**moved, "time": lines[prepare]["time"]})
 
-    said = violated(tmp_path, files)
+    explanation = violation_message(tmp_path, files)
 
-    assert said.startswith(f"I4 ValueIsSafe at link {link}")
-    assert "which only C promised: A and B may accept something lower" in said
+    assert explanation.startswith(f"I4 ValueIsSafe at link {link}")
+    assert "which only C promised: A and B may accept something lower" in explanation
 
 
-def test_an_acceptance_above_the_promise_breaks_i5(tmp_path: Path, files: Files) -> None:
+def test_an_acceptance_above_the_promise_is_a_violation(
+    tmp_path: Path, files: TracesByServer
+) -> None:
     """What no correct acceptor can have on its disk."""
     lines = files["B"]
-    place = find(lines, lambda line: line["kind"] == "saved" and line["accepted"] != "0.")
-    lines[place]["accepted"] = "999999999.B"
+    index = find_index(lines, lambda line: line["kind"] == "saved" and line["accepted"] != "0.")
+    lines[index]["accepted"] = "999999999.B"
 
-    assert violated(tmp_path, files).startswith("I5 AcceptedWithinPromise")
+    assert violation_message(tmp_path, files).startswith("I5 AcceptedWithinPromise")
 
 
-def test_servers_with_other_members_break_i6(tmp_path: Path, files: Files) -> None:
+def test_differing_member_lists_violate_quorum_intersection(
+    tmp_path: Path, files: TracesByServer
+) -> None:
     """A server that was configured for a cluster of its own needs nobody."""
     for line in files["C"]:
         if line["kind"] == "trace":
             line["servers"] = ["C"]
 
-    said = violated(tmp_path, files)
+    explanation = violation_message(tmp_path, files)
 
-    assert said.startswith("I6 QuorumsIntersect: ")
-    assert "the acceptances of C for one: no server is in both" in said
+    assert explanation.startswith("I6 QuorumsIntersect: ")
+    assert "the acceptances of C for one: no server is in both" in explanation
 
 
-def test_a_link_that_nobody_accepted_breaks_i7(tmp_path: Path, files: Files) -> None:
+def test_resolving_a_link_that_nobody_accepted_is_a_violation(
+    tmp_path: Path, files: TracesByServer
+) -> None:
     """C closes one link more than there are."""
     lines = files["C"]
-    place = [n for n, line in enumerate(lines) if line["kind"] == "saved"][-1]
+    index = [n for n, line in enumerate(lines) if line["kind"] == "saved"][-1]
     number = max(line["instance"] for uid in "ABC" for line in files[uid] if "instance" in line) + 1
-    lines[place]["decided"] = [
-        *lines[place]["decided"],
+    lines[index]["decided"] = [
+        *lines[index]["decided"],
         {"type": "DecidedLink", "number": number, "link": {"type": "Nothing"}},
     ]
-    lines[place].update(instance=number + 1, promised="0.", accepted="0.", value=None)
+    lines[index].update(instance=number + 1, promised="0.", accepted="0.", value=None)
 
-    said = violated(tmp_path, files)
+    explanation = violation_message(tmp_path, files)
 
-    assert said.startswith(f"I7 ResolvedMeansChosen at link {number}")
-    assert "nobody has accepted anything there" in said
+    assert explanation.startswith(f"I7 ResolvedMeansChosen at link {number}")
+    assert "nobody has accepted anything there" in explanation
 
 
-def test_a_vote_before_its_save_breaks_i8(tmp_path: Path, files: Files) -> None:
+def test_a_vote_sent_before_its_save_is_a_violation(tmp_path: Path, files: TracesByServer) -> None:
     """B tells of its acceptance, and only then writes it down."""
     lines = files["B"]
-    accepted = find(lines, message("Accepted"))
+    accepted = find_index(lines, sent_message_matcher("Accepted"))
     saved = max(n for n in range(accepted) if lines[n]["kind"] == "saved")
     moved = lines.pop(accepted)
     lines.insert(saved, {**moved, "time": lines[saved]["time"]})
 
-    said = violated(tmp_path, files)
+    explanation = violation_message(tmp_path, files)
 
-    assert said.startswith("I8 SavedBeforeSent")
-    assert "B sends Accepted" in said
+    assert explanation.startswith("I8 SavedBeforeSent")
+    assert "B sends Accepted" in explanation
 
 
-def test_a_link_applied_twice_breaks_i9(tmp_path: Path, files: Files) -> None:
+def test_a_link_applied_twice_is_a_violation(tmp_path: Path, files: TracesByServer) -> None:
     """C's second save closes once more what the first has closed."""
     lines = files["C"]
-    places = [n for n, line in enumerate(lines) if line["kind"] == "saved" and line["decided"]]
-    lines[places[3]]["decided"].insert(0, lines[places[2]]["decided"][0])
+    indexes = [n for n, line in enumerate(lines) if line["kind"] == "saved" and line["decided"]]
+    lines[indexes[3]]["decided"].insert(0, lines[indexes[2]]["decided"][0])
 
-    assert violated(tmp_path, files).startswith("I9 AppliedOnce")
+    assert violation_message(tmp_path, files).startswith("I9 AppliedOnce")
 
 
-def test_a_catch_up_with_another_value_breaks_i9(tmp_path: Path, files: Files) -> None:
+def test_a_catch_up_with_a_forged_value_is_a_violation(
+    tmp_path: Path, files: TracesByServer
+) -> None:
     """What B took over after its restart is not what the links amount to."""
     lines = files["B"]
-    place = find(lines, lambda line: line["kind"] == "caught up")
-    lines[place]["value"] = "forged"
+    index = find_index(lines, lambda line: line["kind"] == "caught up")
+    lines[index]["value"] = "forged"
 
-    assert 'B caught up with "forged"; the chosen links' in violated(tmp_path, files)
+    assert 'B caught up with "forged"; the chosen links' in violation_message(tmp_path, files)
 
 
-def test_overlapping_leases_break_i10(tmp_path: Path, files: Files) -> None:
+def test_overlapping_leases_are_a_violation(tmp_path: Path, files: TracesByServer) -> None:
     """C trusts a lease while A trusts its own."""
     lease = next(line for line in files["A"] if line["kind"] == "lease began")
     lines = files["C"]
-    place = find(lines, lambda line: line["time"] > lease["time"] + 0.1)
-    lines.insert(place, {**lease, "server": "C", "time": lease["time"] + 0.1})
+    index = find_index(lines, lambda line: line["time"] > lease["time"] + 0.1)
+    lines.insert(index, {**lease, "server": "C", "time": lease["time"] + 0.1})
 
-    said = violated(tmp_path, files)
+    explanation = violation_message(tmp_path, files)
 
-    assert said.startswith("I10 OneReader")
-    assert "A and C each trust a lease at one instant" in said
+    assert explanation.startswith("I10 OneReader")
+    assert "A and C each trust a lease at one instant" in explanation
 
 
-def with_a_stale_read(files: Files) -> Files:
+def with_a_stale_read(files: TracesByServer) -> TracesByServer:
     """Let a read tell the value and the link of an earlier one: the chain held it once."""
     returns = [
         line for line in files["A"] if line["kind"] == "returned" and line["operation"] == "get"
@@ -333,24 +363,28 @@ def with_a_stale_read(files: Files) -> Files:
     return files
 
 
-def test_a_stale_read_breaks_a_rule(tmp_path: Path, files: Files) -> None:
+def test_a_stale_read_violates_the_specifications_lease_rule(
+    tmp_path: Path, files: TracesByServer
+) -> None:
     """The breach names it."""
-    said = violated(tmp_path, with_a_stale_read(files))
+    explanation = violation_message(tmp_path, with_a_stale_read(files))
 
-    assert said.startswith(
+    assert explanation.startswith(
         'I14 StepsAllowed at link 3: A reads alone, against the rule "lease-runs"'
     )
 
 
-def test_a_stale_read_breaks_i11(tmp_path: Path, files: Files) -> None:
+def test_a_stale_read_violates_linearizability_even_if_a_trace_is_missing(
+    tmp_path: Path, files: TracesByServer
+) -> None:
     """That shows even if a trace is missing, so that the rules cannot be checked."""
     del files["C"]
 
-    said = violated(tmp_path, with_a_stale_read(files))
+    explanation = violation_message(tmp_path, with_a_stale_read(files))
 
-    assert said.startswith("I11 Linearizable")
-    assert 'reader/3 GET -> "v0"' in said
-    assert "is stale" in said
+    assert explanation.startswith("I11 Linearizable")
+    assert 'reader/3 GET -> "v0"' in explanation
+    assert "is stale" in explanation
 
 
 # ---------------------------------------------------------------------------------- a dictionary
@@ -373,7 +407,7 @@ COMMANDS = (
 )
 
 
-def returned(files: Files, operation: str) -> Fields:
+def find_returned_line(files: TracesByServer, operation: str) -> TraceLine:
     """Return the line that tells how an *operation* ended."""
     return next(
         line
@@ -384,70 +418,78 @@ def returned(files: Files, operation: str) -> Fields:
 
 
 @pytest.mark.parametrize("about", [{}, {"state": "dictionary"}])
-def test_a_dictionary_that_did_nothing_wrong_conforms(tmp_path: Path, about: Fields) -> None:
+def test_a_dictionary_that_did_nothing_wrong_conforms(tmp_path: Path, about: TraceLine) -> None:
     """Its kind is told by the headers, or else by the chain's first link."""
-    files = split(counted(Dictionary(), *COMMANDS).trace.events, about=about)
+    files = split_by_server(run_commands(Dictionary(), *COMMANDS).trace.events, about=about)
 
-    verdict = verdict_on(tmp_path, files)
+    verdict = check_traces(tmp_path, files)
 
     assert verdict.violation is None, verdict.violation
     assert list(verdict.not_judged) == ["I12 Progress", "I13 NothingEndsEarly"]
     assert (verdict.machine.kind, verdict.calls) == ("dictionary", len(COMMANDS))
-    told = {o.command[0]: o.result for o in verdict.history if o.command[0] != "CAS"}
-    assert told["MGET"] == ("2", "y", None)
-    assert told["SET"] == "y"
+    results = {o.command[0]: o.result for o in verdict.history if o.command[0] != "CAS"}
+    assert results["MGET"] == ("2", "y", None)
+    assert results["SET"] == "y"
 
 
-def test_another_result_than_the_links_give_breaks_i9(tmp_path: Path) -> None:
+def test_a_result_that_contradicts_the_chosen_links_is_a_violation(tmp_path: Path) -> None:
     """Of a write: whoever asks again would be told something else."""
-    files = split(counted(Dictionary(), *COMMANDS).trace.events)
-    returned(files, "incr")["result"] = 3
+    files = split_by_server(run_commands(Dictionary(), *COMMANDS).trace.events)
+    find_returned_line(files, "incr")["result"] = 3
 
-    assert "answers ann/2 with 3; by the chosen links it comes to 2" in violated(tmp_path, files)
+    assert "answers ann/2 with 3; by the chosen links it comes to 2" in violation_message(
+        tmp_path, files
+    )
 
 
 def test_a_catch_up_of_a_dictionary_is_compared_key_by_key(tmp_path: Path) -> None:
     """What C took over after its restart differs in one key, and that is told."""
-    files = split(counted(Dictionary(), *COMMANDS).trace.events)
-    place = find(files["C"], lambda line: line["kind"] == "caught up")
-    files["C"][place]["value"]["a"] = "7"
+    files = split_by_server(run_commands(Dictionary(), *COMMANDS).trace.events)
+    index = find_index(files["C"], lambda line: line["kind"] == "caught up")
+    files["C"][index]["value"]["a"] = "7"
 
-    assert 'C caught up with a "7"; the chosen links give a "2"' in violated(tmp_path, files)
+    assert 'C caught up with a "7"; the chosen links give a "2"' in violation_message(
+        tmp_path, files
+    )
 
 
 def test_a_vote_after_a_catch_up_belongs_to_the_same_save(tmp_path: Path) -> None:
     """One batch of messages may bring a snapshot, and a link that this server's vote decides."""
-    files = split(counted(Dictionary(), *COMMANDS).trace.events, about={"state": "dictionary"})
-    caught_up = files["C"][find(files["C"], lambda line: line["kind"] == "caught up")]
+    files = split_by_server(
+        run_commands(Dictionary(), *COMMANDS).trace.events, about={"state": "dictionary"}
+    )
+    caught_up = files["C"][find_index(files["C"], lambda line: line["kind"] == "caught up")]
     lines = files["B"]
-    place = find(lines, lambda line: line["kind"] == "accepted" and line["instance"] == 1)
-    saved = lines[place - 1]
+    index = find_index(lines, lambda line: line["kind"] == "accepted" and line["instance"] == 1)
+    saved = lines[index - 1]
     assert (saved["kind"], saved["instance"]) == ("saved", 2), "the vote decided its link"
     snapshot = {"server": "B", "time": saved["time"], "instance": 1, "value": {}}
-    lines.insert(place, caught_up | snapshot)
+    lines.insert(index, caught_up | snapshot)
 
-    assert judge(write(tmp_path, files)).violation is None
+    assert judge(write_traces(tmp_path, files)).violation is None
 
 
-def test_a_machine_of_ones_own_is_named(tmp_path: Path) -> None:
+def test_a_custom_state_machine_must_be_named_explicitly(tmp_path: Path) -> None:
     """No module is imported because a trace names it: whoever judges names the class."""
-    files = split(counted(Ledger(), *COMMANDS).trace.events, about={"state": "ledger"})
-    paths = write(tmp_path, files)
+    files = split_by_server(
+        run_commands(Ledger(), *COMMANDS).trace.events, about={"state": "ledger"}
+    )
+    paths = write_traces(tmp_path, files)
 
-    code, output = run(*paths)
+    code, output = run_conform(*paths)
     assert (code, "of the kind 'ledger', which is not built in" in output) == (2, True)
-    code, output = run("--state", "dictionary", *paths)
+    code, output = run_conform("--state", "dictionary", *paths)
     assert (code, "state machine ledger, not dictionary" in output) == (2, True)
     assert judge(paths, machine=Ledger()).violation is None
-    assert run("--state", f"{__name__}:Ledger", *paths)[0] == 0
+    assert run_conform("--state", f"{__name__}:Ledger", *paths)[0] == 0
 
 
 def test_linearizability_is_not_checked_from_an_unknown_state(tmp_path: Path) -> None:
     """A register's older values can be guessed from the reads; not so a dictionary's."""
-    events = counted(Dictionary(), *COMMANDS).trace.events
-    files = split(events, about={"state": "dictionary"})
+    events = run_commands(Dictionary(), *COMMANDS).trace.events
+    files = split_by_server(events, about={"state": "dictionary"})
 
-    verdict = verdict_on(tmp_path, begun_later(files, share=0.5))
+    verdict = check_traces(tmp_path, trim_start(files, fraction=0.5))
 
     assert verdict.violation is None, verdict.violation
     assert "I11 Linearizable" in verdict.not_judged
@@ -456,7 +498,9 @@ def test_linearizability_is_not_checked_from_an_unknown_state(tmp_path: Path) ->
 # --------------------------------------------------------------------------- what is not known
 
 
-def test_traces_from_several_hosts_are_ordered_only_by_cause(tmp_path: Path, files: Files) -> None:
+def test_traces_from_several_hosts_are_ordered_only_causally(
+    tmp_path: Path, files: TracesByServer
+) -> None:
     """Whatever their clocks show: I10 and I11 are not judged, all else is."""
     for number, lines in enumerate(files.values()):
         for line in lines:
@@ -464,58 +508,58 @@ def test_traces_from_several_hosts_are_ordered_only_by_cause(tmp_path: Path, fil
             if line["kind"] == "trace":
                 line["clock"] = f"boot-{number}"
 
-    verdict = verdict_on(tmp_path, files)
+    verdict = check_traces(tmp_path, files)
 
     assert verdict.violation is None, verdict.violation
     assert list(verdict.not_judged) == [
         *("I12 Progress", "I13 NothingEndsEarly", "I10 OneReader", "I11 Linearizable"),
     ]
-    assert verdict.links == len(worked().invariants.chosen)
+    assert verdict.links == len(run_sample_cluster().invariants.chosen)
     assert "3 clocks" in verdict.remarks[0]
     assert list(check_trace(verdict.merged)) == verdict.merged
 
 
 def test_a_missing_server_is_reported_and_its_votes_are_assumed(
-    tmp_path: Path, files: Files
+    tmp_path: Path, files: TracesByServer
 ) -> None:
     """What it voted cannot be seen; what is broken without it is broken all the same."""
     del files["B"]
-    assert "There is no trace of B" in verdict_on(tmp_path, files).remarks[0]
-    assert verdict_on(tmp_path, files).violation is None
+    assert "There is no trace of B" in check_traces(tmp_path, files).remarks[0]
+    assert check_traces(tmp_path, files).violation is None
 
     lines = files["C"]
-    place = find(lines, lambda line: line["kind"] == "saved" and line["accepted"] != "0.")
-    lines[place]["accepted"] = "999999999.B"
-    assert violated(tmp_path, files).startswith("I5")
+    index = find_index(lines, lambda line: line["kind"] == "saved" and line["accepted"] != "0.")
+    lines[index]["accepted"] = "999999999.B"
+    assert violation_message(tmp_path, files).startswith("I5")
 
 
-def begun_later(files: Files, *, share: float) -> Files:
-    """Return what servers would have traced that began to do so after a *share* of the time."""
-    begin = share * max(line["time"] for lines in files.values() for line in lines)
-    cut = {
+def trim_start(files: TracesByServer, *, fraction: float) -> TracesByServer:
+    """Return what servers would have traced that began to do so after a *fraction* of the time."""
+    begin = fraction * max(line["time"] for lines in files.values() for line in lines)
+    trimmed = {
         uid: [lines[0], *(line for line in lines[1:] if line["time"] >= begin)]
         for uid, lines in files.items()
     }
-    for lines in cut.values():
+    for lines in trimmed.values():
         lines[0]["time"] = begin
         lines.insert(1, {"time": begin, "server": lines[0]["server"], "kind": "started"})
         lines[1]["memory"] = True
-    return cut
+    return trimmed
 
 
 @pytest.mark.parametrize("share", [0.3, 0.4, 0.5])
 def test_traces_that_begin_later_are_checked_from_there(
-    tmp_path: Path, files: Files, share: float
+    tmp_path: Path, files: TracesByServer, share: float
 ) -> None:
     """Servers that were told to trace in the midst of their work."""
-    verdict = verdict_on(tmp_path, begun_later(files, share=share))
+    verdict = check_traces(tmp_path, trim_start(files, fraction=share))
 
     assert verdict.violation is None, verdict.violation
     assert any("The traces begin at link" in remark for remark in verdict.remarks)
 
 
 def test_a_save_that_was_not_traced_before_a_kill_is_allowed_for(
-    tmp_path: Path, files: Files
+    tmp_path: Path, files: TracesByServer
 ) -> None:
     """B was killed right after its save: the trace lacks it, and nobody was told."""
     lines = files["B"]
@@ -523,7 +567,7 @@ def test_a_save_that_was_not_traced_before_a_kill_is_allowed_for(
     saves = [n for n in range(restart) if lines[n]["kind"] == "saved"]
     files["B"] = lines[: saves[-1]] + lines[restart:]
 
-    verdict = verdict_on(tmp_path, files)
+    verdict = check_traces(tmp_path, files)
 
     assert verdict.violation is None, verdict.violation
 
@@ -531,15 +575,15 @@ def test_a_save_that_was_not_traced_before_a_kill_is_allowed_for(
 # -------------------------------------------------------------------------------- the command
 
 
-def run(*arguments: str | Path) -> tuple[int, str]:
+def run_conform(*arguments: str | Path) -> tuple[int, str]:
     """Run ``multipaxos conform``; return its exit code and all it printed."""
     result = CliRunner().invoke(main, ["conform", *map(str, arguments)])
     return result.exit_code, result.output
 
 
-def test_the_command_prints_a_table(tmp_path: Path, files: Files) -> None:
+def test_the_command_prints_a_table(tmp_path: Path, files: TracesByServer) -> None:
     """One line an invariant, within 80 columns."""
-    code, output = run(*write(tmp_path, files))
+    code, output = run_conform(*write_traces(tmp_path, files))
 
     lines = output.splitlines()
     assert code == 0
@@ -549,24 +593,30 @@ def test_the_command_prints_a_table(tmp_path: Path, files: Files) -> None:
     assert max(map(len, lines)) <= 80
 
 
-def test_the_command_tells_what_is_broken_and_where(tmp_path: Path, files: Files) -> None:
+def test_the_command_reports_the_violated_invariant_and_its_line(
+    tmp_path: Path, files: TracesByServer
+) -> None:
     """Exit code 1; the name, the explanation, and the lines of the files."""
-    place = find(files["B"], lambda line: line["kind"] == "saved" and line["accepted"] != "0.")
-    files["B"][place]["accepted"] = "999999999.B"
+    index = find_index(
+        files["B"], lambda line: line["kind"] == "saved" and line["accepted"] != "0."
+    )
+    files["B"][index]["accepted"] = "999999999.B"
 
-    code, output = run(*write(tmp_path, files))
+    code, output = run_conform(*write_traces(tmp_path, files))
 
     assert code == 1
     assert "I5 AcceptedWithinPromise  broken" in output
-    assert re.search(rf"B.ndjson:{place + 1}: at [\d.]+ s, B saves", output.replace("\n", ""))
+    assert re.search(rf"B.ndjson:{index + 1}: at [\d.]+ s, B saves", output.replace("\n", ""))
 
 
-def test_the_command_writes_histories_and_the_merged_trace(tmp_path: Path, files: Files) -> None:
+def test_the_command_writes_histories_and_the_merged_trace(
+    tmp_path: Path, files: TracesByServer
+) -> None:
     """For other checkers and viewers."""
-    paths = write(tmp_path, files)
+    paths = write_traces(tmp_path, files)
     merged, edn, porcupine = (tmp_path / name for name in ("m.ndjson", "h.edn", "h.txt"))
 
-    code, _ = run(*paths, "--merge", merged, "--edn", edn, "--porcupine", porcupine)
+    code, _ = run_conform(*paths, "--merge", merged, "--edn", edn, "--porcupine", porcupine)
 
     assert code == 0
     events = [parse_line(line) for line in merged.read_text(encoding="ascii").splitlines()]
@@ -576,13 +626,13 @@ def test_the_command_writes_histories_and_the_merged_trace(tmp_path: Path, files
 
 
 @pytest.mark.parametrize("option", ["--merge", "--edn", "--porcupine"])
-def test_a_trace_is_never_overwritten(tmp_path: Path, files: Files, option: str) -> None:
+def test_a_trace_is_never_overwritten(tmp_path: Path, files: TracesByServer, option: str) -> None:
     """Nor is one file written twice: exit code 2, and all is as it was."""
-    paths = write(tmp_path, files)
+    paths = write_traces(tmp_path, files)
     before = paths[0].read_text(encoding="ascii")
 
-    code, output = run(*paths, option, tmp_path / "." / paths[0].name)
-    twice, _ = run(*paths, "--merge", tmp_path / "new", "--edn", tmp_path / "new")
+    code, output = run_conform(*paths, option, tmp_path / "." / paths[0].name)
+    twice, _ = run_conform(*paths, "--merge", tmp_path / "new", "--edn", tmp_path / "new")
 
     assert code == twice == 2
     assert f"{option} would overwrite" in output
@@ -590,33 +640,35 @@ def test_a_trace_is_never_overwritten(tmp_path: Path, files: Files, option: str)
     assert not (tmp_path / "new").exists()
 
 
-def test_a_truncated_last_line_is_skipped_and_reported(tmp_path: Path, files: Files) -> None:
+def test_a_truncated_last_line_is_skipped_and_reported(
+    tmp_path: Path, files: TracesByServer
+) -> None:
     """A killed process leaves half a line."""
-    paths = write(tmp_path, files)
+    paths = write_traces(tmp_path, files)
     with paths[1].open("a", encoding="ascii") as file:
         file.write('{"time": 99.0, "ser')
 
-    code, output = run(*paths)
+    code, output = run_conform(*paths)
 
     assert code == 0
     assert "is cut off, as a killed process" in " ".join(output.split())
 
 
 def test_traces_that_servers_still_write_are_checked_as_of_one_instant(
-    tmp_path: Path, files: Files, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, files: TracesByServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What one trace tells behind the end of another, which was read earlier, breaks no rule."""
     began_at = files["A"][0]["time"]
     now = {
         uid: [line for line in lines if line["time"] == began_at] for uid, lines in files.items()
     }
-    paths = write(tmp_path, now)
+    paths = write_traces(tmp_path, now)
 
     def read_while_they_grow(path: Path, **options: Any) -> Iterator[str]:
         yield from read_lines(path, **options)
-        write(tmp_path, files)
+        write_traces(tmp_path, files)
 
-    monkeypatch.setattr(source, "read_lines", read_while_they_grow)
+    monkeypatch.setattr(trace_files, "read_lines", read_while_they_grow)
 
     verdict = judge(paths)
 
@@ -627,7 +679,7 @@ def test_traces_that_servers_still_write_are_checked_as_of_one_instant(
 BAD_INPUT = {
     "no such file": (lambda _paths: None, "cannot be read: No such file or directory"),
     "cut in the middle": (
-        lambda paths: _spoil(paths[0], '{"time": 1'),
+        lambda paths: _replace_line(paths[0], '{"time": 1'),
         "line 4: not a trace event",
     ),
     "empty": (lambda paths: paths[0].write_text(""), "is empty"),
@@ -643,7 +695,7 @@ BAD_INPUT = {
         lambda paths: _edit(paths[0], '"engine": "server"', '"engine": "exploration"'),
         "comes from the exploration",
     ),
-    "no header": (lambda paths: _spoil(paths[0], "{}", place=0), "line 1: "),
+    "no header": (lambda paths: _replace_line(paths[0], "{}", index=0), "line 1: "),
     "another chain": (
         lambda paths: _edit(paths[0], '"chain": "', '"chain": "x'),
         "The traces cover more than one chain",
@@ -655,9 +707,9 @@ BAD_INPUT = {
 }
 
 
-def _spoil(path: Path, line: str, *, place: int = 3) -> None:
+def _replace_line(path: Path, line: str, *, index: int = 3) -> None:
     lines = path.read_text(encoding="ascii").splitlines()
-    lines[place] = line
+    lines[index] = line
     path.write_text("\n".join(lines) + "\n", encoding="ascii")
 
 
@@ -672,54 +724,54 @@ def _edit_all(paths: list[Path], old: str, new: str) -> None:
 
 @pytest.mark.parametrize("spoil,said", BAD_INPUT.values(), ids=BAD_INPUT)
 def test_unusable_traces_give_a_clear_error(
-    tmp_path: Path, files: Files, spoil: Any, said: str
+    tmp_path: Path, files: TracesByServer, spoil: Any, said: str
 ) -> None:
     """Exit code 2, and no traceback."""
-    paths = write(tmp_path, files)
+    paths = write_traces(tmp_path, files)
     spoil(paths)
     if said.startswith("cannot be read"):
         paths[0].unlink()
 
-    code, output = run(*paths)
+    code, output = run_conform(*paths)
 
     assert code == 2
     assert said in output
     assert "Traceback" not in output
 
 
-def test_the_same_server_twice_is_refused(tmp_path: Path, files: Files) -> None:
+def test_the_same_server_twice_is_refused(tmp_path: Path, files: TracesByServer) -> None:
     """Whether it is the same file or a copy of it."""
-    paths = write(tmp_path, files)
-    double = tmp_path / "double.ndjson"
-    double.write_bytes(paths[0].read_bytes())
+    paths = write_traces(tmp_path, files)
+    duplicate = tmp_path / "double.ndjson"
+    duplicate.write_bytes(paths[0].read_bytes())
 
-    assert run(*paths, paths[0])[0] == 2
-    code, output = run(*paths, double)
+    assert run_conform(*paths, paths[0])[0] == 2
+    code, output = run_conform(*paths, duplicate)
     assert (code, "are both traces of server A" in output) == (2, True)
 
 
 def test_a_trace_with_an_invalid_last_line_is_refused(tmp_path: Path) -> None:
     """What stands last is taken as complete only at the end: that is checked, too."""
-    events = worked().trace.events
-    last = max(place for place, event in enumerate(events) if event.kind == "saved")
+    events = run_sample_cluster().trace.events
+    last = max(index for index, event in enumerate(events) if event.kind == "saved")
     path = tmp_path / "cut.ndjson"
     write_trace(path, events[: last + 1])
     lines = path.read_text(encoding="ascii").splitlines()
-    saved: Fields = {**json.loads(lines[-1]), "accepted": "1.A", "promised": "1.A", "value": "?"}
+    saved: TraceLine = {**json.loads(lines[-1]), "accepted": "1.A", "promised": "1.A", "value": "?"}
     path.write_text("\n".join([*lines[:-1], json.dumps(saved)]) + "\n", encoding="ascii")
 
-    code, output = run(path)
+    code, output = run_conform(path)
 
     assert code == 2
     assert f"cut.ndjson:{len(lines)}: this cannot have happened: '?' is no" in output
 
 
 @pytest.mark.usefixtures("search_gives_up")
-def test_a_search_that_gives_up_is_undecided(tmp_path: Path, files: Files) -> None:
+def test_a_search_that_gives_up_is_undecided(tmp_path: Path, files: TracesByServer) -> None:
     """I11 is unknown, with the reason; all else holds. The exit code says so, too."""
-    paths = write(tmp_path, files)
+    paths = write_traces(tmp_path, files)
 
-    code, output = run(*paths)
+    code, output = run_conform(*paths)
 
     assert code == 4
     assert "I11 Linearizable          unknown " in output
@@ -729,18 +781,20 @@ def test_a_search_that_gives_up_is_undecided(tmp_path: Path, files: Files) -> No
 
 
 @pytest.mark.parametrize("uids", ["ABC", "B"])
-def test_votes_without_saves_are_not_checked(tmp_path: Path, files: Files, uids: str) -> None:
+def test_votes_without_saves_are_not_checked(
+    tmp_path: Path, files: TracesByServer, uids: str
+) -> None:
     """The checks rest on the saves, so without them nothing can be said to hold."""
     for uid in uids:
         files[uid] = [line for line in files[uid] if line["kind"] != "saved"]
 
-    verdict = verdict_on(tmp_path, files)
+    verdict = check_traces(tmp_path, files)
 
     assert "are missing" in verdict.not_judged["I3 PromiseKept"]
     assert verdict.violation is not None or "I1 Agreement" not in verdict.judged
 
 
-def test_two_values_without_saves_break_agreement(tmp_path: Path, files: Files) -> None:
+def test_two_values_without_saves_break_agreement(tmp_path: Path, files: TracesByServer) -> None:
     """Reported acceptances count, whatever their values look like."""
     files = {uid: lines[:1] for uid, lines in files.items()}
     for uids, number, value in (("AB", "2.A", "x"), ("BC", "3.C", "z")):
@@ -748,24 +802,30 @@ def test_two_values_without_saves_break_agreement(tmp_path: Path, files: Files) 
         for uid in uids:
             files[uid].append({"time": int(number[0]), "server": uid, **vote, "value": value})
 
-    assert violated(tmp_path, files).startswith("I1 Agreement at link 1: two values are chosen")
+    assert violation_message(tmp_path, files).startswith(
+        "I1 Agreement at link 1: two values are chosen"
+    )
 
 
-def test_a_decision_that_no_save_shows_is_not_checked(tmp_path: Path, files: Files) -> None:
+def test_a_decision_that_no_save_shows_is_not_checked(
+    tmp_path: Path, files: TracesByServer
+) -> None:
     """A server says that it resolved another value than the saved votes chose."""
     resolved = next(line for line in files["A"] if line["kind"] == "resolved")
     resolved["link"] = {"type": "Nothing"}
 
-    assert "I1 Agreement" not in verdict_on(tmp_path, files).judged
+    assert "I1 Agreement" not in check_traces(tmp_path, files).judged
 
 
-def test_traces_without_any_save_are_not_checked(tmp_path: Path, files: Files) -> None:
+def test_traces_without_any_save_are_not_checked(tmp_path: Path, files: TracesByServer) -> None:
     """Nothing in them could have broken a rule of the votes."""
-    verdict = verdict_on(tmp_path, {uid: lines[:1] for uid, lines in files.items()})
+    verdict = check_traces(tmp_path, {uid: lines[:1] for uid, lines in files.items()})
 
     assert verdict.not_judged["I1 Agreement"] == "the traces have no save"
 
 
-def test_whole_traces_are_checked(tmp_path: Path, files: Files) -> None:
+def test_complete_traces_skip_no_check_for_missing_saves(
+    tmp_path: Path, files: TracesByServer
+) -> None:
     """Repeated votes and decisions that are saved late need no save of their own."""
-    assert not any("save" in why for why in verdict_on(tmp_path, files).not_judged.values())
+    assert not any("save" in why for why in check_traces(tmp_path, files).not_judged.values())

@@ -22,7 +22,7 @@ from multipaxos.instruments.invariants.linearizability import (
     find_violation,
     porcupine_lines,
 )
-from multipaxos.machines.declaring.syntax import NO_INTEGER
+from multipaxos.machines.declaring.command_parser import NOT_AN_INTEGER
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command
@@ -35,7 +35,7 @@ def call(name: str, *command: str, at: tuple[float, float], **rest: Any) -> Oper
     return Operation(name=name, command=command, called_at=at[0], returned_at=at[1], **rest)
 
 
-def test_a_register_in_jepsens_form() -> None:
+def test_a_register_history_is_exported_in_jepsens_format() -> None:
     """Reads and writes, by number of process, in nanoseconds since the first call."""
     history = [
         call("a/1", "SET", 'x "1"', at=(5.0, 5.25), result=True),
@@ -62,11 +62,11 @@ def test_a_client_becomes_a_new_process_after_an_unknown_outcome() -> None:
         call("a/4", "CAS", "y", at=(5, 6), result=False),
     ]
 
-    told = [
+    matches = [
         re.findall(r":process (\d)|:type :(\w+)", line) for line in edn_lines(history, REGISTER)
     ]
 
-    assert [(int(process[0]), kind[1]) for process, kind in told] == [
+    assert [(int(process[0]), kind[1]) for process, kind in matches] == [
         (0, "invoke"),
         (0, "info"),
         (1, "invoke"),
@@ -77,7 +77,7 @@ def test_a_client_becomes_a_new_process_after_an_unknown_outcome() -> None:
     ]
 
 
-def test_a_dictionary_in_jepsens_form_has_pairs_for_values() -> None:
+def test_a_dictionary_history_is_exported_with_key_value_pairs_for_jepsen() -> None:
     """As Jepsen's independent does; what its models do not know keeps its own name."""
     history = [
         call("a/1", "INCRBY", "k", "2", at=(0, 1), result=2),
@@ -85,7 +85,7 @@ def test_a_dictionary_in_jepsens_form_has_pairs_for_values() -> None:
         call("a/3", "CAS", "l", "5", "6", at=(4, 5), result=False),
         call("a/4", "MGET", "k", "m", at=(6, 7), result=("5", None)),
         call("a/5", "SET", "k", "x", "NX", at=(8, 9), result=False),
-        call("a/6", "INCR", "k", at=(10, 11), result=NO_INTEGER),
+        call("a/6", "INCR", "k", at=(10, 11), result=NOT_AN_INTEGER),
         call("a/7", "DBSIZE", at=(12, 13), result=2),
     ]
 
@@ -98,11 +98,11 @@ def test_a_dictionary_in_jepsens_form_has_pairs_for_values() -> None:
     assert ':f :mget, :value ["5" nil]' in lines[7]
     assert ':f :set, :value ["k" "x" "NX"]' in lines[8]
     assert ":f :set, :value false" in lines[9]
-    assert f':value ["k" {{:error "{NO_INTEGER.text}"}}]' in lines[11]
+    assert f':value ["k" {{:error "{NOT_AN_INTEGER.text}"}}]' in lines[11]
     assert ":f :dbsize, :value []" in lines[12]
 
 
-def test_a_dictionary_in_porcupines_form() -> None:
+def test_a_dictionary_history_is_exported_in_porcupines_format() -> None:
     """Without times: the order of the lines is what counts."""
     history = [
         call("a/1", "SET", "k", "x", at=(0, 2), result=True),
@@ -139,107 +139,111 @@ def test_calls_that_porcupine_cannot_express_are_refused(command: Command) -> No
 
 # ------------------------------------------------------------------------------------ round trips
 
-EDN = re.compile(
+EDN_LINE = re.compile(
     r"\{:process (\d+), :type :(invoke|ok|fail|info), :f :([\w-]+), :value (.*), "
     r":time (\d+), :index (\d+)(?:, :error (:[\w-]+))?\}"
 )
-ONE_KEY = ("read", "write", "cas", "delete", "increment", "append")
+SINGLE_KEY_FUNCTIONS = ("read", "write", "cas", "delete", "increment", "append")
 
-WORD = re.compile(r'\s*("(?:[^"\\]|\\.)*"|\[|\]|[^\s\[\]]+)')
+EDN_TOKEN = re.compile(r'\s*("(?:[^"\\]|\\.)*"|\[|\]|[^\s\[\]]+)')
 
 
-def read_value(text: str) -> Any:
+def parse_edn_value(text: str) -> Any:
     """Read a value of EDN: a text, a number, a truth value, nil, or a vector of them."""
     nested: list[list[Any]] = [[]]
-    for word in WORD.findall(text):
-        if word == "[":
+    for token in EDN_TOKEN.findall(text):
+        if token == "[":
             nested.append([])
-        elif word == "]":
+        elif token == "]":
             vector = nested.pop()
             nested[-1].append(vector)
         else:
-            nested[-1].append(None if word == "nil" else json.loads(word))
+            nested[-1].append(None if token == "nil" else json.loads(token))
     ((value,),) = nested
     return value
 
 
 def parse_edn(lines: Iterable[str]) -> list[Operation]:
     """Read a history in Jepsen's form; every process becomes a client."""
-    opened: dict[int, dict[str, Any]] = {}
+    open_calls: dict[int, dict[str, Any]] = {}
     history: list[dict[str, Any]] = []
-    for place, line in enumerate(lines):
-        match = EDN.fullmatch(line)
+    for line_index, line in enumerate(lines):
+        match = EDN_LINE.fullmatch(line)
         assert match is not None, line
         process, kind, name, value, time, index, error = match.groups()
-        assert int(index) == place
-        key, held = read_value(value) if name in ONE_KEY else ("", read_value(value))
+        assert int(index) == line_index
+        key, operand = (
+            parse_edn_value(value) if name in SINGLE_KEY_FUNCTIONS else ("", parse_edn_value(value))
+        )
         if kind == "invoke":
-            assert int(process) not in opened, "a process has one call at a time"
-            opened[int(process)] = {
-                "name": f"{process}/{place}",
-                "command": command_of(name, key, held),
+            assert int(process) not in open_calls, "a process has one call at a time"
+            open_calls[int(process)] = {
+                "name": f"{process}/{line_index}",
+                "command": command_of(name, key, operand),
                 "status": Status.UNKNOWN,
                 "called_at": int(time) / 1e9,
             }
-            history.append(opened[int(process)])
+            history.append(open_calls[int(process)])
             continue
-        ended = opened[int(process)]
+        ended = open_calls[int(process)]
         ended["returned_at"] = int(time) / 1e9
         if kind == "info":
             continue  # The process stays open: it may not call again.
-        del opened[int(process)]
+        del open_calls[int(process)]
         ended["status"] = Status.REFUSED if kind == "fail" and error is None else Status.OK
         if name == "cas":
             ended["result"] = error is None if ended["status"] is Status.OK else UNTOLD
-        elif kind == "ok" and name != "write" and (held is not None or name == "read"):
-            ended["result"] = tuple(held) if isinstance(held, list) else held
+        elif kind == "ok" and name != "write" and (operand is not None or name == "read"):
+            ended["result"] = tuple(operand) if isinstance(operand, list) else operand
     return [Operation(**fields) for fields in history]
 
 
-def command_of(name: str, key: str, held: Any) -> Command:
+def command_of(name: str, key: str, operand: Any) -> Command:
     """Return the command of the dictionary that an :invoke stands for."""
     if name == "cas":
-        return ("CAS", key, *held)
+        return ("CAS", key, *operand)
     if name == "increment":
-        return ("INCRBY", key, str(held))
-    if name in ONE_KEY:
+        return ("INCRBY", key, str(operand))
+    if name in SINGLE_KEY_FUNCTIONS:
         names = {"read": "GET", "write": "SET", "delete": "DEL", "append": "APPEND"}
-        return (names[name], key, *(() if held is None else (held,)))
-    return (name.upper(), *held)
+        return (names[name], key, *(() if operand is None else (operand,)))
+    return (name.upper(), *operand)
 
 
-PORCUPINE = re.compile(
+PORCUPINE_LINE = re.compile(
     r'\{:process (\d+), :type :(invoke|ok), :f :(get|put|append), :key "(.*)", :value (nil|".*")\}'
 )
 
 
 def parse_porcupine(lines: Iterable[str]) -> list[Operation]:
     """Read a history in Porcupine's form; the number of a line is its time."""
-    opened: dict[str, dict[str, Any]] = {}
+    open_calls: dict[str, dict[str, Any]] = {}
     history = []
     commands = {"get": "GET", "put": "SET", "append": "APPEND"}
     for time, line in enumerate(lines):
-        match = PORCUPINE.fullmatch(line)
+        match = PORCUPINE_LINE.fullmatch(line)
         assert match is not None, line
         process, kind, name, key, value = match.groups()
-        held = None if value == "nil" else json.loads(value)
+        operand = None if value == "nil" else json.loads(value)
         if kind == "invoke":
-            opened[process] = {
+            open_calls[process] = {
                 "name": f"{process}/{time}",
-                "command": (commands[name], key) if name == "get" else (commands[name], key, held),
+                "command": (commands[name], key)
+                if name == "get"
+                else (commands[name], key, operand),
                 "status": Status.UNKNOWN,
                 "called_at": time,
             }
-            history.append(opened[process])
+            history.append(open_calls[process])
             continue
-        ended = opened.pop(process)
+        ended = open_calls.pop(process)
         ended.update(status=Status.OK, returned_at=time)
         if name == "get":
-            ended["result"] = held
+            ended["result"] = operand
     return [Operation(**fields) for fields in history]
 
 
-TEXTS = st.sampled_from(("", "x", 'a "b', "back\\slash", "nil", "[1 2]")) | generators.texts
+STRINGS = st.sampled_from(("", "x", 'a "b', "back\\slash", "nil", "[1 2]")) | generators.strings
 
 
 ONE_KEY_COMMANDS = ("GET", "SET", "APPEND", "DEL", "INCRBY", "CAS")
@@ -254,12 +258,12 @@ def calls(draw: st.DrawFn, names: tuple[str, ...]) -> Operation:
     result: Any = True
     match name:
         case "GET":
-            result = draw(st.one_of(st.none(), TEXTS))
+            result = draw(st.one_of(st.none(), STRINGS))
         case "SET" | "APPEND":
-            arguments = (draw(TEXTS),)
+            arguments = (draw(STRINGS),)
             result = True if name == "SET" else draw(st.integers(0, 9))
         case "CAS":
-            arguments = draw(st.tuples(TEXTS, TEXTS))
+            arguments = draw(st.tuples(STRINGS, STRINGS))
             result = draw(st.booleans())
         case "INCRBY":
             arguments = (str(draw(st.integers(-2, 2))),)
@@ -268,23 +272,23 @@ def calls(draw: st.DrawFn, names: tuple[str, ...]) -> Operation:
             result = draw(st.integers(0, 1))
         case "MGET":
             arguments = ("m",)
-            result = (draw(st.one_of(st.none(), TEXTS)), None)
+            result = (draw(st.one_of(st.none(), STRINGS)), None)
         case "MSET":
-            arguments = (draw(TEXTS), "m", draw(TEXTS))
+            arguments = (draw(STRINGS), "m", draw(STRINGS))
     start = draw(st.integers(0, 20))
     status = draw(st.sampled_from(Status))
-    endings = (0.0, 1.0, 2.0, 5.0) if status is Status.OK else (0.0, 3.0, math.inf)
+    durations = (0.0, 1.0, 2.0, 5.0) if status is Status.OK else (0.0, 3.0, math.inf)
     return Operation(
         name=f"{draw(st.sampled_from('abc'))}/{draw(st.integers(1, 99))}",
         command=(name, key, *arguments),
         result=draw(st.sampled_from((result, UNTOLD))),
         status=status,
         called_at=float(start),
-        returned_at=start + draw(st.sampled_from(endings)),
+        returned_at=start + draw(st.sampled_from(durations)),
     )
 
 
-TOUCHING = [
+SIMULTANEOUS_CALLS = [
     call("a/1", "GET", "k", at=(0, 0), result=None),
     call("a/2", "GET", "l", at=(0, 1), result=None),
     call("a/3", "SET", "l", "x", at=(0, 0), result=True),
@@ -297,20 +301,20 @@ ONE_AFTER_THE_OTHER = [
 ]
 """The second call begins in the instant in which the first one ends."""
 
-OPEN_FOR_EVER = [
+UNKNOWN_OUTCOME = [
     call("a/1", "APPEND", "k", "x", at=(0, 1), status=Status.UNKNOWN),
     call("a/2", "GET", "k", at=(1, 1), result=None),
     call("a/3", "GET", "k", at=(2, 3), result="x"),
 ]
 """A process whose call has an unknown outcome calls no more, and its client does."""
 
-REFUSED_WITHOUT_END = [
+REFUSED_WITHOUT_RETURN_TIME = [
     call("a/1", "SET", "k", "x", at=(0, math.inf), status=Status.REFUSED),
     call("a/2", "GET", "k", at=(1, 2), result="x"),
 ]
 """What was refused did not happen, though nobody noted when the refusal came."""
 
-RESULT_UNTOLD = [
+RESULT_NOT_RECORDED = [
     call("a/1", "SET", "k", "x", at=(0, 1), result=True),
     call("a/2", "GET", "k", at=(2, 3)),
     call("a/3", "CAS", "k", "y", "z", at=(4, 5)),
@@ -322,23 +326,23 @@ RESULT_UNTOLD = [
 
 
 @given(st.lists(calls((*ONE_KEY_COMMANDS, *SEVERAL_KEYS_COMMANDS)), min_size=1, max_size=6))
-@example(TOUCHING)
+@example(SIMULTANEOUS_CALLS)
 @example(ONE_AFTER_THE_OTHER)
-@example(OPEN_FOR_EVER)
-@example(REFUSED_WITHOUT_END)
-@example(RESULT_UNTOLD)
-def test_jepsens_form_keeps_the_verdict(history: list[Operation]) -> None:
+@example(UNKNOWN_OUTCOME)
+@example(REFUSED_WITHOUT_RETURN_TIME)
+@example(RESULT_NOT_RECORDED)
+def test_a_round_trip_through_jepsens_format_keeps_the_verdict(history: list[Operation]) -> None:
     """What is read back is the same history, but for the names of the clients."""
-    back = parse_edn(edn_lines(history, DICTIONARY))
+    parsed = parse_edn(edn_lines(history, DICTIONARY))
 
-    assert (find_violation(back, DICTIONARY) == ()) == (find_violation(history, DICTIONARY) == ())
+    assert (find_violation(parsed, DICTIONARY) == ()) == (find_violation(history, DICTIONARY) == ())
     start = min(operation.called_at for operation in history)
-    assert sorted(map(essence, back), key=repr) == sorted(
-        (essence(operation, since=start) for operation in history), key=repr
+    assert sorted(map(exported_fields, parsed), key=repr) == sorted(
+        (exported_fields(operation, since=start) for operation in history), key=repr
     )
 
 
-def essence(operation: Operation, since: float = 0.0) -> tuple[Any, ...]:
+def exported_fields(operation: Operation, since: float = 0.0) -> tuple[Any, ...]:
     """Return all of *operation* that a history in Jepsen's form tells."""
     name, status, returned_at = operation.command[0], operation.status, operation.returned_at
     if status is Status.OK and operation.result is UNTOLD and name in ("GET", "CAS"):
@@ -354,7 +358,7 @@ def essence(operation: Operation, since: float = 0.0) -> tuple[Any, ...]:
     )
 
 
-class EmptyAtFirst(Dictionary):
+class EmptyStringDictionary(Dictionary):
     """A dictionary in Porcupine's terms: what is absent is the empty text."""
 
     @override
@@ -364,17 +368,17 @@ class EmptyAtFirst(Dictionary):
 
 
 @given(st.lists(calls(("GET", "SET", "APPEND")), min_size=1, max_size=6))
-@example(TOUCHING)
+@example(SIMULTANEOUS_CALLS)
 @example(ONE_AFTER_THE_OTHER)
-@example(OPEN_FOR_EVER)
-@example(REFUSED_WITHOUT_END)
-def test_porcupines_form_keeps_the_verdict(history: list[Operation]) -> None:
+@example(UNKNOWN_OUTCOME)
+@example(REFUSED_WITHOUT_RETURN_TIME)
+def test_a_round_trip_through_porcupines_format_keeps_the_verdict(history: list[Operation]) -> None:
     """In its own terms: an absent value is the empty one, and nobody is told a length."""
-    machine = EmptyAtFirst()
+    machine = EmptyStringDictionary()
     history = [in_porcupines_terms(operation) for operation in history]
-    back = parse_porcupine(porcupine_lines(history, machine))
+    parsed = parse_porcupine(porcupine_lines(history, machine))
 
-    assert (find_violation(back, machine) == ()) == (find_violation(history, machine) == ())
+    assert (find_violation(parsed, machine) == ()) == (find_violation(history, machine) == ())
 
 
 def in_porcupines_terms(operation: Operation) -> Operation:

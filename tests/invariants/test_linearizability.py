@@ -18,11 +18,11 @@ from multipaxos.instruments.invariants.linearizability import (
     find_violation,
     search,
 )
-from multipaxos.instruments.invariants.linearizability.stepping import fits
+from multipaxos.instruments.invariants.linearizability.sequential_spec import result_matches
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.machines.declaring.syntax import NO_INTEGER
+from multipaxos.machines.declaring.command_parser import NOT_AN_INTEGER
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution.pipelined import Pipelined
+from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.pipelines import pack
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure, State, StateMachine, apply_safely
@@ -50,7 +50,7 @@ def call(
     )
 
 
-def unknown(name: str, *command: str, at: float) -> Operation:
+def indeterminate_call(name: str, *command: str, at: float) -> Operation:
     """Describe a call of which nobody knows whether it happened."""
     return call(name, *command, at=(at, math.inf), status=Status.UNKNOWN)
 
@@ -66,11 +66,17 @@ def read(name: str, value: str | None, called_at: float, returned_at: float) -> 
 
 
 def cas(
-    name: str, expected: str | None, new: str, called_at: float, returned_at: float, *, done: bool
+    name: str,
+    expected: str | None,
+    new: str,
+    called_at: float,
+    returned_at: float,
+    *,
+    succeeded: bool,
 ) -> Operation:
     """Describe a compare-and-set."""
     values = (new,) if expected is None else (expected, new)
-    return call(name, "CAS", *values, at=(called_at, returned_at), result=done)
+    return call(name, "CAS", *values, at=(called_at, returned_at), result=succeeded)
 
 
 def put(name: str, value: str, called_at: float, returned_at: float) -> Operation:
@@ -88,12 +94,12 @@ def increment(name: str, total: object, called_at: float, returned_at: float) ->
     return call(name, "INCR", "k", at=(called_at, returned_at), result=total)
 
 
-WX, WY = write("w1", "x", 0, 1), write("w2", "y", 2, 3)
-PX, PY = put("w1", "x", 0, 1), put("w2", "y", 2, 3)
+WRITE_X, WRITE_Y = write("w1", "x", 0, 1), write("w2", "y", 2, 3)
+PUT_X, PUT_Y = put("w1", "x", 0, 1), put("w2", "y", 2, 3)
 
 Histories = dict[str, tuple[StateMachine, list[Operation]]]
 
-GOOD: Histories = {
+LINEARIZABLE: Histories = {
     name: (REGISTER, history)
     for name, history in {
         "one after the other": [
@@ -104,38 +110,42 @@ GOOD: Histories = {
         "the old value during a write": [write("w", "x", 0, 10), read("r", None, 1, 2)],
         "the new value during a write": [write("w", "x", 0, 10), read("r", "x", 1, 2)],
         "an unknown write that happened late": [
-            WX,
+            WRITE_X,
             write("w2", "y", 2),
             read("r1", "x", 3, 4),
             read("r2", "y", 5, 6),
         ],
-        "an unknown write that never happened": [WX, write("w2", "y", 2), read("r", "x", 3, 4)],
+        "an unknown write that never happened": [
+            WRITE_X,
+            write("w2", "y", 2),
+            read("r", "x", 3, 4),
+        ],
         "a refused write": [
-            WX,
+            WRITE_X,
             call("w2", "SET", "y", at=(2, 3), status=Status.REFUSED),
             read("r", "x", 4, 5),
         ],
-        "a read of unknown outcome": [WX, call("r", "GET", at=(2, 3), status=Status.UNKNOWN)],
+        "a read of unknown outcome": [WRITE_X, call("r", "GET", at=(2, 3), status=Status.UNKNOWN)],
         "two writes at once, either first": [
             write("w1", "x", 0, 5),
             write("w2", "y", 0, 5),
             read("r", "x", 6, 7),
         ],
         "a compare-and-set that one of two wins": [
-            WX,
-            cas("c1", "x", "a", 2, 5, done=True),
-            cas("c2", "x", "b", 2, 5, done=False),
+            WRITE_X,
+            cas("c1", "x", "a", 2, 5, succeeded=True),
+            cas("c2", "x", "b", 2, 5, succeeded=False),
             read("r", "a", 6, 7),
         ],
-        "a compare-and-set of nothing": [cas("c1", None, "a", 0, 1, done=True)],
+        "a compare-and-set of nothing": [cas("c1", None, "a", 0, 1, succeeded=True)],
         "a failure explained by an unknown write": [
-            WX,
+            WRITE_X,
             write("w2", "y", 2),
-            cas("c", "x", "z", 3, 4, done=False),
+            cas("c", "x", "z", 3, 4, succeeded=False),
         ],
         "an unknown compare-and-set that explains two reads": [
-            WX,
-            unknown("c", "CAS", "x", "y", at=2),
+            WRITE_X,
+            indeterminate_call("c", "CAS", "x", "y", at=2),
             read("r1", "x", 3, 4),
             read("r2", "y", 5, 6),
         ],
@@ -146,29 +156,29 @@ GOOD: Histories = {
         "a count of two at once": [increment("i1", 2, 0, 5), increment("i2", 1, 0, 5)],
         "an increment of unknown outcome that counted": [
             increment("i1", 1, 0, 1),
-            unknown("i2", "INCR", "k", at=2),
+            indeterminate_call("i2", "INCR", "k", at=2),
             increment("i3", 3, 4, 5),
         ],
         "increments of unknown outcome of which some counted": [
-            unknown("i1", "INCR", "k", at=0),
-            unknown("i2", "INCRBY", "k", "5", at=0),
-            unknown("i3", "INCR", "k", at=0),
+            indeterminate_call("i1", "INCR", "k", at=0),
+            indeterminate_call("i2", "INCRBY", "k", "5", at=0),
+            indeterminate_call("i3", "INCR", "k", at=0),
             increment("i4", 8, 4, 5),
         ],
-        "no number to add to": [PX, increment("i", NO_INTEGER, 2, 3), get("r", "x", 4, 5)],
+        "no number to add to": [PUT_X, increment("i", NOT_AN_INTEGER, 2, 3), get("r", "x", 4, 5)],
         "text grown at its end": [
             call("a1", "APPEND", "k", "x", at=(0, 1), result=1),
             call("a2", "APPEND", "k", "yz", at=(2, 3), result=3),
             get("r", "xyz", 4, 5),
         ],
         "text grown by one of two of unknown outcome": [
-            unknown("a1", "APPEND", "k", "x", at=0),
-            unknown("a2", "APPEND", "k", "y", at=0),
+            indeterminate_call("a1", "APPEND", "k", "x", at=0),
+            indeterminate_call("a2", "APPEND", "k", "y", at=0),
             get("r1", "y", 2, 3),
             get("r2", "yx", 4, 5),
         ],
         "deleted once": [
-            PX,
+            PUT_X,
             call("d1", "DEL", "k", at=(2, 5), result=1),
             call("d2", "DEL", "k", at=(2, 5), result=0),
             get("r", None, 6, 7),
@@ -184,7 +194,7 @@ GOOD: Histories = {
             call("g", "MGET", "k", "l", "m", at=(6, 7), result=("1", "1", None)),
         ],
         "several keys set by whom nobody answered": [
-            unknown("m1", "MSET", "k", "1", "l", "1", at=0),
+            indeterminate_call("m1", "MSET", "k", "1", "l", "1", at=0),
             call("g1", "MGET", "k", "l", at=(1, 2), result=(None, None)),
             call("g2", "MGET", "k", "l", at=(3, 4), result=("1", "1")),
         ],
@@ -199,38 +209,41 @@ GOOD: Histories = {
             call("c3", "CAS", "k", "x", "y", at=(2, 3), result=True),
         ],
         "the keys there were": [
-            PX,
+            PUT_X,
             call("w2", "SET", "l", "y", at=(2, 9), result=True),
             call("k1", "KEYS", "*", at=(3, 4), result=("k",)),
             call("s1", "SCAN", "0", at=(5, 6), result=("0", ("k", "l"))),
             call("n1", "DBSIZE", at=(5, 6), result=2),
         ],
         "a key that came from whom nobody answered": [
-            PX,
-            unknown("w2", "SET", "l", "y", at=2),
+            PUT_X,
+            indeterminate_call("w2", "SET", "l", "y", at=2),
             call("k1", "KEYS", "*", at=(3, 4), result=("k",)),
             call("k2", "KEYS", "*", at=(5, 6), result=("k", "l")),
         ],
     }.items()
 }
 
-BAD: dict[str, tuple[StateMachine, list[Operation], str]] = {
+NOT_LINEARIZABLE: dict[str, tuple[StateMachine, list[Operation], str]] = {
     name: (REGISTER, *bad)
     for name, bad in {
-        "a stale read": ([WX, WY, read("r", "x", 4, 5)], "stale"),
-        "a lost update": ([WX, read("r", None, 2, 3)], "stale"),
-        "a read of a value that nobody wrote": ([WX, read("r", "z", 2, 3)], "nobody ever wrote"),
+        "a stale read": ([WRITE_X, WRITE_Y, read("r", "x", 4, 5)], "stale"),
+        "a lost update": ([WRITE_X, read("r", None, 2, 3)], "stale"),
+        "a read of a value that nobody wrote": (
+            [WRITE_X, read("r", "z", 2, 3)],
+            "nobody ever wrote",
+        ),
         "a read before the write": (
             [read("r", "x", 0, 1), write("w", "x", 2, 3)],
             "before it was",
         ),
         "a read back in time": (
-            [WX, write("w2", "y", 2, 20), read("r1", "y", 3, 4), read("r2", "x", 5, 6)],
+            [WRITE_X, write("w2", "y", 2, 20), read("r1", "y", 3, 4), read("r2", "x", 5, 6)],
             "went back in time",
         ),
         "an unknown write that came and went": (
             [
-                WX,
+                WRITE_X,
                 write("w2", "y", 2),
                 read("r1", "x", 3, 4),
                 read("r2", "y", 5, 6),
@@ -239,7 +252,7 @@ BAD: dict[str, tuple[StateMachine, list[Operation], str]] = {
             "went back in time",
         ),
         "a retry applied twice": (
-            [WX, WY, read("r1", "y", 4, 5), read("r2", "x", 6, 7)],
+            [WRITE_X, WRITE_Y, read("r1", "y", 4, 5), read("r2", "x", 6, 7)],
             "stale",
         ),
         "a refused write that was read": (
@@ -247,15 +260,19 @@ BAD: dict[str, tuple[StateMachine, list[Operation], str]] = {
             "nobody ever wrote",
         ),
         "a compare-and-set that both won": (
-            [WX, cas("c1", "x", "a", 2, 5, done=True), cas("c2", "x", "b", 2, 5, done=True)],
+            [
+                WRITE_X,
+                cas("c1", "x", "a", 2, 5, succeeded=True),
+                cas("c2", "x", "b", 2, 5, succeeded=True),
+            ],
             "no order of single steps",
         ),
         "a compare-and-set that failed for no reason": (
-            [WX, cas("c", "x", "a", 2, 3, done=False)],
+            [WRITE_X, cas("c", "x", "a", 2, 3, succeeded=False)],
             "no order of single steps",
         ),
         "a read of what a compare-and-set had replaced": (
-            [WX, cas("c", "x", "y", 2, 3, done=True), read("r", "x", 4, 5)],
+            [WRITE_X, cas("c", "x", "y", 2, 3, succeeded=True), read("r", "x", 4, 5)],
             'CAS "x" "y" .* had overwritten that before',
         ),
     }.items()
@@ -273,7 +290,7 @@ BAD: dict[str, tuple[StateMachine, list[Operation], str]] = {
         "an increment of unknown outcome applied twice": (
             [
                 increment("i1", 1, 0, 1),
-                unknown("i2", "INCR", "k", at=2),
+                indeterminate_call("i2", "INCR", "k", at=2),
                 increment("i3", 3, 4, 5),
                 increment("i4", 5, 6, 7),
             ],
@@ -293,7 +310,7 @@ BAD: dict[str, tuple[StateMachine, list[Operation], str]] = {
         ),
         "deleted twice": (
             [
-                PX,
+                PUT_X,
                 call("d1", "DEL", "k", at=(2, 5), result=1),
                 call("d2", "DEL", "k", at=(2, 5), result=1),
             ],
@@ -317,7 +334,7 @@ BAD: dict[str, tuple[StateMachine, list[Operation], str]] = {
         ),
         "several keys set back": (
             [
-                PX,
+                PUT_X,
                 call("m1", "MSET", "k", "1", "l", "1", at=(2, 3), result=True),
                 get("r", "x", 4, 5),
             ],
@@ -340,13 +357,13 @@ BAD: dict[str, tuple[StateMachine, list[Operation], str]] = {
             "no order of single steps",
         ),
         "a key too few": (
-            [PX, call("k1", "KEYS", "*", at=(3, 4), result=())],
+            [PUT_X, call("k1", "KEYS", "*", at=(3, 4), result=())],
             'no order of single steps explains .* there is k "x", and none of these fits',
         ),
         "a key that comes and goes": (
             [
-                PX,
-                unknown("w2", "SET", "l", "y", at=2),
+                PUT_X,
+                indeterminate_call("w2", "SET", "l", "y", at=2),
                 call("s1", "SCAN", "0", at=(3, 4), result=("0", ("k", "l"))),
                 call("n1", "DBSIZE", at=(5, 6), result=1),
             ],
@@ -360,7 +377,7 @@ BAD: dict[str, tuple[StateMachine, list[Operation], str]] = {
 }
 
 
-@pytest.mark.parametrize("machine,history", GOOD.values(), ids=GOOD)
+@pytest.mark.parametrize("machine,history", LINEARIZABLE.values(), ids=LINEARIZABLE)
 def test_a_history_that_one_order_explains_is_linearizable(
     machine: StateMachine, history: list[Operation]
 ) -> None:
@@ -370,7 +387,7 @@ def test_a_history_that_one_order_explains_is_linearizable(
     check_linearizable(history, machine)
 
 
-@pytest.mark.parametrize("machine,history,said", BAD.values(), ids=BAD)
+@pytest.mark.parametrize("machine,history,said", NOT_LINEARIZABLE.values(), ids=NOT_LINEARIZABLE)
 def test_a_history_that_no_order_explains_is_a_violation(
     machine: StateMachine, history: list[Operation], said: str
 ) -> None:
@@ -384,29 +401,29 @@ def test_the_violation_names_the_offending_call() -> None:
     """Of a stale read only that one is open when the search ends."""
     stale = read("r", "x", 4, 5)
 
-    assert find_violation([WX, WY, stale]) == (stale,)
+    assert find_violation([WRITE_X, WRITE_Y, stale]) == (stale,)
 
 
-def test_the_violation_names_the_link_that_the_client_was_told() -> None:
+def test_the_violation_names_the_link_from_the_clients_reply() -> None:
     """A teacher looks there first."""
     stale = call("c/3", "GET", result="x", at=(4, 5), link=7)
 
     with pytest.raises(InvariantViolation) as violated:
-        check_linearizable([WX, WY, stale])
+        check_linearizable([WRITE_X, WRITE_Y, stale])
 
     assert violated.value.link == 7
     assert "c/3" in violated.value.explanation
 
 
 @pytest.mark.parametrize("links", [(1, 2, 3), (1, 3, 2), (3, 1, 2)])
-def test_links_are_a_hint_and_no_proof(links: tuple[int, int, int]) -> None:
+def test_link_numbers_do_not_change_the_verdict(links: tuple[int, int, int]) -> None:
     """Whatever links are named: an order that explains all is found, and no other is taken."""
     good = [write("w1", "x", 0, 5), write("w2", "y", 0, 5), read("r", "x", 6, 7)]
     bad = [write("w1", "x", 0, 1), write("w2", "y", 2, 5), read("r", "x", 6, 7)]
 
     for history, is_good in ((good, True), (bad, False)):
-        told = [replace(o, link=link) for o, link in zip(history, links, strict=True)]
-        assert (find_violation(told) == ()) is is_good
+        with_links = [replace(o, link=link) for o, link in zip(history, links, strict=True)]
+        assert (find_violation(with_links) == ()) is is_good
 
 
 # ------------------------------------------------------------------------------------ brute force
@@ -416,56 +433,60 @@ VALUES = st.sampled_from(("x", "1"))
 INTERVALS = st.tuples(st.integers(0, 12), st.integers(0, 6))
 
 
-def asks(
-    name: str, *arguments: st.SearchStrategy[str], told: Sequence[object]
+def command_and_result(
+    name: str, *arguments: st.SearchStrategy[str], results: Sequence[object]
 ) -> st.SearchStrategy[tuple[Command, object]]:
     """Draw a command and what its client may have been told."""
     command = st.tuples(st.just(name), *arguments)
-    return st.tuples(command, st.sampled_from(told))
+    return st.tuples(command, st.sampled_from(results))
 
 
-SIMPLE = st.one_of(
-    asks("GET", told=(None, "x", "1")),
-    asks("SET", VALUES, told=(True,)),
+READS_AND_WRITES = st.one_of(
+    command_and_result("GET", results=(None, "x", "1")),
+    command_and_result("SET", VALUES, results=(True,)),
 )
-OF_A_REGISTER = st.one_of(
-    SIMPLE,
-    asks("CAS", VALUES, told=(True, False)),
-    asks("CAS", VALUES, VALUES, told=(True, False)),
+REGISTER_CALLS = st.one_of(
+    READS_AND_WRITES,
+    command_and_result("CAS", VALUES, results=(True, False)),
+    command_and_result("CAS", VALUES, VALUES, results=(True, False)),
 )
-OF_ONE_KEY = st.one_of(
-    asks("GET", KEYS, told=(None, "x", "1", "2", "xx")),
-    asks("SET", KEYS, VALUES, told=(True,)),
-    asks("SET", KEYS, VALUES, st.sampled_from(("NX", "XX")), told=(True, False)),
-    asks("DEL", KEYS, told=(0, 1)),
-    asks("CAS", KEYS, VALUES, VALUES, told=(True, False)),
-    asks("INCR", KEYS, told=(1, 2, NO_INTEGER)),
-    asks("APPEND", KEYS, VALUES, told=(1, 2)),
+SINGLE_KEY_CALLS = st.one_of(
+    command_and_result("GET", KEYS, results=(None, "x", "1", "2", "xx")),
+    command_and_result("SET", KEYS, VALUES, results=(True,)),
+    command_and_result("SET", KEYS, VALUES, st.sampled_from(("NX", "XX")), results=(True, False)),
+    command_and_result("DEL", KEYS, results=(0, 1)),
+    command_and_result("CAS", KEYS, VALUES, VALUES, results=(True, False)),
+    command_and_result("INCR", KEYS, results=(1, 2, NOT_AN_INTEGER)),
+    command_and_result("APPEND", KEYS, VALUES, results=(1, 2)),
 )
-OF_SEVERAL_KEYS = st.one_of(
-    asks("MSET", KEYS, VALUES, KEYS, VALUES, told=(True,)),
-    asks("MGET", KEYS, KEYS, told=((None, None), ("x", "x"), ("x", None), ("1", "x"))),
-    asks("KEYS", st.just("*"), told=((), ("k",), ("l",), ("k", "l"))),
-    asks("DBSIZE", told=(0, 1, 2)),
+MULTI_KEY_CALLS = st.one_of(
+    command_and_result("MSET", KEYS, VALUES, KEYS, VALUES, results=(True,)),
+    command_and_result(
+        "MGET", KEYS, KEYS, results=((None, None), ("x", "x"), ("x", None), ("1", "x"))
+    ),
+    command_and_result("KEYS", st.just("*"), results=((), ("k",), ("l",), ("k", "l"))),
+    command_and_result("DBSIZE", results=(0, 1, 2)),
 )
 STATUSES = st.sampled_from((Status.OK, Status.OK, Status.UNKNOWN, Status.REFUSED))
 
 
 def histories(
-    asked: st.SearchStrategy[tuple[Command, object]],
+    commands: st.SearchStrategy[tuple[Command, object]],
 ) -> st.SearchStrategy[list[Operation]]:
     """Draw at most five calls."""
-    calls = st.tuples(asked, INTERVALS, STATUSES, st.booleans())
+    calls = st.tuples(commands, INTERVALS, STATUSES, st.booleans())
     return st.lists(calls, max_size=5).map(
-        lambda drawn: [
+        lambda samples: [
             call(
                 f"o{number}",
                 *command,
                 at=(start, start + length),
-                result=result if told else UNTOLD,
+                result=result if has_result else UNTOLD,
                 status=status,
             )
-            for number, ((command, result), (start, length), status, told) in enumerate(drawn)
+            for number, ((command, result), (start, length), status, has_result) in enumerate(
+                samples
+            )
         ]
     )
 
@@ -473,10 +494,10 @@ def histories(
 @settings(max_examples=400)
 @given(
     st.one_of(
-        st.tuples(st.just(REGISTER), histories(SIMPLE)),
-        st.tuples(st.just(REGISTER), histories(OF_A_REGISTER)),
-        st.tuples(st.just(DICTIONARY), histories(OF_ONE_KEY)),
-        st.tuples(st.just(DICTIONARY), histories(st.one_of(OF_ONE_KEY, OF_SEVERAL_KEYS))),
+        st.tuples(st.just(REGISTER), histories(READS_AND_WRITES)),
+        st.tuples(st.just(REGISTER), histories(REGISTER_CALLS)),
+        st.tuples(st.just(DICTIONARY), histories(SINGLE_KEY_CALLS)),
+        st.tuples(st.just(DICTIONARY), histories(st.one_of(SINGLE_KEY_CALLS, MULTI_KEY_CALLS))),
     )
 )
 def test_the_search_agrees_with_trying_every_order(
@@ -491,21 +512,21 @@ def test_the_search_agrees_with_trying_every_order(
 def any_order_explains(history: list[Operation], machine: StateMachine) -> bool:
     """Try each order of each choice of the operations that may have happened."""
     happened = [o for o in history if o.status is not Status.REFUSED]
-    return any_order_goes_on(happened, machine, machine.initial())
+    return can_linearize_from(happened, machine, machine.initial())
 
 
-def any_order_goes_on(left: list[Operation], machine: StateMachine, state: State) -> bool:
-    """Tell whether an order of those *left*, some of unknown outcome perhaps not, goes on here."""
-    certain = [o for o in left if o.status is Status.OK]
-    if not certain:
+def can_linearize_from(remaining: list[Operation], machine: StateMachine, state: State) -> bool:
+    """Tell whether an order of those *remaining*, some of unknown outcome perhaps not, goes on here."""
+    completed = [o for o in remaining if o.status is Status.OK]
+    if not completed:
         return True
-    for operation in left:
-        if any(later.known_at < operation.called_at for later in certain):
+    for operation in remaining:
+        if any(later.known_at < operation.called_at for later in completed):
             continue
         after, result = apply_safely(machine, state, operation.command)
-        if operation.status is Status.OK and not fits(operation, result):
+        if operation.status is Status.OK and not result_matches(operation, result):
             continue
-        if any_order_goes_on([o for o in left if o is not operation], machine, after):
+        if can_linearize_from([o for o in remaining if o is not operation], machine, after):
             return True
     return False
 
@@ -516,10 +537,12 @@ def test_unknown_outcomes_get_the_verdict_of_brute_force(seed: int) -> None:
     rng = Random(seed)
     verdicts = []
     for _ in range(50):
-        history = [unknown(f"u{n}", *rng.choice(WRITES), at=rng.uniform(0, 4)) for n in range(5)]
+        history = [
+            indeterminate_call(f"u{n}", *rng.choice(WRITES), at=rng.uniform(0, 4)) for n in range(5)
+        ]
         for number in range(2):
             start = rng.uniform(0, 6)
-            command, results = rng.choice(READS)
+            command, results = rng.choice(COMMANDS_WITH_RESULTS)
             at = (start, start + rng.uniform(0, 2))
             history.append(call(f"o{number}", *command, at=at, result=rng.choice(results)))
         verdicts.append(any_order_explains(history, DICTIONARY))
@@ -537,7 +560,7 @@ WRITES: tuple[Command, ...] = (
     ("MSET", "k", "2", "l", "y"),
     ("CAS", "k", "1", "3"),
 )
-READS: tuple[tuple[Command, tuple[object, ...]], ...] = (
+COMMANDS_WITH_RESULTS: tuple[tuple[Command, tuple[object, ...]], ...] = (
     (("GET", "k"), (None, "1", "2", "3", "11", "21", "13")),
     (("INCR", "k"), (1, 2, 3, 4, 12)),
     (("MGET", "k", "l"), ((None, "x"), ("2", "y"), ("1", None), ("3", "y"), ("2", "x"))),
@@ -566,8 +589,14 @@ def test_brute_force_finds_both_verdicts_often() -> None:
 # ---------------------------------------------------------------------------------- long histories
 
 
-def served(
-    rng: Random, count: int, *, clients: int, lost: float, whole: bool = False, keys: str = "kl"
+def generate_linearizable_history(
+    rng: Random,
+    count: int,
+    *,
+    clients: int,
+    timeout_fraction: float,
+    has_multi_key_reads: bool = False,
+    keys: str = "kl",
 ) -> list[Operation]:
     """Draw a history of *count* calls on two keys from a dictionary that is linearizable."""
     state = DICTIONARY.initial()
@@ -580,9 +609,9 @@ def served(
         )
         if command[0] == "APPEND" and len(state.get(key, "")) > 40:
             command = ("DEL", key)
-        if whole and rng.random() < 0.1:
+        if has_multi_key_reads and rng.random() < 0.1:
             command = rng.choice((("KEYS", "*"), ("DBSIZE",), ("MGET", "k", "l")))
-        is_lost = rng.random() < lost
+        is_lost = rng.random() < timeout_fraction
         result: object = None
         if not (is_lost and rng.random() < 0.5):
             state, result = DICTIONARY.apply(state, command)
@@ -608,14 +637,16 @@ def test_a_long_history_is_checked_without_an_exponential_search(
     whole: bool,
 ) -> None:
     """Thousands of calls, with a few open at a time, and some whose outcome nobody knows."""
-    history = served(Random(1), 4000, clients=clients, lost=lost, whole=whole)
+    history = generate_linearizable_history(
+        Random(1), 4000, clients=clients, timeout_fraction=lost, has_multi_key_reads=whole
+    )
 
     assert find_violation(history, DICTIONARY) == ()
 
 
 def test_one_wrong_read_in_a_long_history_is_found() -> None:
     """The search ends there, and says so."""
-    history = served(Random(1), 4000, clients=4, lost=0.01)
+    history = generate_linearizable_history(Random(1), 4000, clients=4, timeout_fraction=0.01)
     wrong = next(
         index
         for index, operation in enumerate(history)
@@ -639,10 +670,10 @@ def test_links_guide_the_search_through_many_concurrent_calls() -> None:
         at = (link + rng.uniform(-20, 0), link + rng.uniform(0, 20))
         if rng.random() < 0.5:
             value = f"v{link}"
-            made = call(f"c{link}/1", "SET", value, at=at)
+            operation = call(f"c{link}/1", "SET", value, at=at)
         else:
-            made = call(f"c{link}/1", "GET", at=at, result=value)
-        history.append(replace(made, link=link))
+            operation = call(f"c{link}/1", "GET", at=at, result=value)
+        history.append(replace(operation, link=link))
 
     assert find_violation(history) == ()
 
@@ -657,7 +688,7 @@ def test_links_guide_the_search_past_unanswered_calls() -> None:
             (("INCR", "n"), ("INCRBY", "n", "3"), ("APPEND", "k", "x"), ("MGET", "k", "n"))
         )
         state, result = DICTIONARY.apply(state, command)
-        made = call(
+        operation = call(
             f"c{link}/1",
             *command,
             at=(link + rng.uniform(-10, 0), link + rng.uniform(0, 10)),
@@ -665,7 +696,9 @@ def test_links_guide_the_search_past_unanswered_calls() -> None:
             link=link,
         )
         is_lost = rng.random() < 0.2
-        history.append(replace(made, status=Status.UNKNOWN, result=UNTOLD) if is_lost else made)
+        history.append(
+            replace(operation, status=Status.UNKNOWN, result=UNTOLD) if is_lost else operation
+        )
 
     assert find_violation(history, DICTIONARY) == ()
 
@@ -675,7 +708,7 @@ def test_an_overlong_search_gives_up_with_a_clear_error(
 ) -> None:
     """Thirty writers whom nobody answered, and a number of keys that no choice of them gives."""
     monkeypatch.setattr(search, "TRIES_MAX", 2_000)
-    history = [unknown(f"u{n}/1", "SET", f"k{n}", "x", at=0) for n in range(30)]
+    history = [indeterminate_call(f"u{n}/1", "SET", f"k{n}", "x", at=0) for n in range(30)]
     history.append(call("r/1", "DBSIZE", at=(1, 2), result=31))
 
     with pytest.raises(UndecidedError, match=r"cannot tell whether .*: 2,000 were tried"):
@@ -690,7 +723,8 @@ def test_a_wrong_key_is_found_though_the_search_gives_up_on_another(
     """What is certain is told before what is not."""
     monkeypatch.setattr(search, "TRIES_MAX", 3)
     hard = [
-        replace(o, name=f"h{o.name}") for o in (PX, PY, get("r", "y", 4, 5), get("s", "y", 6, 7))
+        replace(o, name=f"h{o.name}")
+        for o in (PUT_X, PUT_Y, get("r", "y", 4, 5), get("s", "y", 6, 7))
     ]
     wrong = call("z/1", "GET", "z", at=(0, 1), result="never written")
 
@@ -702,7 +736,9 @@ def test_a_wrong_key_is_found_though_the_search_gives_up_on_another(
 @pytest.mark.parametrize("seed", range(3))
 def test_many_unknown_outcomes_on_one_key_are_checked(seed: int) -> None:
     """Some sixty clients were told nothing, and ten are at work at once."""
-    history = served(Random(seed), 1000, clients=10, lost=0.065, keys="k")
+    history = generate_linearizable_history(
+        Random(seed), 1000, clients=10, timeout_fraction=0.065, keys="k"
+    )
 
     assert find_violation(history, DICTIONARY) == ()
 
@@ -720,10 +756,10 @@ def test_a_write_that_the_quota_refused_did_not_happen(
         call("c", "MGET", "k", "n", at=(4, 5), result=(seen, "1")),
     ]
 
-    assert (find_violation(history, Pipelined(DICTIONARY)) == ()) == is_linearizable
+    assert (find_violation(history, PipelinedMachine(DICTIONARY)) == ()) == is_linearizable
 
 
-def test_an_append_keeps_its_bound_when_unseen_texts_are_made_alike() -> None:
+def test_an_append_keeps_its_size_limit_when_unobserved_values_are_merged() -> None:
     """The text of a bounded APPEND is not its last word."""
     machine = Dictionary()
     commands = [("SET", "k", "abcd"), ("APPEND", "k", "efgh", "3")]
@@ -744,7 +780,9 @@ def test_an_append_keeps_its_bound_when_unseen_texts_are_made_alike() -> None:
         [("FINGERPRINT", "k")],
     ],
 )
-def test_a_text_that_was_seen_in_part_is_not_replaced(commands: list[tuple[str, ...]]) -> None:
+def test_a_partly_observed_string_is_not_treated_as_unobserved(
+    commands: list[tuple[str, ...]],
+) -> None:
     """The search would otherwise reject a correct history."""
     commands = [("SET", "k", "abcd"), ("SET", "k", "efgh"), *commands]
     _, results = DICTIONARY.apply_all(DICTIONARY.initial(), commands)

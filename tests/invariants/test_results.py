@@ -1,15 +1,15 @@
 """What the checkers let a session remember of a result."""
 
-from multipaxos.instruments.invariants.results import is_remembered_as
+from multipaxos.instruments.invariants.results import may_be_cached_as
 from multipaxos.machines.requests import RESULT_CHARACTERS_MAX
-from multipaxos.machines.texts.sizes import TOO_LARGE
+from multipaxos.machines.texts.sizes import RESULT_TOO_LARGE
 
-LONG = "x" * (RESULT_CHARACTERS_MAX + 1)
+LARGE_RESULT = "x" * (RESULT_CHARACTERS_MAX + 1)
 
 
-def test_a_long_pipeline_may_keep_its_short_results() -> None:
+def test_a_session_may_cache_only_the_small_results_of_a_large_pipeline() -> None:
     """As the ledger does. They must be the right ones, and a short pipeline is kept whole."""
-    assert is_remembered_as((1, LONG), (1, TOO_LARGE))
-    assert is_remembered_as((1, LONG), TOO_LARGE)
-    assert not is_remembered_as((1, LONG), (2, TOO_LARGE))
-    assert not is_remembered_as((1, "x"), (1, TOO_LARGE))
+    assert may_be_cached_as((1, LARGE_RESULT), (1, RESULT_TOO_LARGE))
+    assert may_be_cached_as((1, LARGE_RESULT), RESULT_TOO_LARGE)
+    assert not may_be_cached_as((1, LARGE_RESULT), (2, RESULT_TOO_LARGE))
+    assert not may_be_cached_as((1, "x"), (1, RESULT_TOO_LARGE))

@@ -13,24 +13,24 @@ from multipaxos.trace import TraceEvent
 from multipaxos.trace.file import format_line
 
 UIDS = ("A", "B", "C")
-UNKNOWN_TO_SERVERS = frozenset(
+SIMULATOR_ONLY_KINDS = frozenset(
     {"chosen", "dropped", "duplicated", "crashed", "wiped", "clock rate", "wires", "disk"}
 )
 
-Fields = dict[str, Any]
+TraceLine = dict[str, Any]
 
-BY_SNAPSHOT = strategy_names(master=True, without=("replay",))
-PLAIN_BY_SNAPSHOT = strategy_names(master=False, without=("replay",))
+SNAPSHOT_CATCH_UP = strategy_names(master=True, without=("replay",))
+MASTERLESS_SNAPSHOT_CATCH_UP = strategy_names(master=False, without=("replay",))
 """Who missed a link catches up with all that the links amount to, and the trace shows that."""
 
 
-def worked() -> SimulatedCluster:
+def run_sample_cluster() -> SimulatedCluster:
     """
     Return a cluster that founded a chain, elected A, wrote, read, and lost C for a while.
 
     B was killed and started again in between.
     """
-    cluster = SimulatedCluster(replica_class=compose(BY_SNAPSHOT), seed=3)
+    cluster = SimulatedCluster(replica_class=compose(SNAPSHOT_CATCH_UP), seed=3)
     cluster.start()
     driver = cluster.servers["A"].driver
     assert driver is not None
@@ -55,9 +55,9 @@ def worked() -> SimulatedCluster:
     return cluster
 
 
-def counted(machine: StateMachine, *commands: Command) -> SimulatedCluster:
+def run_commands(machine: StateMachine, *commands: Command) -> SimulatedCluster:
     """Return a cluster that founded a chain for *machine*, took *commands*, and brought C up."""
-    cluster = SimulatedCluster(machine=machine, strategies=PLAIN_BY_SNAPSHOT, seed=3)
+    cluster = SimulatedCluster(machine=machine, strategies=MASTERLESS_SNAPSHOT_CATCH_UP, seed=3)
     cluster.start()
     cluster.run_for(3.0)
     cluster.crash("C")
@@ -70,13 +70,13 @@ def counted(machine: StateMachine, *commands: Command) -> SimulatedCluster:
     return cluster
 
 
-def split(
-    events: Iterable[TraceEvent], *, clock: str = "boot-1", about: Fields | None = None
-) -> dict[str, list[Fields]]:
+def split_by_server(
+    events: Iterable[TraceEvent], *, clock: str = "boot-1", about: TraceLine | None = None
+) -> dict[str, list[TraceLine]]:
     """Return the lines that each server would have written of *events*, as objects."""
-    files: dict[str, list[Fields]] = {uid: [] for uid in UIDS}
+    files: dict[str, list[TraceLine]] = {uid: [] for uid in UIDS}
     for event in events:
-        if event.server not in files or event.kind in UNKNOWN_TO_SERVERS:
+        if event.server not in files or event.kind in SIMULATOR_ONLY_KINDS:
             continue
         lines = files[event.server]
         if event.kind == "started":
@@ -98,7 +98,7 @@ def split(
     return files
 
 
-def write(directory: Path, files: dict[str, list[Fields]]) -> list[Path]:
+def write_traces(directory: Path, files: dict[str, list[TraceLine]]) -> list[Path]:
     """Write *files* below *directory*; return their paths."""
     paths = []
     for uid, lines in files.items():
@@ -108,6 +108,6 @@ def write(directory: Path, files: dict[str, list[Fields]]) -> list[Path]:
     return paths
 
 
-def find(lines: list[Fields], wanted: Callable[[Fields], bool]) -> int:
-    """Return where the first line that is *wanted* stands."""
-    return next(place for place, line in enumerate(lines) if wanted(line))
+def find_index(lines: list[TraceLine], predicate: Callable[[TraceLine], bool]) -> int:
+    """Return where the first line that is *predicate* stands."""
+    return next(index for index, line in enumerate(lines) if predicate(line))

@@ -14,16 +14,16 @@ def client():
     """Return a client of database 1, which has 1,000 keys of 200 bytes."""
     client = Cluster(uids="A").connect()
     client.ask("SELECT", 1)
-    client.ask("MSET", *(word for n in range(1000) for word in (f"{n:04}", "x" * 68)))
+    client.ask("MSET", *(argument for n in range(1000) for argument in (f"{n:04}", "x" * 68)))
     return client
 
 
-def evict(client, bytes_max, edit=str):
-    """Run many rounds. The reply to INFO passes through *edit*."""
+def evict(client, bytes_max, edit_info=str):
+    """Run many rounds. The reply to INFO passes through *edit_info*."""
 
     def call(*command):
         reply = client.ask(*command)
-        return edit(reply).encode() if command[0] == "INFO" else reply
+        return edit_info(reply).encode() if command[0] == "INFO" else reply
 
     cursor = 2**32 - 1
     for _ in range(20):
@@ -33,7 +33,7 @@ def evict(client, bytes_max, edit=str):
 @pytest.mark.parametrize(
     "bytes_max, least", [(200_000, 1000), (199_999, 950), (50_000, 225), (1, 0)]
 )
-def test_a_cache_ends_just_below_its_size(client, bytes_max, least):
+def test_eviction_stops_just_below_the_size_limit(client, bytes_max, least):
     """Its keys have no timeout."""
     evict(client, bytes_max)
 
@@ -41,11 +41,11 @@ def test_a_cache_ends_just_below_its_size(client, bytes_max, least):
 
 
 @pytest.mark.parametrize("limit, is_emptied", [(300_000, True), (500_000, False)])
-def test_a_cache_far_above_its_size_is_emptied_if_room_is_short(
+def test_a_cache_far_above_its_limit_is_flushed_if_free_space_is_low(
     client, monkeypatch, limit, is_emptied
 ):
     """Writers of small keys can outrun SCAN."""
-    monkeypatch.setattr("multipaxos.joining.eviction.ROUND_KEYS", 100)
+    monkeypatch.setattr("multipaxos.joining.eviction.KEYS_PER_ROUND_MAX", 100)
 
     evict(client, 50_000, lambda info: re.sub(r"maxmemory:\d+", f"maxmemory:{limit}", info))
 

@@ -10,30 +10,37 @@ from tests.servers.cluster import Cluster
 from multipaxos.cli import main
 from multipaxos.joining import identity, readiness
 from multipaxos.joining.directory import ServerStatus, write_status
-from multipaxos.joining.entries import Lookup
-from multipaxos.joining.readiness import Answer
+from multipaxos.joining.peer_list import ResolvedAddresses
+from multipaxos.joining.readiness import ProbeResult
 
-SILENT = Answer({}, failure="Connection refused")
+UNREACHABLE = ProbeResult({}, failure="Connection refused")
 
 
 class Deployment:
     """The voters a, b and c, whose *answers* begin as those of a healthy cluster."""
 
     def __init__(self, directory: Path):
-        self.directory, self.dns = directory, Lookup(here=("10.0.0.1",))
+        self.directory, self.dns = directory, ResolvedAddresses(local=("10.0.0.1",))
         self.status = json.loads(Cluster().server.status())
         for member in self.status["members"]:
             member["uid"] = member["client"] = member["uid"].lower()
-        self.answers = dict.fromkeys("abc", self.answer())
+        self.probe_results = dict.fromkeys("abc", self.probe_result())
 
-    def answer(self, hears="abc", **changes):
+    def probe_result(self, connected_peers="abc", **overrides):
         """Return the answer of a server whose status has these *changes*."""
-        return Answer(self.status | changes, [*hears])
+        return ProbeResult(self.status | overrides, [*connected_peers])
 
-    def ready(self, **changes):
+    def run_ready(self, **overrides):
         """Return the exit code and the output of the command, in the replica a."""
-        given = {"peers": "a b c", "me": "a", "secret": "s" * 32, "state_dir": str(self.directory)}
-        variables = {f"MULTIPAXOS_{name.upper()}": it for name, it in (given | changes).items()}
+        defaults = {
+            "peers": "a b c",
+            "me": "a",
+            "secret": "s" * 32,
+            "state_dir": str(self.directory),
+        }
+        variables = {
+            f"MULTIPAXOS_{name.upper()}": value for name, value in (defaults | overrides).items()
+        }
         result = CliRunner().invoke(main, ["ready"], env=variables, catch_exceptions=False)
         return f"{result.exit_code} {result.output.strip()}"
 
@@ -41,86 +48,94 @@ class Deployment:
 @pytest.fixture
 def site(tmp_path, monkeypatch):
     """Return a healthy deployment."""
-    made = Deployment(tmp_path)
-    monkeypatch.setattr(identity, "look_up", lambda _: made.dns)
-    monkeypatch.setattr(readiness, "_ask", lambda *given: made.answers.get(given[-1].uid, SILENT))
-    return made
+    deployment = Deployment(tmp_path)
+    monkeypatch.setattr(identity, "resolve_entry", lambda _: deployment.dns)
+    monkeypatch.setattr(
+        readiness,
+        "_probe",
+        lambda *arguments: deployment.probe_results.get(arguments[-1].uid, UNREACHABLE),
+    )
+    return deployment
 
 
 def test_a_voter_is_ready_even_if_another_voter_is_down(site):
     """Otherwise no replica could restart during an outage of one voter."""
-    site.answers = dict.fromkeys("ab", site.answer("ab"))
+    site.probe_results = dict.fromkeys("ab", site.probe_result("ab"))
 
-    assert site.ready() == "0 Ready: a has caught up, and every voter that answers hears it."
+    assert site.run_ready() == "0 Ready: a has caught up, and every voter that answers hears it."
 
 
 @pytest.mark.parametrize("peers", ["a b c", "a"])
-def test_a_majority_is_not_enough(site, peers):
+def test_a_voter_is_not_ready_until_every_running_voter_sees_it(site, peers):
     """The voter that hears it may be the next to stop. Voters that have left the list count."""
-    site.answers["c"] = site.answer("bc")
+    site.probe_results["c"] = site.probe_result("bc")
 
-    assert site.ready(peers=peers) == "1 Not ready: a is not heard as an up-to-date voter by c."
+    assert site.run_ready(peers=peers) == "1 Not ready: a is not heard as an up-to-date voter by c."
 
 
-def test_a_voter_that_only_the_others_reach_holds_the_rollout_up(site):
+def test_a_voter_is_not_ready_if_it_cannot_reach_a_voter_that_others_reach(site):
     """DNS may still give this replica that voter's old address."""
-    site.answers = {"a": site.answer("ab"), "b": site.answer("abc")}
+    site.probe_results = {"a": site.probe_result("ab"), "b": site.probe_result("abc")}
 
-    assert site.ready() == "1 Not ready: a does not hear c."
+    assert site.run_ready() == "1 Not ready: a does not hear c."
 
 
 def test_a_voter_must_have_its_vote_and_have_caught_up(site):
     """The reason is the server's own."""
-    site.answers["a"] = site.answer(phase="joining")
-    assert site.ready() == "1 Not ready: a does not serve (joining)."
+    site.probe_results["a"] = site.probe_result(phase="joining")
+    assert site.run_ready() == "1 Not ready: a does not serve (joining)."
 
-    site.answers["a"] = site.answer(alarms={"MultipaxosServerMissing": "is at link 3"})
-    assert site.ready() == "1 Not ready: a is at link 3."
+    site.probe_results["a"] = site.probe_result(alarms={"MultipaxosServerMissing": "is at link 3"})
+    assert site.run_ready() == "1 Not ready: a is at link 3."
 
 
 def test_a_voter_without_a_server_says_why(site):
     """Also if it has left the list, but still votes."""
-    del site.answers["a"]
+    del site.probe_results["a"]
     (site.directory / "replica").write_text("a")
-    assert site.ready(peers="b c").startswith("1 Not ready: this replica's server, a, does not")
+    assert site.run_ready(peers="b c").startswith("1 Not ready: this replica's server, a, does not")
 
-    site.dns = Lookup()
-    assert site.ready() == "1 Not ready: its own name, a, does not resolve yet."
+    site.dns = ResolvedAddresses()
+    assert site.run_ready() == "1 Not ready: its own name, a, does not resolve yet."
 
 
 def test_a_voter_without_a_directory_says_that_join_has_not_run(site):
     """The first probe often comes before the program's imports have ended."""
-    assert "has not called join yet" in site.ready(state_dir=str(site.directory / "new"))
+    assert "has not called join yet" in site.run_ready(state_dir=str(site.directory / "new"))
 
 
 def test_a_running_server_is_not_said_to_wait_for_its_name(site):
     """Asking DNS once more would also outlast the probe's timeout."""
-    del site.answers["a"]
-    site.dns = Lookup()
+    del site.probe_results["a"]
+    site.dns = ResolvedAddresses()
     write_status(site.directory, ServerStatus(has_ended=False))
 
-    assert site.ready().endswith("a, does not answer: Connection refused.")
+    assert site.run_ready().endswith("a, does not answer: Connection refused.")
 
 
 def test_a_listed_replica_that_has_yet_to_be_added_is_ready(site):
     """The operator adds it after the rollout."""
-    said = site.ready(peers="a b c d", me="d")
+    output = site.run_ready(peers="a b c d", me="d")
 
-    assert said == "0 Ready: this replica is not among the voters, a, b, c."
+    assert output == "0 Ready: this replica is not among the voters, a, b, c."
 
 
 def test_only_a_declared_client_or_a_stopped_replica_needs_no_cluster(site):
     """A replica that may be a voter is not ready before the cluster is founded."""
-    site.answers = {"a": site.answer("", members=None, phase="no memory: waiting for b, c")}
+    site.probe_results = {
+        "a": site.probe_result("", members=None, phase="no memory: waiting for b, c")
+    }
 
-    assert site.ready(me="d").startswith("0 Ready: this replica is only a client")
-    assert site.ready(stopped="1") == "0 Ready: MULTIPAXOS_STOPPED is set."
-    assert site.ready().startswith("1 Not ready: no server of a founded cluster answers (a: no m")
-    site.dns = Lookup()
-    assert site.ready(me="").endswith("If it is only a client, set MULTIPAXOS_ME.")
+    assert site.run_ready(me="d").startswith("0 Ready: this replica is only a client")
+    assert site.run_ready(stopped="1") == "0 Ready: MULTIPAXOS_STOPPED is set."
+    assert site.run_ready().startswith(
+        "1 Not ready: no server of a founded cluster answers (a: no m"
+    )
+    site.dns = ResolvedAddresses()
+    assert site.run_ready(me="").endswith("If it is only a client, set MULTIPAXOS_ME.")
 
 
 def test_a_missing_variable_is_named(site):
     """The program may pass its list as an argument."""
-    assert site.ready(peers="").startswith("2 Error: MULTIPAXOS_PEERS is not set")
-    assert site.ready(secret="short").startswith("2 Error: MULTIPAXOS_SECRET must have")
+    assert site.run_ready(peers="").startswith("2 Error: MULTIPAXOS_PEERS is not set")
+    assert site.run_ready(secret="short").startswith("2 Error: MULTIPAXOS_SECRET must have")

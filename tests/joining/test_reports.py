@@ -8,56 +8,59 @@ from pathlib import Path
 import pytest
 from tests.servers.cluster import Cluster
 
-from multipaxos.joining import relay
-from multipaxos.joining.directory import LOG, Locks, ServerStatus, read_status
-from multipaxos.joining.entries import Entry
-from multipaxos.joining.relay import relay_log
-from multipaxos.joining.reporter import StatusReporter, changes_of_members
+from multipaxos.joining import log_forwarding
+from multipaxos.joining.directory import LOG_FILE, ByteLocks, ServerStatus, read_status
+from multipaxos.joining.log_forwarding import forward_log
+from multipaxos.joining.peer_list import Entry
+from multipaxos.joining.status_reporter import ReplicaStatusReporter, membership_commands
 from multipaxos.runtime.ports import NotStartedError
 
 
 @pytest.fixture
-def locks(tmp_path: Path) -> Iterator[Locks]:
+def locks(tmp_path: Path) -> Iterator[ByteLocks]:
     """Yield the open locks of a directory."""
-    (opened := Locks(tmp_path)).open()
+    (opened := ByteLocks(tmp_path)).open()
     yield opened
     os.close(opened.descriptor)
 
 
-def append(directory: Path, text: str) -> None:
+def append_to_log(directory: Path, text: str) -> None:
     """Add *text* to the server's log."""
-    with (directory / LOG).open("a") as file:
+    with (directory / LOG_FILE).open("a") as file:
         file.write(text)
 
 
-def line(level: str, text: str) -> str:
+def log_line(level: str, text: str) -> str:
     """Return a line as a server logs it."""
     return json.dumps({"level": level, "server": "A", "event": "alarm", "text": text}) + "\n"
 
 
-def test_each_warning_is_relayed_once_and_whole(
-    tmp_path: Path, locks: Locks, caplog: pytest.LogCaptureFixture
+def test_each_warning_is_forwarded_once_as_a_complete_line(
+    tmp_path: Path, locks: ByteLocks, caplog: pytest.LogCaptureFixture
 ) -> None:
     """So is whatever Python prints when it crashes."""
-    second = line("warning", "100 %s full")
-    append(tmp_path, line("info", "starts") + line("warning", "slow") + second[:20])
-    relay_log(tmp_path, locks)
-    relay_log(tmp_path, locks)
-    append(tmp_path, second[20:] + "Traceback\n")
-    relay_log(tmp_path, locks)
+    second = log_line("warning", "100 %s full")
+    append_to_log(tmp_path, log_line("info", "starts") + log_line("warning", "slow") + second[:20])
+    forward_log(tmp_path, locks)
+    forward_log(tmp_path, locks)
+    append_to_log(tmp_path, second[20:] + "Traceback\n")
+    forward_log(tmp_path, locks)
 
     assert caplog.messages == ["server A: slow", "server A: 100 %s full", "Traceback"]
 
 
 def test_the_log_has_a_bounded_size(
-    tmp_path: Path, locks: Locks, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path,
+    locks: ByteLocks,
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """No warning is lost when it begins anew."""
-    monkeypatch.setattr(relay, "LOG_BYTES_MAX", 300)
+    monkeypatch.setattr(log_forwarding, "LOG_BYTES_MAX", 300)
 
     for number in range(50):
-        append(tmp_path, line("warning", str(number)))
-        relay_log(tmp_path, locks)
+        append_to_log(tmp_path, log_line("warning", str(number)))
+        forward_log(tmp_path, locks)
 
     assert caplog.messages == [f"server A: {number}" for number in range(50)]
     assert sum(path.stat().st_size for path in tmp_path.iterdir()) < 800
@@ -72,9 +75,9 @@ def test_the_commands_make_the_members_equal_to_the_list(names: str, commands: l
     charter = Cluster().server.replica.snapshot.charter
     assert charter is not None
 
-    found = changes_of_members(charter, [*map(Entry, names)])
+    suggested = membership_commands(charter, [*map(Entry, names)])
 
-    assert [*found] == [f"'multipaxos members {words}'" for words in commands]
+    assert [*suggested] == [f"'multipaxos members {arguments}'" for arguments in commands]
 
 
 def test_the_log_names_the_command_that_finishes_an_upgrade(
@@ -83,21 +86,21 @@ def test_the_log_names_the_command_that_finishes_an_upgrade(
     """The cluster stays at its version until then."""
     cluster = Cluster(version=9)
 
-    StatusReporter(
+    ReplicaStatusReporter(
         tmp_path, Entry("A"), [*map(Entry, "ABC")], ServerStatus(has_ended=False)
-    ).follow(cluster.server)
+    ).on_started(cluster.server)
     cluster.run(15)
 
     assert f"'multipaxos upgrade finish --config {tmp_path}/cluster.toml'" in caplog.text
 
 
-def test_founding_alone_beyond_loopback_is_a_warning(
+def test_bootstrapping_a_single_voter_on_a_non_loopback_address_warns(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Each replica behind one name could be doing the same."""
     server = Cluster(uids="A", starts=False).build("A")
 
-    StatusReporter(tmp_path, Entry("A"), (Entry("A"),), ServerStatus()).follow(server)
+    ReplicaStatusReporter(tmp_path, Entry("A"), (Entry("A"),), ServerStatus()).on_started(server)
 
     assert "founds a new cluster, with A as its only voter" in caplog.text
     server.stop()
@@ -109,7 +112,9 @@ def test_a_server_does_not_start_with_the_list_of_another_cluster(tmp_path: Path
 
     def check(names: str) -> None:
         entries = [*map(Entry, names)]
-        StatusReporter(tmp_path, Entry("A"), entries, ServerStatus()).check(server)
+        ReplicaStatusReporter(tmp_path, Entry("A"), entries, ServerStatus()).check_before_start(
+            server
+        )
 
     check("CX")
     assert not read_status(tmp_path).is_retired

@@ -10,15 +10,20 @@ from cryptography import x509
 
 from multipaxos import BadArgumentError, join, join_async
 from multipaxos.configuration.certificates import why_untrusted
-from multipaxos.configuration.cluster_key import names_of, read_keys
+from multipaxos.configuration.cluster_key import fingerprints_of, read_keys
 from multipaxos.configuration.config import load_config
 from multipaxos.configuration.limits import is_uid
-from multipaxos.joining.entries import Entry, read_entry
-from multipaxos.joining.files import write_files
-from multipaxos.joining.settings import Settings, read_settings
+from multipaxos.joining.generated_files import write_files
+from multipaxos.joining.peer_list import Entry, parse_entry
+from multipaxos.joining.settings import JoinSettings, read_settings
 
-OLD, NEW = "o" * 32, "n" * 32
-GOOD: dict[str, Any] = {"peers": "app-0, app-1", "me": None, "secret": OLD, "directory": "data"}
+OLD_SECRET, NEW_SECRET = "o" * 32, "n" * 32
+VALID_ARGUMENTS: dict[str, Any] = {
+    "peers": "app-0, app-1",
+    "me": None,
+    "secret": OLD_SECRET,
+    "directory": "data",
+}
 
 
 @pytest.fixture(autouse=True)
@@ -43,8 +48,8 @@ def _in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         ({"me": 0}, "me must be a text"),
         ({"secret": None}, "need a secret.*token_hex"),
         ({"secret": "hunter2"}, "at least 32 characters"),
-        ({"secret": f"{OLD},short"}, "at least 32 characters"),
-        ({"secret": OLD.encode()}, "not bytes"),
+        ({"secret": f"{OLD_SECRET},short"}, "at least 32 characters"),
+        ({"secret": OLD_SECRET.encode()}, "not bytes"),
         ({"directory": None}, "needs a directory"),
         ({"directory": ""}, "the path of a directory"),
         ({"directory": "/dev/null/data"}, "directory cannot be used"),
@@ -67,9 +72,9 @@ def test_a_wrong_argument_is_named_at_once(wrong: dict[str, Any], said: str) -> 
     """No error shows a secret, and no file is left behind."""
     for function in (join, join_async):
         with pytest.raises(BadArgumentError, match=said) as caught:
-            function(**GOOD | wrong)
+            function(**VALID_ARGUMENTS | wrong)
 
-        assert OLD not in str(caught.value)
+        assert OLD_SECRET not in str(caught.value)
         assert "hunter2" not in str(caught.value)
     assert [*Path().iterdir()] == []
 
@@ -86,7 +91,7 @@ def test_a_wrong_argument_is_named_at_once(wrong: dict[str, Any], said: str) -> 
         ("settings", "SETTINGS", "lease_reads=False,lease_seconds=2", "lease_seconds=2"),
         ("settings", "SETTINGS", "lease_seconds = 2.0\nlease_reads = false\n", "lease_reads=true"),
         ("me", "ME", "app-0:7001", "app-1"),
-        ("secret", "SECRET", f"{OLD}\n", NEW),
+        ("secret", "SECRET", f"{OLD_SECRET}\n", NEW_SECRET),
         ("directory", "STATE_DIR", "./data/", "other"),
     ],
 )
@@ -95,15 +100,15 @@ def test_a_variable_replaces_its_argument_but_must_not_differ(
 ) -> None:
     """Spelling and order do not matter."""
     tuning = {"lease_seconds": 2, "lease_reads": False}
-    given = GOOD | {"me": "app-0", "metrics": "[::]:9100", "settings": tuning}
-    expected = read_settings(**given)
+    arguments = VALID_ARGUMENTS | {"me": "app-0", "metrics": "[::]:9100", "settings": tuning}
+    expected = read_settings(**arguments)
 
     monkeypatch.setenv(f"MULTIPAXOS_{variable}", same)
-    assert read_settings(**given) == read_settings(**given | {name: None}) == expected
+    assert read_settings(**arguments) == read_settings(**arguments | {name: None}) == expected
 
     monkeypatch.setenv(f"MULTIPAXOS_{variable}", other)
     with pytest.raises(BadArgumentError, match=f"{name} and the variable MULTIPAXOS_{variable}"):
-        join(**given)
+        join(**arguments)
 
 
 def test_a_lone_localhost_keeps_a_private_secret_of_its_own() -> None:
@@ -130,13 +135,13 @@ def test_the_names_of_servers_never_change() -> None:
         "[2001:db8::1]": "ip-1-4d5c56",
     }
 
-    assert {entry: read_entry(entry, "entry").uid for entry in uids} == uids
+    assert {entry: parse_entry(entry, "entry").uid for entry in uids} == uids
     assert all(map(is_uid, uids.values()))
 
 
-def written(secrets: str, own: str) -> Path:
-    """Return a directory with the files of the server *own*."""
-    settings = read_settings("app-0, app-1", own, secrets, f"{own} {secrets}")
+def write_server_files(secrets: str, local_host: str) -> Path:
+    """Return a directory with the files of the server *local_host*."""
+    settings = read_settings("app-0, app-1", local_host, secrets, f"{local_host} {secrets}")
     settings.directory.mkdir(exist_ok=True)
     write_files(settings, settings.me)
     return settings.directory
@@ -144,43 +149,50 @@ def written(secrets: str, own: str) -> Path:
 
 def test_the_keys_of_a_secret_never_change() -> None:
     """Replicas of two releases must understand each other. Servers prefer the last key."""
-    directory = written(f"{NEW},{OLD}", "app-0")
+    directory = write_server_files(f"{NEW_SECRET},{OLD_SECRET}", "app-0")
     context = ssl.create_default_context(cafile=directory / "ca.pem")
     ca = x509.load_pem_x509_certificate((directory / "ca.pem").read_bytes())
 
-    assert names_of(read_keys(directory / "cluster.key")) == ["405baebf", "ae90d4bc"]
+    assert fingerprints_of(read_keys(directory / "cluster.key")) == ["405baebf", "ae90d4bc"]
     assert ca.subject.rfc4514_string() == "CN=multipaxos CA of joined ae90d4bc"
     assert ca.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value.digest.hex() == (
         "6be6b313a039b9f8957d463405065924fc351c86"
     )
-    assert {each["notAfter"] for each in context.get_ca_certs()} == {"Dec 31 23:59:59 9999 GMT"}
+    assert {certificate["notAfter"] for certificate in context.get_ca_certs()} == {
+        "Dec 31 23:59:59 9999 GMT"
+    }
 
 
 @pytest.mark.parametrize(
     "server, client, is_trusted",
     [
-        (OLD, f"{OLD},{NEW}", True),
-        (f"{OLD},{NEW}", f"{NEW},{OLD}", True),
-        (f"{NEW},{OLD}", NEW, True),
-        (OLD, NEW, False),
+        (OLD_SECRET, f"{OLD_SECRET},{NEW_SECRET}", True),
+        (f"{OLD_SECRET},{NEW_SECRET}", f"{NEW_SECRET},{OLD_SECRET}", True),
+        (f"{NEW_SECRET},{OLD_SECRET}", NEW_SECRET, True),
+        (OLD_SECRET, NEW_SECRET, False),
     ],
     ids=["first", "second", "third", "at once"],
 )
-def test_replicas_trust_each_other_during_each_deployment_of_a_secret(
+def test_replicas_trust_each_other_at_each_step_of_a_secret_rotation(
     server: str, client: str, is_trusted: bool
 ) -> None:
     """In both directions."""
-    for shown, trusting in ((server, client), (client, server)):
-        certificate, ca = written(shown, "app-0") / "replica.pem", written(trusting, "app-1")
+    for presenting, trusting in ((server, client), (client, server)):
+        certificate, ca = (
+            write_server_files(presenting, "app-0") / "replica.pem",
+            write_server_files(trusting, "app-1"),
+        )
 
-        why_not = why_untrusted(certificate, certificate, ca=ca / "ca.pem", host="app-0")
+        reason = why_untrusted(certificate, certificate, ca=ca / "ca.pem", host="app-0")
 
-        assert (why_not is None) == is_trusted
+        assert (reason is None) == is_trusted
 
 
-def test_the_configuration_is_secured_and_holds_the_version() -> None:
+def test_the_configuration_is_secured_and_pins_the_machine_version() -> None:
     """It names the state directory, and also an own server that has left the list."""
-    settings = Settings(entries=(Entry("app-0"),), me=None, secrets=(OLD,), directory=Path.cwd())
+    settings = JoinSettings(
+        entries=(Entry("app-0"),), me=None, secrets=(OLD_SECRET,), directory=Path.cwd()
+    )
 
     write_files(settings, Entry("app-1"))
 
@@ -192,25 +204,29 @@ def test_the_configuration_is_secured_and_holds_the_version() -> None:
     assert {path.stat().st_mode & 0o077 for path in Path().iterdir()} == {0}
 
 
-def test_settings_reach_the_configuration_and_ask_for_another_server() -> None:
+def test_settings_reach_the_configuration_and_change_the_fingerprint() -> None:
     """They also override the short waits of a private cluster."""
-    plain = read_settings("localhost")
+    default = read_settings("localhost")
     tuned = read_settings("localhost", settings={"rejoin_seconds": 1e-05, "lease_reads": False})
-    measured = read_settings("localhost", metrics="localhost:9100")
+    with_metrics = read_settings("localhost", metrics="localhost:9100")
 
     write_files(tuned, Entry("localhost"))
 
-    found = load_config(tuned.directory / "cluster.toml").settings
-    assert (found.rejoin_seconds, found.founding_grace_seconds) == (1e-05, 0.01)
-    assert len({each.fingerprint for each in (plain, tuned, measured)}) == 3
+    loaded = load_config(tuned.directory / "cluster.toml").settings
+    assert (loaded.rejoin_seconds, loaded.founding_grace_seconds) == (1e-05, 0.01)
+    assert len({variant.fingerprint for variant in (default, tuned, with_metrics)}) == 3
 
 
 @pytest.mark.parametrize("me", ["app-1", "extra", None])
 def test_metrics_may_use_a_port_of_another_voter(me: str | None) -> None:
     """Only a certain clash is refused."""
-    given = GOOD | {"peers": "app-0:9000, app-1", "me": me, "metrics": "0.0.0.0:9100"}
+    arguments = VALID_ARGUMENTS | {
+        "peers": "app-0:9000, app-1",
+        "me": me,
+        "metrics": "0.0.0.0:9100",
+    }
 
-    assert str(read_settings(**given).metrics) == "0.0.0.0:9100"
+    assert str(read_settings(**arguments).metrics) == "0.0.0.0:9100"
 
 
 def test_a_frozen_program_can_only_be_a_client(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -221,11 +237,13 @@ def test_a_frozen_program_can_only_be_a_client(monkeypatch: pytest.MonkeyPatch) 
         join("localhost")
 
     assert [*Path().iterdir()] == []
-    assert read_settings(**GOOD | {"me": "laptop"}).me == Entry("laptop")
+    assert read_settings(**VALID_ARGUMENTS | {"me": "laptop"}).me == Entry("laptop")
 
 
 @pytest.mark.parametrize("text", ["transport=tcp", 'transport = "TCP"', '{"transport": "tcp"}'])
-def test_the_transport_is_no_key_of_the_table(monkeypatch: pytest.MonkeyPatch, text: str) -> None:
+def test_transport_is_not_written_to_the_configuration(
+    monkeypatch: pytest.MonkeyPatch, text: str
+) -> None:
     """The server gets it as an option."""
     monkeypatch.setenv("MULTIPAXOS_SETTINGS", text)
     settings = read_settings("localhost", settings={"transport": "tcp"})

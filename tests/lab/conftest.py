@@ -6,13 +6,13 @@ import pytest
 
 from multipaxos.instruments.simulation.scenario import read_scenario
 
-DIRECTORY = Path(__file__).parents[2] / "src/multipaxos/instruments/scenarios"
+SCENARIO_DIRECTORY = Path(__file__).parents[2] / "src/multipaxos/instruments/scenarios"
 
 
 @pytest.fixture
 def scenario_paths() -> list[Path]:
     """Return where the scenarios are."""
-    return sorted(DIRECTORY.glob("*.txt"))
+    return sorted(SCENARIO_DIRECTORY.glob("*.txt"))
 
 
 @pytest.fixture

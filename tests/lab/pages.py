@@ -5,7 +5,7 @@ from html.parser import HTMLParser
 import pytest
 from typing_extensions import override
 
-from multipaxos.instruments.lab import export
+from multipaxos.instruments.lab import html_bundle
 
 PAGE = """\
 <!doctype html>
@@ -30,15 +30,15 @@ FILES = {
 }
 
 
-def use_pages(monkeypatch: pytest.MonkeyPatch, **changed: str | None) -> None:
+def use_fake_static_files(monkeypatch: pytest.MonkeyPatch, **changed: str | None) -> None:
     """Let the exported page be made of these files; ``a_js`` changes ``a.js``."""
     pages = FILES | {
         name.replace("_", "."): text for name, text in changed.items() if text is not None
     }
-    monkeypatch.setattr(export, "_read", pages.__getitem__)
+    monkeypatch.setattr(html_bundle, "_read_static_file", pages.__getitem__)
 
 
-class Parsed(HTMLParser):
+class ParsedPage(HTMLParser):
     """
     A page as a browser reads it.
 
@@ -51,17 +51,17 @@ class Parsed(HTMLParser):
         super().__init__()
         self.scripts: list[tuple[dict[str, str | None], str]] = []
         self.styles: list[str] = []
-        self.fetched: list[str] = []
+        self.external_urls: list[str] = []
         self.policy = ""
         self.frames: list[dict[str, str | None]] = []
-        self._within = ""
+        self._current_tag = ""
         self.feed(page)
         self.close()
 
     @override
     def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
         values = dict(attrs)
-        self._within = tag
+        self._current_tag = tag
         if tag == "script":
             self.scripts.append((values, ""))
         elif tag == "style":
@@ -73,16 +73,16 @@ class Parsed(HTMLParser):
         for name in ("src", "href"):
             address = values.get(name) or ""
             if not address.startswith(("#", "data:")) and address:
-                self.fetched.append(address)
+                self.external_urls.append(address)
 
     @override
     def handle_endtag(self, tag: str) -> None:
-        self._within = ""
+        self._current_tag = ""
 
     @override
     def handle_data(self, data: str) -> None:
-        if self._within == "script":
+        if self._current_tag == "script":
             attributes, text = self.scripts.pop()
             self.scripts.append((attributes, text + data))
-        elif self._within == "style":
+        elif self._current_tag == "style":
             self.styles[-1] += data

@@ -4,38 +4,38 @@ import json
 
 from multipaxos.composition import STRATEGIES
 from multipaxos.instruments.bugs import BUGS
-from multipaxos.instruments.lab.catalogue import catalogue
-from multipaxos.instruments.lab.play import play
+from multipaxos.instruments.lab.catalogue import build_catalogue
+from multipaxos.instruments.lab.script_runner import run_script
 
 
-def test_the_catalogue_is_complete_and_plain() -> None:
+def test_the_catalogue_is_json_and_lists_all_strategies_and_bugs() -> None:
     """Everything that has a switch is in it, and it travels as JSON."""
-    told = catalogue()
+    catalogue = build_catalogue()
 
-    assert json.loads(json.dumps(told)) == told
-    assert [strategy["name"] for strategy in told["strategies"]] == list(STRATEGIES)
-    of_operators = (
+    assert json.loads(json.dumps(catalogue)) == catalogue
+    assert [strategy["name"] for strategy in catalogue["strategies"]] == list(STRATEGIES)
+    operations_bugs = (
         "outsider-is-helped",
         "old-chain-serves",
         "copy-succeeds",
         "users-left-behind",
     )
-    of_long_work = ("patient-by-the-clock", "held-keeps-its-place", "forgotten-in-queue")
-    unseen = (*of_operators, *of_long_work)
-    shown = [name for name in BUGS if not (BUGS[name].plant or name in unseen)]
-    assert [bug["name"] for bug in told["bugs"]] == shown
-    assert all(bug["rule"] and bug["mistake"] and bug["met"] for bug in told["bugs"])
+    slow_command_bugs = ("patient-by-the-clock", "held-keeps-its-place", "forgotten-in-queue")
+    hidden = (*operations_bugs, *slow_command_bugs)
+    listed = [name for name in BUGS if not (BUGS[name].plant or name in hidden)]
+    assert [bug["name"] for bug in catalogue["bugs"]] == listed
+    assert all(bug["rule"] and bug["mistake"] and bug["met"] for bug in catalogue["bugs"])
 
 
-def test_each_switch_of_the_catalogue_works() -> None:
+def test_each_option_in_the_catalogue_can_be_run() -> None:
     """A script with it is played: a strategy left out, a bug, a level of faults."""
-    told = catalogue()
+    catalogue = build_catalogue()
 
-    for strategy in told["strategies"]:
+    for strategy in catalogue["strategies"]:
         if strategy["removable"]:
-            assert play(f"master\nwithout {strategy['name']}\npropose A x\n").stage.events
-    for bug in told["bugs"]:
+            assert run_script(f"master\nwithout {strategy['name']}\npropose A x\n").stage.events
+    for bug in catalogue["bugs"]:
         master = "master\n" if bug["master"] else ""
-        assert play(f"{master}bug {bug['name']}\npropose A x\ndeliver all\n").stage.events
-    for level in told["levels"]:
-        assert play(f"faults {level} 1s\nadvance 1s\n").stage.events
+        assert run_script(f"{master}bug {bug['name']}\npropose A x\ndeliver all\n").stage.events
+    for level in catalogue["levels"]:
+        assert run_script(f"faults {level} 1s\nadvance 1s\n").stage.events

@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from multipaxos.instruments.lab.exercises import check_confined, check_told
-from multipaxos.instruments.lab.service import NoSuchPageError, Service
+from multipaxos.instruments.lab.exercises import check_in_process, check_in_sandbox
+from multipaxos.instruments.lab.service import LabService, UnknownEndpointError
 
-NOTHING_REMEMBERED = """
+FORGETFUL_SOLUTION = """
 from composable_paxos import Nack, Promise
 
 
@@ -23,12 +23,14 @@ def receive_prepare(acceptor, message):
 """
 
 
-def test_a_mistake_comes_back_as_a_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_wrong_solution_yields_a_counterexample_that_can_be_forked(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A rule is broken in it, and it can go on like any other."""
     monkeypatch.chdir(tmp_path)
-    service = Service(check=check_told)
+    service = LabService(check_solution=check_in_process)
 
-    verdict = service.call("check", {"name": "promise", "source": NOTHING_REMEMBERED})
+    verdict = service.call("check", {"name": "promise", "source": FORGETFUL_SOLUTION})
 
     assert isinstance(verdict, dict)
     assert verdict["outcome"] == "wrong"
@@ -43,33 +45,33 @@ def test_endless_printing_is_stopped(tmp_path: Path, monkeypatch: pytest.MonkeyP
     """Long before it fills the memory."""
     monkeypatch.chdir(tmp_path)
 
-    verdict = check_told("quorum", "for _ in range(2_000): print('x' * 1_000)")
+    verdict = check_in_process("quorum", "for _ in range(2_000): print('x' * 1_000)")
 
     assert "prints too much" in verdict["said"]
 
 
 def test_the_exercises_are_listed() -> None:
     """With what a reader begins with."""
-    told = Service(check=check_told).call("exercises", {})
+    listed = LabService(check_solution=check_in_process).call("exercises", {})
 
-    assert isinstance(told, list)
-    assert told[0]["name"] == "promise"
-    assert "NotImplementedError" in told[0]["skeleton"]
+    assert isinstance(listed, list)
+    assert listed[0]["name"] == "promise"
+    assert "NotImplementedError" in listed[0]["skeleton"]
 
 
-def test_a_served_lab_checks_in_a_process_of_its_own() -> None:
+def test_the_lab_s_server_checks_a_solution_in_a_subprocess() -> None:
     """What a solution does to Python there, the lab does not notice."""
-    ends = NOTHING_REMEMBERED.replace('print("asked")', "import os; os._exit(1)")
+    exiting_solution = FORGETFUL_SOLUTION.replace('print("asked")', "import os; os._exit(1)")
 
-    verdict = check_confined("promise", ends)
+    verdict = check_in_sandbox("promise", exiting_solution)
     assert verdict["said"] == "It ended the process in which it was checked."
     assert verdict["run"] is None
 
-    run = check_confined("promise", NOTHING_REMEMBERED)["run"]
+    run = check_in_sandbox("promise", FORGETFUL_SOLUTION)["run"]
     assert "I1 Agreement" in {violation["name"] for violation in run["violations"]}
 
 
 def test_without_a_checker_no_code_of_a_page_is_run() -> None:
     """As in the lab of a running cluster."""
-    with pytest.raises(NoSuchPageError):
-        Service().call("check", {"name": "promise", "source": "print(1)"})
+    with pytest.raises(UnknownEndpointError):
+        LabService().call("check", {"name": "promise", "source": "print(1)"})

@@ -2,53 +2,58 @@
 
 import pytest
 
-from multipaxos.instruments.lab.gallery import UnknownScenarioError, find, scenarios, story_of
-from multipaxos.instruments.lab.script import read_lines
+from multipaxos.instruments.lab.gallery import (
+    UnknownScenarioError,
+    find_scenario,
+    parse_scenario,
+    scenarios,
+)
+from multipaxos.instruments.lab.script import parse_script
 
 
 def test_every_scenario_has_an_introduction() -> None:
     """A title, why it is so, and what to look at."""
-    for story in scenarios():
-        assert story.title
-        assert story.why, story.name
-        assert story.look, story.name
-        assert story.question.count("?") >= 1, story.name
-        assert story.answer, story.name
-        assert story.number == story.name.partition("_")[0].lstrip("0")
-        assert read_lines(story.script)
+    for scenario in scenarios():
+        assert scenario.title
+        assert scenario.why, scenario.name
+        assert scenario.look, scenario.name
+        assert scenario.question.count("?") >= 1, scenario.name
+        assert scenario.answer, scenario.name
+        assert scenario.number == scenario.name.partition("_")[0].lstrip("0")
+        assert parse_script(scenario.script)
 
 
 def test_every_caption_is_backed_by_a_check() -> None:
     """A scenario claims nothing that no line of its script checks: most captions, and each end."""
-    for story in scenarios():
-        captions = [line.caption for line in read_lines(story.script) if line.caption]
+    for scenario in scenarios():
+        captions = [line.caption for line in parse_script(scenario.script) if line.caption]
         expectations = [
-            line for line in read_lines(story.script) if line.command.startswith("expect ")
+            line for line in parse_script(scenario.script) if line.command.startswith("expect ")
         ]
 
-        assert len(captions) >= 4, story.name
-        assert all(len(caption) <= 200 for caption in captions), story.name
-        assert len(expectations) >= 3, story.name
-        assert 4 * len(expectations) >= len(captions), story.name
+        assert len(captions) >= 4, scenario.name
+        assert all(len(caption) <= 200 for caption in captions), scenario.name
+        assert len(expectations) >= 3, scenario.name
+        assert 4 * len(expectations) >= len(captions), scenario.name
 
 
 def test_a_section_may_span_several_lines() -> None:
     """Until another one begins; a colon elsewhere begins none."""
-    story = story_of(
+    scenario = parse_scenario(
         "07b_why",
         "# Why the highest: A or B.\n# It is told here.\n# Why: one\n# two: three\n"
         "# Question: what?\n# Answer: that.\npropose A x\n# A caption.\n"
         "show\n----\n> propose A x\n",
     )
 
-    assert story.number == "7b"
-    assert story.title == "Why the highest: A or B. It is told here"
-    assert story.why == "one two: three"
-    assert (story.question, story.answer) == ("what?", "that.")
-    assert [line.caption for line in read_lines(story.script)] == ["", "A caption."]
+    assert scenario.number == "7b"
+    assert scenario.title == "Why the highest: A or B. It is told here"
+    assert scenario.why == "one two: three"
+    assert (scenario.question, scenario.answer) == ("what?", "that.")
+    assert [line.caption for line in parse_script(scenario.script)] == ["", "A caption."]
 
 
 def test_an_unknown_scenario_gives_a_clear_error() -> None:
     """It says which there are."""
     with pytest.raises(UnknownScenarioError, match="these are: 01_happy_path, 02_lost"):
-        find("lunch")
+        find_scenario("lunch")

@@ -6,18 +6,18 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.lab.pages import Parsed, use_pages
+from tests.lab.pages import ParsedPage, use_fake_static_files
 from typing_extensions import override
 
 from multipaxos.instruments.lab import Simulation
-from multipaxos.instruments.lab.play import play
 from multipaxos.instruments.lab.script import ScriptError
+from multipaxos.instruments.lab.script_runner import run_script
 
 
 @pytest.fixture(autouse=True)
 def small_page(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let the page be a small one."""
-    use_pages(monkeypatch)
+    use_fake_static_files(monkeypatch)
 
 
 def test_a_simulation_is_a_script_that_gives_the_same_run_again() -> None:
@@ -29,20 +29,24 @@ def test_a_simulation_is_a_script_that_gives_the_same_run_again() -> None:
     assert run.script == simulation.script
     title = "A simulation: 5 servers, seed 7, with a master, rough faults"
     assert run.explained["title"] == title
-    assert run.events == play(run.script).stage.events
+    assert run.events == run_script(run.script).stage.events
     assert run.events != Simulation(servers=5, seed=8, master=True, faults="rough").run().events
     assert {event.server for event in run.events} >= {"A", "B", "C", "D", "E"}
 
 
-def test_a_simulation_says_what_was_chosen_and_what_broke() -> None:
+def test_a_simulation_reports_decisions_and_violations() -> None:
     """Without a bug, nothing breaks."""
-    right = Simulation(seconds=5).run()
-    wrong = Simulation(bug="forgetful-acceptor", faults="cruel", seed=3, seconds=20, rate=5.0).run()
+    correct_run = Simulation(seconds=5).run()
+    buggy_run = Simulation(
+        bug="forgetful-acceptor", faults="cruel", seed=3, seconds=20, rate=5.0
+    ).run()
 
-    assert right.decisions
-    assert right.violations == []
-    assert wrong.violations
-    assert wrong.violations[0]["name"] in {event.fields.get("name") for event in wrong.events}
+    assert correct_run.decisions
+    assert correct_run.violations == []
+    assert buggy_run.violations
+    assert buggy_run.violations[0]["name"] in {
+        event.fields.get("name") for event in buggy_run.events
+    }
 
 
 def test_numbers_are_written_exactly() -> None:
@@ -57,7 +61,7 @@ def test_numbers_are_written_exactly() -> None:
     ]
 
 
-def test_settings_strategies_and_commands_are_part_of_it() -> None:
+def test_settings_strategies_and_commands_appear_in_the_script() -> None:
     """Whatever a script can say."""
     simulation = Simulation(
         clients=0,
@@ -157,14 +161,14 @@ def test_a_notebook_shows_the_run_in_a_sandboxed_frame() -> None:
     """The frame holds the whole page; what is in it can neither leave it nor break out of it."""
     run = Simulation(clients=0, seconds=0.1, commands=["propose A </iframe><b>"]).run()
 
-    shown = Parsed(run._repr_html_())
+    cell_output = ParsedPage(run._repr_html_())
 
-    assert shown.scripts == []
-    (frame,) = shown.frames
+    assert cell_output.scripts == []
+    (frame,) = cell_output.frames
     assert set((frame["sandbox"] or "").split()) == {"allow-scripts", "allow-downloads"}
-    page = Parsed(frame["srcdoc"] or "")
-    told: Any = json.loads(page.scripts[0][1])
-    assert told["events"] == json.loads(json.dumps(run.explained["events"]))
+    page = ParsedPage(frame["srcdoc"] or "")
+    embedded_run: Any = json.loads(page.scripts[0][1])
+    assert embedded_run["events"] == json.loads(json.dumps(run.explained["events"]))
 
 
 def test_a_run_is_saved_as_a_page(tmp_path: Path) -> None:
@@ -173,6 +177,6 @@ def test_a_run_is_saved_as_a_page(tmp_path: Path) -> None:
 
     run.save_html(tmp_path / "run.html")
 
-    page = Parsed((tmp_path / "run.html").read_text(encoding="utf-8"))
-    told: Any = json.loads(page.scripts[0][1])
-    assert told["script"] == run.script
+    page = ParsedPage((tmp_path / "run.html").read_text(encoding="utf-8"))
+    embedded_run: Any = json.loads(page.scripts[0][1])
+    assert embedded_run["script"] == run.script

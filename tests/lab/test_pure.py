@@ -3,7 +3,7 @@
 import subprocess
 import sys
 
-BLOCKED = """
+IMPORT_BLOCKER = """
 import sys
 
 class Block:
@@ -16,61 +16,64 @@ sys.meta_path.insert(0, Block())
 """
 
 
-def run_blocked(program: str) -> str:
+def run_with_imports_blocked(program: str) -> str:
     """Run *program* in a fresh interpreter in which Twisted and msgspec cannot be imported."""
-    done = subprocess.run(
-        [sys.executable, "-c", BLOCKED + program], capture_output=True, text=True, check=False
+    process = subprocess.run(
+        [sys.executable, "-c", IMPORT_BLOCKER + program],
+        capture_output=True,
+        text=True,
+        check=False,
     )
-    assert done.returncode == 0, done.stderr
-    return done.stdout
+    assert process.returncode == 0, process.stderr
+    return process.stdout
 
 
 def test_the_import_blocker_works() -> None:
     """Or the tests below would show nothing."""
     program = "try:\n    import twisted\nexcept ImportError as error:\n    print(error)\n"
 
-    assert run_blocked(program) == "twisted is blocked here\n"
+    assert run_with_imports_blocked(program) == "twisted is blocked here\n"
 
 
-def test_a_script_is_played_forked_and_catalogued_without_twisted_and_msgspec() -> None:
+def test_a_script_is_run_and_forked_without_twisted_and_msgspec() -> None:
     """The simulator, the strategies, the chain and the roles need neither."""
     program = """
 import composable_paxos
 import multipaxos.chain, multipaxos.strategies, multipaxos.instruments.simulation
-from multipaxos.instruments.lab.catalogue import catalogue
+from multipaxos.instruments.lab.catalogue import build_catalogue
 from multipaxos.instruments.lab.forking import fork
 script = "master\\nfaults rough 3s\\nclients 2 5 3s\\nadvance 3s\\n"
-forked = fork(script, at=100, commands=["crash A"], keep_time=True)
-print(len(forked.played.stage.events) > 100, len(catalogue()["bugs"]) > 30)
+forked = fork(script, event_count=100, commands=["crash A"], keep_duration=True)
+print(len(forked.script_run.stage.events) > 100, len(build_catalogue()["bugs"]) > 30)
 """
 
-    assert run_blocked(program) == "True True\n"
+    assert run_with_imports_blocked(program) == "True True\n"
 
 
 def test_a_run_is_explained_without_twisted_and_msgspec() -> None:
     """Also the rules, which show the code of the driver that real servers run."""
     program = """
 from multipaxos.instruments.lab.explain import RULES, explain
-from multipaxos.instruments.lab.play import play
-played = play("master\\nfaults rough 3s\\nclients 2 5 3s\\nadvance 3s\\n")
+from multipaxos.instruments.lab.script_runner import run_script
+played = run_script("master\\nfaults rough 3s\\nclients 2 5 3s\\nadvance 3s\\n")
 plain = explain(played.stage.events).plain()
 print(len(plain["why"]) > 100, all(rule.code.source for rule in RULES.values()))
 """
 
-    assert run_blocked(program) == "True True\n"
+    assert run_with_imports_blocked(program) == "True True\n"
 
 
 def test_a_run_is_explained_and_made_into_a_test_without_twisted_and_msgspec() -> None:
     """All that the page shows and hands out comes from there."""
     program = """
-from multipaxos.instruments.lab.recording import scenario_of
-from multipaxos.instruments.lab.recording import source_of_test
+from multipaxos.instruments.lab.regression_export import generate_scenario_file
+from multipaxos.instruments.lab.regression_export import generate_test_source
 from multipaxos.instruments.lab.gallery import scenarios
 from multipaxos.instruments.lab.notebook import Simulation
 story = scenarios()[0]
 run = Simulation(seconds=2).run()
-print(len(run.explained["said"]) == len(run.events), "def test_" in source_of_test(story.script))
-print("----" in scenario_of(story.script))
+print(len(run.explained["said"]) == len(run.events), "def test_" in generate_test_source(story.script))
+print("----" in generate_scenario_file(story.script))
 """
 
-    assert run_blocked(program) == "True True\nTrue\n"
+    assert run_with_imports_blocked(program) == "True True\nTrue\n"

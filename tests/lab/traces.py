@@ -12,7 +12,7 @@ UIDS = ("A", "B", "C")
 NEVER_TRACED_BY_SERVERS = {"trace", "chosen", "dropped", "violated"}
 
 
-def as_servers_write(
+def write_per_server_traces(
     events: Sequence[TraceEvent], directory: Path, *, about: Any = None
 ) -> list[Path]:
     """Write *events* as three servers would have traced them; return the files."""

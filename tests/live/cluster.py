@@ -12,8 +12,8 @@ from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import (
     STOP_SECONDS_MAX,
     ServerProcess,
-    end_all,
     loopback_servers,
+    terminate_all,
     wait_until,
     write_config,
 )
@@ -21,8 +21,8 @@ from multipaxos.machines.state_machine import Result
 
 UIDS = ("A", "B", "C")
 WAIT_SECONDS_MAX = 60.0
-LAST_SECONDS = 0.1
-SETTINGS = {
+LAST_SERVER_GRACE_SECONDS = 0.1
+FAST_SETTINGS = {
     "retransmit_seconds": 0.2,
     "takeover_seconds": 0.5,
     "backoff_seconds_max": 0.3,
@@ -48,7 +48,7 @@ def _wait_until_ready(process: ServerProcess) -> None:
         raise NotReadyError("\n".join([f"Server {process.uid} did not start:", *process.lines]))
 
 
-def clear_away(processes: Sequence[ServerProcess]) -> None:
+def stop_and_check_servers(processes: Sequence[ServerProcess]) -> None:
     """
     End servers, and look for what none may ever print.
 
@@ -58,18 +58,18 @@ def clear_away(processes: Sequence[ServerProcess]) -> None:
         if process.exit_code is None:
             with suppress(ProcessLookupError):
                 os.kill(process.pid, signal.SIGTERM)
-                process.go_on()
+                process.resume()
     wait_until(
-        lambda: sum(one.exit_code is None for one in processes) < 2, seconds=STOP_SECONDS_MAX
+        lambda: sum(server.exit_code is None for server in processes) < 2, seconds=STOP_SECONDS_MAX
     )
     for process in processes:
-        process.terminate(LAST_SECONDS)
+        process.terminate(LAST_SERVER_GRACE_SECONDS)
     for process in processes:
         assert not any("Traceback" in line for line in process.lines), process.lines
 
 
 class LiveCluster:
-    """Three servers in *directory*; whoever makes one must call :meth:`end`."""
+    """Three servers in *directory*; whoever makes one must call :meth:`close`."""
 
     def __init__(
         self,
@@ -77,7 +77,7 @@ class LiveCluster:
         *,
         master: bool,
         storage: str | None = None,
-        settings: Mapping[str, float] = SETTINGS,
+        settings: Mapping[str, float] = FAST_SETTINGS,
     ) -> None:
         """Choose ports; nothing runs yet."""
         self.directory = directory
@@ -87,14 +87,14 @@ class LiveCluster:
         self.options = ["--config", str(self.config_path), "--data", str(self.state_directory)]
         self.options += [*(["--storage", storage] if storage else []), *(["--master"] * master)]
         self.processes: dict[str, ServerProcess] = {}
-        self.started: list[ServerProcess] = []
+        self.all_processes: list[ServerProcess] = []
         write_config(self.config_path, self.config, settings)
 
-    def start(self, *uids: str, options: Sequence[str] = (), **how: Any) -> None:
+    def start(self, *uids: str, options: Sequence[str] = (), **process_options: Any) -> None:
         """Start servers, as :class:`ServerProcess` is told *how*, and wait until they are ready."""
         for uid in uids:
-            self.processes[uid] = ServerProcess(uid, [*self.options, *options], **how)
-            self.started.append(self.processes[uid])
+            self.processes[uid] = ServerProcess(uid, [*self.options, *options], **process_options)
+            self.all_processes.append(self.processes[uid])
         for uid in uids:
             _wait_until_ready(self.processes[uid])
 
@@ -103,10 +103,10 @@ class LiveCluster:
         for uid in uids:
             self.processes[uid].kill()
 
-    def end(self) -> None:
+    def close(self) -> None:
         """End all servers that were ever started, each in order, however long that takes."""
-        end_all(self.started)
-        clear_away(self.started)
+        terminate_all(self.all_processes)
+        stop_and_check_servers(self.all_processes)
 
     @property
     def addresses(self) -> str:
@@ -116,7 +116,7 @@ class LiveCluster:
     def client(self, *uids: str) -> Client:
         """Return a client of *uids*, tried in this order."""
         servers = [self.config.servers[uid].client for uid in uids]
-        return Client([(own.host, own.port) for own in servers])
+        return Client([(address.host, address.port) for address in servers])
 
     def propose(self, uid: str, value: str) -> Chosen:
         """Propose *value* through *uid*, which must get it chosen."""
@@ -140,14 +140,14 @@ class LiveCluster:
         except ClientError:
             return {}
 
-    def wait_until_all_vote(self, *uids: str) -> None:
+    def wait_until_serving(self, *uids: str) -> None:
         """
         Wait until none of *uids* is without memory, or sits links out, and all know their chain.
 
         Whoever came too late to found it does, on a busy machine; none may be killed meanwhile.
         """
         for uid in uids:
-            self.wait(
+            self.wait_for_status(
                 uid,
                 lambda status: status.get("phase") == "serving" and bool(status.get("chain")),
             )
@@ -157,10 +157,10 @@ class LiveCluster:
         with self.client(uid) as client:
             return client.history(100_000, timeout_seconds=WAIT_SECONDS_MAX)
 
-    def wait(self, uid: str, condition: Callable[[dict[str, Any]], bool]) -> None:
+    def wait_for_status(self, uid: str, condition: Callable[[dict[str, Any]], bool]) -> None:
         """Wait until the status of *uid* is as *condition* wants it."""
-        held = wait_until(lambda: condition(self.status(uid)), seconds=WAIT_SECONDS_MAX)
-        assert held, (self.status(uid), self.processes[uid].lines[-30:])
+        is_met = wait_until(lambda: condition(self.status(uid)), seconds=WAIT_SECONDS_MAX)
+        assert is_met, (self.status(uid), self.processes[uid].lines[-30:])
 
 
 @contextmanager
@@ -169,19 +169,21 @@ def running_cluster(
     *,
     master: bool,
     storage: str | None = None,
-    settings: Mapping[str, float] = SETTINGS,
+    settings: Mapping[str, float] = FAST_SETTINGS,
     options: Sequence[str] = (),
 ) -> Iterator[LiveCluster]:
     """Run three servers that all vote, and end them in any case."""
     cluster = LiveCluster(directory, master=master, storage=storage, settings=settings)
     try:
         cluster.start(*UIDS, options=options)
-        cluster.wait_until_all_vote(*UIDS)
+        cluster.wait_until_serving(*UIDS)
         yield cluster
     finally:
-        clear_away(cluster.started)
+        stop_and_check_servers(cluster.all_processes)
 
 
-def keeping(directory: Path, state: str) -> AbstractContextManager[LiveCluster]:
-    """Run three servers with master leases that keep a *state*, and print no traffic."""
-    return running_cluster(directory, master=True, options=["--state", state, "--quiet"])
+def running_quiet_cluster(
+    directory: Path, state_machine: str
+) -> AbstractContextManager[LiveCluster]:
+    """Run three servers with master leases that keep a *state_machine*, and print no traffic."""
+    return running_cluster(directory, master=True, options=["--state", state_machine, "--quiet"])

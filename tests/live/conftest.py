@@ -6,12 +6,12 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 import pytest
-from tests.live.forked import ForkedPopen, running_source
+from tests.live.fork_server import ForkedPopen, running_fork_server
 
 from multipaxos.instruments.cli import processes
 
 REAL_POPEN = subprocess.Popen
-SHARE = 1000
+PORTS_PER_TEST_RUN = 1000
 """So many ports are for one run of these tests."""
 
 
@@ -22,11 +22,13 @@ def own_ports() -> Iterator[None]:
 
     While a server is down, nobody else may get its port. Whoever has a share's first port has it.
     """
-    with socket.socket() as claim, pytest.MonkeyPatch.context() as patch:
-        for first in range(processes.PORTS.start, processes.PORTS.stop, SHARE):
+    with socket.socket() as reservation, pytest.MonkeyPatch.context() as patch:
+        for first_port in range(processes.PORTS.start, processes.PORTS.stop, PORTS_PER_TEST_RUN):
             with suppress(OSError):
-                claim.bind(("127.0.0.1", first))
-                patch.setattr(processes, "PORTS", range(first + 1, first + SHARE))
+                reservation.bind(("127.0.0.1", first_port))
+                patch.setattr(
+                    processes, "PORTS", range(first_port + 1, first_port + PORTS_PER_TEST_RUN)
+                )
                 break
         yield
 
@@ -34,13 +36,13 @@ def own_ports() -> Iterator[None]:
 @pytest.fixture(scope="session")
 def forked_popen() -> Iterator[type[ForkedPopen]]:
     """Keep a process that has imported the program; return what starts forks of it."""
-    with running_source():
+    with running_fork_server():
         yield ForkedPopen
 
 
 @pytest.fixture(scope="module")
 def forked(forked_popen: type[ForkedPopen]) -> Iterator[None]:
-    """Import the program for none that this module's tests start: :mod:`tests.live.forked`."""
+    """Import the program for none that this module's tests start: :mod:`tests.live.fork_server`."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(subprocess, "Popen", forked_popen)
         yield

@@ -6,7 +6,7 @@ import threading
 import time
 from pathlib import Path
 
-from tests.live.cluster import SETTINGS, WAIT_SECONDS_MAX, clear_away
+from tests.live.cluster import FAST_SETTINGS, WAIT_SECONDS_MAX, stop_and_check_servers
 
 from multipaxos import connect
 from multipaxos.client import Client, ClientError
@@ -19,7 +19,7 @@ from multipaxos.instruments.cli.processes import (
 )
 
 
-class GrowingCluster:
+class ResizableCluster:
     """Servers that can be started one by one; whoever makes one must call :meth:`end`."""
 
     def __init__(self, directory: Path, uids: str, *options: str) -> None:
@@ -27,76 +27,89 @@ class GrowingCluster:
         self.directory = directory
         self.servers = loopback_servers(uids)
         self.options = options
-        self.settings = dict(SETTINGS)
+        self.settings = dict(FAST_SETTINGS)
         self.processes: dict[str, ServerProcess] = {}
-        self.started: list[ServerProcess] = []
+        self.all_processes: list[ServerProcess] = []
 
-    def config_of(self, uids: str) -> Path:
+    def config_listing(self, uids: str) -> Path:
         """Return the path of a configuration that lists *uids*."""
         path = self.directory / f"{uids}.toml"
         servers = {uid: self.servers[uid] for uid in uids}
         write_config(path, Config(cluster="live", servers=servers), self.settings)
         return path
 
-    def launch(self, uid: str, *, lists: str) -> ServerProcess:
-        """Start *uid* with a configuration that *lists* these servers."""
-        data = self.directory / "state"
-        options = ["--config", str(self.config_of(lists)), "--data", str(data), *self.options]
+    def launch(self, uid: str, *, config_uids: str) -> ServerProcess:
+        """Start *uid* with a configuration that *config_uids* these servers."""
+        state_directory = self.directory / "state"
+        options = [
+            "--config",
+            str(self.config_listing(config_uids)),
+            "--data",
+            str(state_directory),
+            *self.options,
+        ]
         process = self.processes[uid] = ServerProcess(uid, options)
-        self.started.append(process)
+        self.all_processes.append(process)
         return process
 
-    def start(self, uid: str, *, lists: str) -> None:
+    def start(self, uid: str, *, config_uids: str) -> None:
         """Do the same, and wait until it is ready."""
-        process = self.launch(uid, lists=lists)
+        process = self.launch(uid, config_uids=config_uids)
         assert wait_until(lambda: process.is_ready, seconds=WAIT_SECONDS_MAX), process.lines
 
-    def run(self, name: str, *arguments: str, lists: str) -> tuple[int, str]:
-        """Run a command with a configuration that *lists* these servers; return what it says."""
-        options = ["--config", str(self.config_of(lists)), "--timeout", str(WAIT_SECONDS_MAX)]
-        done = subprocess.run(
+    def run_cli(self, name: str, *arguments: str, config_uids: str) -> tuple[int, str]:
+        """Run a command with a configuration that *config_uids* these servers; return what it says."""
+        options = [
+            "--config",
+            str(self.config_listing(config_uids)),
+            "--timeout",
+            str(WAIT_SECONDS_MAX),
+        ]
+        result = subprocess.run(
             [sys.executable, "-m", "multipaxos", name, *arguments, *options],
             capture_output=True,
             text=True,
             timeout=3 * WAIT_SECONDS_MAX,
             check=False,
         )
-        return done.returncode, done.stdout + done.stderr
+        return result.returncode, result.stdout + result.stderr
 
-    def add(self, uid: str, *, lists: str) -> None:
+    def add_member(self, uid: str, *, config_uids: str) -> None:
         """Start *uid*, and have it added as a member."""
-        self.start(uid, lists=lists)
-        where = self.where(uid)
-        code, said = self.run("members", "add", uid, *where, lists=lists[0])
-        assert code == 0, (said, self.processes[uid].lines[-30:])
+        self.start(uid, config_uids=config_uids)
+        address_options = self.address_options(uid)
+        code, output = self.run_cli(
+            "members", "add", uid, *address_options, config_uids=config_uids[0]
+        )
+        assert code == 0, (output, self.processes[uid].lines[-30:])
 
     def master(self) -> str:
         """Return the master, once all servers that run name the same."""
-        named: set[str | None] = set()
+        reported_masters: set[str | None] = set()
 
-        def is_one() -> bool:
-            named.clear()
+        def all_agree() -> bool:
+            reported_masters.clear()
             for uid, process in self.processes.items():
                 if process.exit_code is None:
                     client = self.servers[uid].client
                     with Client([(client.host, client.port)]) as connection:
-                        named.add(connection.status()["master"])
-            return len(named) == 1 and None not in named
+                        reported_masters.add(connection.status()["master"])
+            return len(reported_masters) == 1 and None not in reported_masters
 
-        assert wait_until(is_one, seconds=WAIT_SECONDS_MAX), named
-        return str(named.pop())
+        assert wait_until(all_agree, seconds=WAIT_SECONDS_MAX), reported_masters
+        return str(reported_masters.pop())
 
-    def where(self, uid: str) -> tuple[str, ...]:
+    def address_options(self, uid: str) -> tuple[str, ...]:
         """Return the options that say where *uid* is."""
         server = self.servers[uid]
         return ("--peer", str(server.peer), "--client", str(server.client))
 
-    def end(self) -> None:
+    def close(self) -> None:
         """End all servers that were ever started, and look for what none may ever print."""
-        clear_away(self.started)
+        stop_and_check_servers(self.all_processes)
 
 
-class Writer:
+class BackgroundWriter:
     """
     Writes numbers one after the other, through a client that is told of one server only.
 
@@ -106,26 +119,26 @@ class Writer:
     def __init__(self, address: str) -> None:
         """Begin."""
         self.acknowledged: list[int] = []
-        self.seconds_max = 0.0
+        self.longest_write_seconds = 0.0
         self.failure: ClientError | None = None
-        self._ends = threading.Event()
+        self._stop_requested = threading.Event()
         self._address = address
         self._thread = threading.Thread(target=self._write, daemon=True)
         self._thread.start()
 
     def wait_for_more(self, count: int = 10) -> None:
         """Wait until so many more are acknowledged."""
-        aim = len(self.acknowledged) + count
-        held = wait_until(
-            lambda: len(self.acknowledged) >= aim or self.failure is not None,
+        target_count = len(self.acknowledged) + count
+        is_met = wait_until(
+            lambda: len(self.acknowledged) >= target_count or self.failure is not None,
             seconds=WAIT_SECONDS_MAX,
         )
-        assert held, len(self.acknowledged)
+        assert is_met, len(self.acknowledged)
         assert self.failure is None, self.failure
 
-    def end(self) -> None:
+    def stop(self) -> None:
         """Write no more."""
-        self._ends.set()
+        self._stop_requested.set()
         self._thread.join()
         assert self.failure is None, self.failure
 
@@ -133,11 +146,13 @@ class Writer:
         try:
             with connect(self._address, timeout_seconds=WAIT_SECONDS_MAX) as store:
                 number = 0
-                while not self._ends.is_set():
+                while not self._stop_requested.is_set():
                     began_at = time.monotonic()
                     store.set(f"n{number}", str(number))
                     self.acknowledged.append(number)
-                    self.seconds_max = max(self.seconds_max, time.monotonic() - began_at)
+                    self.longest_write_seconds = max(
+                        self.longest_write_seconds, time.monotonic() - began_at
+                    )
                     number += 1
         except ClientError as error:
             self.failure = error

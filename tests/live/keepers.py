@@ -20,15 +20,15 @@ from tests.live.cluster import WAIT_SECONDS_MAX
 from multipaxos.instruments.cli.processes import PROGRAM, loopback_servers, wait_until
 
 
-class Keeper:
+class KeeperProcess:
     """One keeper, which keeps its ports when it is started again."""
 
     def __init__(self, arguments: Sequence[object], program: Sequence[str] = PROGRAM) -> None:
         """Choose its ports; nothing runs yet."""
         ports = loopback_servers(["A"])["A"]
-        self.port, self.metrics = ports.client.port, str(ports.peer)
+        self.port, self.metrics_address = ports.client.port, str(ports.peer)
         self.command = [*program, "valkey", "--listen", str(ports.client), "--end-with-stdin"]
-        self.command += ["--metrics", self.metrics, *map(str, arguments)]
+        self.command += ["--metrics", self.metrics_address, *map(str, arguments)]
         self.lines: list[str] = []
         """What it has printed, in all its lives."""
         self._directory = TemporaryDirectory()
@@ -52,9 +52,9 @@ class Keeper:
         self._reader = threading.Thread(target=self._read, args=[self.process], daemon=True)
         self._reader.start()
 
-    def end(self, number: int = signal.SIGKILL) -> int:
+    def stop(self, signal_number: int = signal.SIGKILL) -> int:
         """Send it a signal, and return its exit code."""
-        self.process.send_signal(number)
+        self.process.send_signal(signal_number)
         return self.exit_code()
 
     def exit_code(self) -> int:
@@ -67,33 +67,33 @@ class Keeper:
 
     def close(self) -> None:
         """End it for good. It must not have crashed."""
-        self.end()
+        self.stop()
         self._directory.cleanup()
-        assert not self.said("Traceback"), "".join(self.lines)
+        assert not self.count_log_lines("Traceback"), "".join(self.lines)
 
-    def said(self, words: str) -> int:
-        """Return how many of its lines have these *words*."""
-        return sum(words in line for line in self.lines)
+    def count_log_lines(self, text: str) -> int:
+        """Return how many of its lines have these *text*."""
+        return sum(text in line for line in self.lines)
 
-    def signal_valkey(self, number: int) -> None:
+    def signal_valkey(self, signal_number: int) -> None:
         """Send a signal to its Valkey, if it has one."""
         pid = self.process.pid
         with suppress(ProcessLookupError, FileNotFoundError):
             for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
-                os.kill(int(child), number)
+                os.kill(int(child), signal_number)
 
     def client(self, **options: Any) -> redis.Redis:
         """Return a client that never repeats a command."""
-        usual = {"socket_timeout": WAIT_SECONDS_MAX, "retry": Retry(NoBackoff(), 0)}
-        return redis.Redis(**{"host": "127.0.0.1", "port": self.port, **usual, **options})
+        defaults = {"socket_timeout": WAIT_SECONDS_MAX, "retry": Retry(NoBackoff(), 0)}
+        return redis.Redis(**{"host": "127.0.0.1", "port": self.port, **defaults, **options})
 
-    def page(self, path: str) -> str:
+    def http_get(self, path: str) -> str:
         """Return one of its pages for monitoring; empty if it does not answer."""
         try:
             with build_opener(ProxyHandler({})).open(
-                f"http://{self.metrics}{path}", timeout=2
-            ) as got:
-                return str(got.read().decode())
+                f"http://{self.metrics_address}{path}", timeout=2
+            ) as response:
+                return str(response.read().decode())
         except HTTPError as error:
             with error:
                 return error.read().decode()
@@ -102,7 +102,7 @@ class Keeper:
 
     def metric(self, name: str) -> float:
         """Return a metric; -1 if the keeper does not answer."""
-        lines = self.page("/metrics").splitlines()
+        lines = self.http_get("/metrics").splitlines()
         values = [
             line.split()[-1] for line in lines if line.startswith(f"multipaxos_valkey_{name}{{")
         ]
@@ -110,15 +110,15 @@ class Keeper:
 
     def wait(self, condition: Callable[[], object]) -> None:
         """Wait until *condition* holds, while the keeper runs."""
-        has_held = wait_until(
+        is_met = wait_until(
             lambda: self.process.poll() is not None or bool(condition()), seconds=WAIT_SECONDS_MAX
         )
-        assert has_held, "".join(self.lines[-30:])
+        assert is_met, "".join(self.lines[-30:])
         assert self.process.poll() is None, "".join(self.lines[-30:])
 
     def wait_until_ready(self) -> None:
         """Wait until it serves, and could take over."""
-        self.wait(lambda: self.page("/readyz") == "ok\n")
+        self.wait(lambda: self.http_get("/readyz") == "ok\n")
 
     def _read(self, process: subprocess.Popen[str]) -> None:
         assert process.stdout is not None
@@ -127,13 +127,13 @@ class Keeper:
                 self.lines.append(line)
 
 
-def primary_among(keepers: Sequence[Keeper]) -> Keeper:
+def wait_for_primary(keepers: Sequence[KeeperProcess]) -> KeeperProcess:
     """Return the one of *keepers* that is the primary, once there is one."""
-    found: list[Keeper] = []
+    primaries: list[KeeperProcess] = []
 
-    def look() -> bool:
-        found[:] = [one for one in keepers if one.metric("primary") == 1]
-        return len(found) == 1
+    def has_one_primary() -> bool:
+        primaries[:] = [keeper for keeper in keepers if keeper.metric("primary") == 1]
+        return len(primaries) == 1
 
-    keepers[0].wait(look)
-    return found[0]
+    keepers[0].wait(has_one_primary)
+    return primaries[0]

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
-from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, keeping
+from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_quiet_cluster
 
 from multipaxos import Chosen, connect
 from multipaxos.cli import main
@@ -24,16 +24,16 @@ KEYS = [f"key-{number}" for number in range(20)]
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
     """Three servers with a dictionary."""
-    with keeping(tmp_path_factory.mktemp("backups"), "dictionary") as cluster:
+    with running_quiet_cluster(tmp_path_factory.mktemp("backups"), "dictionary") as cluster:
         yield cluster
 
 
-def run(cluster: LiveCluster, *arguments: str) -> Result:
+def run_cli(cluster: LiveCluster, *arguments: str) -> Result:
     """Run a command on *cluster*."""
     return CliRunner().invoke(main, [*arguments, "--config", str(cluster.config_path)])
 
 
-def entries_in(text: str) -> dict[str, str]:
+def parse_backup_entries(text: str) -> dict[str, str]:
     """Return the entries of a backup."""
     _, *entries, _ = map(json.loads, text.splitlines())
     return dict(entries)
@@ -56,13 +56,13 @@ def test_a_backup_is_consistent_during_writes(cluster: LiveCluster, tmp_path: Pa
         for number in range(5):
             before = acknowledged
             path = tmp_path / str(number)
-            taken = run(cluster, "backup", str(path), "--json", "--timeout", "60")
+            backup = run_cli(cluster, "backup", str(path), "--json", "--timeout", "60")
 
-            assert taken.exit_code == 0, taken.output
-            found = entries_in(path.read_text())
-            if found or before:
-                (held,) = {found[key] for key in KEYS}
-                assert int(held) >= before
+            assert backup.exit_code == 0, backup.output
+            entries = parse_backup_entries(path.read_text())
+            if entries or before:
+                (value,) = {entries[key] for key in KEYS}
+                assert int(value) >= before
     finally:
         done.set()
         writer.join()
@@ -74,88 +74,101 @@ def test_a_backup_can_be_written_and_inspected(cluster: LiveCluster, tmp_path: P
     with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
         store.set("ending", "soon", expires_seconds=3600)
 
-    assert run(cluster, "backup", str(path), "--quiet").output == ""
+    assert run_cli(cluster, "backup", str(path), "--quiet").output == ""
     first = path.read_bytes()
-    again = run(cluster, "backup", str(path))
+    again = run_cli(cluster, "backup", str(path))
     assert again.exit_code == 2
     assert "replace it with --force" in again.output
     assert path.read_bytes() == first
-    assert run(cluster, "backup", str(path), "--force").exit_code == 0
-    piped = run(cluster, "backup", "-", "--quiet")
-    assert "ending" in entries_in(piped.stdout)
+    assert run_cli(cluster, "backup", str(path), "--force").exit_code == 0
+    piped = run_cli(cluster, "backup", "-", "--quiet")
+    assert "ending" in parse_backup_entries(piped.stdout)
     assert list(tmp_path.iterdir()) == [path]
 
-    told = json.loads(CliRunner().invoke(main, ["inspect", str(path), "--json"]).stdout)
-    assert told["cluster"] == "live"
-    assert told["ending"] == 1
+    inspection = json.loads(CliRunner().invoke(main, ["inspect", str(path), "--json"]).stdout)
+    assert inspection["cluster"] == "live"
+    assert inspection["ending"] == 1
     path.write_bytes(path.read_bytes()[:-30])
-    torn = CliRunner().invoke(main, ["inspect", str(path)])
-    assert torn.exit_code == 1
-    assert "truncated" in torn.output
+    truncated = CliRunner().invoke(main, ["inspect", str(path)])
+    assert truncated.exit_code == 1
+    assert "truncated" in truncated.output
 
 
-def test_clients_commands_and_backups_know_databases(cluster: LiveCluster, tmp_path: Path) -> None:
+def test_clients_cli_and_backups_keep_databases_separate(
+    cluster: LiveCluster, tmp_path: Path
+) -> None:
     """A URL names one. Locks and watches of the same name in two of them do not meet."""
     url, path = f"redis://{cluster.addresses.split(',')[0]}", str(tmp_path / "copy")
-    connecting = partial(connect, timeout_seconds=WAIT_SECONDS_MAX)
-    with connecting(f"{url}/1") as one, connecting(cluster.config_path, database=2) as two:
-        with Lock(one, key="lock"), Lock(two, key="lock"), two.watch("k") as changes:
-            one.set("k", "first")
-            run(cluster, "set", "k", "second", "--via", f"{url}/2", "--timeout", "60")
+    connect_to = partial(connect, timeout_seconds=WAIT_SECONDS_MAX)
+    with (
+        connect_to(f"{url}/1") as database_1,
+        connect_to(cluster.config_path, database=2) as database_2,
+    ):
+        with (
+            Lock(database_1, key="lock"),
+            Lock(database_2, key="lock"),
+            database_2.watch("k") as changes,
+        ):
+            database_1.set("k", "first")
+            run_cli(cluster, "set", "k", "second", "--via", f"{url}/2", "--timeout", "60")
 
             assert next(change for change in changes if change.value).value == "second"
-        run(cluster, "backup", path, "--timeout", "60")
+        run_cli(cluster, "backup", path, "--timeout", "60")
 
-        told = CliRunner().invoke(main, ["inspect", path]).output
-        assert f"{one.size()} in database 1, {two.size()} in database 2" in told
-    assert "from 0 to 15, not 16" in run(cluster, "get", "k", "--via", f"{url}/16").output
+        inspection = CliRunner().invoke(main, ["inspect", path]).output
+        assert f"{database_1.size()} in database 1, {database_2.size()} in database 2" in inspection
+    assert "from 0 to 15, not 16" in run_cli(cluster, "get", "k", "--via", f"{url}/16").output
 
 
 def test_inspect_distinguishes_a_state_file_from_a_backup(cluster: LiveCluster) -> None:
     """People copy these files by habit; the error says what to do instead."""
-    found = CliRunner().invoke(main, ["inspect", str(cluster.state_directory / "A.state")])
+    result = CliRunner().invoke(main, ["inspect", str(cluster.state_directory / "A.state")])
 
-    assert found.exit_code == 1
-    assert "the state of server A of cluster live" in found.output
-    assert "use 'multipaxos backup'" in found.output
+    assert result.exit_code == 1
+    assert "the state of server A of cluster live" in result.output
+    assert "use 'multipaxos backup'" in result.output
 
 
-def test_a_new_cluster_begins_with_a_backup(cluster: LiveCluster, tmp_path: Path) -> None:
+def test_a_backup_restores_into_a_new_cluster_but_not_one_with_data(
+    cluster: LiveCluster, tmp_path: Path
+) -> None:
     """One server is given it, and all have it; a cluster that has data refuses it."""
     path = tmp_path / "copy"
     with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
-        old = store.execute("SET", "greeting", "hello")
-        assert isinstance(old, Chosen)
+        old_write = store.execute("SET", "greeting", "hello")
+        assert isinstance(old_write, Chosen)
         store.set("ending", "soon", expires_seconds=3600)
-    assert run(cluster, "backup", str(path), "--quiet").exit_code == 0
+    assert run_cli(cluster, "backup", str(path), "--quiet").exit_code == 0
 
-    refused = run(cluster, "restore", str(path), "B", "--state-dir", str(tmp_path / "other"))
+    refused = run_cli(cluster, "restore", str(path), "B", "--state-dir", str(tmp_path / "other"))
     assert refused.exit_code == 2
     assert "Cluster live already has data" in refused.output
 
-    new, restored_at = LiveCluster(tmp_path, master=True), time.time_ns() // 1000
-    given = run(new, "restore", str(path), "B", "--state-dir", str(new.state_directory))
-    assert given.exit_code == 0, given.output
+    new_cluster, restored_at = LiveCluster(tmp_path, master=True), time.time_ns() // 1000
+    restored = run_cli(
+        new_cluster, "restore", str(path), "B", "--state-dir", str(new_cluster.state_directory)
+    )
+    assert restored.exit_code == 0, restored.output
     try:
-        new.start(*UIDS, options=["--state", "dictionary", "--quiet"])
-        new.wait_until_all_vote(*UIDS)
-        with connect(new.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
+        new_cluster.start(*UIDS, options=["--state", "dictionary", "--quiet"])
+        new_cluster.wait_until_serving(*UIDS)
+        with connect(new_cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
             assert store.get("greeting") == "hello"
             left_seconds = store.seconds_left("ending")
             assert left_seconds is not None
             assert 3000 < left_seconds <= 3600
-            with store.watch("greeting", from_link=old.link) as watch:
+            with store.watch("greeting", from_link=old_write.link) as watch:
                 assert next(watch).missed
             again = store.execute("SET", "greeting", "again")
         assert isinstance(again, Chosen)
         assert again.link > restored_at
-        assert new.status("A")["chain"] != cluster.status("A")["chain"]
+        assert new_cluster.status("A")["chain"] != cluster.status("A")["chain"]
     finally:
-        new.end()
+        new_cluster.close()
 
 
 @pytest.mark.parametrize("is_told", [False, True], ids=["by the alarm", "by --restored"])
-def test_restored_files_of_a_single_server_are_noticed(
+def test_a_server_whose_disk_was_rolled_back_logs_it_and_rejoins(
     cluster: LiveCluster, tmp_path: Path, is_told: bool
 ) -> None:
     """It joins anew, and says so on standard error, though it was to be quiet."""
@@ -169,7 +182,7 @@ def test_restored_files_of_a_single_server_are_noticed(
         for number in range(100):
             store.set("key", str(number))
         link = cluster.status("A")["link"]
-        cluster.wait("C", lambda status: status.get("link", 0) >= link)
+        cluster.wait_for_status("C", lambda status: status.get("link", 0) >= link)
         cluster.kill("C")
         for copy in copies:
             # With the option, even the lock file's objection does not count.
@@ -178,10 +191,12 @@ def test_restored_files_of_a_single_server_are_noticed(
 
         cluster.start("C", options=[*options, *["--restored"] * is_told])
 
-        said = "it was started with --restored" if is_told else "has heard of a later save"
+        expected_log_text = (
+            "it was started with --restored" if is_told else "has heard of a later save"
+        )
         assert wait_until(
-            lambda: any(said in line for line in cluster.processes["C"].lines),
+            lambda: any(expected_log_text in line for line in cluster.processes["C"].lines),
             seconds=WAIT_SECONDS_MAX,
         )
-        cluster.wait_until_all_vote("C")
+        cluster.wait_until_serving("C")
         assert store.get("key") == "99"

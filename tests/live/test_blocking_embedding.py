@@ -15,8 +15,8 @@ from typing import Any, ClassVar
 
 import pytest
 from tests.chain.test_versions import Counter, CounterByTen, OnlyTheNewest
-from tests.live.cluster import SETTINGS, WAIT_SECONDS_MAX
-from tests.live.test_embedding import config
+from tests.live.cluster import FAST_SETTINGS, WAIT_SECONDS_MAX
+from tests.live.test_embedding import make_config
 from typing_extensions import override
 
 from multipaxos import (
@@ -39,7 +39,7 @@ from multipaxos.instruments.cli.processes import wait_until, write_config
 
 pytestmark = pytest.mark.live
 
-BANK = """
+BANK_PROGRAM = """
 import os
 from multipaxos import BlockingReplicatedValue, CommandForm, NotRunningError, StateMachine
 
@@ -68,32 +68,34 @@ print(bank.call("DEPOSIT", 5))
 """
 
 
-def server(folder: Path, uid: str, common: Any, **options: Any) -> BlockingReplicatedValue:
+def make_server(
+    folder: Path, uid: str, cluster_config: Any, **options: Any
+) -> BlockingReplicatedValue:
     """Return a server that is not started yet."""
     options = {"master": True, "timeout_seconds": WAIT_SECONDS_MAX, **options}
-    return BlockingReplicatedValue(uid, common, directory=folder, **options)
+    return BlockingReplicatedValue(uid, cluster_config, directory=folder, **options)
 
 
 @pytest.fixture
 def one(tmp_path: Path) -> Iterator[BlockingReplicatedValue]:
     """Give a running cluster of one."""
-    with server(tmp_path, "A", config("A")) as value:
-        yield value
+    with make_server(tmp_path, "A", make_config("A")) as store:
+        yield store
 
 
 def test_three_servers_share_a_dict_among_threads(tmp_path: Path) -> None:
     """A client finds them by their configuration. No thread is left afterwards."""
-    common, threads = config(), set(threading.enumerate())
+    cluster_config, threads = make_config(), set(threading.enumerate())
     with ExitStack() as stack:
-        a, b, c = (stack.enter_context(server(tmp_path, uid, common)) for uid in "ABC")
+        a, b, c = (stack.enter_context(make_server(tmp_path, uid, cluster_config)) for uid in "ABC")
         a.wait_until_ready()
         ReplicatedDict(a)["colours"] = ["red"]
         with ThreadPoolExecutor(6) as pool:
-            counts = list(pool.map(lambda each: each.increment("n"), [a, b, c] * 10))
+            counts = list(pool.map(lambda store: store.increment("n"), [a, b, c] * 10))
 
         assert sorted(counts) == list(range(1, 31))
         assert (list(b.scan("dict/*")), len(c.members())) == (["dict/colours"], 3)
-        with connect(common, timeout_seconds=WAIT_SECONDS_MAX) as client:
+        with connect(cluster_config, timeout_seconds=WAIT_SECONDS_MAX) as client:
             assert ReplicatedDict(client).copy() == {"colours": ["red"]}
 
     assert set(threading.enumerate()) <= threads
@@ -102,29 +104,32 @@ def test_three_servers_share_a_dict_among_threads(tmp_path: Path) -> None:
 @pytest.mark.parametrize("is_embedded", [True, False])
 def test_a_watch_from_a_snapshot_has_no_gap(tmp_path: Path, is_embedded: bool) -> None:
     """What changed between the read and the watch is reported; an expired key is not read."""
-    common = config("A")
-    with server(tmp_path, "A", common) as own, connect(common, timeout_seconds=60) as client:
-        store = own if is_embedded else client
+    cluster_config = make_config("A")
+    with (
+        make_server(tmp_path, "A", cluster_config) as embedded,
+        connect(cluster_config, timeout_seconds=60) as client,
+    ):
+        store = embedded if is_embedded else client
         store.set("s/gone", 0, expires_seconds=0.001)
         assert wait_until(lambda: not store.exists("s/gone"), seconds=WAIT_SECONDS_MAX)
         store.set("s/a", 1)
-        found = store.get_prefix("s/")
-        assert found == {"s/a": "1"}
+        snapshot = store.get_prefix("s/")
+        assert snapshot == {"s/a": "1"}
         store.set_many({"s/b": 2, "other": 3})
         store.delete("s/a")
 
-        view: dict[str, str | None] = dict(found)
-        with store.watch(prefix="s/", from_link=found.link) as changes:
+        view: dict[str, str | None] = dict(snapshot)
+        with store.watch(prefix="s/", from_link=snapshot.link) as changes:
             for change in changes:
                 assert not change.missed
                 view[change.key] = change.value
                 if view["s/a"] is None:
                     break
 
-        assert {key: value for key, value in view.items() if value} == {"s/b": "2"}
+        assert {key: store for key, store in view.items() if store} == {"s/b": "2"}
 
 
-def test_a_watch_from_a_forgotten_link_reports_a_miss(one: BlockingReplicatedValue) -> None:
+def test_a_watch_from_a_discarded_link_reports_missed_changes(one: BlockingReplicatedValue) -> None:
     """After a restart, the server no longer has the changes."""
     one.set("k", "v")
     one.set("k", "w")
@@ -136,23 +141,23 @@ def test_a_watch_from_a_forgotten_link_reports_a_miss(one: BlockingReplicatedVal
     assert (change.missed, change.value) == (True, "w")
 
 
-def test_stopping_ends_watches_and_open_requests(tmp_path: Path) -> None:
+def test_stopping_ends_watches_and_pending_requests(tmp_path: Path) -> None:
     """Nobody waits for a thread that is gone."""
-    alone = server(tmp_path, "A", config())
-    alone.start()
-    watch = alone.watch()
+    lone_server = make_server(tmp_path, "A", make_config())
+    lone_server.start()
+    watch = lone_server.watch()
     with ThreadPoolExecutor() as pool:
-        watching, writing = pool.submit(list, watch), pool.submit(alone.set, "k", "v")
-        waiting = pool.submit(alone.wait_until_ready)
+        watching, writing = pool.submit(list, watch), pool.submit(lone_server.set, "k", "v")
+        waiting = pool.submit(lone_server.wait_until_ready)
 
-        alone.stop()
+        lone_server.stop()
 
         assert watching.result() == []
         for call in (writing, waiting):
             assert isinstance(call.exception(), UnknownOutcomeError | NotRunningError)
     watch.close()
     with pytest.raises(NotRunningError, match="it was stopped"):
-        alone.get("k")
+        lone_server.get("k")
 
 
 def test_a_failed_start_leaves_nothing_running(
@@ -164,14 +169,14 @@ def test_a_failed_start_leaves_nothing_running(
     with pytest.raises(NotStartedError, match="already running"):
         one.start()
     with pytest.raises(StorageError):
-        server(tmp_path, "A", config("A")).start()
+        make_server(tmp_path, "A", make_config("A")).start()
 
     assert threading.active_count() <= threads
     assert len(os.listdir("/dev/fd")) <= descriptors  # noqa: PTH208
     assert one.set("k", "v")
 
 
-OLD_WORKER = """
+OLD_WORKER_PROGRAM = """
 import sys
 from multipaxos import BlockingReplicatedValue
 store = BlockingReplicatedValue("A", "cluster.toml", directory=".")
@@ -186,17 +191,17 @@ def test_a_start_waits_for_the_process_that_it_replaces(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As at a web server's reload. If the other one stays, the start fails in the end."""
-    write_config(tmp_path / "cluster.toml", config("A"), SETTINGS)
-    new = server(tmp_path, "A", tmp_path / "cluster.toml")
+    write_config(tmp_path / "cluster.toml", make_config("A"), FAST_SETTINGS)
+    new = make_server(tmp_path, "A", tmp_path / "cluster.toml")
     pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with (
         ThreadPoolExecutor() as pool,
-        subprocess.Popen([sys.executable, "-c", OLD_WORKER], cwd=tmp_path, **pipes) as old,
+        subprocess.Popen([sys.executable, "-c", OLD_WORKER_PROGRAM], cwd=tmp_path, **pipes) as old,
     ):
         assert old.stdout is not None
         assert old.stdout.readline() == b"True\n"
         with monkeypatch.context() as patch:
-            patch.setattr(replicated_value, "PREDECESSOR_SECONDS_MAX", 0.1)
+            patch.setattr(replicated_value, "PREVIOUS_PROCESS_WAIT_SECONDS", 0.1)
             with pytest.raises(StorageError, match=f"held by process {old.pid}"):
                 new.start()
         starting = pool.submit(new.start)
@@ -208,7 +213,7 @@ def test_a_start_waits_for_the_process_that_it_replaces(
     new.stop()
 
 
-class Broke(StateMachine):
+class RaisingMachine(StateMachine):
     """Raises at each command."""
 
     kind = "broke"
@@ -227,42 +232,42 @@ def test_the_traceback_of_a_state_machine_is_logged(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The caller's error has only the type, on which all servers agree."""
-    with server(tmp_path, "A", config("A"), state=Broke) as bank:
+    with make_server(tmp_path, "A", make_config("A"), state=RaisingMachine) as bank:
         assert "ValueError" in str(bank.execute("PAY"))
 
     assert 'raise ValueError("no such account")' in caplog.text
 
 
-class Picky(Broke):
+class RefusingMachine(RaisingMachine):
     """Refuses to pay."""
 
-    forms: ClassVar = {**Broke.forms, "ASK": CommandForm(usage="ASK")}
+    forms: ClassVar = {**RaisingMachine.forms, "ASK": CommandForm(usage="ASK")}
 
     @override
     def refusal(self, command: Any) -> str | None:
         return "ERR not today" if command == ("PAY",) else None
 
 
-def test_a_command_that_the_machine_refuses_takes_no_link(tmp_path: Path) -> None:
+def test_a_command_that_the_state_machine_refuses_is_not_proposed(tmp_path: Path) -> None:
     """Neither from the program itself nor from a client."""
-    common = config("A")
+    cluster_config = make_config("A")
     refusals = {"PAY": "not today", "PAY 1": "wrong number", "SING": "unknown command"}
     with (
-        server(tmp_path, "A", common, state=Picky, master=False) as own,
-        connect(common, timeout_seconds=WAIT_SECONDS_MAX) as client,
+        make_server(tmp_path, "A", cluster_config, state=RefusingMachine, master=False) as embedded,
+        connect(cluster_config, timeout_seconds=WAIT_SECONDS_MAX) as client,
     ):
-        first: Any = own.execute("ASK")
+        first: Any = embedded.execute("ASK")
 
-        for store, (line, reason) in product((own, client), refusals.items()):
+        for store, (line, reason) in product((embedded, client), refusals.items()):
             with pytest.raises(CommandError, match=reason):
                 store.call(*line.split())
 
-        assert own.execute("ASK") == Chosen(link=first.link + 1, result=first.result)
+        assert embedded.execute("ASK") == Chosen(link=first.link + 1, result=first.result)
 
 
-def test_the_earlier_version_of_a_machine_is_not_needed_after_the_switch(tmp_path: Path) -> None:
+def test_an_old_state_machine_version_is_not_needed_after_the_upgrade(tmp_path: Path) -> None:
     """A restart applies no link from before it."""
-    start = partial(server, tmp_path, "A", config("A"))
+    start = partial(make_server, tmp_path, "A", make_config("A"))
     with start(state=Counter) as counter:
         counter.call("ADD")
     with start(state=CounterByTen) as counter:
@@ -273,9 +278,12 @@ def test_the_earlier_version_of_a_machine_is_not_needed_after_the_switch(tmp_pat
         assert counter.call("ADD") == 12
 
 
-def test_a_listener_is_told_that_its_server_has_skipped_changes(tmp_path: Path) -> None:
+def test_on_change_reports_missed_changes_after_a_snapshot_catch_up(tmp_path: Path) -> None:
     """The others have restarted, so they can only send their state."""
-    start, seen = partial(server, tmp_path, common=config(), state="dictionary"), list[Change]()
+    start, seen = (
+        partial(make_server, tmp_path, cluster_config=make_config(), state="dictionary"),
+        list[Change](),
+    )
     with start("A") as a, start("B"):
         with start("C") as c:
             c.set("k", "old")
@@ -283,9 +291,9 @@ def test_a_listener_is_told_that_its_server_has_skipped_changes(tmp_path: Path) 
             a.set("k", number)
 
     with start("A"), start("B"), start("C", on_change=seen.append):
-        assert wait_until(lambda: any(one.missed for one in seen), seconds=WAIT_SECONDS_MAX)
+        assert wait_until(lambda: any(change.missed for change in seen), seconds=WAIT_SECONDS_MAX)
 
-    assert {(one.key, one.value) for one in seen if one.missed} == {(None, None)}
+    assert {(change.key, change.value) for change in seen if change.missed} == {(None, None)}
 
 
 def test_a_callback_that_calls_the_server_is_refused(tmp_path: Path) -> None:
@@ -294,21 +302,21 @@ def test_a_callback_that_calls_the_server_is_refused(tmp_path: Path) -> None:
 
     def on_change(_: object) -> None:
         try:
-            value.get("k")
+            store.get("k")
         except NotRunningError as error:
             errors.append(error)
 
-    with server(tmp_path, "A", config("A"), on_change=on_change) as value:
-        value.set("k", "v")
+    with make_server(tmp_path, "A", make_config("A"), on_change=on_change) as store:
+        store.set("k", "v")
         assert wait_until(lambda: bool(errors), seconds=WAIT_SECONDS_MAX)
 
     assert "use watch" in str(errors[0])
 
 
-def test_a_script_runs_its_own_class_and_forks(tmp_path: Path) -> None:
+def test_a_script_can_define_a_state_machine_fork_and_resume_its_state(tmp_path: Path) -> None:
     """The child leaves the server to the parent. The script ends without stop(), and resumes."""
-    write_config(tmp_path / "cluster.toml", config("A"), SETTINGS)
-    (tmp_path / "bank.py").write_text(BANK)
+    write_config(tmp_path / "cluster.toml", make_config("A"), FAST_SETTINGS)
+    (tmp_path / "bank.py").write_text(BANK_PROGRAM)
 
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "bank.py"]
     runs = [
@@ -334,6 +342,6 @@ def test_a_state_machine_that_cannot_be_imported_is_refused() -> None:
 def test_the_docstring_example_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It is run as it stands, on a cluster of one."""
     monkeypatch.chdir(tmp_path)
-    write_config(tmp_path / "cluster.toml", config("A"), SETTINGS)
+    write_config(tmp_path / "cluster.toml", make_config("A"), FAST_SETTINGS)
 
     assert doctest.testmod(blocking) == (0, 1)

@@ -11,27 +11,39 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from tests.live.forked import PYTHON_WITH_PROGRAM, running_source
+from tests.live.fork_server import PYTHON_PRELOADING_MULTIPAXOS, running_fork_server
 
 from multipaxos.instruments.cli.processes import wait_until
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
-CAMPAIGN = ("simulate", "--seed", "4", "--seconds", "1", "--runs", "32")
+CAMPAIGN_ARGUMENTS = ("simulate", "--seed", "4", "--seconds", "1", "--runs", "32")
 """From run 29 on, runs take after others: that, too, must be the same whoever plays them."""
-BUG = ("simulate", "--runs", "100", "--seed", "3", "--bug", "gullible-acceptor")
+BUGGY_CAMPAIGN_ARGUMENTS = (
+    "simulate",
+    "--runs",
+    "100",
+    "--seed",
+    "3",
+    "--bug",
+    "gullible-acceptor",
+)
 WAIT_SECONDS_MAX = 300.0
 
 
-def command(*arguments: str) -> list[str]:
+def cli_command(*arguments: str) -> list[str]:
     """Return how *arguments* are given to the command in a process of its own."""
     return [sys.executable, "-m", "multipaxos", *arguments]
 
 
-def run(*arguments: str) -> subprocess.CompletedProcess[str]:
+def run_cli(*arguments: str) -> subprocess.CompletedProcess[str]:
     """Run the command in a process of its own."""
     return subprocess.run(
-        command(*arguments), capture_output=True, text=True, timeout=WAIT_SECONDS_MAX, check=False
+        cli_command(*arguments),
+        capture_output=True,
+        text=True,
+        timeout=WAIT_SECONDS_MAX,
+        check=False,
     )
 
 
@@ -46,33 +58,33 @@ def without_speed(output: str) -> str:
 @pytest.fixture(scope="module")
 def table() -> str:
     """Return what is printed when one process plays the whole campaign."""
-    alone = run(*CAMPAIGN, "--jobs", "1")
-    assert (alone.returncode, alone.stderr) == (0, "")
-    return without_speed(alone.stdout)
+    serial = run_cli(*CAMPAIGN_ARGUMENTS, "--jobs", "1")
+    assert (serial.returncode, serial.stderr) == (0, "")
+    return without_speed(serial.stdout)
 
 
 @pytest.fixture(scope="module")
 def violation() -> str:
     """Return what is printed when one process plays a campaign with a bug."""
-    alone = run(*BUG, "--jobs", "1")
-    assert alone.returncode == 1
-    assert "I3 PromiseKept was broken" in alone.stdout
-    return alone.stdout
+    serial = run_cli(*BUGGY_CAMPAIGN_ARGUMENTS, "--jobs", "1")
+    assert serial.returncode == 1
+    assert "I3 PromiseKept was broken" in serial.stdout
+    return serial.stdout
 
 
 def test_several_processes_give_the_same_table(table: str) -> None:
     """However many processes play a campaign, it is the same one."""
-    three = run(*CAMPAIGN, "--jobs", "3")
+    parallel = run_cli(*CAMPAIGN_ARGUMENTS, "--jobs", "3")
 
-    assert (three.returncode, three.stderr) == (0, "")
-    assert without_speed(three.stdout) == table
+    assert (parallel.returncode, parallel.stderr) == (0, "")
+    assert without_speed(parallel.stdout) == table
 
 
 def test_several_processes_report_the_same_first_violation(violation: str) -> None:
     """It is that of the lowest run number, even if another finished earlier."""
-    three = run(*BUG, "--jobs", "3")
+    parallel = run_cli(*BUGGY_CAMPAIGN_ARGUMENTS, "--jobs", "3")
 
-    assert (three.returncode, three.stdout) == (1, violation)
+    assert (parallel.returncode, parallel.stdout) == (1, violation)
 
 
 @pytest.mark.parametrize("jobs", ["1", "2"])
@@ -81,14 +93,14 @@ def test_ctrl_c_prints_what_was_covered(jobs: str, tmp_path: Path) -> None:
     output = tmp_path / "output"
     with output.open("w") as file:
         process = subprocess.Popen(
-            command("simulate", "--seed", "1", "--runs", "1000000", "--jobs", jobs),
+            cli_command("simulate", "--seed", "1", "--runs", "1000000", "--jobs", jobs),
             stdout=file,
             stderr=subprocess.STDOUT,
             start_new_session=True,
         )
     wait_for(lambda: "campaign of seed 1" in output.read_text())
     if jobs == "2":
-        wait_for(lambda: len(children(process.pid)) >= 2)
+        wait_for(lambda: len(child_pids(process.pid)) >= 2)
     time.sleep(1.0)
     os.killpg(process.pid, signal.SIGINT)
 
@@ -102,14 +114,14 @@ def test_ctrl_c_prints_what_was_covered(jobs: str, tmp_path: Path) -> None:
 def test_a_killed_worker_is_reported_with_its_run() -> None:
     """The output says what was covered and how to repeat the run. No process is left."""
     process = subprocess.Popen(
-        command("simulate", "--seed", "1", "--runs", "1000000", "--jobs", "2"),
+        cli_command("simulate", "--seed", "1", "--runs", "1000000", "--jobs", "2"),
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
     )
-    wait_for(lambda: len(workers(process.pid)) == 2)
+    wait_for(lambda: len(worker_pids(process.pid)) == 2)
     time.sleep(1.0)
-    victim, *others = workers(process.pid)
+    victim, *others = worker_pids(process.pid)
     os.kill(victim, signal.SIGKILL)
 
     stdout, stderr = process.communicate(timeout=WAIT_SECONDS_MAX)
@@ -125,19 +137,19 @@ def wait_for(condition: Callable[[], bool]) -> None:
     assert wait_until(condition, seconds=WAIT_SECONDS_MAX), "waited too long"
 
 
-def children(pid: int) -> list[int]:
+def child_pids(pid: int) -> list[int]:
     """Return the processes that *pid* started."""
-    found = []
+    pids = []
     for task in Path(f"/proc/{pid}/task").glob("*/children"):
-        found += [int(word) for word in task.read_text().split()]
-    return found
+        pids += [int(word) for word in task.read_text().split()]
+    return pids
 
 
-def workers(pid: int) -> list[int]:
+def worker_pids(pid: int) -> list[int]:
     """Return those children of *pid* that play runs."""
     return [
         child
-        for child in children(pid)
+        for child in child_pids(pid)
         if b"spawn_main" in Path(f"/proc/{child}/cmdline").read_bytes()
     ]
 
@@ -145,7 +157,7 @@ def workers(pid: int) -> list[int]:
 # -- Dask ------------------------------------------------------------------------------------------
 
 
-DASK_CLUSTER = """
+DASK_CLUSTER_PROGRAM = """
 import sys
 from distributed import LocalCluster
 
@@ -161,7 +173,7 @@ with LocalCluster(
 @pytest.fixture(scope="module")
 def _dask_is_imported() -> Iterator[None]:
     """Import Dask once for all commands of this module that start from here on."""
-    with running_source("distributed"):
+    with running_fork_server("distributed"):
         yield
 
 
@@ -169,7 +181,7 @@ def _dask_is_imported() -> Iterator[None]:
 def dask_address(_dask_is_imported: None) -> Iterator[str]:
     """Run a Dask cluster on loopback."""
     with subprocess.Popen(
-        [*PYTHON_WITH_PROGRAM, "-c", DASK_CLUSTER],
+        [*PYTHON_PRELOADING_MULTIPAXOS, "-c", DASK_CLUSTER_PROGRAM],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,
@@ -184,26 +196,34 @@ def dask_address(_dask_is_imported: None) -> Iterator[str]:
 
 def test_a_dask_cluster_gives_the_same_table(table: str, dask_address: str) -> None:
     """Runs that two other processes played add up as if they had been played here."""
-    there = run(*CAMPAIGN, "--dask", dask_address)
+    on_dask = run_cli(*CAMPAIGN_ARGUMENTS, "--dask", dask_address)
 
-    assert there.returncode == 0, there.stderr
-    assert without_speed(there.stdout) == table
+    assert on_dask.returncode == 0, on_dask.stderr
+    assert without_speed(on_dask.stdout) == table
 
 
 def test_a_dask_cluster_runs_a_custom_strategy(dask_address: str) -> None:
     """Its workers import it as this machine does."""
-    own = ("simulate", "--runs", "4", "--seed", "1", "--with", "tests.strategies.own:Favourite")
+    arguments = (
+        "simulate",
+        "--runs",
+        "4",
+        "--seed",
+        "1",
+        "--with",
+        "tests.strategies.own:Favourite",
+    )
 
-    result = run(*own, "--dask", dask_address)
+    result = run_cli(*arguments, "--dask", dask_address)
 
     assert "No invariant broke in 4 runs." in result.stdout, result
 
 
 def test_a_dask_cluster_finds_the_same_violation(violation: str, dask_address: str) -> None:
     """A violation travels back whole: the diagram and the command are the same."""
-    there = run(*BUG, "--dask", dask_address)
+    on_dask = run_cli(*BUGGY_CAMPAIGN_ARGUMENTS, "--dask", dask_address)
 
-    assert (there.returncode, there.stdout) == (1, violation), there.stderr
+    assert (on_dask.returncode, on_dask.stdout) == (1, violation), on_dask.stderr
 
 
 @pytest.mark.usefixtures("_dask_is_imported")
@@ -214,7 +234,7 @@ def test_an_unreachable_dask_cluster_is_reported(form: str) -> None:
         not_listening.bind(("127.0.0.1", 0))
         address = form.format(port=not_listening.getsockname()[1])
 
-        result = run(*CAMPAIGN, "--dask", address)
+        result = run_cli(*CAMPAIGN_ARGUMENTS, "--dask", address)
 
     assert result.returncode == 2
     assert f"Error: No Dask scheduler answers at {address}" in result.stderr

@@ -11,7 +11,7 @@ import pytest
 import redis
 from celery import Celery
 from tests.docs.documents import ROOT
-from tests.live.forked import PYTHON_WITH_PROGRAM
+from tests.live.fork_server import PYTHON_PRELOADING_MULTIPAXOS
 from tools.celery import celery_multipaxos
 from tools.celery.servers import CLUSTER, Multipaxos, Processes, wait_for
 
@@ -20,7 +20,7 @@ from multipaxos.instruments.cli import processes
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
-FAILOVER = """
+FAILOVER_PROGRAM = """
 import pathlib
 from multipaxos.instruments.cli import processes
 from tools.celery import failover, workload
@@ -35,15 +35,21 @@ PREFIX = "shop/"
 @pytest.mark.parametrize("has_proxy", [True, False], ids=["proxy", "adapter"])
 def test_no_task_is_lost_when_the_master_is_killed(tmp_path: Path, has_proxy: bool) -> None:
     """It runs ``make celery``, with fewer tasks, on the ports of this run."""
-    program = FAILOVER.format(ports=processes.PORTS, directory=str(tmp_path), has_proxy=has_proxy)
-
-    done = subprocess.run(
-        [*PYTHON_WITH_PROGRAM, "-c", program], cwd=ROOT, capture_output=True, text=True, check=False
+    program = FAILOVER_PROGRAM.format(
+        ports=processes.PORTS, directory=str(tmp_path), has_proxy=has_proxy
     )
 
-    assert "\n0 are lost" in done.stdout, done.stdout + done.stderr
-    assert "and 0 lack a result" in done.stdout
-    assert " 0 ran twice" in done.stdout or not has_proxy
+    result = subprocess.run(
+        [*PYTHON_PRELOADING_MULTIPAXOS, "-c", program],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+
+    assert "\n0 are lost" in result.stdout, result.stdout + result.stderr
+    assert "and 0 lack a result" in result.stdout
+    assert " 0 ran twice" in result.stdout or not has_proxy
 
 
 @pytest.fixture(scope="module")
@@ -70,21 +76,21 @@ def connect(port: int, transport: Any = celery_multipaxos.Transport) -> Any:
 
 
 @pytest.mark.parametrize("no_ack", [False, True])
-def test_the_adapter_fetches_by_priority_and_from_queues_in_turn(
+def test_the_adapter_fetches_by_priority_and_round_robin_across_queues(
     port: int, store: redis.Redis, no_ack: bool
 ) -> None:
     """The order is kombu's own, and nothing stays behind."""
     queues = [kombu.Queue(name, routing_key=name) for name in ("a", "b")]
     bodies: list[str] = []
 
-    def take(body: str, message: Any) -> None:
+    def on_message(body: str, message: Any) -> None:
         bodies.append(body)
         message.ack()
 
     with connect(port) as connection:
         for body, priority in (("a-late", 9), ("a1", 0), ("a2", 0), ("b1", 0), ("b2", 0)):
             connection.Producer().publish(body, routing_key=body[0], priority=priority)
-        with connection.Consumer(queues, callbacks=[take], no_ack=no_ack):
+        with connection.Consumer(queues, callbacks=[on_message], no_ack=no_ack):
             while len(bodies) < 5:
                 connection.drain_events()
 
@@ -102,9 +108,9 @@ def test_only_the_adapter_keeps_a_task_whose_reply_is_lost(
         worker.Producer().publish("task", routing_key="a")
         worker.Consumer([kombu.Queue("a", routing_key="a")]).consume()
         worker.transport.cycle.on_poll_start()
-        fetching = worker.default_channel.client.connection
-        wait_for("the reply", fetching.can_read)
-        fetching.disconnect()
+        fetch_connection = worker.default_channel.client.connection
+        wait_for("the reply", fetch_connection.can_read)
+        fetch_connection.disconnect()
 
     with connect(port, transport) as other:
         other.default_channel.qos.restore_visible(interval=1)
@@ -113,7 +119,7 @@ def test_only_the_adapter_keeps_a_task_whose_reply_is_lost(
     assert not store.exists(f"{PREFIX}taken")
 
 
-def test_the_adapter_waits_for_room_for_a_result(
+def test_the_adapter_retries_storing_a_result_while_over_quota(
     port: int, store: redis.Redis, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An error would make the worker run the task again."""
@@ -122,8 +128,8 @@ def test_the_adapter_waits_for_room_for_a_result(
     with multipaxos.connect(f"127.0.0.1:{port}") as admin:
         admin.set_rule("quota_mib", 1)
     freed: list[object] = []
-    pauses = SimpleNamespace(sleep=lambda _: freed.append(store.delete("large")))
-    monkeypatch.setattr(celery_multipaxos, "time", pauses)
+    fake_time = SimpleNamespace(sleep=lambda _: freed.append(store.delete("large")))
+    monkeypatch.setattr(celery_multipaxos, "time", fake_time)
     app = Celery(set_as_current=False)
     app.conf.result_backend_transport_options = {"master_name": CLUSTER}
     backend = celery_multipaxos.Backend(url=f"sentinel://127.0.0.1:{port}", app=app)

@@ -5,7 +5,7 @@ import threading
 from pathlib import Path
 
 import pytest
-from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, keeping
+from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_quiet_cluster
 
 from multipaxos import AsyncValue, Value, connect, connect_async
 from multipaxos.client import Chosen, StaleValue
@@ -14,9 +14,9 @@ from multipaxos.instruments.cli.processes import wait_until
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 THREADS = 4
-INCREMENTS = 40
+INCREMENTS_PER_THREAD = 40
 CALLERS = 64
-SHARED_INCREMENTS = 20
+INCREMENTS_PER_CALLER = 20
 
 
 def _connect(cluster: LiveCluster) -> Value:
@@ -25,49 +25,49 @@ def _connect(cluster: LiveCluster) -> Value:
 
 def _wait_for_master(cluster: LiveCluster) -> str:
     """Return who holds a master's lease, as soon as somebody does."""
-    found: list[str] = []
+    masters: list[str] = []
 
-    def find() -> bool:
+    def has_master() -> bool:
         for uid in UIDS:
             lease = cluster.status(uid).get("lease")
             if lease and lease["kind"] == "held":
-                found.append(uid)
-        return bool(found)
+                masters.append(uid)
+        return bool(masters)
 
-    assert wait_until(find, seconds=WAIT_SECONDS_MAX)
-    return found[0]
+    assert wait_until(has_master, seconds=WAIT_SECONDS_MAX)
+    return masters[0]
 
 
 def test_register_is_set_read_and_compared(tmp_path: Path) -> None:
     """The methods of a register do what they say, and the outcomes have links."""
-    with keeping(tmp_path, "register") as cluster, _connect(cluster) as value:
-        assert value.get() is None
-        assert value.compare_and_set(None, "first")
-        assert not value.compare_and_set(None, "second")
-        assert value.set("hé")
-        outcome = value.execute("GET")
-        stale = value.stale_get()
+    with running_quiet_cluster(tmp_path, "register") as cluster, _connect(cluster) as store:
+        assert store.get() is None
+        assert store.compare_and_set(None, "first")
+        assert not store.compare_and_set(None, "second")
+        assert store.set("hé")
+        outcome = store.execute("GET")
+        stale = store.stale_get()
 
         assert isinstance(outcome, Chosen)
         assert outcome.result == "hé"
         assert isinstance(stale, StaleValue)
         assert stale.server in cluster.addresses
-        assert value.status()["uid"] in UIDS
+        assert store.status()["uid"] in UIDS
 
 
 def test_dictionary_is_used_through_its_methods(tmp_path: Path) -> None:
     """The methods of a dictionary do what they say."""
-    with keeping(tmp_path, "dictionary") as cluster, _connect(cluster) as value:
-        assert value.set("k", "v", nx=True)
-        assert not value.set("k", "w", nx=True)
-        value.set_many({"a:1": "1", "a:2": "2"})
-        assert value.get_many("k", "a:1", "none") == ["v", "1", None]
-        assert sorted(value.keys("a:*")) == sorted(value.scan("a:*")) == ["a:1", "a:2"]
-        assert value.increment("a:1", 41) == 42
-        assert value.append("k", "w") == 2
-        assert value.exists("k", "none") == 1
-        assert value.delete("k", "none") == 1
-        assert value.size() == 2
+    with running_quiet_cluster(tmp_path, "dictionary") as cluster, _connect(cluster) as store:
+        assert store.set("k", "v", nx=True)
+        assert not store.set("k", "w", nx=True)
+        store.set_many({"a:1": "1", "a:2": "2"})
+        assert store.get_many("k", "a:1", "none") == ["v", "1", None]
+        assert sorted(store.keys("a:*")) == sorted(store.scan("a:*")) == ["a:1", "a:2"]
+        assert store.increment("a:1", 41) == 42
+        assert store.append("k", "w") == 2
+        assert store.exists("k", "none") == 1
+        assert store.delete("k", "none") == 1
+        assert store.size() == 2
 
 
 def test_a_failover_under_threads_applies_each_request_once(tmp_path: Path) -> None:
@@ -76,16 +76,16 @@ def test_a_failover_under_threads_applies_each_request_once(tmp_path: Path) -> N
 
     An increment that was lost, or was done twice by a retry, would show in the sum.
     """
-    with keeping(tmp_path, "dictionary") as cluster, _connect(cluster) as value:
-        value.set("n", "0")
+    with running_quiet_cluster(tmp_path, "dictionary") as cluster, _connect(cluster) as store:
+        store.set("n", "0")
         master = _wait_for_master(cluster)
         sums: list[int] = []
         halfway = threading.Event()
 
         def increment() -> None:
-            for _ in range(INCREMENTS):
-                sums.append(value.increment("n"))
-                if len(sums) >= THREADS * INCREMENTS // 2:
+            for _ in range(INCREMENTS_PER_THREAD):
+                sums.append(store.increment("n"))
+                if len(sums) >= THREADS * INCREMENTS_PER_THREAD // 2:
                     halfway.set()
 
         threads = [threading.Thread(target=increment) for _ in range(THREADS)]
@@ -96,8 +96,8 @@ def test_a_failover_under_threads_applies_each_request_once(tmp_path: Path) -> N
         for thread in threads:
             thread.join()
 
-        assert sorted(sums) == list(range(1, THREADS * INCREMENTS + 1))
-        assert value.get("n") == str(THREADS * INCREMENTS)
+        assert sorted(sums) == list(range(1, THREADS * INCREMENTS_PER_THREAD + 1))
+        assert store.get("n") == str(THREADS * INCREMENTS_PER_THREAD)
 
 
 def test_a_failover_applies_each_coalesced_call_once(
@@ -109,52 +109,52 @@ def test_a_failover_applies_each_coalesced_call_once(
         sums: list[int] = []
         halfway = asyncio.Event()
 
-        async def increment(value: AsyncValue) -> None:
-            for _ in range(SHARED_INCREMENTS):
-                sums.append(await value.increment("n"))
-                if len(sums) >= CALLERS * SHARED_INCREMENTS // 2:
+        async def increment(store: AsyncValue) -> None:
+            for _ in range(INCREMENTS_PER_CALLER):
+                sums.append(await store.increment("n"))
+                if len(sums) >= CALLERS * INCREMENTS_PER_CALLER // 2:
                     halfway.set()
 
-        async with connect_async(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as value:
-            callers = [asyncio.create_task(increment(value)) for _ in range(CALLERS)]
+        async with connect_async(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
+            callers = [asyncio.create_task(increment(store)) for _ in range(CALLERS)]
             await halfway.wait()
             cluster.kill(master)
             await asyncio.gather(*callers)
-            return sums, await value.get("n")
+            return sums, await store.get("n")
 
-    with keeping(tmp_path, "dictionary") as cluster:
-        sums, counted = asyncio.run(main(cluster, _wait_for_master(cluster)))
+    with running_quiet_cluster(tmp_path, "dictionary") as cluster:
+        sums, total = asyncio.run(main(cluster, _wait_for_master(cluster)))
 
-    assert sorted(sums) == list(range(1, CALLERS * SHARED_INCREMENTS + 1))
-    assert counted == str(CALLERS * SHARED_INCREMENTS)
+    assert sorted(sums) == list(range(1, CALLERS * INCREMENTS_PER_CALLER + 1))
+    assert total == str(CALLERS * INCREMENTS_PER_CALLER)
 
 
 def test_watch_sees_each_value_once_through_a_failover(tmp_path: Path) -> None:
     """The server that tells the changes is killed: the watch goes on, in order, without a gap."""
-    with keeping(tmp_path, "register") as cluster, _connect(cluster) as value:
-        value.set("before")
-        changes = value.watch()
+    with running_quiet_cluster(tmp_path, "register") as cluster, _connect(cluster) as store:
+        store.set("before")
+        changes = store.watch()
         seen: list[str | None] = []
-        half = threading.Event()
+        halfway = threading.Event()
 
-        def follow() -> None:
+        def collect_changes() -> None:
             for change in changes:
                 assert not change.missed
                 seen.append(change.value)
                 if len(seen) == 10:
-                    half.set()
+                    halfway.set()
                 if len(seen) == 20:
                     return
 
-        thread = threading.Thread(target=follow)
+        thread = threading.Thread(target=collect_changes)
         thread.start()
         for number in range(10):
-            value.set(str(number))
-        assert half.wait(WAIT_SECONDS_MAX)
+            store.set(str(number))
+        assert halfway.wait(WAIT_SECONDS_MAX)
         # The first server in the list is the one that is watched.
         cluster.kill("A")
         for number in range(10, 20):
-            value.set(str(number))
+            store.set(str(number))
         thread.join(WAIT_SECONDS_MAX)
         changes.close()
 
@@ -167,19 +167,19 @@ def test_the_asyncio_client_survives_a_failover(tmp_path: Path) -> None:
     async def main(cluster: LiveCluster) -> tuple[list[int], list[str | None]]:
         seen: list[str | None] = []
         async with (
-            connect_async(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as value,
-            value.watch("n") as changes,
+            connect_async(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store,
+            store.watch("n") as changes,
         ):
-            before = [await value.increment("n") for _ in range(5)]
+            before = [await store.increment("n") for _ in range(5)]
             await asyncio.to_thread(cluster.kill, "A")
-            after = await asyncio.gather(*(value.increment("n") for _ in range(5)))
+            after = await asyncio.gather(*(store.increment("n") for _ in range(5)))
             async for change in changes:
                 seen.append(change.value)
                 if len(seen) == 10:
                     break
         return [*before, *sorted(after)], seen
 
-    with keeping(tmp_path, "dictionary") as cluster:
+    with running_quiet_cluster(tmp_path, "dictionary") as cluster:
         sums, seen = asyncio.run(main(cluster))
 
     assert sums == list(range(1, 11))

@@ -5,55 +5,55 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, clear_away
+from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, stop_and_check_servers
 
 from multipaxos import connect
 from multipaxos.cli import main
-from multipaxos.configuration.cluster_key import names_of, read_keys
+from multipaxos.configuration.cluster_key import fingerprints_of, read_keys
 from multipaxos.instruments.cli.processes import wait_until
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 
-def test_a_running_cluster_gets_its_keys_and_loses_nothing(tmp_path: Path) -> None:
+def test_a_cluster_key_is_added_and_rotated_without_restarts_or_lost_writes(tmp_path: Path) -> None:
     """As an operator does it: a step at a time, and after each a copy to one host after another."""
     cluster = LiveCluster(tmp_path, master=True)
     hosts = {uid: tmp_path / f"host {uid}" for uid in UIDS}
-    file = tmp_path / "cluster.key"
-    names: list[str] = []
+    key_file = tmp_path / "cluster.key"
+    fingerprints: list[str] = []
     written = 0
 
-    def write_and_look() -> bool:
+    def write_and_check_keys() -> bool:
         nonlocal written
         written += 1
         store.set(f"n{written}", str(written))
-        return all(cluster.status(uid).get("cluster_keys") == names for uid in UIDS)
+        return all(cluster.status(uid).get("cluster_keys") == fingerprints for uid in UIDS)
 
     try:
         for uid, host in hosts.items():
             host.mkdir()
             shutil.copy(cluster.config_path, host)
             transport = "tcp" if uid == "C" else "auto"
-            own = ["--config", str(host / "cluster.toml"), "--transport", transport]
-            cluster.start(uid, options=[*own, "--state", "dictionary", "--quiet"])
+            host_options = ["--config", str(host / "cluster.toml"), "--transport", transport]
+            cluster.start(uid, options=[*host_options, "--state", "dictionary", "--quiet"])
         with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
             for step in ("--running", "--next", "--next", "--next"):
-                done = CliRunner().invoke(
-                    main, ["keygen", str(file), step, "--config", str(cluster.config_path)]
+                result = CliRunner().invoke(
+                    main, ["keygen", str(key_file), step, "--config", str(cluster.config_path)]
                 )
-                assert done.exit_code == 0, done.output
+                assert result.exit_code == 0, result.output
                 for host in hosts.values():
-                    shutil.copy(file, host)
+                    shutil.copy(key_file, host)
                     if step == "--running":
                         text = cluster.config_path.read_text()
-                        named = f'cluster_key_file = "{file.name}"\n{text}'
-                        (host / "cluster.toml").write_text(named)
-                names = names_of(read_keys(file))
-                assert wait_until(write_and_look, seconds=WAIT_SECONDS_MAX)
+                        config_with_key = f'cluster_key_file = "{key_file.name}"\n{text}'
+                        (host / "cluster.toml").write_text(config_with_key)
+                fingerprints = fingerprints_of(read_keys(key_file))
+                assert wait_until(write_and_check_keys, seconds=WAIT_SECONDS_MAX)
 
-            assert len(names) == 1
-            kept = store.get_many(*(f"n{number}" for number in range(1, written + 1)))
-            assert kept == [str(number) for number in range(1, written + 1)]
-        assert all(process.exit_code is None for process in cluster.started)
+            assert len(fingerprints) == 1
+            stored = store.get_many(*(f"n{number}" for number in range(1, written + 1)))
+            assert stored == [str(number) for number in range(1, written + 1)]
+        assert all(process.exit_code is None for process in cluster.all_processes)
     finally:
-        clear_away(cluster.started)
+        stop_and_check_servers(cluster.all_processes)

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.live.forked import hangup
+from tests.live.fork_server import sighup_disposition
 
 from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import loopback_servers, wait_until, write_config
@@ -21,10 +21,10 @@ from multipaxos.instruments.cli.processes import loopback_servers, wait_until, w
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 WAIT_SECONDS = 60.0
-LINK = re.compile(r"(http://127\.0\.0\.1:\d+)/\?token=(\S+)\n")
+URL_PATTERN = re.compile(r"(http://127\.0\.0\.1:\d+)/\?token=(\S+)\n")
 
 
-class Lab:
+class LabProcess:
     """A cluster that was started with ``--lab``, and what its page can ask for."""
 
     def __init__(self, directory: Path) -> None:
@@ -32,8 +32,8 @@ class Lab:
         config = Config(cluster="lab", servers=loopback_servers("ABC"))
         path = directory / "cluster.toml"
         write_config(path, config)
-        self.output = directory / "output"
-        with self.output.open("w") as output:
+        self.output_path = directory / "output"
+        with self.output_path.open("w") as output:
             self.process = subprocess.Popen(
                 [
                     sys.executable,
@@ -43,26 +43,28 @@ class Lab:
                 stdout=output,
                 stderr=subprocess.STDOUT,
             )
-        found = wait_until(lambda: LINK.search(self.said), seconds=WAIT_SECONDS)
-        if found is None:
-            self.end()
-            pytest.fail(f"The lab printed no link: {self.said}")
-        self.address, self.token = found[1], found[2]
-        self.next = 0
-        self.seen: list[Mapping[str, Any]] = []
+        url_match = wait_until(lambda: URL_PATTERN.search(self.printed), seconds=WAIT_SECONDS)
+        if url_match is None:
+            self.stop()
+            pytest.fail(f"The lab printed no link: {self.printed}")
+        self.address, self.token = url_match[1], url_match[2]
+        self.next_event_index = 0
+        self.events: list[Mapping[str, Any]] = []
 
     @property
-    def said(self) -> str:
+    def printed(self) -> str:
         """What was printed so far."""
         # Opened anew: a seek in the file that the lab inherited would make it overwrite its lines.
-        return self.output.read_text(encoding="utf-8")
+        return self.output_path.read_text(encoding="utf-8")
 
     @property
     def pids(self) -> list[int]:
         """The process ids of all servers that were ever started."""
-        return [int(number) for number in re.findall(r"of cluster lab, process (\d+)", self.said)]
+        return [
+            int(number) for number in re.findall(r"of cluster lab, process (\d+)", self.printed)
+        ]
 
-    def ask(self, name: str, **body: Any) -> Any:
+    def call_api(self, name: str, **body: Any) -> Any:
         """Ask as the page does."""
         request = urllib.request.Request(  # noqa: S310 - of the test's own server
             f"{self.address}/api/{name}",
@@ -72,30 +74,30 @@ class Lab:
         with urllib.request.urlopen(request, timeout=WAIT_SECONDS) as reply:  # noqa: S310 - the same
             return json.load(reply)
 
-    def act(self, **body: Any) -> str:
+    def perform(self, **body: Any) -> str:
         """Ask for a fault, and return what is said of it."""
-        said: str = self.ask("live/fault", **body)["text"]
-        return said
+        message: str = self.call_api("live/fault", **body)["text"]
+        return message
 
     def wait_for(self, condition: Callable[[Mapping[str, Any]], bool]) -> None:
         """Look at the cluster until *condition* holds of what is told."""
 
-        def look() -> bool:
-            told = self.ask("live", since=self.next)
-            self.next = told["next"]
-            self.seen += told["events"]
-            return condition(told)
+        def poll() -> bool:
+            state = self.call_api("live", since=self.next_event_index)
+            self.next_event_index = state["next"]
+            self.events += state["events"]
+            return condition(state)
 
-        assert wait_until(look, seconds=WAIT_SECONDS), self.said
+        assert wait_until(poll, seconds=WAIT_SECONDS), self.printed
 
     def set(self, server: str, value: str) -> None:
         """Have *server* set *value*, however often it must be asked."""
         assert wait_until(
-            lambda: "has set" in self.act(action="propose", server=server, value=value),
+            lambda: "has set" in self.perform(action="propose", server=server, value=value),
             seconds=WAIT_SECONDS,
-        ), self.said
+        ), self.printed
 
-    def end(self) -> None:
+    def stop(self) -> None:
         """End it, if it has not ended."""
         if self.process.poll() is None:
             self.process.send_signal(signal.SIGINT)
@@ -103,11 +105,11 @@ class Lab:
 
 
 @pytest.fixture
-def lab(tmp_path: Path) -> Iterator[Lab]:
+def lab(tmp_path: Path) -> Iterator[LabProcess]:
     """Start a lab, and end it in any case."""
-    lab = Lab(tmp_path)
+    lab = LabProcess(tmp_path)
     yield lab
-    lab.end()
+    lab.stop()
 
 
 def is_running(pid: int) -> bool:
@@ -119,35 +121,35 @@ def is_running(pid: int) -> bool:
     return state != "Z"
 
 
-def test_a_real_cluster_recovers_from_faults_injected_by_the_page(lab: Lab) -> None:
+def test_a_real_cluster_recovers_from_faults_injected_by_the_page(lab: LabProcess) -> None:
     """Kills, restarts, pauses and partitions are all reported, and can be replayed as a run."""
     lab.set("A", "first")
     # Killed without a state to come back to, it would need both others; one will stand still.
-    lab.wait_for(lambda _: any(_is_saved(each, "B") for each in lab.seen))
+    lab.wait_for(lambda _: any(_is_saved(event, "B") for event in lab.events))
 
-    lab.act(action="kill", server="B")
-    lab.wait_for(lambda told: told["servers"]["B"] == "down")
+    lab.perform(action="kill", server="B")
+    lab.wait_for(lambda state: state["servers"]["B"] == "down")
     lab.set("A", "without B")
-    lab.act(action="restart", server="B")
-    lab.wait_for(lambda told: told["servers"]["B"] == "up")
+    lab.perform(action="restart", server="B")
+    lab.wait_for(lambda state: state["servers"]["B"] == "up")
 
-    lab.act(action="pause", server="C")
-    lab.wait_for(lambda told: told["servers"]["C"] == "paused")
+    lab.perform(action="pause", server="C")
+    lab.wait_for(lambda state: state["servers"]["C"] == "paused")
     lab.set("A", "without C")
-    lab.act(action="resume", server="C")
+    lab.perform(action="resume", server="C")
 
-    lab.act(action="network", blocked=[["A", "C"]], loss=0.0, delay_seconds=0.0)
+    lab.perform(action="network", blocked=[["A", "C"]], loss=0.0, delay_seconds=0.0)
     lab.set("A", "with B")
-    lab.wait_for(lambda _: any(each["kind"] == "dropped" for each in lab.seen))
-    lab.act(action="network", blocked=[])
+    lab.wait_for(lambda _: any(event["kind"] == "dropped" for event in lab.events))
+    lab.perform(action="network", blocked=[])
     lab.set("C", "healed")
-    lab.wait_for(lambda _: any(_is_healed(each) for each in lab.seen))
+    lab.wait_for(lambda _: any(_is_healed_value_chosen(event) for event in lab.events))
 
-    run = lab.ask("live/freeze", since=0, until=lab.next)
-    lost = [each for each in lab.seen if each["kind"] == "dropped"]
-    assert {(each["sender"], each["receiver"]) for each in lost} == {("A", "C")}
-    assert {each["reason"] for each in lost} == {"partition on purpose"}
-    assert {"crashed", "paused", "resumed", "wires"} <= {each["kind"] for each in lab.seen}
+    run = lab.call_api("live/freeze", since=0, until=lab.next_event_index)
+    lost = [event for event in lab.events if event["kind"] == "dropped"]
+    assert {(event["sender"], event["receiver"]) for event in lost} == {("A", "C")}
+    assert {event["reason"] for event in lost} == {"partition on purpose"}
+    assert {"crashed", "paused", "resumed", "wires"} <= {event["kind"] for event in lab.events}
     assert len(run["decisions"]) >= 5
     assert run["violations"] == []
 
@@ -156,56 +158,56 @@ def _is_saved(event: Mapping[str, Any], server: str) -> bool:
     return bool(event["kind"] == "saved" and event["server"] == server)
 
 
-def _is_healed(event: Mapping[str, Any]) -> bool:
+def _is_healed_value_chosen(event: Mapping[str, Any]) -> bool:
     value = event.get("link")
     return event["kind"] in ("resolved", "learned") and "healed" in json.dumps(value)
 
 
-def test_an_invalid_action_is_refused_and_the_cluster_continues(lab: Lab) -> None:
+def test_an_invalid_action_is_refused_and_the_cluster_continues(lab: LabProcess) -> None:
     """The error says why."""
     with pytest.raises(urllib.error.HTTPError) as error:
-        lab.act(action="restart", server="A")
+        lab.perform(action="restart", server="A")
 
     assert "nothing to restart" in json.load(error.value)["error"]
     lab.set("A", "still here")
 
 
-def test_the_page_keeps_updating_while_a_request_is_unanswered(lab: Lab) -> None:
+def test_the_page_keeps_updating_while_a_request_is_unanswered(lab: LabProcess) -> None:
     """Without a quorum no answer comes, so the lab does not wait for one."""
     lab.set("A", "x")
     for server in "BC":
-        lab.act(action="kill", server=server)
+        lab.perform(action="kill", server=server)
 
-    said = lab.act(action="propose", server="A", value="alone")
+    message = lab.perform(action="propose", server="A", value="alone")
 
-    assert said.startswith("A has not answered yet")
-    lab.wait_for(lambda _: any("alone" in json.dumps(each) for each in lab.seen))
+    assert message.startswith("A has not answered yet")
+    lab.wait_for(lambda _: any("alone" in json.dumps(event) for event in lab.events))
 
 
-def test_a_paused_server_does_not_block_the_lab(lab: Lab) -> None:
+def test_a_paused_server_does_not_block_the_lab(lab: LabProcess) -> None:
     """However often the network changes meanwhile; it learns of the last change in the end."""
-    lab.act(action="pause", server="C")
-    blocked = [[one, other] for one in "ABC" for other in "ABC" if one != other]
+    lab.perform(action="pause", server="C")
+    blocked = [[sender, receiver] for sender in "ABC" for receiver in "ABC" if sender != receiver]
 
     for number in range(1000):
-        lab.act(action="network", blocked=blocked, loss=number / 1000)
-    lab.act(action="network", blocked=[["C", "A"]])
-    lab.act(action="resume", server="C")
+        lab.perform(action="network", blocked=blocked, loss=number / 1000)
+    lab.perform(action="network", blocked=[["C", "A"]])
+    lab.perform(action="resume", server="C")
 
-    lab.wait_for(lambda _: any(_is_cut_off(each, "C", "A") for each in lab.seen))
-    lab.act(action="network")
+    lab.wait_for(lambda _: any(_is_dropped_between(event, "C", "A") for event in lab.events))
+    lab.perform(action="network")
     lab.set("C", "goes on")
 
 
-def _is_cut_off(event: Mapping[str, Any], sender: str, receiver: str) -> bool:
-    way = (event.get("sender"), event.get("receiver"))
-    return bool(event["kind"] == "dropped" and way == (sender, receiver))
+def _is_dropped_between(event: Mapping[str, Any], sender: str, receiver: str) -> bool:
+    route = (event.get("sender"), event.get("receiver"))
+    return bool(event["kind"] == "dropped" and route == (sender, receiver))
 
 
-def test_ctrl_c_ends_all_servers_even_a_paused_one(lab: Lab) -> None:
+def test_ctrl_c_ends_all_servers_even_a_paused_one(lab: LabProcess) -> None:
     """Nothing is left behind."""
     lab.set("A", "x")
-    lab.act(action="pause", server="B")
+    lab.perform(action="pause", server="B")
 
     lab.process.send_signal(signal.SIGINT)
 
@@ -215,21 +217,21 @@ def test_ctrl_c_ends_all_servers_even_a_paused_one(lab: Lab) -> None:
 
 def test_a_lab_under_nohup_outlives_its_terminal(tmp_path: Path) -> None:
     """As a cluster without a page does."""
-    with hangup(signal.SIG_IGN):
-        lab = Lab(tmp_path)
+    with sighup_disposition(signal.SIG_IGN):
+        lab = LabProcess(tmp_path)
     try:
         lab.process.send_signal(signal.SIGHUP)
 
         lab.set("A", "still here")
     finally:
-        lab.end()
+        lab.stop()
 
 
 @pytest.mark.usefixtures("unforked")
-def test_no_server_outlives_a_lab_that_is_killed(lab: Lab) -> None:
+def test_no_server_outlives_a_lab_that_is_killed(lab: LabProcess) -> None:
     """Each sees the end of its standard input; even a paused one exits."""
     lab.set("A", "x")
-    lab.act(action="pause", server="B")
+    lab.perform(action="pause", server="B")
     pids = lab.pids
 
     os.kill(lab.process.pid, signal.SIGKILL)
@@ -239,13 +241,13 @@ def test_no_server_outlives_a_lab_that_is_killed(lab: Lab) -> None:
     assert wait_until(lambda: not any(map(is_running, pids)), seconds=WAIT_SECONDS)
 
 
-def test_a_port_in_use_is_reported_and_no_server_is_left(lab: Lab, tmp_path: Path) -> None:
+def test_a_port_in_use_is_reported_and_no_server_is_left(lab: LabProcess, tmp_path: Path) -> None:
     """The second lab ends with a sentence and an exit code."""
     port = lab.address.rpartition(":")[2]
     config = Config(cluster="other", servers=loopback_servers("ABC"))
     write_config(tmp_path / "other.toml", config)
 
-    done = subprocess.run(
+    result = subprocess.run(
         [
             sys.executable,
             *("-m", "multipaxos", "cluster", "--lab", "--port", port, "--no-browser", "--quiet"),
@@ -257,7 +259,7 @@ def test_a_port_in_use_is_reported_and_no_server_is_left(lab: Lab, tmp_path: Pat
         check=False,
     )
 
-    assert done.returncode == 1
-    assert f"cannot listen on port {port}" in done.stderr
-    pids = [int(number) for number in re.findall(r"process (\d+)", done.stdout)]
+    assert result.returncode == 1
+    assert f"cannot listen on port {port}" in result.stderr
+    pids = [int(number) for number in re.findall(r"process (\d+)", result.stdout)]
     assert not [pid for pid in pids if is_running(pid)]

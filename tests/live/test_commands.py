@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_cluster
-from tests.live.forked import hangup
+from tests.live.fork_server import sighup_disposition
 
 from multipaxos.instruments.cli.processes import wait_until, write_config
 
@@ -26,7 +26,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
         yield cluster
 
 
-def run(
+def run_cli(
     cluster: LiveCluster, *arguments: str, config: Path | None = None
 ) -> subprocess.CompletedProcess[str]:
     """Run a command on *cluster*, as its own configuration or *config* describes it."""
@@ -42,23 +42,23 @@ def run(
 
 def test_client_prints_the_link_that_holds_its_value(cluster: LiveCluster) -> None:
     """``client`` prints where the value is, and ``get`` and ``history`` find it there."""
-    proposed = run(cluster, "client", "B", "hello world")
+    proposed = run_cli(cluster, "client", "B", "hello world")
 
     assert proposed.returncode == 0
     words = proposed.stdout.split()
     link = int(words[2])
     assert proposed.stdout == f"chosen: link {link} = hello world\n"
-    assert run(cluster, "get").stdout == "hello world\n"
-    got = json.loads(run(cluster, "get", "--via", "C", "--json").stdout)
-    assert got["value"] == "hello world"
-    assert got["link"] >= link
-    assert f'link {link}  "hello world"\n' in run(cluster, "history", "B").stdout
+    assert run_cli(cluster, "get").stdout == "hello world\n"
+    reply = json.loads(run_cli(cluster, "get", "--via", "C", "--json").stdout)
+    assert reply["value"] == "hello world"
+    assert reply["link"] >= link
+    assert f'link {link}  "hello world"\n' in run_cli(cluster, "history", "B").stdout
 
 
 def test_commands_for_another_cluster_touch_nothing(cluster: LiveCluster, tmp_path: Path) -> None:
     """With the configuration of another cluster nothing is written or read: exit code 2."""
-    wrong = tmp_path / "wrong.toml"
-    write_config(wrong, replace(cluster.config, cluster="wrong"))
+    wrong_config = tmp_path / "wrong.toml"
+    write_config(wrong_config, replace(cluster.config, cluster="wrong"))
     before = cluster.status("A")["value"]
 
     for command in (
@@ -71,22 +71,22 @@ def test_commands_for_another_cluster_touch_nothing(cluster: LiveCluster, tmp_pa
         ["shell"],
         ["history"],
     ):
-        result = run(cluster, *command, config=wrong)
+        result = run_cli(cluster, *command, config=wrong_config)
         assert result.returncode == 2, result.stderr
         assert "is server A of cluster live, but the configuration says A of cluster wrong" in (
             result.stderr.replace(" B ", " A ")
         )
-    status = run(cluster, "status", config=wrong)
+    status = run_cli(cluster, "status", config=wrong_config)
     assert status.returncode == 1
     assert status.stdout.count("belongs to another cluster") == 3
     assert cluster.status("A")["value"] == before
 
 
-def test_history_moves_on_from_a_silent_server(cluster: LiveCluster) -> None:
+def test_history_fails_over_from_an_unresponsive_server(cluster: LiveCluster) -> None:
     """A server that takes connections and answers nothing leaves time to ask the next one."""
     os.kill(cluster.processes["A"].pid, signal.SIGSTOP)
     try:
-        result = run(cluster, "history", "--timeout", "3")
+        result = run_cli(cluster, "history", "--timeout", "3")
     finally:
         os.kill(cluster.processes["A"].pid, signal.SIGCONT)
 
@@ -98,13 +98,13 @@ def test_history_moves_on_from_a_silent_server(cluster: LiveCluster) -> None:
 def test_status_shows_one_master(cluster: LiveCluster) -> None:
     """``status`` shows each server, and one of them holds the lease that the others respect."""
     cluster.propose("A", "a long value that has its room")
-    cluster.wait("A", lambda status: bool(status["lease"]))
+    cluster.wait_for_status("A", lambda status: bool(status["lease"]))
 
-    found = json.loads(run(cluster, "status", "--json").stdout)
-    assert set(found) == set(UIDS)
-    assert all(status["reachable"] and status["phase"] == "serving" for status in found.values())
-    assert len({status["master"] for status in found.values()}) == 1
-    table = run(cluster, "status")
+    statuses = json.loads(run_cli(cluster, "status", "--json").stdout)
+    assert set(statuses) == set(UIDS)
+    assert all(status["reachable"] and status["phase"] == "serving" for status in statuses.values())
+    assert len({status["master"] for status in statuses.values()}) == 1
+    table = run_cli(cluster, "status")
     assert table.returncode == 0
     assert [line.split()[0] for line in table.stdout.splitlines()] == ["server", *UIDS]
     assert '"a long value that has its room"' in table.stdout.splitlines()[1]
@@ -112,10 +112,10 @@ def test_status_shows_one_master(cluster: LiveCluster) -> None:
 
 def test_no_wait_sends_and_exits(cluster: LiveCluster) -> None:
     """``client --no-wait`` ends at once; the value is chosen all the same."""
-    result = run(cluster, "client", "A", "fire and forget", "--no-wait")
+    result = run_cli(cluster, "client", "A", "fire and forget", "--no-wait")
 
     assert result.returncode == 0
-    cluster.wait("A", lambda status: status["value"] == "fire and forget")
+    cluster.wait_for_status("A", lambda status: status["value"] == "fire and forget")
 
 
 def test_without_a_quorum_the_outcome_is_unknown(tmp_path: Path) -> None:
@@ -124,10 +124,10 @@ def test_without_a_quorum_the_outcome_is_unknown(tmp_path: Path) -> None:
         cluster.propose("A", "before")
         cluster.kill("B", "C")
 
-        proposed = run(cluster, "client", "A", "perhaps", "--timeout", "0.5")
-        read = run(cluster, "get", "--timeout", "0.5")
-        unreached = run(cluster, "client", "B", "never sent")
-        status = run(cluster, "status")
+        proposed = run_cli(cluster, "client", "A", "perhaps", "--timeout", "0.5")
+        read = run_cli(cluster, "get", "--timeout", "0.5")
+        unreached = run_cli(cluster, "client", "B", "never sent")
+        status = run_cli(cluster, "status")
 
         assert (proposed.returncode, read.returncode, unreached.returncode) == (1, 1, 1)
         assert proposed.stderr.startswith("unknown: no answer in time")
@@ -136,19 +136,21 @@ def test_without_a_quorum_the_outcome_is_unknown(tmp_path: Path) -> None:
         assert status.stdout.count("not reachable") == 2
         # What could not be known comes to pass when the others return.
         cluster.start("B", "C")
-        cluster.wait("B", lambda found: found.get("value") == "perhaps")
+        cluster.wait_for_status("B", lambda server_status: server_status.get("value") == "perhaps")
         cluster.kill(*UIDS)
-        assert run(cluster, "status").returncode == 1
+        assert run_cli(cluster, "status").returncode == 1
 
 
-def test_a_client_says_that_it_waits_for_a_missing_founder(tmp_path: Path) -> None:
+def test_a_client_reports_that_bootstrap_waits_for_a_missing_server(tmp_path: Path) -> None:
     """A new cluster needs all its servers once. When the last one comes, the value is chosen."""
     cluster = LiveCluster(tmp_path, master=False)
     command = [sys.executable, "-m", "multipaxos", "client", "A", "early", "--timeout", "600"]
     command += ["--config", str(cluster.config_path)]
     try:
         cluster.start("A", "B")
-        cluster.wait("A", lambda status: status.get("phase") == "no memory: waiting for C")
+        cluster.wait_for_status(
+            "A", lambda status: status.get("phase") == "no memory: waiting for C"
+        )
         with subprocess.Popen(
             command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
         ) as client:
@@ -157,7 +159,7 @@ def test_a_client_says_that_it_waits_for_a_missing_founder(tmp_path: Path) -> No
             cluster.start("C")
             chosen = client.stdout.read()
     finally:
-        cluster.end()
+        cluster.close()
 
     assert waiting.startswith("waiting: server A has no state yet, and has not heard from C.")
     assert chosen == "chosen: link 1 = early\n"
@@ -195,11 +197,11 @@ def test_cluster_runs_servers_and_ends_them(tmp_path: Path) -> None:
         assert not any(setup.status(uid) for uid in UIDS)
         lines = output.read_text().splitlines()
         last = next(n for n, line in enumerate(lines) if "BaseReplicatedValue" in line)
-        introduction, told = lines[: last + 1], lines[last + 1 :]
+        introduction, server_lines = lines[: last + 1], lines[last + 1 :]
         assert introduction[0] == "cluster live: servers A, B, C"
         assert "strategies, outermost first" in introduction[1]
-        assert all(line.split()[0] in UIDS for line in told)
-        assert not any("strategies" in line for line in told)
+        assert all(line.split()[0] in UIDS for line in server_lines)
+        assert not any("strategies" in line for line in server_lines)
         assert "Traceback" not in output.read_text()
     finally:
         process.kill()
@@ -224,9 +226,9 @@ def test_demo_passes() -> None:
     assert all(len(line) <= 80 for line in demo.stdout.splitlines())
 
 
-def test_closed_terminal_leaves_nothing_of_the_demo(tmp_path: Path) -> None:
+def test_sighup_stops_the_demo_and_removes_its_servers_and_files(tmp_path: Path) -> None:
     """SIGHUP ends the demo as Ctrl+C does: its servers end, and its directory is removed."""
-    with hangup(signal.SIG_DFL):  # The tests themselves may run under nohup.
+    with sighup_disposition(signal.SIG_DFL):  # The tests themselves may run under nohup.
         demo = subprocess.Popen(
             [sys.executable, "-m", "multipaxos", "demo"],
             env={**os.environ, "TMPDIR": str(tmp_path)},
@@ -261,13 +263,13 @@ def test_the_help_of_a_root_script_points_to_the_example(command: str) -> None:
     assert f"Usage: multipaxos {command}" in printed
 
 
-def test_the_root_server_first_says_where_the_example_is() -> None:
+def test_the_root_server_script_first_prints_where_the_example_is() -> None:
     """On standard error, whatever becomes of its start."""
     command = [sys.executable, str(Path(__file__).parents[2] / "server.py"), "--no-such-option"]
 
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
 
-    assert "example/" in done.stderr.splitlines()[0]
+    assert "example/" in result.stderr.splitlines()[0]
 
 
 def test_the_root_script_is_the_client_command(cluster: LiveCluster) -> None:

@@ -15,14 +15,14 @@ from tests.servers.clients import request
 from typing_extensions import override
 
 from multipaxos.client import Chosen, Client
-from multipaxos.front_end.port.connection import SIMPLE_IN_A_ROW
+from multipaxos.front_end.port.connection import UNPIPELINED_BEFORE_HAND_OFF
 from multipaxos.instruments.cli.processes import wait_until
 from multipaxos.trace import check_trace, parse_line
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 
-def conform(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
+def run_conform(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
     """Run ``multipaxos conform``."""
     command = [sys.executable, "-m", "multipaxos", "conform", *map(str, arguments)]
     return subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
@@ -31,19 +31,19 @@ def conform(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
 class TracedCluster(LiveCluster):
     """Three servers, each with a trace of its own."""
 
-    def trace(self, uid: str) -> Path:
+    def trace_path(self, uid: str) -> Path:
         """Return the file of *uid*."""
         return self.directory / f"{uid}.ndjson"
 
     @override
-    def start(self, *uids: str, options: Sequence[str] = (), **how: Any) -> None:
+    def start(self, *uids: str, options: Sequence[str] = (), **process_options: Any) -> None:
         """Start servers that trace."""
         for uid in uids:
-            tracing = [*options, "--quiet", "--trace", str(self.trace(uid))]
-            super().start(uid, options=tracing, **how)
+            tracing = [*options, "--quiet", "--trace", str(self.trace_path(uid))]
+            super().start(uid, options=tracing, **process_options)
 
 
-def work(client: Client, name: str, count: int) -> None:
+def write_and_read(client: Client, name: str, count: int) -> None:
     """Write and read by turns; a write that nobody answers is left as it is."""
     for number in range(count):
         client.propose(f"{name}-{number}", timeout_seconds=10.0)
@@ -58,49 +58,49 @@ def test_killed_servers_and_their_clients_keep_every_invariant(
     cluster = TracedCluster(tmp_path, master=master)
     try:
         cluster.start(*UIDS)
-        cluster.wait_until_all_vote(*UIDS)
+        cluster.wait_until_serving(*UIDS)
         clients = [cluster.client(*UIDS[i:], *UIDS[:i]) for i in range(len(UIDS))]
-        working = [
-            threading.Thread(target=work, args=(client, f"c{number}", 12))
+        threads = [
+            threading.Thread(target=write_and_read, args=(client, f"c{number}", 12))
             for number, client in enumerate(clients)
         ]
-        for thread in working:
+        for thread in threads:
             thread.start()
         for uid in UIDS:
             assert isinstance(cluster.propose(next(u for u in UIDS if u != uid), uid), Chosen)
             cluster.kill(uid)
             cluster.propose(next(u for u in UIDS if u != uid), f"without {uid}")
             cluster.start(uid)
-        for thread in working:
+        for thread in threads:
             thread.join()
         for client in clients:
             client.close()
     finally:
-        cluster.end()
+        cluster.close()
 
     merged = tmp_path / "merged.ndjson"
-    judged = conform(
-        *map(cluster.trace, UIDS), "--merge", merged, "--edn", tmp_path / "history.edn"
+    result = run_conform(
+        *map(cluster.trace_path, UIDS), "--merge", merged, "--edn", tmp_path / "history.edn"
     )
 
-    assert judged.returncode == 0, judged.stdout + judged.stderr
-    assert "I11 Linearizable          holds" in judged.stdout
-    assert "I10 OneReader             holds" in judged.stdout
-    assert judged.stdout.count("not judged") == 2, judged.stdout
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert "I11 Linearizable          holds" in result.stdout
+    assert "I10 OneReader             holds" in result.stdout
+    assert result.stdout.count("not judged") == 2, result.stdout
     events = [parse_line(line) for line in merged.read_text(encoding="ascii").splitlines()]
     assert list(check_trace(events)) == events
     assert sum(event.kind == "chosen" for event in events) > 30
     assert ":type :invoke, :f :read" in (tmp_path / "history.edn").read_text(encoding="ascii")
-    again = conform(merged)
-    assert again.returncode == 0, again.stdout
+    merged_result = run_conform(merged)
+    assert merged_result.returncode == 0, merged_result.stdout
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="workers need Linux")
-def test_a_traced_server_works_like_any_other(tmp_path: Path) -> None:
+def test_a_traced_server_batches_writes_and_reads_and_stays_linearizable(tmp_path: Path) -> None:
     """It coalesces the writes and the reads of its I/O worker, and the trace shows both."""
     cluster = TracedCluster(tmp_path, master=True)
     with ExitStack() as stack:
-        stack.callback(cluster.end)
+        stack.callback(cluster.close)
         cluster.start(*UIDS)
         cluster.propose("A", "first")
         addresses = [server.client for server in cluster.config.servers.values()] * 4
@@ -109,22 +109,25 @@ def test_a_traced_server_works_like_any_other(tmp_path: Path) -> None:
         ]
         replies = [stack.enter_context(client.makefile("rb")) for client in clients]
 
-        def is_traced(words: bytes) -> bool:
-            return any(words in cluster.trace(uid).read_bytes() for uid in UIDS)
+        def is_traced(text: bytes) -> bool:
+            return any(text in cluster.trace_path(uid).read_bytes() for uid in UIDS)
 
-        def has_joined_and_read() -> bool:
-            for command in (("SET", "key", "value"), ("EXISTS", "key")) * SIMPLE_IN_A_ROW:
+        def has_traced_batches() -> bool:
+            for command in (
+                ("SET", "key", "value"),
+                ("EXISTS", "key"),
+            ) * UNPIPELINED_BEFORE_HAND_OFF:
                 for client in clients:
                     client.sendall(request(*command))
-                assert {each.readline() for each in replies} <= {b"+OK\r\n", b":1\r\n"}
+                assert {reader.readline() for reader in replies} <= {b"+OK\r\n", b":1\r\n"}
             return is_traced(b'"pipeline"') and is_traced(b'"reads"')
 
-        assert wait_until(has_joined_and_read, seconds=WAIT_SECONDS_MAX)
+        assert wait_until(has_traced_batches, seconds=WAIT_SECONDS_MAX)
 
-    judged = conform(*map(cluster.trace, UIDS))
+    result = run_conform(*map(cluster.trace_path, UIDS))
 
-    assert judged.returncode == 0, judged.stdout + judged.stderr
-    assert "I11 Linearizable          holds" in judged.stdout
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert "I11 Linearizable          holds" in result.stdout
 
 
 def test_a_pipeline_is_checked_as_one_operation(tmp_path: Path) -> None:
@@ -133,35 +136,37 @@ def test_a_pipeline_is_checked_as_one_operation(tmp_path: Path) -> None:
     try:
         cluster.start(*UIDS)
         cluster.propose("A", "first")
-        sent = [
-            threading.Thread(target=pipelined, args=(cluster, uid, number))
+        threads = [
+            threading.Thread(target=send_pipelines, args=(cluster, uid, number))
             for number, uid in enumerate([*UIDS, *UIDS])
         ]
-        for thread in sent:
+        for thread in threads:
             thread.start()
-        for thread in sent:
+        for thread in threads:
             thread.join()
     finally:
-        cluster.end()
+        cluster.close()
 
-    judged = conform(*map(cluster.trace, UIDS), "--edn", tmp_path / "history.edn")
+    result = run_conform(*map(cluster.trace_path, UIDS), "--edn", tmp_path / "history.edn")
 
-    assert judged.returncode == 0, judged.stdout + judged.stderr
-    assert "I11 Linearizable          holds" in judged.stdout
-    assert "I9 AppliedOnce            holds" in judged.stdout
-    told = [line for uid in UIDS for line in cluster.trace(uid).read_text().splitlines()]
-    called = [parse_line(line).fields for line in told if '"kind": "called"' in line]
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert "I11 Linearizable          holds" in result.stdout
+    assert "I9 AppliedOnce            holds" in result.stdout
+    trace_lines = [
+        line for uid in UIDS for line in cluster.trace_path(uid).read_text().splitlines()
+    ]
+    called = [parse_line(line).fields for line in trace_lines if '"kind": "called"' in line]
     assert {"pipeline", "reads"} <= {fields["operation"] for fields in called}
     assert ":f :pipeline" in (tmp_path / "history.edn").read_text(encoding="ascii")
 
 
-def pipelined(cluster: LiveCluster, uid: str, number: int) -> None:
+def send_pipelines(cluster: LiveCluster, uid: str, number: int) -> None:
     """Send ten pipelines of writes and reads, one after the other, and then one of reads."""
     address = cluster.config.servers[uid].client
     with socket.create_connection((address.host, address.port), timeout=30) as connection:
         received = connection.makefile("rb")
-        for turn in range(10):
-            value = f"{number}-{turn}"
+        for iteration in range(10):
+            value = f"{number}-{iteration}"
             connection.sendall(f"SET {value}\r\nGET\r\nCAS {value} {value}!\r\nGET\r\n".encode())
             replies = [received.readline() for _ in range(6)]
             assert replies[0] == replies[3] == b"+OK\r\n", replies
@@ -180,9 +185,9 @@ def test_the_verdict_names_a_missing_trace(tmp_path: Path) -> None:
         cluster.propose("A", "x")
         cluster.propose("B", "y")
     finally:
-        cluster.end()
+        cluster.close()
 
-    judged = conform(cluster.trace("A"), cluster.trace("C"))
+    result = run_conform(cluster.trace_path("A"), cluster.trace_path("C"))
 
-    assert judged.returncode == 0, judged.stdout
-    assert "There is no trace of B" in judged.stdout
+    assert result.returncode == 0, result.stdout
+    assert "There is no trace of B" in result.stdout

@@ -15,13 +15,13 @@ pytestmark = [pytest.mark.live]
 
 TOOLS = ("unshare", "nsenter", "mount", "sh")
 # All but the directory of the state is read-only.
-CONTAINER = (
+CONTAINER_COMMAND = (
     *("unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-ec"),
     'mount --bind "$0" "$0"; mount -o remount,bind,ro /; exec "$@"',
 )
 
 
-def children_of(pid: int) -> list[int]:
+def child_pids(pid: int) -> list[int]:
     """Return the processes whose parent is *pid*, also those that have ended and are not buried."""
     text = Path(f"/proc/{pid}/task/{pid}/children").read_text(encoding="ascii")
     return [int(child) for child in text.split()]
@@ -35,18 +35,18 @@ def test_a_server_can_be_the_first_process_of_a_container(tmp_path: Path) -> Non
     """It needs no file but its state, reaps orphans, and exits on SIGTERM."""
     cluster = LiveCluster(tmp_path, master=False)
     cluster.state_directory.mkdir(mode=0o700)
-    program = (*CONTAINER, str(cluster.state_directory), sys.executable, "-m", "multipaxos")
+    program = (*CONTAINER_COMMAND, str(cluster.state_directory), sys.executable, "-m", "multipaxos")
     server = ServerProcess("A", cluster.options, program=program)
     try:
         assert wait_until(lambda: server.is_ready, seconds=WAIT_SECONDS_MAX), server.lines
         assert "server A of cluster live, process 1" in server.lines
-        (first,) = children_of(server.pid)
+        (init_pid,) = child_pids(server.pid)
 
-        enter = ["nsenter", "--target", str(first), "--pid", "--mount"]
+        enter = ["nsenter", "--target", str(init_pid), "--pid", "--mount"]
         subprocess.run([*enter, "sh", "-c", "(sleep 0 &)"], check=True)
-        assert wait_until(lambda: children_of(first) == [], seconds=WAIT_SECONDS_MAX)
+        assert wait_until(lambda: child_pids(init_pid) == [], seconds=WAIT_SECONDS_MAX)
 
-        os.kill(first, 15)
+        os.kill(init_pid, 15)
         assert wait_until(lambda: server.exit_code is not None, seconds=WAIT_SECONDS_MAX)
         assert server.exit_code == 0
     finally:

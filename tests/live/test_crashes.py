@@ -9,10 +9,10 @@ from tests.live.cluster import UIDS, LiveCluster, running_cluster
 from multipaxos.client import Chosen, Refused
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
-plain_and_master = pytest.mark.parametrize("master", [False, True], ids=["plain", "master"])
+with_and_without_master = pytest.mark.parametrize("master", [False, True], ids=["plain", "master"])
 
 
-@plain_and_master
+@with_and_without_master
 def test_every_server_sets_and_gets(tmp_path: Path, *, master: bool) -> None:
     """A value set through any server is read through every server."""
     with running_cluster(tmp_path, master=master) as cluster:
@@ -22,12 +22,12 @@ def test_every_server_sets_and_gets(tmp_path: Path, *, master: bool) -> None:
             assert {cluster.get(reader) for reader in UIDS} == {f"from {uid}"}
 
 
-each_storage = pytest.mark.parametrize(
+for_each_storage = pytest.mark.parametrize(
     "storage, master", [("log", True), ("log", False), ("sqlite", True), ("json", False)]
 )
 
 
-@each_storage
+@for_each_storage
 def test_killed_server_returns_and_catches_up(
     tmp_path: Path, *, master: bool, storage: str
 ) -> None:
@@ -39,14 +39,16 @@ def test_killed_server_returns_and_catches_up(
         assert cluster.get("C") == "during"
         cluster.start("A")
 
-        cluster.wait("A", lambda status: status.get("link", 0) >= during.link)
+        cluster.wait_for_status("A", lambda status: status.get("link", 0) >= during.link)
 
         assert cluster.get("A") == "during"
         assert not any("no memory" in line for line in cluster.processes["A"].lines)
 
 
-@each_storage
-def test_value_survives_the_death_of_all(tmp_path: Path, *, master: bool, storage: str) -> None:
+@for_each_storage
+def test_a_value_survives_a_crash_of_all_servers(
+    tmp_path: Path, *, master: bool, storage: str
+) -> None:
     """All servers are killed at once; started again, they have the value and take the next."""
     with running_cluster(tmp_path, master=master, storage=storage) as cluster:
         first = cluster.propose("A", "survivor")
@@ -67,7 +69,7 @@ def test_master_leases_can_be_switched_on_and_off(tmp_path: Path) -> None:
             assert {cluster.get(uid) for uid in UIDS} == {f"run {number}"}
             assert [cluster.processes[uid].terminate() for uid in UIDS] == [0, 0, 0]
     finally:
-        cluster.end()
+        cluster.close()
 
 
 def test_servers_keep_their_storage_format_until_they_are_told_to_convert(tmp_path: Path) -> None:
@@ -84,25 +86,25 @@ def test_servers_keep_their_storage_format_until_they_are_told_to_convert(tmp_pa
             files = {path.name for path in cluster.state_directory.glob("A.*")}
             assert files & {"A.sqlite3", "A.state"} == {f"A.{suffix}"}
     finally:
-        cluster.end()
+        cluster.close()
 
 
 def test_another_master_takes_over(tmp_path: Path) -> None:
     """When the master is killed, another is elected once its lease is over."""
     with running_cluster(tmp_path, master=True) as cluster:
         cluster.propose("A", "old")
-        cluster.wait("A", lambda status: bool(status.get("lease")))
-        old = cluster.status("A")["master"]
-        cluster.kill(old)
-        other = next(uid for uid in UIDS if uid != old)
+        cluster.wait_for_status("A", lambda status: bool(status.get("lease")))
+        old_master = cluster.status("A")["master"]
+        cluster.kill(old_master)
+        other = next(uid for uid in UIDS if uid != old_master)
 
-        cluster.wait(other, lambda status: status["master"] not in (None, old))
+        cluster.wait_for_status(other, lambda status: status["master"] not in (None, old_master))
 
         assert cluster.get(other) == "old"
         cluster.propose(other, "new")
 
 
-@plain_and_master
+@with_and_without_master
 def test_restart_under_load_loses_nothing(tmp_path: Path, *, master: bool) -> None:
     """While clients write, a server is killed and started: each acknowledged value has its link."""
     with running_cluster(tmp_path, master=master, options=["--quiet"]) as cluster:
@@ -142,29 +144,31 @@ def test_restart_under_load_loses_nothing(tmp_path: Path, *, master: bool) -> No
         assert not unexpected
         newest = max(link for link, _ in acknowledged)
         for uid in UIDS:
-            cluster.wait(uid, lambda status: status["link"] >= newest)
+            cluster.wait_for_status(uid, lambda status: status["link"] >= newest)
         _assert_all_in_history(cluster, acknowledged)
 
 
 def _wait_for_more(cluster: LiveCluster, acknowledged: list[tuple[int, str]], count: int) -> None:
     target = len(acknowledged) + count
-    cluster.wait("A", lambda _: len(acknowledged) >= target)
+    cluster.wait_for_status("A", lambda _: len(acknowledged) >= target)
 
 
 def _assert_all_in_history(cluster: LiveCluster, acknowledged: list[tuple[int, str]]) -> None:
-    found: dict[str, list[int]] = {}
-    agreed: dict[int, object] = {}
+    links_by_value: dict[str, list[int]] = {}
+    content_by_link: dict[int, object] = {}
     for uid in UIDS:
         for link in cluster.history(uid):
-            assert agreed.setdefault(link.number, link.holds) == link.holds, link.number
-    for number, holds in agreed.items():
-        assert isinstance(holds, dict)
-        for update in holds.get("updates", ()):
+            assert content_by_link.setdefault(link.number, link.holds) == link.holds, link.number
+    for number, content in content_by_link.items():
+        assert isinstance(content, dict)
+        for update in content.get("updates", ()):
             if update["command"][0] == "SET":
-                found.setdefault(update["command"][1], []).append(number)
+                links_by_value.setdefault(update["command"][1], []).append(number)
     for number, value in acknowledged:
-        assert found.get(value) == [number], f"{value} is in {found.get(value)}, not in {number}"
-    last_set = max(number for numbers in found.values() for number in numbers)
+        assert links_by_value.get(value) == [number], (
+            f"{value} is in {links_by_value.get(value)}, not in {number}"
+        )
+    last_set = max(number for numbers in links_by_value.values() for number in numbers)
     # A link may hold several: the last of them stays.
-    *_, newest = (value for value, numbers in found.items() if last_set in numbers)
+    *_, newest = (value for value, numbers in links_by_value.items() if last_set in numbers)
     assert {cluster.get(uid) for uid in UIDS} == {newest}

@@ -18,13 +18,13 @@ from tests.docs.commands import (
     REDIS_CLI,
     REMOVE,
     SUBCOMMANDS,
-    TypedCommand,
-    arguments_of,
+    ConsoleCommand,
     environment,
+    multipaxos_arguments,
+    parse_console_block,
     run,
-    steps_of,
 )
-from tests.docs.documents import Block, blocks_in, documents, files_at
+from tests.docs.documents import Block, blocks_in, documents, files_defined_before
 
 from multipaxos.configuration.config import Config, built_in_config, load_config
 from multipaxos.instruments.cli.processes import loopback_servers, wait_until, write_config
@@ -37,7 +37,7 @@ DOCUMENTS = [
     for document in documents()
     if any(block.kind == "console live" for block in blocks_in(document))
 ]
-NORMALISED = (
+NORMALISATIONS = (
     (re.compile(r"\b[0-9a-f]{16}\b"), "NAME"),
     (re.compile(r"\d+(\.\d+)?"), "N"),
     (re.compile(r"told by [A-C]\b"), "told by WHOEVER CAME FIRST"),
@@ -48,11 +48,11 @@ What differs from run to run: names drawn at random, numbers, and the columns th
 of several servers helps first.
 """
 
-PROCESS = re.compile(r", process (\d+)$", re.MULTILINE)
+PID_PATTERN = re.compile(r", process (\d+)$", re.MULTILINE)
 """How a server says its process id."""
 
-LINK = re.compile(r"link \d+  .*")
-EMPTY_LINK = re.compile(r"link \d+  nothing")
+LINK_LINE = re.compile(r"link \d+  .*")
+NOOP_LINK_LINE = re.compile(r"link \d+  nothing")
 """A line of a list of links, and one of a link that a server closed for want of anything else."""
 
 
@@ -79,10 +79,10 @@ class Terminal:
         printed = iter([normalise(line) for line in self.lines])
         return all(normalise(line) in printed for line in expected)
 
-    def end(self, number: signal.Signals) -> int:
+    def stop(self, signal_number: signal.Signals) -> int:
         """Send the signal, and return the exit code."""
         with suppress(ProcessLookupError):
-            self.process.send_signal(number)
+            self.process.send_signal(signal_number)
         code = self.process.wait(WAIT_SECONDS_MAX)
         self._reader.join(WAIT_SECONDS_MAX)
         return code
@@ -94,7 +94,7 @@ class Terminal:
         self.process.stdout.close()
 
 
-class Session:
+class ConsoleSession:
     """A person at the keyboard, who follows one document in *directory*."""
 
     def __init__(self, directory: Path) -> None:
@@ -103,23 +103,23 @@ class Session:
         self.config = directory / "cluster.toml"
         write_config(self.config, Config(cluster="main", servers=loopback_servers("ABC")))
         self.terminals: dict[str, Terminal] = {}
-        self._shown: dict[str, str] = {}
+        self._uid_by_documented_pid: dict[str, str] = {}
 
-    def type(self, step: TypedCommand) -> None:
+    def type(self, step: ConsoleCommand) -> None:
         """Type the command, and compare what it prints with what the document shows."""
-        killed, removed = KILL.fullmatch(step.command), REMOVE.fullmatch(step.command)
+        kill_match, remove_match = KILL.fullmatch(step.command), REMOVE.fullmatch(step.command)
         redis = REDIS_CLI.fullmatch(step.command)
         if redis:
-            self._ask_as_redis_does(redis["port"], redis["rest"], step)
-        elif killed:
-            number = signal.SIGKILL if killed["signal"] == "9" else signal.SIGINT
-            uid = self._shown.pop(killed["process"])
-            code = self.terminals.pop(uid).end(number)
-            assert code == (0 if number is signal.SIGINT else -number)
-        elif removed:
-            lost = list(self.directory.glob(removed["pattern"]))
-            assert lost, step.command
-            for path in lost:
+            self._run_redis_cli(redis["port"], redis["rest"], step)
+        elif kill_match:
+            signal_number = signal.SIGKILL if kill_match["signal"] == "9" else signal.SIGINT
+            uid = self._uid_by_documented_pid.pop(kill_match["process"])
+            code = self.terminals.pop(uid).stop(signal_number)
+            assert code == (0 if signal_number is signal.SIGINT else -signal_number)
+        elif remove_match:
+            paths = list(self.directory.glob(remove_match["pattern"]))
+            assert paths, step.command
+            for path in paths:
                 path.unlink()
         else:
             self._run(step)
@@ -127,9 +127,9 @@ class Session:
     def execute(self, block: Block) -> list[str]:
         """Run a program of a document, on this session's ports, and return what it prints."""
         program = block.text
-        for built_in, port in self._ports().items():
+        for built_in, port in self._port_mapping().items():
             program = re.sub(rf"(?<=[ :]){built_in}\b", port, program)
-        finished = subprocess.run(
+        result = subprocess.run(
             [sys.executable, "-c", program],
             cwd=self.directory,
             env=environment(self.directory),
@@ -138,48 +138,56 @@ class Session:
             check=False,
             timeout=60,
         )
-        assert finished.returncode == 0, (block.place, finished.stderr, self._told())
-        return finished.stdout.splitlines()
+        assert result.returncode == 0, (block.location, result.stderr, self._recent_output())
+        return result.stdout.splitlines()
 
-    def _ports(self) -> dict[str, str]:
+    def _port_mapping(self) -> dict[str, str]:
         """Return the ports for clients of this session, by those that the documents show."""
-        own = map(str, loopback_ports(load_config(self.config)))
-        return dict(zip(map(str, loopback_ports(built_in_config())), own, strict=True))
+        actual_ports = map(str, client_ports(load_config(self.config)))
+        return dict(zip(map(str, client_ports(built_in_config())), actual_ports, strict=True))
 
-    def _ask_as_redis_does(self, port: str, rest: str, step: TypedCommand) -> None:
+    def _run_redis_cli(self, port: str, rest: str, step: ConsoleCommand) -> None:
         if shutil.which("redis-cli") is None:
             pytest.skip("needs Debian's redis-tools: apt-get install redis-tools")
         # On a terminal it writes for people; here it would not.
-        command = ["redis-cli", "--no-raw", "-p", self._ports()[port], *shlex.split(rest)]
-        finished = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
-        printed = finished.stdout.splitlines()
-        assert fits(printed, step.output), (step, finished.stdout, finished.stderr, self._told())
+        command = ["redis-cli", "--no-raw", "-p", self._port_mapping()[port], *shlex.split(rest)]
+        result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
+        printed = result.stdout.splitlines()
+        assert output_matches(printed, step.output), (
+            step,
+            result.stdout,
+            result.stderr,
+            self._recent_output(),
+        )
 
     def close(self) -> None:
         """End what still runs."""
         for terminal in self.terminals.values():
-            terminal.end(signal.SIGTERM)
+            terminal.stop(signal.SIGTERM)
             assert not any("Traceback" in line for line in terminal.lines), terminal.lines
 
-    def _run(self, step: TypedCommand) -> None:
-        arguments = arguments_of(step.command)
+    def _run(self, step: ConsoleCommand) -> None:
+        arguments = multipaxos_arguments(step.command)
         assert arguments, step.command
         if arguments[0] == "server":
             terminal = self._start(arguments[1], arguments, servers=1)
             shown = wait_until(lambda: terminal.shows(step.output), seconds=WAIT_SECONDS_MAX)
             assert shown, (step, terminal.lines)
-            self._note_process(arguments[1], step)
+            self._record_pid(arguments[1], step)
         elif arguments[0] == "cluster":
             self._start("cluster", arguments, servers=len(load_config(self.config).servers))
         else:
-            finished = run(step.command, self.directory, self._extra(arguments[0]))
-            assert finished.returncode == 0, (step, finished.stdout, self._told())
+            result = run(step.command, self.directory, self._extra_options(arguments[0]))
+            assert result.returncode == 0, (step, result.stdout, self._recent_output())
             if step.output:
-                assert fits(finished.stdout.splitlines(), step.output), (step, finished.stdout)
+                assert output_matches(result.stdout.splitlines(), step.output), (
+                    step,
+                    result.stdout,
+                )
 
     def _start(self, name: str, arguments: Sequence[str], *, servers: int) -> Terminal:
         """Start what runs until it is ended, and wait until its *servers* are ready."""
-        terminal = Terminal([*arguments, *self._extra(arguments[0])], self.directory)
+        terminal = Terminal([*arguments, *self._extra_options(arguments[0])], self.directory)
         self.terminals[name] = terminal
 
         def is_ready() -> bool:
@@ -189,14 +197,14 @@ class Session:
         assert wait_until(is_ready, seconds=WAIT_SECONDS_MAX), terminal.lines
         return terminal
 
-    def _note_process(self, uid: str, step: TypedCommand) -> None:
+    def _record_pid(self, uid: str, step: ConsoleCommand) -> None:
         """Remember whose process id the document shows, and look whether it prints its own."""
-        for shown in PROCESS.findall("\n".join(step.output)):
+        for documented_pid in PID_PATTERN.findall("\n".join(step.output)):
             terminal = self.terminals[uid]
-            self._shown[shown] = uid
-            assert PROCESS.findall(terminal.lines[0]) == [str(terminal.process.pid)]
+            self._uid_by_documented_pid[documented_pid] = uid
+            assert PID_PATTERN.findall(terminal.lines[0]) == [str(terminal.process.pid)]
 
-    def _extra(self, command: str) -> tuple[str, ...]:
+    def _extra_options(self, command: str) -> tuple[str, ...]:
         options = {
             option.opts[-1]
             for option in SUBCOMMANDS[command].params
@@ -209,23 +217,23 @@ class Session:
             extra += ("--timeout", str(WAIT_SECONDS_MAX))
         return extra
 
-    def _told(self) -> dict[str, list[str]]:
+    def _recent_output(self) -> dict[str, list[str]]:
         return {uid: terminal.lines[-20:] for uid, terminal in self.terminals.items()}
 
 
-def loopback_ports(config: Config) -> list[int]:
+def client_ports(config: Config) -> list[int]:
     """Return the ports for clients, in the order of the servers."""
     return [server.client.port for server in config.servers.values()]
 
 
 def normalise(line: str) -> str:
     """Return *line* without what differs from run to run."""
-    for pattern, replacement in NORMALISED:
+    for pattern, replacement in NORMALISATIONS:
         line = pattern.sub(replacement, line)
     return line.strip()
 
 
-def fits(printed: Sequence[str], expected: Sequence[str]) -> bool:
+def output_matches(printed: Sequence[str], expected: Sequence[str]) -> bool:
     """
     Tell whether *printed* is as *expected*, where a line ``...`` stands for any lines.
 
@@ -234,39 +242,41 @@ def fits(printed: Sequence[str], expected: Sequence[str]) -> bool:
     such links there are is up to chance and says nothing about the commands; so in a list of links
     a line ``link N  nothing`` too many is passed over. Those that are shown must be there.
     """
-    takes_more_empty_links = any(LINK.fullmatch(line) for line in expected)
-    return _fits(printed, expected, takes_more_empty_links=takes_more_empty_links)
+    allows_extra_noops = any(LINK_LINE.fullmatch(line) for line in expected)
+    return _lines_match(printed, expected, allows_extra_noops=allows_extra_noops)
 
 
-def _fits(printed: Sequence[str], expected: Sequence[str], *, takes_more_empty_links: bool) -> bool:
-    def rest_fits(skip: int, rest: Sequence[str]) -> bool:
-        return _fits(printed[skip:], rest, takes_more_empty_links=takes_more_empty_links)
+def _lines_match(
+    printed: Sequence[str], expected: Sequence[str], *, allows_extra_noops: bool
+) -> bool:
+    def rest_matches(skip: int, rest: Sequence[str]) -> bool:
+        return _lines_match(printed[skip:], rest, allows_extra_noops=allows_extra_noops)
 
     if expected and expected[0] == "...":
-        return any(rest_fits(skip, expected[1:]) for skip in range(len(printed) + 1))
+        return any(rest_matches(skip, expected[1:]) for skip in range(len(printed) + 1))
     if printed and expected and normalise(printed[0]) == normalise(expected[0]):
-        return rest_fits(1, expected[1:])
-    if printed and takes_more_empty_links and EMPTY_LINK.fullmatch(printed[0]):
-        return rest_fits(1, expected)
+        return rest_matches(1, expected[1:])
+    if printed and allows_extra_noops and NOOP_LINK_LINE.fullmatch(printed[0]):
+        return rest_matches(1, expected)
     return not printed and not expected
 
 
 @pytest.fixture
-def session(tmp_path: Path) -> Iterator[Session]:
+def session(tmp_path: Path) -> Iterator[ConsoleSession]:
     """Return a person at the keyboard."""
-    someone = Session(tmp_path)
-    yield someone
-    someone.close()
+    console = ConsoleSession(tmp_path)
+    yield console
+    console.close()
 
 
 @pytest.mark.parametrize("document", DOCUMENTS)
-def test_console_sessions_match_the_documents(document: str, session: Session) -> None:
+def test_console_sessions_match_the_documents(document: str, session: ConsoleSession) -> None:
     """Each command, run in order, prints what the document shows."""
     for block in blocks_in(document):
         if block.kind == "console live":
-            for name, text in files_at(block).items():
+            for name, text in files_defined_before(block).items():
                 (session.directory / name).write_text(text, encoding="utf-8")
-            for step in steps_of(block):
+            for step in parse_console_block(block):
                 session.type(step)
 
 
@@ -279,58 +289,60 @@ def documents_with(kind: str) -> list[str]:
     ]
 
 
-def play(document: str, session: Session, kind: str) -> None:
+def run_python_blocks(document: str, session: ConsoleSession, kind: str) -> None:
     """Run the programs of one *kind* in *document*, and compare what they print."""
     printed: list[str] = []
     for block in blocks_in(document):
         if block.kind == f"python {kind}":
             printed = session.execute(block)
         elif block.kind == f"text output {kind}":
-            assert fits(printed, block.text.splitlines()), (block.place, printed)
+            assert output_matches(printed, block.text.splitlines()), (block.location, printed)
 
 
 @pytest.mark.parametrize("document", documents_with("python live"))
-def test_a_program_prints_what_the_document_shows(document: str, session: Session) -> None:
+def test_a_program_prints_what_the_document_shows(document: str, session: ConsoleSession) -> None:
     """A document's programs for clients run against three servers, one after the other."""
     text = "\n".join(block.text for block in blocks_in(document))
     kind = "dictionary" if "--state dictionary" in text else "register"
     for uid in "ABC":
-        session.type(TypedCommand(command=f"multipaxos server {uid} --data state --state {kind}"))
+        session.type(ConsoleCommand(command=f"multipaxos server {uid} --data state --state {kind}"))
 
-    play(document, session, "live")
+    run_python_blocks(document, session, "live")
 
 
 @pytest.mark.parametrize("document", documents_with("python embedded"))
 def test_a_program_with_servers_inside_prints_what_the_document_shows(
-    document: str, session: Session
+    document: str, session: ConsoleSession
 ) -> None:
     """Its configuration lies beside it, in cluster.toml."""
-    play(document, session, "embedded")
+    run_python_blocks(document, session, "embedded")
 
 
-def test_the_comparison_tells_lines_apart() -> None:
+def test_output_matching_ignores_numbers_but_not_words_or_missing_lines() -> None:
     """Numbers and random names may differ; words may not, and no line may be missing."""
-    assert fits(["link 7  nothing"], ["link 4  nothing"])
-    assert fits(["a", "b", "c"], ["a", "...", "c"])
-    assert not fits(["a", "b"], ["a"])
-    assert not fits(["a"], ["a", "b"])
-    assert not fits(["chosen: link 1 = x"], ["chosen: link 1 = y"])
+    assert output_matches(["link 7  nothing"], ["link 4  nothing"])
+    assert output_matches(["a", "b", "c"], ["a", "...", "c"])
+    assert not output_matches(["a", "b"], ["a"])
+    assert not output_matches(["a"], ["a", "b"])
+    assert not output_matches(["chosen: link 1 = x"], ["chosen: link 1 = y"])
 
 
 def test_the_comparison_ignores_noop_links_only_in_a_list_of_links() -> None:
     """They may be anywhere in it; but nothing else may be too many, or missing."""
     shown = ['link 3  "x"', "link 4  nothing", "link 5  a read"]
 
-    assert fits(shown, shown)
-    assert fits(
+    assert output_matches(shown, shown)
+    assert output_matches(
         ["link 1  nothing", 'link 2  "x"', "link 3  nothing", "link 4  nothing", "link 5  a read"],
         shown,
     )
-    assert fits([*shown, "link 6  nothing"], shown)
-    assert fits(["link 0  a", "link 1  b", "link 2  nothing", *shown], ["link 0  a", "...", *shown])
-    assert not fits(['link 3  "x"', "link 4  a read"], shown)
-    assert not fits([*shown, "link 6  a read"], shown)
-    assert not fits(['link 3  "x"', 'link 4  "nothing"', *shown[1:]], shown)
-    assert not fits(['link 3  "y"', "link 4  nothing", "link 5  a read"], shown)
-    assert not fits(["link 7  nothing", "chosen"], ["chosen"])
-    assert not fits(["link 7  nothing"], [])
+    assert output_matches([*shown, "link 6  nothing"], shown)
+    assert output_matches(
+        ["link 0  a", "link 1  b", "link 2  nothing", *shown], ["link 0  a", "...", *shown]
+    )
+    assert not output_matches(['link 3  "x"', "link 4  a read"], shown)
+    assert not output_matches([*shown, "link 6  a read"], shown)
+    assert not output_matches(['link 3  "x"', 'link 4  "nothing"', *shown[1:]], shown)
+    assert not output_matches(['link 3  "y"', "link 4  nothing", "link 5  a read"], shown)
+    assert not output_matches(["link 7  nothing", "chosen"], ["chosen"])
+    assert not output_matches(["link 7  nothing"], [])

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 from tests.live.cluster import WAIT_SECONDS_MAX
-from tests.live.test_blocking_embedding import server
-from tests.live.test_embedding import config
+from tests.live.test_blocking_embedding import make_server
+from tests.live.test_embedding import make_config
 
 from multipaxos import (
     BlockingReplicatedValue,
@@ -24,7 +24,7 @@ from multipaxos import (
 from multipaxos.chain.settings import Settings
 from multipaxos.configuration.config import Address, ServerConfig, built_in_config
 from multipaxos.configuration.server_defaults import ServerDefaults
-from multipaxos.embedding import keeper
+from multipaxos.embedding import supervisor
 from multipaxos.instruments.cli.processes import wait_until
 from multipaxos.recipes import Configuration, Election, Lock, Queue
 from multipaxos.runtime.storage import LogStorage
@@ -83,30 +83,41 @@ def test_state_dir_is_obeyed_unless_an_earlier_release_has_left_a_state(
 ) -> None:
     """Release 0.9.0 kept the state in the default directory, whatever the configuration said."""
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    plain = config("A")
-    named = replace(plain, options=ServerDefaults(state_dir=tmp_path / "volume"))
+    default_config = make_config("A")
+    state_dir_config = replace(
+        default_config, options=ServerDefaults(state_dir=tmp_path / "volume")
+    )
 
-    def swap(common: Config, text: str) -> Any:
-        with BlockingReplicatedValue("A", common, timeout_seconds=WAIT_SECONDS_MAX) as store:
+    def get_and_set(cluster_config: Config, text: str) -> Any:
+        with BlockingReplicatedValue(
+            "A", cluster_config, timeout_seconds=WAIT_SECONDS_MAX
+        ) as store:
             return store.call("GETSET", "key", text)
 
-    assert swap(named, "in the volume") is None
+    assert get_and_set(state_dir_config, "in the volume") is None
     assert (tmp_path / "volume/A.state").exists()
-    assert swap(plain, "at home") is None
+    assert get_and_set(default_config, "at home") is None
     assert "state_dir" not in caplog.text
 
-    assert swap(named, "again") == "at home"
+    assert get_and_set(state_dir_config, "again") == "at home"
     assert "ignores options.state_dir, because it has a state in" in caplog.text
 
 
-def test_listen_is_obeyed(tmp_path: Path) -> None:
+def test_the_listen_option_overrides_the_configured_address(tmp_path: Path) -> None:
     """The server listens there instead of at its configured address."""
-    own = config("A").server("A")
-    peer, client = (replace(address, host="127.0.0.2") for address in (own.peer, own.client))
+    server_config = make_config("A").server("A")
+    peer, client = (
+        replace(address, host="127.0.0.2") for address in (server_config.peer, server_config.client)
+    )
     servers = {"A": ServerConfig(uid="A", peer=peer, client=client)}
-    common = Config(cluster="main", servers=servers, options=ServerDefaults(listen="127.0.0.1"))
+    cluster_config = Config(
+        cluster="main", servers=servers, options=ServerDefaults(listen="127.0.0.1")
+    )
 
-    with server(tmp_path, "A", common), socket.create_connection(own.client.endpoint) as connection:
+    with (
+        make_server(tmp_path, "A", cluster_config),
+        socket.create_connection(server_config.client.endpoint) as connection,
+    ):
         connection.sendall(b"PING\r\n")
 
         assert connection.recv(10) == b"+PONG\r\n"
@@ -115,7 +126,7 @@ def test_listen_is_obeyed(tmp_path: Path) -> None:
 def test_waiting_until_ready_ends_after_its_timeout(tmp_path: Path) -> None:
     """The error names the missing servers."""
     with (
-        server(tmp_path, "A", config()) as store,
+        make_server(tmp_path, "A", make_config()) as store,
         pytest.raises(NotReachableError, match="is waiting for B, C"),
     ):
         store.wait_until_ready(timeout_seconds=0.1)
@@ -123,17 +134,18 @@ def test_waiting_until_ready_ends_after_its_timeout(tmp_path: Path) -> None:
 
 def test_recipes_carry_on_after_a_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A view follows again, and those who wait without a timeout go on waiting."""
-    monkeypatch.setattr(keeper, "RESTART_SECONDS", 0.5)
+    monkeypatch.setattr(supervisor, "RESTART_SECONDS", 0.5)
     halts: SimpleQueue[str] = SimpleQueue()
     seen: SimpleQueue[Any] = SimpleQueue()
 
     def fail(*_: object) -> None:
         raise StorageError("the disk is full")
 
-    with server(tmp_path, "A", config("A"), restarts=True, on_halt=halts.put) as store:
+    with make_server(tmp_path, "A", make_config("A"), restarts=True, on_halt=halts.put) as store:
         view = Configuration(store, "settings/", on_change=lambda _, text: seen.put(text))
         lock, leader = (
-            kind(store, key=kind.__name__, lease_seconds=600) for kind in (Lock, Election)
+            recipe_class(store, key=recipe_class.__name__, lease_seconds=600)
+            for recipe_class in (Lock, Election)
         )
         lock.acquire()
         leader.campaign()
@@ -143,7 +155,7 @@ def test_recipes_carry_on_after_a_restart(tmp_path: Path, monkeypatch: pytest.Mo
             lambda: Queue(store, key="queue").take() is not None,
         ]
         for wait in waits:
-            threading.Thread(target=lambda it=wait: seen.put(it()), daemon=True).start()
+            threading.Thread(target=lambda call=wait: seen.put(call()), daemon=True).start()
         while len(store.call("KEYS", "*#line")) < len(waits):
             pass
 
@@ -158,6 +170,6 @@ def test_recipes_carry_on_after_a_restart(tmp_path: Path, monkeypatch: pytest.Mo
         leader.resign()
         Queue(store, key="queue").put("item")
 
-        found = [seen.get(timeout=WAIT_SECONDS_MAX) for _ in range(4)]
-        assert (sorted(map(str, found)), view["colour"]) == (["True"] * 3 + ["blue"], "blue")
+        results = [seen.get(timeout=WAIT_SECONDS_MAX) for _ in range(4)]
+        assert (sorted(map(str, results)), view["colour"]) == (["True"] * 3 + ["blue"], "blue")
         view.close()

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, cast
 
 import pytest
-from tests.live.cluster import SETTINGS, WAIT_SECONDS_MAX
+from tests.live.cluster import FAST_SETTINGS, WAIT_SECONDS_MAX
 from twisted.logger import ILogObserver, LogEvent, globalLogPublisher
 
 from multipaxos import (
@@ -41,40 +41,40 @@ TOO_LARGE = "x" * (16 * 2**20 + 1)
 pytestmark = pytest.mark.live
 
 
-def config(uids: str = "ABC") -> Config:
+def make_config(uids: str = "ABC") -> Config:
     """Return a cluster on free ports, with short times."""
-    settings = Settings(**SETTINGS)  # type: ignore[arg-type]
+    settings = Settings(**FAST_SETTINGS)  # type: ignore[arg-type]
     return Config(cluster="embedded", servers=loopback_servers(tuple(uids)), settings=settings)
 
 
-def servers(directory: Path, uids: str = "ABC", **options: Any) -> list[ReplicatedValue]:
+def make_servers(directory: Path, uids: str = "ABC", **options: Any) -> list[ReplicatedValue]:
     """Return the servers of a cluster; nothing runs yet."""
     options = {"master": True, "timeout_seconds": WAIT_SECONDS_MAX, **options}
-    common = config(uids)
-    return [ReplicatedValue(uid, common, directory=directory, **options) for uid in uids]
+    cluster_config = make_config(uids)
+    return [ReplicatedValue(uid, cluster_config, directory=directory, **options) for uid in uids]
 
 
 @asynccontextmanager
-async def running(*values: ReplicatedValue) -> AsyncIterator[None]:
+async def running_servers(*stores: ReplicatedValue) -> AsyncIterator[None]:
     """Run the servers."""
     try:
-        for value in values:
-            await value.start()
+        for store in stores:
+            await store.start()
         yield
     finally:
-        for value in values:
-            await value.stop()
+        for store in stores:
+            await store.stop()
 
 
-async def until(condition: Callable[[], bool]) -> None:
+async def poll_until(condition: Callable[[], bool]) -> None:
     """Wait for *condition*."""
-    give_up_at = time.monotonic() + WAIT_SECONDS_MAX
+    deadline = time.monotonic() + WAIT_SECONDS_MAX
     while not condition():
-        assert time.monotonic() < give_up_at, "waited in vain"
+        assert time.monotonic() < deadline, "waited in vain"
         await asyncio.sleep(0.01)
 
 
-def run(main: Awaitable[None]) -> None:
+def run_async(main: Awaitable[None]) -> None:
     """Run *main* under asyncio."""
 
     async def run_it() -> None:
@@ -87,54 +87,57 @@ def test_three_servers_in_one_program_agree(tmp_path: Path) -> None:
     """Each takes what is asked, and each sees what the others set."""
 
     async def main() -> None:
-        a, b, c = values = servers(tmp_path)
-        async with running(*values):
+        a, b, c = stores = make_servers(tmp_path)
+        async with running_servers(*stores):
             assert await a.set("hello")
             assert await b.get() == "hello"
             assert await c.compare_and_set("hello", "bye")
             assert not await a.compare_and_set("hello", "again")
             assert (await a.stale_get()).server == "A"
-            results = await asyncio.gather(*(v.set(str(n)) for n in range(20) for v in values))
+            results = await asyncio.gather(*(v.set(str(n)) for n in range(20) for v in stores))
             assert results == [True] * 60
         assert not a.is_running
 
-    run(main())
+    run_async(main())
 
 
 def test_servers_in_a_program_may_have_other_strategies(tmp_path: Path) -> None:
     """As those that a command starts."""
 
     async def main() -> None:
-        stack: dict[str, Any] = {"extra": ["tests.strategies.own:Favourite"], "without": ["replay"]}
-        a, b, c = values = servers(tmp_path, master=False, **stack)
-        async with running(*values):
+        strategy_options: dict[str, Any] = {
+            "extra": ["tests.strategies.own:Favourite"],
+            "without": ["replay"],
+        }
+        a, b, c = stores = make_servers(tmp_path, master=False, **strategy_options)
+        async with running_servers(*stores):
             assert await a.set("hello")
             assert b.server is not None
             assert b.server.replica.leader() == "C"
             assert "replay" not in b.options.strategies
             assert await c.get() == "hello"
 
-    run(main())
+    run_async(main())
 
 
-def test_requests_of_one_turn_share_a_link(tmp_path: Path) -> None:
+def test_requests_of_one_event_loop_iteration_are_batched_into_one_link(tmp_path: Path) -> None:
     """Up to the batch limit. A lone request does not wait."""
 
     async def main() -> None:
-        (value,) = servers(tmp_path, "A")
-        async with running(value):
-            await value.set("alone")
-            await asyncio.gather(*(value.set(str(n)) for n in range(GATHERED_MAX + 9)))
-            assert value.server is not None
-            links = json.loads(value.server.history(100))
-        counts = [len(each["holds"]["updates"]) for each in links if "updates" in each["holds"]]
+        (store,) = make_servers(tmp_path, "A")
+        async with running_servers(store):
+            await store.set("alone")
+            await asyncio.gather(*(store.set(str(n)) for n in range(GATHERED_MAX + 9)))
+            assert store.server is not None
+            links = json.loads(store.server.history(100))
+        counts = [len(link["holds"]["updates"]) for link in links if "updates" in link["holds"]]
         assert counts == [1, GATHERED_MAX, 9]
-        told = [
-            update["command"][1] for each in links for update in each["holds"].get("updates", ())
+        written_values = [
+            update["command"][1] for link in links for update in link["holds"].get("updates", ())
         ]
-        assert told == ["alone", *map(str, range(GATHERED_MAX + 9))]
+        assert written_values == ["alone", *map(str, range(GATHERED_MAX + 9))]
 
-    run(main())
+    run_async(main())
 
 
 def test_a_callback_may_submit_again_at_once(tmp_path: Path) -> None:
@@ -142,62 +145,64 @@ def test_a_callback_may_submit_again_at_once(tmp_path: Path) -> None:
 
     async def main() -> None:
         halted: list[str] = []
-        values = servers(tmp_path, on_halt=halted.append)
-        async with running(*values):
-            await values[0].set("first")
+        stores = make_servers(tmp_path, on_halt=halted.append)
+        async with running_servers(*stores):
+            await stores[0].set("first")
             answers = 0
 
-            def ask(server: Server, caller: int, number: int) -> None:
-                def again(outcome: Outcome) -> None:
+            def submit(server: Server, caller: int, number: int) -> None:
+                def submit_next(outcome: Outcome) -> None:
                     nonlocal answers
                     assert isinstance(outcome, Chosen), outcome
                     answers += 1
                     if number < 10:
-                        ask(server, caller, number + 1)
+                        submit(server, caller, number + 1)
 
                 request_id = RequestID(f"caller-{server.uid}-{caller}", number)
-                server.requests.submit(request_id, ("SET", str(number)), again)
+                server.requests.submit(request_id, ("SET", str(number)), submit_next)
 
-            for value in values:
-                assert value.server is not None
+            for store in stores:
+                assert store.server is not None
                 for caller in range(2 * GATHERED_MAX):
-                    ask(value.server, caller, 1)
-            wanted = 0
+                    submit(store.server, caller, 1)
+            target_count = 0
 
-            def are_further() -> bool:
-                return bool(halted) or answers >= wanted
+            def has_reached_target() -> bool:
+                return bool(halted) or answers >= target_count
 
             # On a busy machine all of them may take long; the next part of them does not.
-            while wanted < 10 * 6 * GATHERED_MAX and not halted:
-                wanted += 6 * GATHERED_MAX
-                await until(are_further)
+            while target_count < 10 * 6 * GATHERED_MAX and not halted:
+                target_count += 6 * GATHERED_MAX
+                await poll_until(has_reached_target)
             assert halted == []
 
-    run(main())
+    run_async(main())
 
 
-def test_without_on_change_a_large_flush_is_not_worked_out_key_by_key(
+def test_without_on_change_a_large_flush_computes_no_per_key_changes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With a million keys, that would stop the server for seconds."""
     monkeypatch.setattr(change_log, "CHANGES_MAX", 2)
-    asked: list[object] = []
+    calls: list[object] = []
 
     def changes_of(commands: object, *_: object) -> tuple[()]:
-        asked.append(commands)
+        calls.append(commands)
         return ()
 
     async def main() -> None:
-        a, *_ = values = servers(tmp_path, state="dictionary")
-        async with running(*values):
+        a, *_ = stores = make_servers(tmp_path, state="dictionary")
+        async with running_servers(*stores):
             await a.set_many(dict.fromkeys("abc", "1"))
-            await until(
-                lambda: all(one.server and one.server.replica.snapshot.value for one in values)
+            await poll_until(
+                lambda: all(
+                    store.server and store.server.replica.snapshot.value for store in stores
+                )
             )
             monkeypatch.setattr(change_log, "changes_of", changes_of)
             await a.call("FLUSHDB")
             assert await a.size() == 0
-            assert asked == []
+            assert calls == []
 
     asyncio.run(main())
 
@@ -213,27 +218,27 @@ def test_a_program_gets_each_change_once_and_in_order(tmp_path: Path) -> None:
             if not change.missed:
                 seen.append(change)
 
-        a, b, c = values = servers(tmp_path, state="dictionary", on_change=listen)
-        async with running(*values):
-            for value in values:
-                await value.get("k")
+        a, b, c = stores = make_servers(tmp_path, state="dictionary", on_change=listen)
+        async with running_servers(*stores):
+            for store in stores:
+                await store.get("k")
             await a.set("k", "0")
             # Each server tells what it has learned itself; B may learn last.
-            await until(lambda: len(seen) == 3)
+            await poll_until(lambda: len(seen) == 3)
             watch = b.watch("k")
             for number in range(1, 11):
                 await c.increment("k")
                 await a.set("other", str(number))
             watched = [(await watch.__anext__()).value for _ in range(10)]
             await watch.close()
-            await until(lambda: len(seen) == 3 * 21)
+            await poll_until(lambda: len(seen) == 3 * 21)
 
         assert watched == [str(number) for number in range(1, 11)]
-        assert [value async for value in watch] == []
-        places = [(change.link, change.index) for change in seen]
-        assert {places.count(place) for place in places} == {3}
+        assert [store async for store in watch] == []
+        positions = [(change.link, change.index) for change in seen]
+        assert {positions.count(position) for position in positions} == {3}
 
-    run(main())
+    run_async(main())
 
 
 def test_a_listener_that_fails_stops_nothing(tmp_path: Path) -> None:
@@ -249,16 +254,16 @@ def test_a_listener_that_fails_stops_nothing(tmp_path: Path) -> None:
             if change.value == "1":
                 raise LookupError("the listener fails")
 
-        (value,) = servers(tmp_path, "A", on_change=listen)
-        async with running(value):
+        (store,) = make_servers(tmp_path, "A", on_change=listen)
+        async with running_servers(store):
             for number in range(4):
-                await value.set(str(number))
-            await until(lambda: len(seen) == 4)
+                await store.set(str(number))
+            await poll_until(lambda: len(seen) == 4)
         assert seen == ["0", "1", "2", "3"]
 
     globalLogPublisher.addObserver(observer)
     try:
-        run(main())
+        run_async(main())
     finally:
         globalLogPublisher.removeObserver(observer)
 
@@ -271,38 +276,38 @@ def test_clients_from_outside_are_served_too(tmp_path: Path) -> None:
     """An embedded server is a server like any other; its addresses are in the configuration."""
 
     async def main() -> None:
-        values = servers(tmp_path)
-        address = str(values[1].options.config.server("B").client)
-        async with running(*values):
-            await values[0].set("hello")
+        stores = make_servers(tmp_path)
+        address = str(stores[1].options.config.server("B").client)
+        async with running_servers(*stores):
+            await stores[0].set("hello")
             async with connect_async(address, timeout_seconds=WAIT_SECONDS_MAX) as client:
                 assert await client.get() == "hello"
                 await client.set("from outside")
-            assert await values[2].get() == "from outside"
+            assert await stores[2].get() == "from outside"
 
-    run(main())
+    run_async(main())
 
 
 def test_a_program_may_hold_a_lock(tmp_path: Path) -> None:
     """What works over the network works here."""
 
     async def main() -> None:
-        values = servers(tmp_path, state="dictionary")
-        async with running(*values):
-            async with AsyncLock(values[0], key="lock") as first:
-                assert not await AsyncLock(values[1], key="lock").acquire(timeout_seconds=0)
-            async with AsyncLock(values[1], key="lock") as token:
+        stores = make_servers(tmp_path, state="dictionary")
+        async with running_servers(*stores):
+            async with AsyncLock(stores[0], key="lock") as first:
+                assert not await AsyncLock(stores[1], key="lock").acquire(timeout_seconds=0)
+            async with AsyncLock(stores[1], key="lock") as token:
                 assert token > first
 
-    run(main())
+    run_async(main())
 
 
 def test_without_a_majority_the_outcome_is_unknown(tmp_path: Path) -> None:
     """The write may still be applied when the others return."""
 
     async def main() -> None:
-        a, b, c = values = servers(tmp_path, timeout_seconds=WAIT_SECONDS_MAX)
-        async with running(*values):
+        a, b, c = stores = make_servers(tmp_path, timeout_seconds=WAIT_SECONDS_MAX)
+        async with running_servers(*stores):
             await a.set("x")
             await b.stop()
             await c.stop()
@@ -317,74 +322,78 @@ def test_without_a_majority_the_outcome_is_unknown(tmp_path: Path) -> None:
                 await waiting
             with pytest.raises(NotRunningError, match="server A is not running: it was stopped"):
                 await a.get()
-            for value in values:
-                await value.start()
+            for store in stores:
+                await store.start()
             assert await a.get() in ("x", "y", "z")
 
-    run(main())
+    run_async(main())
 
 
 def test_a_disk_that_fails_stops_the_server_and_tells_the_program(tmp_path: Path) -> None:
     """Nothing is asked of it any more; the program goes on."""
 
     async def main() -> None:
-        reasons: list[str] = []
-        (value,) = servers(tmp_path, "A", on_halt=reasons.append)
-        async with running(value):
-            await value.set("x")
-            assert value.server is not None
-            storage: Any = value.server.driver.storage
+        halt_reasons: list[str] = []
+        (store,) = make_servers(tmp_path, "A", on_halt=halt_reasons.append)
+        async with running_servers(store):
+            await store.set("x")
+            assert store.server is not None
+            storage: Any = store.server.driver.storage
 
             def fail(_: object) -> None:
                 raise StorageError("the disk is full")
 
-            storage.save, watch = fail, value.watch("k")
+            storage.save, watch = fail, store.watch("k")
             with pytest.raises(UnknownOutcomeError, match="the disk is full"):
-                await value.set("y")
-            await until(lambda: reasons == ["the disk is full"])
+                await store.set("y")
+            await poll_until(lambda: halt_reasons == ["the disk is full"])
             with pytest.raises(NotRunningError, match="the disk is full"):
-                await value.set("z")
+                await store.set("z")
             assert [change async for change in watch] == []
 
-    run(main())
+    run_async(main())
 
 
-def test_a_forgotten_client_can_keep_writing(tmp_path: Path) -> None:
+def test_a_client_whose_session_was_evicted_can_keep_writing(tmp_path: Path) -> None:
     """The chain forgets it each time, and takes its next request all the same."""
-    few = config("A")
-    few = replace(few, settings=replace(few.settings, sessions_max=3, queue_max=2))
-    address = str(few.server("A").client)
+    small_config = make_config("A")
+    small_config = replace(
+        small_config, settings=replace(small_config.settings, sessions_max=3, queue_max=2)
+    )
+    address = str(small_config.server("A").client)
 
     async def main() -> None:
-        others = ReplicatedValue("A", few, directory=tmp_path, timeout_seconds=WAIT_SECONDS_MAX)
-        async with running(others), connect_async(address) as value:
+        embedded = ReplicatedValue(
+            "A", small_config, directory=tmp_path, timeout_seconds=WAIT_SECONDS_MAX
+        )
+        async with running_servers(embedded), connect_async(address) as store:
             for number in range(10):
-                assert await value.set(f"mine {number}")
+                assert await store.set(f"mine {number}")
                 # At the same time, so each under a name of its own.
-                await asyncio.gather(*(others.set("theirs") for _ in range(6)))
+                await asyncio.gather(*(embedded.set("theirs") for _ in range(6)))
 
-            assert others.server is not None
-            assert others.server.replica.snapshot.forgotten_before > 0
+            assert embedded.server is not None
+            assert embedded.server.replica.snapshot.forgotten_before > 0
 
-    run(main())
+    run_async(main())
 
 
 def test_an_unstorable_value_is_refused_before_it_is_proposed(tmp_path: Path) -> None:
     """It would stop the server at its next save."""
 
     async def main() -> None:
-        (value,) = servers(tmp_path, "A")
-        async with running(value):
+        (store,) = make_servers(tmp_path, "A")
+        async with running_servers(store):
             for text, reason in (("\ud800", "lone surrogates"), (TOO_LARGE, "too large")):
                 with pytest.raises(RefusedError, match=reason):
-                    await value.set(text)
+                    await store.set(text)
             with pytest.raises(CommandError, match="there is no command"):
-                await value.call()
+                await store.call()
             with pytest.raises(CommandError, match="unknown command"):
-                await value.call("SING")
-            assert await value.get() is None
+                await store.call("SING")
+            assert await store.get() is None
 
-    run(main())
+    run_async(main())
 
 
 # Twisted leaves the socket that it could not bind to the garbage collector.
@@ -393,31 +402,35 @@ def test_a_failed_start_gets_a_clear_error(tmp_path: Path) -> None:
     """A taken address, a second start, and an unknown state machine."""
 
     async def main() -> None:
-        common = config("A")
-        first = ReplicatedValue("A", common, directory=tmp_path / "1")
-        second = ReplicatedValue("A", common, directory=tmp_path / "2")
-        async with running(first):
+        cluster_config = make_config("A")
+        first = ReplicatedValue("A", cluster_config, directory=tmp_path / "1")
+        second = ReplicatedValue("A", cluster_config, directory=tmp_path / "2")
+        async with running_servers(first):
             with pytest.raises(NotStartedError, match="cannot listen on"):
                 await second.start()
             assert not second.is_running
             with pytest.raises(NotStartedError, match="is already running in this program"):
                 await first.start()
-        untraced = ReplicatedValue("A", common, directory=tmp_path / "1", trace=tmp_path)
+        untraced = ReplicatedValue("A", cluster_config, directory=tmp_path / "1", trace=tmp_path)
         with pytest.raises(NotStartedError, match="cannot write the trace to"):
             await untraced.start()
-        strange = ReplicatedValue("A", common, directory=tmp_path / "1", state="list")
+        unknown_machine = ReplicatedValue(
+            "A", cluster_config, directory=tmp_path / "1", state="list"
+        )
         with pytest.raises(NotStartedError, match="there is no state machine 'list'"):
-            await strange.start()
-        lucky = ReplicatedValue("A", common, directory=tmp_path / "1", extra=["luck"])
+            await unknown_machine.start()
+        unknown_strategy = ReplicatedValue(
+            "A", cluster_config, directory=tmp_path / "1", extra=["luck"]
+        )
         with pytest.raises(NotStartedError, match="there is no strategy 'luck'"):
-            await lucky.start()
+            await unknown_strategy.start()
         await first.start()
         await first.stop()
 
-    run(main())
+    run_async(main())
 
 
-UNDER_TWISTED = """
+TWISTED_PROGRAM = """
 import sys
 from twisted.internet.defer import Deferred
 from twisted.internet.task import react
@@ -450,26 +463,26 @@ react(lambda reactor: Deferred.fromCoroutine(main(reactor)))
 """
 
 
-def test_it_runs_under_twisted_as_well(tmp_path: Path) -> None:
+def test_embedded_servers_run_under_twisted(tmp_path: Path) -> None:
     """The same methods, in coroutines that Twisted drives."""
     path = tmp_path / "cluster.toml"
-    write_config(path, config(), SETTINGS)
+    write_config(path, make_config(), FAST_SETTINGS)
 
-    done = subprocess.run(
-        [sys.executable, "-c", UNDER_TWISTED, str(path), str(tmp_path / "state")],
+    result = subprocess.run(
+        [sys.executable, "-c", TWISTED_PROGRAM, str(path), str(tmp_path / "state")],
         capture_output=True,
         text=True,
         check=False,
         timeout=300,
     )
 
-    assert (done.stdout, done.stderr) == ("hello hello True\n", "")
+    assert (result.stdout, result.stderr) == ("hello hello True\n", "")
 
 
 def test_the_docstring_example_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It is run as it stands, on a cluster of one."""
     monkeypatch.chdir(tmp_path)
-    write_config(tmp_path / "cluster.toml", config("A"), SETTINGS)
+    write_config(tmp_path / "cluster.toml", make_config("A"), FAST_SETTINGS)
 
     failed, tried = doctest.testmod(replicated_value, extraglobs={"asyncio": asyncio})
 
@@ -480,16 +493,16 @@ def test_invalid_arguments_are_refused_at_once(tmp_path: Path) -> None:
     """A server that proposed them could not save them."""
 
     async def main() -> None:
-        (value,) = servers(tmp_path, "A", state="dictionary")
-        async with running(value):
+        (store,) = make_servers(tmp_path, "A", state="dictionary")
+        async with running_servers(store):
             with pytest.raises(TypeError, match="consists of texts"):
-                await value.set("k", None)  # type: ignore[arg-type]
+                await store.set("k", None)  # type: ignore[arg-type]
             with pytest.raises(RefusedError, match="too large"):
-                await value.set_many({"k": "v", "l": TOO_LARGE})
-            await value.set("k", "v")
-            assert value.is_running
+                await store.set_many({"k": "v", "l": TOO_LARGE})
+            await store.set("k", "v")
+            assert store.is_running
 
-    run(main())
+    run_async(main())
 
 
 def test_a_bug_stops_the_server_and_is_reported(
@@ -498,18 +511,18 @@ def test_a_bug_stops_the_server_and_is_reported(
     """The server can no longer be trusted, and no caller is left waiting."""
 
     async def main() -> None:
-        reasons: list[str] = []
-        (value,) = servers(tmp_path, "A", on_halt=reasons.append)
-        async with running(value):
-            assert value.server is not None
-            monkeypatch.setattr(value.server.driver.replica, "take_outbox", lambda: 1 / 0)
+        halt_reasons: list[str] = []
+        (store,) = make_servers(tmp_path, "A", on_halt=halt_reasons.append)
+        async with running_servers(store):
+            assert store.server is not None
+            monkeypatch.setattr(store.server.driver.replica, "take_outbox", lambda: 1 / 0)
             with pytest.raises(UnknownOutcomeError, match="there is a bug in the program"):
-                await value.set("x")
-            await until(lambda: bool(reasons))
+                await store.set("x")
+            await poll_until(lambda: bool(halt_reasons))
             with pytest.raises(NotRunningError, match="there is a bug in the program"):
-                await value.get()
+                await store.get()
 
-    run(main())
+    run_async(main())
 
 
 def test_a_program_is_warned_where_others_cannot_reach_its_server(
@@ -520,46 +533,46 @@ def test_a_program_is_warned_where_others_cannot_reach_its_server(
     monkeypatch.setattr(f"{module}.why_unreachable", lambda _, uid: f"{uid} is 127.0.1.1 here")
 
     async def main() -> None:
-        (value,) = servers(tmp_path, "A")
+        (store,) = make_servers(tmp_path, "A")
         with pytest.warns(UserWarning, match="^server A: A is 127.0.1.1 here$"):
-            await value.start()
-        await value.stop()
+            await store.start()
+        await store.stop()
 
-    run(main())
+    run_async(main())
 
 
 def test_closing_a_watch_wakes_its_waiter(tmp_path: Path) -> None:
     """By another task, too."""
 
     async def main() -> None:
-        (value,) = servers(tmp_path, "A")
-        async with running(value):
-            watch = value.watch()
+        (store,) = make_servers(tmp_path, "A")
+        async with running_servers(store):
+            watch = store.watch()
             waiting = asyncio.ensure_future(anext(watch, None))
             await asyncio.sleep(0)
             await watch.close()
             assert await asyncio.wait_for(waiting, WAIT_SECONDS_MAX) is None
 
-    run(main())
+    run_async(main())
 
 
 def test_loops_that_are_closed_leave_no_descriptors(tmp_path: Path) -> None:
     """A program may run asyncio again and again."""
 
     async def main() -> None:
-        (value,) = servers(tmp_path, "A")
-        async with running(value):
-            await value.set("x")
+        (store,) = make_servers(tmp_path, "A")
+        async with running_servers(store):
+            await store.set("x")
 
-    run(main())
+    run_async(main())
     before = len(list(Path("/proc/self/fd").iterdir()))
     for _ in range(3):
-        run(main())
+        run_async(main())
 
     assert len(list(Path("/proc/self/fd").iterdir())) <= before
 
 
-CLOCK_SET_BACK = """
+CLOCK_SET_BACK_PROGRAM = """
 import asyncio, sys, time
 true_time, back = time.time, [0]
 time.time = lambda: true_time() - back[0]
@@ -593,12 +606,19 @@ def test_a_new_master_is_elected_after_the_time_of_day_was_set_back(
 ) -> None:
     """Twisted's own timers would wait a day."""
     path = tmp_path / "cluster.toml"
-    write_config(path, config(), SETTINGS)
+    write_config(path, make_config(), FAST_SETTINGS)
 
-    command = [sys.executable, "-c", CLOCK_SET_BACK, str(path), str(tmp_path / "state"), loop]
-    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=300)
+    command = [
+        sys.executable,
+        "-c",
+        CLOCK_SET_BACK_PROGRAM,
+        str(path),
+        str(tmp_path / "state"),
+        loop,
+    ]
+    result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=300)
 
-    assert done.stdout == "True\nTrue\n", done.stderr
+    assert result.stdout == "True\nTrue\n", result.stderr
 
 
 def test_a_bug_outside_the_protocol_stops_the_server_too(
@@ -607,45 +627,45 @@ def test_a_bug_outside_the_protocol_stops_the_server_too(
     """Here it is in the periodic look at its health, which no request would ever notice."""
 
     async def main() -> None:
-        reasons: list[str] = []
-        (value,) = servers(tmp_path, "A", on_halt=reasons.append)
-        async with running(value):
+        halt_reasons: list[str] = []
+        (store,) = make_servers(tmp_path, "A", on_halt=halt_reasons.append)
+        async with running_servers(store):
             monkeypatch.setattr(Health, "poll", lambda _: 1 / 0)
-            await until(lambda: bool(reasons))
-            assert "there is a bug" in reasons[0]
+            await poll_until(lambda: bool(halt_reasons))
+            assert "there is a bug" in halt_reasons[0]
             assert "ZeroDivisionError" in caplog.text
 
-    run(main())
+    run_async(main())
 
 
-def test_an_embedded_server_keeps_the_operators_log(
+def test_an_embedded_server_logs_operational_events_through_logging(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """It goes through ``logging``, with the name of each event."""
     caplog.set_level("INFO", "multipaxos")
 
     async def main() -> None:
-        async with ReplicatedValue("A", config("A"), directory=tmp_path) as value:
-            await value.wait_until_ready()
+        async with ReplicatedValue("A", make_config("A"), directory=tmp_path) as store:
+            await store.wait_until_ready()
 
-    run(main())
+    run_async(main())
 
     events = {vars(record).get("event") for record in caplog.records}
     assert events >= {"start", "chain", "membership", "rules", "stop"}
 
 
-def test_an_embedded_server_gives_the_warnings_of_any_server(
+def test_an_embedded_server_warns_that_a_changed_setting_is_ignored(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """For example, that the chain ignores a changed setting."""
-    first = config("A")
+    first = make_config("A")
     changed = replace(first, settings=replace(first.settings, sessions_max=77))
 
     async def main() -> None:
-        for each in (first, changed):
-            async with ReplicatedValue("A", each, directory=tmp_path) as value:
-                await value.wait_until_ready()
+        for cluster_config in (first, changed):
+            async with ReplicatedValue("A", cluster_config, directory=tmp_path) as store:
+                await store.wait_until_ready()
 
-    run(main())
+    run_async(main())
 
     assert "settings.sessions_max is 77" in caplog.text

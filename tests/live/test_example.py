@@ -12,17 +12,17 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 from tests.example.guide import STORE_GUIDE, blocks, solution
-from tests.live.forked import PYTHON_WITH_LIBRARIES
+from tests.live.fork_server import PYTHON_PRELOADING_LIBRARIES
 
 from multipaxos.cli import main
 from multipaxos.instruments.cli.processes import free_ports, wait_until
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 WAIT_SECONDS_MAX = 60
-PATIENT, HASTY = "WAIT_SECONDS = 50", "WAIT_SECONDS = 0.5"
+LONG_TIMEOUT_LINE, SHORT_TIMEOUT_LINE = "WAIT_SECONDS = 50", "WAIT_SECONDS = 0.5"
 
 
-class Copy:
+class ExampleCopy:
     """A copy of the example in *folder*, on free ports, and the servers that run from it."""
 
     def __init__(self, folder: Path) -> None:
@@ -31,7 +31,7 @@ class Copy:
         self.ports = dict(zip("ABC", free_ports(3, socket.SOCK_DGRAM), strict=True))
         self.edit("config.py", "FIRST_PORT + index", f"{self.ports}[uid]")
         self.edit("store/__init__.py", "port + 10", "port")
-        self.edit("store/client.py", "WAIT_SECONDS = 5", PATIENT)
+        self.edit("store/client.py", "WAIT_SECONDS = 5", LONG_TIMEOUT_LINE)
         self.program = ["server.py"]
         self.servers: dict[str, subprocess.Popen[bytes]] = {}
 
@@ -46,13 +46,13 @@ class Copy:
         for uid in uids:
             with (self.folder / f"{uid}.log").open("wb") as log:
                 self.servers[uid] = subprocess.Popen(
-                    [*PYTHON_WITH_LIBRARIES, *self.program, *options, uid],
+                    [*PYTHON_PRELOADING_LIBRARIES, *self.program, *options, uid],
                     cwd=self.folder,
                     env=os.environ | environment,
                     stdout=log,
                     stderr=log,
                 )
-        self.expect(uids, "is listening")
+        self.wait_for_output(uids, "is listening")
 
     def kill(self, uids: str) -> None:
         """End servers with kill -9."""
@@ -62,26 +62,26 @@ class Copy:
             server.wait()
             assert "Traceback" not in self.console(uid)
 
-    def run(self, *words: str) -> tuple[int, str]:
+    def run(self, *arguments: str) -> tuple[int, str]:
         """Run a Python program to its end; return its exit code and all that it printed."""
-        done = subprocess.run(
-            [*PYTHON_WITH_LIBRARIES, *words],
+        result = subprocess.run(
+            [*PYTHON_PRELOADING_LIBRARIES, *arguments],
             cwd=self.folder,
             capture_output=True,
             text=True,
             check=False,
             timeout=WAIT_SECONDS_MAX,
         )
-        assert "Traceback" not in done.stderr, done.stderr
-        return done.returncode, done.stdout + done.stderr
+        assert "Traceback" not in result.stderr, result.stderr
+        return result.returncode, result.stdout + result.stderr
 
-    def ask(self, *words: str, expected: str) -> None:
+    def run_store_client(self, *arguments: str, expected: str) -> None:
         """Run the store's client. It waits only briefly if no answer is *expected*."""
-        wait = HASTY if "no answer" in expected else PATIENT
-        self.edit("store/client.py", PATIENT, wait)
+        wait = SHORT_TIMEOUT_LINE if "no answer" in expected else LONG_TIMEOUT_LINE
+        self.edit("store/client.py", LONG_TIMEOUT_LINE, wait)
         is_error = expected.startswith(("unknown:", "refused:", "Nothing was sent:"))
-        assert self.run("-m", "store.client", *words) == (is_error, expected)
-        self.edit("store/client.py", wait, PATIENT)
+        assert self.run("-m", "store.client", *arguments) == (is_error, expected)
+        self.edit("store/client.py", wait, LONG_TIMEOUT_LINE)
 
     def send(self, uid: str, datagram: bytes, *, port: int = 0) -> None:
         """Send *datagram* to *uid* from *port*, or from any."""
@@ -102,26 +102,28 @@ class Copy:
         is_met = wait_until(lambda: bool(condition()), seconds=WAIT_SECONDS_MAX)
         assert is_met, "\n".join(map(self.console, self.servers))
 
-    def expect(self, uids: str, text: str) -> None:
+    def wait_for_output(self, uids: str, text: str) -> None:
         """Wait until all of *uids* have printed *text*."""
         self.wait(lambda: all(text in self.console(uid) for uid in uids))
 
     def master(self) -> str:
         """Wait until the running servers have decided on one of them as master, and return it."""
 
-        def named() -> set[str]:
+        def reported_masters() -> set[str]:
             line = r"^link \d+ = .*\(master (.)\)$"
-            found = [re.findall(line, self.console(uid), re.MULTILINE) for uid in self.servers]
-            return {each[-1] if each else "" for each in found}
+            matches_per_server = [
+                re.findall(line, self.console(uid), re.MULTILINE) for uid in self.servers
+            ]
+            return {matches[-1] if matches else "" for matches in matches_per_server}
 
-        self.wait(lambda: len(named()) == 1 and named() <= set(self.servers))
-        return named().pop()
+        self.wait(lambda: len(reported_masters()) == 1 and reported_masters() <= set(self.servers))
+        return reported_masters().pop()
 
 
 @pytest.fixture
-def copy(tmp_path: Path) -> Iterator[Copy]:
+def copy(tmp_path: Path) -> Iterator[ExampleCopy]:
     """Give a fresh copy, and end its servers afterwards."""
-    copy = Copy(tmp_path / "my paxos")
+    copy = ExampleCopy(tmp_path / "my paxos")
     yield copy
     copy.kill("".join(copy.servers))
 
@@ -129,14 +131,14 @@ def copy(tmp_path: Path) -> Iterator[Copy]:
 @pytest.mark.parametrize(
     "session", blocks("console") + blocks("console", guide=STORE_GUIDE), ids=lambda _: "session"
 )
-def test_a_session_of_the_guide_prints_what_it_says(copy: Copy, session: str) -> None:
+def test_a_session_of_the_guide_prints_what_it_says(copy: ExampleCopy, session: str) -> None:
     """Servers are stopped with kill -9. If B is elected master, A and B swap names."""
     is_swapped = False
-    for written, output in re.findall(r"(.+)\n((?:[^$#].*\n)*)", session):
+    for guide_line, output in re.findall(r"(.+)\n((?:[^$#].*\n)*)", session):
         line = (
-            re.sub(r"\b[AB]\b", lambda n: "AB".replace(n[0], ""), written)
+            re.sub(r"\b[AB]\b", lambda n: "AB".replace(n[0], ""), guide_line)
             if is_swapped
-            else written
+            else guide_line
         )
         command, _, comment = line.removeprefix("$ ").partition("# ")
         match shlex.split(command):
@@ -145,7 +147,7 @@ def test_a_session_of_the_guide_prints_what_it_says(copy: Copy, session: str) ->
             case ["python", "client.py", *arguments]:
                 assert copy.run("client.py", *arguments)[0] == 0
             case ["python", "-m", "store.client", *arguments]:
-                copy.ask(*arguments, expected=output)
+                copy.run_store_client(*arguments, expected=output)
             case ["python", "-m", step, uid]:
                 copy.program = ["-m", step]
                 copy.start(uid)
@@ -158,64 +160,64 @@ def test_a_session_of_the_guide_prints_what_it_says(copy: Copy, session: str) ->
             case _:
                 pytest.fail(f"unknown step: {line}")
         if command and comment:
-            who, text = re.split(r" prints?: ", comment)
-            copy.expect(who.replace(" and ", ""), text)
+            uids, text = re.split(r" prints?: ", comment)
+            copy.wait_for_output(uids.replace(" and ", ""), text)
 
 
-def test_the_store_keeps_text_and_refuses_what_does_not_fit(copy: Copy) -> None:
+def test_the_store_keeps_text_and_refuses_what_does_not_fit(copy: ExampleCopy) -> None:
     """It keeps its own state files, and a bare value does not replace it."""
     copy.program, text = ["-m", "store.step3_reads"], '"é\\' * 200
     copy.start("AB")
-    full = "refused: the store would not fit into a datagram\n"
-    long = "Nothing was sent: a command may have at most 1000 characters.\n"
+    full_error = "refused: the store would not fit into a datagram\n"
+    too_long_error = "Nothing was sent: a command may have at most 1000 characters.\n"
 
-    copy.ask("A", "set", "tag", text, "--id=ann/1", expected="OK\n")
-    copy.ask("A", "set", "more", text, "--id=ann/2", expected=full)
-    copy.ask("A", "set", "more", "x" * 1000, expected=long)
+    copy.run_store_client("A", "set", "tag", text, "--id=ann/1", expected="OK\n")
+    copy.run_store_client("A", "set", "more", text, "--id=ann/2", expected=full_error)
+    copy.run_store_client("A", "set", "more", "x" * 1000, expected=too_long_error)
     copy.propose("A", "bare")
 
-    copy.expect("A", "the store takes only commands")
-    copy.ask("A", "get", "tag", expected=f"{text}\n")
+    copy.wait_for_output("A", "the store takes only commands")
+    copy.run_store_client("A", "get", "tag", expected=f"{text}\n")
     assert [path.parent.name for path in copy.folder.rglob("A.json")] == ["store"]
 
 
-def test_the_console_shows_the_lines_of_the_guide(copy: Copy) -> None:
+def test_the_console_shows_the_lines_of_the_guide(copy: ExampleCopy) -> None:
     """And no routine ones; a verbose server shows those too."""
     copy.start("A", "--verbose")
     copy.start("B")
 
     copy.propose("A", "hello")
-    copy.expect("B", "link 1 = 'hello'")
-    copy.expect("A", "B -> A  link 2  Sync 2")
+    copy.wait_for_output("B", "link 1 = 'hello'")
+    copy.wait_for_output("A", "B -> A  link 2  Sync 2")
 
     shown, _ = blocks("text")  # The other is a run that the check has drawn.
     assert set(shown.splitlines()) <= set(copy.console("B").splitlines())
     assert "Sync" not in copy.console("B")
 
 
-def test_the_value_survives_kills_and_switches_of_the_mode(copy: Copy) -> None:
+def test_the_value_survives_crashes_and_toggling_the_master_option(copy: ExampleCopy) -> None:
     """Plain, then with a master that is killed and replaced, then plain again."""
     copy.start("AB")
     copy.propose("A", "one")
-    copy.expect("AB", "link 1 = 'one'")
+    copy.wait_for_output("AB", "link 1 = 'one'")
     copy.kill("AB")
 
     copy.start("ABC", "--master")
     first = copy.master()
-    copy.expect("ABC", "= 'one' (master ")
+    copy.wait_for_output("ABC", "= 'one' (master ")
     copy.kill(first)
     second = copy.master()
     copy.propose(second, "two")
-    copy.expect("".join(copy.servers), f"= 'two' (master {second})")
+    copy.wait_for_output("".join(copy.servers), f"= 'two' (master {second})")
     copy.kill("".join(copy.servers))
 
     copy.start(first + second)
-    copy.expect(first, "= 'two'")
+    copy.wait_for_output(first, "= 'two'")
     copy.propose(first, "three")
-    copy.expect(first + second, "= 'three'\n")
+    copy.wait_for_output(first + second, "= 'three'\n")
 
 
-def test_the_solutions_of_the_guide_work_together(copy: Copy) -> None:
+def test_the_solutions_of_the_guide_work_together(copy: ExampleCopy) -> None:
     """Each is one new file, and is switched on in server.py."""
     for name, mixin in (
         ("take_turns", "TakeTurns"),
@@ -231,11 +233,11 @@ def test_the_solutions_of_the_guide_work_together(copy: Copy) -> None:
     copy.start("A")
     copy.start("B")
 
-    copy.expect("A", "B is up, and knows ''")
+    copy.wait_for_output("A", "B is up, and knows ''")
     assert copy.run("client.py", "A", "hello") == (0, '[2,"Chosen",{"number":1}]\n')
 
 
-def test_each_bad_datagram_is_logged_and_changes_nothing(copy: Copy) -> None:
+def test_each_bad_datagram_is_logged_and_changes_nothing(copy: ExampleCopy) -> None:
     """Defect 11: a stranger cannot vote or catch a server up; a peer's garbage is refused too."""
     copy.start("AB")
     catch_up = b'[9, "CatchUp", {"number": 999999999999, "link": {"value": "forged"}}]'
@@ -254,27 +256,27 @@ def test_each_bad_datagram_is_logged_and_changes_nothing(copy: Copy) -> None:
         copy.send("A", datagram, port=copy.ports["C"])
     copy.propose("A", "x")
 
-    copy.expect("AB", "link 1 = 'x'")
+    copy.wait_for_output("AB", "link 1 = 'x'")
     assert copy.console("A").count("ignored a datagram from") == len(garbage) + 1
 
 
 @pytest.mark.usefixtures("unforked")
-def test_the_longest_value_fits_every_message_and_any_terminal(copy: Copy) -> None:
+def test_the_longest_value_fits_every_message_and_any_terminal(copy: ExampleCopy) -> None:
     """Defect 12. JSON needs six bytes for a control character."""
     copy.start("AB", PYTHONIOENCODING="ascii")
 
     assert copy.run("client.py", "A", "\x1b" * 999 + "é")[0] == 0
     refused = copy.run("client.py", "A", "x" * 1001)
 
-    copy.expect("AB", "link 1 = '" + r"\x1b" * 999 + r"\xe9'")
+    copy.wait_for_output("AB", "link 1 = '" + r"\x1b" * 999 + r"\xe9'")
     assert refused == (1, "Nothing was sent: a value may have at most 1000 characters.\n")
 
 
-def test_a_damaged_state_file_stops_the_start(copy: Copy) -> None:
+def test_a_damaged_state_file_stops_the_start(copy: ExampleCopy) -> None:
     """Defects 8 and 22: it never counts as a missing one, and is left as it is."""
     copy.start("AB")
     copy.propose("A", "x")
-    copy.expect("A", "link 1 = 'x'")
+    copy.wait_for_output("A", "link 1 = 'x'")
     copy.kill("AB")
     file = copy.folder / "A.json"
     good = file.read_bytes()
@@ -287,10 +289,10 @@ def test_a_damaged_state_file_stops_the_start(copy: Copy) -> None:
 
     file.write_bytes(json.dumps(json.loads(good), indent=2).replace("\n", "\r\n").encode())
     copy.start("A")
-    copy.expect("A", "resuming from A.json: link 1 = 'x'")
+    copy.wait_for_output("A", "resuming from A.json: link 1 = 'x'")
 
 
-def test_a_second_server_on_one_file_or_port_is_refused(copy: Copy) -> None:
+def test_a_second_server_on_one_file_or_port_is_refused(copy: ExampleCopy) -> None:
     """Defect 22."""
     copy.start("A")
     copy.edit("config.py", str(copy.ports), str(copy.ports | {"A": 0, "B": copy.ports["A"]}))
@@ -302,14 +304,14 @@ def test_a_second_server_on_one_file_or_port_is_refused(copy: Copy) -> None:
     assert f"Cannot listen on 127.0.0.1:{copy.ports['A']}" in on_port[1]
 
 
-def test_a_host_may_be_given_by_name(copy: Copy) -> None:
+def test_a_host_may_be_given_by_name(copy: ExampleCopy) -> None:
     """The servers still know each other's datagrams."""
     copy.edit("config.py", '"127.0.0.1"', '"localhost"')
     copy.start("AB")
 
     assert copy.run("client.py", "A", "x")[0] == 0
 
-    copy.expect("AB", "link 1 = 'x'")
+    copy.wait_for_output("AB", "link 1 = 'x'")
 
 
 @pytest.mark.parametrize(
@@ -320,7 +322,9 @@ def test_a_host_may_be_given_by_name(copy: Copy) -> None:
         ("[uid])", "[uid] + 65536)", "port must be 0-65535"),
     ],
 )
-def test_a_bad_address_gets_a_sentence(copy: Copy, old: str, new: str, sentence: str) -> None:
+def test_a_bad_address_gets_an_error_message(
+    copy: ExampleCopy, old: str, new: str, sentence: str
+) -> None:
     """From the server and from the client."""
     copy.edit("config.py", old, new)
 
@@ -328,7 +332,7 @@ def test_a_bad_address_gets_a_sentence(copy: Copy, old: str, new: str, sentence:
         assert (code, sentence in printed) == (1, True), printed
 
 
-def test_a_failed_save_stops_the_server_before_it_votes(copy: Copy) -> None:
+def test_a_failed_save_stops_the_server_before_it_votes(copy: ExampleCopy) -> None:
     """Defect 7."""
     (copy.folder / "B.new").mkdir()
     copy.start("AB")
@@ -340,19 +344,19 @@ def test_a_failed_save_stops_the_server_before_it_votes(copy: Copy) -> None:
     assert "Promise" not in copy.console("B")
 
 
-def test_a_failed_send_is_a_lost_message(copy: Copy) -> None:
+def test_a_failed_send_is_a_lost_message(copy: ExampleCopy) -> None:
     """Defect 21. Nothing can be sent to port 0."""
     copy.edit("config.py", str(copy.ports), str(copy.ports | {"A": 0}))
     copy.start("BC")
 
     copy.propose("B", "x")
 
-    copy.expect("BC", "link 1 = 'x'")
+    copy.wait_for_output("BC", "link 1 = 'x'")
     assert "could not send to A" in copy.console("B")
 
 
 @pytest.mark.usefixtures("unforked")
-def test_timers_ignore_the_time_of_day(copy: Copy) -> None:
+def test_timers_ignore_the_time_of_day(copy: ExampleCopy) -> None:
     """Defect 9. With a wall clock that stands still, a server keeps sending syncs."""
     copy.edit("server.py", "import argparse", "import argparse, time\ntime.time = lambda: 0.0")
 
@@ -362,7 +366,7 @@ def test_timers_ignore_the_time_of_day(copy: Copy) -> None:
 
 
 @pytest.mark.usefixtures("unforked")
-def test_it_uses_only_what_windows_has(copy: Copy) -> None:
+def test_it_uses_only_what_windows_has(copy: ExampleCopy) -> None:
     """Emulated: no fcntl, no fsync of a folder, and a stand-in for msvcrt."""
     windows = """
 import argparse, os, sys, types
@@ -377,5 +381,5 @@ os.open = lambda path, *rest: 1 / 0 if os.path.isdir(path) else real_open(path, 
 
     copy.propose("A", "x")
 
-    copy.expect("AB", "link 1 = 'x'")
-    copy.expect("AB", "locked")
+    copy.wait_for_output("AB", "link 1 = 'x'")
+    copy.wait_for_output("AB", "locked")

@@ -6,14 +6,14 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.live.cluster import SETTINGS, LiveCluster, keeping
+from tests.live.cluster import FAST_SETTINGS, LiveCluster, running_quiet_cluster
 
 from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import loopback_servers, write_config
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
-UNWIND = """
+EXIT_PREAMBLE = """
 import os, sys
 unwind = sys.exit if sys.version_info < (3, 14) else os._exit
 """
@@ -23,14 +23,14 @@ unwind = sys.exit if sys.version_info < (3, 14) else os._exit
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
     """Yield a dictionary on three servers."""
-    with keeping(tmp_path_factory.mktemp("forking"), "dictionary") as cluster:
+    with running_quiet_cluster(tmp_path_factory.mktemp("forking"), "dictionary") as cluster:
         yield cluster
 
 
-def run(program: str, *, servers: str = "", directory: Path | None = None) -> list[str]:
+def run_program(program: str, *, servers: str = "", directory: Path | None = None) -> list[str]:
     """Run *program*, which finds the addresses of *servers* in SERVERS; return what it prints."""
-    ran = subprocess.run(
-        [sys.executable, "-W", "ignore::DeprecationWarning", "-c", UNWIND + program],
+    result = subprocess.run(
+        [sys.executable, "-W", "ignore::DeprecationWarning", "-c", EXIT_PREAMBLE + program],
         env={"SERVERS": servers},
         cwd=directory,
         capture_output=True,
@@ -38,11 +38,11 @@ def run(program: str, *, servers: str = "", directory: Path | None = None) -> li
         timeout=300,
         check=False,
     )
-    assert (ran.returncode, ran.stderr) == (0, "")
-    return ran.stdout.splitlines()
+    assert (result.returncode, result.stderr) == (0, "")
+    return result.stdout.splitlines()
 
 
-POOL = """
+POOL_PROGRAM = """
 import multiprocessing, os, threading
 from multipaxos import connect
 
@@ -75,10 +75,10 @@ print(value.get("done"), int(value.get("beside")) - len(ours))
 
 def test_a_pool_of_workers_loses_no_write(cluster: LiveCluster) -> None:
     """They inherit the value, while threads of their parent use it."""
-    assert run(POOL, servers=cluster.addresses) == ["201 0"]
+    assert run_program(POOL_PROGRAM, servers=cluster.addresses) == ["201 0"]
 
 
-CHILD_OF_LOOP = """
+ASYNCIO_FORK_PROGRAM = """
 import asyncio, os
 from multipaxos import connect_async
 
@@ -114,13 +114,15 @@ asyncio.run(main())
 """
 
 
-def test_a_child_of_a_loop_uses_a_loop_of_its_own(cluster: LiveCluster) -> None:
+def test_a_child_forked_under_asyncio_leaves_the_parents_connection_intact(
+    cluster: LiveCluster,
+) -> None:
     """The parent's connection goes on, however the child ends."""
     # With more addresses, the parent could open a second connection, to the master.
-    assert run(CHILD_OF_LOOP, servers=cluster.addresses.split(",")[0]) == ["2 1"]
+    assert run_program(ASYNCIO_FORK_PROGRAM, servers=cluster.addresses.split(",")[0]) == ["2 1"]
 
 
-EMBEDDED = """
+EMBEDDED_FORK_PROGRAM = """
 import asyncio, os, signal, time
 late = []
 os.register_at_fork(after_in_child=lambda: time.sleep(sum(late)))
@@ -162,10 +164,12 @@ asyncio.run(main())
 def test_an_embedded_server_stays_with_the_parent(tmp_path: Path) -> None:
     """A child keeps neither its addresses nor its state from it, even if it starts late."""
     write_config(
-        tmp_path / "alone.toml", Config(cluster="alone", servers=loopback_servers("A")), SETTINGS
+        tmp_path / "alone.toml",
+        Config(cluster="alone", servers=loopback_servers("A")),
+        FAST_SETTINGS,
     )
 
-    assert run(EMBEDDED, directory=tmp_path) == [
+    assert run_program(EMBEDDED_FORK_PROGRAM, directory=tmp_path) == [
         (
             "server A is not running: it runs in the process that this one was forked from. "
             "Use connect() here, or start it after the fork"

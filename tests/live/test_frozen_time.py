@@ -9,7 +9,7 @@ import pytest
 
 pytestmark = pytest.mark.live
 
-TESTS = """
+USER_TEST_SOURCE = """
 import asyncio, time
 import freezegun, pytest, time_machine
 
@@ -63,9 +63,9 @@ def test_frozen_later(multipaxos_store, freeze, date):
 @pytest.mark.skipif(not find_spec("time_machine"), reason="pip install freezegun time-machine")
 def test_the_fixture_works_whether_time_is_frozen_before_or_after(tmp_path: Path) -> None:
     """The first test even imports the server under a frozen clock. Keys expire in real time."""
-    (tmp_path / "test_it.py").write_text(TESTS)
+    (tmp_path / "test_it.py").write_text(USER_TEST_SOURCE)
 
     command = [sys.executable, "-m", "pytest", "-p", "no:hypothesispytest", "-W", "error"]
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
 
-    assert " 8 passed" in done.stdout, done.stdout + done.stderr
+    assert " 8 passed" in result.stdout, result.stdout + result.stderr

@@ -10,25 +10,25 @@ from urllib.request import urlopen
 import pytest
 import redis
 from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster
-from tests.live.forked import PYTHON_WITH_LIBRARIES
-from tests.live.test_proxy import PLAIN, logged
-from tests.live.test_upgrade import SIXTH_RELEASE, program_of
+from tests.live.fork_server import PYTHON_PRELOADING_LIBRARIES
+from tests.live.test_proxy import NO_RETRY_OPTIONS, wait_for_log_event
+from tests.live.test_upgrade import RELEASE_0_6_COMMIT, program_at_commit
 
 from multipaxos.configuration.address import Address
-from multipaxos.front_end.port.connection import SIMPLE_IN_A_ROW
+from multipaxos.front_end.port.connection import UNPIPELINED_BEFORE_HAND_OFF
 from multipaxos.instruments.cli.processes import loopback_servers, wait_until
-from multipaxos.machines.internal_errors import OUR_BUG
+from multipaxos.machines.internal_errors import INTERNAL_ERROR_TEXT
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
-BUGS = """
-from multipaxos.machines.keyed import COMMANDS
-from multipaxos.front_end.commands.actions import CommandRules
+INJECTED_BUGS = """
+from multipaxos.machines.keyed_machine import COMMANDS
+from multipaxos.front_end.commands.actions import CommandConfig
 
 COMMANDS["DECR"].function = COMMANDS["LPUSH"].syntax.parse = lambda *_: 1 / 0
-encoding_of = CommandRules.encoding_of
-CommandRules.encoding_of = lambda self, command, usual: (
-    1 / 0 if command[0] == "TYPE" else encoding_of(self, command, usual)
+reply_encoding = CommandConfig.reply_encoding
+CommandConfig.reply_encoding = lambda self, command, usual: (
+    1 / 0 if command[0] == "TYPE" else reply_encoding(self, command, usual)
 )
 """
 FATAL_BUG = """
@@ -56,11 +56,11 @@ reactor.callWhenRunning(reactor.callLater, 0, fail if {hangs} else report)
 NO_LUA = "import sys; sys.modules['lupa.lua51'] = None"
 
 
-def changed_program(change: str, directory: Path) -> tuple[str, ...]:
-    """Return how to start the program after the Python statements in *change*."""
+def patched_program(patch_source: str, directory: Path) -> tuple[str, ...]:
+    """Return how to start the program after the Python statements in *patch_source*."""
     program = directory / "changed.py"
-    program.write_text(f"{change}\nfrom multipaxos.cli import main\nmain()\n")
-    return *PYTHON_WITH_LIBRARIES, str(program)
+    program.write_text(f"{patch_source}\nfrom multipaxos.cli import main\nmain()\n")
+    return *PYTHON_PRELOADING_LIBRARIES, str(program)
 
 
 @pytest.fixture
@@ -72,7 +72,7 @@ def cluster(tmp_path: Path) -> Iterator[LiveCluster]:
 
 
 @contextmanager
-def running(*command: str) -> Iterator["subprocess.Popen[str]"]:
+def running_process(*command: str) -> Iterator["subprocess.Popen[str]"]:
     """Yield the process of *command*."""
     with subprocess.Popen(
         command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
@@ -83,41 +83,54 @@ def running(*command: str) -> Iterator["subprocess.Popen[str]"]:
             process.kill()
 
 
-def connected(address: Address) -> redis.Redis:
+def redis_client(address: Address) -> redis.Redis:
     """Return a client that never retries."""
-    return redis.Redis(address.host, address.port, single_connection_client=True, **PLAIN)
+    return redis.Redis(
+        address.host, address.port, single_connection_client=True, **NO_RETRY_OPTIONS
+    )
 
 
-def meet_bugs(client: redis.Redis) -> None:
+def trigger_bugs(client: redis.Redis) -> None:
     """Meet each of BUGS while the I/O worker has the connection."""
     for command in ("DECR n", "LPUSH l a b", "TYPE n"):
-        for _ in range(2 * SIMPLE_IN_A_ROW):
+        for _ in range(2 * UNPIPELINED_BEFORE_HAND_OFF):
             client.incr("busy")
-        with pytest.raises(redis.ResponseError, match=OUR_BUG):
+        with pytest.raises(redis.ResponseError, match=INTERNAL_ERROR_TEXT):
             client.execute_command(*command.split())  # type: ignore[no-untyped-call]
 
 
-def test_servers_and_a_proxy_go_on_after_bugs(cluster: LiveCluster, tmp_path: Path) -> None:
+def test_servers_and_a_proxy_log_internal_errors_and_keep_serving(
+    cluster: LiveCluster, tmp_path: Path
+) -> None:
     """Each logs the traceback and counts it."""
-    program = changed_program(BUGS, tmp_path)
+    program = patched_program(INJECTED_BUGS, tmp_path)
     cluster.start(*UIDS, options=["--quiet"], program=program)
-    cluster.wait_until_all_vote(*UIDS)
-    (free,) = loopback_servers("P").values()
-    options = "--listen", str(free.client), "--metrics", str(free.peer), "--log-format", "json"
+    cluster.wait_until_serving(*UIDS)
+    (proxy_addresses,) = loopback_servers("P").values()
+    options = (
+        "--listen",
+        str(proxy_addresses.client),
+        "--metrics",
+        str(proxy_addresses.peer),
+        "--log-format",
+        "json",
+    )
 
-    with running(*program, "proxy", "--config", str(cluster.config_path), *options) as proxy:
-        logged(proxy, "ready")
-        with connected(free.client) as client:
-            meet_bugs(client)
+    with running_process(
+        *program, "proxy", "--config", str(cluster.config_path), *options
+    ) as proxy:
+        wait_for_log_event(proxy, "ready")
+        with redis_client(proxy_addresses.client) as client:
+            trigger_bugs(client)
 
-        assert "bug in multipaxos" in logged(proxy, "internal error")
-        with urlopen(f"http://{free.peer}/metrics", timeout=WAIT_SECONDS_MAX) as page:
+        assert "bug in multipaxos" in wait_for_log_event(proxy, "internal error")
+        with urlopen(f"http://{proxy_addresses.peer}/metrics", timeout=WAIT_SECONDS_MAX) as page:
             assert b"\nmultipaxos_proxy_internal_errors_total 0" not in (metrics := page.read())
         assert b"\nmultipaxos_proxy_internal_errors_total " in metrics
-    with connected(cluster.config.servers["A"].client) as client:
-        meet_bugs(client)
+    with redis_client(cluster.config.servers["A"].client) as client:
+        trigger_bugs(client)
     for uid, process in cluster.processes.items():
-        cluster.wait(uid, lambda status: "MultipaxosInternalError" in status["alarms"])
+        cluster.wait_for_status(uid, lambda status: "MultipaxosInternalError" in status["alarms"])
         assert wait_until(
             lambda: "ZeroDivisionError" in "".join(process.lines),  # noqa: B023 - called at once
             seconds=WAIT_SECONDS_MAX,
@@ -126,18 +139,18 @@ def test_servers_and_a_proxy_go_on_after_bugs(cluster: LiveCluster, tmp_path: Pa
 
 @pytest.mark.parametrize("hangs", [False, True])
 @pytest.mark.parametrize("role", ["server", "proxy"])
-def test_a_process_that_halts_exits(
+def test_a_fatal_error_exits_the_process_even_if_a_thread_hangs(
     role: str, hangs: bool, cluster: LiveCluster, tmp_path: Path
 ) -> None:
     """Even if a thread never ends, so that its supervisor can start it again."""
     seconds = 0.5 if hangs else 2 * WAIT_SECONDS_MAX
-    program = changed_program(FATAL_BUG.format(hangs=hangs, seconds=seconds), tmp_path)
+    program = patched_program(FATAL_BUG.format(hangs=hangs, seconds=seconds), tmp_path)
     options = {
         "server": ["A", *cluster.options],
         "proxy": ["--config", str(cluster.config_path), "--listen", str(tmp_path / "s")],
     }
 
-    with running(sys.executable, program[-1], role, *options[role]) as process:
+    with running_process(sys.executable, program[-1], role, *options[role]) as process:
         output, _ = process.communicate(timeout=WAIT_SECONDS_MAX)
 
     assert process.returncode == 1
@@ -148,35 +161,39 @@ def test_a_server_without_lua_says_so_and_refuses_scripts(
     cluster: LiveCluster, tmp_path: Path
 ) -> None:
     """It serves all other commands."""
-    cluster.start("A", program=changed_program(NO_LUA, tmp_path))
+    cluster.start("A", program=patched_program(NO_LUA, tmp_path))
     cluster.start("B", "C")
-    cluster.wait_until_all_vote(*UIDS)
+    cluster.wait_until_serving(*UIDS)
 
     assert "Lua cannot be loaded" in "".join(cluster.processes["A"].lines)
-    with connected(cluster.config.servers["A"].client) as client:
+    with redis_client(cluster.config.servers["A"].client) as client:
         with pytest.raises(redis.ResponseError, match="REFUSED a server cannot load Lua"):
             client.eval("return 1", 0)
         assert client.set("still", "serving")
 
 
-def test_a_cluster_that_a_command_has_stopped_starts_again(
+def test_an_upgrade_recovers_a_cluster_that_crashed_applying_a_command(
     cluster: LiveCluster, tmp_path: Path
 ) -> None:
     """Release 0.6.0 chose a link that none of its servers could apply."""
-    cluster.start(*UIDS, options=["--quiet"], program=program_of(SIXTH_RELEASE, tmp_path))
-    cluster.wait_until_all_vote(*UIDS)
-    with connected(cluster.config.servers["A"].client) as client:
+    cluster.start(
+        *UIDS, options=["--quiet"], program=program_at_commit(RELEASE_0_6_COMMIT, tmp_path)
+    )
+    cluster.wait_until_serving(*UIDS)
+    with redis_client(cluster.config.servers["A"].client) as client:
         client.rpush("prices", *range(10_000), "\N{LATIN SMALL LETTER DOTLESS I}nf")
         with pytest.raises(redis.ConnectionError):
             client.sort("prices")
     stopped = cluster.processes.values()
-    assert wait_until(lambda: any(one.exit_code for one in stopped), seconds=WAIT_SECONDS_MAX)
+    assert wait_until(
+        lambda: any(process.exit_code for process in stopped), seconds=WAIT_SECONDS_MAX
+    )
     cluster.kill(*UIDS)
 
     cluster.start(*UIDS, options=["--quiet"])
 
-    cluster.wait_until_all_vote(*UIDS)
+    cluster.wait_until_serving(*UIDS)
     for server in cluster.config.servers.values():
-        with connected(server.client) as client:
+        with redis_client(server.client) as client:
             assert client.llen("prices") == 10_001
     assert "SORT" in repr(cluster.history("A"))

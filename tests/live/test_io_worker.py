@@ -11,7 +11,7 @@ from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster
 from tests.servers.clients import request
 
 from multipaxos.front_end.commands.resp import bulk
-from multipaxos.front_end.port.connection import SIMPLE_IN_A_ROW
+from multipaxos.front_end.port.connection import UNPIPELINED_BEFORE_HAND_OFF
 from multipaxos.instruments.cli.processes import wait_until
 
 pytestmark = [
@@ -35,14 +35,20 @@ class BusyClient:
         self.socket.sendall(sent)
         assert self.replies.read(len(reply)) == reply
 
-    def get_handed_off(self) -> None:
+    def write_until_handed_off(self) -> None:
         """Write until the worker has the connection: its epoll, too, then watches something."""
 
         def is_handed_off() -> bool:
-            for _ in range(SIMPLE_IN_A_ROW + 2):
+            for _ in range(UNPIPELINED_BEFORE_HAND_OFF + 2):
                 self.expect(request("SET", "k", "v"), b"+OK\r\n")
             with suppress(FileNotFoundError):
-                return sum("tfd:" in each.read_text() for each in self._descriptors.iterdir()) == 2
+                return (
+                    sum(
+                        "tfd:" in descriptor.read_text()
+                        for descriptor in self._descriptors.iterdir()
+                    )
+                    == 2
+                )
             return False
 
         assert wait_until(is_handed_off, seconds=WAIT_SECONDS_MAX)
@@ -60,30 +66,30 @@ def cluster(tmp_path: Path) -> Iterator[LiveCluster]:
     try:
         cluster.start("A", options=["--quiet", "--io-workers=2"])
         cluster.start("B", "C", options=["--quiet"])
-        cluster.wait_until_all_vote("A", "B", "C")
+        cluster.wait_until_serving("A", "B", "C")
         yield cluster
     finally:
-        cluster.end()
+        cluster.close()
 
 
 def test_a_handed_off_connection_supports_all_commands(cluster: LiveCluster) -> None:
     """Pipelines, transactions, any bytes and long replies work; a lost majority is reported."""
-    long = "x" * 1_000_000
+    large_value = "x" * 1_000_000
     with closing(BusyClient(cluster)) as client:
         for sent, reply in [
             (request("INCR", "n") * 2 + b"PING\r\n", b":1\r\n:2\r\n+PONG\r\n"),
-            (request("SET", "long", long), b"+OK\r\n"),
-            (request("MGET", *["long"] * 5), b"*5\r\n" + bulk(long) * 5),
+            (request("SET", "long", large_value), b"+OK\r\n"),
+            (request("MGET", *["long"] * 5), b"*5\r\n" + bulk(large_value) * 5),
             (request("SET", "bytes", b"\xff\r\n"), b"+OK\r\n"),
             (request("GET", "bytes"), bulk(b"\xff\r\n")),
             (request("MULTI"), b"+OK\r\n"),
         ]:
-            client.get_handed_off()
+            client.write_until_handed_off()
             client.expect(sent, reply)
         client.expect(request("INCR", "n"), b"+QUEUED\r\n")
         client.expect(request("EXEC"), b"*1\r\n:3\r\n")
 
-        client.get_handed_off()
+        client.write_until_handed_off()
         cluster.kill("B", "C")
         client.socket.sendall(request("INCR", "n"))
         assert b"too few servers answer" in client.replies.readline()

@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 from tests.docs.documents import all_blocks
-from tests.live.joined import SECRET, Machine, machine, post, until
+from tests.live.join_harness import SECRET, Host, http_post, machine, poll_until
 
 __all__ = ["machine"]
 
 pytestmark = pytest.mark.live
 
-BEGIN = """
+PROGRAM_PREAMBLE = """
 import asyncio, glob, os, signal, sys, time
 from multipaxos import *
 from multipaxos.recipes import *
@@ -26,8 +26,8 @@ def until_it_works(call):
         except ClientError as error:
             print("error:", error)
 """
-STAY = (
-    BEGIN
+COUNT_STARTS_PROGRAM = (
+    PROGRAM_PREAMBLE
     + """
 store = join(timeout_seconds=1)
 name = os.urandom(8).hex()  # A repeated INCR could count this start twice.
@@ -36,7 +36,7 @@ print("count:", until_it_works(lambda: store.call("SCARD", "starts")))
 signal.pause()
 """
 )
-WEB = """
+WSGI_APP = """
 import os
 from multipaxos import join
 from multipaxos.recipes import Configuration, Counter
@@ -53,15 +53,17 @@ def application(request, respond):
 """
 
 
-def alone(machine: Machine) -> str:
+def single_peer_list(machine: Host) -> str:
     """Return the list of a private cluster."""
-    return f"localhost:{machine.port()}"
+    return f"localhost:{machine.free_port()}"
 
 
 @pytest.mark.parametrize("block", [it for it in all_blocks() if it.kind == "python join"])
-def test_a_guide_s_program_prints_what_its_last_comment_says(machine, block):
+def test_documented_programs_print_what_their_last_comment_says(machine, block):
     """Only the port differs, and the patience that a busy machine needs."""
-    program = block.text.replace('"localhost"', f'"{alone(machine)}", timeout_seconds=100')
+    program = block.text.replace(
+        '"localhost"', f'"{single_peer_list(machine)}", timeout_seconds=100'
+    )
 
     printed = machine.start("-c", program).finish()
 
@@ -72,33 +74,33 @@ def test_a_guide_s_program_prints_what_its_last_comment_says(machine, block):
     "options",
     ["", "--preload", "--worker-class=gevent", "--worker-class=gevent --preload"],
 )
-def test_gunicorn_serves_through_recycling_a_reload_and_a_kill(
-    machine: Machine, options: str
-) -> None:
+def test_gunicorn_serves_through_recycling_a_reload_and_a_kill(machine: Host, options: str) -> None:
     """Every request counts once. The server outlasts the workers, and ends after the last."""
-    (machine.folder / "web.py").write_text(WEB)
-    port = machine.port()
-    words = ["-m", "gunicorn", "web", "--workers=3", "--max-requests=4", "--timeout=120"]
-    web = machine.start(*words, f"--bind=127.0.0.1:{port}", *options.split(), peers=alone(machine))
+    (machine.folder / "web.py").write_text(WSGI_APP)
+    port = machine.free_port()
+    arguments = ["-m", "gunicorn", "web", "--workers=3", "--max-requests=4", "--timeout=120"]
+    web = machine.start(
+        *arguments, f"--bind=127.0.0.1:{port}", *options.split(), peers=single_peer_list(machine)
+    )
     web.wait_for("Booting worker", 3)
 
     def count(times: int) -> list[int]:
         # A worker that is being replaced may close a connection before it has read the request.
-        return [int(until(lambda: post(port, "/"))) for _ in range(times)]
+        return [int(poll_until(lambda: http_post(port, "/"))) for _ in range(times)]
 
-    counted = count(12)
+    counts = count(12)
     web.process.send_signal(signal.SIGHUP)
-    counted += count(6)
+    counts += count(6)
     machine.kill_server()
-    counted += count(6)
+    counts += count(6)
     web.interrupt()
 
-    assert counted == [*range(1, 25)]
+    assert counts == [*range(1, 25)]
     assert "multipaxos/" not in web.printed.replace(".multipaxos/", ""), web.printed
-    until(lambda: machine.server() is None)
+    poll_until(lambda: machine.server_pid() is None)
 
 
-def test_a_child_that_is_forked_at_once_keeps_the_server_running(machine: Machine) -> None:
+def test_a_child_that_is_forked_at_once_keeps_the_server_running(machine: Host) -> None:
     """It has inherited no lock that would keep a new server from starting."""
     program = """
 store = join(timeout_seconds=100)
@@ -108,17 +110,17 @@ while True:
     print("count:", store.call("INCR", "count"))
     time.sleep(0.1)
 """
-    parent = machine.start("-c", BEGIN + program, peers=alone(machine))
-    until(lambda: "count: 1" in parent.printed)
+    parent = machine.start("-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine))
+    poll_until(lambda: "count: 1" in parent.printed)
 
     first = machine.kill_server()
     before = parent.printed.count("count:")
 
-    until(lambda: parent.printed.count("count:") > before + 1)
-    assert machine.server() not in (None, first)
+    poll_until(lambda: parent.printed.count("count:") > before + 1)
+    assert machine.server_pid() not in (None, first)
 
 
-def test_the_threads_of_join_and_of_an_election_import_nothing(machine: Machine) -> None:
+def test_the_threads_of_join_and_of_an_election_import_nothing(machine: Host) -> None:
     """A child that is forked meanwhile would inherit half a module, and wait for the rest."""
     program = """
 import _thread, signal, sys, threading
@@ -139,7 +141,7 @@ election.stop()
 print("imported:", imported, ".")
 signal.pause()
 """
-    peers = alone(machine)
+    peers = single_peer_list(machine)
 
     for _ in ("starts the server", "finds it running"):
         process = machine.start("-c", program, peers=peers)
@@ -148,7 +150,7 @@ signal.pause()
 
 
 @pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
-def test_the_processes_of_multiprocessing_share_a_store(machine: Machine, method: str) -> None:
+def test_the_processes_of_multiprocessing_share_a_store(machine: Host, method: str) -> None:
     """Whether they inherit the store, or import the program anew."""
     program = """
 import multiprocessing, sys
@@ -165,11 +167,13 @@ if __name__ == "__main__":
 """
     (machine.folder / "pool.py").write_text(program)
 
-    assert "[1, 2, 3, 4]" in machine.start("pool.py", method, peers=alone(machine)).finish()
+    assert (
+        "[1, 2, 3, 4]" in machine.start("pool.py", method, peers=single_peer_list(machine)).finish()
+    )
 
 
-def test_a_cell_that_runs_twice_keeps_its_server_and_may_change_the_secret(
-    machine: Machine,
+def test_rerunning_a_notebook_cell_keeps_the_data_and_may_change_the_secret(
+    machine: Host,
 ) -> None:
     """The asyncio store works in one event loop after another."""
     cell = """
@@ -187,14 +191,16 @@ async def locked():
 
 print("count:", asyncio.run(locked()), asyncio.run(locked()))
 """
-    program = BEGIN + "".join(f"secret = {it!r}{cell}" for it in (SECRET, SECRET, SECRET[::-1]))
+    program = PROGRAM_PREAMBLE + "".join(
+        f"secret = {secret!r}{cell}" for secret in (SECRET, SECRET, SECRET[::-1])
+    )
 
-    printed = machine.start("-c", program, peers=alone(machine)).finish()
+    printed = machine.start("-c", program, peers=single_peer_list(machine)).finish()
 
     assert printed.splitlines() == ["count: 1 2", "count: 3 4", "count: 5 6"]
 
 
-def test_closing_the_last_store_ends_the_server(machine: Machine) -> None:
+def test_closing_the_last_store_ends_the_server(machine: Host) -> None:
     """The program stays, and the server leaves no process behind."""
     program = """
 with join(timeout_seconds=100) as store:
@@ -203,127 +209,150 @@ with join(timeout_seconds=100) as store:
 print("closed")
 signal.pause()
 """
-    running = machine.start("-c", BEGIN + program, peers=alone(machine))
-    running.wait_for("closed")
+    process = machine.start("-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine))
+    process.wait_for("closed")
 
     def is_gone() -> bool:
         try:
-            os.kill(int(running.printed.split()[0]), 0)
+            os.kill(int(process.printed.split()[0]), 0)
         except ProcessLookupError:
             return True
         return False
 
-    until(is_gone)
-    assert running.process.poll() is None
+    poll_until(is_gone)
+    assert process.process.poll() is None
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
-def test_the_server_has_nothing_of_the_program(machine: Machine) -> None:
+def test_the_server_inherits_no_terminal_or_pipes_and_exposes_no_secret(machine: Host) -> None:
     """Neither its terminal, nor its pipes, nor its service manager; no secret is on show."""
-    program = "import os; os.set_inheritable(os.pipe()[1], True)\n" + STAY
+    program = "import os; os.set_inheritable(os.pipe()[1], True)\n" + COUNT_STARTS_PROGRAM
     variables = {"NOTIFY_SOCKET": "notify.socket", "WATCHDOG_USEC": "1", "secret": SECRET}
-    running = machine.start("-c", program, peers=alone(machine), **variables)
-    running.wait_for("count: 1")
-    server = Path("/proc", str(pid := until(machine.server)))
+    process = machine.start("-c", program, peers=single_peer_list(machine), **variables)
+    process.wait_for("count: 1")
+    server = Path("/proc", str(pid := poll_until(machine.server_pid)))
 
     assert os.getsid(pid) == pid
     assert not [
-        fd for fd in (server / "fd").iterdir() if _target(fd) in _pipes(running.process.pid)
+        fd
+        for fd in (server / "fd").iterdir()
+        if _symlink_target(fd) in _open_pipes(process.process.pid)
     ]
     assert not {"NOTIFY_SOCKET", "WATCHDOG_USEC"} & {
-        each.partition("=")[0] for each in (server / "environ").read_text().split("\0")
+        variable.partition("=")[0] for variable in (server / "environ").read_text().split("\0")
     }
-    for shown in (server / "cmdline", machine.folder / ".multipaxos/server.log"):
-        assert SECRET not in shown.read_text()
+    for path in (server / "cmdline", machine.folder / ".multipaxos/server.log"):
+        assert SECRET not in path.read_text()
 
 
-def _target(link: Path) -> str:
+def _symlink_target(link: Path) -> str:
     return os.path.realpath(link).rpartition("/")[2]
 
 
-def _pipes(pid: int) -> set[str]:
-    pipes = {it for fd in Path(f"/proc/{pid}/fd").iterdir() if (it := _target(fd))[:5] == "pipe:"}
+def _open_pipes(pid: int) -> set[str]:
+    pipes = {
+        target
+        for fd in Path(f"/proc/{pid}/fd").iterdir()
+        if (target := _symlink_target(fd))[:5] == "pipe:"
+    }
     assert pipes
     return pipes
 
 
-def test_an_import_does_not_wait_and_a_call_names_the_missing_replica(machine: Machine) -> None:
+def test_an_import_does_not_wait_and_a_call_names_the_missing_replica(machine: Host) -> None:
     """Ctrl+C ends a program that waits for its cluster."""
-    own, missing = (f"127.0.0.1:{machine.port()}" for _ in range(2))
+    local_address, missing = (f"127.0.0.1:{machine.free_port()}" for _ in range(2))
     program = """
 store = join(timeout_seconds=1)
 settings = Configuration(store, prefix="settings/")
 print("imported")
 until_it_works(lambda: settings.get("colour"))
 """
-    running = machine.start("-c", BEGIN + program, peers=f"{own},{missing}", me=own)
+    process = machine.start(
+        "-c", PROGRAM_PREAMBLE + program, peers=f"{local_address},{missing}", me=local_address
+    )
 
-    running.wait_for("it has no memory yet, and is waiting for ip-1-")
-    running.wait_for(f"{missing}: Connection refused")
-    running.interrupt()
+    process.wait_for("it has no memory yet, and is waiting for ip-1-")
+    process.wait_for(f"{missing}: Connection refused")
+    process.interrupt()
 
-    assert running.printed.startswith("imported")
+    assert process.printed.startswith("imported")
 
 
 @pytest.mark.parametrize("secret", ["", SECRET], ids=["own secrets", "the same secret"])
-def test_two_projects_on_one_port_do_not_share_data(machine: Machine, secret: str) -> None:
+def test_two_projects_on_one_port_do_not_share_data(machine: Host, secret: str) -> None:
     """The second is told why, in its log and by its calls, and may then choose another port."""
-    peers = alone(machine)
-    machine.start("-c", STAY, peers=peers, secret=secret, state_dir="first").wait_for("count: 1")
+    peers = single_peer_list(machine)
+    machine.start(
+        "-c", COUNT_STARTS_PROGRAM, peers=peers, secret=secret, state_dir="first"
+    ).wait_for("count: 1")
 
-    second = machine.start("-c", STAY, peers=peers, secret=secret, state_dir="second")
+    second = machine.start(
+        "-c", COUNT_STARTS_PROGRAM, peers=peers, secret=secret, state_dir="second"
+    )
     second.wait_for("stops: cannot listen on UDP localhost")
     second.wait_for("has stopped: cannot listen on UDP localhost")
     second.kill()
 
     assert "count:" not in second.printed
-    machine.start("-c", STAY, peers=alone(machine), state_dir="second").wait_for("count: 1")
+    machine.start(
+        "-c", COUNT_STARTS_PROGRAM, peers=single_peer_list(machine), state_dir="second"
+    ).wait_for("count: 1")
 
 
-def test_a_client_needs_the_secret(machine: Machine) -> None:
+def test_a_client_needs_the_secret(machine: Host) -> None:
     """A replica that is not on the list says so, and starts no server."""
-    peers = alone(machine)
-    machine.start("-c", STAY, peers=peers, secret=SECRET).wait_for("count: 1")
-    common = {"peers": peers, "me": "extra"}
+    peers = single_peer_list(machine)
+    machine.start("-c", COUNT_STARTS_PROGRAM, peers=peers, secret=SECRET).wait_for("count: 1")
+    shared_variables = {"peers": peers, "me": "extra"}
 
-    stranger = machine.start("-c", STAY, **common, secret=SECRET[::-1], state_dir="stranger")
-    client = machine.start("-c", STAY, **common, secret=SECRET, state_dir="client")
+    wrong_secret_client = machine.start(
+        "-c", COUNT_STARTS_PROGRAM, **shared_variables, secret=SECRET[::-1], state_dir="stranger"
+    )
+    client = machine.start(
+        "-c", COUNT_STARTS_PROGRAM, **shared_variables, secret=SECRET, state_dir="client"
+    )
 
     client.wait_for("count: 2")
     client.wait_for("this replica is only a client, because extra is not among")
-    stranger.wait_for("secrets differ")
-    assert machine.server("client") is None
-    with socket.create_connection(("localhost", int(peers.partition(":")[2]))) as plain:
-        plain.sendall(b"GET starts\r\n")
-        assert b"TLS only" in plain.recv(100)
+    wrong_secret_client.wait_for("secrets differ")
+    assert machine.server_pid("client") is None
+    with socket.create_connection(("localhost", int(peers.partition(":")[2]))) as plaintext:
+        plaintext.sendall(b"GET starts\r\n")
+        assert b"TLS only" in plaintext.recv(100)
 
 
-def test_a_deployment_replaces_the_server_once_the_old_process_has_gone(machine: Machine) -> None:
+def test_a_deployment_replaces_the_server_once_the_old_process_has_gone(machine: Host) -> None:
     """Here the new process has another release. The same holds for the way back."""
-    peers, shadow = alone(machine), machine.folder / "next/multipaxos-99.0.dist-info"
-    shadow.mkdir(parents=True)
-    (shadow / "METADATA").write_text("Name: multipaxos\nVersion: 99.0\n")
+    peers, fake_dist_info = (
+        single_peer_list(machine),
+        machine.folder / "next/multipaxos-99.0.dist-info",
+    )
+    fake_dist_info.mkdir(parents=True)
+    (fake_dist_info / "METADATA").write_text("Name: multipaxos\nVersion: 99.0\n")
     status = "-m multipaxos status --json --config .multipaxos/cluster.toml".split()  # noqa: SIM905
-    running = machine.start("-c", STAY, peers=peers)
-    running.wait_for("count: 1")
+    process = machine.start("-c", COUNT_STARTS_PROGRAM, peers=peers)
+    process.wait_for("count: 1")
 
-    for count, path in ((2, str(shadow.parent)), (3, "")):
-        old, server = running, machine.server()
-        running = machine.start("-c", STAY, peers=peers, PYTHONPATH=path)
-        running.wait_for(f"count: {count}")
-        assert machine.server() == server
+    for count, path in ((2, str(fake_dist_info.parent)), (3, "")):
+        old, server = process, machine.server_pid()
+        process = machine.start("-c", COUNT_STARTS_PROGRAM, peers=peers, PYTHONPATH=path)
+        process.wait_for(f"count: {count}")
+        assert machine.server_pid() == server
         old.kill()
-        until(lambda: machine.server() not in (None, server))  # noqa: B023
-        said = until(lambda: (run := machine.start(*status)).process.wait() == 0 and run.printed)
+        poll_until(lambda: machine.server_pid() not in (None, server))  # noqa: B023
+        output = poll_until(
+            lambda: (run := machine.start(*status)).process.wait() == 0 and run.printed
+        )
 
-        assert ('"release": "99.0"' in said) == bool(path)
-        assert '"holds_version": true' in said
+        assert ('"release": "99.0"' in output) == bool(path)
+        assert '"holds_version": true' in output
 
 
-def test_a_damaged_state_is_reported_and_kept(machine: Machine) -> None:
+def test_a_damaged_state_is_reported_and_kept(machine: Host) -> None:
     """The server is started again and again, and works once the state is back."""
-    peers = alone(machine)
-    first = machine.start("-c", STAY, peers=peers)
+    peers = single_peer_list(machine)
+    first = machine.start("-c", COUNT_STARTS_PROGRAM, peers=peers)
     first.wait_for("count: 1")
     first.kill()
     machine.kill_server()
@@ -331,7 +360,7 @@ def test_a_damaged_state_is_reported_and_kept(machine: Machine) -> None:
     saved = state.read_bytes()
     state.write_bytes(b"damaged")
 
-    second = machine.start("-c", STAY, peers=peers)
+    second = machine.start("-c", COUNT_STARTS_PROGRAM, peers=peers)
     second.wait_for(" stops: ", 2)
     second.wait_for("has stopped: ")
 

@@ -8,18 +8,18 @@ from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
-from tests.live.joined import SECRET, Machine, machine, until
-from tests.live.test_join import BEGIN, STAY, alone
+from tests.live.join_harness import SECRET, Host, machine, poll_until
+from tests.live.test_join import COUNT_STARTS_PROGRAM, PROGRAM_PREAMBLE, single_peer_list
 
-from multipaxos.joining.directory import Locks
+from multipaxos.joining.directory import ByteLocks
 
 __all__ = ["machine"]
 
 pytestmark = pytest.mark.live
 
-READY = ("-m", "multipaxos", "ready", "--timeout", "20")
+READY_COMMAND = ("-m", "multipaxos", "ready", "--timeout", "20")
 UNSHARE = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
-ISOLATED = f"""
+NAMESPACE_PREAMBLE = f"""
 import subprocess
 
 def sh(command):
@@ -31,7 +31,7 @@ def start(name, before="", inside=(), **variables):
     words = ["unshare", "--mount", *inside, "sh", "-ec", before + '\\nexec "$0" -c "$1"']
     log = open(name, "w")
     return subprocess.Popen(
-        [*words, sys.executable, {STAY!r}], env=os.environ | named, stdout=log, stderr=log
+        [*words, sys.executable, {COUNT_STARTS_PROGRAM!r}], env=os.environ | named, stdout=log, stderr=log
     )
 
 def wait_for(name, text):
@@ -43,65 +43,75 @@ sh("ip link set lo up; echo 'hosts: files' >nss; mount --bind nss /etc/nsswitch.
 """
 
 
-def isolated(machine: Machine, program, **variables):
+def run_in_namespaces(machine: Host, program, **variables):
     """Run *program* in namespaces of its own, and return what it has printed."""
     if not (shutil.which("unshare") and shutil.which("ip")) or subprocess.call([*UNSHARE, "true"]):
         pytest.skip("it needs root, unshare and ip")
-    run = "import os, sys; os.execvp(sys.argv[1], sys.argv[1:])"
-    words = [*UNSHARE, sys.executable, "-c", BEGIN + ISOLATED + program]
-    return machine.start("-c", run, *words, secret=SECRET, **variables).finish()
+    exec_program = "import os, sys; os.execvp(sys.argv[1], sys.argv[1:])"
+    command = [*UNSHARE, sys.executable, "-c", PROGRAM_PREAMBLE + NAMESPACE_PREAMBLE + program]
+    return machine.start("-c", exec_program, *command, secret=SECRET, **variables).finish()
 
 
-def test_ready_follows_a_voter_through_a_lost_volume(machine):
+def test_the_ready_command_fails_until_bootstrap_and_while_a_voter_is_down(machine):
     """It also waits for the founding."""
-    entries = [f"127.0.0.1:{machine.port()}" for _ in range(3)]
-    common = {"peers": "\n".join(entries), "secret": SECRET}
-    own, *others = ({**common, "me": it, "state_dir": f"data-{n}"} for n, it in enumerate(entries))
+    addresses = [f"127.0.0.1:{machine.free_port()}" for _ in range(3)]
+    shared_variables = {"peers": "\n".join(addresses), "secret": SECRET}
+    local_variables, *others = (
+        {**shared_variables, "me": address, "state_dir": f"data-{n}"}
+        for n, address in enumerate(addresses)
+    )
 
-    def ready():
-        probe = machine.start(*READY, **own)
+    def probe_readiness():
+        probe = machine.start(*READY_COMMAND, **local_variables)
         return f"{probe.process.wait()} {probe.printed}"
 
-    first = machine.start("-c", STAY, **own)
-    until(lambda: ready().startswith("1 Not ready: no server of a founded cluster answers"))
-    for program in [machine.start("-c", STAY, **variables) for variables in others]:
+    first = machine.start("-c", COUNT_STARTS_PROGRAM, **local_variables)
+    poll_until(
+        lambda: probe_readiness().startswith("1 Not ready: no server of a founded cluster answers")
+    )
+    for program in [machine.start("-c", COUNT_STARTS_PROGRAM, **variables) for variables in others]:
         program.wait_for("count:")
-    until(lambda: ready().startswith("0 Ready"))
+    poll_until(lambda: probe_readiness().startswith("0 Ready"))
     first.kill()
     machine.kill_server("data-0")
-    assert ready().startswith("1 Not ready: this replica's server")
+    assert probe_readiness().startswith("1 Not ready: this replica's server")
     shutil.rmtree(machine.folder / "data-0")
-    machine.start("-c", STAY, **own)
+    machine.start("-c", COUNT_STARTS_PROGRAM, **local_variables)
 
-    assert "has caught up" in until(lambda: (said := ready()).startswith("0") and said)
+    assert "has caught up" in poll_until(
+        lambda: (output := probe_readiness()).startswith("0") and output
+    )
 
 
 def test_only_a_process_that_has_never_reached_its_cluster_is_told_to_wait_longer(machine):
     """That holds before the founding, and when a server with data is the first to come back."""
-    entries = [f"127.0.0.1:{machine.port()}" for _ in range(2)]
-    common = {"peers": " ".join(entries), "secret": SECRET}
-    own, other = ({**common, "me": it, "state_dir": f"data-{n}"} for n, it in enumerate(entries))
-    read = BEGIN + (
+    addresses = [f"127.0.0.1:{machine.free_port()}" for _ in range(2)]
+    shared_variables = {"peers": " ".join(addresses), "secret": SECRET}
+    local_variables, other = (
+        {**shared_variables, "me": address, "state_dir": f"data-{n}"}
+        for n, address in enumerate(addresses)
+    )
+    reader_program = PROGRAM_PREAMBLE + (
         "store = join(timeout_seconds=1)\n"
         "while True: print('read', until_it_works(lambda: store.get('key'))); time.sleep(0.1)"
     )
     advice = "a long timeout_seconds"
 
-    first = machine.start("-c", read, **own)
+    first = machine.start("-c", reader_program, **local_variables)
     first.wait_for(advice)
-    second = machine.start("-c", STAY, **other)
+    second = machine.start("-c", COUNT_STARTS_PROGRAM, **other)
     first.wait_for("read None")
     second.kill()
     machine.kill_server("data-1")
     first.wait_for("error:", first.printed.count("error:") + 2)
 
     assert advice not in first.printed.partition("read None")[2]
-    machine.start("-c", read, **own).wait_for(advice)
+    machine.start("-c", reader_program, **local_variables).wait_for(advice)
 
 
-def test_a_voter_serves_metrics_and_can_read_without_clocks(machine):
+def test_a_voter_serves_metrics_and_can_disable_lease_reads(machine):
     """Each read then takes a link of its own."""
-    address = f"127.0.0.1:{machine.port()}"
+    address = f"127.0.0.1:{machine.free_port()}"
     program = f"""
 store = join(metrics={address!r}, timeout_seconds=100)
 while not ((lease := store.status()["lease"]) and lease["seconds_left"] > 10):
@@ -110,17 +120,19 @@ print("links:", len({{store.execute("GET", "key").link for _ in range(20)}}), ".
 signal.pause()
 """
     settings = "lease_reads=false lease_seconds=200"
-    running = machine.start("-c", BEGIN + program, peers=alone(machine), settings=settings)
+    process = machine.start(
+        "-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine), settings=settings
+    )
 
-    running.wait_for(" .\n")
+    process.wait_for(" .\n")
 
-    assert "links: 20 ." in running.printed
+    assert "links: 20 ." in process.printed
     for path, text in (("metrics", b"multipaxos_ready 1"), ("readyz", b"")):
         with build_opener(ProxyHandler({})).open(f"http://{address}/{path}") as page:
             assert text in page.read()
 
 
-def test_the_package_may_come_through_sys_path(machine):
+def test_the_server_starts_if_the_package_is_found_only_through_sys_path(machine):
     """The program's own modules do not hide those of the server."""
     subprocess.run(
         [sys.executable, "-m", "venv", "--without-pip", machine.folder / "bare"], check=True
@@ -133,12 +145,14 @@ from multipaxos import join
 print("count:", join(timeout_seconds=100).call("INCR", "count"))
 """
     (machine.folder / "app.py").write_text(program)
-    run = "import os; os.execv('bare/bin/python', ['bare/bin/python', 'app.py'])"
+    exec_program = "import os; os.execv('bare/bin/python', ['bare/bin/python', 'app.py'])"
 
-    machine.start("-c", run, peers=alone(machine), PYTHONPATH="").wait_for("count: 1")
+    machine.start("-c", exec_program, peers=single_peer_list(machine), PYTHONPATH="").wait_for(
+        "count: 1"
+    )
 
 
-def test_waiting_for_all_children_ends(machine):
+def test_os_wait_in_the_application_does_not_wait_for_the_server(machine):
     """The server is not among them."""
     program = """
 store = join(timeout_seconds=100)
@@ -149,29 +163,32 @@ try:
 except ChildProcessError:
     print(store.get("key"))
 """
-    assert machine.start("-c", BEGIN + program, peers=alone(machine)).finish() == "value\n"
+    assert (
+        machine.start("-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine)).finish()
+        == "value\n"
+    )
 
 
 @pytest.mark.parametrize("is_used", [False, True])
-def test_a_deleted_state_is_rescued_only_while_a_program_uses_it(machine, is_used):
+def test_a_deleted_state_is_saved_again_only_while_a_program_uses_it(machine, is_used):
     """After a stop, deleting the directory gives a fresh start."""
-    peers, directory = alone(machine), machine.folder / ".multipaxos"
-    first = machine.start("-c", STAY, peers=peers)
+    peers, directory = single_peer_list(machine), machine.folder / ".multipaxos"
+    first = machine.start("-c", COUNT_STARTS_PROGRAM, peers=peers)
     first.wait_for("count: 1")
-    (locks := Locks(directory)).open()
+    (locks := ByteLocks(directory)).open()
     if not is_used:
         first.kill()
 
     shutil.rmtree(directory, ignore_errors=True)
-    until(lambda: not locks.has_server())
+    poll_until(lambda: not locks.has_server())
     os.close(locks.descriptor)
 
     assert bool([*directory.glob("*.rescued")]) == is_used
     if not is_used:
-        machine.start("-c", STAY, peers=peers).wait_for("count: 1")
+        machine.start("-c", COUNT_STARTS_PROGRAM, peers=peers).wait_for("count: 1")
 
 
-def test_a_replica_with_a_bad_disk_goes_on_as_a_client(machine):
+def test_a_replica_with_a_full_or_read_only_disk_continues_as_a_client(machine):
     """A voter says why, is not ready, and gets its server back once there is room."""
     program = """
 def voter(number):
@@ -206,7 +223,7 @@ wait_for("voter", "Read-only file system")
 for name in ("client", "voter"):
     wait_for(name, "count:")
 """
-    printed = isolated(machine, program, peers="127.0.0.1:1 127.0.0.1:2 127.0.0.1:3")
+    printed = run_in_namespaces(machine, program, peers="127.0.0.1:1 127.0.0.1:2 127.0.0.1:3")
 
     assert "disk-3/data: No space left on device." in printed
 
@@ -225,13 +242,13 @@ while "Read-only file system" not in said:
 sh("mount -o remount,rw disk")
 print("written:", until_it_works(lambda: store.set("key", "value")))
 """
-    assert "written: True" in isolated(machine, program, peers="127.0.0.1")
+    assert "written: True" in run_in_namespaces(machine, program, peers="127.0.0.1")
 
 
 def test_a_client_fails_over_while_dns_is_down(machine):
     """It has never been connected to the server that it needs then."""
     program = """
-from multipaxos.client.lookup import host_named
+from multipaxos.client.discovery.dns_cache import cached_host
 
 sh("echo 127.0.0.1 a b c >hosts; mount --bind hosts /etc/hosts")
 voters = {it: start(it, me=it, state_dir=f"data-{it}") for it in ("a:1", "b:2", "c:3")}
@@ -240,16 +257,16 @@ for name in voters:
 store = join(me="extra", directory="data", timeout_seconds=100)
 used = store.stale_get("key").server
 for name in "abc":
-    host_named(name)._lookup.result()
+    cached_host(name)._lookup.result()
 sh(": >hosts")
 voters[used].kill()
 os.kill(int(open(*glob.glob(f"data-{used}/?-*.lock")).read().split()[0]), signal.SIGKILL)
 print("written:", store.set("key", "value"))
 """
-    assert "written: True" in isolated(machine, program, peers="a:1 b:2 c:3")
+    assert "written: True" in run_in_namespaces(machine, program, peers="a:1 b:2 c:3")
 
 
-def test_the_hosts_line_of_debian_does_no_harm_on_ipv6(machine):
+def test_an_ipv6_cluster_forms_despite_127_0_1_1_in_etc_hosts(machine):
     """One replica learns of its peer only after its server has started."""
     program = """
 sh("ip address add fd09::1/64 dev lo nodad")
@@ -262,7 +279,7 @@ wait_for("a:1", "count:")
 wait_for("b:2", "count:")
 print("formed")
 """
-    assert "formed" in isolated(machine, program, peers="a:1 b:2")
+    assert "formed" in run_in_namespaces(machine, program, peers="a:1 b:2")
 
 
 def test_a_voter_says_that_another_container_runs_its_server(machine):
@@ -276,7 +293,7 @@ wait_for("voter", "error: this replica's server runs in another container")
 one_off.kill()
 wait_for("voter", "count:")
 """
-    isolated(machine, program, peers="app-0", state_dir="data")
+    run_in_namespaces(machine, program, peers="app-0", state_dir="data")
 
     lines = (machine.folder / "voter").read_text().splitlines()
     assert any(line.startswith("this replica's server runs in another") for line in lines)
@@ -290,4 +307,4 @@ import shutil
 shutil.unpack_archive({str(archive)!r}, "data")
 print("count:", join(timeout_seconds=100).call("INCR", "starts"))
 """
-    assert "count: 42" in isolated(machine, program, peers="localhost", state_dir="data")
+    assert "count: 42" in run_in_namespaces(machine, program, peers="localhost", state_dir="data")

@@ -5,8 +5,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.live.joined import Machine, machine, post, until
-from tests.live.test_join import BEGIN, STAY, alone
+from tests.live.join_harness import Host, http_post, machine, poll_until
+from tests.live.test_join import COUNT_STARTS_PROGRAM, PROGRAM_PREAMBLE, single_peer_list
 
 __all__ = ["machine"]
 
@@ -16,8 +16,8 @@ UWSGI = shutil.which("uwsgi", path=Path(sys.executable).parent)
 needs_uwsgi = pytest.mark.skipif(
     UWSGI is None, reason="uWSGI is missing: .venv/bin/python -m pip install uwsgi"
 )
-CONNECT = 'connect(".multipaxos/cluster.toml", timeout_seconds=100)'
-WEB = """
+CONNECT_EXPRESSION = 'connect(".multipaxos/cluster.toml", timeout_seconds=100)'
+WSGI_APP_TEMPLATE = """
 from multipaxos import connect, join
 from multipaxos.recipes import Election
 
@@ -32,8 +32,8 @@ def application(request, respond):
     respond("200 OK", [("Content-Length", str(len(body)))])
     return [body]
 """
-JOINED = (
-    WEB % "join(timeout_seconds=100)"
+WSGI_APP_WITH_JOIN = (
+    WSGI_APP_TEMPLATE % "join(timeout_seconds=100)"
     + """
 election = Election(store, key="leader", lease_seconds=3)
 election.start(lambda term, stopping: (store.set("has led", "yes"), stopping.wait()))
@@ -41,15 +41,15 @@ election.start(lambda term, stopping: (store.set("has led", "yes"), stopping.wai
 )
 
 
-def uwsgi(machine: Machine, program, options, peers):
+def start_uwsgi(machine: Host, program, options, peers):
     """Start uWSGI with *options* in its ini file; return it and its port."""
     (machine.folder / "web.py").write_text(program)
-    port = machine.port()
+    port = machine.free_port()
     lines = ["[uwsgi]", "module=web", "need-app=1", f"http-socket=127.0.0.1:{port}"]
     lines += [f"virtualenv={sys.prefix}", *options.split(), ""]
     (machine.folder / "web.ini").write_text("\n".join(lines))
-    run = "import os, sys; os.execv(sys.argv[1], sys.argv[1:])"
-    return machine.start("-c", run, UWSGI, "--ini", "web.ini", peers=peers), port
+    exec_program = "import os, sys; os.execv(sys.argv[1], sys.argv[1:])"
+    return machine.start("-c", exec_program, UWSGI, "--ini", "web.ini", peers=peers), port
 
 
 @needs_uwsgi
@@ -66,7 +66,7 @@ def test_join_names_the_option_that_uwsgi_needs(machine, options, named):
     """It has started nothing by then."""
     # New releases of uWSGI always have threads. This is what older releases report by default.
     (machine.folder / "no_threads.py").write_text("import uwsgi; uwsgi.has_threads = 0")
-    web, _ = uwsgi(machine, JOINED, options, alone(machine))
+    web, _ = start_uwsgi(machine, WSGI_APP_WITH_JOIN, options, single_peer_list(machine))
 
     web.wait_for(f"start it with {named}")
 
@@ -78,34 +78,34 @@ def test_join_names_the_option_that_uwsgi_needs(machine, options, named):
     "options",
     ["", "master=1 processes=3 lazy-apps=1", "master=1 processes=3 py-call-uwsgi-fork-hooks=1"],
 )
-def test_join_serves_and_leads_under_uwsgi(machine, options):
+def test_writes_and_leader_election_work_under_uwsgi(machine, options):
     """Each write counts once, also after the server was killed."""
-    _, port = uwsgi(machine, JOINED, options, alone(machine))
+    _, port = start_uwsgi(machine, WSGI_APP_WITH_JOIN, options, single_peer_list(machine))
 
-    counted = [until(lambda: post(port, "/")) for _ in range(5)]
+    counts = [poll_until(lambda: http_post(port, "/")) for _ in range(5)]
     machine.kill_server()
-    counted += [post(port, "/") for _ in range(5)]
+    counts += [http_post(port, "/") for _ in range(5)]
 
-    assert counted == [*map(str, range(1, 11))]
-    assert until(lambda: post(port, "/leader")) == "yes"
+    assert counts == [*map(str, range(1, 11))]
+    assert poll_until(lambda: http_post(port, "/leader")) == "yes"
 
 
 @needs_uwsgi
 def test_connect_works_with_the_defaults_of_uwsgi(machine):
     """Each request gets a new worker, which has inherited the master's client."""
-    peers = f"127.0.0.1:{machine.port()}"
-    machine.start("-c", STAY, peers=peers).wait_for("count: 1")
+    peers = f"127.0.0.1:{machine.free_port()}"
+    machine.start("-c", COUNT_STARTS_PROGRAM, peers=peers).wait_for("count: 1")
     options = "master=1 processes=3 max-requests=1 min-worker-lifetime=0"
-    _, port = uwsgi(machine, WEB % CONNECT, options, peers)
+    _, port = start_uwsgi(machine, WSGI_APP_TEMPLATE % CONNECT_EXPRESSION, options, peers)
 
-    assert [until(lambda: post(port, "/")) for _ in range(6)] == [*"123456"]
+    assert [poll_until(lambda: http_post(port, "/")) for _ in range(6)] == [*"123456"]
 
 
 def test_a_child_that_is_forked_in_c_shares_nothing_with_its_parent(machine):
     """Whatever the child does first. The parent keeps its connection and its lock."""
     program = f"""
 import ctypes
-store = {CONNECT}
+store = {CONNECT_EXPRESSION}
 lock = Lock(store, key="lock", lease_seconds=1000)
 lock.acquire()
 counts = ReplicatedDict(store, type=int)
@@ -116,7 +116,7 @@ def count():
     return counts["n"]
 
 def connections():
-    return [session.shell.is_open() for session in store._pool.idle]
+    return [session.backend.is_open() for session in store._pool.idle]
 
 def in_child(act):
     if not (child := ctypes.PyDLL(None).fork()):
@@ -134,9 +134,11 @@ in_child(lambda: lock.acquire(timeout_seconds=0))
 in_child(store.close)
 print(all(connections()), count(), lock.seconds_left > 0)
 """
-    machine.start("-c", STAY, peers=f"127.0.0.1:{machine.port()}").wait_for("count: 1")
+    machine.start("-c", COUNT_STARTS_PROGRAM, peers=f"127.0.0.1:{machine.free_port()}").wait_for(
+        "count: 1"
+    )
 
-    printed = machine.start("-c", BEGIN + program).finish()
+    printed = machine.start("-c", PROGRAM_PREAMBLE + program).finish()
 
     assert printed.split() == [*"121342", "False", "False", "None", "True", "3", "True"]
 
@@ -165,6 +167,8 @@ if os.fork() == 0:
 print("the child's status:", os.wait()[1])
 """
 
-    printed = machine.start("-c", BEGIN + program, peers=alone(machine), stopped="1").finish()
+    printed = machine.start(
+        "-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine), stopped="1"
+    ).finish()
 
     assert "the child's status: 0" in printed

@@ -4,14 +4,14 @@ import re
 import time
 
 import pytest
-from tests.live.joined import SECRET, machine
-from tests.live.test_join import BEGIN, STAY, alone
+from tests.live.join_harness import SECRET, machine
+from tests.live.test_join import COUNT_STARTS_PROGRAM, PROGRAM_PREAMBLE, single_peer_list
 
 __all__ = ["machine"]
 
 pytestmark = pytest.mark.live
 
-AHEAD = """
+CLOCK_AHEAD_PATCH = """
 import time
 from multipaxos.system import clock
 
@@ -19,7 +19,7 @@ right = time.time_ns
 time.time_ns = lambda: right() + 10**15
 clock.wall_milliseconds = lambda: time.time_ns() // 10**6
 """
-TESTS = """
+USER_TEST_SOURCE = """
 import os, subprocess, sys
 import pytest
 from app import Lock, Party, flags, join, store
@@ -41,10 +41,14 @@ def test_all_is_empty(turn, monkeypatch):
 
 def test_isolated_tests_never_reach_the_cluster_that_the_code_names(machine):
     """Nor do their subprocesses. If the plugin comes too late, no test runs."""
-    peers = alone(machine)
-    machine.start("-c", STAY, peers=peers).wait_for("count: 1")
+    peers = single_peer_list(machine)
+    machine.start("-c", COUNT_STARTS_PROGRAM, peers=peers).wait_for("count: 1")
     app = f"store = join({peers!r}, timeout_seconds=100); flags = Configuration(store, 'flags/')"
-    files = {"app.py": BEGIN + app, "conftest.py": "import app", "test_app.py": TESTS}
+    files = {
+        "app.py": PROGRAM_PREAMBLE + app,
+        "conftest.py": "import app",
+        "test_app.py": USER_TEST_SOURCE,
+    }
     for name, text in (files | {"pytest.ini": "[pytest]\nmultipaxos_isolate = true"}).items():
         (machine.folder / name).write_text(text)
     (temporary := machine.folder / "temporary files").mkdir()
@@ -60,7 +64,7 @@ def test_isolated_tests_never_reach_the_cluster_that_the_code_names(machine):
 
 
 @pytest.mark.parametrize("begin", ["", "from gevent import monkey; monkey.patch_all()"])
-def test_a_first_read_in_an_outage_finds_the_settings(machine, begin):
+def test_a_first_configuration_read_during_an_outage_uses_preloaded_values(machine, begin):
     """So does a forked worker. The load imports nothing, which could hang a child."""
     program = f"""
 store = join(timeout_seconds=100)
@@ -84,13 +88,13 @@ os.kill(server, signal.SIGCONT)
 store.set("flags/colour", "blue")
 time.sleep(999)
 """
-    running = machine.start("-c", BEGIN + program, peers=alone(machine))
+    process = machine.start("-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine))
 
-    running.wait_for("changed: colour blue")
+    process.wait_for("changed: colour blue")
 
-    assert "read: red" in running.printed
-    assert "colour red" not in running.printed
-    assert "imported: set()" in running.printed
+    assert "read: red" in process.printed
+    assert "colour red" not in process.printed
+    assert "imported: set()" in process.printed
 
 
 def test_threads_from_before_a_patch_do_not_sleep_in_gevent(machine):
@@ -106,15 +110,18 @@ for colour in "red", "blue":
 print("sleepers:", sleepers)
 """
 
-    assert "sleepers: set()" in machine.start("-c", BEGIN + program, peers=alone(machine)).finish()
+    assert (
+        "sleepers: set()"
+        in machine.start("-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine)).finish()
+    )
 
 
-def test_a_replica_whose_server_shares_its_wrong_clock_does_not_stop_a_schedule(machine):
+def test_a_schedule_uses_cluster_time_if_one_hosts_clock_is_ahead(machine):
     """Its runs keep the time of the other servers. A job may stop its own schedule."""
     (machine.folder / "skewed").mkdir()
-    (machine.folder / "skewed/sitecustomize.py").write_text(AHEAD)
-    own, *others = entries = [f"127.0.0.1:{machine.port()}" for _ in range(3)]
-    common = {"peers": " ".join(entries), "secret": SECRET}
+    (machine.folder / "skewed/sitecustomize.py").write_text(CLOCK_AHEAD_PATCH)
+    local_address, *others = addresses = [f"127.0.0.1:{machine.free_port()}" for _ in range(3)]
+    shared_variables = {"peers": " ".join(addresses), "secret": SECRET}
     program = """
 store = join(timeout_seconds=100)
 store.get("key")
@@ -122,9 +129,11 @@ schedule = Schedule(store, key="job", every_seconds=0.1)
 schedule.start(lambda due, token: (schedule.stop(), print("due:", due.timestamp(), "is the time")))
 signal.pause()
 """
-    for entry in others:
-        machine.start("-c", STAY, **common, me=entry, state_dir=entry)
-    skewed = machine.start("-c", BEGIN + program, **common, me=own, PYTHONPATH="skewed")
+    for address in others:
+        machine.start("-c", COUNT_STARTS_PROGRAM, **shared_variables, me=address, state_dir=address)
+    skewed = machine.start(
+        "-c", PROGRAM_PREAMBLE + program, **shared_variables, me=local_address, PYTHONPATH="skewed"
+    )
 
     skewed.wait_for("is the time")
 
@@ -159,10 +168,13 @@ async def main():
 
 asyncio.run(main())
 """
-    assert "(2, 'done')" in machine.start("-c", BEGIN + program, peers=alone(machine)).finish()
+    assert (
+        "(2, 'done')"
+        in machine.start("-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine)).finish()
+    )
 
 
-def test_a_view_that_is_dropped_unread_leaves_no_thread(machine):
+def test_a_garbage_collected_unread_configuration_leaves_no_thread(machine):
     """Nobody has to close it."""
     program = """
 import _thread
@@ -175,10 +187,12 @@ while _thread._count() > 1:
     time.sleep(0.05)
 print("only the supervisor is left")
 """
-    machine.start("-c", BEGIN + program, peers=alone(machine)).wait_for("only the supervisor")
+    machine.start("-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine)).wait_for(
+        "only the supervisor"
+    )
 
 
-def test_a_run_that_python_s_exit_breaks_has_not_ended(machine):
+def test_a_job_broken_by_interpreter_shutdown_is_recorded_as_died(machine):
     """A pool of threads takes no work while ``atexit`` waits for the job."""
     program = """
 import atexit, threading
@@ -188,25 +202,28 @@ has_begun = threading.Event()
 
 def job(due, token):
     has_begun.set()
-    schedule._shift.stopped.wait()
+    schedule._worker.stop_requested.wait()
     ThreadPoolExecutor().submit(print)
 
 schedule.start(job)
 atexit.register(lambda: (schedule.stop(), print("outcome:", schedule.last_run().outcome)))
 has_begun.wait()
 """
-    assert "outcome: died" in machine.start("-c", BEGIN + program, peers=alone(machine)).finish()
+    assert (
+        "outcome: died"
+        in machine.start("-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine)).finish()
+    )
 
 
 def test_a_worker_that_gevent_is_about_to_patch_does_not_preload(machine):
     """A real thread that connects during the patch can hang the worker's first call."""
     program = """
 from gevent import monkey
-from multipaxos.recipes import loading
+from multipaxos.recipes.execution import prefix_loader
 store = join(timeout_seconds=100)
 store.set("flags/colour", "red")
 flags, started = Configuration(store, "flags/"), []
-loading.start_daemon = started.append
+prefix_loader.start_daemon = started.append
 if os.fork():
     os.wait()
 else:
@@ -214,33 +231,39 @@ else:
     print("threads:", len(started), flags["colour"])
 """
 
-    assert "threads: 0 red" in machine.start("-c", BEGIN + program, peers=alone(machine)).finish()
+    assert (
+        "threads: 0 red"
+        in machine.start("-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine)).finish()
+    )
 
 
-def test_a_test_run_that_ends_during_a_turn_of_the_supervisor_leaves_no_folder(machine):
+def test_exiting_during_a_supervisor_poll_leaves_no_temporary_directory(machine):
     """The turn would create the folder again, or make the server rescue its state."""
     program = """
 import atexit, threading
-from multipaxos.joining import directory, isolation
+from multipaxos.joining import directory, isolated_cluster
 
 began, opened = threading.Event(), threading.Event()
 atexit.register(lambda: opened.wait() and print("left:", glob.glob("multipaxos-*")))
-isolation.Isolation().empty()
-store, open_locks = join(), directory.Locks.open
-(supervisor,) = isolation.supervisors.values()
+isolated_cluster.IsolatedTestCluster().reset()
+store, open_locks = join(), directory.ByteLocks.open
+(supervisor,) = isolated_cluster.supervisors.values()
 
 def open_late(locks):
     began.set()
-    while supervisor.serves(store):
+    while supervisor.owns_store(store):
         time.sleep(0.2)
     open_locks(locks)
     opened.set()
 
-directory.Locks.open = open_late
+directory.ByteLocks.open = open_late
 began.wait()
 """
 
-    assert "left: []" in machine.start("-c", BEGIN + program, TMPDIR=str(machine.folder)).finish()
+    assert (
+        "left: []"
+        in machine.start("-c", PROGRAM_PREAMBLE + program, TMPDIR=str(machine.folder)).finish()
+    )
 
 
 @pytest.mark.parametrize(
@@ -251,7 +274,7 @@ began.wait()
         "start(); threading.Thread(target=live_on).start()",
     ],
 )
-def test_a_process_begins_runs_until_its_atexit_handlers_begin(machine, end):
+def test_a_schedule_starts_jobs_until_atexit_handlers_run(machine, end):
     """Nobody has stopped the schedule, and the program's handler runs before any of ours."""
     program = """
 import atexit, threading
@@ -261,7 +284,7 @@ runs = threading.Semaphore(0)
 def start():
     global shift
     schedule.start(lambda due, token: runs.release())
-    shift = schedule._shift
+    shift = schedule._worker
 
 def live_on():
     threading.main_thread().join()
@@ -281,12 +304,12 @@ def at_exit():
     print("no more runs")
 """
 
-    running = machine.start("-c", BEGIN + program + end, peers=alone(machine))
+    process = machine.start("-c", PROGRAM_PREAMBLE + program + end, peers=single_peer_list(machine))
 
-    assert "this process is exiting\nno more runs" in running.finish()
+    assert "this process is exiting\nno more runs" in process.finish()
 
 
-def test_a_thread_s_job_may_raise_any_exception(machine):
+def test_a_threaded_schedule_continues_after_a_job_raises_base_exception(machine):
     """``asyncio.run`` can raise CancelledError, which is no ``Exception``."""
     program = """
 def job(due, token):
@@ -297,22 +320,24 @@ Schedule(join(timeout_seconds=100), key="job", every_seconds=0.05).start(job)
 signal.pause()
 """
 
-    machine.start("-c", BEGIN + program, peers=alone(machine)).wait_for("the job runs", times=2)
+    machine.start("-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine)).wait_for(
+        "the job runs", times=2
+    )
 
 
 def test_schedules_share_one_reading_of_the_servers_clocks(machine):
     """Each reading takes new connections."""
     program = """
 import threading
-from multipaxos.client import servers_clock
-servers_clock.FRESH_SECONDS = 1000
-store, offset, readings = join(timeout_seconds=100), servers_clock._offset, []
+from multipaxos.client.sessions import servers_clock
+servers_clock.CACHE_SECONDS = 1000
+store, offset, readings = join(timeout_seconds=100), servers_clock._measure_cluster_offset, []
 
 async def counted(session):
     readings.append(await offset(session))
     return readings[-1]
 
-servers_clock._offset = counted
+servers_clock._measure_cluster_offset = counted
 everybody = threading.Barrier(21)
 for key in range(20):
     Schedule(store, key=str(key), every_seconds=1).start(lambda due, token: everybody.wait())
@@ -320,4 +345,7 @@ everybody.wait()
 print("readings:", len(readings), "in all")
 """
 
-    assert "readings: 1 in" in machine.start("-c", BEGIN + program, peers=alone(machine)).finish()
+    assert (
+        "readings: 1 in"
+        in machine.start("-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine)).finish()
+    )

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 import redis
-from tests.live.joined import SECRET, machine, until
-from tests.live.test_join import BEGIN, alone
-from tests.live.test_join_deployed import isolated
+from tests.live.join_harness import SECRET, machine, poll_until
+from tests.live.test_join import PROGRAM_PREAMBLE, single_peer_list
+from tests.live.test_join_deployed import run_in_namespaces
 
 __all__ = ["machine"]
 
@@ -22,17 +22,19 @@ pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="it needs /proc"),
 ]
 
-SHOW = BEGIN + 'print(redis_url(join_async()), "is the URL"); signal.pause()'
+PRINT_URL_PROGRAM = (
+    PROGRAM_PREAMBLE + 'print(redis_url(join_async()), "is the URL"); signal.pause()'
+)
 
 
-def start(machine, **variables):
+def start_with_proxy(machine, **variables):
     """Return a program that has called ``redis_url``, and its URL."""
-    program = machine.start("-c", SHOW, **variables)
+    program = machine.start("-c", PRINT_URL_PROGRAM, **variables)
     program.wait_for("is the URL")
     return program, re.search(r"redis://\S+", program.printed)[0]
 
 
-def ask(url, *command):
+def redis_command(url, *command):
     """Return the reply to *command*, or its error."""
     with redis.Redis.from_url(url, socket_timeout=None, decode_responses=True) as client:
         try:
@@ -41,68 +43,74 @@ def ask(url, *command):
             return str(error)
 
 
-def address_in(url):
+def parse_address(url):
     """Return the host and the port of *url*."""
     return "127.0.0.1", int(re.search(r":(\d+)/", url)[1])
 
 
 def test_the_port_is_open_before_the_cluster_exists(machine):
     """A client replica gets a proxy too, which outlasts the loss of a voter."""
-    *voters, extra = (f"127.0.0.1:{machine.port()}" for _ in range(4))
-    common = {"peers": " ".join(voters), "secret": SECRET}
-    _, url = start(machine, **common, me=extra, state_dir="extra")
-    socket.create_connection(address_in(url)).close()
-    (first, own), *_ = [start(machine, **common, me=it, state_dir=it) for it in voters]
+    *voters, extra = (f"127.0.0.1:{machine.free_port()}" for _ in range(4))
+    shared_variables = {"peers": " ".join(voters), "secret": SECRET}
+    _, url = start_with_proxy(machine, **shared_variables, me=extra, state_dir="extra")
+    socket.create_connection(parse_address(url)).close()
+    (first, voter_url), *_ = [
+        start_with_proxy(machine, **shared_variables, me=address, state_dir=address)
+        for address in voters
+    ]
 
-    until(lambda: ask(own, "SET", "key", "value") is True)
+    poll_until(lambda: redis_command(voter_url, "SET", "key", "value") is True)
     first.kill()
     machine.kill_server(voters[0])
 
-    assert ask(url, "APPEND", "key", "s") == 6
+    assert redis_command(url, "APPEND", "key", "s") == 6
 
 
 def test_the_proxy_is_shared_restarted_and_ended(machine):
     """Deleting the directory just after a stop gives a fresh start."""
-    peers = alone(machine)
-    (first, url), (second, same) = start(machine, peers=peers), start(machine, peers=peers)
-    assert (ask(url, "INCR", "count"), same) == (1, url)
+    peers = single_peer_list(machine)
+    (first, url), (second, second_url) = (
+        start_with_proxy(machine, peers=peers),
+        start_with_proxy(machine, peers=peers),
+    )
+    assert (redis_command(url, "INCR", "count"), second_url) == (1, url)
 
     first.kill()
-    until(lambda: len(machine.proxies()) == 1)
-    os.kill(*machine.proxies(), signal.SIGKILL)
-    until(lambda: ask(url, "GET", "count") == "1")
+    poll_until(lambda: len(machine.proxy_pids()) == 1)
+    os.kill(*machine.proxy_pids(), signal.SIGKILL)
+    poll_until(lambda: redis_command(url, "GET", "count") == "1")
 
     second.kill()
     shutil.rmtree(machine.folder / ".multipaxos")
-    third, url = start(machine, peers=peers)
-    until(lambda: ask(url, "GET", "count") is None)
+    third, url = start_with_proxy(machine, peers=peers)
+    poll_until(lambda: redis_command(url, "GET", "count") is None)
     third.kill()
-    until(lambda: not machine.proxies())
+    poll_until(lambda: not machine.proxy_pids())
 
 
 def test_a_proxy_warns_only_if_it_is_terminated_while_in_use(machine):
     """By default, systemd signals all processes of a service at once."""
-    program, url = start(machine, peers=alone(machine))
-    until(lambda: ask(url, "PING") is True and len(machine.proxies()) == 1)
-    (proxy,) = machine.proxies()
+    program, url = start_with_proxy(machine, peers=single_peer_list(machine))
+    poll_until(lambda: redis_command(url, "PING") is True and len(machine.proxy_pids()) == 1)
+    (proxy,) = machine.proxy_pids()
 
     os.kill(proxy, signal.SIGTERM)
     program.wait_for("KillMode=process")
-    until(lambda: proxy not in machine.proxies() and ask(url, "PING") is True)
+    poll_until(lambda: proxy not in machine.proxy_pids() and redis_command(url, "PING") is True)
     program.kill()
-    until(lambda: not machine.proxies())
+    poll_until(lambda: not machine.proxy_pids())
 
     assert (machine.folder / ".multipaxos/server.log").read_text().count("KillMode") == 1
 
 
-def test_the_proxy_needs_a_password_and_spares_database_0(machine):
+def test_the_proxy_requires_a_password_and_refuses_flushall(machine):
     """The password of each secret works, and stands in no file or command line."""
-    peers, other = alone(machine), SECRET.upper()
-    _, old = start(machine, peers=peers, secret=other, stopped="1")
-    assert not machine.proxies()
-    _, url = start(machine, peers=peers, secret=f"{SECRET},{other}")
+    peers, other = single_peer_list(machine), SECRET.upper()
+    _, old_url = start_with_proxy(machine, peers=peers, secret=other, stopped="1")
+    assert not machine.proxy_pids()
+    _, url = start_with_proxy(machine, peers=peers, secret=f"{SECRET},{other}")
     password = re.search(r"//:(\w+)", url)[1]
-    lines = {
+    expected_replies = {
         "SET key stolen": "-NOAUTH",
         "AUTH wrong": "-WRONGPASS",
         f"AUTH nobody {password}": "-WRONGPASS",
@@ -117,27 +125,32 @@ def test_the_proxy_needs_a_password_and_spares_database_0(machine):
         "GET key": "-NOAUTH",
     }
 
-    assert (old != url, ask(old, "FLUSHDB")) == (True, True)
-    with socket.create_connection(address_in(url)) as opened, opened.makefile("rw") as talk:
-        for line, reply in lines.items():
-            print(line, file=talk, flush=True)
-            assert talk.readline().startswith(reply), line
-    assert "use FLUSHDB" in ask(url, "FLUSHALL")
-    words = (Path(f"/proc/{pid}/cmdline") for pid in machine.proxies())
-    for path in (*(machine.folder / ".multipaxos").iterdir(), *words):
+    assert (old_url != url, redis_command(old_url, "FLUSHDB")) == (True, True)
+    with (
+        socket.create_connection(parse_address(url)) as connection,
+        connection.makefile("rw") as stream,
+    ):
+        for line, reply in expected_replies.items():
+            print(line, file=stream, flush=True)
+            assert stream.readline().startswith(reply), line
+    assert "use FLUSHDB" in redis_command(url, "FLUSHALL")
+    cmdline_paths = (Path(f"/proc/{pid}/cmdline") for pid in machine.proxy_pids())
+    for path in (*(machine.folder / ".multipaxos").iterdir(), *cmdline_paths):
         with suppress(FileNotFoundError):
             assert password.encode() not in path.read_bytes()
 
 
 def test_another_project_on_the_port_is_not_used(machine):
     """Neither its proxy nor its server is, although the secret is the same."""
-    common = {"peers": alone(machine), "secret": SECRET}
-    machine.start("-c", BEGIN + "join(); signal.pause()", **common, state_dir="first")
-    until(lambda: machine.server("first"))
+    shared_variables = {"peers": single_peer_list(machine), "secret": SECRET}
+    machine.start(
+        "-c", PROGRAM_PREAMBLE + "join(); signal.pause()", **shared_variables, state_dir="first"
+    )
+    poll_until(lambda: machine.server_pid("first"))
 
-    second, _ = start(machine, **common, state_dir="second")
+    second, _ = start_with_proxy(machine, **shared_variables, state_dir="second")
     second.wait_for("its server belongs to another directory")
-    third, _ = start(machine, **common, state_dir="third")
+    third, _ = start_with_proxy(machine, **shared_variables, state_dir="third")
     third.wait_for("the proxy of redis_url cannot listen at 127.0.0.1")
 
     assert "proxy: is not ready" in second.printed
@@ -153,13 +166,15 @@ for store, database in [(join(), 0), (join(), 16), (join(), "1"), (closed, 1), (
     except BadArgumentError as error:
         print(error)
 """
-    printed = machine.start("-c", BEGIN + program, peers=alone(machine)).finish()
+    printed = machine.start(
+        "-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine)
+    ).finish()
 
     assert (printed.count("Database 0 holds"), printed.count("needs an open store")) == (3, 2)
-    assert not machine.proxies()
+    assert not machine.proxy_pids()
 
 
-def test_a_bad_disk_does_not_make_the_call_raise(machine):
+def test_redis_url_does_not_raise_on_a_full_or_read_only_disk(machine):
     """On a full disk, the proxy even runs."""
     program = """
 import redis
@@ -171,13 +186,13 @@ url = redis_url(join(me="other:2", directory="full/data"))
 wait_for("voter", "count:")
 print("reply:", redis.Redis.from_url(url, socket_timeout=None).incr("key"))
 """
-    printed = isolated(machine, program, peers="127.0.0.1")
+    printed = run_in_namespaces(machine, program, peers="127.0.0.1")
 
     assert "cannot start the proxy of redis_url: [Errno 30] Read-only" in printed
     assert "reply: 1" in printed
 
 
-CACHE = """
+CACHE_PROGRAM = """
 import os
 store = join()
 print(redis_url(store, database=2, cache_mib=1), "is the URL")
@@ -192,25 +207,27 @@ signal.pause()
 """
 
 
-def test_a_cache_is_trimmed_also_by_a_forked_worker_and_through_a_new_proxy(machine):
+def test_cache_eviction_continues_in_a_forked_worker_after_a_proxy_restart(machine):
     """No other database loses a key."""
-    program = machine.start("-c", BEGIN + CACHE, peers=alone(machine))
+    program = machine.start("-c", PROGRAM_PREAMBLE + CACHE_PROGRAM, peers=single_peer_list(machine))
     program.wait_for("forked")
     cache = re.search(r"redis://\S+", program.printed)[0]
     other = cache.removesuffix("2") + "1"
 
     def fill(url):
-        pairs = [word for number in range(300) for word in (b"\xff%d" % number, "x" * 10_000)]
-        until(lambda: ask(url, "MSET", *pairs) is True)
+        pairs = [
+            argument for number in range(300) for argument in (b"\xff%d" % number, "x" * 10_000)
+        ]
+        poll_until(lambda: redis_command(url, "MSET", *pairs) is True)
 
     fill(other)
     fill(cache)
-    until(lambda: ask(cache, "DBSIZE") in range(50, 104))
+    poll_until(lambda: redis_command(cache, "DBSIZE") in range(50, 104))
     program.process.kill()
-    os.kill(machine.proxies()[0], signal.SIGKILL)
+    os.kill(machine.proxy_pids()[0], signal.SIGKILL)
     fill(cache)
-    until(lambda: ask(cache, "DBSIZE") in range(50, 104))
+    poll_until(lambda: redis_command(cache, "DBSIZE") in range(50, 104))
 
-    assert ask(other, "DBSIZE") == 300
+    assert redis_command(other, "DBSIZE") == 300
     assert program.printed.count("give it a database of its own") == 2
     assert program.printed.count("must be a positive number") == 4

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from tools.join_storm.faults import FAULTS
 from tools.join_storm.hosts import why_no_hosts
-from tools.join_storm.load import BrokenPromiseError, check_diary, check_receipts
-from tools.join_storm.storm import Storm, storm_in
+from tools.join_storm.load import ViolationError, check_leader_log, check_receipts
+from tools.join_storm.storm import Storm, running_storm
 
 pytestmark = pytest.mark.live
 
@@ -17,29 +17,29 @@ pytestmark = pytest.mark.live
 @pytest.fixture(scope="module")
 def storm() -> Iterator[Storm]:
     """Yield replicas that work; afterwards, check all their writes."""
-    if why_not := why_no_hosts():
-        pytest.skip(why_not)
+    if skip_reason := why_no_hosts():
+        pytest.skip(skip_reason)
     # The path of a socket must be short.
-    with TemporaryDirectory() as directory, storm_in(Path(directory), rate=5, seed=0) as storm:
+    with TemporaryDirectory() as directory, running_storm(Path(directory), rate=5, seed=0) as storm:
         yield storm
-        storm.audit()
+        storm.verify()
 
 
 @pytest.mark.parametrize("fault", [*FAULTS, *2 * ["change-secret"]])
-def test_the_replicas_outlast_a_fault(storm: Storm, fault: str) -> None:
+def test_the_replicas_keep_writing_after_each_fault(storm: Storm, fault: str) -> None:
     """They go on writing and leading, and all voters serve again."""
-    before = sum(storm.load.made.values())
+    before = sum(storm.load.acknowledged.values())
 
     FAULTS[fault](storm, storm.victim())
-    storm.recover()
+    storm.wait_until_healthy()
 
-    assert sum(storm.load.made.values()) > before
+    assert sum(storm.load.acknowledged.values()) > before
 
 
 @pytest.mark.parametrize("status, times", [(200, 0), (200, 2), (503, 1), (504, 2), (500, 0)])
-def test_the_check_finds_a_lost_or_doubled_write(status: int, times: int) -> None:
+def test_the_checker_finds_a_lost_or_duplicated_write(status: int, times: int) -> None:
     """And a write that was refused, but made."""
-    with pytest.raises(BrokenPromiseError):
+    with pytest.raises(ViolationError):
         check_receipts({"receipt": status}, {"receipt": times})
 
 
@@ -48,10 +48,10 @@ def test_the_check_finds_a_lost_or_doubled_write(status: int, times: int) -> Non
     [{"who": "Bob"}, {"term": 4}, {"number": 1}, {"term": 4, "number": None}],
     ids=["two leaders", "an older term", "a lost write", "a stale leader"],
 )
-def test_the_check_finds_terms_that_overlap(second: dict[str, Any]) -> None:
+def test_the_checker_finds_overlapping_leader_terms(second: dict[str, Any]) -> None:
     """It accepts the same diary without that."""
     first = {"term": 5, "number": 1, "who": "Ada", "leads": True}
-    check_diary([first, first | {"number": 2}])
+    check_leader_log([first, first | {"number": 2}])
 
-    with pytest.raises(BrokenPromiseError):
-        check_diary([first, first | {"number": 2} | second])
+    with pytest.raises(ViolationError):
+        check_leader_log([first, first | {"number": 2} | second])

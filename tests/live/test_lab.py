@@ -16,13 +16,13 @@ import pytest
 from twisted.internet.testing import MemoryReactorClock
 
 from multipaxos.instruments.cli.processes import wait_until
-from multipaxos.instruments.lab.service import Service
-from multipaxos.instruments.lab.web.port import LabPort
+from multipaxos.instruments.lab.service import LabService
+from multipaxos.instruments.lab.web.server import LabServer
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 WAIT_SECONDS_MAX = 120.0
-LINK = re.compile(r"The lab is at http://127\.0\.0\.1:(\d+)/\?token=([\w-]+)\n")
+URL_PATTERN = re.compile(r"The lab is at http://127\.0\.0\.1:(\d+)/\?token=([\w-]+)\n")
 
 
 class RunningLab:
@@ -37,27 +37,29 @@ class RunningLab:
             text=True,
         )
         assert self.process.stdout is not None
-        found = LINK.fullmatch(self.process.stdout.readline())
-        assert found is not None
-        self.port, self.token = int(found[1]), found[2]
+        url_match = URL_PATTERN.fullmatch(self.process.stdout.readline())
+        assert url_match is not None
+        self.port, self.token = int(url_match[1]), url_match[2]
 
-    def ask(self, method: str, path: str, body: object = None, **headers: str) -> tuple[int, bytes]:
+    def request(
+        self, method: str, path: str, body: object = None, **headers: str
+    ) -> tuple[int, bytes]:
         """Return the status and the body of the answer."""
         connection = HTTPConnection("127.0.0.1", self.port, timeout=WAIT_SECONDS_MAX)
         try:
-            sent = None if body is None else json.dumps(body)
-            connection.request(method, path, sent, headers)
+            payload = None if body is None else json.dumps(body)
+            connection.request(method, path, payload, headers)
             response = connection.getresponse()
             return response.status, response.read()
         finally:
             connection.close()
 
-    def api(self, name: str, body: object) -> Any:
+    def call_api(self, name: str, body: object) -> Any:
         """Return the answer to *name*, asked as the page does."""
-        status, answer = self.ask("POST", f"/api/{name}", body, **{"X-Lab-Token": self.token})
+        status, answer = self.request("POST", f"/api/{name}", body, **{"X-Lab-Token": self.token})
         return status, json.loads(answer)
 
-    def end(self) -> tuple[int, str]:
+    def interrupt(self) -> tuple[int, str]:
         """Press Ctrl+C; return the exit code, and what stood on standard error."""
         self.process.send_signal(signal.SIGINT)
         _, errors = self.process.communicate(timeout=WAIT_SECONDS_MAX)
@@ -76,15 +78,15 @@ def lab() -> Iterator[RunningLab]:
 
 def test_the_lab_serves_its_page_and_exits_quietly(lab: RunningLab) -> None:
     """The page, and a run that it asks for."""
-    page = lab.ask("GET", "/")
-    run = lab.api("play", {"script": "propose A x\ndeliver all\n"})
-    ended = lab.end()
+    page = lab.request("GET", "/")
+    run = lab.call_api("play", {"script": "propose A x\ndeliver all\n"})
+    exit_result = lab.interrupt()
 
     assert page[0] == 200
     assert b"<title>The secret life of Paxos</title>" in page[1]
     assert run[0] == 200
     assert run[1]["decisions"][0]["value"] == '"x"'
-    assert ended == (0, "")
+    assert exit_result == (0, "")
 
 
 def test_the_lab_listens_on_this_machine_only(lab: RunningLab) -> None:
@@ -98,8 +100,8 @@ def test_a_hostile_script_does_not_keep_others_waiting(lab: RunningLab) -> None:
     """It is refused with a sentence, and the next question is answered."""
     hostile = "servers A B C D E F G H I\nfaults cruel 600s\nclients 8 8 600s\nadvance 600s\n"
 
-    status, answer = lab.api("play", {"script": hostile})
-    after = lab.api("catalogue", {})
+    status, answer = lab.call_api("play", {"script": hostile})
+    after = lab.call_api("catalogue", {})
 
     assert status == 400
     assert "too long for the lab" in answer["error"]
@@ -109,41 +111,45 @@ def test_a_hostile_script_does_not_keep_others_waiting(lab: RunningLab) -> None:
 def test_ctrl_c_ends_a_busy_lab_quietly(lab: RunningLab) -> None:
     """Queued requests get no answer."""
     slow = {"script": "faults rough 2s\nclients 5 20 2s\nadvance 2s\n"}
-    sent = json.dumps(slow)
-    asking = [HTTPConnection("127.0.0.1", lab.port, timeout=WAIT_SECONDS_MAX) for _ in range(20)]
-    for connection in asking:
-        connection.request("POST", "/api/play", sent, {"X-Lab-Token": lab.token})
-    assert select.select([each.sock for each in asking], [], [], WAIT_SECONDS_MAX)[0]
+    payload = json.dumps(slow)
+    connections = [
+        HTTPConnection("127.0.0.1", lab.port, timeout=WAIT_SECONDS_MAX) for _ in range(20)
+    ]
+    for connection in connections:
+        connection.request("POST", "/api/play", payload, {"X-Lab-Token": lab.token})
+    assert select.select([connection.sock for connection in connections], [], [], WAIT_SECONDS_MAX)[
+        0
+    ]
 
-    ended = lab.end()
+    exit_result = lab.interrupt()
 
-    for connection in asking:
+    for connection in connections:
         connection.close()
-    assert ended == (0, "")
+    assert exit_result == (0, "")
 
 
 def test_a_lab_that_closes_waits_for_one_run_at_most() -> None:
     """The runs that are still queued are not played."""
     reactor: Any = MemoryReactorClock()  # type: ignore[no-untyped-call]
     reactor.callFromThread = lambda *_: None
-    port: Any = LabPort(Service(), reactor=reactor, port=0)
-    played: list[int] = []
+    server: Any = LabServer(LabService(), reactor=reactor, port=0)
+    executed: list[int] = []
 
-    def play(number: int) -> None:
-        played.append(number)
-        wait_until(lambda: port._threads.joined, seconds=WAIT_SECONDS_MAX)  # noqa: SLF001
+    def run_job(number: int) -> None:
+        executed.append(number)
+        wait_until(lambda: server._threads.joined, seconds=WAIT_SECONDS_MAX)  # noqa: SLF001
 
     for number in range(3):
-        port._defer(partial(play, number), print)  # noqa: SLF001
-    wait_until(lambda: bool(played), seconds=WAIT_SECONDS_MAX)
-    port.close()
+        server._run_in_thread(partial(run_job, number), print)  # noqa: SLF001
+    wait_until(lambda: bool(executed), seconds=WAIT_SECONDS_MAX)
+    server.close()
 
-    assert played == [0]
+    assert executed == [0]
 
 
-def test_without_the_token_nothing_is_played(lab: RunningLab) -> None:
+def test_an_api_request_without_the_token_is_refused(lab: RunningLab) -> None:
     """Other programs' pages, and other users of this machine, have not the link."""
-    status, answer = lab.ask("POST", "/api/play", {"script": "propose A x\n"})
+    status, answer = lab.request("POST", "/api/play", {"script": "propose A x\n"})
 
     assert status == 403
     assert b"token" in answer

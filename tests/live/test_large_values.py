@@ -6,7 +6,7 @@ from typing import Any
 
 import hiredis
 import pytest
-from tests.live.cluster import SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster, running_cluster
+from tests.live.cluster import FAST_SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster, running_cluster
 
 from multipaxos.client import Chosen, Refused
 from multipaxos.instruments.cli.processes import wait_until
@@ -14,9 +14,9 @@ from multipaxos.runtime.codec import VALUE_BYTES_DEFAULT
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
-LARGE = 8 * 2**20
+LARGE_VALUE_BYTES = 8 * 2**20
 SLOW_SECONDS_MAX = 60.0
-SLOW = {
+VERY_LONG_TIMEOUTS = {
     "retransmit_seconds": 5.0,
     "takeover_seconds": 10.0,
     "lease_seconds": 20.0,
@@ -24,8 +24,8 @@ SLOW = {
     "election_seconds_max": 0.2,
 }
 """A link with so much takes seconds on a busy machine."""
-CALM = {
-    **SETTINGS,
+LONG_TIMEOUTS = {
+    **FAST_SETTINGS,
     "retransmit_seconds": 2.0,
     "takeover_seconds": 5.0,
     "lease_seconds": 4.0,
@@ -34,7 +34,7 @@ CALM = {
 """Whoever repeats a large message before it can be answered only keeps the others busy."""
 
 
-def value_of(letter: str) -> str:
+def mebibyte_value(letter: str) -> str:
     """Return the largest value that an earlier release took by default."""
     return letter * (VALUE_BYTES_DEFAULT - len('""'))
 
@@ -42,11 +42,11 @@ def value_of(letter: str) -> str:
 @pytest.mark.parametrize("master", [False, True], ids=["plain", "master"])
 def test_value_of_a_mebibyte_is_read_at_every_server(tmp_path: Path, *, master: bool) -> None:
     """It is set through any server; nothing of it is refused or lost for its size."""
-    with running_cluster(tmp_path, master=master, settings=CALM) as cluster:
+    with running_cluster(tmp_path, master=master, settings=LONG_TIMEOUTS) as cluster:
         for uid in UIDS:
-            cluster.propose(uid, value_of(uid))
+            cluster.propose(uid, mebibyte_value(uid))
 
-            assert {cluster.get(reader) for reader in UIDS} == {value_of(uid)}
+            assert {cluster.get(reader) for reader in UIDS} == {mebibyte_value(uid)}
         assert all(
             not set(cluster.status(uid)["refused_by_reason"]) & {"unsendable", "malformed"}
             for uid in UIDS
@@ -56,20 +56,20 @@ def test_value_of_a_mebibyte_is_read_at_every_server(tmp_path: Path, *, master: 
 @pytest.mark.parametrize("has_memory", [True, False], ids=["down", "without memory"])
 def test_server_that_missed_large_values_catches_up(tmp_path: Path, *, has_memory: bool) -> None:
     """It was down meanwhile, or has even lost its state: one long message brings it up to date."""
-    with running_cluster(tmp_path, master=False, settings=CALM) as cluster:
+    with running_cluster(tmp_path, master=False, settings=LONG_TIMEOUTS) as cluster:
         cluster.propose("A", "before")
         cluster.kill("C")
         if not has_memory:
             for path in cluster.state_directory.glob("C*"):
                 path.unlink()
         for letter in "xyz":
-            last = cluster.propose("A", value_of(letter))
+            last = cluster.propose("A", mebibyte_value(letter))
 
         cluster.start("C")
-        cluster.wait("C", lambda status: status.get("link", 0) >= last.link)
+        cluster.wait_for_status("C", lambda status: status.get("link", 0) >= last.link)
 
-        assert cluster.status("C")["value"] == value_of("z")
-        assert cluster.get("C") == value_of("z")
+        assert cluster.status("C")["value"] == mebibyte_value("z")
+        assert cluster.get("C") == mebibyte_value("z")
 
 
 @pytest.mark.parametrize("master", [False, True], ids=["plain", "master"])
@@ -77,10 +77,10 @@ def test_a_configured_limit_allows_a_value_of_many_megabytes(
     tmp_path: Path, *, master: bool
 ) -> None:
     """A larger value is refused, and a small one is still chosen afterwards."""
-    cluster = LiveCluster(tmp_path, master=master, settings=SLOW)
+    cluster = LiveCluster(tmp_path, master=master, settings=VERY_LONG_TIMEOUTS)
     with cluster.config_path.open("a") as config:
-        config.write(f"[limits]\nvalue_bytes_max = {LARGE}\n")
-    value = "x" * LARGE
+        config.write(f"[limits]\nvalue_bytes_max = {LARGE_VALUE_BYTES}\n")
+    value = "x" * LARGE_VALUE_BYTES
     try:
         cluster.start(*UIDS, options=["--quiet"])
         with cluster.client("A") as client:
@@ -97,75 +97,77 @@ def test_a_configured_limit_allows_a_value_of_many_megabytes(
         cluster.propose("B", "small")
         assert {cluster.get(uid) for uid in UIDS} == {"small"}
     finally:
-        cluster.end()
+        cluster.close()
 
 
-def test_server_that_lost_a_large_dictionary_fetches_it_in_parts(tmp_path: Path) -> None:
+def test_a_server_that_lost_a_large_state_fetches_a_chunked_snapshot(tmp_path: Path) -> None:
     """It has lost its state, and the others were started anew: only a snapshot can help."""
     keys = [f"key-{number}" for number in range(4_000)]
-    dictionary = ["--state", "dictionary", "--quiet"]
-    cluster = LiveCluster(tmp_path, master=True, settings=CALM)
+    server_options = ["--state", "dictionary", "--quiet"]
+    cluster = LiveCluster(tmp_path, master=True, settings=LONG_TIMEOUTS)
     try:
-        cluster.start(*UIDS, options=dictionary)
-        cluster.wait_until_all_vote(*UIDS)
-        for begin in range(0, len(keys), 500):
-            pairs = [text for key in keys[begin : begin + 500] for text in (key, key * 100)]
-            assert ask(cluster, "A", "MSET", *pairs) is not None
+        cluster.start(*UIDS, options=server_options)
+        cluster.wait_until_serving(*UIDS)
+        for offset in range(0, len(keys), 500):
+            pairs = [text for key in keys[offset : offset + 500] for text in (key, key * 100)]
+            assert redis_command(cluster, "A", "MSET", *pairs) is not None
         cluster.kill(*UIDS)
         for path in cluster.state_directory.glob("C*"):
             path.unlink()
-        cluster.start("A", "B", options=dictionary)
-        assert ask(cluster, "A", "SET", "one", "more") is not None
+        cluster.start("A", "B", options=server_options)
+        assert redis_command(cluster, "A", "SET", "one", "more") is not None
         trace = tmp_path / "C.jsonl"
 
-        cluster.start("C", options=[*dictionary, "--trace", str(trace)])
-        assert ask(cluster, "C", "DBSIZE") == len(keys) + 1
-        cluster.wait("C", lambda status: status.get("link", 0) > 0)
-        found = wait_until(
+        cluster.start("C", options=[*server_options, "--trace", str(trace)])
+        assert redis_command(cluster, "C", "DBSIZE") == len(keys) + 1
+        cluster.wait_for_status("C", lambda status: status.get("link", 0) > 0)
+        has_caught_up = wait_until(
             lambda: '"kind": "caught up"' in trace.read_text(), seconds=WAIT_SECONDS_MAX
         )
 
-        assert found
+        assert has_caught_up
         assert trace.read_text().count('"type": "SnapshotPart"') > 2
-        assert ask(cluster, "C", "GET", keys[-1]) == keys[-1].encode().decode() * 100
+        assert redis_command(cluster, "C", "GET", keys[-1]) == keys[-1].encode().decode() * 100
     finally:
-        cluster.end()
+        cluster.close()
 
 
 def test_server_that_was_down_catches_up_with_a_state_of_many_megabytes(tmp_path: Path) -> None:
     """A dictionary may be much larger than any of its values; it travels whole."""
     keys = [f"key-{number}" for number in range(10)]
-    dictionary = ["--state", "dictionary", "--quiet"]
-    cluster = LiveCluster(tmp_path, master=False, settings=CALM)
+    server_options = ["--state", "dictionary", "--quiet"]
+    cluster = LiveCluster(tmp_path, master=False, settings=LONG_TIMEOUTS)
     try:
-        cluster.start(*UIDS, options=dictionary)
-        cluster.wait_until_all_vote(*UIDS)
+        cluster.start(*UIDS, options=server_options)
+        cluster.wait_until_serving(*UIDS)
         for key in keys[:2]:
-            assert ask(cluster, "B", "SET", key, "before") is not None
+            assert redis_command(cluster, "B", "SET", key, "before") is not None
         cluster.kill("C")
         for key in keys:
-            assert ask(cluster, "A", "SET", key, value_of(key[-1])) is not None
+            assert redis_command(cluster, "A", "SET", key, mebibyte_value(key[-1])) is not None
         last = cluster.status("A")["link"]
 
-        cluster.start("C", options=dictionary)
-        cluster.wait("C", lambda status: status.get("link", 0) >= last)
+        cluster.start("C", options=server_options)
+        cluster.wait_for_status("C", lambda status: status.get("link", 0) >= last)
         cluster.kill("A")
-        values = [ask(cluster, "C", "GET", key) for key in keys]
+        values = [redis_command(cluster, "C", "GET", key) for key in keys]
 
-        assert values == [value_of(key[-1]) for key in keys]
+        assert values == [mebibyte_value(key[-1]) for key in keys]
     finally:
-        cluster.end()
+        cluster.close()
 
 
-def ask(cluster: LiveCluster, uid: str, *request: str) -> Any:
+def redis_command(cluster: LiveCluster, uid: str, *request: str) -> Any:
     """Return what *uid* replies to *request*."""
-    own = cluster.config.servers[uid].client
+    address = cluster.config.servers[uid].client
     reader = hiredis.Reader(encoding="utf-8")
-    with socket.create_connection((own.host, own.port), timeout=WAIT_SECONDS_MAX) as connection:
+    with socket.create_connection(
+        (address.host, address.port), timeout=WAIT_SECONDS_MAX
+    ) as connection:
         connection.sendall(hiredis.pack_command(request))  # type: ignore[arg-type]
         while (reply := reader.gets()) is False:
-            piece = connection.recv(2**16)
-            assert piece, "the connection was closed"
-            reader.feed(piece)
+            chunk = connection.recv(2**16)
+            assert chunk, "the connection was closed"
+            reader.feed(chunk)
     assert not isinstance(reply, hiredis.ReplyError), reply
     return reply

@@ -35,10 +35,10 @@ pytestmark = [
 
 TERMINAL, CRON = "terminal", "cron"
 CTRL_C, CTRL_Z = "\x03", "\x1a"
-TOP = """sh -c 'export TOP=$$; exec "$@"' top "$@" """
+WRAPPER_EXPORTING_PID = """sh -c 'export TOP=$$; exec "$@"' top "$@" """
 """As ``"$@"``, and the command finds in TOP the id of the process that its caller has started."""
-ASK = """sh -c 'echo "sure?"; read answer < /dev/tty; echo "got $answer"'"""
-IDLE = "while :; do sleep 0.02; done"
+PROMPT_COMMAND = """sh -c 'echo "sure?"; read answer < /dev/tty; echo "got $answer"'"""
+IDLE_LOOP = "while :; do sleep 0.02; done"
 SU = "su -c" if os.geteuid() == 0 else "sh -c"
 FG = "{ fg || fg; } > /dev/null"
 """On a busy machine, the watchdog may report a stop only after a quick ``fg``."""
@@ -54,32 +54,34 @@ main()
 
 
 @dataclass(frozen=True)
-class Situation:
+class Scenario:
     """
-    A *script* whose transcript *shows* this text, and is *like* that of these other ways.
+    A *script* whose transcript *expected_text* this text, and is *like* that of these other ways.
 
-    *keys* are pairs of a cue and what is typed after it. Where flock differs from the bare
+    *keystrokes* are pairs of a cue and what is typed after it. Where flock differs from the bare
     command, we are like one of them.
     """
 
     script: str
-    shows: str
-    keys: tuple[tuple[str, str], ...] = ()
+    expected_text: str
+    keystrokes: tuple[tuple[str, str], ...] = ()
     like: tuple[str, ...] = ("bare", "flock")
-    places: tuple[str, ...] = (TERMINAL, CRON)
+    environments: tuple[str, ...] = (TERMINAL, CRON)
 
 
-def at_terminal(script: str, shows: str, *keys: tuple[str, str], **how: tuple[str]) -> Situation:
+def terminal_scenario(
+    script: str, expected_text: str, *keystrokes: tuple[str, str], **options: tuple[str]
+) -> Scenario:
     """Return a situation that needs a terminal."""
-    return Situation(script, shows, keys, places=(TERMINAL,), **how)
+    return Scenario(script, expected_text, keystrokes, environments=(TERMINAL,), **options)
 
 
-SITUATIONS = {
-    "what the command inherits": Situation(
+SCENARIOS = {
+    "what the command inherits": Scenario(
         f"""
         umask 027; ulimit -S -n 200; ulimit -S -t 999; cd /usr; trap '' HUP; exec 7< /dev/null
         export ODD="$(printf 'a\\377=\\nb')"
-        env --block-signal=USR2 --ignore-signal=TTOU nice {TOP} env --list-signal-handling sh -c '
+        env --block-signal=USR2 --ignore-signal=TTOU nice {WRAPPER_EXPORTING_PID} env --list-signal-handling sh -c '
             umask; pwd; nice; cat /proc/$$/limits; grep SigIgn /proc/$$/status; ls /proc/$$/fd
             env | grep -av "^_=\\|^TOP=\\|^MULTIPAXOS_TOKEN=" | sort; printf "[%s]" "$0" "$@"
             for n in 0 1 2; do test -t $n; echo "terminal $n: $?"; done
@@ -89,60 +91,60 @@ SITUATIONS = {
         """,
         "status 42",
     ),
-    "closed streams, and a script without #!": Situation(
+    "closed streams, and a script without #!": Scenario(
         """
         echo 'for n in 0 1 2; do test -e /proc/$$/fd/$n || echo "$0 $1: no $n" >&7; done' > plain
         chmod +x plain; LC_CTYPE=C "$@" ./plain word 7>&1 <&- >&- 2>&-
         """,
         "./plain word: no 2\nstatus 0",
     ),
-    "a pipe whose reader leaves": Situation(
+    "a pipe whose reader leaves": Scenario(
         """echo in | { "$@" sh -c 'cat; exec yes'; echo "writer $?" >&2; } | head -n 1 > got
         cat got""",
         "writer 141\nin\n",
-        places=(CRON,),  # At a terminal, the pager does this.
+        environments=(CRON,),  # At a terminal, the pager does this.
     ),
-    "the command alone is killed": Situation(
+    "the command alone is killed": Scenario(
         """ "$@" sh -c 'kill -KILL $$' """, "status 137", like=("flock",)
     ),
-    "the whole job is interrupted": Situation(
+    "the whole job is interrupted": Scenario(
         """setsid -w bash -c '"$@" sh -c "kill -INT 0"; echo NEXT' - "$@" 2>&1 | grep -c NEXT""",
         "0\n",
-        places=(CRON,),  # At a terminal, Ctrl+C does this.
+        environments=(CRON,),  # At a terminal, Ctrl+C does this.
     ),
-    "the caller's child is terminated": Situation(
-        f"""{TOP} sh -c 'kill -TERM $TOP; exec sleep 600'""", "Terminated"
+    "the caller's child is terminated": Scenario(
+        f"""{WRAPPER_EXPORTING_PID} sh -c 'kill -TERM $TOP; exec sleep 600'""", "Terminated"
     ),
-    "a signal to the group arrives once, and SIGALRM reaches the command alone": Situation(
-        f"""setsid -w {TOP} sh -c '
+    "a signal to the group arrives once, and SIGALRM reaches the command alone": Scenario(
+        f"""setsid -w {WRAPPER_EXPORTING_PID} sh -c '
             trap "echo USR1" USR1; kill -USR1 0
             sleep 600 & trap "kill -KILL $!; wait $! 2> /dev/null; exit \\$?" ALRM
-            kill -ALRM $TOP; {IDLE}'
+            kill -ALRM $TOP; {IDLE_LOOP}'
         """,
         "USR1\nstatus 137",
         like=("bare",),
     ),
-    "Ctrl+C ends the script": at_terminal(
+    "Ctrl+C ends the script": terminal_scenario(
         """bash -c '"$@" cat; echo NEXT' script "$@" """,
         "begun\n",
         ("", "begun\n"),
         ("begun", CTRL_C),
     ),
-    "Ctrl+Z and fg": at_terminal(
-        f"""exec 2> /dev/null; "$@" {ASK} 2>&1; echo "stopped $?"; {FG}""",
+    "Ctrl+Z and fg": terminal_scenario(
+        f"""exec 2> /dev/null; "$@" {PROMPT_COMMAND} 2>&1; echo "stopped $?"; {FG}""",
         "stopped 148\ngot yes\nstatus 0",
         ("sure?", CTRL_Z),
         ("stopped 148", "yes\n"),
     ),
-    "Ctrl+Z without a shell, as under ssh -t": at_terminal(
-        f"""set +m; exec "$@" {ASK}""", "got yes", ("sure?", f"{CTRL_Z}yes\n")
+    "Ctrl+Z without a shell, as under ssh -t": terminal_scenario(
+        f"""set +m; exec "$@" {PROMPT_COMMAND}""", "got yes", ("sure?", f"{CTRL_Z}yes\n")
     ),
-    "a job in the background reads, and is killed": at_terminal(
+    "a job in the background reads, and is killed": terminal_scenario(
         """exec 2> /dev/null
         "$@" cat & wait $!; echo "stopped $?"; kill %1; while kill -0 $!; do sleep 0.02; done""",
         "stopped 149",
     ),
-    "the command stops itself, and then handles Ctrl+C": at_terminal(
+    "the command stops itself, and then handles Ctrl+C": terminal_scenario(
         """ # Under flock the shell would wait for ever.
         case $1 in flock) WAKE='while kill -CONT $$; do sleep 0.02; done 2> /dev/null &';; esac
         JOB='kill -STOP $$; trap "echo saved; exit 5" INT; echo begun; while :; do sleep 0.02; done'
@@ -151,22 +153,22 @@ SITUATIONS = {
         ("begun", CTRL_C),
         like=("bare",),
     ),
-    "a prompt behind timeout, a second lock and su": at_terminal(
+    "a prompt behind timeout, a second lock and su": terminal_scenario(
         f""" "$@" timeout --foreground 600 $SECOND sh -c '"$@"; {SU} "echo really?; head -n 1"' \\
-            script {ASK}""",
+            script {PROMPT_COMMAND}""",
         "got yes\nreally?\nindeed\n",
         ("sure?", "yes\n"),
         ("really?", "indeed\n"),
     ),
-    "a pager reads the terminal, and so does the command": at_terminal(
-        f""" "$@" sh -c 'read first; echo "$first"; exec yes' | {{ head -n 1; {ASK}; }}
+    "a pager reads the terminal, and so does the command": terminal_scenario(
+        f""" "$@" sh -c 'read first; echo "$first"; exec yes' | {{ head -n 1; {PROMPT_COMMAND}; }}
         echo "writer $PIPESTATUS" """,
         "one\nsure?\ngot two\nwriter 141",
         ("", "one\n"),
         ("sure?", "two\n"),
     ),
-    "the terminal hangs up": at_terminal(
-        f"""set +m; exec "$@" sh -c 'trap "exit 9" HUP; echo begun; {IDLE}'""",
+    "the terminal hangs up": terminal_scenario(
+        f"""set +m; exec "$@" sh -c 'trap "exit 9" HUP; echo begun; {IDLE_LOOP}'""",
         "ended with 9",
         ("begun", ""),
         like=("bare",),
@@ -176,62 +178,68 @@ SITUATIONS = {
 
 def open_terminal() -> tuple[int, int]:
     """Return the two ends of a terminal that shows only what programs write."""
-    ours, theirs = pty.openpty()
-    modes = termios.tcgetattr(theirs)
+    parent_fd, child_fd = pty.openpty()
+    modes = termios.tcgetattr(child_fd)
     modes[1] &= ~termios.OPOST
     modes[3] = modes[3] & ~termios.ECHO | termios.NOFLSH
-    termios.tcsetattr(theirs, termios.TCSANOW, modes)
-    return ours, theirs
+    termios.tcsetattr(child_fd, termios.TCSANOW, modes)
+    return parent_fd, child_fd
 
 
-def transcript(situation: Situation, place: str, words: list[str], folder: Path) -> str:
-    """Return all that the script shows if *words* stand before its command, and how it ends."""
-    ours, theirs = open_terminal() if place == TERMINAL else os.pipe()
-    second = " ".join(word.replace("first.lock", "second.lock") for word in words)
-    script = f'SECOND="{second}"; {situation.script.rstrip()}\necho "status $?"'
+def record_transcript(scenario: Scenario, context: str, wrapper: list[str], folder: Path) -> str:
+    """Return all that the script shows if *wrapper* stand before its command, and how it ends."""
+    parent_fd, child_fd = open_terminal() if context == TERMINAL else os.pipe()
+    second_wrapper = " ".join(word.replace("first.lock", "second.lock") for word in wrapper)
+    script = f'SECOND="{second_wrapper}"; {scenario.script.rstrip()}\necho "status $?"'
     environment = {"PATH": "/usr/bin:/bin", "HOME": str(folder), "SHELL": "/bin/sh"}
 
-    def begin() -> None:
+    def set_up_child() -> None:
         for number in signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}:
             signal.signal(number, signal.SIG_DFL)
-        if place == TERMINAL:
+        if context == TERMINAL:
             fcntl.ioctl(0, termios.TIOCSCTTY, 0)
 
     shell = subprocess.Popen(
-        [*(["bash", "-m"] if place == TERMINAL else ["sh"]), "-c", script, "script", *words],
-        stdin=theirs if place == TERMINAL else subprocess.DEVNULL,
-        stdout=theirs,
-        stderr=theirs,
-        env=environment | ({"LANG": "C.UTF-8", "TERM": "dumb"} if place == TERMINAL else {}),
+        [*(["bash", "-m"] if context == TERMINAL else ["sh"]), "-c", script, "script", *wrapper],
+        stdin=child_fd if context == TERMINAL else subprocess.DEVNULL,
+        stdout=child_fd,
+        stderr=child_fd,
+        env=environment | ({"LANG": "C.UTF-8", "TERM": "dumb"} if context == TERMINAL else {}),
         cwd=folder,
         start_new_session=True,
-        preexec_fn=begin,  # noqa: PLW1509
+        preexec_fn=set_up_child,  # noqa: PLW1509
     )
     try:
-        shown = converse(shell, ours, list(situation.keys))
-        return re.sub(r"line \d+: +\d+", "", f"{shown}ended with {shell.wait(WAIT_SECONDS_MAX)}")
+        output = interact(shell, parent_fd, list(scenario.keystrokes))
+        return re.sub(r"line \d+: +\d+", "", f"{output}ended with {shell.wait(WAIT_SECONDS_MAX)}")
     finally:
-        end_all_in(folder)
+        kill_leftover_processes(folder)
         shell.wait()
-        os.close(theirs)
+        os.close(child_fd)
 
 
-def converse(shell: subprocess.Popen[bytes], end: int, keys: list[tuple[str, str]]) -> str:
-    """Type the *keys* and return what is shown, until the *shell* ends. No key means hanging up."""
-    shown, deadline = "", time.monotonic() + WAIT_SECONDS_MAX
-    with open(end, "rb", buffering=0) as screen:
+def interact(
+    shell: subprocess.Popen[bytes], parent_fd: int, keystrokes: list[tuple[str, str]]
+) -> str:
+    """Type the *keystrokes* and return what is shown, until the *shell* ends. No key means hanging up."""
+    output, deadline = "", time.monotonic() + WAIT_SECONDS_MAX
+    with open(parent_fd, "rb", buffering=0) as screen:
         while True:
-            assert time.monotonic() < deadline, shown
-            if keys and keys[0][0] in shown and not os.write(end, keys.pop(0)[1].encode()):
-                return shown
+            assert time.monotonic() < deadline, output
+            if (
+                keystrokes
+                and keystrokes[0][0] in output
+                and not os.write(parent_fd, keystrokes.pop(0)[1].encode())
+            ):
+                return output
             has_ended = shell.poll() is not None
-            if select.select([end], [], [], 0.02)[0]:
-                shown += screen.read(65_536).decode("latin-1")
+            if select.select([parent_fd], [], [], 0.02)[0]:
+                output += screen.read(65_536).decode("latin-1")
             elif has_ended:
-                return shown
+                return output
 
 
-def end_all_in(folder: Path) -> None:
+def kill_leftover_processes(folder: Path) -> None:
     """Kill what a script with this home has left running, as a killed flock does its command."""
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):
@@ -240,23 +248,35 @@ def end_all_in(folder: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "name, place", [(name, place) for name, each in SITUATIONS.items() for place in each.places]
+    "name, place",
+    [(name, place) for name, scenario in SCENARIOS.items() for place in scenario.environments],
 )
-def test_command_and_caller_observe_the_same(
+def test_a_command_under_lock_behaves_as_it_does_bare_or_under_flock(
     name: str, place: str, config_path: Path, tmp_path: Path
 ) -> None:
     """Status, signals, job control, the terminal, descriptors, environment, directory, limits."""
-    situation, lock = SITUATIONS[name], str(tmp_path / "first.lock")
-    program, patience = tmp_path / "program.py", ["--lease=600", "--timeout=600"]
+    scenario, lock = SCENARIOS[name], str(tmp_path / "first.lock")
+    program, timeouts = tmp_path / "program.py", ["--lease=600", "--timeout=600"]
     program.write_text(PROGRAM)
-    ours = [sys.executable, str(program), "lock", lock, f"--config={config_path}", *patience, "--"]
-    ways = {"bare": [], "flock": ["flock", "--close", lock], "us": ours}
+    lock_command = [
+        sys.executable,
+        str(program),
+        "lock",
+        lock,
+        f"--config={config_path}",
+        *timeouts,
+        "--",
+    ]
+    wrappers = {"bare": [], "flock": ["flock", "--close", lock], "us": lock_command}
 
-    seen = {way: transcript(situation, place, words, tmp_path) for way, words in ways.items()}
+    transcripts = {
+        variant: record_transcript(scenario, place, wrapper, tmp_path)
+        for variant, wrapper in wrappers.items()
+    }
 
-    assert situation.shows in seen["us"]
-    for way in ("bare", "flock"):
-        if way in situation.like:
-            assert seen["us"] == seen[way], way
+    assert scenario.expected_text in transcripts["us"]
+    for variant in ("bare", "flock"):
+        if variant in scenario.like:
+            assert transcripts["us"] == transcripts[variant], variant
         else:
-            assert seen["us"] != seen[way], way
+            assert transcripts["us"] != transcripts[variant], variant

@@ -44,7 +44,7 @@ vars(select).pop("epoll", None)
 """
 
 
-def ask(connection, request=b"PING\r\n"):
+def send_request(connection, request=b"PING\r\n"):
     """Return the beginning of the reply; nothing if the connection is lost."""
     with suppress(ConnectionError):
         connection.sendall(request)
@@ -52,18 +52,18 @@ def ask(connection, request=b"PING\r\n"):
     return b""
 
 
-def ask_at(address, *request):
+def send_request_to(address, *request):
     """Do the same on a new connection."""
     with (
         suppress(ConnectionError),
         socket.create_connection(address.endpoint, WAIT_SECONDS_MAX) as connection,
     ):
-        return ask(connection, *request)
+        return send_request(connection, *request)
     return b""
 
 
 @contextmanager
-def running(role, folder, preamble):
+def running_patched(role, folder, preamble):
     """Yield the addresses of a process that has run the *preamble*; the clients' is first."""
     server, proxy, other = loopback_servers("ABC").values()
     write_config(folder / "c.toml", Config(cluster="main", servers={"A": server}))
@@ -71,28 +71,29 @@ def running(role, folder, preamble):
     if role == "proxy":
         commands[role] = ["proxy", "--listen", str(proxy.client)], [proxy.client, other.client]
     with ExitStack() as stack:
-        for name, (words, addresses) in commands.items():
+        for name, (arguments, addresses) in commands.items():
             program = preamble * (name == role) + "\nfrom multipaxos.cli import main; main()"
             options = ["--config", "c.toml", "--metrics", str(addresses[1])]
             process = subprocess.Popen(
-                [sys.executable, "-c", program, *words, *options], cwd=folder
+                [sys.executable, "-c", program, *arguments, *options], cwd=folder
             )
             stack.enter_context(process)
             stack.callback(process.kill)
             assert wait_until(
-                lambda at=addresses[0]: ask_at(at) == b"+PONG\r\n", seconds=WAIT_SECONDS_MAX
+                lambda address=addresses[0]: send_request_to(address) == b"+PONG\r\n",
+                seconds=WAIT_SECONDS_MAX,
             )
         yield addresses
 
 
 def test_an_error_of_one_socket_halts_nothing(role, tmp_path):
     """A port scan or a health check resets its connection at once."""
-    with running(role, tmp_path, FAILING_CALLS) as addresses:
+    with running_patched(role, tmp_path, FAILING_CALLS) as addresses:
         for address in addresses:
-            for first in (b"1", b"2", b"3"):
-                ask_at(address, first + b" / HTTP/1.0\r\n\r\n")
+            for first_byte in (b"1", b"2", b"3"):
+                send_request_to(address, first_byte + b" / HTTP/1.0\r\n\r\n")
 
-        assert ask_at(addresses[0], b"SET k v\r\n") == b"+OK\r\n"
+        assert send_request_to(addresses[0], b"SET k v\r\n") == b"+OK\r\n"
 
 
 @pytest.mark.parametrize("has_poll", [True, False])
@@ -102,11 +103,11 @@ def test_each_of_more_than_1024_clients_gets_an_answer(role, tmp_path, has_poll)
         pytest.skip("it needs 2,000 open files")
     preamble = NO_EPOLL + ("" if has_poll else "del select.poll")
 
-    with running(role, tmp_path, preamble) as addresses, ExitStack() as stack:
+    with running_patched(role, tmp_path, preamble) as addresses, ExitStack() as stack:
         connections = (
             socket.create_connection(addresses[0].endpoint, WAIT_SECONDS_MAX) for _ in range(1100)
         )
-        replies = {ask(stack.enter_context(connection)) for connection in connections}
+        replies = {send_request(stack.enter_context(connection)) for connection in connections}
 
     refusals = set() if has_poll else {b"-ERR max number of clients reached\r\n"}
     assert replies == {b"+PONG\r\n", *refusals}

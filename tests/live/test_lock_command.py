@@ -13,12 +13,13 @@ from typing import Any
 
 import pytest
 from click.testing import CliRunner
-from tests.live.cluster import SETTINGS, WAIT_SECONDS_MAX
-from tests.live.forked import hangup
-from tests.live.test_embedding import config
+from tests.live.cluster import FAST_SETTINGS, WAIT_SECONDS_MAX
+from tests.live.fork_server import sighup_disposition
+from tests.live.test_embedding import make_config
 
 from multipaxos import BlockingReplicatedValue
-from multipaxos.cli import main, watchdog
+from multipaxos.cli import main
+from multipaxos.cli.lock_supervision import watchdog
 from multipaxos.instruments.cli.processes import wait_until, write_config
 from multipaxos.recipes import Lock
 
@@ -28,18 +29,18 @@ pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="needs /proc"),
 ]
 
-STUBBORN = "trap '' TERM; setsid sh -c 'echo $$; exec sleep 600' & echo $$; sleep 600"
+IGNORE_SIGTERM_SCRIPT = "trap '' TERM; setsid sh -c 'echo $$; exec sleep 600' & echo $$; sleep 600"
 """Prints its own process id and that of a daemon; both ignore SIGTERM."""
 
-Wrapper = subprocess.Popen[str]
-Start = Callable[..., Wrapper]
+LockProcess = subprocess.Popen[str]
+StartLockProcess = Callable[..., LockProcess]
 
 
 @pytest.fixture(scope="module")
 def config_path(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return the configuration of a cluster of one."""
     path = tmp_path_factory.mktemp("lock") / "cluster.toml"
-    write_config(path, config("A"), SETTINGS)
+    write_config(path, make_config("A"), FAST_SETTINGS)
     return path
 
 
@@ -47,45 +48,51 @@ def config_path(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def store(config_path: Path) -> Iterator[BlockingReplicatedValue]:
     """Run that cluster."""
     options: dict[str, Any] = {"master": True, "timeout_seconds": WAIT_SECONDS_MAX}
-    with BlockingReplicatedValue("A", config_path, directory=config_path.parent, **options) as one:
-        one.wait_until_ready()
-        yield one
+    with BlockingReplicatedValue(
+        "A", config_path, directory=config_path.parent, **options
+    ) as server:
+        server.wait_until_ready()
+        yield server
 
 
 @pytest.fixture
-def start(store: BlockingReplicatedValue, config_path: Path) -> Iterator[Start]:
+def start(store: BlockingReplicatedValue, config_path: Path) -> Iterator[StartLockProcess]:
     """Return what starts a wrapper around a shell script, or around a file."""
     assert store.is_running
-    started: list[Wrapper] = []
+    started: list[LockProcess] = []
 
-    def wrapper(key: str, script: str | Path, *options: str, **how: Any) -> Wrapper:
+    def wrapper(key: str, script: str | Path, *options: str, **popen_options: Any) -> LockProcess:
         job = [str(script)] if isinstance(script, Path) else ["sh", "-c", script]
-        words = ["lock", key, "--config", str(config_path), *options, "--", *job]
-        how = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE) | how
-        command = [sys.executable, "-m", "multipaxos", *words]
-        with hangup(signal.SIG_DFL):  # The tests themselves may run under nohup.
-            started.append(subprocess.Popen(command, text=True, start_new_session=True, **how))
+        arguments = ["lock", key, "--config", str(config_path), *options, "--", *job]
+        popen_options = (
+            dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE) | popen_options
+        )
+        command = [sys.executable, "-m", "multipaxos", *arguments]
+        with sighup_disposition(signal.SIG_DFL):  # The tests themselves may run under nohup.
+            started.append(
+                subprocess.Popen(command, text=True, start_new_session=True, **popen_options)
+            )
         return started[-1]
 
     yield wrapper
-    for each in started:
-        with each:
-            each.kill()
+    for process in started:
+        with process:
+            process.kill()
 
 
-def line_of(wrapper: Wrapper) -> str:
+def read_line(wrapper: LockProcess) -> str:
     """Return the next line that the command prints."""
     assert wrapper.stdout is not None
     return wrapper.stdout.readline().strip()
 
 
-def end_of(wrapper: Wrapper) -> tuple[int, str, str]:
+def wait_for_result(wrapper: LockProcess) -> tuple[int, str, str]:
     """Return the exit code and both outputs."""
     out, err = wrapper.communicate(timeout=WAIT_SECONDS_MAX)
     return wrapper.returncode, out, err
 
 
-def runs(pid: str) -> bool:
+def is_running(pid: str) -> bool:
     """Tell whether the process *pid* exists and is no zombie."""
     try:
         return ") Z " not in Path(f"/proc/{pid}/stat").read_text()
@@ -93,95 +100,116 @@ def runs(pid: str) -> bool:
         return False
 
 
-def test_callers_wait_or_try_once_and_are_listed(start: Start, config_path: Path) -> None:
+def test_callers_wait_or_try_once_and_are_listed(
+    start: StartLockProcess, config_path: Path
+) -> None:
     """Input, output and exit code are the command's, and tokens grow."""
 
-    def listed(*options: str) -> str:
+    def list_locks(*options: str) -> str:
         return CliRunner().invoke(main, ["locks", "a/", f"--config={config_path}", *options]).output
 
     first = start("a/job", "echo $MULTIPAXOS_TOKEN; read code; exit $code", "--name", "one\x1b")
-    token = int(line_of(first))
+    token = int(read_line(first))
     second = start("a/job", "echo $MULTIPAXOS_TOKEN")
-    assert wait_until(lambda: "waits" in listed(), seconds=WAIT_SECONDS_MAX)
+    assert wait_until(lambda: "waits" in list_locks(), seconds=WAIT_SECONDS_MAX)
 
-    assert end_of(start("a/job", "echo no", "--no-wait")) == (3, "", "")
-    assert end_of(start("a/job", "echo no", "--wait", "0")) == (3, "", "")
+    assert wait_for_result(start("a/job", "echo no", "--no-wait")) == (3, "", "")
+    assert wait_for_result(start("a/job", "echo no", "--wait", "0")) == (3, "", "")
     leaving = start("a/job", "echo no", "--lease", "600")
-    assert wait_until(lambda: listed().count("waits") == 2, seconds=WAIT_SECONDS_MAX)
+    assert wait_until(lambda: list_locks().count("waits") == 2, seconds=WAIT_SECONDS_MAX)
     leaving.terminate()
-    assert end_of(leaving) == (-signal.SIGTERM, "", "")
-    assert wait_until(lambda: listed().count("waits") == 1, seconds=WAIT_SECONDS_MAX)
-    holder, waiter = json.loads(listed("--json"))["locks"]
+    assert wait_for_result(leaving) == (-signal.SIGTERM, "", "")
+    assert wait_until(lambda: list_locks().count("waits") == 1, seconds=WAIT_SECONDS_MAX)
+    holder, waiter = json.loads(list_locks("--json"))["locks"]
     assert (holder["key"], holder["role"], holder["name"]) == ("a/job", "holds", "one\x1b")
     assert waiter["name"].endswith(f":{second.pid}")
-    assert listed().splitlines()[1].split()[:3] == ["a/job", "holds", "one\\x1b"]
+    assert list_locks().splitlines()[1].split()[:3] == ["a/job", "holds", "one\\x1b"]
 
     first.communicate("42\n")
     assert first.returncode == 42
-    assert int(end_of(second)[1]) > token
-    assert listed() == "nothing is held\n"
+    assert int(wait_for_result(second)[1]) > token
+    assert list_locks() == "nothing is held\n"
 
 
-def test_the_list_follows_changes(store: BlockingReplicatedValue, config_path: Path) -> None:
+def test_locks_follow_prints_a_line_for_each_change(
+    store: BlockingReplicatedValue, config_path: Path
+) -> None:
     """With one line of JSON for each."""
-    words = ["-m", "multipaxos", "locks", "f/", "--follow", "--json", f"--config={config_path}"]
-    with subprocess.Popen([sys.executable, *words], stdout=subprocess.PIPE, text=True) as follower:
+    arguments = ["-m", "multipaxos", "locks", "f/", "--follow", "--json", f"--config={config_path}"]
+    with subprocess.Popen(
+        [sys.executable, *arguments], stdout=subprocess.PIPE, text=True
+    ) as follower:
         try:
-            assert json.loads(line_of(follower)) == {"locks": []}
+            assert json.loads(read_line(follower)) == {"locks": []}
             with Lock(store, key="f/job", name="me", lease_seconds=600):
-                assert json.loads(line_of(follower))["locks"][0]["name"] == "me"
-            assert json.loads(line_of(follower)) == {"locks": []}
+                assert json.loads(read_line(follower))["locks"][0]["name"] == "me"
+            assert json.loads(read_line(follower)) == {"locks": []}
         finally:
             follower.kill()
 
 
-def test_a_period_runs_once_and_leaves_no_process(start: Start) -> None:
+def test_a_job_runs_once_per_period_and_its_leftover_processes_are_killed(
+    start: StartLockProcess,
+) -> None:
     """What the command has left in the background ends before the release, and is named."""
-    once = ("--period", "99999d", "--busy-code", "0")
+    period_options = ("--period", "99999d", "--busy-code", "0")
     script = "setsid sleep 600 & echo $!"
-    deaf = partial(signal.signal, signal.SIGCHLD, signal.SIG_IGN)  # Some parents leave it so.
+    ignore_sigchld = partial(
+        signal.signal, signal.SIGCHLD, signal.SIG_IGN
+    )  # Some parents leave it so.
 
-    code, pid, said = end_of(start("period", script, *once, preexec_fn=deaf))
+    code, pid, stderr = wait_for_result(
+        start("period", script, *period_options, preexec_fn=ignore_sigchld)
+    )
 
-    assert (code, runs(pid.strip())) == (0, False)
-    assert said.startswith(f"multipaxos lock has ended 'sleep' ({pid.strip()}), which the command")
-    assert end_of(start("period", "echo again", *once)) == (0, "", "")
+    assert (code, is_running(pid.strip())) == (0, False)
+    assert stderr.startswith(
+        f"multipaxos lock has ended 'sleep' ({pid.strip()}), which the command"
+    )
+    assert wait_for_result(start("period", "echo again", *period_options)) == (0, "", "")
 
 
 def test_a_period_that_is_skipped_says_so_even_without_a_terminal(
-    start: Start, store: BlockingReplicatedValue
+    start: StartLockProcess, store: BlockingReplicatedValue
 ) -> None:
     """A run of an earlier period still has the lock, so cron sends a mail."""
     with Lock(store, key="overrun", lease_seconds=600):
-        code, out, said = end_of(start("overrun", "echo ran", "--period", "99999d"))
+        code, out, stderr = wait_for_result(start("overrun", "echo ran", "--period", "99999d"))
 
-    assert (code, out, "is skipped here: an earlier run" in said) == (3, "", True)
+    assert (code, out, "is skipped here: an earlier run" in stderr) == (3, "", True)
 
 
-def test_a_job_may_take_a_second_lock(start: Start, config_path: Path) -> None:
+def test_a_job_may_take_a_second_lock(start: StartLockProcess, config_path: Path) -> None:
     """It then keeps out the jobs that take either."""
     inner = f"{sys.executable} -m multipaxos lock disk --config {config_path}"
     full = start("full", f"exec {inner} -- sh -c 'echo ran; read _'", "--period", "99999d")
-    assert line_of(full) == "ran"
+    assert read_line(full) == "ran"
 
-    assert [end_of(start(key, "echo no", "--no-wait"))[0] for key in ("full", "disk")] == [3, 3]
+    assert [wait_for_result(start(key, "echo no", "--no-wait"))[0] for key in ("full", "disk")] == [
+        3,
+        3,
+    ]
     assert (full.communicate("\n"), full.returncode) == (("", ""), 0)
 
 
-def test_a_daemon_may_be_left_running(start: Start, store: BlockingReplicatedValue) -> None:
+def test_a_daemon_may_be_left_running(
+    start: StartLockProcess, store: BlockingReplicatedValue
+) -> None:
     """The lock is released all the same."""
     script = "setsid sleep 600 > /dev/null 2>&1 & echo $!"
 
-    code, pid, said = end_of(start("daemon", script, "--leave-running"))
+    code, pid, stderr = wait_for_result(start("daemon", script, "--leave-running"))
 
-    has_lived = runs(pid.strip())
+    was_running = is_running(pid.strip())
     os.kill(int(pid), signal.SIGKILL)
-    assert (code, said, has_lived, store.keys("daemon*")) == (0, "", True, [])
+    assert (code, stderr, was_running, store.keys("daemon*")) == (0, "", True, [])
 
 
-def test_a_command_that_cannot_start_gives_its_period_back(start: Start, tmp_path: Path) -> None:
+def test_a_command_that_cannot_start_can_be_retried_in_the_same_period(
+    start: StartLockProcess, tmp_path: Path
+) -> None:
     """It is a binary for no processor, or its interpreter is one, or is missing."""
-    once = ("--period", "99999d", "--zone", "Asia/Tokyo")
+    period_options = ("--period", "99999d", "--zone", "Asia/Tokyo")
     for name, content, code, reason in (
         ("foreign", "\x7fELF" + "\0" * 60, 126, "cannot be executed: Exec format error"),
         ("script", f"#!{tmp_path}/foreign\necho ran", 126, "cannot be executed: Exec format error"),
@@ -191,61 +219,67 @@ def test_a_command_that_cannot_start_gives_its_period_back(start: Start, tmp_pat
         (broken := tmp_path / name).write_text(content)
         broken.chmod(0o700)
 
-        found, _, said = end_of(start("broken", broken, *once))
+        exit_code, _, stderr = wait_for_result(start("broken", broken, *period_options))
 
-        assert (found, reason in said) == (code, True), said
-    assert end_of(start("broken", "echo ran", *once)) == (0, "ran\n", "")
+        assert (exit_code, reason in stderr) == (code, True), stderr
+    assert wait_for_result(start("broken", "echo ran", *period_options)) == (0, "ran\n", "")
 
 
-def test_a_caller_that_waits_outlasts_an_outage_at_its_start(start: Start, tmp_path: Path) -> None:
+def test_a_waiting_caller_retries_while_the_cluster_is_down(
+    start: StartLockProcess, tmp_path: Path
+) -> None:
     """As after a power cut. It says why it waits, and gives up only when ``--wait`` is over."""
-    write_config(path := tmp_path / "cluster.toml", config("A"), SETTINGS)
+    write_config(path := tmp_path / "cluster.toml", make_config("A"), FAST_SETTINGS)
     options = ("--config", str(path), "--timeout", "1")
-    patient, hasty = (start("early", "echo ran", *options, *more) for more in ((), ("--wait=2",)))
-    assert patient.stderr is not None
-    assert patient.stderr.readline().startswith("waiting: no server answers yet: 127.0.0.1:")
-    code, _, said = end_of(hasty)
-    assert (code, "The command was not run. No server answered" in said) == (1, True)
+    unlimited_waiter, limited_waiter = (
+        start("early", "echo ran", *options, *more) for more in ((), ("--wait=2",))
+    )
+    assert unlimited_waiter.stderr is not None
+    assert unlimited_waiter.stderr.readline().startswith(
+        "waiting: no server answers yet: 127.0.0.1:"
+    )
+    code, _, stderr = wait_for_result(limited_waiter)
+    assert (code, "The command was not run. No server answered" in stderr) == (1, True)
 
     with BlockingReplicatedValue("A", path, directory=tmp_path, master=True):
-        assert end_of(patient)[:2] == (0, "ran\n")
+        assert wait_for_result(unlimited_waiter)[:2] == (0, "ran\n")
 
 
-def test_a_stopped_command_can_be_terminated(start: Start) -> None:
+def test_a_stopped_command_can_be_terminated(start: StartLockProcess) -> None:
     """It is continued, so that it can act on the signal."""
     wrapper = start("stopped", "trap 'exit 5' TERM; echo $$; kill -STOP $$", "--lease", "600")
-    stat = Path(f"/proc/{line_of(wrapper)}/stat")
+    stat = Path(f"/proc/{read_line(wrapper)}/stat")
     assert wait_until(lambda: ") T " in stat.read_text(), seconds=WAIT_SECONDS_MAX)
 
     wrapper.terminate()
 
-    assert end_of(wrapper) == (5, "", "")
+    assert wait_for_result(wrapper) == (5, "", "")
 
 
 @pytest.mark.skipif(not Path("/bin/ps").exists(), reason="needs ps: install procps")
-def test_without_proc_a_family_is_found_by_ps(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_procfs_descendants_are_found_with_ps(monkeypatch: pytest.MonkeyPatch) -> None:
     """As on macOS, where an orphan is known only from an earlier look."""
     monkeypatch.setattr(watchdog, "sys", SimpleNamespace(platform="darwin"))
-    family = watchdog.Family()
-    words, pipe = ["sh", "-c", "sleep 600 & echo $!; read end"], subprocess.PIPE
-    with subprocess.Popen(words, stdin=pipe, stdout=pipe, text=True) as parent:
-        orphan = int(line_of(parent))
-        assert {parent.pid, orphan} <= family.look().keys()
+    descendants = watchdog.Descendants()
+    command, pipe = ["sh", "-c", "sleep 600 & echo $!; read end"], subprocess.PIPE
+    with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True) as parent:
+        orphan = int(read_line(parent))
+        assert {parent.pid, orphan} <= descendants.scan().keys()
 
-    assert family.send(signal.SIGKILL).keys() == {orphan}
+    assert descendants.send_signals(signal.SIGKILL).keys() == {orphan}
 
 
-def test_signals_are_passed_on(start: Start, store: BlockingReplicatedValue) -> None:
+def test_signals_are_passed_on(start: StartLockProcess, store: BlockingReplicatedValue) -> None:
     """The wrapper releases the lock, and dies of the signal that has ended the command."""
     script = "trap 'echo hup' HUP; echo ready; while :; do read line; done"
     wrapper = start("signals", script)
-    assert line_of(wrapper) == "ready"
+    assert read_line(wrapper) == "ready"
 
     wrapper.send_signal(signal.SIGHUP)
-    assert line_of(wrapper) == "hup"
+    assert read_line(wrapper) == "hup"
     wrapper.terminate()
 
-    assert end_of(wrapper) == (-signal.SIGTERM, "", "")
+    assert wait_for_result(wrapper) == (-signal.SIGTERM, "", "")
     assert store.keys("signals*") == []
 
 
@@ -257,82 +291,84 @@ def test_signals_are_passed_on(start: Start, store: BlockingReplicatedValue) -> 
         (signal.SIGINT, ":", -signal.SIGINT),
     ],
 )
-def test_a_script_that_waits_for_a_child_ends_at_once(
-    start: Start, number: int, trap: str, code: int
+def test_a_signal_also_reaches_the_foreground_child_of_a_script(
+    start: StartLockProcess, number: int, trap: str, code: int
 ) -> None:
     """A shell acts on these signals only after its foreground child, so that gets them too."""
     script = f"ulimit -c 0; {trap}; sh -c 'echo ready; read line'; echo next"
     wrapper = start(f"waiting {number}", script, "--lease", "600")
-    assert line_of(wrapper) == "ready"
+    assert read_line(wrapper) == "ready"
 
     wrapper.send_signal(number)
 
     assert wrapper.wait(WAIT_SECONDS_MAX) == code
-    assert end_of(wrapper)[1] == ""
+    assert wait_for_result(wrapper)[1] == ""
 
 
-def test_a_signal_spares_children_that_have_left_the_group(start: Start) -> None:
+def test_a_signal_spares_children_that_have_left_the_group(start: StartLockProcess) -> None:
     """The script can still stop its daemon in its own way."""
     daemon = "setsid sh -c 'echo ready; exec sleep 600'"
     script = f"trap 'kill -USR1 $!; wait $!; exit $?' TERM; {daemon} & while :; do wait; done"
     wrapper = start("spared", script, "--lease", "600")
-    assert line_of(wrapper) == "ready"
+    assert read_line(wrapper) == "ready"
 
     wrapper.terminate()
 
-    assert end_of(wrapper)[0] == 128 + signal.SIGUSR1
+    assert wait_for_result(wrapper)[0] == 128 + signal.SIGUSR1
 
 
-def with_odd_watchdog(directory: Path, code: str) -> dict[str, str]:
+def patched_watchdog_environment(directory: Path, code: str) -> dict[str, str]:
     """Return an environment in which the watchdog runs *code* first."""
-    odd = directory / "odd.py"
-    odd.write_text(
+    patched_script = directory / "odd.py"
+    patched_script.write_text(
         f"import os, runpy, sys\n{code}\n"
         f"runpy.run_path({watchdog.__file__!r}, run_name='__main__')\n"
     )
     (directory / "sitecustomize.py").write_text(
-        f"from multipaxos.cli import watchdog; watchdog.__file__ = {str(odd)!r}"
+        f"from multipaxos.cli.lock_supervision import watchdog; watchdog.__file__ = {str(patched_script)!r}"
     )
     return {**os.environ, "PYTHONPATH": str(directory)}
 
 
 @pytest.mark.usefixtures("unforked")
-def test_ctrl_c_between_fork_and_exec_ends_the_command(start: Start, tmp_path: Path) -> None:
+def test_ctrl_c_between_fork_and_exec_ends_the_command(
+    start: StartLockProcess, tmp_path: Path
+) -> None:
     """It is no error of the watchdog, whose fork still runs Python at that moment."""
     code = "os.register_at_fork(after_in_child=lambda: os.kill(os.getpid(), 2))"
 
-    wrapper = start("hasty", "echo ran", env=with_odd_watchdog(tmp_path, code))
+    wrapper = start("hasty", "echo ran", env=patched_watchdog_environment(tmp_path, code))
 
-    assert end_of(wrapper) == (128 + signal.SIGINT, "", "")
+    assert wait_for_result(wrapper) == (128 + signal.SIGINT, "", "")
 
 
 @pytest.mark.usefixtures("unforked")
 def test_the_command_begins_only_after_the_watchdog_has_left_its_group(
-    start: Start, tmp_path: Path
+    start: StartLockProcess, tmp_path: Path
 ) -> None:
     """Or a SIGKILL to the group would leave nobody to end a daemon that it has started."""
     code = (
         "def setsid(leave=os.setsid):\n"
-        "    (child,) = sys._getframe(1).f_locals['self'].family.look()\n"
+        "    (child,) = sys._getframe(1).f_locals['self'].descendants.scan()\n"
         "    print(os.path.samefile(f'/proc/{child}/exe', '/proc/self/exe'), flush=True)\n"
         "    leave()\n"
         "os.setsid = setsid"
     )
 
-    wrapper = start("late", "read line; echo ran", env=with_odd_watchdog(tmp_path, code))
+    wrapper = start("late", "read line; echo ran", env=patched_watchdog_environment(tmp_path, code))
 
-    assert line_of(wrapper) == "True"
-    assert end_of(wrapper) == (0, "ran\n", "")
+    assert read_line(wrapper) == "True"
+    assert wait_for_result(wrapper) == (0, "ran\n", "")
 
 
 @pytest.mark.parametrize("fault", ["killed", "job killed", "paused", "revoked", "watchdog killed"])
-def test_the_command_and_its_children_end_when_the_lock_cannot_be_trusted(
-    start: Start, store: BlockingReplicatedValue, fault: str
+def test_the_command_and_its_children_are_killed_when_the_lock_may_be_lost(
+    start: StartLockProcess, store: BlockingReplicatedValue, fault: str
 ) -> None:
     """Also those that ignore SIGTERM or have left the process group."""
-    wrapper = start(fault, STUBBORN, "--lease", "4")
-    pids = [line_of(wrapper), line_of(wrapper)]
-    assert all(map(runs, pids))
+    wrapper = start(fault, IGNORE_SIGTERM_SCRIPT, "--lease", "4")
+    pids = [read_line(wrapper), read_line(wrapper)]
+    assert all(map(is_running, pids))
     (command,) = (pid for pid in pids if os.getsid(int(pid)) == wrapper.pid)
 
     if fault == "revoked":
@@ -345,41 +381,43 @@ def test_the_command_and_its_children_end_when_the_lock_cannot_be_trusted(
     else:
         os.killpg(wrapper.pid, signal.SIGKILL if fault == "job killed" else signal.SIGSTOP)
 
-    assert wait_until(lambda: not any(map(runs, pids)), seconds=WAIT_SECONDS_MAX)
+    assert wait_until(lambda: not any(map(is_running, pids)), seconds=WAIT_SECONDS_MAX)
     wrapper.send_signal(signal.SIGCONT)
-    code, _, said = end_of(wrapper)
+    code, _, stderr = wait_for_result(wrapper)
     assert code == (-signal.SIGKILL if fault in ("killed", "job killed") else 1)
-    named = {"watchdog killed": ["was killed"], "job killed": set(pids) - {command}}.get(
+    expected_texts = {"watchdog killed": ["was killed"], "job killed": set(pids) - {command}}.get(
         fault, pids
     )
-    assert all(each in said for each in named), said
+    assert all(text in stderr for text in expected_texts), stderr
 
 
 @pytest.mark.usefixtures("unforked")
-def test_the_command_ends_if_wrapper_and_watchdog_are_killed_together(start: Start) -> None:
+def test_the_command_ends_if_wrapper_and_watchdog_are_killed_together(
+    start: StartLockProcess,
+) -> None:
     """So do its children, as far as the watchdog has seen them."""
     wrapper = start("both", "trap 'echo hup' HUP; sleep 600 & echo $PPID $!; wait; wait")
-    watchdog, child = line_of(wrapper).split()
+    watchdog, child = read_line(wrapper).split()
     wrapper.send_signal(signal.SIGHUP)
-    assert line_of(wrapper) == "hup", "the watchdog is at work"
+    assert read_line(wrapper) == "hup", "the watchdog is at work"
     wrapper.send_signal(signal.SIGSTOP)
 
     os.kill(int(watchdog), signal.SIGKILL)
     wrapper.kill()
 
-    assert wait_until(lambda: not runs(child), seconds=WAIT_SECONDS_MAX)
+    assert wait_until(lambda: not is_running(child), seconds=WAIT_SECONDS_MAX)
 
 
 def test_a_key_that_holds_something_else_is_refused(
-    start: Start, store: BlockingReplicatedValue
+    start: StartLockProcess, store: BlockingReplicatedValue
 ) -> None:
     """Its value stays."""
     store.set("colour", "blue")
 
-    code, out, said = end_of(start("colour", "echo ran"))
+    code, out, stderr = wait_for_result(start("colour", "echo ran"))
 
     assert (code, out, store.get("colour")) == (2, "", "blue")
-    assert said == "Error: This is not a lock, but another value: 'blue'.\n"
+    assert stderr == "Error: This is not a lock, but another value: 'blue'.\n"
 
 
 @pytest.mark.parametrize(
@@ -403,7 +441,7 @@ def test_a_key_that_holds_something_else_is_refused(
         ("job -- /dev/null", 126, "cannot be executed"),
     ],
 )
-def test_a_wrong_line_is_refused_before_a_server_is_asked(
+def test_invalid_arguments_are_refused_before_contacting_a_server(
     config_path: Path, words: str, code: int, said: str
 ) -> None:
     """So a host that lacks the program uses up no period."""
@@ -413,7 +451,7 @@ def test_a_wrong_line_is_refused_before_a_server_is_asked(
 
 
 @pytest.mark.parametrize("words", ["-h", "job --period 1d --help", "job -h -- ls"])
-def test_half_a_line_can_ask_for_help(words: str) -> None:
+def test_help_works_with_an_incomplete_command_line(words: str) -> None:
     """An option that follows no word of the command is ours."""
     result = CliRunner().invoke(main, ["lock", *words.split()])
 

@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
-from tests.live.cluster import SETTINGS, UIDS, WAIT_SECONDS_MAX
+from tests.live.cluster import FAST_SETTINGS, UIDS, WAIT_SECONDS_MAX
 
 from multipaxos.client import Chosen, Client, ClientError
 from multipaxos.configuration.config import Config
@@ -27,12 +27,12 @@ PIPE_BYTES = 4096
 
 
 @contextmanager
-def printing_to(
+def running_with_stdout(
     stdout: int, directory: Path, *command: str, uids: Sequence[str] = ("A",)
 ) -> Iterator[tuple[subprocess.Popen[str], Client]]:
     """Run *command* of a cluster of *uids* with that output; yield it, and a client of theirs."""
     config = Config(cluster="live", servers=loopback_servers(uids))
-    write_config(directory / "cluster.toml", config, SETTINGS)
+    write_config(directory / "cluster.toml", config, FAST_SETTINGS)
     options = ["--config", str(directory / "cluster.toml"), "--data", str(directory / "state")]
     process = subprocess.Popen(
         [sys.executable, "-m", "multipaxos", *command, *options],
@@ -43,7 +43,7 @@ def printing_to(
     )
     try:
         with Client(
-            [(own.client.host, own.client.port) for own in config.servers.values()]
+            [(server.client.host, server.client.port) for server in config.servers.values()]
         ) as client:
             assert wait_until(lambda: is_serving(client), seconds=WAIT_SECONDS_MAX)
             yield process, client
@@ -62,21 +62,21 @@ def is_serving(client: Client) -> bool:
         return False
 
 
-def write_much(client: Client) -> None:
+def overflow_output(client: Client) -> None:
     """Have more printed than any pipe takes."""
     for number in range(WRITES):
         outcome = client.propose(f"visit {number}", timeout_seconds=WAIT_SECONDS_MAX)
         assert isinstance(outcome, Chosen), (number, outcome)
 
 
-def end(process: subprocess.Popen[str]) -> int:
+def terminate(process: subprocess.Popen[str]) -> int:
     """Ask it to end, and return how it did."""
     process.send_signal(signal.SIGTERM)
     return process.wait(WAIT_SECONDS_MAX)
 
 
 @contextmanager
-def pipe() -> Iterator[tuple[int, int]]:
+def small_pipe() -> Iterator[tuple[int, int]]:
     """Yield the two ends of a pipe that takes little."""
     reader, writer = os.pipe()
     fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
@@ -99,19 +99,25 @@ def test_servers_continue_while_their_output_is_not_read(
     command: list[str], uids: Sequence[str], tmp_path: Path
 ) -> None:
     """A log collector that hangs: all writes are answered, and SIGTERM ends it all."""
-    with pipe() as (_, writer), printing_to(writer, tmp_path, *command, uids=uids) as started:
+    with (
+        small_pipe() as (_, writer),
+        running_with_stdout(writer, tmp_path, *command, uids=uids) as started,
+    ):
         process, client = started
 
-        write_much(client)
+        overflow_output(client)
 
-        assert end(process) == 0
+        assert terminate(process) == 0
 
 
 def test_a_returning_reader_gets_all_output(tmp_path: Path) -> None:
     """Nothing is missing after a pause, not even the final lines."""
-    with pipe() as (reader, writer), printing_to(writer, tmp_path, "server", "A") as started:
+    with (
+        small_pipe() as (reader, writer),
+        running_with_stdout(writer, tmp_path, "server", "A") as started,
+    ):
         process, client = started
-        write_much(client)
+        overflow_output(client)
         os.close(writer)
 
         process.send_signal(signal.SIGTERM)
@@ -126,32 +132,40 @@ def test_a_returning_reader_gets_all_output(tmp_path: Path) -> None:
 def test_every_line_of_a_json_log_is_an_object(tmp_path: Path) -> None:
     """All lines arrive, even after the reader has paused."""
     command = ("server", "A", "--log-format", "json")
-    with pipe() as (reader, writer), printing_to(writer, tmp_path, *command) as started:
+    with (
+        small_pipe() as (reader, writer),
+        running_with_stdout(writer, tmp_path, *command) as started,
+    ):
         process, client = started
-        write_much(client)
+        overflow_output(client)
         os.close(writer)
 
         process.send_signal(signal.SIGTERM)
-        told = [json.loads(line) for line in read_all(reader)]
+        records = [json.loads(line) for line in read_all(reader)]
 
-        texts = [each["text"] for each in told]
+        texts = [record["text"] for record in records]
         assert texts[0].startswith("server A of cluster live")
         assert "ready" in texts
-        chosen = [each["link"].get("updates") for each in told if each["event"] == "resolved"]
-        asked = [updates[0]["command"] for updates in chosen if updates]
-        assert asked == [["SET", f"visit {number}"] for number in range(WRITES)]
+        chosen = [
+            record["link"].get("updates") for record in records if record["event"] == "resolved"
+        ]
+        commands = [updates[0]["command"] for updates in chosen if updates]
+        assert commands == [["SET", f"visit {number}"] for number in range(WRITES)]
         assert process.communicate()[1] == ""
 
 
-def test_a_server_goes_on_when_the_reader_has_gone(tmp_path: Path) -> None:
+def test_a_server_continues_after_its_output_pipe_is_closed(tmp_path: Path) -> None:
     """A log collector that crashed: the server says so where it can, and serves."""
-    with pipe() as (reader, writer), printing_to(writer, tmp_path, "server", "A") as started:
+    with (
+        small_pipe() as (reader, writer),
+        running_with_stdout(writer, tmp_path, "server", "A") as started,
+    ):
         process, client = started
         os.close(reader)
 
-        write_much(client)
+        overflow_output(client)
 
-        assert end(process) == 0
+        assert terminate(process) == 0
         assert process.communicate()[1] == (
             "Standard output cannot be written, but the server continues: the reader closed the "
             "pipe.\n"
@@ -159,36 +173,36 @@ def test_a_server_goes_on_when_the_reader_has_gone(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("command, uids", [(["server", "A"], "A"), (["cluster"], UIDS)])
-def test_servers_go_on_when_the_disk_behind_their_output_is_full(
+def test_servers_continue_when_their_log_disk_is_full(
     command: list[str], uids: Sequence[str], tmp_path: Path
 ) -> None:
     """Their state is elsewhere, perhaps, and has room."""
     full = os.open("/dev/full", os.O_WRONLY)
-    with printing_to(full, tmp_path, *command, uids=uids) as (process, client):
+    with running_with_stdout(full, tmp_path, *command, uids=uids) as (process, client):
         os.close(full)
 
-        write_much(client)
+        overflow_output(client)
 
-        assert end(process) == 0
+        assert terminate(process) == 0
         assert process.communicate()[1] == (
             "Standard output cannot be written, but the server continues: No space left on "
             "device.\n"
         )
 
 
-def test_a_server_goes_on_while_its_terminal_is_stopped(tmp_path: Path) -> None:
+def test_a_server_continues_while_its_terminal_is_stopped(tmp_path: Path) -> None:
     """Ctrl+S must not stall the server."""
     terminal, output = pty.openpty()
-    with printing_to(output, tmp_path, "server", "A") as (process, client):
+    with running_with_stdout(output, tmp_path, "server", "A") as (process, client):
         termios.tcflow(output, termios.TCOOFF)
 
-        write_much(client)
+        overflow_output(client)
 
         termios.tcflow(output, termios.TCOON)
         process.send_signal(signal.SIGTERM)
-        shown = b""
-        while f'"visit {WRITES - 1}"'.encode() not in shown:
-            shown += os.read(terminal, 4096)
+        screen = b""
+        while f'"visit {WRITES - 1}"'.encode() not in screen:
+            screen += os.read(terminal, 4096)
         assert process.wait(WAIT_SECONDS_MAX) == 0
     os.close(output)
     os.close(terminal)
@@ -197,7 +211,10 @@ def test_a_server_goes_on_while_its_terminal_is_stopped(tmp_path: Path) -> None:
 @pytest.mark.usefixtures("unforked")
 def test_a_killed_cluster_leaves_no_server_behind(tmp_path: Path) -> None:
     """A closed pipe does not stop a server, so each watches for its parent's exit."""
-    with pipe() as (_, writer), printing_to(writer, tmp_path, "cluster", uids=UIDS) as started:
+    with (
+        small_pipe() as (_, writer),
+        running_with_stdout(writer, tmp_path, "cluster", uids=UIDS) as started,
+    ):
         process, _ = started
         pids = [int(lock.read_text().split()[0]) for lock in tmp_path.glob("state/*.lock")]
         assert len(pids) == len(UIDS)

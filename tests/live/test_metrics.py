@@ -9,14 +9,14 @@ from pathlib import Path
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families as parse
-from tests.live.cluster import SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster
+from tests.live.cluster import FAST_SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster
 
 from multipaxos.configuration.address import Address
 from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import (
     ServerProcess,
-    end_all,
     free_ports,
+    terminate_all,
     wait_until,
     write_config,
 )
@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 
 @contextmanager
-def watched_cluster(directory: Path) -> Iterator[LiveCluster]:
+def running_cluster_with_metrics(directory: Path) -> Iterator[LiveCluster]:
     """Run three servers with metrics, and end them in any case."""
     cluster = LiveCluster(directory, master=False)
     servers = {
@@ -35,23 +35,23 @@ def watched_cluster(directory: Path) -> Iterator[LiveCluster]:
         )
     }
     cluster.config = Config(cluster="live", servers=servers)
-    write_config(cluster.config_path, cluster.config, SETTINGS)
+    write_config(cluster.config_path, cluster.config, FAST_SETTINGS)
     try:
         cluster.start(*UIDS)
-        cluster.wait_until_all_vote(*UIDS)
+        cluster.wait_until_serving(*UIDS)
         yield cluster
     finally:
-        cluster.end()
+        cluster.close()
 
 
-def address_of(cluster: LiveCluster, uid: str) -> Address:
+def metrics_address(cluster: LiveCluster, uid: str) -> Address:
     """Return where *uid* tells how it is."""
     address = cluster.config.servers[uid].metrics
     assert address is not None
     return address
 
 
-def ask(address: Address, path: str) -> tuple[int, str]:
+def http_get(address: Address, path: str) -> tuple[int, str]:
     """Return the status and the body of *path*."""
     connection = HTTPConnection(address.host, address.port, timeout=WAIT_SECONDS_MAX)
     try:
@@ -62,9 +62,9 @@ def ask(address: Address, path: str) -> tuple[int, str]:
         connection.close()
 
 
-def metrics(address: Address) -> dict[str, float]:
+def scrape_metrics(address: Address) -> dict[str, float]:
     """Return what the server at *address* counts, by name and labels."""
-    status, text = ask(address, "/metrics")
+    status, text = http_get(address, "/metrics")
     assert status == 200
     return {
         f"{sample.name} {' '.join(sample.labels.values())}".strip(): sample.value
@@ -75,46 +75,46 @@ def metrics(address: Address) -> dict[str, float]:
 
 def test_the_metrics_match_what_clients_saw(tmp_path: Path) -> None:
     """The counts of links and answers agree with the client's."""
-    with watched_cluster(tmp_path) as cluster:
-        address = address_of(cluster, "A")
+    with running_cluster_with_metrics(tmp_path) as cluster:
+        address = metrics_address(cluster, "A")
         first = cluster.propose("A", "first").link
-        before = metrics(address)
+        before = scrape_metrics(address)
 
         links = [cluster.propose("A", f"value {number}").link for number in range(10)]
 
-        after = metrics(address)
+        after = scrape_metrics(address)
 
-    def grew(name: str) -> float:
+    def increase(name: str) -> float:
         return after[name] - before[name]
 
     assert after["multipaxos_link_in_progress"] == links[-1] + 1
-    assert grew("multipaxos_links_resolved_total") == links[-1] - first
-    assert grew("multipaxos_requests_total SET chosen") == 10
-    assert grew("multipaxos_request_seconds_count write") == 10
-    assert grew("multipaxos_messages_sent_total Accept") >= 20
-    assert grew("multipaxos_messages_received_total Accepted") >= 10
-    assert grew("multipaxos_save_seconds_count") >= 20
+    assert increase("multipaxos_links_resolved_total") == links[-1] - first
+    assert increase("multipaxos_requests_total SET chosen") == 10
+    assert increase("multipaxos_request_seconds_count write") == 10
+    assert increase("multipaxos_messages_sent_total Accept") >= 20
+    assert increase("multipaxos_messages_received_total Accepted") >= 10
+    assert increase("multipaxos_save_seconds_count") >= 20
     assert 0 < after["multipaxos_peer_silence_seconds B"] < WAIT_SECONDS_MAX
 
 
-def test_a_server_is_ready_as_long_as_it_hears_of_a_majority(tmp_path: Path) -> None:
+def test_a_server_is_ready_only_while_it_reaches_a_majority(tmp_path: Path) -> None:
     """Two of three die: it waits, in good health; one comes back: it is ready again."""
-    with watched_cluster(tmp_path) as cluster:
-        addresses = {uid: address_of(cluster, uid) for uid in UIDS}
+    with running_cluster_with_metrics(tmp_path) as cluster:
+        addresses = {uid: metrics_address(cluster, uid) for uid in UIDS}
 
         def is_ready(uid: str) -> bool:
-            return ask(addresses[uid], "/readyz") == (200, "ok\n")
+            return http_get(addresses[uid], "/readyz") == (200, "ok\n")
 
         for uid in UIDS:
             assert wait_until(lambda uid=uid: is_ready(uid), seconds=WAIT_SECONDS_MAX)  # type: ignore[misc]
         cluster.kill("B", "C")
 
         assert wait_until(lambda: not is_ready("A"), seconds=WAIT_SECONDS_MAX)
-        status, why = ask(addresses["A"], "/readyz")
+        status, reason = http_get(addresses["A"], "/readyz")
         assert status == 503
-        assert why.endswith("it needs 1 more of B, C\n")
-        assert ask(addresses["A"], "/healthz") == (200, "ok\n")
-        assert metrics(addresses["A"])["multipaxos_ready"] == 0
+        assert reason.endswith("it needs 1 more of B, C\n")
+        assert http_get(addresses["A"], "/healthz") == (200, "ok\n")
+        assert scrape_metrics(addresses["A"])["multipaxos_ready"] == 0
 
         cluster.start("B")
         assert wait_until(lambda: is_ready("A"), seconds=WAIT_SECONDS_MAX)
@@ -124,18 +124,20 @@ def test_a_server_is_ready_as_long_as_it_hears_of_a_majority(tmp_path: Path) -> 
 def test_the_metrics_option_overrides_the_configuration(tmp_path: Path) -> None:
     """A port in use stops the server from starting."""
     cluster = LiveCluster(tmp_path, master=False)
-    port, other = free_ports(2, socket.SOCK_STREAM)
-    configured = replace(cluster.config.server("A"), metrics=Address(host="127.0.0.1", port=other))
+    port, configured_port = free_ports(2, socket.SOCK_STREAM)
+    configured = replace(
+        cluster.config.server("A"), metrics=Address(host="127.0.0.1", port=configured_port)
+    )
     servers = {**cluster.config.servers, "A": configured}
-    write_config(cluster.config_path, Config(cluster="live", servers=servers), SETTINGS)
+    write_config(cluster.config_path, Config(cluster="live", servers=servers), FAST_SETTINGS)
     option = ["--metrics", f"127.0.0.1:{port}"]
     processes = [ServerProcess("A", [*cluster.options, *option])]
     try:
         assert wait_until(lambda: processes[0].is_ready, seconds=WAIT_SECONDS_MAX)
         assert any(f"HTTP 127.0.0.1:{port} for metrics" in line for line in processes[0].lines)
-        assert ask(Address(host="127.0.0.1", port=port), "/healthz")[0] == 200
-        status, why = ask(Address(host="127.0.0.1", port=port), "/readyz")
-        assert (status, why[:22]) == (503, "it has no memory yet, ")
+        assert http_get(Address(host="127.0.0.1", port=port), "/healthz")[0] == 200
+        status, reason = http_get(Address(host="127.0.0.1", port=port), "/readyz")
+        assert (status, reason[:22]) == (503, "it has no memory yet, ")
 
         processes.append(ServerProcess("B", [*cluster.options, *option]))
         assert wait_until(lambda: processes[1].exit_code is not None, seconds=WAIT_SECONDS_MAX)
@@ -143,15 +145,15 @@ def test_the_metrics_option_overrides_the_configuration(tmp_path: Path) -> None:
         assert f"cannot listen on TCP 127.0.0.1:{port}: Address already in use" in "\n".join(
             processes[1].lines
         )
-        assert ask_in_vain(other)
+        assert is_port_closed(configured_port)
     finally:
-        end_all(processes)
+        terminate_all(processes)
 
 
-def ask_in_vain(port: int) -> bool:
+def is_port_closed(port: int) -> bool:
     """Tell whether nobody listens at *port*."""
     try:
-        ask(Address(host="127.0.0.1", port=port), "/")
+        http_get(Address(host="127.0.0.1", port=port), "/")
     except ConnectionRefusedError:
         return True
     return False
@@ -166,8 +168,8 @@ GARBAGE = {
 
 def test_garbage_at_the_http_port_does_not_stop_the_server(tmp_path: Path) -> None:
     """Each connection ends, and the server serves on."""
-    with watched_cluster(tmp_path) as cluster:
-        address = address_of(cluster, "A")
+    with running_cluster_with_metrics(tmp_path) as cluster:
+        address = metrics_address(cluster, "A")
         for garbage in GARBAGE.values():
             with socket.create_connection((address.host, address.port), timeout=60) as connection:
                 connection.sendall(garbage)
@@ -177,5 +179,5 @@ def test_garbage_at_the_http_port_does_not_stop_the_server(tmp_path: Path) -> No
                 except ConnectionResetError:
                     pass  # It was closed before everything was read.
 
-        assert ask(address, "/healthz") == (200, "ok\n")
+        assert http_get(address, "/healthz") == (200, "ok\n")
         assert cluster.propose("A", "still here").link > 0

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.docs.commands import TypedCommand, environment, steps_of
-from tests.docs.documents import blocks_in, files_at
+from tests.docs.commands import ConsoleCommand, environment, parse_console_block
+from tests.docs.documents import blocks_in, files_defined_before
 from tests.live.cluster import WAIT_SECONDS_MAX
 
 from multipaxos import (
@@ -32,15 +32,15 @@ from multipaxos.instruments.cli.processes import (
     wait_until,
     write_config,
 )
-from multipaxos.testing import ALONE
+from multipaxos.testing import SINGLE_SERVER_SETTINGS
 
 pytestmark = pytest.mark.live
 
-SESSIONS = [
+CONSOLE_BLOCKS = [
     block for block in blocks_in("docs/reference/objects.md") if block.kind == "console hall"
 ]
 
-TELLER = """
+TRANSFER_PROGRAM = """
 import asyncio, os, random, sys, uuid
 from multipaxos import ClientError, ReplicatedDict, ReplicatedValue, UnknownOutcomeError
 
@@ -73,7 +73,7 @@ async def main():
 asyncio.run(main())
 """
 
-TYPED = """
+TYPE_CHECKED_PROGRAM = """
 from multipaxos import AsyncValue, BlockingReplicatedValue, ReplicatedDict, Value
 
 BlockingReplicatedValue("A", mastre=True)  # type: ignore[call-arg]
@@ -94,7 +94,7 @@ async def use(store: Value, other: AsyncValue) -> None:
 """
 
 
-class Programs:
+class EmbeddingProcesses:
     """Three programs in *directory* that each embed a server, and print into a file."""
 
     def __init__(self, directory: Path, stack: ExitStack) -> None:
@@ -128,24 +128,24 @@ class Programs:
 
     def wait_for(self, text: str, uids: str, count: int = 1) -> str:
         """Return the first of *uids* that has printed *text* so often."""
-        found = wait_until(
+        matching_uids = wait_until(
             lambda: [uid for uid in uids if self.printed(uid).count(text) >= count],
             seconds=WAIT_SECONDS_MAX,
         )
-        assert found, [self.printed(uid)[-2000:] for uid in uids]
-        return found[0]
+        assert matching_uids, [self.printed(uid)[-2000:] for uid in uids]
+        return matching_uids[0]
 
 
 @pytest.fixture
-def programs(tmp_path: Path) -> Iterator[Programs]:
+def programs(tmp_path: Path) -> Iterator[EmbeddingProcesses]:
     """Save the files of the manual's page, and end all programs afterwards."""
-    for name, text in files_at(SESSIONS[0]).items():
+    for name, text in files_defined_before(CONSOLE_BLOCKS[0]).items():
         (tmp_path / name).write_text(text)
     with ExitStack() as stack:
-        yield Programs(tmp_path, stack)
+        yield EmbeddingProcesses(tmp_path, stack)
 
 
-def post(step: TypedCommand, port: int) -> None:
+def check_curl_step(step: ConsoleCommand, port: int) -> None:
     """Do what the curl command of *step* does, at *port*, and compare the answer."""
     _, url, _, body = shlex.split(step.command)
     connection = HTTPConnection("127.0.0.1", port, timeout=WAIT_SECONDS_MAX)
@@ -155,98 +155,100 @@ def post(step: TypedCommand, port: int) -> None:
     assert [answer] == [*step.output]
 
 
-def test_the_manuals_service_outlives_the_process_that_has_its_job(programs: Programs) -> None:
+def test_the_documented_service_survives_a_crash_of_its_leader(
+    programs: EmbeddingProcesses,
+) -> None:
     """The bookings stay, and another process takes over the reports."""
     ports = dict(zip("ABC", free_ports(3, socket.SOCK_STREAM), strict=True))
-    *starts, first = steps_of(SESSIONS[0])
+    *starts, first = parse_console_block(CONSOLE_BLOCKS[0])
     for step in starts:
         variable, *words, _ = step.command.split()
         programs.start(variable[-1], "-m", *words, str(ports[variable[-1]]))
     for uid in ports:
         programs.wait_for("Uvicorn running", uid)
     programs.wait_for("report: 0", "ABC")
-    post(first, ports["A"])
+    check_curl_step(first, ports["A"])
 
     programs.kill(programs.wait_for("report: 1", "ABC"))
 
-    heir = programs.wait_for("report: 1", "".join(programs.running))
-    for step in steps_of(SESSIONS[1]):
-        post(step, ports[heir])
+    new_leader = programs.wait_for("report: 1", "".join(programs.running))
+    for step in parse_console_block(CONSOLE_BLOCKS[1]):
+        check_curl_step(step, ports[new_leader])
 
 
-def test_the_manuals_test_passes(programs: Programs) -> None:
+def test_the_manuals_test_passes(programs: EmbeddingProcesses) -> None:
     """It needs no configuration."""
     programs.start("A", "-m", "pytest", "test_hall.py")
 
     assert programs.running["A"].wait() == 0, programs.printed("A")
 
 
-def test_mypy_checks_values_arguments_and_results(programs: Programs) -> None:
+def test_mypy_checks_values_arguments_and_results(programs: EmbeddingProcesses) -> None:
     """In strict mode, each of the program's ignored errors must really occur."""
-    programs.start("A", "-m", "mypy", "--strict", "-c", TYPED)
+    programs.start("A", "-m", "mypy", "--strict", "-c", TYPE_CHECKED_PROGRAM)
 
     assert programs.running["A"].wait() == 0, programs.printed("A")
 
 
-def test_transfers_stay_whole_while_each_process_is_killed(programs: Programs) -> None:
+def test_transfers_stay_atomic_while_each_process_is_killed(programs: EmbeddingProcesses) -> None:
     """Each acknowledged one is made once, no failed one is made, and no run sees half of one."""
 
-    def let_work() -> None:
+    def wait_for_transfers() -> None:
         for uid in programs.running:
             programs.wait_for("made", uid, programs.printed(uid).count("made") + 30)
 
     for uid in "ABC":
-        programs.start(uid, "-c", TELLER)
+        programs.start(uid, "-c", TRANSFER_PROGRAM)
     for uid in "ABC":
-        let_work()
+        wait_for_transfers()
         programs.kill(uid)
-        let_work()
-        programs.start(uid, "-c", TELLER)
-    let_work()
+        wait_for_transfers()
+        programs.start(uid, "-c", TRANSFER_PROGRAM)
+    wait_for_transfers()
 
-    told = [line.split() for uid in "ABC" for line in programs.printed(uid).split("\n")[:-1]]
+    log_lines = [line.split() for uid in "ABC" for line in programs.printed(uid).split("\n")[:-1]]
     with connect(programs.config, timeout_seconds=WAIT_SECONDS_MAX) as store:
         receipts = ReplicatedDict(store, "receipts/").copy()
     assert {*receipts.values()} == {1}
-    for word, receipt in (words for words in told if len(words) == 2):
-        assert word == ("made" if receipt in receipts else "failed")
+    for outcome, receipt in (words for words in log_lines if len(words) == 2):
+        assert outcome == ("made" if receipt in receipts else "failed")
 
 
 @pytest.mark.parametrize("kind", [connect, connect_async, ReplicatedValue, BlockingReplicatedValue])
 def test_each_kind_of_store_has_atomic_functions(tmp_path: Path, kind: Any) -> None:
     """They meet odd keys, long values, another database, a collection and the quota."""
-    config = Config(cluster="main", servers=loopback_servers("A"), settings=ALONE)
-    patient: dict[str, Any] = {"timeout_seconds": WAIT_SECONDS_MAX}
+    config = Config(cluster="main", servers=loopback_servers("A"), settings=SINGLE_SERVER_SETTINGS)
+    timeout_options: dict[str, Any] = {"timeout_seconds": WAIT_SECONDS_MAX}
 
-    async def done(result: Any) -> Any:
+    async def maybe_await(result: Any) -> Any:
         return await result if inspect.isawaitable(result) else result
 
     async def main(stack: AsyncExitStack) -> None:
         embedded = kind if kind is ReplicatedValue else BlockingReplicatedValue
-        store = server = embedded("A", config, directory=tmp_path, master=True, **patient)
-        await done(server.start())
-        stack.push_async_callback(lambda: done(server.stop()))
-        await done(server.wait_until_ready())
+        store = server = embedded("A", config, directory=tmp_path, master=True, **timeout_options)
+        await maybe_await(server.start())
+        stack.push_async_callback(lambda: maybe_await(server.stop()))
+        await maybe_await(server.wait_until_ready())
         if kind is not embedded:
-            store = await done(kind(config, database=3, **patient))
-            stack.push_async_callback(lambda: done(store.close()))
+            store = await maybe_await(kind(config, database=3, **timeout_options))
+            stack.push_async_callback(lambda: maybe_await(store.close()))
         logs, other = (ReplicatedDict(store, prefix, type=list[str]) for prefix in ("[a]/", "b/"))
         add = store.atomic(lambda key, text: logs.setdefault(key, []).append(text))
         texts = {"": "é" * 70_000, "\0\udcff": "\U0010fe80\0" * 300, "AT": "NOW"}
 
         for key, text in 2 * [*texts.items()]:
-            await done(add(key, text))
-        await done(store.call("RPUSH", "[a]/list", "x"))
-        await done(store.set_rule("quota_mib", 1))
+            await maybe_await(add(key, text))
+        await maybe_await(store.call("RPUSH", "[a]/list", "x"))
+        await maybe_await(store.set_rule("quota_mib", 1))
 
-        for key, text, said in (("list", "", "WRONGTYPE"), ("big", "x" * 2**20, "quota")):
-            with pytest.raises(CommandError, match=said):
-                await done(add(key, text))
-        found = await done(store.atomic(lambda: logs.copy() | other.copy())())
-        assert found == {key: [text, text] for key, text in texts.items()}
+        for key, text, error_text in (("list", "", "WRONGTYPE"), ("big", "x" * 2**20, "quota")):
+            with pytest.raises(CommandError, match=error_text):
+                await maybe_await(add(key, text))
+        stored = await maybe_await(store.atomic(lambda: logs.copy() | other.copy())())
+        assert stored == {key: [text, text] for key, text in texts.items()}
 
-    async def tidily() -> None:
+    async def run_with_cleanup() -> None:
         async with AsyncExitStack() as stack:
             await main(stack)
 
-    asyncio.run(tidily())
+    asyncio.run(run_with_cleanup())

@@ -19,33 +19,37 @@ pytestmark = [
 ]
 
 
-def test_it_stops_with_a_message_and_returns_with_more_memory(tmp_path: Path) -> None:
+def test_a_server_out_of_memory_exits_cleanly_and_catches_up_after_a_restart(
+    tmp_path: Path,
+) -> None:
     """It does not crash in the decoder, and it has all values afterwards."""
     cluster, value, count = LiveCluster(tmp_path, master=True, settings={}), "x" * 500_000, 0
     try:
         cluster.start("A", "B", "C", options=["--quiet"])
-        cluster.wait_until_all_vote("A", "B", "C")
-        small = cluster.processes["C"]
-        pages = int(Path(f"/proc/{small.pid}/statm").read_text().split()[0])
+        cluster.wait_until_serving("A", "B", "C")
+        limited_server = cluster.processes["C"]
+        pages = int(Path(f"/proc/{limited_server.pid}/statm").read_text().split()[0])
         limit = pages * resource.getpagesize() + 40 * 2**20
-        resource.prlimit(small.pid, resource.RLIMIT_AS, (limit, limit))
+        resource.prlimit(limited_server.pid, resource.RLIMIT_AS, (limit, limit))
 
         with connect(str(cluster.config.servers["A"].client), timeout_seconds=60) as store:
-            while small.exit_code is None and count < 500:
+            while limited_server.exit_code is None and count < 500:
                 count += 1
                 store.set(f"key {count}", value)
 
-        assert small.exit_code == 1
-        assert wait_until(lambda: OUT_OF_MEMORY in " ".join(small.lines), seconds=WAIT_SECONDS_MAX)
+        assert limited_server.exit_code == 1
+        assert wait_until(
+            lambda: OUT_OF_MEMORY in " ".join(limited_server.lines), seconds=WAIT_SECONDS_MAX
+        )
         link = cluster.status("A")["link"]
         cluster.start("C", options=["--quiet"])
-        cluster.wait("C", lambda status: status.get("link", 0) >= link)
+        cluster.wait_for_status("C", lambda status: status.get("link", 0) >= link)
         assert cluster.status("C")["value"] == f"{count} keys"
     finally:
-        cluster.end()
+        cluster.close()
 
 
-ENCODING = """
+CODEC_PROGRAM = """
 import resource
 from multipaxos.chain.links import RequestID, Snapshot, Update, Updates
 from multipaxos.runtime.codec import decode_link, encode_link, encode_snapshot
@@ -72,6 +76,6 @@ for work in (
 
 def test_the_codec_raises_memory_error_where_msgspec_would_crash() -> None:
     """When it decodes, and when it encodes."""
-    ran = subprocess.run([sys.executable, "-c", ENCODING], capture_output=True, check=False)
+    result = subprocess.run([sys.executable, "-c", CODEC_PROGRAM], capture_output=True, check=False)
 
-    assert (ran.returncode, ran.stdout.split()) == (0, [b"refused"] * 4)
+    assert (result.returncode, result.stdout.split()) == (0, [b"refused"] * 4)

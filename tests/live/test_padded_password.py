@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 import redis
-from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster, clear_away
-from tests.live.test_upgrade import program_of
+from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster, stop_and_check_servers
+from tests.live.test_upgrade import program_at_commit
 
 from multipaxos.client import AuthenticationError, Client
 from multipaxos.configuration.config import load_config
@@ -13,7 +13,7 @@ from multipaxos.configuration.config import load_config
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 
-def test_a_padded_password_works_with_the_servers_of_each_release(tmp_path: Path) -> None:
+def test_a_password_with_a_trailing_space_works_with_each_release(tmp_path: Path) -> None:
     """Our clients get in everywhere, and our servers take what either release sends."""
     cluster = LiveCluster(tmp_path, master=False)
     (tmp_path / "password").touch(mode=0o600)
@@ -22,7 +22,7 @@ def test_a_padded_password_works_with_the_servers_of_each_release(tmp_path: Path
     cluster.config_path.write_text(f'client_password_file = "password"\n{text}')
     config = load_config(cluster.config_path)
 
-    def is_admitted(uid: str, password: str | None) -> bool:
+    def can_log_in(uid: str, password: str | None) -> bool:
         address = config.server(uid).client
         try:
             with Client([(address.host, address.port)], password=password) as client:
@@ -33,15 +33,15 @@ def test_a_padded_password_works_with_the_servers_of_each_release(tmp_path: Path
     try:
         for uid, commit in (("A", "e476841d"), ("B", "c5f5b02c")):
             (tmp_path / uid).mkdir()
-            cluster.start(uid, program=program_of(commit, tmp_path / uid))
+            cluster.start(uid, program=program_at_commit(commit, tmp_path / uid))
         cluster.start("C")
 
         for password in (config.client_password, "secret "):
-            assert [is_admitted(uid, password) for uid in "ABC"] == [True] * 3
-        assert [is_admitted(uid, "secret") for uid in "ABC"] == [False, True, True]
-        assert not is_admitted("C", "secre")
+            assert [can_log_in(uid, password) for uid in "ABC"] == [True] * 3
+        assert [can_log_in(uid, "secret") for uid in "ABC"] == [False, True, True]
+        assert not can_log_in("C", "secre")
         address = config.server("C").client
-        with redis.Redis(address.host, address.port, password="secret ") as verbatim:
-            assert verbatim.ping()
+        with redis.Redis(address.host, address.port, password="secret ") as redis_client:
+            assert redis_client.ping()
     finally:
-        clear_away(cluster.started)
+        stop_and_check_servers(cluster.all_processes)

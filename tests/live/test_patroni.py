@@ -8,21 +8,21 @@ from pathlib import Path
 import pytest
 import yaml
 from click.testing import CliRunner
-from tests.tls.certificates import Authority
+from tests.tls.certificates import CertificateAuthority
 
 from multipaxos import BlockingReplicatedValue
 from multipaxos.cli import main
 from multipaxos.instruments.cli import processes
-from multipaxos.patroni.section import read_section
+from multipaxos.patroni.config_section import read_section
 
 pytestmark = pytest.mark.live
 
 TOOLS = Path(__file__).parents[2] / "tools" / "patroni"
-EXIT_LACKING = 3
+EXIT_MISSING_DEPENDENCY = 3
 
-FAILOVER = """
+FAILOVER_PROGRAM = """
 import failover, hosts, yaml
-from multipaxos.patroni.section import read_section
+from multipaxos.patroni.config_section import read_section
 
 def kill(primary):
     hosts.kill(primary)
@@ -42,39 +42,39 @@ def test_postgresql_fails_over_and_loses_no_committed_row() -> None:
     program = (
         f"from multipaxos.instruments.cli import processes; processes.PORTS = {processes.PORTS}"
     )
-    done = subprocess.run(
-        [sys.executable, "-c", program + FAILOVER],
+    result = subprocess.run(
+        [sys.executable, "-c", program + FAILOVER_PROGRAM],
         cwd=TOOLS,
         capture_output=True,
         text=True,
         check=False,
     )
 
-    if done.returncode == EXIT_LACKING:
-        pytest.skip(done.stderr.splitlines()[0])
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert "and 0 of them are lost" in done.stdout
+    if result.returncode == EXIT_MISSING_DEPENDENCY:
+        pytest.skip(result.stderr.splitlines()[0])
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert "and 0 of them are lost" in result.stdout
 
 
 def test_patronictl_and_our_commands_reach_a_secured_server(tmp_path: Path) -> None:
     """One section gives the server its key, password and TLS; a wrong password is a sentence."""
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
     authority.issue("server")
     subprocess.run([sys.executable, "-m", "multipaxos", "keygen", tmp_path / "key"], check=True)
-    own = processes.loopback_servers(["pg1"])["pg1"]
+    server_config = processes.loopback_servers(["pg1"])["pg1"]
     certificate, key = str(tmp_path / "server.crt"), str(tmp_path / "server.key")
     ca = str(authority.file)
     embedded = {
-        "servers": {"pg1": {"peer": str(own.peer), "client": str(own.client)}},
+        "servers": {"pg1": {"peer": str(server_config.peer), "client": str(server_config.client)}},
         "password": "secret",
         "cluster_key_file": str(tmp_path / "key"),
         "tls": {"certificate_file": certificate, "key_file": key, "ca_file": ca},
         "settings": {"founding_grace_seconds": 0.01, "rejoin_seconds": 0.01},
     }
-    external = {"hosts": [str(own.client)], "password": "secret", "cacert": ca}
+    external = {"hosts": [str(server_config.client)], "password": "secret", "cacert": ca}
     section = read_section(embedded)
 
-    def members(multipaxos: object) -> subprocess.CompletedProcess[str]:
+    def patronictl_list(multipaxos: object) -> subprocess.CompletedProcess[str]:
         (tmp_path / "ctl.yml").write_text(yaml.safe_dump({"scope": "s", "multipaxos": multipaxos}))
         program = Path(sys.executable).with_name("patronictl")
         command = [str(program), "-c", "ctl.yml", "list", "--format", "json"]
@@ -82,11 +82,11 @@ def test_patronictl_and_our_commands_reach_a_secured_server(tmp_path: Path) -> N
 
     with BlockingReplicatedValue("pg1", section.config, directory=tmp_path) as server:
         server.set("/service/s/members/pg1", '{"conn_url": "postgres://127.0.0.1:1/postgres"}')
-        for one in (embedded, external):
-            assert [row["Member"] for row in json.loads(members(one).stdout)] == ["pg1"]
-            ours = ["get", "/service/s/members/pg1", "--config", str(tmp_path / "ctl.yml")]
-            assert "conn_url" in CliRunner().invoke(main, ours).output
-        refused = members({**external, "password": "wrong"})
+        for variant in (embedded, external):
+            assert [row["Member"] for row in json.loads(patronictl_list(variant).stdout)] == ["pg1"]
+            get_command = ["get", "/service/s/members/pg1", "--config", str(tmp_path / "ctl.yml")]
+            assert "conn_url" in CliRunner().invoke(main, get_command).output
+        refused = patronictl_list({**external, "password": "wrong"})
 
     assert refused.returncode == 1
     assert refused.stderr.startswith("Error: "), refused.stderr

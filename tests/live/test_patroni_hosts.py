@@ -18,61 +18,65 @@ from tests.docs.documents import ROOT
 
 from multipaxos import connect
 from multipaxos.cli import main
-from multipaxos.embedding import keeper
+from multipaxos.embedding import supervisor
 from multipaxos.instruments.cli import processes
-from multipaxos.patroni import health, multipaxos, section
+from multipaxos.patroni import config_section, health, multipaxos
 from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.storage import LogStorage
 
 pytestmark = pytest.mark.live
 
-PAGE = (ROOT / "docs" / "patroni.md").read_text(encoding="utf-8")
-ADD, REPLACE, REMOVE = re.findall(r"^\$ \S+/multipaxos (members .*) --config", PAGE, re.MULTILINE)
+PATRONI_GUIDE = (ROOT / "docs" / "patroni.md").read_text(encoding="utf-8")
+ADD_COMMAND, REPLACE_COMMAND, REMOVE_COMMAND = re.findall(
+    r"^\$ \S+/multipaxos (members .*) --config", PATRONI_GUIDE, re.MULTILINE
+)
 SETTINGS = {"founding_grace_seconds": 0.01, "rejoin_seconds": 0.05}
 
 
-def wait_until(condition: Callable[[], bool], what: str) -> None:
+def wait_until(condition: Callable[[], bool], description: str) -> None:
     """Wait until *condition* holds."""
-    assert processes.wait_until(condition, seconds=100), f"waited too long for: {what}"
+    assert processes.wait_until(condition, seconds=100), f"waited too long for: {description}"
 
 
 class Hosts:
     """The *stores* of the running Patronis, by name. All share one *file*."""
 
     def __init__(self, file: Path) -> None:
-        self.file = file
+        self.config_path = file
         self.stores: dict[str, Any] = {}
         self._addresses = processes.loopback_servers([f"pg{number}" for number in range(1, 6)])
 
-    def list(self, *names: str) -> None:
+    def write_config(self, *names: str) -> None:
         """Write the file, with these servers."""
-        at = self._addresses
-        servers = {n: {"peer": str(at[n].peer), "client": str(at[n].client)} for n in names}
-        own = {"data_dir": str(self.file.parent / "state"), "password": "secret"}
-        own_section = {**own, "servers": servers, "settings": SETTINGS}
-        self.file.write_text(yaml.safe_dump({"scope": "main", "multipaxos": own_section}))
+        addresses = self._addresses
+        servers = {
+            n: {"peer": str(addresses[n].peer), "client": str(addresses[n].client)} for n in names
+        }
+        local_options = {"data_dir": str(self.config_path.parent / "state"), "password": "secret"}
+        section = {**local_options, "servers": servers, "settings": SETTINGS}
+        self.config_path.write_text(yaml.safe_dump({"scope": "main", "multipaxos": section}))
 
     def start(self, *names: str) -> None:
         """Start these Patronis' stores; those that are not listed run no server."""
         for name in names:
-            config = yaml.safe_load(self.file.read_text())["multipaxos"]
+            config = yaml.safe_load(self.config_path.read_text())["multipaxos"]
             if name not in config["servers"]:
                 del config["data_dir"]
-            top = {"name": name, "scope": "main", "ttl": 600, "retry_timeout": 60}
-            self.stores[name] = multipaxos.Multipaxos(config | top, get_mpp({}))
+            global_options = {"name": name, "scope": "main", "ttl": 600, "retry_timeout": 60}
+            self.stores[name] = multipaxos.Multipaxos(config | global_options, get_mpp({}))
 
     def stop(self, *names: str) -> None:
         """Stop these Patronis' servers and connections."""
         for store in map(self.stores.pop, names):
-            store.hurry_to_stop()
+            store.prepare_for_shutdown()
             store._connection.close()  # noqa: SLF001 - Patroni just exits
             if (server := store._server) is not None:  # noqa: SLF001
                 server.stop()
                 atexit.unregister(server.stop)
 
-    def run(self, command: str) -> str:
+    def run_cli(self, command: str) -> str:
         """Run one of our commands with Patroni's file; return what it prints."""
-        options = ["--config", str(self.file), "--timeout", "60"]
+        options = ["--config", str(self.config_path), "--timeout", "60"]
         result = CliRunner().invoke(main, [*shlex.split(command), *options])
         assert result.exit_code == 0, result.output
         return result.output
@@ -81,21 +85,21 @@ class Hosts:
 @pytest.fixture
 def hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Hosts]:
     """Give hosts that look and remind often."""
-    before = set(threading.enumerate())
+    existing_threads = set(threading.enumerate())
     monkeypatch.setattr(multipaxos, "RECONNECT_SECONDS", 0.1)
     monkeypatch.setattr(multipaxos, "IDLE_SECONDS", 0.5)
     monkeypatch.setattr(health, "CHECKS_PER_REMINDER", 1)
-    for name in ("PAUSE_SECONDS", "PROBE_SECONDS"):
+    for name in ("CHECK_INTERVAL_SECONDS", "PROBE_SECONDS"):
         monkeypatch.setattr(health, name, 0.1)
     for name in ("RESTART_SECONDS", "FIRST_REMINDER_SECONDS", "REMINDER_SECONDS"):
-        monkeypatch.setattr(keeper, name, 0.2)
+        monkeypatch.setattr(supervisor, name, 0.2)
     hosts = Hosts(tmp_path / "patroni.yml")
-    monkeypatch.setattr(section, "_patronis_file", lambda: hosts.file)
+    monkeypatch.setattr(config_section, "_patroni_config_path", lambda: hosts.config_path)
     yield hosts
     for store in hosts.stores.values():
-        store.hurry_to_stop()
-    for thread in set(threading.enumerate()) - before:
-        if thread.name.endswith(("(_follow)", "(watch_health)")):
+        store.prepare_for_shutdown()
+    for thread in set(threading.enumerate()) - existing_threads:
+        if thread.name.endswith(("(_watch_changes)", "(watch_health)")):
             thread.join()
     hosts.stop(*hosts.stores)
 
@@ -106,66 +110,69 @@ def logged(caplog: pytest.LogCaptureFixture) -> Callable[..., None]:
     return lambda text, times=1: wait_until(lambda: caplog.text.count(text) >= times, text)
 
 
-def test_hosts_are_added_replaced_and_removed_as_the_page_says(
+def test_hosts_are_added_replaced_and_removed_as_documented(
     hosts: Hosts, logged: Callable[..., None]
 ) -> None:
     """The log asks for each command, again and again. The result bears a failure."""
-    hosts.list("pg1", "pg2", "pg3")
+    hosts.write_config("pg1", "pg2", "pg3")
     hosts.start("pg1", "pg2", "pg3")
     primary = hosts.stores["pg1"]
     assert primary.attempt_to_acquire_leader()
 
-    hosts.list("pg1", "pg2", "pg3", "pg4")
+    hosts.write_config("pg1", "pg2", "pg3", "pg4")
     hosts.start("pg4")
-    logged(f"'multipaxos {ADD} --config {hosts.file}'", times=2)
-    hosts.run(ADD)
+    logged(f"'multipaxos {ADD_COMMAND} --config {hosts.config_path}'", times=2)
+    hosts.run_cli(ADD_COMMAND)
 
     hosts.stop("pg3")
-    hosts.list("pg1", "pg2", "pg4", "pg5")
+    hosts.write_config("pg1", "pg2", "pg4", "pg5")
     hosts.start("pg5")
-    logged(f"If pg3 is gone for good, run 'multipaxos {REPLACE} --config {hosts.file}'", times=2)
-    assert "pg3" in hosts.run("status")
-    hosts.run(REPLACE)
+    logged(
+        f"If pg3 is gone for good, run 'multipaxos {REPLACE_COMMAND} --config {hosts.config_path}'",
+        times=2,
+    )
+    assert "pg3" in hosts.run_cli("status")
+    hosts.run_cli(REPLACE_COMMAND)
 
-    hosts.run(REMOVE)
+    hosts.run_cli(REMOVE_COMMAND)
     hosts.stop("pg4")
-    hosts.list("pg1", "pg2", "pg5")
+    hosts.write_config("pg1", "pg2", "pg5")
 
     hosts.stop("pg2")
     assert primary.update_leader(primary.get_cluster(), None)
 
 
-def test_a_patroni_without_a_server_warns_too(
+def test_a_patroni_without_a_server_warns_of_quorum_loss(
     hosts: Hosts, logged: Callable[..., None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Even if it starts when the majority is missing."""
-    hosts.list("pg1", "pg2")
+    hosts.write_config("pg1", "pg2")
     hosts.start("pg1", "pg2")
     assert hosts.stores["pg1"].attempt_to_acquire_leader()
-    hosts.stores["pg1"].hurry_to_stop()  # Its server goes on, and its warnings end.
+    hosts.stores["pg1"].prepare_for_shutdown()  # Its server goes on, and its warnings end.
     hosts.stop("pg2")
-    monkeypatch.setattr(section, "connect", partial(connect, timeout_seconds=1))
+    monkeypatch.setattr(config_section, "connect", partial(connect, timeout_seconds=1))
 
     hosts.start("standby")
 
     logged("the multipaxos store has stopped: it needs 2 of pg1, pg2")
 
 
-def test_a_server_starts_again_once_its_disk_has_room(
+def test_a_server_restarts_once_its_disk_has_free_space(
     hosts: Hosts, logged: Callable[..., None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It keeps trying, and has lost nothing."""
-    hosts.list("pg1")
+    hosts.write_config("pg1")
     hosts.start("pg1")
     store = hosts.stores["pg1"]
     assert store.attempt_to_acquire_leader()
 
-    def full(*_: object) -> None:
+    def raise_disk_full(*_: object) -> None:
         raise StorageError("No space left on device")
 
     with monkeypatch.context() as disk:
-        disk.setattr(LogStorage, "load", full)
-        disk.setattr(LogStorage, "save", full)
+        disk.setattr(LogStorage, "load", raise_disk_full)
+        disk.setattr(LogStorage, "save", raise_disk_full)
         logged("it cannot start yet, and tries again in 0.2 s: No space left", times=2)
 
     logged("it has started again")
@@ -176,7 +183,7 @@ def test_a_server_that_needs_an_operator_stays_down_and_says_so(
     hosts: Hosts, logged: Callable[..., None]
 ) -> None:
     """A new start would only end in the same way."""
-    hosts.list("pg1")
+    hosts.write_config("pg1")
     hosts.start("pg1")
     server = hosts.stores["pg1"]._server  # noqa: SLF001 - only the protocol halts for good
     node = server._value.server  # noqa: SLF001
@@ -190,7 +197,7 @@ def test_a_server_that_needs_an_operator_stays_down_and_says_so(
 
 def test_a_change_of_leader_wakes_patroni_after_the_servers_were_wiped(hosts: Hosts) -> None:
     """Its watch was of the old chain."""
-    hosts.list("pg1")
+    hosts.write_config("pg1")
     hosts.start("pg1", "standby")
     standby = hosts.stores["standby"]
 
@@ -201,7 +208,7 @@ def test_a_change_of_leader_wakes_patroni_after_the_servers_were_wiped(hosts: Ho
     wait_until(is_woken, "the first watch")
 
     hosts.stop("pg1")
-    shutil.rmtree(hosts.file.parent / "state")
+    shutil.rmtree(hosts.config_path.parent / "state")
     hosts.start("pg1")
 
     for _ in range(2):  # The first time, it may be woken only because it has a new watch.

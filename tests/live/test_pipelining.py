@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 from tests.live.cluster import UIDS, WAIT_SECONDS_MAX
-from tests.live.test_upgrade import BEFORE_QUOTA, program_of
+from tests.live.test_upgrade import RELEASE_0_2_COMMIT, program_at_commit
 from tools.storm import faults
 from tools.storm.cluster import StormCluster
 from tools.storm.load import COUNTERS, Load
@@ -17,49 +17,53 @@ from multipaxos.instruments.cli.processes import wait_until
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 
-class Distant(StormCluster):
+class HighLatencyCluster(StormCluster):
     """Three distant servers, each with a trace of its own."""
 
     @override
-    def start(self, *uids: str, options: Sequence[str] = (), **how: Any) -> None:
+    def start(self, *uids: str, options: Sequence[str] = (), **process_options: Any) -> None:
         for uid in uids:
-            super().start(uid, options=[*options, "--trace", str(self._trace(uid))], **how)
+            super().start(
+                uid, options=[*options, "--trace", str(self._trace_path(uid))], **process_options
+            )
 
-    def count(self, uid: str, words: str, start: int = 0) -> int:
-        """Return how often *words* appear in the trace of *uid*, from the byte *start* on."""
-        with self._trace(uid).open("rb") as trace:
+    def count_in_trace(self, uid: str, text: str, start: int = 0) -> int:
+        """Return how often *text* appear in the trace of *uid*, from the byte *start* on."""
+        with self._trace_path(uid).open("rb") as trace:
             trace.seek(start)
-            return trace.read().count(words.encode())
+            return trace.read().count(text.encode())
 
-    def wait_for_early_votes(self, *uids: str) -> None:
+    def wait_for_pipelined_accepts(self, *uids: str) -> None:
         """Wait until each of *uids* has cast several more."""
         for uid in uids:
-            start = self._trace(uid).stat().st_size
+            start = self._trace_path(uid).stat().st_size
             assert wait_until(
-                lambda uid=uid, start=start: self.count(uid, "accepted early", start) >= 8,  # type: ignore[misc]
+                lambda uid=uid, start=start: self.count_in_trace(uid, "accepted early", start) >= 8,  # type: ignore[misc]
                 seconds=WAIT_SECONDS_MAX,
             )
 
-    def load(self) -> Load:
+    def start_load(self) -> Load:
         """Start clients at all servers that never rest."""
         return Load(self, connections=COUNTERS)
 
-    def _trace(self, uid: str) -> Path:
+    def _trace_path(self, uid: str) -> Path:
         return self.directory / f"{uid}.ndjson"
 
 
 @pytest.fixture(name="cluster")
-def _cluster(tmp_path: Path) -> Iterator[Distant]:
-    cluster = Distant(tmp_path, round_trip_seconds=0.04)
+def _cluster(tmp_path: Path) -> Iterator[HighLatencyCluster]:
+    cluster = HighLatencyCluster(tmp_path, round_trip_seconds=0.04)
     yield cluster
-    cluster.end()
+    cluster.close()
 
 
-def test_kills_pauses_and_cuts_in_a_window_lose_nothing(cluster: Distant) -> None:
+def test_crashes_pauses_and_partitions_with_links_in_flight_lose_no_write(
+    cluster: HighLatencyCluster,
+) -> None:
     """No increment is applied twice either, and no read at any server is stale."""
     cluster.launch(*UIDS)
-    cluster.recover()
-    load = cluster.load()
+    cluster.wait_until_healthy()
+    load = cluster.start_load()
 
     for fault in (
         faults.master_dies,
@@ -67,38 +71,48 @@ def test_kills_pauses_and_cuts_in_a_window_lose_nothing(cluster: Distant) -> Non
         faults.master_is_cut_off,
         faults.all_die,
     ):
-        cluster.wait_for_early_votes(*UIDS)
+        cluster.wait_for_pipelined_accepts(*UIDS)
         fault(cluster, load.wait_for_more)
-        cluster.recover()
+        cluster.wait_until_healthy()
 
     load.finish()
 
 
-def test_servers_without_pipelining_stay_full_members(cluster: Distant, tmp_path: Path) -> None:
+def test_servers_without_pipelining_stay_full_members(
+    cluster: HighLatencyCluster, tmp_path: Path
+) -> None:
     """Those of the last release get no message that they do not know. Each helps to decide."""
-    modest = tmp_path / "modest.toml"  # With it, a server leaves the election to A.
-    modest.write_text(cluster.config_path.read_text().replace("_max = 0.2", "_max = 1000.0"))
-    follower = ["--quiet", "--config", str(modest)]
+    slow_election_config = tmp_path / "modest.toml"  # With it, a server leaves the election to A.
+    slow_election_config.write_text(
+        cluster.config_path.read_text().replace("_max = 0.2", "_max = 1000.0")
+    )
+    follower_options = ["--quiet", "--config", str(slow_election_config)]
     cluster.launch("A")
-    cluster.launch("B", "C", options=follower, program=program_of(BEFORE_QUOTA, tmp_path))
-    cluster.recover()
-    load = cluster.load()
+    cluster.launch(
+        "B", "C", options=follower_options, program=program_at_commit(RELEASE_0_2_COMMIT, tmp_path)
+    )
+    cluster.wait_until_healthy()
+    load = cluster.start_load()
     for uid in "BC":
-        cluster.wait("A", lambda status: status["master"] == "A")
+        cluster.wait_for_status("A", lambda status: status["master"] == "A")
         load.wait_for_more(8 * COUNTERS)
-        assert cluster.count(uid, "malformed") == cluster.count("A", "accepted early") == 0
+        assert (
+            cluster.count_in_trace(uid, "malformed")
+            == cluster.count_in_trace("A", "accepted early")
+            == 0
+        )
         cluster.processes[uid].terminate()
-        cluster.launch(uid, options=follower)
-        cluster.recover()
-    cluster.wait_for_early_votes(*UIDS)
+        cluster.launch(uid, options=follower_options)
+        cluster.wait_until_healthy()
+    cluster.wait_for_pipelined_accepts(*UIDS)
 
     for options in (["--without", "pipelining"], ["--plain"]):
         cluster.kill("C")  # Its disk holds early votes.
-        cluster.launch("C", options=[*follower, *options])
-        cluster.wait_for_early_votes("A", "B")
+        cluster.launch("C", options=[*follower_options, *options])
+        cluster.wait_for_pipelined_accepts("A", "B")
         cluster.kill("B")
         load.wait_for_more()
-        cluster.launch("B", options=follower)
-        cluster.recover()
+        cluster.launch("B", options=follower_options)
+        cluster.wait_until_healthy()
 
     load.finish()

@@ -16,14 +16,17 @@ import pytest
 import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
-from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, clear_away
-from tests.tls.certificates import Authority
+from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, stop_and_check_servers
+from tests.tls.certificates import CertificateAuthority
 
 from multipaxos.instruments.cli.processes import loopback_servers, wait_until
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
-PLAIN: dict[str, Any] = {"retry": Retry(NoBackoff(), 0), "socket_timeout": WAIT_SECONDS_MAX}
+NO_RETRY_OPTIONS: dict[str, Any] = {
+    "retry": Retry(NoBackoff(), 0),
+    "socket_timeout": WAIT_SECONDS_MAX,
+}
 
 
 @pytest.fixture(scope="module")
@@ -31,7 +34,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
     """Yield three secured servers."""
     directory = tmp_path_factory.mktemp("proxy")
     cluster = LiveCluster(directory, master=True)
-    Authority(directory).issue("server")
+    CertificateAuthority(directory).issue("server")
     (directory / "password").touch(0o600)
     (directory / "password").write_text("secret")
     cluster.config_path.write_text(
@@ -42,17 +45,19 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
         cluster.start(*UIDS, options=["--quiet"])
         yield cluster
     finally:
-        clear_away(cluster.started)
+        stop_and_check_servers(cluster.all_processes)
 
 
 @contextmanager
-def proxy(cluster: LiveCluster, *options: str) -> Iterator[Any]:
+def running_proxy(cluster: LiveCluster, *options: str) -> Iterator[Any]:
     """Yield the process of a proxy."""
     command = [sys.executable, "-m", "multipaxos", "proxy", "--config", str(cluster.config_path)]
     command += ["--log-format", "json", "--timeout", "60", *options]
-    hang_up = signal.signal(signal.SIGHUP, signal.SIG_DFL)  # The tests may run under nohup.
+    previous_handler = signal.signal(
+        signal.SIGHUP, signal.SIG_DFL
+    )  # The tests may run under nohup.
     process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
-    signal.signal(signal.SIGHUP, hang_up)
+    signal.signal(signal.SIGHUP, previous_handler)
     with process:
         try:
             yield process
@@ -60,49 +65,57 @@ def proxy(cluster: LiveCluster, *options: str) -> Iterator[Any]:
             process.kill()
 
 
-def logged(process: Any, event: str) -> str:
+def wait_for_log_event(process: Any, event: str) -> str:
     """Wait for a line of the log about *event*, and return its text."""
     return next(
-        str(one["text"]) for one in map(json.loads, process.stdout) if one["event"] == event
+        str(record["text"])
+        for record in map(json.loads, process.stdout)
+        if record["event"] == event
     )
 
 
 def test_a_unix_socket_is_taken_over_only_from_a_dead_proxy(cluster: LiveCluster) -> None:
     """The proxy lends its own password to nobody."""
     path = str(cluster.directory / "s")
-    with proxy(cluster, "--listen", path) as first:
-        logged(first, "start")
-        with proxy(cluster, "--listen", path) as second:
+    with running_proxy(cluster, "--listen", path) as first:
+        wait_for_log_event(first, "start")
+        with running_proxy(cluster, "--listen", path) as second:
             assert "Address already in use" in second.stdout.read()
             assert second.wait() == 2
 
-    with proxy(cluster, "--listen", path) as third:
-        logged(third, "start")
-        with redis.Redis(unix_socket_path=path, password="secret", **PLAIN) as client:
+    with running_proxy(cluster, "--listen", path) as third:
+        wait_for_log_event(third, "start")
+        with redis.Redis(unix_socket_path=path, password="secret", **NO_RETRY_OPTIONS) as client:
             assert client.set("a", "b")
         for password in (None, "wrong"):
-            stranger = redis.Redis(unix_socket_path=path, password=password, **PLAIN)
-            with stranger, pytest.raises(redis.AuthenticationError):
-                stranger.get("a")
+            unauthenticated = redis.Redis(
+                unix_socket_path=path, password=password, **NO_RETRY_OPTIONS
+            )
+            with unauthenticated, pytest.raises(redis.AuthenticationError):
+                unauthenticated.get("a")
 
 
-def test_it_says_why_it_does_not_trust_a_server(cluster: LiveCluster, tmp_path: Path) -> None:
+def test_the_proxy_logs_an_untrusted_server_certificate(
+    cluster: LiveCluster, tmp_path: Path
+) -> None:
     """The certificate is verified."""
-    other = ["--tls-ca-file", str(Authority(tmp_path).file)]
+    wrong_ca_options = ["--tls-ca-file", str(CertificateAuthority(tmp_path).file)]
 
-    with proxy(cluster, "--listen", str(cluster.directory / "t"), *other) as process:
-        while "certificate" not in logged(process, "not ready"):
+    with running_proxy(
+        cluster, "--listen", str(cluster.directory / "t"), *wrong_ca_options
+    ) as process:
+        while "certificate" not in wait_for_log_event(process, "not ready"):
             pass
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells what is still in transit")
 def test_a_slow_reader_gets_its_whole_reply_from_a_stopping_proxy(cluster: LiveCluster) -> None:
     """If its next command met a closed socket, the system would discard the rest of the reply."""
-    listen, metrics = (one.client for one in loopback_servers("PQ").values())
+    listen, metrics = (server.client for server in loopback_servers("PQ").values())
     options, element = ("--listen", str(listen), "--metrics", str(metrics)), b"x" * 30_000
-    with proxy(cluster, *options) as process, socket.socket() as slow:
-        logged(process, "start")
-        with redis.Redis(*listen.endpoint, password="secret", **PLAIN) as client:
+    with running_proxy(cluster, *options) as process, socket.socket() as slow:
+        wait_for_log_event(process, "start")
+        with redis.Redis(*listen.endpoint, password="secret", **NO_RETRY_OPTIONS) as client:
             client.rpush("q", element)
         slow.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         with socket.create_connection(listen.endpoint) as idle, slow.makefile("rb") as replies:
@@ -117,55 +130,55 @@ def test_a_slow_reader_gets_its_whole_reply_from_a_stopping_proxy(cluster: LiveC
             slow.sendall(b"PING\r\n")
 
             assert replies.read(len(element)) == element
-        assert (logged(process, "stop"), process.wait()) == ("has stopped", 0)
+        assert (wait_for_log_event(process, "stop"), process.wait()) == ("has stopped", 0)
 
 
-def test_a_count_is_exact_while_masters_freeze_and_die(cluster: LiveCluster) -> None:
+def test_increments_apply_exactly_once_while_masters_pause_and_crash(cluster: LiveCluster) -> None:
     """One connection counts; then the proxy reports, and stops cleanly."""
-    listen, metrics = (one.client for one in loopback_servers("PQ").values())
+    listen, metrics = (server.client for server in loopback_servers("PQ").values())
     counts: list[Any] = []
 
     def count() -> None:
         while not client.exists("end"):
             counts.append(client.incr("n"))
 
-    def go_on() -> None:
+    def wait_for_progress() -> None:
         goal = len(counts) + 30
         assert wait_until(lambda: len(counts) > goal or counting.done(), seconds=WAIT_SECONDS_MAX)
 
     with (
         ThreadPoolExecutor() as threads,
-        proxy(cluster, "--listen", str(listen), "--metrics", str(metrics)) as process,
-        redis.Redis(*listen.endpoint, password="secret", **PLAIN) as client,
+        running_proxy(cluster, "--listen", str(listen), "--metrics", str(metrics)) as process,
+        redis.Redis(*listen.endpoint, password="secret", **NO_RETRY_OPTIONS) as client,
     ):
-        logged(process, "start")
-        counting, info = threads.submit(count), client.execute_command
-        go_on()
-        (frozen := cluster.processes[info("INFO")["uid"]]).stop()
-        go_on()
-        frozen.go_on()
-        cluster.kill(info("INFO")["uid"])
-        go_on()
+        wait_for_log_event(process, "start")
+        counting, execute = threads.submit(count), client.execute_command
+        wait_for_progress()
+        (frozen := cluster.processes[execute("INFO")["uid"]]).pause()
+        wait_for_progress()
+        frozen.resume()
+        cluster.kill(execute("INFO")["uid"])
+        wait_for_progress()
         client.set("end", 1)
         counting.result()
         with urlopen(f"http://{metrics}/metrics") as page:
-            shown = page.read().decode()
+            metrics_text = page.read().decode()
         process.terminate()
 
         assert counts == [*range(1, len(counts) + 1)]
-        assert "multipaxos_proxy_timeouts_total 0.0" in shown
-        assert (logged(process, "stop"), process.wait()) == ("has stopped", 0)
+        assert "multipaxos_proxy_timeouts_total 0.0" in metrics_text
+        assert (wait_for_log_event(process, "stop"), process.wait()) == ("has stopped", 0)
 
 
 def test_control_characters_reach_the_log_escaped(cluster: LiveCluster) -> None:
     """A client chooses the name of an unknown command, and join relays the text as it is."""
     address = loopback_servers("P")["P"].client
-    with proxy(cluster, "--listen", str(address)) as process:
-        logged(process, "start")
+    with running_proxy(cluster, "--listen", str(address)) as process:
+        wait_for_log_event(process, "start")
         with (
-            redis.Redis(*address.endpoint, password="secret", **PLAIN) as client,
+            redis.Redis(*address.endpoint, password="secret", **NO_RETRY_OPTIONS) as client,
             pytest.raises(redis.ResponseError),
         ):
             client.execute_command("\x1b[2J\a")
 
-        assert logged(process, "refused").startswith(r"refused \x1b[2J\x07 ")
+        assert wait_for_log_event(process, "refused").startswith(r"refused \x1b[2J\x07 ")

@@ -10,10 +10,10 @@ from queue import SimpleQueue
 
 import pytest
 import redis
-from tests.client.forked import CAN_FORK, in_child
-from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster, keeping
-from tests.live.test_embedding import config
-from tests.live.test_upgrade import BEFORE_QUOTA, source_of
+from tests.client.forked import FORK_MARKS, run_in_child
+from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster, running_quiet_cluster
+from tests.live.test_embedding import make_config
+from tests.live.test_upgrade import RELEASE_0_2_COMMIT, source_at_commit
 
 from multipaxos import BlockingReplicatedValue, Value, connect, connect_async
 from multipaxos.client import ClosedError
@@ -32,12 +32,12 @@ from multipaxos.recipes import (
     Session,
 )
 
-pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked"), *CAN_FORK]
+pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked"), *FORK_MARKS]
 
-LONG = 3600.0
+LONG_LEASE_SECONDS = 3600.0
 """A lease that no busy machine outlasts."""
 
-OLDER_PROGRAM = """
+LEGACY_CLIENT_PROGRAM = """
 import sys
 sys.path.insert(0, sys.argv[1])
 from multipaxos import connect
@@ -55,7 +55,7 @@ for line in sys.stdin:
         print("'refused'", flush=True)
 """
 
-LATE_PATCH = """
+LATE_PATCH_PROGRAM = """
 import sys, threading
 from multipaxos import connect
 from multipaxos.recipes import Configuration, Lock
@@ -79,7 +79,7 @@ with Lock(store, key="patched", lease_seconds=3600), Configuration(store, prefix
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
     """Yield three servers."""
-    with keeping(tmp_path_factory.mktemp("recipes"), "dictionary") as cluster:
+    with running_quiet_cluster(tmp_path_factory.mktemp("recipes"), "dictionary") as cluster:
         yield cluster
 
 
@@ -90,7 +90,7 @@ def store(cluster: LiveCluster) -> Iterator[Value]:
         yield store
 
 
-class Older:
+class LegacyClient:
     """A program with the library of the second release, which evaluates what it is sent."""
 
     def __init__(self, process: "subprocess.Popen[str]") -> None:
@@ -106,18 +106,26 @@ class Older:
 
 
 @pytest.fixture(scope="module")
-def older(cluster: LiveCluster) -> Iterator[Older]:
+def older(cluster: LiveCluster) -> Iterator[LegacyClient]:
     """Yield that program."""
-    words = [sys.executable, "-c", OLDER_PROGRAM, str(source_of(BEFORE_QUOTA)), cluster.addresses]
-    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as child:
-        yield Older(child)
+    command = [
+        sys.executable,
+        "-c",
+        LEGACY_CLIENT_PROGRAM,
+        str(source_at_commit(RELEASE_0_2_COMMIT)),
+        cluster.addresses,
+    ]
+    with subprocess.Popen(
+        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    ) as child:
+        yield LegacyClient(child)
 
 
 def test_an_older_and_a_newer_library_never_hold_a_lock_together(
-    store: Value, older: Older
+    store: Value, older: LegacyClient
 ) -> None:
     """Not even if the older one has a much shorter lease. The tokens grow in both directions."""
-    lock = Lock(store, key="job", lease_seconds=LONG)
+    lock = Lock(store, key="job", lease_seconds=LONG_LEASE_SECONDS)
     assert older("lock.acquire(), lock.token") == (True, 1)
     assert not lock.acquire(timeout_seconds=0)
     assert lock.holder() == "old"
@@ -128,39 +136,41 @@ def test_an_older_and_a_newer_library_never_hold_a_lock_together(
         assert older("hasty.acquire(timeout_seconds=1)") == "refused"
 
     assert older("lock.acquire(), lock.token, lock.release()") == (True, token + 1, None)
-    with lock as later:
-        assert later > token + 1
+    with lock as later_token:
+        assert later_token > token + 1
 
 
 def test_an_older_writer_stays_out_while_a_reader_holds_the_lock(
-    store: Value, older: Older
+    store: Value, older: LegacyClient
 ) -> None:
     """It knows no readers."""
-    with ReadLock(store, key="job", lease_seconds=LONG):
+    with ReadLock(store, key="job", lease_seconds=LONG_LEASE_SECONDS):
         assert older("hasty.acquire(timeout_seconds=1)") == "refused"
 
     assert older("lock.acquire(), lock.release()") == (True, None)
 
 
-def test_a_lock_is_taken_from_a_silent_older_holder_only_after_the_stated_lease(
-    store: Value, older: Older
+def test_an_unrenewed_legacy_lock_is_taken_only_after_older_lease_seconds(
+    store: Value, older: LegacyClient
 ) -> None:
     """The waiter's own lease does not matter then. The older holder learns of its loss."""
     older("(silent := Lock(store, key='silent', lease_seconds=0.1)).acquire()")
-    patient = Lock(store, key="silent", lease_seconds=0.01, older_lease_seconds=inf)
-    assert not patient.acquire(timeout_seconds=0.3)
+    waiter = Lock(store, key="silent", lease_seconds=0.01, older_lease_seconds=inf)
+    assert not waiter.acquire(timeout_seconds=0.3)
 
-    with Lock(store, key="silent", lease_seconds=LONG, older_lease_seconds=0.1):
+    with Lock(store, key="silent", lease_seconds=LONG_LEASE_SECONDS, older_lease_seconds=0.1):
         # It is exactly 0 if a busy machine let the lease run out within acquire().
         assert older("silent.seconds_left <= 0")
 
 
-def test_both_libraries_share_the_other_recipes(store: Value, older: Older) -> None:
+def test_elections_semaphores_parties_and_queues_work_across_releases(
+    store: Value, older: LegacyClient
+) -> None:
     """Each respects what the other holds, and reads what it stored."""
     older("election.campaign(), semaphore.acquire(), party.join(), queue.put('a'), queue.put('b')")
     assert older("queue.take().text") == "a"
 
-    with Session(store, name="new", lease_seconds=LONG) as session:
+    with Session(store, name="new", lease_seconds=LONG_LEASE_SECONDS) as session:
         election, queue = Election(session, key="leader"), Queue(session, key="queue")
         semaphore = Semaphore(session, key="room", permits=1)
         assert (election.campaign(timeout_seconds=0), election.leader()) == (None, "old")
@@ -173,7 +183,7 @@ def test_both_libraries_share_the_other_recipes(store: Value, older: Older) -> N
         older("election.resign(), semaphore.release()")
         with election as term, semaphore:
             attempts = (
-                f"{each}(timeout_seconds=0)" for each in ("election.campaign", "queue.take")
+                f"{method}(timeout_seconds=0)" for method in ("election.campaign", "queue.take")
             )
             assert older(", ".join(attempts)) == (None, None)
             assert older("semaphore.acquire(timeout_seconds=0), election.leader()") == (
@@ -184,13 +194,13 @@ def test_both_libraries_share_the_other_recipes(store: Value, older: Older) -> N
     assert older("election.campaign(), queue.take().text") == (term + 1, "b")
 
 
-def test_scripts_keep_a_tie_and_their_flush_revokes_the_key(
+def test_scripts_keep_keys_attached_to_a_session_and_flushall_revokes_them(
     store: Value, cluster: LiveCluster
 ) -> None:
     """They work on a copy of the keys that they touch."""
     with (
         redis.Redis(port=cluster.config.servers["A"].client.port) as client,
-        Session(store, lease_seconds=LONG) as session,
+        Session(store, lease_seconds=LONG_LEASE_SECONDS) as session,
     ):
         assert all(session.hold(f"tied/{number}") for number in range(20))
         session.renew()
@@ -201,29 +211,34 @@ def test_scripts_keep_a_tie_and_their_flush_revokes_the_key(
         session.renew()
 
         assert not session.holds("tied/1")
-        assert 0 < store.call("TTL", "tied/1") <= LONG
+        assert 0 < store.call("TTL", "tied/1") <= LONG_LEASE_SECONDS
 
 
-def test_tasks_take_turns_and_a_cancelled_one_leaves_the_line(cluster: LiveCluster) -> None:
+def test_async_lock_serializes_tasks_and_a_cancelled_waiter_leaves_the_queue(
+    cluster: LiveCluster,
+) -> None:
     """No lease ends here, so only watches can wake them."""
 
     async def main() -> None:
         async with connect_async(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
-            lock, steps = AsyncLock(store, key="tasks", lease_seconds=LONG), list[int]()
+            lock, tokens = (
+                AsyncLock(store, key="tasks", lease_seconds=LONG_LEASE_SECONDS),
+                list[int](),
+            )
 
             async def work() -> None:
                 async with lock as token:
-                    steps.append(token)
+                    tokens.append(token)
                     await store.get("anything")
-                    steps.append(token)
+                    tokens.append(token)
 
-            async with lock, store.watch("tasks#line") as arrivals:
+            async with lock, store.watch("tasks#line") as queue_changes:
                 cancelled = asyncio.create_task(work())
-                await anext(arrivals)
+                await anext(queue_changes)
                 others = asyncio.gather(*(work() for _ in range(5)))
                 cancelled.cancel()
             await others
-            assert (steps, len(set(steps))) == (sorted(steps), 5)
+            assert (tokens, len(set(tokens))) == (sorted(tokens), 5)
 
     asyncio.run(main())
 
@@ -233,7 +248,7 @@ def test_an_asyncio_job_is_cancelled_when_its_lock_is_lost(cluster: LiveCluster)
 
     async def main() -> None:
         async with connect_async(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
-            session = AsyncSession(store, lease_seconds=LONG)
+            session = AsyncSession(store, lease_seconds=LONG_LEASE_SECONDS)
 
             async def job(_token: int) -> None:
                 await store.delete("cancelled")
@@ -246,20 +261,22 @@ def test_an_asyncio_job_is_cancelled_when_its_lock_is_lost(cluster: LiveCluster)
     asyncio.run(main())
 
 
-def test_a_forked_process_follows_settings_without_being_asked(store: Value) -> None:
+def test_a_configuration_keeps_updating_in_a_forked_process(store: Value) -> None:
     """Its callback runs there, and so does its view."""
-    told: SimpleQueue[object] = SimpleQueue()
+    changes: SimpleQueue[object] = SimpleQueue()
 
     def check() -> None:
         store.set("forked/mode", "on")
-        assert told.get(timeout=WAIT_SECONDS_MAX) == ("mode", "on")
+        assert changes.get(timeout=WAIT_SECONDS_MAX) == ("mode", "on")
         assert settings["mode"] == "on"
 
-    with Configuration(store, prefix="forked/", on_change=lambda *news: told.put(news)) as settings:
-        in_child(check)
+    with Configuration(
+        store, prefix="forked/", on_change=lambda *change: changes.put(change)
+    ) as settings:
+        run_in_child(check)
 
 
-def test_an_asyncio_view_raises_in_a_forked_process(cluster: LiveCluster) -> None:
+def test_an_async_configuration_raises_in_a_forked_process(cluster: LiveCluster) -> None:
     """Its event loop does not run there."""
 
     def check(settings: AsyncConfiguration) -> None:
@@ -271,20 +288,22 @@ def test_an_asyncio_view_raises_in_a_forked_process(cluster: LiveCluster) -> Non
             connect_async(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store,
             AsyncConfiguration(store, prefix="forked/") as settings,
         ):
-            in_child(lambda: check(settings))
+            run_in_child(lambda: check(settings))
 
     asyncio.run(main())
 
 
 def test_threading_may_be_patched_after_the_import(cluster: LiveCluster) -> None:
     """A server with gevent and preloading does that."""
-    subprocess.run([sys.executable, "-c", LATE_PATCH, cluster.addresses], check=True)
+    subprocess.run([sys.executable, "-c", LATE_PATCH_PROGRAM, cluster.addresses], check=True)
 
 
-def test_a_blocking_embedded_server_is_a_store(tmp_path: Path) -> None:
+def test_locks_work_on_a_blocking_embedded_server(tmp_path: Path) -> None:
     """A waiter can time out there, too."""
     with (
-        BlockingReplicatedValue("A", config("A"), directory=tmp_path, timeout_seconds=60) as store,
-        Lock(store, key="job", lease_seconds=LONG),
+        BlockingReplicatedValue(
+            "A", make_config("A"), directory=tmp_path, timeout_seconds=60
+        ) as store,
+        Lock(store, key="job", lease_seconds=LONG_LEASE_SECONDS),
     ):
         assert not Lock(store, key="job").acquire(timeout_seconds=0.2)

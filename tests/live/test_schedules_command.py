@@ -6,7 +6,7 @@ import time
 
 import pytest
 from click.testing import CliRunner
-from tests.live.joined import until
+from tests.live.join_harness import poll_until
 from tests.live.test_lock_command import config_path, store
 
 from multipaxos.cli import main
@@ -20,10 +20,10 @@ pytestmark = pytest.mark.live
 @pytest.fixture
 def run(config_path):
     """Return a function that runs a command."""
-    return lambda *words: CliRunner().invoke(main, [*words, f"--config={config_path}"])
+    return lambda *arguments: CliRunner().invoke(main, [*arguments, f"--config={config_path}"])
 
 
-def cells(result):
+def row_cells(result):
     """Return the cells of the table's only row."""
     _, row = result.stdout.splitlines()
     return re.split(r"  +", row)
@@ -38,16 +38,16 @@ def test_a_failed_run_shows_the_first_line_of_its_error_as_text(store, run):
         raise OSError("\x1b[2J[red]né\udcff\nsecond line")
 
     schedule.start(job)
-    until(lambda: "raised" in (schedule.last_run() or ()))
+    poll_until(lambda: "raised" in (schedule.last_run() or ()))
 
-    shown = run("schedules", "failing[1]")
+    listing = run("schedules", "failing[1]")
     checked = run("schedules", "failing[1]", "--check", "--json")
 
-    assert (shown.exit_code, checked.exit_code) == (0, 1)
-    assert cells(shown)[:3] == ["failing[1]", "every 0.05 s", "UTC"]
-    assert cells(shown)[-1] == r"raised OSError: \x1b[2J[red]né\udcff"
-    (found,) = json.loads(checked.stdout)["schedules"]
-    assert (found["last_run"]["name"], found["last_run"]["seconds"] >= 0) == ("host", True)
+    assert (listing.exit_code, checked.exit_code) == (0, 1)
+    assert row_cells(listing)[:3] == ["failing[1]", "every 0.05 s", "UTC"]
+    assert row_cells(listing)[-1] == r"raised OSError: \x1b[2J[red]né\udcff"
+    (entry,) = json.loads(checked.stdout)["schedules"]
+    assert (entry["last_run"]["name"], entry["last_run"]["seconds"] >= 0) == ("host", True)
 
 
 def test_a_schedule_that_has_never_run_is_shown_and_can_be_removed(store, run):
@@ -56,14 +56,14 @@ def test_a_schedule_that_has_never_run_is_shown_and_can_be_removed(store, run):
     store.call("RPUSH", "new/c#last", "x")
     schedule = Schedule(store, key="new/job", cron="0 0 29 2 *", zone="Asia/Tokyo")
     schedule.start(print)
-    until(lambda: store.get("new/job#last"))
+    poll_until(lambda: store.get("new/job#last"))
     schedule.stop()
 
-    shown = run("schedules", "new/", "--check")
+    listing = run("schedules", "new/", "--check")
     run("delete", "new/job#last")
 
-    _, cron, zone, _, last_run, *_ = cells(shown)
-    assert (shown.exit_code, cron, zone, last_run) == (0, "0 0 29 2 *", "Asia/Tokyo", "never")
+    _, cron, zone, _, last_run, *_ = row_cells(listing)
+    assert (listing.exit_code, cron, zone, last_run) == (0, "0 0 29 2 *", "Asia/Tokyo", "never")
     assert run("schedules", "new/").stdout == "there are no schedules\n"
 
 
@@ -90,7 +90,7 @@ def test_the_check_finds_failed_and_overdue_runs(
     if is_locked:
         store.set("old#running", "held")
 
-    shown = run("schedules", "old", "--check")
+    listing = run("schedules", "old", "--check")
 
-    assert shown.exit_code == code
-    assert said in " ".join(cells(shown))
+    assert listing.exit_code == code
+    assert said in " ".join(row_cells(listing))

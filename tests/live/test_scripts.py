@@ -15,18 +15,20 @@ from multipaxos.instruments.cli.processes import wait_until
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
-ADD = "local n = (redis.call('get', KEYS[1]) or 0) + 1 redis.call('set', KEYS[1], n) return n"
+INCREMENT_SCRIPT = (
+    "local n = (redis.call('get', KEYS[1]) or 0) + 1 redis.call('set', KEYS[1], n) return n"
+)
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
     """Three servers with master leases."""
     with running_cluster(tmp_path_factory.mktemp("scripts"), master=True) as running:
-        running.wait("C", lambda status: status["master"] is not None)
+        running.wait_for_status("C", lambda status: status["master"] is not None)
         yield running
 
 
-def client_of(cluster: LiveCluster, uid: str) -> redis.Redis:
+def redis_client(cluster: LiveCluster, uid: str) -> redis.Redis:
     """Return a client of *uid* that repeats no command."""
     port = cluster.config.servers[uid].client.port
     return redis.Redis(port=port, socket_timeout=WAIT_SECONDS_MAX, retry=Retry(NoBackoff(), 0))
@@ -43,7 +45,7 @@ def client_of(cluster: LiveCluster, uid: str) -> redis.Redis:
 )
 def test_an_endless_script_is_stopped(cluster: LiveCluster, script: str, cause: str) -> None:
     """Its writes are dropped. Other clients are served meanwhile, and the next script runs."""
-    client, other = client_of(cluster, "A"), client_of(cluster, "A")
+    client, other = redis_client(cluster, "A"), redis_client(cluster, "A")
     other.delete("count")
     count = 0
 
@@ -51,37 +53,42 @@ def test_an_endless_script_is_stopped(cluster: LiveCluster, script: str, cause: 
         runaway = pool.submit(client.eval, f"redis.call('set', 'written', 1) {script}", 0)
         while wait([runaway], timeout=0.05).not_done:
             count += 2
-            assert (other.incr("count"), other.eval(ADD, 1, "count")) == (count - 1, count)
+            assert (other.incr("count"), other.eval(INCREMENT_SCRIPT, 1, "count")) == (
+                count - 1,
+                count,
+            )
 
     with pytest.raises(redis.ResponseError, match=f"REFUSED the script .*({cause})"):
         runaway.result()
     assert client.eval("return redis.call('exists', 'written')", 0) == 0
 
 
-def test_no_count_is_given_twice_when_the_master_is_killed(cluster: LiveCluster) -> None:
+def test_a_scripted_counter_returns_no_duplicate_when_the_master_is_killed(
+    cluster: LiveCluster,
+) -> None:
     """The other servers have the script that was loaded there."""
-    client_of(cluster, "A").delete("hot")
+    redis_client(cluster, "A").delete("hot")
     master = cluster.status("A")["master"]
-    digest = str(client_of(cluster, master).script_load(ADD))
+    digest = str(redis_client(cluster, master).script_load(INCREMENT_SCRIPT))
     counts: dict[str, list[int]] = {uid: [] for uid in UIDS}
-    wanted = dict.fromkeys(UIDS, sys.maxsize)
+    target_counts = dict.fromkeys(UIDS, sys.maxsize)
 
-    def count_at(uid: str) -> None:
-        client = client_of(cluster, uid)
+    def increment_via(uid: str) -> None:
+        client = redis_client(cluster, uid)
         with suppress(redis.ConnectionError):
-            while len(counts[uid]) < wanted[uid]:
+            while len(counts[uid]) < target_counts[uid]:
                 with suppress(redis.ResponseError):  # A busy machine may seem to lack a majority.
                     counts[uid].append(int(client.evalsha(digest, 1, "hot")))
 
     with ThreadPoolExecutor(len(UIDS)) as pool:
-        counting = pool.map(count_at, UIDS, timeout=WAIT_SECONDS_MAX)
+        counting = pool.map(increment_via, UIDS, timeout=WAIT_SECONDS_MAX)
         wait_until(lambda: min(map(len, counts.values())) >= 10, seconds=WAIT_SECONDS_MAX)
         cluster.kill(master)
-        wanted.update({uid: len(counts[uid]) + 10 for uid in UIDS})
+        target_counts.update({uid: len(counts[uid]) + 10 for uid in UIDS})
         try:
             list(counting)
         finally:
-            wanted.update(dict.fromkeys(UIDS, 0))
+            target_counts.update(dict.fromkeys(UIDS, 0))
 
-    given = [count for each in counts.values() for count in each]
-    assert len(set(given)) == len(given) >= 50
+    all_counts = [count for server_counts in counts.values() for count in server_counts]
+    assert len(set(all_counts)) == len(all_counts) >= 50

@@ -17,9 +17,9 @@ from multipaxos.runtime.storage.base import FileStorage
 
 pytestmark = pytest.mark.live
 
-KINDS: list[type[FileStorage]] = [LogStorage, SqliteStorage, JsonStorage]
+STORAGE_CLASSES: list[type[FileStorage]] = [LogStorage, SqliteStorage, JsonStorage]
 
-SAVE_FOR_EVER = """
+SAVE_LOOP_PROGRAM = """
 import os, sys
 from dataclasses import replace
 from pathlib import Path
@@ -59,60 +59,62 @@ while True:
 """
 
 
-class Saving:
+class SaverProcess:
     """A program that saves for ever, in a new process each time that it was killed."""
 
-    def __init__(self, kind: type[FileStorage]) -> None:
+    def __init__(self, storage_class: type[FileStorage]) -> None:
         """Start it; it saves nothing yet."""
         self._program = subprocess.Popen(
-            [sys.executable, "-c", SAVE_FOR_EVER, kind.__name__],
+            [sys.executable, "-c", SAVE_LOOP_PROGRAM, storage_class.__name__],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
         )
 
-    def until_killed(self, directory: Path, *, saves: int, seconds: float) -> int:
+    def save_then_kill(self, directory: Path, *, saves: int, seconds: float) -> int:
         """Let it save so often, and *seconds* more; return the last save that it was told of."""
         assert self._program.stdin is not None
         assert self._program.stdout is not None
         self._program.stdin.write(f"{directory}\n")
         self._program.stdin.flush()
         pid = int(self._program.stdout.readline())
-        told = [int(self._program.stdout.readline()) for _ in range(saves)]
+        acknowledged = [int(self._program.stdout.readline()) for _ in range(saves)]
         time.sleep(seconds)
         os.kill(pid, signal.SIGKILL)
         while (line := self._program.stdout.readline()) != "killed\n":
-            told.append(int(line))
-        return told[-1] if told else 0
+            acknowledged.append(int(line))
+        return acknowledged[-1] if acknowledged else 0
 
-    def end(self) -> None:
+    def close(self) -> None:
         """End it."""
         self._program.communicate()
 
 
-@pytest.fixture(params=KINDS, ids=lambda kind: kind.kind)
+@pytest.fixture(params=STORAGE_CLASSES, ids=lambda kind: kind.kind)
 def kind(request: pytest.FixtureRequest) -> type[FileStorage]:
     """Return each kind of storage in turn."""
-    found: type[FileStorage] = request.param
-    return found
+    storage_class: type[FileStorage] = request.param
+    return storage_class
 
 
 @pytest.fixture
-def saving(kind: type[FileStorage]) -> Iterator[Saving]:
+def saving(kind: type[FileStorage]) -> Iterator[SaverProcess]:
     """Run the program that saves, and end it."""
-    program = Saving(kind)
+    program = SaverProcess(kind)
     yield program
-    program.end()
+    program.close()
 
 
-def check(kind: type[FileStorage], directory: Path, acknowledged: int) -> None:
+def assert_state_recovered(
+    storage_class: type[FileStorage], directory: Path, acknowledged: int
+) -> None:
     """Check that a restarted server finds at least what was *acknowledged*, and it whole."""
-    disk = kind(
+    storage = storage_class(
         directory, cluster="main", uid="A", machine=Register(), sessions_max=9, history_max=20
     )
-    state = disk.load()
-    newest = [decided.number for decided in disk.history(20)]
-    disk.close()
+    state = storage.load()
+    newest = [decided.number for decided in storage.history(20)]
+    storage.close()
     if state is None:
         assert acknowledged == 0
         return
@@ -122,20 +124,20 @@ def check(kind: type[FileStorage], directory: Path, acknowledged: int) -> None:
 
 
 def test_kill_9_loses_nothing_acknowledged(
-    kind: type[FileStorage], saving: Saving, tmp_path: Path
+    kind: type[FileStorage], saving: SaverProcess, tmp_path: Path
 ) -> None:
     """Ten times in a row, each process going on where the last one was killed."""
     rng = random.Random(1)
     acknowledged = 0
     for _ in range(10):
-        last = saving.until_killed(
+        last = saving.save_then_kill(
             tmp_path / "data", saves=rng.randrange(1, 20), seconds=rng.uniform(0, 0.01)
         )
         acknowledged = max(acknowledged, last)
 
-        check(kind, tmp_path / "data", acknowledged)
+        assert_state_recovered(kind, tmp_path / "data", acknowledged)
 
-        disk = kind(
+        storage = kind(
             tmp_path / "data",
             cluster="main",
             uid="A",
@@ -143,20 +145,20 @@ def test_kill_9_loses_nothing_acknowledged(
             sessions_max=9,
             history_max=20,
         )
-        state = disk.load()
-        disk.close()
+        state = storage.load()
+        storage.close()
         acknowledged = 0 if state is None else state.instance
     assert acknowledged > 10
 
 
 def test_kill_9_in_the_first_save_leaves_a_state_or_none(
-    kind: type[FileStorage], saving: Saving, tmp_path: Path
+    kind: type[FileStorage], saving: SaverProcess, tmp_path: Path
 ) -> None:
     """A state file that is half made would stop the server for ever."""
     rng = random.Random(2)
     for number in range(10):
         directory = tmp_path / str(number)
 
-        acknowledged = saving.until_killed(directory, saves=0, seconds=rng.uniform(0, 0.01))
+        acknowledged = saving.save_then_kill(directory, saves=0, seconds=rng.uniform(0, 0.01))
 
-        check(kind, directory, acknowledged)
+        assert_state_recovered(kind, directory, acknowledged)

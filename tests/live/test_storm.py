@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from tests.live.cluster import UIDS
 from tools.storm import faults
-from tools.storm.cluster import BrokenPromiseError, StormCluster
+from tools.storm.cluster import StormCluster, ViolationError
 from tools.storm.load import LIST, Load
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
@@ -25,42 +25,42 @@ def test_each_write_is_applied_once_under_all_faults(
     cluster = StormCluster(tmp_path, tls=tls)
     try:
         cluster.launch(*UIDS)
-        cluster.recover()
+        cluster.wait_until_healthy()
         load = Load(cluster, plain=3, pushers=2, connections=3, calls_a_second=200)
         load.wait_for_more()
 
         for fault in kinds:
             fault(cluster, load.wait_for_more)
-            cluster.recover()
+            cluster.wait_until_healthy()
             load.wait_for_more()
 
         load.finish()
         assert load.acknowledged.keys() == {"increments", "plain increments", "pushes", "pops"}
     finally:
-        cluster.end()
+        cluster.close()
 
 
-def test_the_check_finds_each_change_that_no_client_made(tmp_path: Path) -> None:
+def test_the_checker_finds_lost_and_duplicated_writes(tmp_path: Path) -> None:
     """A lost or repeated write looks the same."""
     cluster = StormCluster(tmp_path, tls=False)
     try:
         cluster.launch(*UIDS)
-        cluster.recover()
+        cluster.wait_until_healthy()
         load = Load(cluster, pushers=1)
         load.wait_for_more()
         load.finish()
 
-        with cluster.connect("A") as value:
-            for command, complaint in (
+        with cluster.connect("A") as store:
+            for command, error_text in (
                 (("RPUSH", LIST, "0:0"), "1 items came out twice"),
                 (("INCR", "count:1"), "a write was applied twice"),
                 (("DECR", "count:0"), "a write is lost"),
             ):
-                value.call(*command)
-                with pytest.raises(BrokenPromiseError, match=complaint):
+                store.call(*command)
+                with pytest.raises(ViolationError, match=error_text):
                     load.finish()
     finally:
-        cluster.end()
+        cluster.close()
 
 
 @pytest.mark.parametrize(
@@ -77,11 +77,11 @@ def test_a_tool_says_what_is_wrong_with_the_servers_options(
 ) -> None:
     """It does not wait for servers that have ended."""
     root = Path(__file__).parents[2]
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, *words], cwd=root, capture_output=True, text=True, check=False
     )
 
-    assert done.returncode == exit_code
-    assert complaint in done.stderr
-    assert "--nope" in done.stderr
-    assert "Traceback" not in done.stderr
+    assert result.returncode == exit_code
+    assert complaint in result.stderr
+    assert "--nope" in result.stderr
+    assert "Traceback" not in result.stderr

@@ -13,7 +13,7 @@ from multipaxos.trace import read_trace
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
-OWN = "tests.strategies.own:Favourite"
+CUSTOM_STRATEGY = "tests.strategies.own:Favourite"
 
 
 def test_real_servers_run_a_custom_strategy(tmp_path: Path) -> None:
@@ -22,26 +22,36 @@ def test_real_servers_run_a_custom_strategy(tmp_path: Path) -> None:
     traces = {uid: tmp_path / f"{uid}.ndjson" for uid in UIDS}
     try:
         for uid in UIDS:
-            cluster.start(uid, options=["--with", OWN, "--quiet", "--trace", str(traces[uid])])
-        cluster.wait_until_all_vote(*UIDS)
+            cluster.start(
+                uid, options=["--with", CUSTOM_STRATEGY, "--quiet", "--trace", str(traces[uid])]
+            )
+        cluster.wait_until_serving(*UIDS)
         assert any("Favourite " in line for line in cluster.processes["A"].lines)
         cluster.propose("A", "x")
         cluster.kill("C")
         cluster.propose("A", "y")
         assert cluster.get("B") == "y"
     finally:
-        cluster.end()
+        cluster.close()
 
     forwarded = [event for event in read_trace(traces["A"]) if event.kind == "forwarded"]
     assert {event.fields["master"] for event in forwarded} == {"C"}
-    judged = subprocess.run(
-        [sys.executable, "-m", "multipaxos", "conform", *traces.values(), "--with", OWN],
+    conformance = subprocess.run(
+        [
+            sys.executable,
+            "-m",
+            "multipaxos",
+            "conform",
+            *traces.values(),
+            "--with",
+            CUSTOM_STRATEGY,
+        ],
         capture_output=True,
         text=True,
         check=False,
         timeout=120,
     )
-    assert judged.returncode == 0, judged.stdout + judged.stderr
+    assert conformance.returncode == 0, conformance.stdout + conformance.stderr
 
 
 def test_real_servers_exchange_the_messages_of_a_users_strategy(tmp_path: Path) -> None:
@@ -50,20 +60,20 @@ def test_real_servers_exchange_the_messages_of_a_users_strategy(tmp_path: Path) 
     traces = {uid: tmp_path / f"{uid}.ndjson" for uid in UIDS}
     try:
         for uid in UIDS:
-            own = ["--with", "tests.strategies.pre_vote:PreVoting"] * (uid != "C")
-            cluster.start(uid, options=[*own, "--quiet", "--trace", str(traces[uid])])
-        cluster.wait_until_all_vote(*UIDS)
+            strategy_options = ["--with", "tests.strategies.pre_vote:PreVoting"] * (uid != "C")
+            cluster.start(uid, options=[*strategy_options, "--quiet", "--trace", str(traces[uid])])
+        cluster.wait_until_serving(*UIDS)
         cluster.propose("A", "x")
         assert cluster.get("C") == "x"
         assert wait_until(lambda: '"Willing"' in traces["A"].read_text(), seconds=WAIT_SECONDS_MAX)
     finally:
-        cluster.end()
+        cluster.close()
 
     dropped = {e.fields["reason"] for e in read_trace(traces["C"]) if e.kind == "datagram refused"}
     assert "no strategy of this server takes a message of type pre_vote" in dropped
 
 
-def test_plain_servers_are_full_members_beside_optimized_ones(tmp_path: Path) -> None:
+def test_unoptimized_servers_interoperate_with_optimized_ones(tmp_path: Path) -> None:
     """They vote, take requests, lead when the other is dead, and catch up after a pause."""
     cluster = LiveCluster(tmp_path, master=False)
     traces = {uid: tmp_path / f"{uid}.ndjson" for uid in UIDS}
@@ -75,46 +85,46 @@ def test_plain_servers_are_full_members_beside_optimized_ones(tmp_path: Path) ->
     try:
         for uid in UIDS:
             start(uid)
-        cluster.wait_until_all_vote(*UIDS)
+        cluster.wait_until_serving(*UIDS)
         assert not any("GroupCommit " in line for line in cluster.processes["C"].lines)
         for number in range(10):
             cluster.propose(UIDS[number % 3], str(number))
         cluster.kill("A")
         cluster.propose("C", "without A")
         start("A")
-        cluster.wait_until_all_vote(*UIDS)
+        cluster.wait_until_serving(*UIDS)
         cluster.kill("C")
         cluster.propose("B", "without C")
         start("C")
-        cluster.wait_until_all_vote(*UIDS)
+        cluster.wait_until_serving(*UIDS)
         assert cluster.get("C") == "without C"
         cluster.kill("A")
         cluster.kill("B")
-        assert "started with --plain" in _refusal_to_go_on_alone(cluster)
+        assert "started with --plain" in _force_new_cluster_refusal(cluster)
     finally:
-        cluster.end()
+        cluster.close()
 
-    judged = subprocess.run(
+    conformance = subprocess.run(
         [sys.executable, "-m", "multipaxos", "conform", *traces.values()],
         capture_output=True,
         text=True,
         check=False,
         timeout=120,
     )
-    assert judged.returncode == 0, judged.stdout + judged.stderr
+    assert conformance.returncode == 0, conformance.stdout + conformance.stderr
 
 
-def _refusal_to_go_on_alone(cluster: LiveCluster) -> str:
+def _force_new_cluster_refusal(cluster: LiveCluster) -> str:
     """Return why C does not, once it has found out that nobody else is there."""
-    found: list[str] = []
+    reasons: list[str] = []
 
-    def has_asked() -> bool:
+    def has_probed_peers() -> bool:
         with cluster.client("C") as connection:
             chain = connection.status()["chain"]
             with pytest.raises(RefusedError) as refused:
                 connection.go_on_alone(chain, timeout_seconds=WAIT_SECONDS_MAX)
-        found.append(str(refused.value))
-        return "recovery" in found[-1]
+        reasons.append(str(refused.value))
+        return "recovery" in reasons[-1]
 
-    assert wait_until(has_asked, seconds=WAIT_SECONDS_MAX), found[-1]
-    return found[-1]
+    assert wait_until(has_probed_peers, seconds=WAIT_SECONDS_MAX), reasons[-1]
+    return reasons[-1]

@@ -36,7 +36,7 @@ def test_the_fixture_is_a_real_server(multipaxos_store: Value) -> None:
     assert multipaxos_store.get("colour") == "blue"
 
 
-def test_stores_are_apart_and_leave_nothing(
+def test_stores_are_isolated_and_release_their_files_and_ports(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Neither a file nor a port."""
@@ -51,7 +51,7 @@ def test_stores_are_apart_and_leave_nothing(
         connect(first.addresses, timeout_seconds=0.05)
 
 
-FORKING = """
+FORKING_PROGRAM = """
 import os, sys, tempfile
 from multipaxos.testing import temporary_store
 
@@ -66,19 +66,21 @@ with temporary_store() as store:
 
 def test_a_forked_child_that_exits_leaves_the_store_to_its_parent(tmp_path: Path) -> None:
     """The code under test may be a daemon, or a server with workers."""
-    subprocess.run([sys.executable, "-c", FORKING, tmp_path], check=True)
+    subprocess.run([sys.executable, "-c", FORKING_PROGRAM, tmp_path], check=True)
 
     assert list(tmp_path.iterdir()) == []
 
 
 def test_a_port_that_is_taken_meanwhile_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
     """Tests that run side by side do not fail by chance."""
-    with socket.create_server(("127.0.0.1", 0)) as rival:
-        taken = [{"client_port": rival.getsockname()[1]}]
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        taken = [{"client_port": listener.getsockname()[1]}]
         monkeypatch.setattr(
             testing,
             "built_in_config",
-            lambda count, **how: built_in_config(count, **how | (taken.pop() if taken else {})),
+            lambda count, **options: built_in_config(
+                count, **options | (taken.pop() if taken else {})
+            ),
         )
         with temporary_store() as store:
             assert store.set("a", 1)

@@ -12,8 +12,8 @@ import pytest
 import redis
 import redis.asyncio
 from redis.sentinel import Sentinel
-from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, clear_away
-from tests.tls.certificates import Authority
+from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, stop_and_check_servers
+from tests.tls.certificates import CertificateAuthority
 
 from multipaxos import NotReachableError, connect, connect_async
 
@@ -30,7 +30,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
     """Three servers, whose certificates are from a CA of their own."""
     directory = tmp_path_factory.mktemp("tls")
     cluster = LiveCluster(directory, master=True)
-    authority = Authority(directory)
+    authority = CertificateAuthority(directory)
     authority.issue("server")
     with cluster.config_path.open("a", encoding="utf-8") as file:
         file.write(
@@ -38,11 +38,11 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
         )
     try:
         cluster.start(*UIDS, options=["--quiet"])
-        with connect(cluster.addresses, tls_ca_file=authority.file, timeout_seconds=60) as value:
-            value.set("greeting", "hello")
+        with connect(cluster.addresses, tls_ca_file=authority.file, timeout_seconds=60) as store:
+            store.set("greeting", "hello")
         yield cluster
     finally:
-        clear_away(cluster.started)
+        stop_and_check_servers(cluster.all_processes)
 
 
 @pytest.fixture
@@ -51,12 +51,12 @@ def ca_file(cluster: LiveCluster) -> str:
     return str(cluster.directory / "ca.crt")
 
 
-def port_of(cluster: LiveCluster, uid: str = "A") -> int:
+def client_port(cluster: LiveCluster, uid: str = "A") -> int:
     """Return where clients find *uid*."""
     return cluster.config.servers[uid].client.port
 
 
-def run(*arguments: str) -> subprocess.CompletedProcess[str]:
+def run_cli(*arguments: str) -> subprocess.CompletedProcess[str]:
     """Run one of our commands to its end."""
     command = [sys.executable, "-m", "multipaxos", *arguments]
     return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
@@ -64,7 +64,7 @@ def run(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 def test_redis_py_works_over_tls(cluster: LiveCluster, ca_file: str) -> None:
     """Blocking, with asyncio, and through Sentinel, which is at the same port."""
-    port = port_of(cluster)
+    port = client_port(cluster)
     options: Any = {"ssl": True, "ssl_ca_certs": ca_file, "decode_responses": True}
 
     async def get() -> object:
@@ -83,27 +83,27 @@ def test_redis_py_works_over_tls(cluster: LiveCluster, ca_file: str) -> None:
 def test_redis_cli_works_over_tls(cluster: LiveCluster, ca_file: str) -> None:
     """With TLS it is served, and without it is told what is missing."""
 
-    def ask(*options: str) -> str:
-        command = ["redis-cli", "-p", str(port_of(cluster)), *options, "GET", "greeting"]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
-        return done.stdout.strip()
+    def redis_cli_get(*options: str) -> str:
+        command = ["redis-cli", "-p", str(client_port(cluster)), *options, "GET", "greeting"]
+        result = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+        return result.stdout.strip()
 
-    assert ask("--tls", "--cacert", ca_file) == "hello"
-    assert ask() == "ERR this server takes clients with TLS only"
+    assert redis_cli_get("--tls", "--cacert", ca_file) == "hello"
+    assert redis_cli_get() == "ERR this server takes clients with TLS only"
 
 
 def test_our_library_works_over_tls(cluster: LiveCluster, ca_file: str) -> None:
     """Also at the members that it only learns of; without TLS, it says what is missing."""
-    first = f"rediss://127.0.0.1:{port_of(cluster)}"
+    url = f"rediss://127.0.0.1:{client_port(cluster)}"
 
     async def get() -> object:
-        async with connect_async(first, tls_ca_file=ca_file) as value:
-            return await value.get("greeting")
+        async with connect_async(url, tls_ca_file=ca_file) as store:
+            return await store.get("greeting")
 
-    with connect(first, tls_ca_file=ca_file, timeout_seconds=WAIT_SECONDS_MAX) as value:
-        assert value.get("greeting") == "hello"
-        with value.watch("watched") as changes:
-            value.set("watched", "x" * 300_000)
+    with connect(url, tls_ca_file=ca_file, timeout_seconds=WAIT_SECONDS_MAX) as store:
+        assert store.get("greeting") == "hello"
+        with store.watch("watched") as changes:
+            store.set("watched", "x" * 300_000)
             assert next(changes).value == "x" * 300_000
     assert asyncio.run(get()) == "hello"
     with pytest.raises(NotReachableError, match="it takes clients with TLS only"):
@@ -113,15 +113,15 @@ def test_our_library_works_over_tls(cluster: LiveCluster, ca_file: str) -> None:
 def test_the_commands_work_over_tls(cluster: LiveCluster, ca_file: str, tmp_path: Path) -> None:
     """The configuration says all; without one, the address and an option do."""
     config = ["--config", str(cluster.config_path)]
-    via = ["--via", f"rediss://127.0.0.1:{port_of(cluster, 'B')}"]
+    via = ["--via", f"rediss://127.0.0.1:{client_port(cluster, 'B')}"]
 
-    assert run("get", "greeting", *config).stdout == "hello\n"
-    assert run("get", "greeting", *via, "--tls-ca-file", ca_file).stdout == "hello\n"
-    assert '"link"' in run("status", "--json", *config).stdout
-    refused = run("history", *via)  # Unlike get, it does not try again until its timeout.
+    assert run_cli("get", "greeting", *config).stdout == "hello\n"
+    assert run_cli("get", "greeting", *via, "--tls-ca-file", ca_file).stdout == "hello\n"
+    assert '"link"' in run_cli("status", "--json", *config).stdout
+    refused = run_cli("history", *via)  # Unlike get, it does not try again until its timeout.
     assert refused.returncode == 1
     assert "from an unknown CA" in refused.stderr
-    missing = run("get", "greeting", *via, "--tls-ca-file", str(tmp_path / "none"))
+    missing = run_cli("get", "greeting", *via, "--tls-ca-file", str(tmp_path / "none"))
     assert missing.returncode == 2
     assert missing.stderr == f"Error: Cannot read {tmp_path / 'none'}: No such file or directory\n"
 
@@ -129,8 +129,27 @@ def test_the_commands_work_over_tls(cluster: LiveCluster, ca_file: str, tmp_path
 def test_the_benchmark_works_over_tls(cluster: LiveCluster, ca_file: str) -> None:
     """It puts load on servers that want TLS as on others; every reply is as it must be."""
     via = ["--via", f"rediss://{cluster.addresses}", "--tls-ca-file", ca_file]
-    brief = ["--seconds", "0.3", "--warm-up", "0.1", "--clients", "2", "--pipeline", "4"]
+    short_run_options = [
+        "--seconds",
+        "0.3",
+        "--warm-up",
+        "0.1",
+        "--clients",
+        "2",
+        "--pipeline",
+        "4",
+    ]
 
-    done = run("bench", *via, *brief, "--keys", "10", "--value-bytes", "20000", "--reads", "0.5")
+    result = run_cli(
+        "bench",
+        *via,
+        *short_run_options,
+        "--keys",
+        "10",
+        "--value-bytes",
+        "20000",
+        "--reads",
+        "0.5",
+    )
 
-    assert done.returncode == 0, done.stderr
+    assert result.returncode == 0, result.stderr

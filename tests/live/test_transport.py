@@ -4,26 +4,30 @@ from pathlib import Path
 
 import pytest
 from tests.live.cluster import UIDS, running_cluster
-from tests.live.test_large_values import CALM, value_of
+from tests.live.test_large_values import LONG_TIMEOUTS, mebibyte_value
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
-TCP = ["--transport", "tcp"]
+TCP_OPTIONS = ["--transport", "tcp"]
 
 
 @pytest.mark.parametrize("master", [False, True], ids=["plain", "master"])
-def test_servers_that_speak_tcp_only_serve_and_survive(tmp_path: Path, *, master: bool) -> None:
+def test_tcp_only_servers_serve_requests_and_catch_up_after_a_crash(
+    tmp_path: Path, *, master: bool
+) -> None:
     """Killed, started anew, caught up with what is short and what is long: as with datagrams."""
-    with running_cluster(tmp_path, master=master, settings=CALM, options=TCP) as cluster:
+    with running_cluster(
+        tmp_path, master=master, settings=LONG_TIMEOUTS, options=TCP_OPTIONS
+    ) as cluster:
         for uid in UIDS:
             cluster.propose(uid, f"through {uid}")
             assert {cluster.get(reader) for reader in UIDS} == {f"through {uid}"}
 
         cluster.kill("C")
-        cluster.propose("A", value_of("x"))
+        cluster.propose("A", mebibyte_value("x"))
         last = cluster.propose("B", "while C was down")
-        cluster.start("C", options=TCP)
-        cluster.wait("C", lambda status: status.get("link", 0) >= last.link)
+        cluster.start("C", options=TCP_OPTIONS)
+        cluster.wait_for_status("C", lambda status: status.get("link", 0) >= last.link)
 
         assert cluster.status("C")["value"] == "while C was down"
         cluster.propose("C", "after")
@@ -35,7 +39,7 @@ def test_servers_can_switch_to_tcp_one_by_one(tmp_path: Path) -> None:
     with running_cluster(tmp_path, master=False) as cluster:
         for uid in "AB":
             cluster.kill(uid)
-            cluster.start(uid, options=TCP)
+            cluster.start(uid, options=TCP_OPTIONS)
 
             cluster.propose(uid, f"through {uid}")
 

@@ -6,76 +6,85 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 from tests.live.cluster import WAIT_SECONDS_MAX
-from tests.live.growing import GrowingCluster
+from tests.live.growing import ResizableCluster
 
 from multipaxos import cli
-from multipaxos.cli import old_servers
+from multipaxos.cli.cluster_access import liveness_probes
 from multipaxos.instruments.cli.processes import wait_until
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[GrowingCluster]:
+def cluster(tmp_path: Path) -> Iterator[ResizableCluster]:
     """Yield A, and B with a restored copy of A's state. They do not know of each other."""
-    growing = GrowingCluster(tmp_path, "AB", "--state", "dictionary", "--master")
+    cluster = ResizableCluster(tmp_path, "AB", "--state", "dictionary", "--master")
     try:
-        growing.start("A", lists="A")
-        assert growing.run("backup", str(tmp_path / "first"), lists="A")[0] == 0
-        options = [f"--config={growing.config_of('B')}", f"--state-dir={tmp_path / 'state'}"]
+        cluster.start("A", config_uids="A")
+        assert cluster.run_cli("backup", str(tmp_path / "first"), config_uids="A")[0] == 0
+        options = [f"--config={cluster.config_listing('B')}", f"--state-dir={tmp_path / 'state'}"]
         restored = CliRunner().invoke(cli.main, ["restore", str(tmp_path / "first"), "B", *options])
         assert restored.exit_code == 0, restored.output
-        growing.start("B", lists="B")
-        yield growing
+        cluster.start("B", config_uids="B")
+        yield cluster
     finally:
-        growing.end()
+        cluster.close()
 
 
-def test_a_look_at_a_drill_does_not_give_up_the_real_cluster(cluster: GrowingCluster) -> None:
+def test_using_a_restored_test_cluster_does_not_mark_production_obsolete(
+    cluster: ResizableCluster,
+) -> None:
     """The operator gives the drill's address, while the configuration is that of production."""
-    drill = str(cluster.servers["B"].client)
-    assert cluster.run("set", "key", "drill", "--via", drill, lists="A")[0] == 0
+    restored_address = str(cluster.servers["B"].client)
+    assert (
+        cluster.run_cli("set", "key", "drill", "--via", restored_address, config_uids="A")[0] == 0
+    )
 
-    code, said = cluster.run("set", "key", "real", lists="A")
+    code, output = cluster.run_cli("set", "key", "real", config_uids="A")
 
-    assert code == 0, said
+    assert code == 0, output
 
 
-def test_an_abandoned_chain_is_backed_up_only_on_request(cluster: GrowingCluster) -> None:
+def test_an_obsolete_chain_is_backed_up_only_on_request(cluster: ResizableCluster) -> None:
     """Otherwise a nightly job would replace the last good copy with it, and report success."""
     file = cluster.directory / "nightly"
-    assert cluster.run("set", "key", "new", "--via", "B", lists="AB")[0] == 0
+    assert cluster.run_cli("set", "key", "new", "--via", "B", config_uids="AB")[0] == 0
 
-    assert "with 1 entry" in cluster.run("backup", str(file), lists="AB")[1]
-    good = file.read_bytes()
+    assert "with 1 entry" in cluster.run_cli("backup", str(file), config_uids="AB")[1]
+    good_backup = file.read_bytes()
     cluster.processes["B"].kill()
 
     for options in ([], ["--stale"]):
-        code, said = cluster.run("backup", str(file), "--force", *options, lists="AB")
-        assert (code, "the chain of A was given up" in said) == (1, True)
-    assert file.read_bytes() == good
-    assert "with 0 entries" in cluster.run("backup", str(file), "--force", "--via=A", lists="AB")[1]
+        code, output = cluster.run_cli("backup", str(file), "--force", *options, config_uids="AB")
+        assert (code, "the chain of A was given up" in output) == (1, True)
+    assert file.read_bytes() == good_backup
+    assert (
+        "with 0 entries"
+        in cluster.run_cli("backup", str(file), "--force", "--via=A", config_uids="AB")[1]
+    )
 
 
-def test_a_restore_spares_servers_that_still_decide_and_a_copy_stops_none(
+def test_restore_needs_force_or_copy_while_the_old_cluster_has_a_quorum(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The drill's configuration lists production as its former servers, as after setup --remove."""
-    monkeypatch.setattr(old_servers, "QUESTIONS", 100)  # A busy machine answers late.
-    cluster = GrowingCluster(tmp_path, "ABCD", "--state", "dictionary", "--master")
-    drill, backup = cluster.config_of("D"), str(tmp_path / "monday")
+    monkeypatch.setattr(liveness_probes, "PROBE_ATTEMPTS", 100)  # A busy machine answers late.
+    cluster = ResizableCluster(tmp_path, "ABCD", "--state", "dictionary", "--master")
+    restore_config, backup = cluster.config_listing("D"), str(tmp_path / "monday")
 
     def restore(folder: str, *options: str, former: str = "ABC") -> str:
         peers = (f"{cluster.servers[uid].peer}\n" for uid in former)
-        drill.with_suffix(".former").write_text("".join(peers))
-        where = [f"--config={drill}", f"--state-dir={tmp_path / folder}"]
-        return CliRunner().invoke(cli.main, ["restore", backup, "D", *where, *options]).output
+        restore_config.with_suffix(".former").write_text("".join(peers))
+        path_options = [f"--config={restore_config}", f"--state-dir={tmp_path / folder}"]
+        return (
+            CliRunner().invoke(cli.main, ["restore", backup, "D", *path_options, *options]).output
+        )
 
     try:
         for uid in "ABC":
-            cluster.launch(uid, lists="ABC")
-        assert cluster.run("set", "key", "real", lists="ABC")[0] == 0
-        assert cluster.run("backup", backup, lists="ABC")[0] == 0
+            cluster.launch(uid, config_uids="ABC")
+        assert cluster.run_cli("set", "key", "real", config_uids="ABC")[0] == 0
+        assert cluster.run_cli("backup", backup, config_uids="ABC")[0] == 0
 
         assert "the old cluster still runs" in restore("state")
         # A alone is no majority, but it knows of one, unless the machine has just stalled.
@@ -85,13 +94,13 @@ def test_a_restore_spares_servers_that_still_decide_and_a_copy_stops_none(
         )
         assert restore("unused", "--force").startswith("done")
         assert "is a copy" in restore("state", "--copy")
-        cluster.start("D", lists="D")
-        assert "real" in cluster.run("get", "key", lists="D")[1]
-        assert cluster.run("set", "key", "drill", "--via", "D", lists="ABCD")[0] == 0
+        cluster.start("D", config_uids="D")
+        assert "real" in cluster.run_cli("get", "key", config_uids="D")[1]
+        assert cluster.run_cli("set", "key", "drill", "--via", "D", config_uids="ABCD")[0] == 0
 
-        assert "real" in cluster.run("get", "key", "--via", "A", lists="ABCD")[1]
+        assert "real" in cluster.run_cli("get", "key", "--via", "A", config_uids="ABCD")[1]
         for uid in "BCD":
             cluster.processes[uid].kill()
         assert wait_until(lambda: restore("unused").startswith("done"), seconds=WAIT_SECONDS_MAX)
     finally:
-        cluster.end()
+        cluster.close()

@@ -16,15 +16,15 @@ from multipaxos.chain.messages import CatchUp, Envelope, Sync
 from multipaxos.configuration.config import Address, Config, built_in_config
 from multipaxos.loop.timers import BootTimeClock
 from multipaxos.runtime.codec import encode_envelope
-from multipaxos.runtime.peers.arrivals import Refusal
 from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX
 from multipaxos.runtime.peers.messenger import PeerMessenger
+from multipaxos.runtime.peers.receiving import DropReason
 from multipaxos.runtime.peers.stream_sender import WAITING_BYTES_MAX
 from multipaxos.runtime.ports import NotStartedError
 
 pytestmark = pytest.mark.live
 
-PATIENCE_SECONDS = 30.0
+WAIT_SECONDS_MAX = 30.0
 MEBIBYTE = 2**20
 
 
@@ -44,7 +44,7 @@ def free_ports(host: str, count: int) -> list[int]:
     return ports
 
 
-class Pair:
+class MessengerPair:
     """Servers A and B on one reactor, and what arrived at each."""
 
     def __init__(
@@ -86,7 +86,7 @@ class Pair:
 
     def run_until(self, condition: Callable[[], bool]) -> None:
         """Run the reactor until *condition* holds; fail when it takes too long."""
-        deadline = self.clock.seconds() + PATIENCE_SECONDS
+        deadline = self.clock.seconds() + WAIT_SECONDS_MAX
         while not condition():
             assert self.clock.seconds() < deadline, "nothing came"
             self.reactor.iterate(0.01)
@@ -101,22 +101,22 @@ class Pair:
 
 
 @pytest.fixture
-def pair() -> Iterator[Pair]:
+def pair() -> Iterator[MessengerPair]:
     """Return two servers on loopback."""
-    pair = Pair()
+    pair = MessengerPair()
     yield pair
     pair.close()
 
 
 @pytest.fixture(params=[False, True], ids=["auto", "tcp"])
-def either_pair(request: pytest.FixtureRequest) -> Iterator[Pair]:
+def either_pair(request: pytest.FixtureRequest) -> Iterator[MessengerPair]:
     """Return two servers on loopback, for each of the transports."""
-    pair = Pair(tcp_only=request.param)
+    pair = MessengerPair(tcp_only=request.param)
     yield pair
     pair.close()
 
 
-def sync(sender: str, receiver: str) -> Envelope:
+def sync_message(sender: str, receiver: str) -> Envelope:
     """Return a message."""
     return Envelope(
         cluster="main",
@@ -128,32 +128,32 @@ def sync(sender: str, receiver: str) -> Envelope:
     )
 
 
-def test_messages_go_both_ways(either_pair: Pair) -> None:
+def test_messages_go_both_ways(either_pair: MessengerPair) -> None:
     """Each server sends from the address that it listens at: the other knows it by that."""
-    either_pair.servers["A"].send(sync("A", "B"))
-    either_pair.servers["B"].send(sync("B", "A"))
+    either_pair.servers["A"].send(sync_message("A", "B"))
+    either_pair.servers["B"].send(sync_message("B", "A"))
 
     either_pair.run_until(lambda: bool(either_pair.received["A"] and either_pair.received["B"]))
 
-    assert either_pair.received == {"A": [sync("B", "A")], "B": [sync("A", "B")]}
+    assert either_pair.received == {"A": [sync_message("B", "A")], "B": [sync_message("A", "B")]}
     assert either_pair.refused == {"A": [], "B": []}
 
 
-def catch_up(size: int) -> Envelope:
+def catch_up_message(size: int) -> Envelope:
     """Return a message from A to B that has *size* bytes."""
 
     def with_value(value: str) -> Envelope:
         founding = Founding(chain_id="c", machine_kind="register", founders=())
         message = CatchUp(founding=founding, snapshot=Snapshot(value=value))
-        return replace(sync("A", "B"), message=message)
+        return replace(sync_message("A", "B"), message=message)
 
     return with_value("x" * (size - len(encode_envelope(with_value("")))))
 
 
 @pytest.mark.parametrize("size", [DATAGRAM_BYTES_MAX, DATAGRAM_BYTES_MAX + 1, MESSAGE_BYTES_MAX])
-def test_a_message_of_any_size_arrives_whole(either_pair: Pair, size: int) -> None:
+def test_a_message_of_any_size_arrives_whole(either_pair: MessengerPair, size: int) -> None:
     """The longest datagram, and beyond it the shortest and the longest frame in a stream."""
-    envelope = catch_up(size)
+    envelope = catch_up_message(size)
 
     either_pair.servers["A"].send(envelope)
     either_pair.run_until(lambda: bool(either_pair.received["B"]))
@@ -162,31 +162,36 @@ def test_a_message_of_any_size_arrives_whole(either_pair: Pair, size: int) -> No
     assert either_pair.refused == {"A": [], "B": []}
 
 
-def test_long_messages_go_both_ways_and_on_and_on(either_pair: Pair) -> None:
+def test_large_messages_in_both_directions_reuse_their_connections(
+    either_pair: MessengerPair,
+) -> None:
     """The connections are kept, and each server's source address is the one it is known by."""
     received = either_pair.received
-    back = replace(catch_up(MEBIBYTE), sender="B", receiver="A")
+    reply = replace(catch_up_message(MEBIBYTE), sender="B", receiver="A")
 
     for count in range(1, 4):
-        either_pair.servers["A"].send(catch_up(MEBIBYTE))
-        either_pair.servers["B"].send(back)
+        either_pair.servers["A"].send(catch_up_message(MEBIBYTE))
+        either_pair.servers["B"].send(reply)
         either_pair.run_until(lambda n=count: [*map(len, received.values())] == [n, n])  # type: ignore[misc]
 
-    assert either_pair.received == {"A": [back] * 3, "B": [catch_up(MEBIBYTE)] * 3}
-    assert [len(each.stream_port.connections) for each in either_pair.servers.values()] == [1, 1]
+    assert either_pair.received == {"A": [reply] * 3, "B": [catch_up_message(MEBIBYTE)] * 3}
+    assert [len(server.stream_port.connections) for server in either_pair.servers.values()] == [
+        1,
+        1,
+    ]
 
 
-def test_a_long_message_to_a_server_that_is_down_is_lost_and_a_later_one_is_not(
-    either_pair: Pair,
+def test_large_messages_are_dropped_while_a_peer_is_down_and_arrive_afterwards(
+    either_pair: MessengerPair,
 ) -> None:
     """Nobody listens there for a while; then it is started again."""
-    either_pair.servers["A"].send(catch_up(MEBIBYTE))
+    either_pair.servers["A"].send(catch_up_message(MEBIBYTE))
     either_pair.run_until(lambda: bool(either_pair.received["B"]))
     either_pair.servers["B"].close()
     either_pair.run_until(lambda: not either_pair.servers["B"].stream_port.connections)
 
     def is_refused() -> bool:
-        either_pair.servers["A"].send(catch_up(MEBIBYTE))
+        either_pair.servers["A"].send(catch_up_message(MEBIBYTE))
         return any("refused" in reason for reason in either_pair.refused["A"])
 
     either_pair.run_until(is_refused)
@@ -194,44 +199,44 @@ def test_a_long_message_to_a_server_that_is_down_is_lost_and_a_later_one_is_not(
     either_pair.received["B"].clear()
 
     def is_received() -> bool:
-        either_pair.servers["A"].send(catch_up(MEBIBYTE))
+        either_pair.servers["A"].send(catch_up_message(MEBIBYTE))
         return bool(either_pair.received["B"])
 
     either_pair.run_until(is_received)
-    assert either_pair.received["B"][0] == catch_up(MEBIBYTE)
+    assert either_pair.received["B"][0] == catch_up_message(MEBIBYTE)
 
 
 def test_the_queue_for_a_peer_that_does_not_read_is_bounded(
-    either_pair: Pair, monkeypatch: pytest.MonkeyPatch
+    either_pair: MessengerPair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What does not leave is dropped, and the server goes on: B is a socket that is never read."""
     monkeypatch.setattr("multipaxos.runtime.peers.stream_sender.STALL_SECONDS_MAX", 3600)
     either_pair.servers["B"].close()
     for _ in range(3):
         either_pair.reactor.iterate(0)
-    with socket.create_server(either_pair.address("B")) as deaf:
-        either_pair.servers["A"].send(catch_up(30 * MEBIBYTE))
+    with socket.create_server(either_pair.address("B")) as stalled_peer:
+        either_pair.servers["A"].send(catch_up_message(30 * MEBIBYTE))
         connections = []
-        deaf.setblocking(False)
+        stalled_peer.setblocking(False)
 
         def is_connected() -> bool:
             with suppress(BlockingIOError):
-                connections.append(deaf.accept()[0])
+                connections.append(stalled_peer.accept()[0])
             return bool(connections)
 
         either_pair.run_until(is_connected)
         for number in range(WAITING_BYTES_MAX // (30 * MEBIBYTE) + 3):
-            other = promise(30 * MEBIBYTE + number)
-            forwarded = replace(catch_up(30 * MEBIBYTE), message=other)
+            other = promise_message(30 * MEBIBYTE + number)
+            forwarded = replace(catch_up_message(30 * MEBIBYTE), message=other)
             either_pair.servers["A"].send(forwarded)
             either_pair.reactor.iterate(0)
         either_pair.run_until(lambda: either_pair.servers["A"].refused.total() >= 3)
         connections[0].close()
 
-    assert either_pair.servers["A"].refused == {Refusal.DISPLACED: 3}
+    assert either_pair.servers["A"].refused == {DropReason.QUEUE_FULL: 3}
 
 
-def promise(size: int) -> Promise:
+def promise_message(size: int) -> Promise:
     """Return a message with about *size* bytes."""
     update = Update(request_id=RequestID("c", 1), command=("SET", "x" * size), since=1)
     return Promise(
@@ -242,23 +247,23 @@ def promise(size: int) -> Promise:
     )
 
 
-def test_garbage_in_a_stream_does_not_stop_it(either_pair: Pair) -> None:
+def test_garbage_over_tcp_does_not_block_later_messages(either_pair: MessengerPair) -> None:
     """Whatever a connection brings, the next one is served."""
     garbage = [b"\xff" + os.urandom(1000), b"\xff" * 4, b"\0\0\0\x02{}", b"\0" * 4]
     for stream in garbage:
-        with socket.create_connection(either_pair.address("B")) as stranger:
-            stranger.sendall(stream)
+        with socket.create_connection(either_pair.address("B")) as unknown_peer:
+            unknown_peer.sendall(stream)
             before = either_pair.servers["B"].refused.total()
             either_pair.run_until(lambda n=before: either_pair.servers["B"].refused.total() > n)  # type: ignore[misc]
 
-    either_pair.servers["A"].send(catch_up(MEBIBYTE))
+    either_pair.servers["A"].send(catch_up_message(MEBIBYTE))
     either_pair.run_until(lambda: bool(either_pair.received["B"]))
 
-    assert either_pair.servers["B"].refused.keys() == {Refusal.MALFORMED}
-    assert either_pair.received["B"] == [catch_up(MEBIBYTE)]
+    assert either_pair.servers["B"].refused.keys() == {DropReason.MALFORMED}
+    assert either_pair.received["B"] == [catch_up_message(MEBIBYTE)]
 
 
-def test_garbage_and_forgeries_do_not_stop_it(either_pair: Pair) -> None:
+def test_garbage_and_forged_datagrams_are_counted_and_dropped(either_pair: MessengerPair) -> None:
     """Random bytes, deep nesting, 64 KiB, a wrong address: counted, and the next one is served."""
     garbage = [
         b"",
@@ -267,52 +272,52 @@ def test_garbage_and_forgeries_do_not_stop_it(either_pair: Pair) -> None:
         b'{"type":' * 5_000,
         os.urandom(DATAGRAM_BYTES_MAX),
     ]
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as stranger:
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as unknown_peer:
         for datagram in garbage:
-            stranger.sendto(datagram, either_pair.address("B"))
-        stranger.sendto(encode_envelope(sync("A", "B")), either_pair.address("B"))
-    either_pair.servers["A"].send(replace(sync("A", "B"), cluster="test"))
-    either_pair.servers["A"].send(sync("A", "B"))
+            unknown_peer.sendto(datagram, either_pair.address("B"))
+        unknown_peer.sendto(encode_envelope(sync_message("A", "B")), either_pair.address("B"))
+    either_pair.servers["A"].send(replace(sync_message("A", "B"), cluster="test"))
+    either_pair.servers["A"].send(sync_message("A", "B"))
 
     either_pair.run_until(lambda: bool(either_pair.received["B"]))
 
     assert either_pair.servers["B"].refused == {
-        Refusal.MALFORMED: len(garbage),
-        Refusal.WRONG_ADDRESS: 1,
-        Refusal.OTHER_CLUSTER: 1,
+        DropReason.MALFORMED: len(garbage),
+        DropReason.WRONG_ADDRESS: 1,
+        DropReason.OTHER_CLUSTER: 1,
     }
-    assert either_pair.received["B"] == [sync("A", "B")]
+    assert either_pair.received["B"] == [sync_message("A", "B")]
 
 
-def test_a_burst_waits_in_the_buffer(pair: Pair) -> None:
+def test_a_burst_waits_in_the_buffer(pair: MessengerPair) -> None:
     """While a server saves, its peers' messages pile up; the usual buffer would lose some."""
     for _ in range(100):
-        pair.servers["A"].send(sync("A", "B"))
+        pair.servers["A"].send(sync_message("A", "B"))
 
     pair.run_until(lambda: len(pair.received["B"]) == 100)
 
     assert pair.servers["B"].refused == {}
 
 
-def test_a_peer_that_is_not_there_does_no_harm(pair: Pair) -> None:
+def test_sending_to_a_closed_port_does_not_block_later_messages(pair: MessengerPair) -> None:
     """The system reports a closed port to the sender; the next message is sent all the same."""
     pair.servers["B"].close()
     for _ in range(3):
         pair.reactor.iterate(0)
     for _ in range(10):
-        pair.servers["A"].send(sync("A", "B"))
+        pair.servers["A"].send(sync_message("A", "B"))
         pair.reactor.iterate(0)
     pair.servers["B"].listen(pair.reactor)
 
-    pair.servers["A"].send(sync("A", "B"))
+    pair.servers["A"].send(sync_message("A", "B"))
     pair.run_until(lambda: bool(pair.received["B"]))
 
-    assert pair.received["B"][-1] == sync("A", "B")
+    assert pair.received["B"][-1] == sync_message("A", "B")
 
 
 # Twisted drops the socket that it could not bind without closing it; Python does that, and warns.
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
-def test_an_address_in_use_gets_a_clear_error(pair: Pair) -> None:
+def test_an_address_in_use_gets_a_clear_error(pair: MessengerPair) -> None:
     """The same server runs already."""
     second = PeerMessenger(pair.config, "A", print, print)
 
@@ -325,18 +330,18 @@ def test_an_address_in_use_gets_a_clear_error(pair: Pair) -> None:
 
 def test_host_names_are_looked_up() -> None:
     """A cluster may be configured by names."""
-    pair = Pair(name="localhost")
+    pair = MessengerPair(name="localhost")
     try:
 
         def has_arrived() -> bool:
-            pair.servers["A"].send(sync("A", "B"))
+            pair.servers["A"].send(sync_message("A", "B"))
             return bool(pair.received["B"])
 
         pair.run_until(has_arrived)
     finally:
         pair.close()
 
-    assert pair.received["B"][0] == sync("A", "B")
+    assert pair.received["B"][0] == sync_message("A", "B")
 
 
 def test_ipv6_works_as_well() -> None:
@@ -345,9 +350,9 @@ def test_ipv6_works_as_well() -> None:
         free_ports("::1", 1)
     except OSError:
         pytest.skip("this machine has no IPv6 loopback")
-    pair = Pair(host="::1")
+    pair = MessengerPair(host="::1")
     try:
-        pair.servers["A"].send(sync("A", "B"))
+        pair.servers["A"].send(sync_message("A", "B"))
         pair.run_until(lambda: bool(pair.received["B"]))
     finally:
         pair.close()

@@ -16,26 +16,26 @@ from typing import Any
 import pytest
 import redis
 from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster, running_cluster
-from tests.live.forked import PYTHON_WITH_LIBRARIES
-from tests.live.growing import Writer
-from tests.live.test_proxy import PLAIN
+from tests.live.fork_server import PYTHON_PRELOADING_LIBRARIES
+from tests.live.growing import BackgroundWriter
+from tests.live.test_proxy import NO_RETRY_OPTIONS
 
 from multipaxos import connect
 from multipaxos.instruments.cli.processes import ServerProcess, wait_until
-from multipaxos.machines.versions.earlier import NEWEST_VERSION
+from multipaxos.machines.versions.definitions import NEWEST_VERSION
 from multipaxos.recipes import Lock, Session
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
-BEFORE_MEMBERS = "d8cd3fa"
+PRE_MEMBERSHIP_COMMIT = "d8cd3fa"
 """The last commit whose chains did not know their members."""
-BEFORE_QUOTA = "e476841d"
+RELEASE_0_2_COMMIT = "e476841d"
 """The last commit of the second release."""
-BEFORE_STAMPS = "c5f5b02c"
+RELEASE_0_3_COMMIT = "c5f5b02c"
 """The last commit of the third release."""
-SIXTH_RELEASE = "623f67e7"
+RELEASE_0_6_COMMIT = "623f67e7"
 """The last commit of release 0.6.0."""
-FAR_FUTURE = 4_000_000_000_123
+FAR_FUTURE_MS = 4_000_000_000_123
 
 OLD_PROGRAM = """
 import sys
@@ -48,7 +48,7 @@ main()
 
 
 @cache
-def source_of(commit: str) -> Path:
+def source_at_commit(commit: str) -> Path:
     """Unpack ``src`` as it was at *commit*: once for all tests, so that it is compiled once."""
     archive = subprocess.run(
         [shutil.which("git") or "git", "archive", commit, "src"],
@@ -67,52 +67,55 @@ def source_of(commit: str) -> Path:
     return directory / "src"
 
 
-def program_of(commit: str, tmp_path: Path) -> tuple[str, ...]:
+def program_at_commit(commit: str, tmp_path: Path) -> tuple[str, ...]:
     """Return how to start the program as it was at *commit*."""
     program = tmp_path / "old.py"
-    program.write_text(OLD_PROGRAM.format(source=str(source_of(commit))))
-    return *PYTHON_WITH_LIBRARIES, str(program)
+    program.write_text(OLD_PROGRAM.format(source=str(source_at_commit(commit))))
+    return *PYTHON_PRELOADING_LIBRARIES, str(program)
 
 
 def test_a_cluster_is_upgraded_server_by_server_while_clients_write(tmp_path: Path) -> None:
     """Nothing acknowledged is lost; when the last server is started anew, the chain has members."""
     cluster = LiveCluster(tmp_path, master=True)
-    old_program = program_of(BEFORE_MEMBERS, tmp_path)
+    old_program = program_at_commit(PRE_MEMBERSHIP_COMMIT, tmp_path)
     options = [*cluster.options, "--state", "dictionary"]
     try:
         for uid in "ABC":
             process = ServerProcess(uid, options, program=old_program)
             cluster.processes[uid] = process
-            cluster.started.append(process)
-        writer = Writer(cluster.addresses)
+            cluster.all_processes.append(process)
+        writer = BackgroundWriter(cluster.addresses)
         writer.wait_for_more()
         for uid in "ABC":
             assert cluster.status(uid).get("members") is None
             cluster.processes[uid].terminate()
             cluster.start(uid, options=["--state", "dictionary"])
-            cluster.wait_until_all_vote(uid)
+            cluster.wait_until_serving(uid)
             writer.wait_for_more()
-        cluster.wait("A", lambda status: status.get("members") is not None)
+        cluster.wait_for_status("A", lambda status: status.get("members") is not None)
         writer.wait_for_more()
-        writer.end()
+        writer.stop()
 
         with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
-            kept = store.get_many(*(f"n{number}" for number in writer.acknowledged))
+            stored = store.get_many(*(f"n{number}" for number in writer.acknowledged))
             assert store.call("SETNX", "what only the new version knows", "x") == 1
-        assert kept == [str(number) for number in writer.acknowledged]
+        assert stored == [str(number) for number in writer.acknowledged]
     finally:
-        cluster.end()
+        cluster.close()
 
 
 COUNT_AND_PUSH = "return redis.call('RPUSH', 'queue', redis.call('INCR', 'n'))"
 
 
-def work_through(path: str, rounds: list[int], is_over: Event) -> None:
+def run_proxy_workload(path: str, rounds: list[int], stop_requested: Event) -> None:
     """Use a script, a pop and WATCH through the proxy at *path*; note each round in *rounds*."""
     pipe: Any
-    with redis.Redis(unix_socket_path=path, **PLAIN) as client, client.pipeline() as pipe:
+    with (
+        redis.Redis(unix_socket_path=path, **NO_RETRY_OPTIONS) as client,
+        client.pipeline() as pipe,
+    ):
         count_and_push = client.register_script(COUNT_AND_PUSH)
-        while not is_over.is_set():
+        while not stop_requested.is_set():
             number = len(rounds) + 1
             assert count_and_push() == 1
             assert client.blpop(["queue"]) == (b"queue", b"%d" % number)
@@ -127,58 +130,62 @@ def work_through(path: str, rounds: list[int], is_over: Event) -> None:
 def test_an_old_proxy_serves_its_clients_throughout_an_upgrade(tmp_path: Path) -> None:
     """They never retry. No write is lost or doubled, and no client is disconnected."""
     cluster, path = LiveCluster(tmp_path, master=True), str(tmp_path / "s")
-    old_program = program_of(SIXTH_RELEASE, tmp_path)
+    old_program = program_at_commit(RELEASE_0_6_COMMIT, tmp_path)
     proxy = [*old_program, "proxy", "--config", str(cluster.config_path), "--listen", path]
-    rounds, is_over = list[int](), Event()
+    rounds, stop_requested = list[int](), Event()
 
     def wait_for_more() -> None:
-        wanted = len(rounds) + 10
-        assert wait_until(lambda: len(rounds) > wanted or work.done(), seconds=WAIT_SECONDS_MAX)
-        assert not work.done(), work.result()
+        target_count = len(rounds) + 10
+        assert wait_until(
+            lambda: len(rounds) > target_count or workload.done(), seconds=WAIT_SECONDS_MAX
+        )
+        assert not workload.done(), workload.result()
 
     with ExitStack() as stack:
-        stack.callback(cluster.end)
+        stack.callback(cluster.close)
         cluster.start(*"ABC", options=["--quiet"], program=old_program)
         process = stack.enter_context(subprocess.Popen([*proxy, "--timeout", "60"]))
         threads = stack.enter_context(ThreadPoolExecutor())
         stack.callback(process.kill)
-        stack.callback(is_over.set)
+        stack.callback(stop_requested.set)
         assert wait_until(Path(path).exists, seconds=WAIT_SECONDS_MAX)
-        work = threads.submit(work_through, path, rounds, is_over)
+        workload = threads.submit(run_proxy_workload, path, rounds, stop_requested)
         for uid in "ABC":
             wait_for_more()
             assert cluster.status(uid)["rules"]["machine_version"] == 7
             cluster.processes[uid].terminate()
             cluster.start(uid, options=["--quiet"])
-            cluster.wait_until_all_vote(uid)
-        cluster.wait("A", lambda status: status["rules"]["machine_version"] == NEWEST_VERSION)
+            cluster.wait_until_serving(uid)
+        cluster.wait_for_status(
+            "A", lambda status: status["rules"]["machine_version"] == NEWEST_VERSION
+        )
         wait_for_more()
-        is_over.set()
-        work.result()
+        stop_requested.set()
+        workload.result()
 
 
-def transact(client: "redis.Redis") -> None:
+def run_transactions(client: "redis.Redis") -> None:
     """Use what version 3 of the machine does differently: WATCH, MULTI and absolute times."""
     pipe: Any
     with client.pipeline() as pipe:
         pipe.watch("large")
         pipe.multi()
-        assert pipe.incr("n").set("ending", "v", pxat=FAR_FUTURE).execute()[1]
-        assert pipe.set("past", "v", exat=1).pexpireat("n", FAR_FUTURE).execute() == [True, True]
+        assert pipe.incr("n").set("ending", "v", pxat=FAR_FUTURE_MS).execute()[1]
+        assert pipe.set("past", "v", exat=1).pexpireat("n", FAR_FUTURE_MS).execute() == [True, True]
 
 
 def test_a_cluster_gets_its_quota_only_when_the_last_server_is_upgraded(tmp_path: Path) -> None:
     """Until then old and new servers agree. The data stays, even above the quota."""
     cluster = LiveCluster(tmp_path, master=True)
-    old_program, large = program_of(BEFORE_QUOTA, tmp_path), b"x" * 2_000_000
+    old_program, large = program_at_commit(RELEASE_0_2_COMMIT, tmp_path), b"x" * 2_000_000
     clients = {
-        uid: redis.Redis(port=own.client.port) for uid, own in cluster.config.servers.items()
+        uid: redis.Redis(port=server.client.port) for uid, server in cluster.config.servers.items()
     }
     try:
         # The first server by name proposes link 0.
         cluster.start("A", options=["--quiet"])
         cluster.start("B", "C", options=["--quiet"], program=old_program)
-        cluster.wait_until_all_vote("A", "B", "C")
+        cluster.wait_until_serving("A", "B", "C")
         assert clients["B"].set("large", large)
         session = Session(connect(cluster.addresses, timeout_seconds=60), lease_seconds=3600)
         lock = Lock(session, key="job")
@@ -189,16 +196,16 @@ def test_a_cluster_gets_its_quota_only_when_the_last_server_is_upgraded(tmp_path
             with lock, ThreadPoolExecutor() as other:
                 assert not other.submit(lock.acquire, timeout_seconds=0.1).result()
             for client in clients.values():
-                transact(client)
+                run_transactions(client)
                 assert clients["C"].getdel("ending") == b"v"
             assert cluster.status("A")["rules"]["machine_version"] == 2
             cluster.processes[uid].terminate()
             cluster.start(uid, options=["--quiet"])
-            cluster.wait_until_all_vote(uid)
+            cluster.wait_until_serving(uid)
         for uid in "ABC":
-            cluster.wait(uid, lambda status: status["rules"]["quota_mib"] == 2048)
+            cluster.wait_for_status(uid, lambda status: status["rules"]["quota_mib"] == 2048)
 
-        transact(clients["C"])
+        run_transactions(clients["C"])
         with session.value, session:
             session.renew()
             assert clients["B"].ttl("held/0") == -1  # Only now can keys be tied.
@@ -211,7 +218,7 @@ def test_a_cluster_gets_its_quota_only_when_the_last_server_is_upgraded(tmp_path
             store.set_rule("quota_mib", 1, force=True)
         with pytest.raises(redis.OutOfMemoryError, match="quota of 1 MiB"):
             clients["B"].set("more", "v")
-        assert clients["B"].pexpiretime("ending") == FAR_FUTURE
+        assert clients["B"].pexpiretime("ending") == FAR_FUTURE_MS
         assert clients["B"].mget("n", "past", "large") == [b"7", None, large]
         assert "MultipaxosQuotaNearlyReached" in cluster.status("B")["alarms"]
         assert clients["B"].delete("large")
@@ -219,13 +226,13 @@ def test_a_cluster_gets_its_quota_only_when_the_last_server_is_upgraded(tmp_path
     finally:
         for client in clients.values():
             client.close()
-        cluster.end()
+        cluster.close()
 
 
-def test_servers_of_this_release_and_the_last_restart_in_any_order(tmp_path: Path) -> None:
+def test_mixed_release_restarts_do_not_trigger_rollback_detection(tmp_path: Path) -> None:
     """Each is upgraded or downgraded beside the others, and nobody takes its disk for a copy."""
     cluster = LiveCluster(tmp_path, master=True)
-    old_program = program_of(BEFORE_STAMPS, tmp_path)
+    old_program = program_at_commit(RELEASE_0_3_COMMIT, tmp_path)
 
     def start(uid: str) -> None:
         """Start the old release for a small letter."""
@@ -234,7 +241,7 @@ def test_servers_of_this_release_and_the_last_restart_in_any_order(tmp_path: Pat
         else:
             process = ServerProcess(uid.upper(), cluster.options, program=old_program)
             cluster.processes[uid.upper()] = process
-            cluster.started.append(process)
+            cluster.all_processes.append(process)
 
     try:
         for restarted in ("abC", "B", "c", "Acb"):
@@ -242,17 +249,21 @@ def test_servers_of_this_release_and_the_last_restart_in_any_order(tmp_path: Pat
                 cluster.kill(uid)
             for uid in restarted:
                 start(uid)
-            cluster.wait_until_all_vote(*"ABC")
+            cluster.wait_until_serving(*"ABC")
             cluster.propose(restarted[0].upper(), restarted)
 
         for uid in "ABC":
-            assert not any("malformed" in why for why in cluster.status(uid)["refused_by_reason"])
-        assert not any("older copy" in line for each in cluster.started for line in each.lines)
+            assert not any(
+                "malformed" in reason for reason in cluster.status(uid)["refused_by_reason"]
+            )
+        assert not any(
+            "older copy" in line for process in cluster.all_processes for line in process.lines
+        )
     finally:
-        cluster.end()
+        cluster.close()
 
 
-def test_an_older_copy_of_a_disk_costs_no_acknowledged_write(tmp_path: Path) -> None:
+def test_a_disk_rollback_loses_no_acknowledged_write(tmp_path: Path) -> None:
     """Those who heard the votes that it has forgotten are there."""
     with running_cluster(tmp_path, master=False) as cluster:
         cluster.propose("A", "first")
@@ -262,7 +273,7 @@ def test_an_older_copy_of_a_disk_costs_no_acknowledged_write(tmp_path: Path) -> 
         for file in cluster.state_directory.glob("C*"):
             shutil.copy2(file, copy)
         cluster.start("C")
-        cluster.wait_until_all_vote("C")
+        cluster.wait_until_serving("C")
         cluster.processes["B"].terminate()
         cluster.propose("A", "second, with the vote of C")
 
@@ -273,7 +284,7 @@ def test_an_older_copy_of_a_disk_costs_no_acknowledged_write(tmp_path: Path) -> 
             shutil.copy2(file, cluster.state_directory)
         cluster.start("C")
         cluster.start("B")
-        cluster.wait_until_all_vote("B", "C")
+        cluster.wait_until_serving("B", "C")
         cluster.kill("A")
 
         assert cluster.get("C") == "second, with the vote of C"

@@ -14,28 +14,28 @@ from typing import Any
 import pytest
 import redis
 from click.testing import CliRunner
-from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster, clear_away
-from tests.users.server import user
+from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster, stop_and_check_servers
+from tests.users.server import make_user
 
 from multipaxos import ReplicatedDict, connect, connect_async
 from multipaxos.cli import main
 from multipaxos.client import AuthenticationError, RefusedError, Value
-from multipaxos.client.streams import NARROW_MAX
-from multipaxos.configuration.user_editions import stamped
-from multipaxos.configuration.users import Users, digest_of, written
+from multipaxos.client.multiplexing.watch_streams import DEDICATED_STREAMS_MAX
+from multipaxos.configuration.user_editions import with_new_stamp
+from multipaxos.configuration.users import Users, format_users_file, users_digest
 from multipaxos.instruments.cli.processes import wait_until
 from multipaxos.recipes import Configuration, Lock, Session
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 USERS = {
-    "ann": user(write=("ann/", "also/")),
-    "bob": user(write=("bob/",)),
-    "admin": user(write=("",), admin=True),
+    "ann": make_user(write=("ann/", "also/")),
+    "bob": make_user(write=("bob/",)),
+    "admin": make_user(write=("",), admin=True),
 }
 
 
-def save(path: Path, text: str) -> None:
+def write_private_file(path: Path, text: str) -> None:
     """Write a private file."""
     path.touch(mode=0o600)
     path.write_text(text)
@@ -45,15 +45,15 @@ def save(path: Path, text: str) -> None:
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
     """Yield three servers with USERS and an audit log."""
     cluster = LiveCluster(tmp_path_factory.mktemp("users"), master=True)
-    save(cluster.directory / "users.toml", written(USERS))
-    save(cluster.directory / "pw", "pw")
+    write_private_file(cluster.directory / "users.toml", format_users_file(USERS))
+    write_private_file(cluster.directory / "pw", "pw")
     text = cluster.config_path.read_text()
     cluster.config_path.write_text(f'users_file = "users.toml"\naudit_file = "audit"\n{text}')
     try:
         cluster.start("A", "B", "C", options=["--quiet"])
         yield cluster
     finally:
-        clear_away(cluster.started)
+        stop_and_check_servers(cluster.all_processes)
 
 
 def log_in(cluster: LiveCluster, name: str) -> Value:
@@ -61,22 +61,27 @@ def log_in(cluster: LiveCluster, name: str) -> Value:
     return connect(cluster.addresses, user=name, password="pw", timeout_seconds=WAIT_SECONDS_MAX)
 
 
-def run(cluster: LiveCluster, name: str, command: str, *words: str) -> Any:
+def run_cli_as(cluster: LiveCluster, name: str, command: str, *arguments: str) -> Any:
     """Run a command as the user *name*."""
     options = ["--config", str(cluster.config_path), "--timeout", str(WAIT_SECONDS_MAX)]
     login = ["--user", name, "--password-file", str(cluster.directory / "pw")]
-    return CliRunner().invoke(main, [command, *options, *login, *words])
+    return CliRunner().invoke(main, [command, *options, *login, *arguments])
 
 
 @contextmanager
-def changed(cluster: LiveCluster, users: Users) -> Iterator[None]:
+def temporary_users(cluster: LiveCluster, users: Users) -> Iterator[None]:
     """Let all servers have these *users* for a while."""
 
     def load(users: Users) -> None:
-        path, used = cluster.directory / "users.toml", f'"users": "{digest_of(users)}"'
-        save(path, stamped(written(users), before=path.read_text(), now_milliseconds=0))
+        path, digest_field = cluster.directory / "users.toml", f'"users": "{users_digest(users)}"'
+        write_private_file(
+            path,
+            with_new_stamp(format_users_file(users), old_text=path.read_text(), now_milliseconds=0),
+        )
         assert wait_until(
-            lambda: run(cluster, "admin", "status", "--json").stdout.count(used) == 3,
+            lambda: (
+                run_cli_as(cluster, "admin", "status", "--json").stdout.count(digest_field) == 3
+            ),
             seconds=WAIT_SECONDS_MAX,
         )
 
@@ -87,10 +92,10 @@ def changed(cluster: LiveCluster, users: Users) -> Iterator[None]:
         load(USERS)
 
 
-def test_each_way_to_name_a_user_logs_in(cluster: LiveCluster) -> None:
+def test_a_user_can_log_in_by_arguments_url_or_configuration(cluster: LiveCluster) -> None:
     """Those are arguments, a URL, and a client's configuration."""
-    own = cluster.directory / "ann.toml"
-    own.write_text(
+    client_config = cluster.directory / "ann.toml"
+    client_config.write_text(
         f'client_user = "ann"\nclient_password_file = "pw"\n{cluster.config_path.read_text()}'
     )
     url = f"redis://ann:pw@{cluster.addresses}"
@@ -102,18 +107,18 @@ def test_each_way_to_name_a_user_logs_in(cluster: LiveCluster) -> None:
             return await store.increment("ann/n")
 
     counts = [asyncio.run(count())]
-    for option, where in (("--via", url), ("--config", str(own))):
-        with connect(where, timeout_seconds=WAIT_SECONDS_MAX) as store:
+    for option, target in (("--via", url), ("--config", str(client_config))):
+        with connect(target, timeout_seconds=WAIT_SECONDS_MAX) as store:
             counts.append(store.increment("ann/n"))
-        words = ["execute", option, where, "--timeout", "60", "--json", "INCR", "ann/n"]
-        counts.append(json.loads(CliRunner().invoke(main, words).stdout)["result"])
+        arguments = ["execute", option, target, "--timeout", "60", "--json", "INCR", "ann/n"]
+        counts.append(json.loads(CliRunner().invoke(main, arguments).stdout)["result"])
 
     assert counts == [1, 2, 3, 4, 5]
     with pytest.raises(AuthenticationError, match="ann needs a password"):
         connect(cluster.addresses, user="ann", timeout_seconds=WAIT_SECONDS_MAX)
 
 
-def test_a_refusal_reaches_only_its_caller(cluster: LiveCluster) -> None:
+def test_a_permission_error_in_a_batch_reaches_only_its_caller(cluster: LiveCluster) -> None:
     """The callers of one program share requests, and none of them has to wait for its timeout."""
     with log_in(cluster, "ann") as store, ThreadPoolExecutor(8) as threads:
         calls = [threads.submit(store.increment, key) for key in ["ann/many", "bob/many"] * 50]
@@ -127,7 +132,7 @@ def test_a_refusal_reaches_only_its_caller(cluster: LiveCluster) -> None:
                 refused("bob/many")
 
 
-def test_a_lock_under_the_prefix_needs_no_other_right(cluster: LiveCluster) -> None:
+def test_a_lock_under_the_users_prefix_needs_no_other_permission(cluster: LiveCluster) -> None:
     """Neither does waiting for it, nor a session that ties its many holds to one key."""
     with log_in(cluster, "ann") as store, ThreadPoolExecutor(3) as threads:
 
@@ -139,7 +144,7 @@ def test_a_lock_under_the_prefix_needs_no_other_right(cluster: LiveCluster) -> N
         with Session(store, lease_seconds=WAIT_SECONDS_MAX, name="worker") as session:
             assert all(session.hold(f"ann/held/{number}") for number in range(12))
             session.renew()
-            listed = run(cluster, "ann", "locks", "ann/")
+            listed = run_cli_as(cluster, "ann", "locks", "ann/")
             assert store.seconds_left("ann/held/0") == inf
             assert len(store.keys("#session/ann/*")) == 1
 
@@ -147,18 +152,20 @@ def test_a_lock_under_the_prefix_needs_no_other_right(cluster: LiveCluster) -> N
     assert listed.stdout.count("worker") == 12
 
 
-def test_a_watch_ends_with_its_right_though_it_shares_a_connection(cluster: LiveCluster) -> None:
+def test_revoking_a_permission_ends_only_the_affected_multiplexed_watches(
+    cluster: LiveCluster,
+) -> None:
     """The others go on, and need only a connection for each of the user's prefixes."""
     keys = [f"{prefix}watched/{number}/" for number in range(15) for prefix in ("ann/", "also/")]
     with log_in(cluster, "ann") as store:
         watches = {key: store.watch(prefix=key) for key in keys}
         store.set_many(dict.fromkeys(keys, "1"))
         assert [next(iter(watch)).key for watch in watches.values()] == keys
-        assert len(store._pool.streams) <= NARROW_MAX + 2  # noqa: SLF001 - to see what it keeps
+        assert len(store._pool.watch_streams) <= DEDICATED_STREAMS_MAX + 2  # noqa: SLF001 - to see what it keeps
         with pytest.raises(RefusedError, match="read the key 'bob/1'"):
             store.watch("bob/1", from_link=1).next(WAIT_SECONDS_MAX)
 
-        with changed(cluster, USERS | {"ann": user(write=("ann/",))}):
+        with temporary_users(cluster, USERS | {"ann": make_user(write=("ann/",))}):
             store.set_many(dict.fromkeys(keys[::2], "2"))
 
             for key in keys[1::2]:
@@ -179,15 +186,16 @@ def test_a_watch_ends_with_its_right_though_it_shares_a_connection(cluster: Live
         ("members remove C --force", "administer"),
     ],
 )
-def test_a_command_says_which_right_is_missing(
+def test_a_command_reports_the_missing_permission(
     cluster: LiveCluster, words: str, right: str
 ) -> None:
     """It fails at once, with exit code 1."""
-    done = run(cluster, "ann", *words.replace("FOLDER", str(cluster.directory)).split())
+    result = run_cli_as(cluster, "ann", *words.replace("FOLDER", str(cluster.directory)).split())
 
-    assert (done.exit_code, f"user ann lacks the right to {right}" in done.stderr) == (1, True), (
-        done.output
-    )
+    assert (result.exit_code, f"user ann lacks the right to {right}" in result.stderr) == (
+        1,
+        True,
+    ), result.output
 
 
 def test_redis_py_logs_in_and_is_audited(cluster: LiveCluster) -> None:
@@ -206,34 +214,36 @@ def test_redis_py_logs_in_and_is_audited(cluster: LiveCluster) -> None:
     assert (counts[-1], written_by_bob) == (40, ["SET", *["INCRBY"] * 40, "DEL"])
 
 
-def test_what_a_removed_user_follows_ends(
+def test_removing_a_user_ends_their_watches(
     cluster: LiveCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A watch raises, a view says so even if nobody reads it, and the list of locks exits."""
-    rest = {name: USERS[name] for name in ("ann", "admin")}
-    words = ["locks", "bob/", "--follow", "--via", f"redis://bob:pw@{cluster.addresses}"]
-    words += ["--timeout", str(WAIT_SECONDS_MAX)]
+    remaining_users = {name: USERS[name] for name in ("ann", "admin")}
+    arguments = ["locks", "bob/", "--follow", "--via", f"redis://bob:pw@{cluster.addresses}"]
+    arguments += ["--timeout", str(WAIT_SECONDS_MAX)]
 
     with (
         log_in(cluster, "bob") as store,
         store.watch("bob/1") as changes,
         Configuration(store, prefix="bob/"),
-        Popen([sys.executable, "-m", "multipaxos", *words], stdout=PIPE, stderr=PIPE) as locks,
-        ExitStack() as ending,
+        Popen([sys.executable, "-m", "multipaxos", *arguments], stdout=PIPE, stderr=PIPE) as locks,
+        ExitStack() as cleanup,
     ):
-        ending.callback(locks.kill)
+        cleanup.callback(locks.kill)
         assert locks.stdout is not None
         assert locks.stdout.readline()
-        with changed(cluster, rest):
+        with temporary_users(cluster, remaining_users):
             with pytest.raises(AuthenticationError):
                 next(iter(changes))
             assert wait_until(lambda: "no longer follows" in caplog.text, seconds=WAIT_SECONDS_MAX)
-            _, said = locks.communicate(timeout=WAIT_SECONDS_MAX)
+            _, stderr = locks.communicate(timeout=WAIT_SECONDS_MAX)
 
-    assert (locks.returncode, b"refuses the password" in said) == (1, True), said
+    assert (locks.returncode, b"refuses the password" in stderr) == (1, True), stderr
 
 
-def test_an_atomic_call_without_the_right_fails_alone(cluster: LiveCluster) -> None:
+def test_an_unauthorized_atomic_call_does_not_fail_the_rest_of_its_batch(
+    cluster: LiveCluster,
+) -> None:
     """The calls that would have shared its read and its commit succeed."""
 
     async def add_to_all() -> list[Any]:

@@ -15,13 +15,13 @@ from pathlib import Path
 
 import pytest
 import redis
-from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, keeping
-from tests.live.keepers import Keeper, primary_among
-from tests.tls.certificates import Authority
+from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_quiet_cluster
+from tests.live.keepers import KeeperProcess, wait_for_primary
+from tests.tls.certificates import CertificateAuthority
 
 from multipaxos import connect
 from multipaxos.instruments.cli.processes import PROGRAM
-from multipaxos.valkey.child import PROGRAMS
+from multipaxos.valkey.child_process import PROGRAMS
 
 pytestmark = [
     pytest.mark.live,
@@ -31,67 +31,67 @@ pytestmark = [
     ),
 ]
 
-Start = Callable[..., Keeper]
-NAMES = (f"test-{number}" for number in count())
+StartKeeper = Callable[..., KeeperProcess]
+UNIQUE_NAMES = (f"test-{number}" for number in count())
 MIB = 2**20
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
     """Yield three servers, which the Valkeys of all tests share."""
-    with keeping(tmp_path_factory.mktemp("valkey"), "dictionary") as running:
+    with running_quiet_cluster(tmp_path_factory.mktemp("valkey"), "dictionary") as running:
         yield running
 
 
 @pytest.fixture
 def name(cluster: LiveCluster) -> Iterator[str]:
     """Yield the name of a new Valkey, and delete its keys afterwards."""
-    yield next(NAMES)
+    yield next(UNIQUE_NAMES)
     with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
         store.delete_prefix("valkey/")
         store.set_rule("quota_mib", 2048)
 
 
 @pytest.fixture
-def start(cluster: LiveCluster, name: str) -> Iterator[Start]:
+def start(cluster: LiveCluster, name: str) -> Iterator[StartKeeper]:
     """Yield a function that starts a keeper with some more arguments, and waits for it."""
     with ExitStack() as keepers:
 
-        def started(*arguments: object, is_ready: bool = True) -> Keeper:
-            keeper = Keeper(["--config", cluster.config_path, "--name", name, *arguments])
+        def start_keeper(*arguments: object, is_ready: bool = True) -> KeeperProcess:
+            keeper = KeeperProcess(["--config", cluster.config_path, "--name", name, *arguments])
             keeper.start()
             keepers.callback(keeper.close)
             if is_ready:
                 keeper.wait_until_ready()
             return keeper
 
-        yield started
+        yield start_keeper
 
 
-def config(directory: Path, text: str) -> tuple[str, Path]:
+def valkey_config_option(directory: Path, text: str) -> tuple[str, Path]:
     """Return the option for a configuration file with this *text*."""
     (directory / "valkey.conf").write_text(text)
     return "--valkey-config", directory / "valkey.conf"
 
 
-def refusal(start: Start, *arguments: object) -> tuple[int, str]:
+def run_until_exit(start: StartKeeper, *arguments: object) -> tuple[int, str]:
     """Return the exit code and the output of a keeper that ends by itself."""
     keeper = start(*arguments, is_ready=False)
     return keeper.exit_code(), " ".join("".join(keeper.lines).split())
 
 
-def test_all_types_survive_the_death_of_the_primary(start: Start) -> None:
+def test_all_types_survive_the_death_of_the_primary(start: StartKeeper) -> None:
     """Any address takes writes. A standby has them all, in all databases, and so has a new host."""
-    first, second, beside = start(), start(), start("--forward-only")
+    first, second, forwarder = start(), start(), start("--forward-only")
     library = "#!lua name=ours\nredis.register_function('five', function() return 5 end)"
-    with beside.client(db=3) as client:
+    with forwarder.client(db=3) as client:
         client.set("text", b"\xff\0", ex=1000)
         client.zadd("scores", {"ann": 1.5})
         client.xadd("stream", {"a": "b"}, id="7-7")
         client.eval("redis.call('RPUSH', KEYS[1], 1, 2)", 1, "list")
         client.function_load(library)
 
-    def check(keeper: Keeper) -> None:
+    def check(keeper: KeeperProcess) -> None:
         with keeper.client(db=3) as client:
             assert client.get("text") == b"\xff\0"
             assert client.ttl("text") > 0
@@ -100,15 +100,15 @@ def test_all_types_survive_the_death_of_the_primary(start: Start) -> None:
             assert client.lrange("list", 0, -1) == [b"1", b"2"]
             assert client.fcall("five", 0) == 5
 
-    first.end()
-    check(beside)
-    beside.client().set("later", "in another database")
-    second.end()
+    first.stop()
+    check(forwarder)
+    forwarder.client().set("later", "in another database")
+    second.stop()
     check(start())
-    assert beside.client().get("later") == b"in another database"
+    assert forwarder.client().get("later") == b"in another database"
 
 
-def test_planned_stop_answers_every_write_that_it_has_applied(start: Start) -> None:
+def test_planned_stop_answers_every_write_that_it_has_applied(start: StartKeeper) -> None:
     """At SIGTERM the primary resigns, and leaves no write without its reply."""
     first, second = start(), start()
     replies = []
@@ -121,19 +121,19 @@ def test_planned_stop_answers_every_write_that_it_has_applied(start: Start) -> N
     with ThreadPoolExecutor() as threads:
         writing = threads.submit(write)
         first.wait(lambda: len(replies) > 20)
-        assert first.end(signal.SIGTERM) == 0
+        assert first.stop(signal.SIGTERM) == 0
         writing.result()
 
     assert int(second.client().get("count")) == replies[-1]
-    assert first.said("has stopped")
+    assert first.count_log_lines("has stopped")
 
 
 @pytest.mark.parametrize("is_forwarded", [False, True])
 def test_planned_stop_answers_a_long_script(
-    start: Start, tmp_path: Path, is_forwarded: bool
+    start: StartKeeper, tmp_path: Path, is_forwarded: bool
 ) -> None:
     """Valkey's silence does not mean that it has answered everything."""
-    primary = start(*config(tmp_path, "lua-time-limit 10"))
+    primary = start(*valkey_config_option(tmp_path, "lua-time-limit 10"))
     keeper = start("--forward-only") if is_forwarded else primary
     script = b'EVAL \'for _ = 1, 1e8 do end return redis.call("INCR", "done")\' 0\r\n'
 
@@ -145,12 +145,12 @@ def test_planned_stop_answers_a_long_script(
     with socket.create_connection(("127.0.0.1", keeper.port)) as client:
         client.sendall(script)
         keeper.wait(has_begun)
-        assert keeper.end(signal.SIGTERM) == 0
+        assert keeper.stop(signal.SIGTERM) == 0
 
         assert client.recv(100) == b":1\r\n"
 
 
-def test_keeper_replaces_a_valkey_that_dies(start: Start) -> None:
+def test_keeper_replaces_a_valkey_that_dies(start: StartKeeper) -> None:
     """A lone keeper loads the data into a new Valkey, and says why."""
     keeper = start()
     keeper.client().set("a", "kept")
@@ -159,24 +159,26 @@ def test_keeper_replaces_a_valkey_that_dies(start: Start) -> None:
     keeper.wait(lambda: keeper.metric("terms_total") == 2)
 
     assert keeper.client().get("a") == b"kept"
-    assert keeper.said("starts a new Valkey from the log")
+    assert keeper.count_log_lines("starts a new Valkey from the log")
 
 
-def test_death_of_each_server_breaks_no_connection(start: Start, cluster: LiveCluster) -> None:
+def test_death_of_each_server_breaks_no_connection(
+    start: StartKeeper, cluster: LiveCluster
+) -> None:
     """Each increment is applied once, on one connection, while the servers die in turn."""
     client = start().client(single_connection_client=True)
-    identity = client.client_id()
+    client_id = client.client_id()
 
     for number, uid in enumerate(UIDS, start=1):
         cluster.kill(uid)
         assert client.incr("count") == number
         cluster.start(uid, options=["--state", "dictionary", "--quiet"])
-        cluster.wait_until_all_vote(*UIDS)
+        cluster.wait_until_serving(*UIDS)
 
-    assert client.client_id() == identity
+    assert client.client_id() == client_id
 
 
-def test_snapshots_keep_the_log_short(start: Start, cluster: LiveCluster) -> None:
+def test_snapshots_keep_the_log_short(start: StartKeeper, cluster: LiveCluster) -> None:
     """After many overwrites and a large value, a new host starts from a snapshot and the log."""
     keeper, large = start(), random.Random(0).randbytes(20 * MIB)
     client = keeper.client(db=3)
@@ -187,27 +189,27 @@ def test_snapshots_keep_the_log_short(start: Start, cluster: LiveCluster) -> Non
     with connect(cluster.addresses) as store:
         keeper.wait(lambda: not store.keys("valkey/*/log/1"))
     client.set("large", large)
-    keeper.end()
+    keeper.stop()
 
     assert start().client(db=3).mget("small", "large") == [large[11 : 11 + MIB], large]
 
 
 @pytest.mark.parametrize("is_filled_by_others", [False, True])
 def test_full_store_can_be_emptied(
-    start: Start, cluster: LiveCluster, is_filled_by_others: bool
+    start: StartKeeper, cluster: LiveCluster, is_filled_by_others: bool
 ) -> None:
     """At the quota, writes get OOM and nothing is evicted. Deleting makes room again."""
     with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
         store.set_rule("quota_mib", 8)
         store.set("valkey/foreign", "x" * 6 * MIB * is_filled_by_others)
-    keeper, chance, written = start(), random.Random(0), 0
+    keeper, rng, written = start(), random.Random(0), 0
     client = keeper.client()
     client.config_set("maxmemory-policy", "allkeys-lru")
 
     with suppress(redis.OutOfMemoryError):
-        while client.set(written, chance.randbytes(MIB // 6)):
+        while client.set(written, rng.randbytes(MIB // 6)):
             written += 1
-    keeper.wait(lambda: keeper.said("is at the cluster's quota"))
+    keeper.wait(lambda: keeper.count_log_lines("is at the cluster's quota"))
     assert client.dbsize() == written
     client.flushall()
     keeper.wait(lambda: keeper.metric("snapshot_bytes") < MIB and not keeper.metric("full"))
@@ -217,12 +219,14 @@ def test_full_store_can_be_emptied(
     assert keeper.metric("terms_total") == 1
 
 
-def test_users_own_file_applies(start: Start, tmp_path: Path) -> None:
+def test_a_custom_valkey_config_applies_except_for_managed_settings(
+    start: StartKeeper, tmp_path: Path
+) -> None:
     """Its users, includes and eviction apply, even as Windows saves it. Its port does not."""
     (tmp_path / "my users.acl").write_text("user default off\nuser ann on >secret ~ann:* +@all\n")
     (tmp_path / "more.conf").write_text("maxmemory 3mb\nmaxmemory-policy allkeys-random\n")
     text = f'\ufeffport 6379\r\nDIR "{tmp_path}"\r\naclfile "my users.acl"\r\ninclude m*.conf\r\n'
-    options = config(tmp_path, f"{text}appendonly yes\r\n")
+    options = valkey_config_option(tmp_path, f"{text}appendonly yes\r\n")
     first, second = start(*options), start(*options)
     client = first.client(username="ann", password="secret")
 
@@ -233,35 +237,37 @@ def test_users_own_file_applies(start: Start, tmp_path: Path) -> None:
     with pytest.raises(redis.AuthenticationError):
         second.client().get("ann:1")
     assert client.config_get("port", "appendonly") == {"port": "0", "appendonly": "no"}
-    kept = set(client.keys())
-    first.end()
+    surviving_keys = set(client.keys())
+    first.stop()
 
-    assert len(kept) < 60
-    assert set(second.client(username="ann", password="secret").keys()) <= kept
-    assert first.said("ignores the setting port, because clients connect through multipaxos")
+    assert len(surviving_keys) < 60
+    assert set(second.client(username="ann", password="secret").keys()) <= surviving_keys
+    assert first.count_log_lines(
+        "ignores the setting port, because clients connect through multipaxos"
+    )
 
 
-def test_commands_that_break_the_guarantee_are_refused(start: Start) -> None:
+def test_commands_that_would_break_replication_are_refused(start: StartKeeper) -> None:
     """Each refusal has its reason and its place among the replies, and the term goes on."""
     keeper = start()
     pipeline = keeper.client().pipeline(transaction=False)
     for command in ("INCR n", "REPLICAOF NO ONE", "CONFIG SET appendonly yes", "DEBUG RELOAD"):
         pipeline.execute_command(*command.split())
 
-    one, replicaof, setting, debug, _, two = (
+    first_count, replicaof, setting, debug, _, second_count = (
         pipeline.client_kill_filter(_type="normal").incr("n").execute(raise_on_error=False)
     )
 
-    assert (one, two) == (1, 2)
+    assert (first_count, second_count) == (1, 2)
     assert "REPLICAOF is refused: multipaxos does the replication" in str(replicaof)
     assert "appendonly is fixed, because the data is kept in the cluster" in str(setting)
     assert "DEBUG command not allowed" in str(debug)
     assert keeper.metric("terms_total") == 1
 
 
-def test_endless_script_can_be_killed(start: Start, tmp_path: Path) -> None:
+def test_endless_script_can_be_killed(start: StartKeeper, tmp_path: Path) -> None:
     """A new connection logs in and kills it, although nothing else is answered meanwhile."""
-    keeper = start(*config(tmp_path, "busy-reply-threshold 50\nrequirepass secret\n"))
+    keeper = start(*valkey_config_option(tmp_path, "busy-reply-threshold 50\nrequirepass secret\n"))
 
     def kill() -> bool:
         with suppress(redis.ResponseError), keeper.client(password="secret") as other:
@@ -270,14 +276,14 @@ def test_endless_script_can_be_killed(start: Start, tmp_path: Path) -> None:
 
     with ThreadPoolExecutor() as threads:
         script = threads.submit(keeper.client(password="secret").eval, "while true do end", 0)
-        keeper.wait(lambda: keeper.said("Slow script detected"))
+        keeper.wait(lambda: keeper.count_log_lines("Slow script detected"))
         keeper.wait(kill)
 
         assert "killed" in str(script.exception())
 
 
 def test_notifications_and_tracking_work_after_a_failover(
-    start: Start, cluster: LiveCluster
+    start: StartKeeper, cluster: LiveCluster
 ) -> None:
     """The next primary keeps the notifications that a client has switched on. WAIT works."""
     first, second = start(), start()
@@ -285,7 +291,7 @@ def test_notifications_and_tracking_work_after_a_failover(
     assert first.client().pipeline(transaction=False).set("a", 1).wait(1, 0).execute() == [True, 1]
     with connect(cluster.addresses) as store:
         first.wait(lambda: '"notifications":"' in str(store.get_prefix("valkey/")))
-    first.end()
+    first.stop()
 
     with (
         second.client().pubsub() as events,
@@ -303,7 +309,7 @@ def test_notifications_and_tracking_work_after_a_failover(
         lines.close()
 
 
-def test_client_that_closes_its_half_gets_its_replies(start: Start) -> None:
+def test_a_half_closed_connection_gets_its_replies(start: StartKeeper) -> None:
     """As with ``echo PING | nc``, also through a standby."""
     start()
 
@@ -314,9 +320,9 @@ def test_client_that_closes_its_half_gets_its_replies(start: Start) -> None:
         assert b"".join(iter(lambda: client.recv(100), b"")) == b"+OK\r\n$1\r\nb\r\n"
 
 
-def test_clients_wait_while_valkey_accepts_none(start: Start, tmp_path: Path) -> None:
+def test_clients_wait_while_valkey_accepts_none(start: StartKeeper, tmp_path: Path) -> None:
     """More connections than Valkey's backlog holds are all served in the end."""
-    keeper = start(*config(tmp_path, "tcp-backlog 2\n"))
+    keeper = start(*valkey_config_option(tmp_path, "tcp-backlog 2\n"))
     keeper.signal_valkey(signal.SIGSTOP)
 
     with ExitStack() as stack:
@@ -330,7 +336,7 @@ def test_clients_wait_while_valkey_accepts_none(start: Start, tmp_path: Path) ->
         assert {client.recv(100) for client in clients} == {b"+PONG\r\n"}
 
 
-def test_client_hears_why_valkey_has_closed(start: Start) -> None:
+def test_a_client_receives_valkeys_maxclients_error(start: StartKeeper) -> None:
     """The request may reach the keeper before Valkey's error does, and then cannot be sent."""
     keeper = start()
 
@@ -343,11 +349,15 @@ def test_client_hears_why_valkey_has_closed(start: Start) -> None:
             client.sendall(b"PING\r\n")
         keeper.process.send_signal(signal.SIGCONT)
 
-        assert {one.recv(100) for one in clients} == {b"-ERR max number of clients reached\r\n"}
+        assert {client.recv(100) for client in clients} == {
+            b"-ERR max number of clients reached\r\n"
+        }
 
 
 @pytest.mark.skipif(not shutil.which("redis-cli"), reason="it needs redis-cli")
-def test_rdb_file_can_be_written_and_be_a_start(start: Start, tmp_path: Path, name: str) -> None:
+def test_an_exported_rdb_file_imports_only_intact_and_under_a_new_name(
+    start: StartKeeper, tmp_path: Path, name: str
+) -> None:
     """The copy is an independent Valkey. An import neither replaces data nor takes a bad file."""
     keeper, file, copy = start(), tmp_path / "dump.rdb", ("--name", f"{name}-copy")
     keeper.client().set("a", "original")
@@ -355,23 +365,23 @@ def test_rdb_file_can_be_written_and_be_a_start(start: Start, tmp_path: Path, na
     subprocess.run(export, check=True, capture_output=True, timeout=WAIT_SECONDS_MAX)
     (tmp_path / "cut.rdb").write_bytes(file.read_bytes()[:-12])
 
-    cut = refusal(start, "--import", tmp_path / "cut.rdb", *copy)
-    again = refusal(start, "--import", file)
-    assert refusal(start, "--import", file, *copy)[0] == 0
+    truncated = run_until_exit(start, "--import", tmp_path / "cut.rdb", *copy)
+    duplicate = run_until_exit(start, "--import", file)
+    assert run_until_exit(start, "--import", file, *copy)[0] == 0
     start(*copy).client().append("a", " and more")
 
-    assert (cut[0], again[0]) == (1, 1)
-    assert "Valkey cannot load it" in cut[1]
-    assert "the cluster already has the keys" in again[1]
+    assert (truncated[0], duplicate[0]) == (1, 1)
+    assert "Valkey cannot load it" in truncated[1]
+    assert "the cluster already has the keys" in duplicate[1]
     assert start(*copy, "--forward-only").client().get("a") == b"original and more"
     assert keeper.client().get("a") == b"original"
 
 
 def test_clients_and_keepers_can_use_tls(
-    start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    start: StartKeeper, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A keeper beside the application takes plain connections, and encrypts them."""
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
     authority.issue("server")
     monkeypatch.setenv("SSL_CERT_FILE", str(authority.file))
     files = ("--certificate", tmp_path / "server.crt", "--certificate-key", tmp_path / "server.key")
@@ -384,43 +394,46 @@ def test_clients_and_keepers_can_use_tls(
         primary.client().get("a")
 
 
-def test_client_is_told_when_there_is_no_primary(start: Start) -> None:
+def test_client_is_told_when_there_is_no_primary(start: StartKeeper) -> None:
     """It waits for the timeout, and learns that nothing was done."""
     keeper = start("--forward-only", "--timeout", 0.2, is_ready=False)
-    keeper.wait(lambda: keeper.page("/readyz") == "there is no primary\n")
+    keeper.wait(lambda: keeper.http_get("/readyz") == "there is no primary\n")
 
     with pytest.raises(redis.RedisError, match="not done: no primary was reached"):
         keeper.client().get("a")
 
 
 def test_bad_start_names_its_cause(
-    start: Start, tmp_path: Path, cluster: LiveCluster, name: str
+    start: StartKeeper, tmp_path: Path, cluster: LiveCluster, name: str
 ) -> None:
     """A wrong setting, a missing program and an unknown format each end it with a sentence."""
-    code, said = refusal(start, *config(tmp_path, "maxmemroy 1gb\n"))
-    assert (code, "maxmemroy 1gb" in said) == (2, True)
+    code, output = run_until_exit(start, *valkey_config_option(tmp_path, "maxmemroy 1gb\n"))
+    assert (code, "maxmemroy 1gb" in output) == (2, True)
 
-    bare = subprocess.run(
+    without_valkey = subprocess.run(
         [*PROGRAM, "valkey"],
         env={"PATH": str(tmp_path)},
         capture_output=True,
         text=True,
         check=False,
     )
-    assert (bare.returncode, "apt install valkey-server" in bare.stderr) == (2, True)
+    assert (without_valkey.returncode, "apt install valkey-server" in without_valkey.stderr) == (
+        2,
+        True,
+    )
 
     with connect(cluster.addresses) as store:
         store.set(f"valkey/{name}/head", '{"format":2}')
-    code, said = refusal(start)
-    assert (code, "has format 2, and this release knows only 1" in said) == (1, True)
+    code, output = run_until_exit(start)
+    assert (code, "has format 2, and this release knows only 1" in output) == (1, True)
 
 
-def test_one_of_several_new_keepers_becomes_the_primary(start: Start) -> None:
+def test_one_of_several_new_keepers_becomes_the_primary(start: StartKeeper) -> None:
     """Keepers that start together on an empty cluster agree."""
     keepers = [start(is_ready=False) for _ in range(3)]
 
     for keeper in keepers:
         keeper.wait_until_ready()
 
-    assert primary_among(keepers)
+    assert wait_for_primary(keepers)
     assert [keeper.client().incr("n") for keeper in keepers] == [1, 2, 3]

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 from tests.live import test_valkey
-from tests.live.cluster import WAIT_SECONDS_MAX, clear_away
-from tests.live.keepers import Keeper
+from tests.live.cluster import WAIT_SECONDS_MAX, stop_and_check_servers
+from tests.live.keepers import KeeperProcess
 
 from multipaxos import connect
 from multipaxos.cli import main
@@ -18,7 +18,7 @@ from multipaxos.instruments.cli.processes import ServerProcess, loopback_servers
 
 pytestmark = test_valkey.pytestmark
 
-FORMAT_1 = {
+FORMAT_1_KEYS = {
     b"head": (
         b'{"format":1,"term":"00000000000000bb","writes":9,"primary":null,"offset":154,'
         b'"pieces":{"oldest":4,"first":4,"end":7,"staged":8},'
@@ -36,39 +36,43 @@ FORMAT_1 = {
 """A snapshot with a=1, a write that the snapshot covers, c=3 in two pieces, and a staged piece."""
 
 
-class Site:
+class Deployment:
     """A set-up with one server and a Valkey, whose programs run here as their units say."""
 
     def __init__(self, stack: ExitStack) -> None:
-        self._stack, own = stack, loopback_servers("A")["A"]
+        self._stack, server_config = stack, loopback_servers("A")["A"]
         metrics = loopback_servers("A")["A"].client.port
-        ports = f"--peer-port {own.peer.port} --client-port {own.client.port}"
-        self.run(f"setup main A=127.0.0.1 {ports} --metrics-port {metrics} --valkey V=127.0.0.1")
+        ports = f"--peer-port {server_config.peer.port} --client-port {server_config.client.port}"
+        self.run_cli(
+            f"setup main A=127.0.0.1 {ports} --metrics-port {metrics} --valkey V=127.0.0.1"
+        )
         self.start_server("state")
 
-    def run(self, line: str) -> None:
+    def run_cli(self, line: str) -> None:
         """Run a command, which must succeed."""
-        done = CliRunner().invoke(main, line)
-        assert done.exit_code == 0, done.output
+        result = CliRunner().invoke(main, line)
+        assert result.exit_code == 0, result.output
 
     def start_server(self, directory: str) -> None:
         """Start the server with its state in *directory*."""
         options = ["--config", "main/A/cluster.toml", "--state-dir", directory, "--quiet"]
         self.server = server = ServerProcess("A", options)
-        self._stack.callback(clear_away, [server])
+        self._stack.callback(stop_and_check_servers, [server])
         assert wait_until(lambda: server.is_ready, seconds=WAIT_SECONDS_MAX), server.lines
 
-    def start_keeper(self, *more: str) -> Keeper:
+    def start_keeper(self, *extra_options: str) -> KeeperProcess:
         """Start a keeper with the unit's options, but on ports of its own."""
         unit = Path("main/V/multipaxos-valkey.service").read_text()
         (line,) = re.findall(r"ExecStart=\S+ valkey (.*)", unit)
         line = re.sub(r"--(listen|metrics|advertise) \S+", "", line)
-        keeper = Keeper([*shlex.split(line.replace("/etc/multipaxos-valkey", "main/V")), *more])
+        keeper = KeeperProcess(
+            [*shlex.split(line.replace("/etc/multipaxos-valkey", "main/V")), *extra_options]
+        )
         keeper.start()
         self._stack.callback(keeper.close)
         return keeper
 
-    def ask(self, keeper: Keeper, *command: object) -> object:
+    def execute(self, keeper: KeeperProcess, *command: object) -> object:
         """Return the reply to *command*, once *keeper* is ready."""
         keeper.wait_until_ready()
         password = Path("main/valkey.conf").read_text().split()[-1]
@@ -77,55 +81,58 @@ class Site:
 
 
 @pytest.fixture
-def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Deployment]:
     """Yield a secured cluster."""
     monkeypatch.chdir(tmp_path)
     with ExitStack() as stack:
-        yield Site(stack)
+        yield Deployment(stack)
 
 
-def test_restore_takes_running_keepers_back(site: Site) -> None:
+def test_restoring_a_backup_rolls_back_running_valkeys(site: Deployment) -> None:
     """With TLS and a login of their own, they follow the cluster's backup without further steps."""
     primary = site.start_keeper()
-    site.ask(primary, "SET", "a", "saved")
+    site.execute(primary, "SET", "a", "saved")
     standby = site.start_keeper()
-    site.run("backup main.backup --config main/cluster.toml")
-    site.ask(standby, "SET", "a", "later")
+    site.run_cli("backup main.backup --config main/cluster.toml")
+    site.execute(standby, "SET", "a", "later")
 
     site.server.terminate()
-    site.run("restore main.backup A --config main/A/cluster.toml --state-dir restored")
+    site.run_cli("restore main.backup A --config main/A/cluster.toml --state-dir restored")
     site.start_server("restored")
     primary.wait(lambda: primary.metric("starts_total") > 1)
     standby.wait(lambda: primary.metric("terms_total") + standby.metric("terms_total") > 1)
 
-    assert [site.ask(keeper, "GET", "a") for keeper in (primary, standby)] == [b"saved"] * 2
+    assert [site.execute(keeper, "GET", "a") for keeper in (primary, standby)] == [b"saved"] * 2
 
 
-def test_login_without_rights_ends_the_start(site: Site) -> None:
+def test_a_wrong_password_or_missing_permission_fails_the_start(site: Deployment) -> None:
     """The error names a wrong password, or the key that the user may not write."""
     Path("wrong").touch(mode=0o600)
     Path("wrong").write_text("wrong")
-    site.run("users main/users.toml revoke valkey --write valkey/")
-    site.run("users main/users.toml grant valkey --write valkey/other/")
-    site.run("setup main")
+    site.run_cli("users main/users.toml revoke valkey --write valkey/")
+    site.run_cli("users main/users.toml grant valkey --write valkey/other/")
+    site.run_cli("setup main")
     site.server.terminate()
     site.start_server("state")
 
-    wrong, unentitled = site.start_keeper("--password-file", "wrong"), site.start_keeper()
+    wrong_password, unauthorized = (
+        site.start_keeper("--password-file", "wrong"),
+        site.start_keeper(),
+    )
 
-    assert wrong.exit_code() == 2
-    assert unentitled.exit_code() != 0
-    assert wrong.said("password")
-    assert unentitled.said("valkey/default/")
-    assert site.ask(site.start_keeper("--name", "other"), "SET", "a", 1)
+    assert wrong_password.exit_code() == 2
+    assert unauthorized.exit_code() != 0
+    assert wrong_password.count_log_lines("password")
+    assert unauthorized.count_log_lines("valkey/default/")
+    assert site.execute(site.start_keeper("--name", "other"), "SET", "a", 1)
 
 
-def test_format_1_opens(site: Site) -> None:
+def test_data_in_storage_format_1_still_loads(site: Deployment) -> None:
     """These keys are written out by hand, from the manual's description."""
     with connect("main/clients/cluster.toml", timeout_seconds=WAIT_SECONDS_MAX) as store:
-        store.set_many({b"valkey/default/" + key: value for key, value in FORMAT_1.items()})
+        store.set_many({b"valkey/default/" + key: value for key, value in FORMAT_1_KEYS.items()})
 
     keeper = site.start_keeper()
 
-    assert site.ask(keeper, "MGET", "a", "b", "c") == [b"1", None, b"3"]
-    assert "AKE" in str(site.ask(keeper, "CONFIG", "GET", "notify-keyspace-events"))
+    assert site.execute(keeper, "MGET", "a", "b", "c") == [b"1", None, b"3"]
+    assert "AKE" in str(site.execute(keeper, "CONFIG", "GET", "notify-keyspace-events"))

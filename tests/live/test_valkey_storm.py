@@ -4,21 +4,21 @@ from pathlib import Path
 
 import pytest
 from tests.live import test_valkey
-from tools.valkey_storm.storm import BrokenPromiseError, Storm, storm_in
+from tools.valkey_storm.storm import Storm, ViolationError, running_storm
 
 pytestmark = test_valkey.pytestmark
 ATTEMPTS = 8
 """A bug shows only if a request is at the right place when the fault strikes, as it usually is."""
 
 
-def test_short_storm_loses_nothing(tmp_path: Path) -> None:
+def test_a_short_fault_injection_run_loses_no_write(tmp_path: Path) -> None:
     """No acknowledged write is lost, no read is stale, and no transaction is torn."""
-    with storm_in(tmp_path, rate=60, seed=1) as storm:
-        storm.strike("kill-primary", "within a long transaction")
-        storm.strike("freeze-primary", "during a snapshot")
-        storm.strike("cut-resting-primary")
+    with running_storm(tmp_path, rate=60, seed=1) as storm:
+        storm.inject("kill-primary", "within a long transaction")
+        storm.inject("freeze-primary", "during a snapshot")
+        storm.inject("cut-resting-primary")
 
-        storm.audit()
+        storm.verify()
 
 
 @pytest.mark.parametrize(
@@ -30,15 +30,15 @@ def test_short_storm_loses_nothing(tmp_path: Path) -> None:
         ("no-fence", "freeze-primary"),
     ],
 )
-def test_storm_finds_a_planted_bug(tmp_path: Path, bug: str, fault: str) -> None:
+def test_the_checker_finds_each_injected_bug(tmp_path: Path, bug: str, fault: str) -> None:
     """Each step of the safety argument is needed."""
 
-    def rage(storm: Storm) -> None:
+    def inject_faults(storm: Storm) -> None:
         for _ in range(ATTEMPTS):
-            storm.strike(fault)
+            storm.inject(fault)
 
     with (
-        storm_in(tmp_path, rate=60, seed=1, bug=bug) as storm,
-        pytest.raises(BrokenPromiseError, match="lost write or stale read"),
+        running_storm(tmp_path, rate=60, seed=1, bug=bug) as storm,
+        pytest.raises(ViolationError, match="lost write or stale read"),
     ):
-        rage(storm)
+        inject_faults(storm)

@@ -11,7 +11,7 @@ from threading import Thread
 
 import pytest
 from tests.docs.documents import ROOT, blocks_in
-from tests.live.joined import Machine
+from tests.live.join_harness import Host
 
 from multipaxos.instruments.cli.processes import wait_until
 
@@ -23,9 +23,9 @@ pytestmark = [
 ]
 
 WINE = ROOT / "tools/wine.sh"
-PATIENCE_SECONDS = 500
+WAIT_SECONDS_MAX = 500
 DEMO_ATTEMPTS = 4
-REFUSED = ("valkey", "bench", "lock", "restore")
+UNIX_ONLY_COMMANDS = ("valkey", "bench", "lock", "restore")
 EXIT_CODES = {
     "--version": 0,
     "--help": 0,
@@ -53,12 +53,12 @@ print(json.dumps({line: [run.exit_code, run.output] for line, run in runs.items(
 """
 
 
-class Program:
+class WineProcess:
     """A Windows Python with these arguments."""
 
-    def __init__(self, folder, words, variables):
+    def __init__(self, folder, arguments, variables):
         self.process = subprocess.Popen(
-            [WINE, "python", "-u", *words],
+            [WINE, "python", "-u", *arguments],
             cwd=folder,
             env=os.environ | variables,
             stdin=subprocess.PIPE,
@@ -78,15 +78,15 @@ class Program:
     def wait_for(self, text):
         """Wait until it has printed *text*."""
         wait_until(
-            lambda: text in self.printed or not self._reader.is_alive(), seconds=PATIENCE_SECONDS
+            lambda: text in self.printed or not self._reader.is_alive(), seconds=WAIT_SECONDS_MAX
         )
         assert text in self.printed
 
     def exit_code(self):
         """Wait until it has ended, and return its exit code."""
-        self._reader.join(PATIENCE_SECONDS)
+        self._reader.join(WAIT_SECONDS_MAX)
         assert not self._reader.is_alive(), self.printed
-        return self.process.wait(PATIENCE_SECONDS)
+        return self.process.wait(WAIT_SECONDS_MAX)
 
     def finish(self):
         """Wait until it has succeeded, and return what it has printed."""
@@ -100,15 +100,15 @@ class Program:
         self.process.stdin.close()
 
 
-class Windows(Machine):
+class WindowsHost(Host):
     """Runs Windows programs in a folder."""
 
-    def start(self, *words, **variables):
+    def start(self, *arguments, **variables):
         """Start Python with these arguments."""
-        self._stack.callback((program := Program(self.folder, words, variables)).kill)
+        self._stack.callback((program := WineProcess(self.folder, arguments, variables)).kill)
         return program
 
-    def _end_servers(self):
+    def _kill_servers(self):
         """Leave them to Wine, because their files hold Windows' process ids."""
 
 
@@ -125,7 +125,7 @@ def windows(wine, tmp_path):  # noqa: ARG001
     """Yield a machine whose folder has a space, and a letter that its code page lacks."""
     (folder := tmp_path / "Zoë's Ω files").mkdir()
     with ExitStack() as stack:
-        yield Windows(folder, stack)
+        yield WindowsHost(folder, stack)
 
 
 def has_wine_kept_the_port(printed):
@@ -134,10 +134,10 @@ def has_wine_kept_the_port(printed):
 
     Wine 8 sometimes never closes the UDP socket of a process that was killed while it used it.
     """
-    taken = re.search(r"cannot listen on UDP 127.0.0.1:(\d+)", " ".join(printed.split()))
-    if taken is None:
+    port_match = re.search(r"cannot listen on UDP 127.0.0.1:(\d+)", " ".join(printed.split()))
+    if port_match is None:
         return False
-    command = ["ss", "--udp", "--all", "--numeric", "--processes", f"sport = :{taken[1]}"]
+    command = ["ss", "--udp", "--all", "--numeric", "--processes", f"sport = :{port_match[1]}"]
     sockets = subprocess.check_output(command, text=True)
     return {*re.findall(r'"(.+?)",pid', sockets)} in ({"wineserver"}, {"wineserver64"})
 
@@ -147,35 +147,35 @@ def test_commands_work_or_say_which_systems_they_need(windows):
     runs = json.loads(windows.start("-c", RUN_COMMANDS, *EXIT_CODES).finish().splitlines()[-1])
 
     for line, (code, output) in runs.items():
-        if line.split()[0] in REFUSED:
+        if line.split()[0] in UNIX_ONLY_COMMANDS:
             assert (code, "needs Linux or macOS" in output) == (2, True), output
         else:
             assert code == EXIT_CODES.get(line, 0), (line, output)
     assert 'Python für Ω\\python.exe" server.py A' in runs["example my-paxos"][1]
 
 
-def test_arguments_and_output_stay_as_they_are(windows):
+def test_arguments_are_not_expanded_and_output_is_utf_8(windows):
     """By default, click expands arguments on Windows, and a pipe has the system's code page."""
     printed = windows.start("-m", "multipaxos", "setup", "Ω $OS", "A=127.0.0.1").finish()
 
     assert r"Zoë''s Ω files\Ω $OS\cluster.toml'" in printed
 
 
-def test_an_endless_solution_is_stopped(windows):
+def test_an_exercise_solution_that_never_terminates_is_stopped(windows):
     """Windows has neither resource limits nor a timer for processor time."""
     (windows.folder / "quorum.py").write_text("while True: pass\n")
-    check = "from multipaxos.instruments.practice.confined import main; main()"
+    check = "from multipaxos.instruments.practice.sandbox import main; main()"
 
     windows.start("-c", check, "quorum").finish()
 
     assert "does not terminate" in (windows.folder / "verdict.json").read_text()
 
 
-def test_the_example_agrees(windows):
+def test_the_example_servers_reach_consensus(windows):
     """Its files may have Windows' line endings."""
     for path in (ROOT / "example").glob("*.py"):
         (windows.folder / path.name).write_bytes(path.read_bytes().replace(b"\n", b"\r\n"))
-    port = str(windows.port())
+    port = str(windows.free_port())
     servers = [windows.start("server.py", uid, PAXOS_PORT=port) for uid in "AB"]
     for server in servers:
         server.wait_for("starting as a new server")
@@ -196,10 +196,12 @@ def test_the_demo_runs_to_its_end(windows):
     assert "steps were verified" in demo.finish()
 
 
-def test_the_readme_s_program_runs_with_a_redis(windows):
+def test_the_readme_program_and_redis_url_survive_a_server_kill(windows):
     """Its server is restarted after a kill, although a virus scanner has the state file open."""
-    (program,) = (each.text for each in blocks_in("README.md") if each.kind == "python join")
-    program = program.replace('"localhost"', f'"localhost:{windows.port()}", timeout_seconds=300')
+    (program,) = (block.text for block in blocks_in("README.md") if block.kind == "python join")
+    program = program.replace(
+        '"localhost"', f'"localhost:{windows.free_port()}", timeout_seconds=300'
+    )
     program += """
 import glob, os, redis, time
 from multipaxos import redis_url

@@ -31,7 +31,7 @@ def hosts_of(server: ServerConfig) -> set[str]:
     return {server.peer.host, server.client.host, server.metrics.host}
 
 
-def test_the_image_copies_what_there_is() -> None:
+def test_the_image_copies_existing_files_and_exposes_the_right_ports() -> None:
     """It installs the versions that were tested, and shows the ports that the examples use."""
     text = (CONTAINER / "Containerfile").read_text(encoding="utf-8")
 
@@ -72,11 +72,13 @@ def test_each_service_of_the_compose_file_runs_its_server() -> None:
 
 def compose_command() -> list[str]:
     """Return the command of Compose 2 or newer, or skip the test."""
-    for words in (["docker", "compose"], ["docker-compose"]):
+    for command in (["docker", "compose"], ["docker-compose"]):
         with suppress(OSError, subprocess.CalledProcessError):
-            asked = subprocess.run([*words, "version", "--short"], capture_output=True, check=True)
-            if not asked.stdout.startswith(b"1."):
-                return words
+            version = subprocess.run(
+                [*command, "version", "--short"], capture_output=True, check=True
+            )
+            if not version.stdout.startswith(b"1."):
+                return command
     pytest.skip("needs Docker Compose 2: install docker-compose from Debian 13 or conda-forge")
 
 
@@ -91,7 +93,9 @@ def test_compose_accepts_each_of_our_files(tmp_path: Path) -> None:
 
     assert len(files) >= 2
     for file in files:
-        read = subprocess.check_output([*compose, "--file", file, "config", "--format", "json"])
-        for service in json.loads(read)["services"].values():
+        config_json = subprocess.check_output(
+            [*compose, "--file", file, "config", "--format", "json"]
+        )
+        for service in json.loads(config_json)["services"].values():
             # Compose takes "a:/data" for a Windows path, which only the engine refuses.
             assert all(mount["target"].startswith("/") for mount in service.get("volumes", ()))

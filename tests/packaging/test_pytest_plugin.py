@@ -20,25 +20,25 @@ def test_with(multipaxos_store):
 """
 
 
-def test_a_file_of_our_name_fails_only_the_tests_that_need_the_package(tmp_path: Path) -> None:
+def test_a_file_that_shadows_the_package_fails_only_tests_that_need_it(tmp_path: Path) -> None:
     """The others import nothing of the package."""
     (tmp_path / "multipaxos.py").write_text('"""A homework."""')
     (tmp_path / "test_it.py").write_text(TESTS)
 
     command = [sys.executable, "-m", "pytest", "-p", "no:hypothesispytest"]
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    process = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
 
-    assert "1 passed, 1 error" in done.stdout, done.stdout + done.stderr
-    assert "multipaxos.py hides the package multipaxos: rename it" in done.stdout
+    assert "1 passed, 1 error" in process.stdout, process.stdout + process.stderr
+    assert "multipaxos.py hides the package multipaxos: rename it" in process.stdout
 
 
 def test_the_plugin_loads_with_only_the_names_of_pytest_6(monkeypatch) -> None:
     """That release does not export the classes in our annotations."""
-    old = SimpleNamespace(fixture=pytest.fixture, hookimpl=pytest.hookimpl)
+    old_pytest = SimpleNamespace(fixture=pytest.fixture, hookimpl=pytest.hookimpl)
     path = find_spec("pytest_multipaxos").origin
 
     with monkeypatch.context() as patch:
-        patch.setitem(sys.modules, "pytest", old)
+        patch.setitem(sys.modules, "pytest", old_pytest)
         names = runpy.run_path(path)
 
     assert "multipaxos_store" in names

@@ -10,33 +10,33 @@ import pytest
 from tests.docs.commands import check_command
 from tests.docs.documents import ROOT
 
-from multipaxos.runtime.process import EXIT_HALTED_FOR_GOOD
+from multipaxos.runtime.process import EXIT_HALTED_PERMANENTLY
 
-SYSTEMD = shutil.which("systemd-analyze")
-UNIT = ROOT / "packaging/systemd/multipaxos@.service"
+SYSTEMD_ANALYZE = shutil.which("systemd-analyze")
+SERVER_UNIT = ROOT / "packaging/systemd/multipaxos@.service"
 PROXY_UNIT = ROOT / "packaging/systemd/multipaxos-proxy.service"
 
 
-def test_the_other_unit_starts_a_proxy() -> None:
+def test_the_proxy_unit_has_a_valid_command() -> None:
     """Its command line is valid."""
     check_command(PROXY_UNIT.read_text(encoding="utf-8").partition("/bin/")[2].splitlines()[0])
 
 
-def test_the_systemd_unit_starts_a_server_and_heeds_its_exit_codes() -> None:
+def test_the_server_unit_is_valid_and_stays_down_after_a_permanent_halt() -> None:
     """Its command line is valid, and a server that halted for good stays down."""
     unit = ConfigParser(interpolation=None, strict=False)
-    unit.read_string(UNIT.read_text(encoding="utf-8"))
+    unit.read_string(SERVER_UNIT.read_text(encoding="utf-8"))
     service = unit["Service"]
 
     program, _, arguments = service["ExecStart"].replace("%i", "A").partition(" ")
 
     check_command(f"{Path(program).name} {arguments}")
-    assert service["RestartPreventExitStatus"] == str(EXIT_HALTED_FOR_GOOD)
+    assert service["RestartPreventExitStatus"] == str(EXIT_HALTED_PERMANENTLY)
     assert f"/var/lib/{service['StateDirectory']}" in arguments
 
 
-@pytest.mark.skipif(SYSTEMD is None, reason="there is no systemd here")
-@pytest.mark.parametrize("unit", [UNIT, PROXY_UNIT], ids=["server", "proxy"])
+@pytest.mark.skipif(SYSTEMD_ANALYZE is None, reason="there is no systemd here")
+@pytest.mark.parametrize("unit", [SERVER_UNIT, PROXY_UNIT], ids=["server", "proxy"])
 def test_systemd_understands_its_unit(tmp_path: Path, unit: Path) -> None:
     """It finds no mistake, and no great exposure."""
     path = tmp_path / unit.name.replace("@", "@A")
@@ -44,24 +44,24 @@ def test_systemd_understands_its_unit(tmp_path: Path, unit: Path) -> None:
     path.write_text(text.replace("/opt/multipaxos/.venv/bin/multipaxos", sys.executable))
 
     verified = subprocess.run(
-        [str(SYSTEMD), "verify", path], capture_output=True, text=True, check=False
+        [str(SYSTEMD_ANALYZE), "verify", path], capture_output=True, text=True, check=False
     )
-    exposed = subprocess.run(
-        [str(SYSTEMD), "security", "--offline=true", "--threshold=20", path],
+    security = subprocess.run(
+        [str(SYSTEMD_ANALYZE), "security", "--offline=true", "--threshold=20", path],
         capture_output=True,
         text=True,
         check=False,
     )
 
     assert (verified.returncode, verified.stderr) == (0, "")
-    assert exposed.returncode == 0, exposed.stdout
+    assert security.returncode == 0, security.stdout
 
 
-def test_the_keeper_is_confined_like_the_proxy() -> None:
+def test_the_valkey_unit_is_sandboxed_like_the_proxy() -> None:
     """A restriction that is added to one unit is not forgotten in the other."""
     keeper = ROOT / "src/multipaxos/cli/deployment/templates/multipaxos-valkey.service"
     texts = [unit.read_text(encoding="utf-8") for unit in (keeper, PROXY_UNIT)]
 
-    of_keeper, of_proxy = (text[text.index("CapabilityBoundingSet=") :] for text in texts)
+    keeper_sandbox, proxy_sandbox = (text[text.index("CapabilityBoundingSet=") :] for text in texts)
 
-    assert of_keeper == of_proxy
+    assert keeper_sandbox == proxy_sandbox

@@ -28,7 +28,7 @@ import asyncio, pkgutil, sys, multipaxos, multipaxos.recipes
 for package in (multipaxos.client, multipaxos.recipes):
     for found in pkgutil.walk_packages(package.__path__, package.__name__ + "."):
         __import__(found.name)
-import multipaxos.patroni.section
+import multipaxos.patroni.config_section
 with multipaxos.connect(sys.argv[1]) as store, multipaxos.recipes.Lock(store, key="job"):
     names = multipaxos.ReplicatedDict(store, type=str)
     store.set("holder", store.atomic(names.setdefault)("name", "the wheel"))
@@ -38,7 +38,7 @@ except ImportError as error:
     print(error)
 """
 
-NAME_WHAT_IS_MISSING = """
+PRINT_MISSING_NAMES = """
 import composable_paxos
 print([name for name in composable_paxos.__all__ if not hasattr(composable_paxos, name)])
 """
@@ -48,7 +48,7 @@ import importlib.util
 print(importlib.util.find_spec("multipaxos"))
 """
 
-NAME_FOREIGN_MODULES = """
+PRINT_NON_STDLIB_MODULES = """
 import sys
 before = set(sys.modules)
 import composable_paxos
@@ -127,17 +127,17 @@ def test_wheel_holds_the_typed_source_and_nothing_else(wheel: Path) -> None:
 
 def test_every_public_name_is_there(python: Path) -> None:
     """Each name that composable_paxos promises in ``__all__`` can be used where it stands alone."""
-    assert run(python, "-I", "-c", NAME_WHAT_IS_MISSING) == "[]"
+    assert run(python, "-I", "-c", PRINT_MISSING_NAMES) == "[]"
 
 
-def test_multipaxos_does_not_come_along(python: Path) -> None:
+def test_the_standalone_wheel_does_not_install_multipaxos(python: Path) -> None:
     """Whoever installs composable_paxos alone gets no part of multipaxos."""
     assert run(python, "-I", "-c", FIND_MULTIPAXOS) == "None"
 
 
 def test_importing_it_loads_only_the_standard_library(python: Path) -> None:
     """Importing composable_paxos loads itself and modules of the standard library."""
-    assert run(python, "-I", "-c", NAME_FOREIGN_MODULES) == "['composable_paxos']"
+    assert run(python, "-I", "-c", PRINT_NON_STDLIB_MODULES) == "['composable_paxos']"
 
 
 @pytest.mark.live
@@ -148,31 +148,35 @@ def test_the_client_needs_only_what_it_declares(
     packages = tmp_path / "packages"
     zipfile.ZipFile(client).extractall(packages)
     dependencies = read_project(CLIENT)["dependencies"]
-    names = (wanted.partition(">")[0] for wanted in dependencies if "win32" not in wanted)
-    for found in map(distribution, names):
-        for name in {file.parts[0] for file in found.files or ()} - {"__pycache__"}:
-            (packages / name).symlink_to(str(found.locate_file(name)))
+    names = (
+        requirement.partition(">")[0] for requirement in dependencies if "win32" not in requirement
+    )
+    for dependency in map(distribution, names):
+        for name in {file.parts[0] for file in dependency.files or ()} - {"__pycache__"}:
+            (packages / name).symlink_to(str(dependency.locate_file(name)))
     program = f"import sys; sys.path.append({str(packages)!r}){USE_THE_CLIENT}"
 
-    said = run(sys.executable, "-I", "-S", "-c", program, *multipaxos_store.addresses)
+    output = run(sys.executable, "-I", "-S", "-c", program, *multipaxos_store.addresses)
 
     assert len(dependencies) == 6
     assert multipaxos_store.get("holder") == "the wheel"
-    assert said == "ReplicatedValue is not in multipaxos-client: install multipaxos"
+    assert output == "ReplicatedValue is not in multipaxos-client: install multipaxos"
 
 
 def test_no_two_wheels_own_the_same_file(wheel: Path, client: Path, whole: Path) -> None:
     """So uninstalling one leaves the others as they were."""
-    for one, other in combinations(map(zipfile.ZipFile, (wheel, client, whole)), 2):
-        assert set(one.namelist()) & set(other.namelist()) == set()
+    for archive, other in combinations(map(zipfile.ZipFile, (wheel, client, whole)), 2):
+        assert set(archive.namelist()) & set(other.namelist()) == set()
 
 
-def test_the_whole_is_used_while_it_is_installed(client: Path, whole: Path, tmp_path: Path) -> None:
+def test_the_full_package_takes_precedence_over_the_client_while_installed(
+    client: Path, whole: Path, tmp_path: Path
+) -> None:
     """Afterwards the client is, although a folder with bytecode stays behind."""
     program = "import multipaxos, composable_paxos; print(multipaxos.__path__[0])"
     command = (sys.executable, "-S", "-c", program)
-    for one in (whole, client):
-        zipfile.ZipFile(one).extractall(tmp_path)
+    for archive in (whole, client):
+        zipfile.ZipFile(archive).extractall(tmp_path)
     assert Path(run(*command, cwd=tmp_path)) == tmp_path / "multipaxos"
 
     for name in zipfile.ZipFile(whole).namelist():
@@ -186,14 +190,14 @@ def test_the_client_says_that_it_has_no_commands(client: Path, tmp_path: Path) -
     zipfile.ZipFile(client).extractall(tmp_path)
 
     command = (sys.executable, "-E", "-S", "-m", "multipaxos")
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    process = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
 
-    assert done.returncode == 1
-    assert done.stderr.endswith("install the distribution multipaxos\n")
+    assert process.returncode == 1
+    assert process.stderr.endswith("install the distribution multipaxos\n")
 
 
 @pytest.mark.parametrize("before", ["pass", "import multipaxos, composable_paxos"])
-def test_pytest_leaves_the_installed_package_alone(
+def test_pytest_does_not_rewrite_the_installed_package(
     whole: Path, tmp_path: Path, before: str
 ) -> None:
     """It neither recompiles the package, nor warns that it comes too late for that."""
@@ -202,20 +206,20 @@ def test_pytest_leaves_the_installed_package_alone(
     (tmp_path / "test_it.py").write_text(test)
     options = ["-W", "error", "-p", "no:hypothesispytest", "test_it.py"]
 
-    said = run(
+    output = run(
         sys.executable, "-c", f"{before}; import pytest; pytest.main({options})", cwd=tmp_path
     )
 
-    assert "1 passed" in said
+    assert "1 passed" in output
 
 
 @pytest.mark.parametrize("directory", [STANDALONE, CLIENT], ids=lambda path: path.name)
-def test_a_part_is_released_with_the_whole(directory: Path) -> None:
+def test_each_subproject_has_the_main_project_s_version_and_bounds(directory: Path) -> None:
     """It has the same version, and the same bounds for Python and for what it depends on."""
-    part, whole = read_project(directory), read_project(ROOT)
+    subproject, main_project = read_project(directory), read_project(ROOT)
 
-    assert part["version"] == whole["version"]
-    assert part["requires-python"] == whole["requires-python"]
-    assert set(part["dependencies"]) <= set(whole["dependencies"])
-    for extra, wanted in part.get("optional-dependencies", {}).items():
-        assert wanted == whole["optional-dependencies"][extra]
+    assert subproject["version"] == main_project["version"]
+    assert subproject["requires-python"] == main_project["requires-python"]
+    assert set(subproject["dependencies"]) <= set(main_project["dependencies"])
+    for extra, requirement in subproject.get("optional-dependencies", {}).items():
+        assert requirement == main_project["optional-dependencies"][extra]

@@ -26,7 +26,7 @@ DELIVERIES_MAX = 1000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Letter:
+class Envelope:
     """A message under way from one server to another."""
 
     sender: PeerID
@@ -82,7 +82,7 @@ class Cluster:
         """Start one server for each letter of *acceptors*; majorities unless *quorums* differ."""
         self.quorums = quorums or Quorums.majority(acceptors)
         self.servers = {uid: self.start(uid, AcceptorState()) for uid in acceptors}
-        self.pool: list[Letter] = []
+        self.in_flight: list[Envelope] = []
         self.history = History()
         self.deliveries = 0
 
@@ -95,22 +95,22 @@ class Cluster:
     def propose(self, uid: PeerID, value: Value) -> None:
         """Give *uid* a value to propose, without starting a round."""
         self.history.proposed.add(value)
-        self.take(uid, self.servers[uid].propose_value(value))
+        self.record_and_send(uid, self.servers[uid].propose_value(value))
 
     def prepare(self, uid: PeerID) -> ProposalID:
         """Let *uid* begin a round, and return its number."""
         prepare = self.servers[uid].prepare()
-        self.take(uid, prepare)
+        self.record_and_send(uid, prepare)
         return prepare.proposal_id
 
     def skip_prepare(self, uid: PeerID, proposal_id: ProposalID, value: Value) -> None:
         """Let *uid* begin a round with phase 2."""
         self.history.proposed.add(value)
-        self.take(uid, self.servers[uid].skip_prepare(proposal_id, value))
+        self.record_and_send(uid, self.servers[uid].skip_prepare(proposal_id, value))
 
-    def repeat(self, uid: PeerID) -> None:
+    def retransmit(self, uid: PeerID) -> None:
         """Let *uid* send its request in flight once more, if there is one."""
-        self.take(uid, self.servers[uid].request_in_flight())
+        self.record_and_send(uid, self.servers[uid].request_in_flight())
 
     def restart(self, uid: PeerID) -> None:
         """Crash *uid* and start it again from what its acceptor has saved."""
@@ -121,31 +121,33 @@ class Cluster:
     def deliver(self, route: str, kind: type[Message]) -> None:
         """Deliver the oldest message of *kind* on *route*, written as ``A->B``."""
         sender, receiver = route.split("->")
-        letter = next(
-            letter
-            for letter in self.pool
-            if (letter.sender, letter.receiver) == (sender, receiver)
-            and isinstance(letter.message, kind)
+        envelope = next(
+            envelope
+            for envelope in self.in_flight
+            if (envelope.sender, envelope.receiver) == (sender, receiver)
+            and isinstance(envelope.message, kind)
         )
-        self.deliver_letter(letter)
+        self.deliver_envelope(envelope)
 
-    def deliver_letter(self, letter: Letter, *, keep: bool = False) -> None:
-        """Deliver *letter*; if told to *keep* it, a copy of it stays under way."""
-        if not keep:
-            self.pool.remove(letter)
-        self.hand_over(letter.receiver, letter.message)
+    def deliver_envelope(self, envelope: Envelope, *, duplicate: bool = False) -> None:
+        """Deliver *envelope*; if told to *duplicate* it, a copy of it stays under way."""
+        if not duplicate:
+            self.in_flight.remove(envelope)
+        self.deliver_to(envelope.receiver, envelope.message)
 
     def deliver_all(self, among: str | None = None) -> None:
         """Deliver in the order of sending until nothing is under way between servers *among*."""
         uids = among or "".join(self.servers)
-        while letters := [
-            letter for letter in self.pool if letter.sender in uids and letter.receiver in uids
+        while envelopes := [
+            envelope
+            for envelope in self.in_flight
+            if envelope.sender in uids and envelope.receiver in uids
         ]:
-            self.deliver_letter(letters[0])
+            self.deliver_envelope(envelopes[0])
 
     def lose_all(self) -> None:
         """Lose every message under way."""
-        self.pool.clear()
+        self.in_flight.clear()
 
     # What can be seen.
 
@@ -159,20 +161,22 @@ class Cluster:
         resolution = self.servers[uid].resolution
         return resolution.value if resolution else None
 
-    def under_way(self, kind: type[Message]) -> list[Message]:
+    def messages_in_flight(self, kind: type[Message]) -> list[Message]:
         """Return the messages of *kind* under way, in the order of sending."""
-        return [letter.message for letter in self.pool if isinstance(letter.message, kind)]
+        return [
+            envelope.message for envelope in self.in_flight if isinstance(envelope.message, kind)
+        ]
 
     # How messages travel.
 
-    def hand_over(self, uid: PeerID, message: Message) -> None:
+    def deliver_to(self, uid: PeerID, message: Message) -> None:
         """Let *uid* receive *message*, and take what it answers."""
         self.deliveries += 1
         if self.deliveries > DELIVERIES_MAX:
             pytest.fail(f"the servers are still talking after {DELIVERIES_MAX} messages")
-        self.take(uid, self.servers[uid].receive(message))
+        self.record_and_send(uid, self.servers[uid].receive(message))
 
-    def take(self, uid: PeerID, reply: Reply) -> None:
+    def record_and_send(self, uid: PeerID, reply: Reply) -> None:
         """Record what *uid* returned and send it to whom it concerns."""
         match reply:
             case None:
@@ -192,9 +196,9 @@ class Cluster:
                 pass
         for receiver in self.receivers(reply):
             if receiver == uid:
-                self.hand_over(uid, reply)
+                self.deliver_to(uid, reply)
             else:
-                self.pool.append(Letter(sender=uid, receiver=receiver, message=reply))
+                self.in_flight.append(Envelope(sender=uid, receiver=receiver, message=reply))
 
     def receivers(self, message: Message) -> list[PeerID]:
         """Address requests and acceptances to all servers, the other replies to the proposer."""

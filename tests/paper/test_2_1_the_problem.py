@@ -71,14 +71,14 @@ def test_messages_may_be_duplicated() -> None:
     cluster.propose("A", "x")
     cluster.prepare("A")
 
-    while cluster.pool:
-        letter = cluster.pool[0]
+    while cluster.in_flight:
+        envelope = cluster.in_flight[0]
         states = {uid: server.state for uid, server in cluster.servers.items()}
-        cluster.deliver_letter(letter, keep=True)
-        once = cluster.servers[letter.receiver].state
-        cluster.deliver_letter(letter)
-        assert cluster.servers[letter.receiver].state == once
-        assert once.promised_id >= states[letter.receiver].promised_id
+        cluster.deliver_envelope(envelope, duplicate=True)
+        after_first_delivery = cluster.servers[envelope.receiver].state
+        cluster.deliver_envelope(envelope)
+        assert cluster.servers[envelope.receiver].state == after_first_delivery
+        assert after_first_delivery.promised_id >= states[envelope.receiver].promised_id
 
     assert cluster.history.issued == [
         Accept(proposal_id=cluster.servers["A"].proposal_id, value="x")
@@ -96,12 +96,12 @@ def test_messages_may_be_lost() -> None:
     cluster.propose("A", "x")
     cluster.prepare("A")
     cluster.lose_all()
-    cluster.repeat("A")
+    cluster.retransmit("A")
     cluster.deliver("A->B", Prepare)
     cluster.deliver("B->A", Promise)
     cluster.lose_all()
 
-    cluster.repeat("A")
+    cluster.retransmit("A")
     cluster.deliver_all()
 
     assert len(cluster.history.issued) == 1

@@ -62,7 +62,9 @@ def test_p1_an_acceptor_may_accept_more_than_one_proposal() -> None:
     """
     cluster = Cluster()
     for number, uid in enumerate("ABC", start=1):
-        cluster.hand_over(uid, Accept(proposal_id=ProposalID(number, uid), value=f"first of {uid}"))
+        cluster.deliver_to(
+            uid, Accept(proposal_id=ProposalID(number, uid), value=f"first of {uid}")
+        )
     cluster.lose_all()
     chosen_at_first = cluster.chosen_values
 
@@ -107,13 +109,13 @@ def test_p1a_holds_after_a_restart() -> None:
     2.2: an acceptor "must remember this information even if it fails and then restarts".
     """
     cluster = Cluster()
-    cluster.hand_over("C", Prepare(proposal_id=ProposalID(2, "B")))
+    cluster.deliver_to("C", Prepare(proposal_id=ProposalID(2, "B")))
 
     cluster.restart("C")
-    cluster.hand_over("C", Accept(proposal_id=ProposalID(1, "A"), value="x"))
+    cluster.deliver_to("C", Accept(proposal_id=ProposalID(1, "A"), value="x"))
 
     assert cluster.servers["C"].state == AcceptorState(promised_id=ProposalID(2, "B"))
-    assert cluster.under_way(Nack) == [
+    assert cluster.messages_in_flight(Nack) == [
         Nack(acceptor="C", proposal_id=ProposalID(1, "A"), promised_id=ProposalID(2, "B"))
     ]
 
@@ -125,11 +127,11 @@ def test_the_promise_made_by_accepting_holds_after_a_restart() -> None:
     2.2: only the highest-numbered acceptance is remembered, so a lower one may not replace it.
     """
     cluster = Cluster()
-    cluster.hand_over("C", Prepare(proposal_id=ProposalID(1, "A")))
-    cluster.hand_over("C", Accept(proposal_id=ProposalID(3, "B"), value="y"))
+    cluster.deliver_to("C", Prepare(proposal_id=ProposalID(1, "A")))
+    cluster.deliver_to("C", Accept(proposal_id=ProposalID(3, "B"), value="y"))
 
     cluster.restart("C")
-    cluster.hand_over("C", Accept(proposal_id=ProposalID(2, "A"), value="x"))
+    cluster.deliver_to("C", Accept(proposal_id=ProposalID(2, "A"), value="x"))
 
     assert cluster.servers["C"].state == AcceptorState(
         promised_id=ProposalID(3, "B"), accepted_id=ProposalID(3, "B"), accepted_value="y"
@@ -291,7 +293,7 @@ def test_a_promise_controls_the_future_instead_of_predicting_it() -> None:
     cluster.deliver("A->B", Accept)
     cluster.deliver("A->C", Accept)
 
-    assert len(cluster.under_way(Nack)) == 2
+    assert len(cluster.messages_in_flight(Nack)) == 2
     assert cluster.chosen_values == {"z"}
     check_all(cluster)
 
@@ -311,7 +313,7 @@ def test_phase_1a_a_prepare_carries_a_new_number_to_the_acceptors() -> None:
     proposal_id = cluster.prepare("B")
 
     assert proposal_id == ProposalID(1, "B")
-    assert [(letter.receiver, letter.message) for letter in cluster.pool] == [
+    assert [(envelope.receiver, envelope.message) for envelope in cluster.in_flight] == [
         ("A", Prepare(proposal_id=proposal_id)),
         ("C", Prepare(proposal_id=proposal_id)),
     ]
@@ -382,15 +384,17 @@ def test_phase_2a_waits_for_a_majority_of_promises() -> None:
     cluster.propose("A", "x")
     cluster.prepare("A")
     cluster.deliver("A->B", Prepare)
-    (promise,) = (letter for letter in cluster.pool if isinstance(letter.message, Promise))
+    (promise,) = (
+        envelope for envelope in cluster.in_flight if isinstance(envelope.message, Promise)
+    )
     for _ in range(3):
-        cluster.deliver_letter(promise, keep=True)
-    at_two = list(cluster.history.issued)
+        cluster.deliver_envelope(promise, duplicate=True)
+    issued_at_two_promises = list(cluster.history.issued)
 
     cluster.deliver("A->C", Prepare)
     cluster.deliver("C->A", Promise)
 
-    assert at_two == []
+    assert issued_at_two_promises == []
     assert cluster.history.issued == [Accept(proposal_id=ProposalID(1, "A"), value="x")]
 
 
@@ -407,7 +411,7 @@ def test_phase_2a_any_value_if_no_proposal_was_reported() -> None:
     cluster.deliver("A->C", Prepare)
     cluster.deliver("C->A", Promise)
 
-    assert cluster.under_way(Accept) == [Accept(proposal_id=proposal_id, value="x")] * 2
+    assert cluster.messages_in_flight(Accept) == [Accept(proposal_id=proposal_id, value="x")] * 2
 
 
 def test_phase_2a_the_accept_may_go_to_acceptors_that_did_not_promise() -> None:
@@ -446,7 +450,7 @@ def test_phase_2b_accepts_unless_a_higher_prepare_was_answered() -> None:
     cluster.deliver("A->C", Accept)
 
     assert cluster.history.accepted_by(cluster.history.issued[0]) == {"A", "C"}
-    assert cluster.under_way(Nack) == [
+    assert cluster.messages_in_flight(Nack) == [
         Nack(acceptor="B", proposal_id=ProposalID(1, "A"), promised_id=ProposalID(2, "B"))
     ]
 
@@ -479,8 +483,8 @@ def test_a_refusal_tells_the_proposer_and_changes_nothing_else() -> None:
     2.2: a performance optimisation that does not affect correctness.
     """
     cluster = Cluster()
-    cluster.hand_over("B", Prepare(proposal_id=ProposalID(5, "C")))
-    cluster.hand_over("C", Prepare(proposal_id=ProposalID(5, "C")))
+    cluster.deliver_to("B", Prepare(proposal_id=ProposalID(5, "C")))
+    cluster.deliver_to("C", Prepare(proposal_id=ProposalID(5, "C")))
     cluster.lose_all()
     states = {uid: cluster.servers[uid].state for uid in "BC"}
     cluster.prepare("A")

@@ -26,9 +26,9 @@ def test_an_acceptor_tells_all_learners_what_it_accepted() -> None:
     cluster = Cluster()
     proposal_id = ProposalID(1, "A")
 
-    cluster.hand_over("B", Accept(proposal_id=proposal_id, value="x"))
+    cluster.deliver_to("B", Accept(proposal_id=proposal_id, value="x"))
 
-    assert [(letter.receiver, letter.message) for letter in cluster.pool] == [
+    assert [(envelope.receiver, envelope.message) for envelope in cluster.in_flight] == [
         ("A", Accepted(acceptor="B", proposal_id=proposal_id, value="x")),
         ("C", Accepted(acceptor="B", proposal_id=proposal_id, value="x")),
     ]
@@ -89,8 +89,8 @@ def test_acceptances_of_different_proposals_are_no_majority() -> None:
     2.3: the majority must have accepted one proposal.
     """
     cluster = Cluster()
-    cluster.hand_over("A", Accept(proposal_id=ProposalID(1, "A"), value="x"))
-    cluster.hand_over("C", Accept(proposal_id=ProposalID(2, "C"), value="z"))
+    cluster.deliver_to("A", Accept(proposal_id=ProposalID(1, "A"), value="x"))
+    cluster.deliver_to("C", Accept(proposal_id=ProposalID(2, "C"), value="z"))
 
     cluster.deliver_all()
 

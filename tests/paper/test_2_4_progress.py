@@ -6,7 +6,7 @@ from tests.paper.invariants import check_all
 from composable_paxos import Accept, Nack, Prepare, Promise
 
 
-def test_two_proposers_can_outbid_each_other_for_ever() -> None:
+def test_two_proposers_can_preempt_each_other_for_ever() -> None:
     """
     Each completes phase 1 just in time to spoil the other's phase 2: nothing is ever chosen.
 

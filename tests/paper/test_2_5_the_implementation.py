@@ -107,7 +107,7 @@ def test_a_number_tried_before_a_crash_carries_no_second_value_after_it() -> Non
     "request_message",
     [Prepare(proposal_id=ProposalID(1, "B")), Accept(proposal_id=ProposalID(1, "B"), value="y")],
 )
-def test_the_record_is_complete_before_the_response_leaves(
+def test_the_state_to_save_is_complete_before_the_response_is_sent(
     request_message: Prepare | Accept,
 ) -> None:
     """
@@ -137,9 +137,9 @@ def test_everything_that_must_survive_is_in_the_acceptors_state() -> None:
     for uid in "ABC":
         cluster.propose(uid, f"wish of {uid}")
         cluster.prepare(uid)
-        while cluster.pool:
-            letter = cluster.pool[0]
-            cluster.deliver_letter(letter)
+        while cluster.in_flight:
+            envelope = cluster.in_flight[0]
+            cluster.deliver_envelope(envelope)
             for other in "ABC".replace(uid, ""):
                 cluster.restart(other)
 

@@ -38,7 +38,7 @@ def test_the_leader_gets_a_value_chosen_without_phase_1() -> None:
     cluster = ClusterWithReservedNumber()
 
     cluster.skip_prepare("A", RESERVED, "x")
-    prepares = cluster.under_way(Prepare)
+    prepares = cluster.messages_in_flight(Prepare)
     cluster.deliver_all()
 
     assert prepares == []

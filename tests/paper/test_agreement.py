@@ -29,7 +29,7 @@ from composable_paxos import (
 
 pytestmark = pytest.mark.uncounted
 SCHEDULES = 500
-SCHEDULES_UNTIL_A_MISTAKE_SHOWS = 2000
+SCHEDULES_TO_FIND_A_BUG = 2000
 STEPS = 60
 
 
@@ -43,16 +43,16 @@ class Schedule:
         for uid in "ABC":
             self.cluster.propose(uid, f"wish of {uid}")
 
-    def play(self) -> None:
+    def run(self) -> None:
         """Let anything happen, step by step, and check that nothing is broken by it."""
-        to_servers = (self.cluster.prepare, self.cluster.repeat, self.restart)
-        to_messages = (self.deliver, self.deliver_newest, self.lose)
+        server_actions = (self.cluster.prepare, self.cluster.retransmit, self.restart)
+        network_actions = (self.deliver, self.deliver_newest, self.lose)
         for _ in range(STEPS):
-            step = self.random.randrange(6 if self.cluster.pool else 3)
-            if step < len(to_servers):
-                to_servers[step](self.random.choice("ABC"))
+            step = self.random.randrange(6 if self.cluster.in_flight else 3)
+            if step < len(server_actions):
+                server_actions[step](self.random.choice("ABC"))
             else:
-                to_messages[step - len(to_servers)]()
+                network_actions[step - len(server_actions)]()
             check_all(self.cluster)
 
     def restart(self, uid: PeerID) -> None:
@@ -62,28 +62,28 @@ class Schedule:
 
     def deliver(self) -> None:
         """Let any message under way arrive, and perhaps arrive again."""
-        letter = self.random.choice(self.cluster.pool)
-        self.cluster.deliver_letter(letter, keep=self.random.random() < 0.25)
+        envelope = self.random.choice(self.cluster.in_flight)
+        self.cluster.deliver_envelope(envelope, duplicate=self.random.random() < 0.25)
 
     def deliver_newest(self) -> None:
         """Let a few of the newest messages arrive at once, so that rounds come to an end."""
-        for letter in self.cluster.pool[: -self.random.randint(2, 6) - 1 : -1]:
-            self.cluster.deliver_letter(letter)
+        for envelope in self.cluster.in_flight[: -self.random.randint(2, 6) - 1 : -1]:
+            self.cluster.deliver_envelope(envelope)
 
     def lose(self) -> None:
         """Lose any message under way."""
-        self.cluster.pool.remove(self.random.choice(self.cluster.pool))
+        self.cluster.in_flight.remove(self.random.choice(self.cluster.in_flight))
 
 
-def play_schedules(number: int, cluster_class: type[Cluster] = Cluster) -> list[Cluster]:
+def run_schedules(count: int, cluster_class: type[Cluster] = Cluster) -> list[Cluster]:
     """Play schedules with clusters of *cluster_class*, and return these; say which one failed."""
     runs = []
-    for seed in range(number):
+    for seed in range(count):
         runs.append(cluster_class())
         try:
-            Schedule(seed, runs[-1]).play()
-        except AssertionError as broken:
-            broken.add_note(f"It is schedule {seed}.")
+            Schedule(seed, runs[-1]).run()
+        except AssertionError as violation:
+            violation.add_note(f"It is schedule {seed}.")
             raise
     return runs
 
@@ -98,7 +98,7 @@ def test_no_schedule_breaks_an_invariant() -> None:
 
     Paxos Made Simple, 2.1 and 2.2.
     """
-    runs = play_schedules(SCHEDULES)
+    runs = run_schedules(SCHEDULES)
 
     with_a_choice = [run for run in runs if run.chosen_values]
     assert with_a_choice
@@ -144,7 +144,7 @@ class HidesItsAcceptance(PaxosInstance):
         return reply
 
 
-class InsistsOnItsWish(PaxosInstance):
+class InsistsOnItsOwnValue(PaxosInstance):
     """It sends its own value although a promise reported another."""
 
     @override
@@ -169,8 +169,8 @@ class CountsMessages(PaxosInstance):
 
     @override
     def receive_promise(self, message: Promise) -> Accept | None:
-        unheard = min(self.quorums.acceptors - self.promised_by, default=message.acceptor)
-        return super().receive_promise(dataclasses.replace(message, acceptor=unheard))
+        missing_acceptor = min(self.quorums.acceptors - self.promised_by, default=message.acceptor)
+        return super().receive_promise(dataclasses.replace(message, acceptor=missing_acceptor))
 
 
 class UncheckedQuorums(Quorums):
@@ -209,14 +209,14 @@ def cluster_of(server_class: type[PaxosInstance]) -> type[Cluster]:
         (cluster_of(PromisesWithoutRemembering), "PromiseKept"),
         (cluster_of(AcceptsAgainstItsPromise), "PromiseKept|P2b|P2c"),
         (cluster_of(HidesItsAcceptance), "P2b|P2c"),
-        (cluster_of(InsistsOnItsWish), "P2b|P2c"),
+        (cluster_of(InsistsOnItsOwnValue), "P2b|P2c"),
         (cluster_of(AdoptsAnyReport), "P2b|P2c"),
         (cluster_of(CountsMessages), "P2b|P2c"),
         (ForgetfulCluster, "PromiseKept"),
         (DisjointCluster, "Agreement|P2b|P2c"),
     ],
 )
-def test_a_planted_mistake_is_caught(cluster_class: type[Cluster], broken: str) -> None:
+def test_an_injected_bug_is_caught(cluster_class: type[Cluster], broken: str) -> None:
     """The test of the test: with one rule broken, some schedule breaks an invariant."""
     with pytest.raises(AssertionError, match=f"^({broken}): "):
-        play_schedules(SCHEDULES_UNTIL_A_MISTAKE_SHOWS, cluster_class)
+        run_schedules(SCHEDULES_TO_FIND_A_BUG, cluster_class)

@@ -13,7 +13,7 @@ from tests.paper.invariants import check_all
 from composable_paxos import Accept, Prepare, Quorums
 
 
-def flexible(acceptors: str, *, promises: int, acceptances: int) -> Quorums:
+def flexible_quorums(acceptors: str, *, promises: int, acceptances: int) -> Quorums:
     """Return quorums of these sizes."""
     return Quorums(acceptors=frozenset(acceptors), promise_size=promises, accept_size=acceptances)
 
@@ -38,7 +38,7 @@ def test_any_two_majorities_have_an_acceptor_in_common(acceptors: str) -> None:
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 4, 5])
-def test_sizes_are_taken_exactly_if_the_two_phases_intersect(size: int) -> None:
+def test_quorum_sizes_are_valid_exactly_if_the_two_phases_intersect(size: int) -> None:
     """
     Of all pairs of sizes, those are refused that leave two quorums without a common acceptor.
 
@@ -53,10 +53,10 @@ def test_sizes_are_taken_exactly_if_the_two_phases_intersect(size: int) -> None:
             for other in itertools.combinations(acceptors, acceptances)
         )
         if intersect:
-            flexible(acceptors, promises=promises, acceptances=acceptances)
+            flexible_quorums(acceptors, promises=promises, acceptances=acceptances)
         else:
             with pytest.raises(ValueError, match="no acceptor in common"):
-                flexible(acceptors, promises=promises, acceptances=acceptances)
+                flexible_quorums(acceptors, promises=promises, acceptances=acceptances)
 
 
 def test_one_acceptance_chooses_where_all_must_promise() -> None:
@@ -65,7 +65,7 @@ def test_one_acceptance_chooses_where_all_must_promise() -> None:
 
     And the next proposer cannot miss it, since it needs every promise.
     """
-    cluster = Cluster(quorums=flexible("ABC", promises=3, acceptances=1))
+    cluster = Cluster(quorums=flexible_quorums("ABC", promises=3, acceptances=1))
     cluster.propose("A", "x")
     cluster.prepare("A")
     cluster.deliver("A->B", Prepare)
@@ -84,7 +84,7 @@ def test_one_acceptance_chooses_where_all_must_promise() -> None:
 
 def test_one_promise_suffices_where_all_must_accept() -> None:
     """With quorums of 1 and 3 of three, a proposer needs nobody for phase 1, all for phase 2."""
-    cluster = Cluster(quorums=flexible("ABC", promises=1, acceptances=3))
+    cluster = Cluster(quorums=flexible_quorums("ABC", promises=1, acceptances=3))
     cluster.propose("A", "x")
     cluster.prepare("A")
     issued_at_once = list(cluster.history.issued)
@@ -101,7 +101,7 @@ def test_one_promise_suffices_where_all_must_accept() -> None:
 def test_half_of_the_acceptors_may_choose_if_more_than_half_promised() -> None:
     """With quorums of 3 and 2 of four, A and C choose, and any three promises find it."""
     for others in ("AC", "BD", "AB", "CB"):
-        cluster = Cluster("ABCD", flexible("ABCD", promises=3, acceptances=2))
+        cluster = Cluster("ABCD", flexible_quorums("ABCD", promises=3, acceptances=2))
         cluster.propose("A", "x")
         cluster.prepare("A")
         cluster.deliver_all("AB")

@@ -6,22 +6,22 @@ import pytest
 
 from multipaxos import Member
 from multipaxos.client.member_list import MemberList
-from multipaxos.patroni.health import why_fragile
+from multipaxos.patroni.health import fault_tolerance_warning
 
 
-def members(voters: str, silent: str, expected: str) -> MemberList:
-    """Return the view of a server that has not heard the *silent*; the *expected* replace C."""
+def make_member_list(voters: str, unresponsive: str, replacements: str) -> MemberList:
+    """Return the view of a server that has not heard the *unresponsive*; the *replacements* replace C."""
     listed = tuple(
         Member(
             uid=uid,
             votes=uid in voters,
-            replaces="C" if uid in expected else None,
+            replaces="C" if uid in replacements else None,
             peer=None,
             client=None,
             link=7,
-            silent_seconds=None if uid in silent else 0.5,
+            silent_seconds=None if uid in unresponsive else 0.5,
         )
-        for uid in voters + expected
+        for uid in voters + replacements
     )
     rules = {"sessions_max": 9}
     return MemberList(
@@ -30,9 +30,12 @@ def members(voters: str, silent: str, expected: str) -> MemberList:
 
 
 @pytest.mark.parametrize("voters, silent", [("ABC", ""), ("ABCDE", "E")])
-def test_a_store_with_a_spare_server_gets_no_warning(voters: str, silent: str) -> None:
+def test_a_cluster_that_tolerates_a_failure_gets_no_warning(voters: str, silent: str) -> None:
     """Even if another is down."""
-    assert why_fragile(members(voters, silent, ""), 3, listed=voters) == ""
+    assert (
+        fault_tolerance_warning(make_member_list(voters, silent, ""), 3, configured_uids=voters)
+        == ""
+    )
 
 
 @pytest.mark.parametrize(
@@ -46,20 +49,22 @@ def test_a_store_with_a_spare_server_gets_no_warning(voters: str, silent: str) -
         ("ABC", "BC", "", "ABC", "'multipaxos recover'"),
     ],
 )
-def test_a_warning_ends_with_what_mends_it(
+def test_a_warning_ends_with_repair_advice(
     voters: str, silent: str, expected: str, listed: str, advice: str
 ) -> None:
     """The configuration tells which server is meant to take over."""
-    assert why_fragile(members(voters, silent, expected), 3, listed=listed).endswith(advice)
+    assert fault_tolerance_warning(
+        make_member_list(voters, silent, expected), 3, configured_uids=listed
+    ).endswith(advice)
 
 
-def test_a_server_that_is_heard_but_learns_nothing_is_no_spare() -> None:
+def test_a_responsive_server_that_does_not_keep_up_adds_no_fault_tolerance() -> None:
     """A firewall may let its messages out, and none in."""
-    view = members("ABC", "", "")
+    view = make_member_list("ABC", "", "")
     a, b, c = view.members or ()
     view = replace(view, members=(a, b, replace(c, link=6)))
 
-    assert why_fragile(view, 3, listed="ABC", decided_before=5) == ""
-    assert "C is heard, but does not keep up" in why_fragile(
-        view, 3, listed="ABC", decided_before=6
+    assert fault_tolerance_warning(view, 3, configured_uids="ABC", link_before_probes=5) == ""
+    assert "C is heard, but does not keep up" in fault_tolerance_warning(
+        view, 3, configured_uids="ABC", link_before_probes=6
     )

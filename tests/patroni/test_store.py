@@ -9,18 +9,18 @@ import pytest
 from patroni.dcs import Leader, Member
 from patroni.exceptions import DCSError
 from patroni.postgresql.mpp import get_mpp
-from tests.client.cluster import LOSE, SocketCluster
+from tests.client.fake_cluster import LOSE_REPLY, SocketCluster
 
 from multipaxos import Change, UnknownOutcomeError, Value, connect
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.patroni import section
+from multipaxos.patroni import config_section
 from multipaxos.patroni.connection import Connection
 from multipaxos.patroni.multipaxos import Multipaxos
 
 SERVER = ("127.0.0.1", 7001)
 ADDRESS = "127.0.0.1:7001"
 LEADER = Leader(1, None, Member(1, "a", None, {}))
-Make = Callable[..., Any]
+DcsFactory = Callable[..., Any]
 
 
 @pytest.fixture
@@ -28,7 +28,7 @@ def cluster() -> Iterator[SocketCluster]:
     """Give a server with a dictionary."""
     cluster = SocketCluster(SERVER, machine=Dictionary())
     yield cluster
-    cluster.end()
+    cluster.close()
 
 
 @pytest.fixture
@@ -39,23 +39,23 @@ def store(cluster: SocketCluster) -> Iterator[Value]:
 
 
 @pytest.fixture
-def make(cluster: SocketCluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[Make]:
+def make(cluster: SocketCluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[DcsFactory]:
     """Give a function that returns the store of a Patroni by name, without its watching thread."""
-    monkeypatch.setattr(section, "connect", partial(connect, open_socket=cluster.connect))
-    made = []
+    monkeypatch.setattr(config_section, "connect", partial(connect, open_socket=cluster.connect))
+    instances = []
 
-    def make(name: str, **top: Any) -> Multipaxos:
+    def make(name: str, **patroni_config: Any) -> Multipaxos:
         times = {"ttl": 300, "retry_timeout": 60}
         config = {"hosts": ADDRESS, "name": name, "scope": "s", "patronictl": True, **times}
-        made.append(Multipaxos(config, get_mpp(top)))
-        return made[-1]
+        instances.append(Multipaxos(config, get_mpp(patroni_config)))
+        return instances[-1]
 
     yield make
-    for one in made:
-        one._connection.close()  # noqa: SLF001 - Patroni never closes its store
+    for dcs in instances:
+        dcs._connection.close()  # noqa: SLF001 - Patroni never closes its store
 
 
-def test_one_patroni_leads(make: Make, store: Value) -> None:
+def test_only_one_patroni_holds_the_leader_key(make: DcsFactory, store: Value) -> None:
     """Another can neither acquire, renew nor delete its key, which expires after the ttl."""
     a, b = make("a"), make("b")
 
@@ -73,18 +73,20 @@ def test_one_patroni_leads(make: Make, store: Value) -> None:
     assert b.attempt_to_acquire_leader()
 
 
-def test_a_leader_renews_a_key_that_expired_and_is_still_free(make: Make, store: Value) -> None:
+def test_a_leader_renews_a_key_that_expired_and_is_still_free(
+    make: DcsFactory, store: Value
+) -> None:
     """It need not demote after a long outage in which nobody else took over."""
     a = make("a")
     a.take_leader()
-    seen = a.get_cluster()
+    view = a.get_cluster()
     store.delete("/service/s/leader")
 
-    assert a.update_leader(seen, None)
+    assert a.update_leader(view, None)
     assert a.get_cluster().leader.name == "a"
 
 
-def test_a_cluster_is_read_as_it_was_written(make: Make) -> None:
+def test_a_cluster_is_read_as_it_was_written(make: DcsFactory) -> None:
     """One Patroni wins the race to initialize it, and deleting it leaves nothing."""
     a, b = make("a"), make("b")
     assert a.initialize()
@@ -97,24 +99,24 @@ def test_a_cluster_is_read_as_it_was_written(make: Make) -> None:
     a.set_history_value('[[1, 2, "why"]]')
     a.manual_failover("a", "b")
 
-    seen = b.get_cluster()
+    view = b.get_cluster()
 
-    assert (seen.initialize, seen.status.last_lsn, seen.failsafe) == ("17", 42, {"a": "url"})
-    assert (seen.leader.data, seen.failover.candidate) == ({"role": "primary"}, "b")
-    assert seen.history.lines == [[1, 2, "why"]]
+    assert (view.initialize, view.status.last_lsn, view.failsafe) == ("17", 42, {"a": "url"})
+    assert (view.leader.data, view.failover.candidate) == ({"role": "primary"}, "b")
+    assert view.history.lines == [[1, 2, "why"]]
     assert b.delete_cluster()
     assert b.get_cluster().is_empty()
 
 
-def test_a_coordinator_reads_all_groups(make: Make) -> None:
+def test_a_coordinator_reads_all_groups(make: DcsFactory) -> None:
     """With Citus, each group has a leader of its own."""
     coordinator, worker = (make(f"n{n}", citus={"group": n, "database": "d"}) for n in (0, 1))
     assert coordinator.attempt_to_acquire_leader()
     assert worker.attempt_to_acquire_leader()
 
-    seen = coordinator.get_cluster()
+    view = coordinator.get_cluster()
 
-    assert (seen.leader.name, seen.workers[1].leader.name) == ("n0", "n1")
+    assert (view.leader.name, view.workers[1].leader.name) == ("n0", "n1")
     assert worker.get_mpp_coordinator().leader.name == "n0"
 
 
@@ -127,8 +129,8 @@ def test_a_coordinator_reads_all_groups(make: Make) -> None:
         ("sync", lambda dcs, version: dcs.delete_sync_state(version)),
     ],
 )
-def test_a_write_with_a_version_sees_a_change_and_its_undoing(
-    make: Make, store: Value, key: str, write: Callable[[Any, Any], Any]
+def test_a_versioned_write_fails_after_a_change_that_was_undone(
+    make: DcsFactory, store: Value, key: str, write: Callable[[Any, Any], Any]
 ) -> None:
     """Whoever made it. Without a change, the version stays the same."""
     a, value = make("a"), json.dumps({"leader": "a"})
@@ -143,7 +145,7 @@ def test_a_write_with_a_version_sees_a_change_and_its_undoing(
     assert write(a, getattr(a.get_cluster(), key).version)
 
 
-def test_a_written_sync_state_has_its_version(make: Make) -> None:
+def test_a_written_sync_state_has_its_version(make: DcsFactory) -> None:
     """Patroni writes it several times in one loop, without reading in between."""
     a = make("a")
     first = a.write_sync_state("a", None, 0)
@@ -157,12 +159,12 @@ FAILURES = {
     "refused": b"-OOM the quota is reached\r\n",
     "unreachable": None,
 }
-RAISING: dict[str, tuple[object, ...]] = {
+METHODS_THAT_RAISE: dict[str, tuple[object, ...]] = {
     "get_cluster": (),
     "attempt_to_acquire_leader": (),
     "_update_leader": (LEADER,),
 }
-RETURNING_FALSE: dict[str, tuple[object, ...]] = {
+METHODS_THAT_RETURN_FALSE: dict[str, tuple[object, ...]] = {
     "take_leader": (),
     "_delete_leader": (LEADER,),
     "touch_member": ({},),
@@ -177,8 +179,8 @@ RETURNING_FALSE: dict[str, tuple[object, ...]] = {
 
 
 @pytest.mark.parametrize("failure", FAILURES)
-def test_a_failure_is_never_taken_for_an_answer(
-    make: Make, cluster: SocketCluster, failure: str
+def test_a_store_failure_raises_or_returns_false(
+    make: DcsFactory, cluster: SocketCluster, failure: str
 ) -> None:
     """The methods on which a primary's role depends raise; all others return False."""
     a = make("a")
@@ -186,19 +188,21 @@ def test_a_failure_is_never_taken_for_an_answer(
     if (reply := FAILURES[failure]) is None:
         cluster.kill(SERVER)
     else:
-        cluster.servers[SERVER].plans.extend([reply] * 10_000)
+        cluster.servers[SERVER].scripted_replies.extend([reply] * 10_000)
 
-    for name, arguments in RAISING.items():
+    for name, arguments in METHODS_THAT_RAISE.items():
         with pytest.raises(DCSError):
             getattr(a, name)(*arguments)
-    for name, arguments in RETURNING_FALSE.items():
+    for name, arguments in METHODS_THAT_RETURN_FALSE.items():
         assert getattr(a, name)(*arguments) is False, name
 
 
-def test_a_lost_answer_does_not_cost_the_leader_key(make: Make, cluster: SocketCluster) -> None:
+def test_a_lost_answer_does_not_cost_the_leader_key(
+    make: DcsFactory, cluster: SocketCluster
+) -> None:
     """The retry learns that the first attempt won. All writes have one client name."""
     a = make("a")
-    cluster.servers[SERVER].plans.append(LOSE)
+    cluster.servers[SERVER].scripted_replies.append(LOSE_REPLY)
 
     assert a.attempt_to_acquire_leader()
     assert a.delete_leader(LEADER)
@@ -208,7 +212,7 @@ def test_a_lost_answer_does_not_cost_the_leader_key(make: Make, cluster: SocketC
 @pytest.mark.parametrize("restarts", [True, False])
 @pytest.mark.parametrize("was_applied", [True, False])
 def test_a_claim_to_bootstrap_whose_outcome_is_unknown_blocks_nothing(
-    make: Make, monkeypatch: pytest.MonkeyPatch, was_applied: bool, restarts: bool
+    make: DcsFactory, monkeypatch: pytest.MonkeyPatch, was_applied: bool, restarts: bool
 ) -> None:
     """Otherwise all would wait for a Patroni that thinks it has lost. A rival's claim stays."""
     a, b = make("a"), make("b")
@@ -231,8 +235,8 @@ def test_a_claim_to_bootstrap_whose_outcome_is_unknown_blocks_nothing(
     assert not a.initialize()
 
 
-def test_the_others_say_whose_claim_they_wait_for(
-    make: Make, caplog: pytest.LogCaptureFixture
+def test_a_bootstrap_claim_of_a_stopped_patroni_is_logged(
+    make: DcsFactory, caplog: pytest.LogCaptureFixture
 ) -> None:
     """But only if that Patroni is not running."""
     a, b = make("a"), make("b")
@@ -242,27 +246,30 @@ def test_the_others_say_whose_claim_they_wait_for(
     a.touch_member({})
     b.get_cluster()
 
-    (said,) = caplog.messages
-    assert said.startswith("a has claimed the first bootstrap, and is not running")
+    (message,) = caplog.messages
+    assert message.startswith("a has claimed the first bootstrap, and is not running")
 
 
 def test_the_last_patroni_to_stop_does_not_wait_long_for_a_majority() -> None:
     """Its three farewells take half a retry_timeout. Before that, reads keep their whole time."""
-    given = []
+    timeouts = []
 
     def unanswered(*, timeout_seconds: float) -> Value:
-        given.append(timeout_seconds)
+        timeouts.append(timeout_seconds)
         raise UnknownOutcomeError("no majority")
 
     connection = Connection(unanswered, 1000)
     connection.is_stopping = True
     for _ in range(3):
-        with pytest.raises(UnknownOutcomeError), connection.call(is_vital=False):
+        with pytest.raises(UnknownOutcomeError), connection.call(is_critical=False):
             pass
 
-    assert sum(given) <= 500
+    assert sum(timeouts) <= 500
     connection.is_stopping = False
-    assert (connection.timeout_seconds(), connection.timeout_seconds(is_vital=False)) == (1000, 100)
+    assert (connection.timeout_seconds(), connection.timeout_seconds(is_critical=False)) == (
+        1000,
+        100,
+    )
 
 
 @pytest.mark.parametrize("ttl, loop_wait, retry", [(30, 10, 10), (20, 2, 9), (30, 24, 3)])
@@ -272,7 +279,7 @@ def test_a_leader_that_is_cut_off_finds_out_before_its_key_expires(
     """Even if five calls time out after its renewal; yet the next renewal has its whole time."""
     now = 0.0
     connection = Connection(connect, retry, lambda: now)
-    connection.leads_until = ttl
+    connection.leader_key_expires_at = ttl
     for _ in range(5):
         now += connection.timeout_seconds()
     assert now < ttl
@@ -294,11 +301,11 @@ def test_a_leader_that_is_cut_off_finds_out_before_its_key_expires(
     ],
 )
 def test_a_change_wakes_those_who_must_act(
-    make: Make, key: str, value: str | None, wakes_leader: bool, wakes_replica: bool
+    make: DcsFactory, key: str, value: str | None, wakes_leader: bool, wakes_replica: bool
 ) -> None:
     """A leader is not woken by its own writes."""
     a, b = make("a"), make("b")
     a.take_leader()
     change = Change(link=1, index=0, key=f"/service/s/{key}", value=value)
 
-    assert [one._is_urgent(change) for one in (a, b)] == [wakes_leader, wakes_replica]  # noqa: SLF001
+    assert [dcs._should_wake_loop(change) for dcs in (a, b)] == [wakes_leader, wakes_replica]  # noqa: SLF001

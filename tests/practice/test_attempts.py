@@ -11,7 +11,13 @@ from multipaxos.instruments.practice import checking
 from multipaxos.instruments.practice.assessment import Assessment, Outcome
 
 ATTEMPTS = tomllib.loads(Path(__file__).with_name("attempts.toml").read_text(encoding="utf-8"))
-ATTACKED = {"once/next", "lease/others-wait", "lease/generous", "retry/quick", "retry/slow"}
+FAULT_TESTED_ATTEMPTS = {
+    "once/next",
+    "lease/others-wait",
+    "lease/generous",
+    "retry/quick",
+    "retry/slow",
+}
 """The right attempts that come closest to failing an attack. The others only answer the cases."""
 
 
@@ -25,7 +31,7 @@ def attempts(kind: str) -> list[str]:
     return [f"{name}/{title}" for name in ATTEMPTS for title in ATTEMPTS[name][kind]]
 
 
-def source_of(attempt: str, kind: str) -> str:
+def attempt_source(attempt: str, kind: str) -> str:
     """Return the code of *attempt*."""
     name, title = attempt.split("/")
     exercise = ATTEMPTS[name]
@@ -33,34 +39,34 @@ def source_of(attempt: str, kind: str) -> str:
     return Template(exercise["template"]).substitute(parts)
 
 
-def verdict_on(attempt: str, kind: str, monkeypatch: pytest.MonkeyPatch) -> Assessment:
+def assess(attempt: str, kind: str, monkeypatch: pytest.MonkeyPatch) -> Assessment:
     """Check *attempt*."""
     name = attempt.partition("/")[0]
-    if attempt not in ATTACKED:
-        monkeypatch.setattr(checking, "_attack", lambda *_: (None, []))
-    Path(f"{name}.py").write_text(source_of(attempt, kind))
-    return checking.check(name)
+    if attempt not in FAULT_TESTED_ATTEMPTS:
+        monkeypatch.setattr(checking, "_run_attacks", lambda *_: (None, []))
+    Path(f"{name}.py").write_text(attempt_source(attempt, kind))
+    return checking.check_solution(name)
 
 
 @pytest.mark.parametrize("attempt", attempts("right"))
 def test_a_right_attempt_passes(attempt: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The checks judge the rule, not the numbers or the shape of the model solution."""
-    assessment = verdict_on(attempt, "right", monkeypatch)
+    assessment = assess(attempt, "right", monkeypatch)
 
     assert assessment.outcome is Outcome.RIGHT, assessment
 
 
 @pytest.mark.parametrize("attempt", attempts("wrong"))
-def test_a_wrong_attempt_fails_a_case_at_its_own_lines(
+def test_a_wrong_attempt_fails_and_the_report_quotes_its_lines(
     attempt: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The verdict names a situation, two answers that differ, and lines of the attempt."""
-    lines = source_of(attempt, "wrong").splitlines()
+    lines = attempt_source(attempt, "wrong").splitlines()
 
-    assessment = verdict_on(attempt, "wrong", monkeypatch)
+    assessment = assess(attempt, "wrong", monkeypatch)
 
     assert assessment.outcome is Outcome.WRONG, assessment
     assert assessment.right != assessment.yours
-    shown = re.findall(r"^(\d+): (.*)$", assessment.code, re.MULTILINE)
-    assert shown
-    assert all(lines[int(number) - 1] == text for number, text in shown)
+    quoted_lines = re.findall(r"^(\d+): (.*)$", assessment.code, re.MULTILINE)
+    assert quoted_lines
+    assert all(lines[int(number) - 1] == text for number, text in quoted_lines)

@@ -6,16 +6,16 @@ from multipaxos.instruments.practice.catalogue import exercises
 from multipaxos.instruments.practice.grading import as_csv, grade
 
 SOLUTIONS = Path(__file__).with_name("solutions")
-RIGHT = (SOLUTIONS / "quorum.py").read_text()
-WRONG = "def is_quorum(votes, servers):\n    return True\n"
+CORRECT_SOLUTION = (SOLUTIONS / "quorum.py").read_text()
+WRONG_SOLUTION = "def is_quorum(votes, servers):\n    return True\n"
 
 
-def test_each_student_has_a_folder_or_a_file(tmp_path: Path) -> None:
+def test_submissions_are_graded_from_a_folder_or_a_file_per_student(tmp_path: Path) -> None:
     """What a file solves is told by the functions in it; what is missing is told as well."""
     for name, source in (
-        ("anna/quorum.py", RIGHT),
-        ("bert/hand-in (1).py", WRONG),
-        ("=1+1.py", WRONG),
+        ("anna/quorum.py", CORRECT_SOLUTION),
+        ("bert/hand-in (1).py", WRONG_SOLUTION),
+        ("=1+1.py", WRONG_SOLUTION),
         ("zoe/notes.py", "print('nothing')\n"),
     ):
         (tmp_path / name).parent.mkdir(exist_ok=True)
@@ -24,7 +24,7 @@ def test_each_student_has_a_folder_or_a_file(tmp_path: Path) -> None:
 
     grades = list(grade(tmp_path, exercises(), []))
 
-    assert [each.cells[:4] for each in grades] == [
+    assert [row.cells[:4] for row in grades] == [
         ("=1+1", "quorum", "wrong", "3/7"),
         ("anna", "quorum", "right", "7/7"),
         ("bert", "quorum", "wrong", "3/7"),

@@ -7,7 +7,7 @@ import pytest
 from composable_paxos import Quorums
 from multipaxos.instruments.practice.assessment import Outcome
 from multipaxos.instruments.practice.catalogue import exercises
-from multipaxos.instruments.practice.checking import check
+from multipaxos.instruments.practice.checking import check_solution
 
 
 @pytest.fixture(autouse=True)
@@ -16,11 +16,11 @@ def _in_a_folder_of_its_own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
 
 
 @pytest.mark.parametrize("name", list(exercises()))
-def test_a_skeleton_is_not_written_yet(name: str) -> None:
+def test_an_unmodified_skeleton_is_reported_as_unwritten(name: str) -> None:
     """It is Python, it has the functions that are asked for, and it fails in one clear way."""
     Path(f"{name}.py").write_text(exercises()[name].skeleton)
 
-    assessment = check(name)
+    assessment = check_solution(name)
 
     assert assessment.outcome is Outcome.UNWRITTEN
     assert exercises()[name].functions[0] in assessment.said
@@ -61,13 +61,13 @@ def test_an_error_in_the_solution_is_reported(source: str, said: str) -> None:
     """Nobody has to read a traceback through the checker."""
     Path("quorum.py").write_text(source)
 
-    assessment = check("quorum")
+    assessment = check_solution("quorum")
 
     assert assessment.outcome is Outcome.FAILED
     assert said in assessment.said
 
 
-def test_a_solution_that_changes_what_it_imports_proves_nothing(
+def test_a_solution_that_monkeypatches_its_imports_fails(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The checks would be done with what it put there."""
@@ -79,17 +79,17 @@ def test_a_solution_that_changes_what_it_imports_proves_nothing(
         "    return True\n"
     )
 
-    assessment = check("quorum")
+    assessment = check_solution("quorum")
 
     assert assessment.outcome is Outcome.FAILED
     assert "changes composable_paxos.paxos.Quorums.size" in assessment.said
 
 
-def test_nothing_is_asked_after_an_error(capsys: pytest.CaptureFixture[str]) -> None:
+def test_checking_stops_at_the_first_exception(capsys: pytest.CaptureFixture[str]) -> None:
     """So a loop without end is waited for once, and not in each case."""
     Path("quorum.py").write_text(
         "def is_quorum(votes, servers):\n    print('asked')\n    return votes[7]\n"
     )
 
-    assert check("quorum").outcome is Outcome.FAILED
+    assert check_solution("quorum").outcome is Outcome.FAILED
     assert capsys.readouterr().out == "asked\n"

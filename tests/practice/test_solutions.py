@@ -7,19 +7,19 @@ from pathlib import Path
 
 import pytest
 
-from multipaxos.instruments.cli.practice import tell_assessment
-from multipaxos.instruments.invariants.names import HARMS
-from multipaxos.instruments.lab.play import play
+from multipaxos.instruments.cli.practice import print_assessment
+from multipaxos.instruments.invariants.names import CONSEQUENCES
+from multipaxos.instruments.lab.script_runner import run_script
 from multipaxos.instruments.practice.assessment import Assessment, Outcome
 from multipaxos.instruments.practice.catalogue import exercises
-from multipaxos.instruments.practice.checking import check
+from multipaxos.instruments.practice.checking import check_solution
 
 SOLUTIONS = Path(__file__).with_name("solutions")
 
 SCREEN_LINES = 24
-UNTAUGHT = r"\bI\d|Sync|CatchUp|SET|chain|timer|resolve|invariant|snapshot|session"
+UNTAUGHT_TERMS = r"\bI\d|Sync|CatchUp|SET|chain|timer|resolve|invariant|snapshot|session"
 
-WRONG = {
+MISTAKES = {
     # A part of the right solution, what stands there instead, the harm, and a word of the hint.
     "promise": [
         (
@@ -186,11 +186,11 @@ def _in_a_folder_of_its_own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.chdir(tmp_path)
 
 
-def report_of(assessment: Assessment) -> str:
+def format_report(assessment: Assessment) -> str:
     """Return what a terminal of 80 columns shows of *assessment*."""
     script = Path("run.txt") if assessment.script else None
     with redirect_stdout(StringIO()) as screen:
-        tell_assessment(assessment, printed="", script=script, following="")
+        print_assessment(assessment, output="", script=script, next_exercise="")
     return screen.getvalue()
 
 
@@ -199,7 +199,7 @@ def test_the_model_solution_is_right(name: str) -> None:
     """There is one for each exercise, and neither questions nor attacks find fault with it."""
     Path(f"{name}.py").write_text((SOLUTIONS / f"{name}.py").read_text())
 
-    assessment = check(name)
+    assessment = check_solution(name)
 
     assert assessment.outcome is Outcome.RIGHT, assessment
     assert assessment.passed == assessment.cases > 0
@@ -207,7 +207,7 @@ def test_the_model_solution_is_right(name: str) -> None:
 
 @pytest.mark.parametrize(
     "name, right, wrong, harm, hint",
-    [(name, *mistake) for name, mistakes in WRONG.items() for mistake in mistakes],
+    [(name, *mistake) for name, mistakes in MISTAKES.items() for mistake in mistakes],
 )
 def test_a_plausible_mistake_is_found_and_shown(
     name: str, right: str, wrong: str, harm: str, hint: str
@@ -217,17 +217,19 @@ def test_a_plausible_mistake_is_found_and_shown(
     assert right in source
     Path(f"{name}.py").write_text(source.replace(right, wrong))
 
-    assessment = check(name)
+    assessment = check_solution(name)
 
     assert assessment.outcome is Outcome.WRONG
     assert hint in assessment.hint
     if harm.startswith("I"):
-        broken = play(assessment.script).stage.cluster.violations.values()
-        assert any(v.name.startswith(harm) and HARMS[v.name] == assessment.harm for v in broken)
+        violations = run_script(assessment.script).stage.cluster.violations.values()
+        assert any(
+            v.name.startswith(harm) and CONSEQUENCES[v.name] == assessment.harm for v in violations
+        )
     else:
         assert harm in assessment.harm if harm else not assessment.harm
-    report = report_of(assessment)
+    report = format_report(assessment)
     assert len(report.splitlines()) <= SCREEN_LINES, report
     assert "  line " in report
-    untaught = UNTAUGHT if name == "behind" else f"{UNTAUGHT}|link"
+    untaught = UNTAUGHT_TERMS if name == "behind" else f"{UNTAUGHT_TERMS}|link"
     assert not re.search(untaught, report), report

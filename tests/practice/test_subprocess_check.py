@@ -3,9 +3,9 @@
 import pytest
 
 from multipaxos.instruments.practice.assessment import Outcome
-from multipaxos.instruments.practice.subprocess_check import check_apart
+from multipaxos.instruments.practice.subprocess_check import check_in_subprocess
 
-BEGINNING = "def is_quorum(votes, servers):\n"
+SIGNATURE = "def is_quorum(votes, servers):\n"
 
 
 @pytest.mark.parametrize(
@@ -23,7 +23,7 @@ BEGINNING = "def is_quorum(votes, servers):\n"
 )
 def test_a_forbidden_operation_gives_a_clear_error(body: str, said: str) -> None:
     """An endless loop, a flood, or a way out of the process."""
-    assessment, _ = check_apart("quorum", f"{BEGINNING}{body}\n")
+    assessment, _ = check_in_subprocess("quorum", f"{SIGNATURE}{body}\n")
 
     assert assessment.outcome is Outcome.FAILED
     assert said in assessment.said
@@ -32,22 +32,24 @@ def test_a_forbidden_operation_gives_a_clear_error(body: str, said: str) -> None
 def test_a_solution_cannot_write_connect_or_sleep() -> None:
     """Each attempt raises PermissionError, even after an earlier one was caught."""
     attempts = ("open('note.txt', 'w')", "socket.socket()", "time.sleep(1000)")
-    tried = (f"try: {one}\nexcept PermissionError as error: print(error)\n" for one in attempts)
+    try_blocks = (
+        f"try: {attempt}\nexcept PermissionError as error: print(error)\n" for attempt in attempts
+    )
 
-    _, printed = check_apart("quorum", f"import socket, time\n{''.join(tried)}")
+    _, printed = check_in_subprocess("quorum", f"import socket, time\n{''.join(try_blocks)}")
 
     actions = ("write files", "use the network", "sleep")
     assert printed.splitlines() == [f"a solution may not {action}" for action in actions]
 
 
-def test_a_solution_sees_no_environment_and_prints_to_its_reader(
+def test_a_solution_sees_no_environment_and_its_output_is_captured(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """What the reader's shell knows, such as a password, does not get there."""
     monkeypatch.setenv("SECRET", "open sesame")
 
-    assessment, printed = check_apart(
-        "quorum", f"import os\nprint(os.environ.get('SECRET'))\n{BEGINNING}    return True\n"
+    assessment, printed = check_in_subprocess(
+        "quorum", f"import os\nprint(os.environ.get('SECRET'))\n{SIGNATURE}    return True\n"
     )
 
     assert assessment.outcome is Outcome.WRONG

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 from tests.servers.cluster import Cluster
-from tests.servers.proxy import Front
+from tests.servers.proxy import ProxyHarness
 
 
 @pytest.fixture
@@ -14,9 +14,9 @@ def cluster(tmp_path: Path) -> Cluster:
 
 
 @pytest.fixture
-def front(cluster: Cluster) -> Front:
+def front(cluster: Cluster) -> ProxyHarness:
     """Return a proxy that uses the master."""
-    front = Front(cluster)
+    front = ProxyHarness(cluster)
     cluster.run(0.5)
-    assert front.used == cluster.master
+    assert front.current_server == cluster.master
     return front

@@ -7,69 +7,76 @@ from typing import Any
 import pytest
 from tests.servers.clients import Client
 from tests.servers.cluster import Cluster
-from tests.servers.proxy import TIMEOUT_SECONDS, Front, relayed_by
-from tests.users.server import Site, user
+from tests.servers.proxy import TIMEOUT_SECONDS, ProxyHarness, send_as_proxy
+from tests.users.server import ServerWithUsers, make_user
 
-from multipaxos.front_end.commands import relayed
-from multipaxos.front_end.commands.actions import NameKind
-from multipaxos.front_end.commands.interpreter import TABLE
-from multipaxos.front_end.commands.request_reader import STRANGERS_ARGUMENT_BYTES_MAX
-from multipaxos.front_end.commands.script_sources import digest_of
-from multipaxos.front_end.commands.script_tasks import Apply, ScriptCall, Task, request_for
-from multipaxos.front_end.guessing import DELAY_SECONDS, FREE_MISTAKES
+from multipaxos.front_end.commands import proxy_protocol
+from multipaxos.front_end.commands.actions import SubscriptionKind
+from multipaxos.front_end.commands.interpreter import COMMAND_TABLE
+from multipaxos.front_end.commands.request_reader import UNAUTHENTICATED_ARGUMENT_BYTES_MAX
+from multipaxos.front_end.commands.script_protocol import (
+    Apply,
+    ScriptCall,
+    ScriptRequest,
+    encode_script_request,
+)
+from multipaxos.front_end.commands.script_sources import script_digest
+from multipaxos.front_end.login_throttle import DELAY_SECONDS, UNDELAYED_FAILURES_MAX
 from multipaxos.front_end.port import channels
-from multipaxos.machines.keyspace.databases import stored_name
+from multipaxos.machines.keyspace.databases import qualify_key
 from multipaxos.machines.pipelines import expect, pack_conditional
-from multipaxos.runtime.serving import relay
+from multipaxos.runtime.serving import proxy_connection
 
-USERS = {"ann": user(write=("ann/",)), "bob": user(write=("",))}
+USERS = {"ann": make_user(write=("ann/",)), "bob": make_user(write=("",))}
 SOURCE = b"return redis.call('GET', 'bob/key')"
-DIGEST = digest_of(SOURCE)
+DIGEST = script_digest(SOURCE)
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Site:
+def site(tmp_path: Path) -> ServerWithUsers:
     """Return a server with users."""
-    return Site(tmp_path, USERS, 'audit_file = "audit"')
+    return ServerWithUsers(tmp_path, USERS, 'audit_file = "audit"')
 
 
-def log_in_from(front: Front, host: str, login: str) -> Client:
+def log_in_from(front: ProxyHarness, host: str, login: str) -> Client:
     """Return a client at *host* that has offered the user and password in *login*."""
     client = front.connect()
-    intake = client.connection.intake
-    intake.become(intake.caller._replace(peer=f"{host}:1"))
+    request_input = client.connection.request_input
+    request_input.set_client_state(request_input.client_state._replace(peer_address=f"{host}:1"))
     client.send(("AUTH", *login.split()))
     return client
 
 
-def kinds(replies: list[Any]) -> list[str]:
+def reply_codes(replies: list[Any]) -> list[str]:
     """Return the first word of each reply."""
     return [str(reply).split()[0] for reply in replies]
 
 
-def test_each_client_has_its_own_login(site: Site) -> None:
+def test_each_client_has_its_own_login(site: ServerWithUsers) -> None:
     """The audit log names it, also for a script."""
     commands = "GET a, AUTH ann no, AUTH ann pw, SET a 1, AUTH bob pw, SET a 1, RESET, GET a"
-    front = Front(site)
+    front = ProxyHarness(site)
 
     client = front.connect(*commands.split(", "))
     front.connect("HELLO 3 AUTH ann pw", "EVAL return(redis.call('INCR','ann/n')) 0")
     site.run(3)
 
-    told = " ".join(kinds(client.read()))
-    assert told == "-NOAUTH -WRONGPASS OK -NOPERM OK OK RESET -NOAUTH"
+    codes = " ".join(reply_codes(client.read()))
+    assert codes == "-NOAUTH -WRONGPASS OK -NOPERM OK OK RESET -NOAUTH"
     audit = (site.directory / "audit").read_text()
     assert (audit.count('"user": "ann"'), audit.count('"user": "bob"')) == (1, 1)
 
 
-@pytest.mark.parametrize("ann", [user("new", write=("ann/",)), user(read=("ann/",))])
-def test_a_user_who_loses_something_is_disconnected(site: Site, ann: Any) -> None:
+@pytest.mark.parametrize("ann", [make_user("new", write=("ann/",)), make_user(read=("ann/",))])
+def test_a_user_who_loses_a_password_or_permission_is_disconnected(
+    site: ServerWithUsers, ann: Any
+) -> None:
     """As at a server, and the log says so. The others stay."""
-    front = Front(site)
+    front = ProxyHarness(site)
     clients = [front.connect(f"AUTH {name} pw", "SUBSCRIBE ann/news") for name in USERS]
     site.run(1)
 
-    site.change(USERS | {"ann": ann})
+    site.replace_users(USERS | {"ann": ann})
     site.run(1)
 
     assert [client.transport.is_open() for client in clients] == [False, True]
@@ -78,29 +85,29 @@ def test_a_user_who_loses_something_is_disconnected(site: Site, ann: Any) -> Non
 
 
 def test_only_valid_logins_count_against_the_limit(
-    site: Site, monkeypatch: pytest.MonkeyPatch
+    site: ServerWithUsers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One too many is refused."""
-    monkeypatch.setattr("multipaxos.proxy.proxy.ACCOUNTS_MAX", 1)
-    front = Front(site)
+    monkeypatch.setattr("multipaxos.proxy.proxy.LOGINS_MAX", 1)
+    front = ProxyHarness(site)
 
     replies = [front.ask(f"AUTH {login}") for login in ("ann 1", "ann 2", "ann pw", "bob pw")]
 
-    assert kinds(replies) == ["-WRONGPASS", "-WRONGPASS", "OK", "-REFUSED"]
+    assert reply_codes(replies) == ["-WRONGPASS", "-WRONGPASS", "OK", "-REFUSED"]
 
 
 @pytest.mark.parametrize(
     "guess, login, host",
     [("ann {}", "bob", "192.0.2.1"), ("ann {}", "ann", "192.0.2.2"), ("u{} x", "ann", "192.0.2.2")],
 )
-def test_wrong_passwords_keep_nobody_out(
-    site: Site, monkeypatch: pytest.MonkeyPatch, guess: str, login: str, host: str
+def test_wrong_passwords_lock_out_no_other_user_or_host(
+    site: ServerWithUsers, monkeypatch: pytest.MonkeyPatch, guess: str, login: str, host: str
 ) -> None:
     """Another user or host need not wait for them all."""
-    monkeypatch.setattr("multipaxos.proxy.passwords.TRIED_TOGETHER", 2)
+    monkeypatch.setattr("multipaxos.proxy.passwords.CONCURRENT_CHECKS_MAX", 2)
     site.log_in(login)
     site.log_in("ann")
-    front = Front(site)
+    front = ProxyHarness(site)
     for number in range(80):
         log_in_from(front, "192.0.2.1", guess.format(number))
     site.run(1)
@@ -109,14 +116,16 @@ def test_wrong_passwords_keep_nobody_out(
     site.run(1.1)
 
     assert client.read() == ["OK"]
-    assert len(front.proxy.accounts) < 10
+    assert len(front.proxy.login_contexts) < 10
 
 
 @pytest.mark.parametrize("excess", [0, 1])
-def test_an_overlong_password_does_not_lock_its_user_out(site: Site, excess: int) -> None:
+def test_an_overlong_password_does_not_lock_its_user_out(
+    site: ServerWithUsers, excess: int
+) -> None:
     """A client that is logged in can send a longer one than a server would read from the proxy."""
-    password = "x" * (STRANGERS_ARGUMENT_BYTES_MAX + excess)
-    front = Front(site)
+    password = "x" * (UNAUTHENTICATED_ARGUMENT_BYTES_MAX + excess)
+    front = ProxyHarness(site)
     client = front.connect("AUTH bob pw")
     site.run(1)
 
@@ -125,18 +134,22 @@ def test_an_overlong_password_does_not_lock_its_user_out(site: Site, excess: int
     owner = front.connect("AUTH ann pw")
     site.run(1)
 
-    assert kinds(client.read()) == ["OK", "-WRONGPASS"]
+    assert reply_codes(client.read()) == ["OK", "-WRONGPASS"]
     assert owner.read() == ["OK"]
 
 
 @pytest.mark.parametrize("leaves", [False, True])
-def test_a_guess_of_a_known_password_waits_its_turn(site: Site, leaves: bool) -> None:
+def test_a_correct_guess_from_a_throttled_host_is_delayed_too(
+    site: ServerWithUsers, leaves: bool
+) -> None:
     """Silence tells a guesser nothing. As at a server, a host that has used it need not wait."""
     site.log_in("ann")
-    front = Front(site)
+    front = ProxyHarness(site)
     log_in_from(front, "192.0.2.2", "ann pw")
     site.run(1)
-    guesses = [log_in_from(front, "192.0.2.1", f"ann {n}") for n in range(FREE_MISTAKES + 1)]
+    guesses = [
+        log_in_from(front, "192.0.2.1", f"ann {n}") for n in range(UNDELAYED_FAILURES_MAX + 1)
+    ]
     site.run(0.1)
     if leaves:
         guesses[-1].connection.connectionLost()
@@ -150,9 +163,11 @@ def test_a_guess_of_a_known_password_waits_its_turn(site: Site, leaves: bool) ->
 
 
 @pytest.mark.parametrize("user, named", [("ann", "ann"), ("my-password", "an unknown user")])
-def test_its_log_names_a_guesser(site: Site, user: str, named: str) -> None:
+def test_the_proxy_logs_the_address_of_a_failed_login(
+    site: ServerWithUsers, user: str, named: str
+) -> None:
     """The servers see only the proxy's address."""
-    front = Front(site)
+    front = ProxyHarness(site)
     log_in_from(front, "192.0.2.2", "ann pw")
     site.run(1)
 
@@ -163,85 +178,98 @@ def test_its_log_names_a_guesser(site: Site, user: str, named: str) -> None:
 
 
 @pytest.mark.parametrize("own, warnings", [((), 0), (("ann", b"pw"), 0), (("ann", b"no"), 1)])
-def test_it_warns_once_if_its_own_password_is_wrong(site: Site, own: Any, warnings: int) -> None:
+def test_the_proxy_warns_once_if_its_own_password_is_wrong(
+    site: ServerWithUsers, own: Any, warnings: int
+) -> None:
     """Its readiness then says nothing about a majority."""
-    front = Front(site, own=own)
+    front = ProxyHarness(site, credentials=own)
 
     site.run(7)
 
     assert sum("wrong password for its own user ann" in line for line in front.log) == warnings
 
 
-@pytest.mark.parametrize("long", [0, relay.LONG_CHARACTERS])
+@pytest.mark.parametrize("long", [0, proxy_connection.LARGE_CHARACTERS])
 def test_a_server_trusts_a_proxy_no_more_than_a_client(
-    site: Site, monkeypatch: pytest.MonkeyPatch, long: int
+    site: ServerWithUsers, monkeypatch: pytest.MonkeyPatch, long: int
 ) -> None:
     """Any user may speak as one. A long request is checked in a thread."""
-    monkeypatch.setattr(relay, "LONG_CHARACTERS", long)
+    monkeypatch.setattr(proxy_connection, "LARGE_CHARACTERS", long)
     ann, bob = site.log_in("ann"), site.log_in("bob")
     bob.ask_all(("SET", "bob/key", "secret"), ("SCRIPT", "LOAD", SOURCE))
     before = site.server.replica.snapshot.value
     commands = [
         ("MULTIPAXOS", "RULES", "SET", "0", "quota_mib", "1"),
-        ("FINGERPRINT", stored_name(1, "ann/key")),
-        ("SET", stored_name(1, "ann/key"), "x"),
+        ("FINGERPRINT", qualify_key(1, "ann/key")),
+        ("SET", qualify_key(1, "ann/key"), "x"),
         ("PIPELINE", "9"),
         pack_conditional([expect(("GET", "bob/key"), "secret")], []),
         pack_conditional([("REPLY", "", "")], [("SET", "ann/key", "x")]),
-        request_for(Task([ScriptCall(DIGEST, 0, [])], [], 2)),
-        request_for(Task([Apply(("DEL", "bob/key"))], [], 2)),
-        request_for(Task([ScriptCall(DIGEST, 0, [])], [], 2, sources={DIGEST: b"return 1"})),
+        encode_script_request(ScriptRequest([ScriptCall(DIGEST, 0, [])], [], 2)),
+        encode_script_request(ScriptRequest([Apply(("DEL", "bob/key"))], [], 2)),
+        encode_script_request(
+            ScriptRequest([ScriptCall(DIGEST, 0, [])], [], 2, sources={DIGEST: b"return 1"})
+        ),
         ("SCRIPT", "no task"),
     ]
     calls = [
-        *(relayed.Submit(1, "c", n, 0, one, is_divisible=False) for n, one in enumerate(commands)),
-        relayed.Await(1, 1, ("BLPOP", "bob/key", "0"), 0),
-        relayed.Changed(1, {"bob/key": 0}),
-        relayed.Question(1, [b"CLIENT", b"LIST"], 2),
-        relayed.Question(1, [b"GET", b"ann/key"], 2),
+        *(
+            proxy_protocol.Submit(1, "c", n, 0, command, is_divisible=False)
+            for n, command in enumerate(commands)
+        ),
+        proxy_protocol.Await(1, 1, ("BLPOP", "bob/key", "0"), 0),
+        proxy_protocol.Changed(1, {"bob/key": 0}),
+        proxy_protocol.Question(1, [b"CLIENT", b"LIST"], 2),
+        proxy_protocol.Question(1, [b"GET", b"ann/key"], 2),
     ]
 
     for call in calls:
-        answer = relayed_by(ann, call)
+        answer = send_as_proxy(ann, call)
         assert "NOPERM" in answer or "ERR" in answer, call
 
     assert site.server.replica.snapshot.value == before
-    assert "bob/key" not in relayed_by(ann, relayed.Sources(1, [DIGEST]))
+    assert "bob/key" not in send_as_proxy(ann, proxy_protocol.Sources(1, [DIGEST]))
     link = site.server.instance - 1
     bob.ask_all(("PUBLISH", "bob/news", "secret"), ("PUBLISH", "ann/news", "public"))
-    everything = relayed.Audiences([(NameKind.PATTERN, "*", 1)])
-    heard = relayed_by(ann, everything, relayed.Listen(1, link, waits=False))
-    assert ("secret" in heard, "public" in heard) == (False, True)
+    everything = proxy_protocol.Audiences([(SubscriptionKind.PATTERN, "*", 1)])
+    received = send_as_proxy(ann, everything, proxy_protocol.Listen(1, link, waits=False))
+    assert ("secret" in received, "public" in received) == (False, True)
 
 
-def test_users_share_no_session(site: Site) -> None:
+def test_users_share_no_session(site: ServerWithUsers) -> None:
     """It would tell one the other's result."""
     ann, bob = site.log_in("ann"), site.log_in("bob")
     bob.ask("SET", "ann/key", "secret")
-    call = relayed.Submit(1, "c", 1, 0, ("GETDEL", "ann/key"), is_divisible=False)
+    call = proxy_protocol.Submit(1, "c", 1, 0, ("GETDEL", "ann/key"), is_divisible=False)
 
-    assert ["secret" in relayed_by(one, call) for one in (bob, bob, ann)] == [True, True, False]
+    assert ["secret" in send_as_proxy(client, call) for client in (bob, bob, ann)] == [
+        True,
+        True,
+        False,
+    ]
 
 
 @pytest.mark.parametrize("is_old_release", [False, True])
-def test_it_says_at_once_that_it_needs_an_upgrade(site: Site, is_old_release: bool) -> None:
+def test_the_proxy_refuses_commands_until_the_cluster_is_upgraded(
+    site: ServerWithUsers, is_old_release: bool
+) -> None:
     """And it begins to serve when that is finished."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(relay, "knows_effects", lambda _: False)
+        patch.setattr(proxy_connection, "supports_script_effects", lambda _: False)
         if is_old_release:
-            patch.delitem(TABLE["MULTIPAXOS"], "PROXY")
-        front = Front(site)
+            patch.delitem(COMMAND_TABLE["MULTIPAXOS"], "PROXY")
+        front = ProxyHarness(site)
         client = front.connect("AUTH bob pw", "INCR n")
         site.run(1)
 
-    assert f"-REFUSED {relayed.NOT_UPGRADED}" in client.read()
+    assert f"-REFUSED {proxy_protocol.NOT_UPGRADED}" in client.read()
     site.run(1)
     assert client.ask_all(("AUTH", "bob", "pw"), ("INCR", "n")) == ["OK", 1]
 
 
-def test_it_may_start_before_the_servers(site: Site) -> None:
+def test_the_proxy_may_start_before_the_servers(site: ServerWithUsers) -> None:
     """Clients wait for as long as commands do."""
-    front = Front(site)
+    front = ProxyHarness(site)
     front.dead.add("A")
     early = front.connect("AUTH bob pw")
     site.run(TIMEOUT_SECONDS + 1)
@@ -250,10 +278,12 @@ def test_it_may_start_before_the_servers(site: Site) -> None:
     front.dead.clear()
     site.run(2)
 
-    assert (kinds(early.read()), later.read()) == (["-CLUSTERDOWN"], ["OK", 1])
+    assert (reply_codes(early.read()), later.read()) == (["-CLUSTERDOWN"], ["OK", 1])
 
 
-def test_a_long_pipeline_waits_for_a_majority_only_once(cluster: Cluster, front: Front) -> None:
+def test_a_long_pipeline_waits_for_a_majority_only_once(
+    cluster: Cluster, front: ProxyHarness
+) -> None:
     """So do scripts that share a request."""
     for uid in "ABC":
         front.kill(uid)
@@ -262,12 +292,14 @@ def test_a_long_pipeline_waits_for_a_majority_only_once(cluster: Cluster, front:
     clients = [front.connect(*["EVAL return(1) 0"] * 2, *["INCR n"] * 300) for _ in range(2)]
     cluster.run(TIMEOUT_SECONDS + 0.5)
 
-    assert [kinds(client.read()) for client in clients] == [["-CLUSTERDOWN"] * 302] * 2
+    assert [reply_codes(client.read()) for client in clients] == [["-CLUSTERDOWN"] * 302] * 2
 
 
-def test_workers_find_each_other_by_name(cluster: Cluster, front: Front) -> None:
+def test_client_list_shows_named_clients_of_all_proxies_after_a_failover(
+    cluster: Cluster, front: ProxyHarness
+) -> None:
     """RQ and BullMQ look in CLIENT LIST, also at other hosts and after a failover."""
-    other = Front(cluster)
+    other = ProxyHarness(cluster)
     front.connect("CLIENT SETNAME here")
     other.connect("HELLO 3 SETNAME there")
     cluster.run()
@@ -279,7 +311,7 @@ def test_workers_find_each_other_by_name(cluster: Cluster, front: Front) -> None
         assert (listed.count(" name=here "), listed.count(" name=there ")) == (1, 1)
 
 
-def test_maxmemory_is_the_quota(cluster: Cluster, front: Front) -> None:
+def test_maxmemory_is_the_quota(cluster: Cluster, front: ProxyHarness) -> None:
     """The proxy has to ask a server for it."""
     cluster.ask("MULTIPAXOS RULES SET 0 quota_mib 1")
     cluster.run()
@@ -287,7 +319,7 @@ def test_maxmemory_is_the_quota(cluster: Cluster, front: Front) -> None:
         assert [*ask("CONFIG GET MaxMemory save")] == ["maxmemory", str(2**20), "save", ""]
 
 
-def test_it_is_always_a_master(cluster: Cluster, front: Front) -> None:
+def test_the_proxy_always_reports_the_role_master(cluster: Cluster, front: ProxyHarness) -> None:
     """Also in a transaction, and while it uses a follower."""
     front.kill(cluster.master)
     commands = ("MULTI", "INFO replication", "INCR n", "ROLE", "SENTINEL MASTERS", "EXEC")
@@ -310,8 +342,8 @@ def test_it_is_always_a_master(cluster: Cluster, front: Front) -> None:
         ["RPUSH w 1", "LPOP w"],
     ],
 )
-def test_watch_sees_changes_and_no_failover(
-    cluster: Cluster, front: Front, changes: list[str], switches: bool
+def test_exec_is_aborted_by_a_write_but_not_by_a_failover(
+    cluster: Cluster, front: ProxyHarness, changes: list[str], switches: bool
 ) -> None:
     """Even a change that was undone."""
     client = front.connect()
@@ -322,19 +354,19 @@ def test_watch_sees_changes_and_no_failover(
         cluster.connect("A").ask_all(("SELECT", "3"), tuple(change.split()))
     cluster.run()
     if switches:
-        front.kill(front.used)
+        front.kill(front.current_server)
 
     assert client.ask("EXEC") == (None if changes else [1])
 
 
 @pytest.mark.parametrize("has_watchers", [False, True])
 def test_exec_fails_if_the_new_server_has_forgotten_what_changed(
-    cluster: Cluster, front: Front, monkeypatch: pytest.MonkeyPatch, has_watchers: bool
+    cluster: Cluster, front: ProxyHarness, monkeypatch: pytest.MonkeyPatch, has_watchers: bool
 ) -> None:
     """The watched key may be among those changes. What watchers get omits collections."""
     if has_watchers:
         for server in cluster.servers.values():
-            server.change_log.listen(front, lambda _: None)
+            server.change_log.set_listener(front, lambda _: None)
     else:
         monkeypatch.setattr("multipaxos.runtime.node.change_log.CHANGES_MAX", 1)
     client = front.connect()
@@ -343,13 +375,13 @@ def test_exec_fails_if_the_new_server_has_forgotten_what_changed(
         cluster.ask(change)
     cluster.run()
 
-    front.kill(front.used)
+    front.kill(front.current_server)
 
     assert client.ask("EXEC") is None
 
 
 def test_a_subscription_lasts_from_its_confirmation_to_its_end(
-    cluster: Cluster, front: Front, monkeypatch: pytest.MonkeyPatch
+    cluster: Cluster, front: ProxyHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A pattern for which the server has no room is refused, and disturbs nothing."""
     monkeypatch.setattr(channels, "PATTERNS_MAX", 1)
@@ -372,12 +404,16 @@ def test_a_subscription_lasts_from_its_confirmation_to_its_end(
     ]
 
 
-def test_a_message_does_not_count_one_who_has_just_left(cluster: Cluster, front: Front) -> None:
+def test_publish_does_not_count_a_client_that_has_just_unsubscribed(
+    cluster: Cluster, front: ProxyHarness
+) -> None:
     """Although the server is too far away to have confirmed that."""
     leaving, _ = front.connect("SUBSCRIBE c"), front.connect("SUBSCRIBE c")
     cluster.run()
-    wire: Any = [one for one in front.wires if one.uid == front.used][-1]
-    wire.write = partial(cluster.reactor.callLater, 0.05, wire.write)
+    connection: Any = [
+        candidate for candidate in front.sockets if candidate.uid == front.current_server
+    ][-1]
+    connection.write = partial(cluster.reactor.callLater, 0.05, connection.write)
 
     leaving.send(("UNSUBSCRIBE",))
     publisher = front.connect("PUBLISH c x", "PING")
@@ -386,7 +422,7 @@ def test_a_message_does_not_count_one_who_has_just_left(cluster: Cluster, front:
     assert (publisher.read(), leaving.read()[1:]) == ([1, "PONG"], [["unsubscribe", "c", 0]])
 
 
-def test_a_reader_waits_from_the_moment_that_its_last_id_is_known(front: Front) -> None:
+def test_xread_blocks_from_the_moment_that_its_last_id_is_resolved(front: ProxyHarness) -> None:
     """So a key of another type is an error only if it was there before."""
     reader, writer = front.connect("XREAD BLOCK 0 STREAMS s $"), front.connect()
     writer.ask("SET", "s", "text")

@@ -5,19 +5,19 @@ from random import Random
 import pytest
 from tests.servers.clients import Client
 from tests.servers.cluster import Cluster
-from tests.servers.proxy import Front
+from tests.servers.proxy import ProxyHarness
 
 from multipaxos.front_end.commands import actions
-from multipaxos.machines.pipelines import LongRequest
+from multipaxos.machines.pipelines import LargeRequest
 from multipaxos.machines.texts.sizes import VALUE_LIMIT_DEFAULT as LIMIT
 
 pytestmark = pytest.mark.uncounted
 
 PATTERNS = {"binary": Random(0).randbytes(4096), "emoji": "😀".encode(), "escapes": b"\x1f"}
-MANY = 100_000
+ARGUMENT_COUNT = 100_000
 
 
-def exact(client: Client) -> Client:
+def with_raw_replies(client: Client) -> Client:
     """Return *client*, whose replies are bytes."""
     client.decode = lambda reply: reply
     return client
@@ -25,14 +25,19 @@ def exact(client: Client) -> Client:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", PATTERNS)
-def test_a_value_may_have_16_mib_of_any_bytes(cluster: Cluster, front: Front, kind: str) -> None:
+def test_a_value_may_have_16_mib_of_any_bytes(
+    cluster: Cluster, front: ProxyHarness, kind: str
+) -> None:
     """One byte more is refused, and the error names the setting."""
-    value, client = PATTERNS[kind] * (LIMIT // len(PATTERNS[kind])), exact(front.connect())
+    value, client = (
+        PATTERNS[kind] * (LIMIT // len(PATTERNS[kind])),
+        with_raw_replies(front.connect()),
+    )
 
     assert client.ask("SET", "k", value[:-4]) == b"OK"
     assert client.ask("APPEND", "k", value[-4:]) == LIMIT
 
-    is_same = exact(cluster.connect(cluster.followers[0])).ask("GET", "k") == value
+    is_same = with_raw_replies(cluster.connect(cluster.followers[0])).ask("GET", "k") == value
     assert is_same
     for longer in (("APPEND", "k", "x"), ("SET", "k", value + b"x")):
         assert "limits.value_bytes_max" in str(client.ask(*longer))
@@ -41,7 +46,7 @@ def test_a_value_may_have_16_mib_of_any_bytes(cluster: Cluster, front: Front, ki
 @pytest.mark.slow
 def test_a_script_and_a_collection_take_a_large_value() -> None:
     """What can be written can be read and taken. A member stays smaller: branches repeat it."""
-    value, client = PATTERNS["binary"] * 4096, exact(Cluster(uids="A").connect())
+    value, client = PATTERNS["binary"] * 4096, with_raw_replies(Cluster(uids="A").connect())
 
     assert client.ask("EVAL", "return redis.call('RPUSH', 'q', ARGV[1])", 0, value) == 1
     assert client.ask("HSET", "h", "f", value) == 1
@@ -57,7 +62,7 @@ def test_a_script_and_a_collection_take_a_large_value() -> None:
 @pytest.mark.slow
 def test_a_set_of_few_long_members_can_be_scanned() -> None:
     """Reading it whole would be too much work for one command."""
-    client, cursor, found = exact(Cluster(uids="A").connect()), b"0", []
+    client, cursor, found = with_raw_replies(Cluster(uids="A").connect()), b"0", []
     client.ask("SADD", "s", *(bytes([200 + number]) * 2**20 for number in range(16)))
 
     while cursor != b"0" or not found:
@@ -68,37 +73,42 @@ def test_a_set_of_few_long_members_can_be_scanned() -> None:
 
 
 @pytest.mark.slow
-def test_a_command_takes_very_many_arguments(cluster: Cluster, front: Front) -> None:
+def test_a_command_takes_very_many_arguments(cluster: Cluster, front: ProxyHarness) -> None:
     """A thread measures it, so that the servers' loops need not."""
-    client, words = front.connect(), [*map(str, range(MANY))]
+    client, arguments = front.connect(), [*map(str, range(ARGUMENT_COUNT))]
 
-    assert client.ask("MSET", *words) == "OK"
-    assert type(cluster.links[cluster.master][-1].updates[0].command) is LongRequest  # type: ignore[union-attr]
-    assert client.ask_all(("MGET", *words[::2]), ("DEL", *words)) == [words[1::2], MANY // 2]
-    assert client.ask("SADD", "s", *words) == MANY
-    assert client.ask("SMISMEMBER", "s", *words[:30_000]) == [1] * 30_000
-    assert client.ask_all(("MULTI",), ("EXISTS", *words), ("EXEC",))[-1] == [0]
-    assert client.ask("EVAL", "return #ARGV", 0, *words, *words) == 2 * MANY
+    assert client.ask("MSET", *arguments) == "OK"
+    assert type(cluster.links[cluster.master][-1].updates[0].command) is LargeRequest  # type: ignore[union-attr]
+    assert client.ask_all(("MGET", *arguments[::2]), ("DEL", *arguments)) == [
+        arguments[1::2],
+        ARGUMENT_COUNT // 2,
+    ]
+    assert client.ask("SADD", "s", *arguments) == ARGUMENT_COUNT
+    assert client.ask("SMISMEMBER", "s", *arguments[:30_000]) == [1] * 30_000
+    assert client.ask_all(("MULTI",), ("EXISTS", *arguments), ("EXEC",))[-1] == [0]
+    assert client.ask("EVAL", "return #ARGV", 0, *arguments, *arguments) == 2 * ARGUMENT_COUNT
     for name in ("BLPOP", "SUBSCRIBE"):
-        assert "send it in parts" in client.ask(name, *words[:20_000])
+        assert "send it in parts" in client.ask(name, *arguments[:20_000])
 
 
 @pytest.mark.slow
-def test_an_older_chain_keeps_its_limits() -> None:
+def test_version_7_keeps_its_lower_limits() -> None:
     """Its other servers may run the older release, and must refuse the same commands."""
     client = Cluster(uids="A", version=7).connect()
 
     assert client.ask("SET", "k", "x" * 5 * 2**20) == "OK"
     assert "at most 4194304" in client.ask("RPUSH", "q", "x" * 5 * 2**20)
-    assert "too many elements" in client.ask("SADD", "s", *range(MANY))
+    assert "too many elements" in client.ask("SADD", "s", *range(ARGUMENT_COUNT))
 
 
 @pytest.mark.slow
 def test_a_small_memory_lowers_the_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     """Such a request is skipped as it arrives, and the error says what would help."""
-    monkeypatch.setattr(actions, "memory_bytes", lambda: 96 * 2**20)
+    monkeypatch.setattr(actions, "memory_limit_bytes", lambda: 96 * 2**20)
     client = Cluster(uids="A").connect()
 
-    replies = client.ask_all(("SET", "k", "x" * 9 * 2**20), ("DEL", *range(MANY)), ("PING",))
+    replies = client.ask_all(
+        ("SET", "k", "x" * 9 * 2**20), ("DEL", *range(ARGUMENT_COUNT)), ("PING",)
+    )
 
     assert ["more memory" in reply for reply in replies] == [True, True, False]

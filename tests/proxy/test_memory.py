@@ -7,37 +7,39 @@ from typing import Any
 
 import pytest
 from tests.servers.cluster import Cluster
-from tests.servers.proxy import Front
+from tests.servers.proxy import ProxyHarness
 
 from multipaxos.chain import proxy_sessions
 from multipaxos.chain.proxy_sessions import NO_SESSIONS, TOO_LONG_TO_KEEP, ProxySessions
-from multipaxos.front_end.commands.relayed import SUBMITTED_MAX, Answer
+from multipaxos.front_end.commands.proxy_protocol import SUBMITS_IN_FLIGHT_MAX, Answer
 from multipaxos.machines.internal_errors import INTERNAL_ERROR
-from multipaxos.machines.texts.sizes import RESULT_LOST, TOO_LARGE
+from multipaxos.machines.texts.sizes import RESULT_LOST, RESULT_TOO_LARGE
 from multipaxos.proxy.requests import Submission
-from multipaxos.proxy.upstream import WAITS_TOGETHER
-from multipaxos.runtime.codec.parts import snapshot_from_wire, snapshot_to_wire
-from multipaxos.runtime.serving import relay
+from multipaxos.proxy.upstream import BLOCKING_CALLS_PER_PING
+from multipaxos.runtime.codec.conversions import snapshot_from_wire, snapshot_to_wire
+from multipaxos.runtime.serving import proxy_connection
 from multipaxos.speed.parts import ChunkedSnapshots
 
-BUDGET = 25_000
+RESULT_BUDGET_BYTES = 25_000
 ELEMENT = "x" * 10_000
 REFUSED = f"-{TOO_LONG_TO_KEEP.text}"
 
 
 @pytest.fixture(autouse=True)
 def _small_budget(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(proxy_sessions, "BYTES_MAX", BUDGET)
-    monkeypatch.setattr(proxy_sessions, "REPLY_CHARACTERS_MAX", BUDGET)
-    monkeypatch.setattr(relay, "LONG_CHARACTERS", BUDGET)
+    monkeypatch.setattr(proxy_sessions, "LARGE_RESULTS_BYTES_MAX", RESULT_BUDGET_BYTES)
+    monkeypatch.setattr(proxy_sessions, "REPLY_CHARACTERS_MAX", RESULT_BUDGET_BYTES)
+    monkeypatch.setattr(proxy_connection, "LARGE_CHARACTERS", RESULT_BUDGET_BYTES)
 
 
-def kept(cluster: Cluster) -> ProxySessions:
+def stored_proxy_sessions(cluster: Cluster) -> ProxySessions:
     """Return the sessions that the chain keeps for proxies."""
     return cluster.servers["A"].replica.snapshot.proxies or NO_SESSIONS
 
 
-def test_a_write_whose_reply_cannot_be_kept_has_no_effect(cluster: Cluster, front: Front) -> None:
+def test_a_write_whose_reply_is_too_large_for_its_session_has_no_effect(
+    cluster: Cluster, front: ProxyHarness
+) -> None:
     """The other commands of its pipeline go one by one."""
     cluster.ask("RPUSH q" + f" {ELEMENT}" * 4)
     pipeline = [("INCR", "n"), ("LPOP", "q", "3"), *[("LPOP", "q")] * 3, ("LLEN", "q")]
@@ -50,42 +52,49 @@ def test_a_write_whose_reply_cannot_be_kept_has_no_effect(cluster: Cluster, fron
     [["LPOP q 3"], ["MULTI", *["LPOP q"] * 3, "EXEC"], ["EVAL return(redis.call('LPOP','q',3)) 0"]],
 )
 def test_a_reply_too_long_for_a_snapshot_arrives_from_another_server(
-    cluster: Cluster, front: Front, monkeypatch: pytest.MonkeyPatch, commands: list[str]
+    cluster: Cluster, front: ProxyHarness, monkeypatch: pytest.MonkeyPatch, commands: list[str]
 ) -> None:
     """Such replies take turns, and leave the budget to the others."""
-    monkeypatch.setattr(proxy_sessions, "REPLY_CHARACTERS_MAX", 4 * BUDGET)
+    monkeypatch.setattr(proxy_sessions, "REPLY_CHARACTERS_MAX", 4 * RESULT_BUDGET_BYTES)
     cluster.ask("RPUSH q" + f" {ELEMENT}" * 7)
     front.ask("SCRIPT LOAD return(redis.call('LPOP','q',3))")
-    front.mute.add(front.used)
+    front.cannot_send.add(front.current_server)
     clients = []
     for _ in range(2):
         clients.append(front.connect(*commands))
         cluster.run()
-    assert (cluster.ask("LLEN q"), kept(cluster).room()) == (4, BUDGET)
+    assert (cluster.ask("LLEN q"), stored_proxy_sessions(cluster).free_bytes()) == (
+        4,
+        RESULT_BUDGET_BYTES,
+    )
     assert ELEMENT not in str(snapshot_to_wire(cluster.servers["A"].replica.snapshot).proxies)
 
-    front.kill(front.used)
+    front.kill(front.current_server)
     cluster.run(1)
 
     assert [client.read()[-1] for client in clients] == [[ELEMENT] * 3] * 2
     assert cluster.ask("LLEN q") == 1
 
 
-def test_no_script_builds_on_one_that_is_refused(cluster: Cluster, front: Front) -> None:
+def test_no_script_sees_the_writes_of_a_refused_script(
+    cluster: Cluster, front: ProxyHarness
+) -> None:
     """Although they were run for the same link."""
     script = "local n = redis.call('INCR', 'n'); return {n, string.rep('x', ARGV[1])}"
-    clients = {length: front.connect() for length in (5000, BUDGET, 0, 1)}
+    clients = {length: front.connect() for length in (5000, RESULT_BUDGET_BYTES, 0, 1)}
 
     for length, client in clients.items():
         client.send(("EVAL", script, "0", str(length)))
     cluster.run(0.5)
 
-    assert clients.pop(BUDGET).read() == [REFUSED]
+    assert clients.pop(RESULT_BUDGET_BYTES).read() == [REFUSED]
     assert sorted(client.read()[0][0] for client in clients.values()) == [1, 2, 3]
-    assert len({one.replica.snapshot.digest for one in cluster.servers.values()}) == 1
+    assert len({server.replica.snapshot.digest for server in cluster.servers.values()}) == 1
 
 
-def test_long_replies_take_turns_and_are_released(cluster: Cluster, front: Front) -> None:
+def test_large_replies_wait_for_the_result_budget_and_release_it(
+    cluster: Cluster, front: ProxyHarness
+) -> None:
     """No client sees that the budget was full."""
     cluster.ask("RPUSH q" + f" {ELEMENT}" * 9)
 
@@ -93,24 +102,29 @@ def test_long_replies_take_turns_and_are_released(cluster: Cluster, front: Front
     cluster.run(1)
 
     assert [client.read() for client in clients] == [[ELEMENT]] * 8
-    assert (cluster.ask("LLEN q"), kept(cluster).room()) == (1, BUDGET)
+    assert (cluster.ask("LLEN q"), stored_proxy_sessions(cluster).free_bytes()) == (
+        1,
+        RESULT_BUDGET_BYTES,
+    )
 
 
-def test_reads_gather_only_for_a_moment(cluster: Cluster, front: Front) -> None:
+def test_reads_are_delayed_only_briefly_for_batching(cluster: Cluster, front: ProxyHarness) -> None:
     """Behind reads that get no answer, those of several turns share the next request."""
-    front.mute.add(front.used)
-    upstream = front.proxy.accounts[()].upstream
+    front.cannot_send.add(front.current_server)
+    upstream = front.proxy.login_contexts[()].upstream
     for _ in range(3):
         front.connect("GET a"), front.connect("GET b")
         cluster.run(0.0003)
-    assert upstream.requests == 1
+    assert upstream.pending_request_count == 1
 
     cluster.run(0.01)
 
-    assert upstream.requests == 2
+    assert upstream.pending_request_count == 2
 
 
-def test_long_reads_go_one_by_one(cluster: Cluster, front: Front) -> None:
+def test_batched_reads_succeed_although_their_replies_exceed_the_budget(
+    cluster: Cluster, front: ProxyHarness
+) -> None:
     """Whether one client has sent them, or many."""
     cluster.ask(f"SET a {ELEMENT}")
 
@@ -121,30 +135,30 @@ def test_long_reads_go_one_by_one(cluster: Cluster, front: Front) -> None:
 
 
 def test_a_server_answers_pings_while_it_encodes_a_long_reply(
-    cluster: Cluster, front: Front, monkeypatch: pytest.MonkeyPatch
+    cluster: Cluster, front: ProxyHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Or the proxy would leave it, and then each other server in the same way."""
     cluster.ask(f"SET a {30 * ELEMENT}")
     cluster.run(1)
-    used, log = front.used, [*front.log]
-    until, pieces = cluster.reactor.seconds() + 3, Answer.pieces
+    used, log = front.current_server, [*front.log]
+    until, encode_chunks = cluster.reactor.seconds() + 3, Answer.encode_chunks
 
-    def slowly(answer: Answer) -> Iterator[bytes]:
+    def encode_slowly(answer: Answer) -> Iterator[bytes]:
         while cluster.reactor.seconds() < until:
             cluster.reactor.rightNow += 0.01
             yield b""
-        yield from pieces(answer)
+        yield from encode_chunks(answer)
 
-    monkeypatch.setattr(Answer, "pieces", slowly)
+    monkeypatch.setattr(Answer, "encode_chunks", encode_slowly)
     reader = front.connect("GET a")
     cluster.run(4)
 
-    assert (reader.read(), front.used, front.log) == ([30 * ELEMENT], used, log)
+    assert (reader.read(), front.current_server, front.log) == ([30 * ELEMENT], used, log)
 
 
 def test_a_bug_in_encoding_a_long_reply_fails_only_that_read(
     cluster: Cluster,
-    front: Front,
+    front: ProxyHarness,
     monkeypatch: pytest.MonkeyPatch,
     internal_errors: list[Exception],
 ) -> None:
@@ -156,7 +170,7 @@ def test_a_bug_in_encoding_a_long_reply_fails_only_that_read(
         yield b"half of it"
         raise ZeroDivisionError
 
-    monkeypatch.setattr(Answer, "pieces", broken)
+    monkeypatch.setattr(Answer, "encode_chunks", broken)
     reader = front.connect("GET a", "GET b")
     cluster.run(1)
 
@@ -165,18 +179,18 @@ def test_a_bug_in_encoding_a_long_reply_fails_only_that_read(
     internal_errors.clear()
 
 
-def test_long_reads_let_other_replies_pass(cluster: Cluster, front: Front) -> None:
+def test_small_replies_overtake_large_reads(cluster: Cluster, front: ProxyHarness) -> None:
     """Here each of them fills the server's buffer for 10 ms. Shorter ones pass too."""
     cluster.ask(f"MSET a {30 * ELEMENT} b {7 * ELEMENT}")
-    wire: Any = [one for one in front.wires if one.uid == front.used][-1]
+    upstream: Any = [one for one in front.sockets if one.uid == front.current_server][-1]
 
-    def write(data: bytes, write: Any = wire.write) -> None:
+    def write(data: bytes, write: Any = upstream.write) -> None:
         write(data)
         if len(data) > len(ELEMENT):
-            wire.connection.pauseProducing()
-            cluster.reactor.callLater(0.01, wire.connection.resumeProducing)
+            upstream.connection.pauseProducing()
+            cluster.reactor.callLater(0.01, upstream.connection.resumeProducing)
 
-    wire.write = write
+    upstream.write = write
     readers = [front.connect("GET a") for _ in range(20)]
     cluster.run(0.02)
 
@@ -189,39 +203,41 @@ def test_long_reads_let_other_replies_pass(cluster: Cluster, front: Front) -> No
 
 
 def test_the_results_of_a_dead_proxy_expire(
-    cluster: Cluster, front: Front, monkeypatch: pytest.MonkeyPatch
+    cluster: Cluster, front: ProxyHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Until then they are part of each snapshot."""
-    monkeypatch.setattr(proxy_sessions, "HELD_SECONDS", 2)
+    monkeypatch.setattr(proxy_sessions, "EVICTABLE_AFTER_SECONDS", 2)
     cluster.ask("RPUSH q" + f" {ELEMENT}" * 3)
     front.ask("LPOP q 2")
     front.proxy.close()
     cluster.run()
     snapshot = cluster.servers["A"].replica.snapshot
     assert snapshot_from_wire(snapshot_to_wire(snapshot)) == snapshot
-    assert kept(cluster).room() < len(ELEMENT)
+    assert stored_proxy_sessions(cluster).free_bytes() < len(ELEMENT)
 
-    other = Front(cluster)
+    other = ProxyHarness(cluster)
 
     assert other.ask("LPOP q") == ELEMENT
     cluster.run()
-    assert TOO_LARGE in [session.result for session in kept(cluster).sessions.values()]
+    assert RESULT_TOO_LARGE in [
+        session.result for session in stored_proxy_sessions(cluster).sessions.values()
+    ]
 
 
-def test_a_reply_that_has_given_way_is_not_made_again(
-    cluster: Cluster, front: Front, monkeypatch: pytest.MonkeyPatch
+def test_a_request_whose_reply_was_evicted_is_not_executed_again(
+    cluster: Cluster, front: ProxyHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its proxy was only cut off, and says that the commands were applied."""
-    monkeypatch.setattr(proxy_sessions, "HELD_SECONDS", 1)
+    monkeypatch.setattr(proxy_sessions, "EVICTABLE_AFTER_SECONDS", 1)
     cluster.ask("RPUSH q" + f" {ELEMENT}" * 5)
-    front.mute.update("ABC")
+    front.cannot_send.update("ABC")
     client = front.connect("LPOP q", "LPOP q")
     cluster.run()
 
-    Front(cluster).ask("LPOP q")
-    front.mute.clear()
-    for wire in front.wires:
-        wire.close()
+    ProxyHarness(cluster).ask("LPOP q")
+    front.cannot_send.clear()
+    for connection in front.sockets:
+        connection.close()
     cluster.run(1)
 
     assert (client.read(), cluster.ask("LLEN q")) == ([f"-UNKNOWN {RESULT_LOST}"] * 2, 2)
@@ -230,16 +246,16 @@ def test_a_reply_that_has_given_way_is_not_made_again(
 @pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("storage", ["log", "sqlite", "json"])
-def test_replies_survive_a_snapshot_in_parts_and_a_restart(
+def test_replies_survive_a_chunked_snapshot_and_a_restart(
     tmp_path: Path, storage: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One server has them from the snapshot, and the others from their links."""
-    monkeypatch.setattr("multipaxos.runtime.options.kind_in", lambda *_: storage)
+    monkeypatch.setattr("multipaxos.runtime.options.detect_storage_kind", lambda *_: storage)
     monkeypatch.setattr(ChunkedSnapshots, "part_characters", 1)
     with Cluster(tmp_path) as cluster:
         cluster.cut_off.add(cluster.followers[0])
         cluster.ask(f"MSET a {ELEMENT} b 1 c 2")
-        front = Front(cluster)
+        front = ProxyHarness(cluster)
         front.ask("GETDEL a")
         front.proxy.close()
         cluster.run(1)
@@ -254,27 +270,33 @@ def test_replies_survive_a_snapshot_in_parts_and_a_restart(
             assert [session.result for session in sessions.values()] == [ELEMENT]
 
 
-def test_the_oldest_session_makes_room(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_least_recently_used_session_is_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
     """A session that is used again after its time has not been forgotten."""
     monkeypatch.setattr(proxy_sessions, "SESSIONS_MAX", 2)
-    held = NO_SESSIONS
+    table = NO_SESSIONS
 
     for link, client in enumerate("abac"):
-        held, _ = held.after(client, link, "done", link=link, time=0)
-    later, refusal = held.after("c", 9, TOO_LARGE, link=9, time=10**12)
+        table, _ = table.with_request(client, link, "done", link=link, time=0)
+    later, refusal = table.with_request("c", 9, RESULT_TOO_LARGE, link=9, time=10**12)
 
-    assert ([*held.sessions], held.forgotten_before) == (["a", "c"], 2)
+    assert ([*table.sessions], table.forgotten_before) == (["a", "c"], 2)
     assert ([*later.sessions], later.forgotten_before, refusal) == (["c"], 3, TOO_LONG_TO_KEEP)
 
 
 @pytest.mark.uncounted
-def test_many_clients_share_few_sessions_and_leave_nothing(cluster: Cluster, front: Front) -> None:
+def test_many_clients_share_few_sessions_and_leak_nothing(
+    cluster: Cluster, front: ProxyHarness
+) -> None:
     """Neither at the proxy nor at the server."""
     commands = ("CLIENT SETNAME w", "MULTI", "INCR n", "EXEC")
     clients = [front.connect(*commands, last) for last in ("BLPOP q 0", "SUBSCRIBE c") * 150]
     port = cluster.servers[cluster.master].port
     cluster.run(0.3)
-    assert (len(port.back_end.waiters), cluster.ask("PUBLISH c x"), cluster.ask("GET n")) == (
+    assert (
+        len(port.back_end.blocked_clients),
+        cluster.ask("PUBLISH c x"),
+        cluster.ask("GET n"),
+    ) == (
         150,
         150,
         "300",
@@ -284,30 +306,36 @@ def test_many_clients_share_few_sessions_and_leave_nothing(cluster: Cluster, fro
         client.connection.connectionLost()
     cluster.run(1)
 
-    assert len(kept(cluster).sessions) <= SUBMITTED_MAX
-    assert not any([port.back_end.waiters, port.channels, *port.named_at_proxies.values()])
-    assert not front.proxy.accounts[()].upstream.calls
+    assert len(stored_proxy_sessions(cluster).sessions) <= SUBMITS_IN_FLIGHT_MAX
+    assert not any(
+        [port.back_end.blocked_clients, port.channels, *port.named_proxy_clients.values()]
+    )
+    assert not front.proxy.login_contexts[()].upstream.calls
 
 
-def test_a_write_need_not_wait_until_all_waiters_have_moved(cluster: Cluster, front: Front) -> None:
+def test_after_a_failover_a_write_does_not_wait_for_all_blocked_clients_to_move(
+    cluster: Cluster, front: ProxyHarness
+) -> None:
     """Otherwise thousands of them would stall each server in turn, and the proxy would leave it."""
-    waiters = [front.connect("BLPOP q 0") for _ in range(2 * WAITS_TOGETHER)]
+    waiters = [front.connect("BLPOP q 0") for _ in range(2 * BLOCKING_CALLS_PER_PING)]
     cluster.run()
 
-    front.kill(front.used)
-    front.mute.update("ABC")
+    front.kill(front.current_server)
+    front.cannot_send.update("ABC")
     front.connect("INCR n")
     cluster.run()
 
-    moved = len(cluster.servers[front.used].back_end.waiters)
+    moved = len(cluster.servers[front.current_server].back_end.blocked_clients)
     assert (moved, cluster.ask("GET n")) == (len(waiters) / 2, "1")
 
 
-def test_a_subscriber_that_does_not_read_harms_no_other(cluster: Cluster, front: Front) -> None:
+def test_a_subscriber_that_does_not_read_harms_no_other(
+    cluster: Cluster, front: ProxyHarness
+) -> None:
     """It alone is disconnected."""
     slow, quick = front.connect("SUBSCRIBE c"), front.connect("SUBSCRIBE c")
     cluster.run()
-    front.proxy.shared.budget.bytes_max = 5 * len(ELEMENT)
+    front.proxy.shared.memory_budget.bytes_max = 5 * len(ELEMENT)
 
     slow.connection.pauseProducing()
     for _ in range(8):
@@ -317,7 +345,7 @@ def test_a_subscriber_that_does_not_read_harms_no_other(cluster: Cluster, front:
     assert (slow.transport.is_open(), len(quick.read())) == (False, 9)
 
 
-def test_an_answered_request_is_freed_without_the_garbage_collector(front: Front) -> None:
+def test_an_answered_request_is_freed_without_the_garbage_collector(front: ProxyHarness) -> None:
     """A proxy collects rarely, so it would keep thousands of values."""
     client = front.connect()
     client.ask("SET", "first", 1)
@@ -325,8 +353,10 @@ def test_an_answered_request_is_freed_without_the_garbage_collector(front: Front
     gc.disable()
     try:
         assert client.ask("SET", "second", 2) == "OK"
-        left = [each.command for each in gc.get_objects() if type(each) is Submission]
+        uncollected = [
+            instance.command for instance in gc.get_objects() if type(instance) is Submission
+        ]
     finally:
         gc.enable()
 
-    assert not any("second" in command for command in left)
+    assert not any("second" in command for command in uncollected)

@@ -22,7 +22,9 @@ def started(monkeypatch: pytest.MonkeyPatch) -> Mock:
     "options, said",
     [("--via redis://127.0.0.1:1/3", "database"), ("--listen redis://127.0.0.1:1", "host:port")],
 )
-def test_it_refuses_what_it_would_misread(started: Mock, options: str, said: str) -> None:
+def test_a_database_in_via_and_a_url_in_listen_are_refused(
+    started: Mock, options: str, said: str
+) -> None:
     """Clients would write to database 0, and a URL is no path."""
     result = CliRunner().invoke(proxy, options)
 
@@ -31,7 +33,7 @@ def test_it_refuses_what_it_would_misread(started: Mock, options: str, said: str
 
 
 @pytest.mark.parametrize("address", ["0.0.0.0:1", "[::]:1"])
-def test_it_may_listen_at_all_addresses(started: Mock, address: str) -> None:
+def test_the_proxy_may_listen_on_a_wildcard_address(started: Mock, address: str) -> None:
     """A container does not know its own."""
     CliRunner().invoke(proxy, ["--listen", address, "--metrics", address], catch_exceptions=False)
 
@@ -39,11 +41,13 @@ def test_it_may_listen_at_all_addresses(started: Mock, address: str) -> None:
     assert str(options.listen) == str(options.metrics) == address
 
 
-def test_a_clients_act_is_not_logged_as_the_proxys(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_clients_admin_command_is_not_attributed_to_the_proxy(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The client port's sentences may have a subject of their own."""
     monkeypatch.setattr(LOGGER, "log", log := Mock())
 
-    process._Log().note("admin", "ann asks for FLUSHALL")  # noqa: SLF001 - needs no process
+    process._Log().info_event("admin", "ann asks for FLUSHALL")  # noqa: SLF001 - needs no process
 
     level, pattern, text = log.call_args.args
     assert (level, pattern % text) == (logging.INFO, "proxy: ann asks for FLUSHALL")

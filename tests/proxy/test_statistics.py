@@ -6,21 +6,21 @@ from typing import NamedTuple
 import pytest
 from tests.servers.clients import Client
 from tests.servers.cluster import Cluster
-from tests.servers.proxy import Front, KeptLog
+from tests.servers.proxy import ProxyHarness, RecordingLog
 
-from multipaxos.front_end.commands.actions import Ask, ConnectionState
+from multipaxos.front_end.commands.actions import ConnectionState, LocalCommand
 from multipaxos.front_end.commands.slow_log import SlowLog
 from multipaxos.front_end.log import PERIOD_SECONDS, SUBJECTS_MAX
 from multipaxos.front_end.logins import Login
-from multipaxos.front_end.port.info import info_in
+from multipaxos.front_end.port.info import parse_info
 from multipaxos.front_end.rights import ALL_RIGHTS, Rights
 
 
-class Place(NamedTuple):
+class Endpoint(NamedTuple):
     """Where clients connect, and the log of that process."""
 
     connect: Callable[[], Client]
-    log: KeptLog
+    log: RecordingLog
 
     def refusals(self) -> list[str]:
         """Return the lines on refused commands."""
@@ -28,38 +28,38 @@ class Place(NamedTuple):
 
 
 @pytest.fixture(params=["server", "proxy"])
-def place(request: pytest.FixtureRequest, cluster: Cluster) -> Place:
+def place(request: pytest.FixtureRequest, cluster: Cluster) -> Endpoint:
     """Return the master, or a proxy."""
     if request.param == "proxy":
-        front: Front = request.getfixturevalue("front")
-        return Place(front.connect, front.log)
-    return at_master(cluster)
+        front: ProxyHarness = request.getfixturevalue("front")
+        return Endpoint(front.connect, front.log)
+    return master_endpoint(cluster)
 
 
-def at_master(cluster: Cluster) -> Place:
+def master_endpoint(cluster: Cluster) -> Endpoint:
     """Return the master, whose alerts are kept."""
-    log = KeptLog()
-    vars(cluster.servers[cluster.master].log).update(alert=log.alert)
-    return Place(lambda: cluster.connect(cluster.master), log)
+    log = RecordingLog()
+    vars(cluster.servers[cluster.master].log).update(warning_event=log.warning_event)
+    return Endpoint(lambda: cluster.connect(cluster.master), log)
 
 
-def section(client: Client, title: str) -> dict[str, str]:
+def info_section(client: Client, title: str) -> dict[str, str]:
     """Return the fields of one section of INFO."""
-    (fields,) = info_in(client.ask("INFO", title)).values()
+    (fields,) = parse_info(client.ask("INFO", title)).values()
     return {name: str(value) for name, value in fields.items()}
 
 
-def counts(client: Client) -> dict[str, tuple[int, ...]]:
+def command_stats(client: Client) -> dict[str, tuple[int, ...]]:
     """Return the calls, the rejected calls and the failed calls of each command."""
-    found = {}
-    for name, text in section(client, "commandstats").items():
+    stats = {}
+    for name, text in info_section(client, "commandstats").items():
         fields = dict(pair.split("=") for pair in text.split(","))
-        wanted = (fields[what] for what in ("calls", "rejected_calls", "failed_calls"))
-        found[name.removeprefix("cmdstat_")] = tuple(map(int, wanted))
-    return found
+        counters = (fields[field] for field in ("calls", "rejected_calls", "failed_calls"))
+        stats[name.removeprefix("cmdstat_")] = tuple(map(int, counters))
+    return stats
 
 
-def test_each_command_is_counted_once_by_every_way_in(place: Place) -> None:
+def test_each_command_is_counted_once_on_every_request_path(place: Endpoint) -> None:
     """Subcommands have Redis' names, and errors are counted by their first word."""
     client = place.connect()
     client.ask("set", "k", "v")
@@ -72,13 +72,13 @@ def test_each_command_is_counted_once_by_every_way_in(place: Place) -> None:
     client.ask_all(("WATCH", "k"), ("CLIENT", "KILL", "nobody:1"))
 
     once = ("client|id", "multi", "ping", "exec", "eval", "script|load", "xgroup|create", "blpop")
-    assert counts(client) == {
+    assert command_stats(client) == {
         **dict.fromkeys((*once, "watch", "info"), (1, 0, 0)),
         **dict.fromkeys(("lpush", "incr", "evalsha", "client|kill"), (1, 0, 1)),
         "set": (2, 0, 0),
         "get": (1, 1, 0),
     }
-    assert section(client, "errorstats") == {
+    assert info_section(client, "errorstats") == {
         "errorstat_ERR": "count=4",
         "errorstat_NOSCRIPT": "count=1",
         "errorstat_WRONGTYPE": "count=1",
@@ -88,28 +88,28 @@ def test_each_command_is_counted_once_by_every_way_in(place: Place) -> None:
 
 
 def test_a_proxy_counts_its_own_clients_and_keeps_its_run_id(
-    cluster: Cluster, front: Front
+    cluster: Cluster, front: ProxyHarness
 ) -> None:
     """Nchan refuses to work if two connections see different ids."""
     cluster.ask("SET other client")
     client, _ = front.connect(), front.connect("SUBSCRIBE news")
     client.ask("INCR", "n")
-    run_id = section(client, "server")["run_id"]
+    run_id = info_section(client, "server")["run_id"]
 
-    assert counts(cluster.connect(cluster.master))["incr"] == (1, 0, 0)
-    front.kill(front.used)
+    assert command_stats(cluster.connect(cluster.master))["incr"] == (1, 0, 0)
+    front.kill(front.current_server)
     cluster.run(1)
 
     assert len(run_id) == 40
-    assert section(front.connect(), "server")["run_id"] == run_id
-    assert section(cluster.connect(), "server")["run_id"] != run_id
-    assert section(client, "clients")["connected_clients"] == "3"
-    assert section(client, "stats")["pubsub_channels"] == "1"
-    assert counts(client).keys() == {"incr", "info", "subscribe"}
+    assert info_section(front.connect(), "server")["run_id"] == run_id
+    assert info_section(cluster.connect(), "server")["run_id"] != run_id
+    assert info_section(client, "clients")["connected_clients"] == "3"
+    assert info_section(client, "stats")["pubsub_channels"] == "1"
+    assert command_stats(client).keys() == {"incr", "info", "subscribe"}
 
 
 @pytest.mark.slow
-def test_refusals_are_logged_with_the_command_and_the_user(place: Place) -> None:
+def test_refusals_are_logged_with_the_command_and_the_user(place: Endpoint) -> None:
     """The log shows no argument, and no other kind of error."""
     client = place.connect()
 
@@ -125,19 +125,21 @@ def test_refusals_are_logged_with_the_command_and_the_user(place: Place) -> None
     assert names == ["FCALL", "CLIENT TRACKING", "SET", "GET", "SETRANGE", "DUMP"]
     assert ["limits.value_bytes_max" in line for line in lines[2:5]] == [True, False, True]
     assert "secret" not in str(lines)
-    stats = section(client, "stats")
+    stats = info_section(client, "stats")
     assert (stats["refused_for_limits"], stats["refused_as_unknown"]) == ("3", "3")
 
 
-def test_a_pipeline_that_is_divided_counts_as_no_refusal(cluster: Cluster, front: Front) -> None:
+def test_a_pipeline_that_is_split_is_not_counted_as_refused(
+    cluster: Cluster, front: ProxyHarness
+) -> None:
     """It is too costly as a whole, and the proxy sends its commands again in smaller groups."""
-    master, client = at_master(cluster), front.connect()
+    master, client = master_endpoint(cluster), front.connect()
     client.ask("SETBIT", "bits", 8_000_000, 1)
 
     replies = client.ask_all(*[("SETBIT", "bits", 8_000_000, 1)] * 100)
 
     assert replies == [1] * 100
-    assert (master.refusals(), section(master.connect(), "stats")["refused_for_limits"]) == (
+    assert (master.refusals(), info_section(master.connect(), "stats")["refused_for_limits"]) == (
         [],
         "0",
     )
@@ -145,18 +147,18 @@ def test_a_pipeline_that_is_divided_counts_as_no_refusal(cluster: Cluster, front
 
 def test_an_unknown_command_that_a_script_ignores_is_logged(cluster: Cluster) -> None:
     """Its client never hears of it, so the server that runs the script logs it."""
-    master = at_master(cluster)
+    master = master_endpoint(cluster)
 
     assert cluster.connect(cluster.followers[0]).eval("redis.pcall('dump', 'k') return 1") == 1
 
-    assert ["DUMP of user default: unknown command in a script" in one for one in master.log] == [
+    assert ["DUMP of user default: unknown command in a script" in line for line in master.log] == [
         True
     ]
 
 
 def test_the_log_of_refusals_is_bounded_and_loses_no_count(cluster: Cluster) -> None:
     """A command that is refused all the time does not hide another."""
-    master = at_master(cluster)
+    master = master_endpoint(cluster)
     client = master.connect()
 
     client.ask_all(*[("SING",)] * 100, *[(f"DANCE{number}",) for number in range(100)])
@@ -169,7 +171,7 @@ def test_the_log_of_refusals_is_bounded_and_loses_no_count(cluster: Cluster) -> 
     assert f"({101 - SUBJECTS_MAX} more of various kinds" in others
 
 
-def test_slow_commands_are_kept_newest_first(cluster: Cluster, place: Place) -> None:
+def test_slow_commands_are_kept_newest_first(cluster: Cluster, place: Endpoint) -> None:
     """Long commands are shortened as in Redis, and a blocking command's wait does not count."""
     client = place.connect()
     client.ask_all(("CLIENT", "SETNAME", "app"), ("SET", "quick", "1"), ("BLPOP", "none", "0.2"))
@@ -205,7 +207,7 @@ def test_the_slow_log_shows_only_what_its_reader_may_read(prefix: str, is_shown:
     log.add(ConnectionState(login=Login("app", writer)), [b"SET", b"a", b"secret"], 1.0)
 
     def shown_to(rights: Rights) -> bytes:
-        return log.answer(Ask("SLOWLOG|GET", ()), ConnectionState(login=Login("", rights)))
+        return log.answer(LocalCommand("SLOWLOG|GET", ()), ConnectionState(login=Login("", rights)))
 
     reply = shown_to(Rights("operator", read=(prefix,), admin=True))
 

@@ -3,13 +3,13 @@
 from collections.abc import Iterator
 
 import pytest
-from tests.recipes.stage import Stage
+from tests.recipes.simulation import RecipeSimulation
 
 
 @pytest.fixture
-def stage() -> Iterator[Stage]:
+def stage() -> Iterator[RecipeSimulation]:
     """Yield a simulated cluster."""
-    stage = Stage()
+    stage = RecipeSimulation()
     yield stage
     for program in stage.programs:
         program.die()

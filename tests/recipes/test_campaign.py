@@ -4,8 +4,8 @@ import pytest
 from click.testing import CliRunner
 
 from multipaxos.instruments.cli.simulate import simulate
-from multipaxos.instruments.cli.simulate_recipes import play
-from multipaxos.instruments.simulation.recipes.mistakes import MISTAKES
+from multipaxos.instruments.cli.simulate_recipes import run_seed
+from multipaxos.instruments.simulation.recipes.injected_bugs import RECIPE_BUGS
 
 FIRST_SEEDS = {
     "waiters-lease": 20,
@@ -26,35 +26,37 @@ RUNS_MAX = 100
 
 
 @pytest.mark.parametrize("seed", [9, 15, 87])
-def test_the_promises_hold_across_disasters(seed: int) -> None:
+def test_the_guarantees_hold_across_restores_and_recoveries(seed: int) -> None:
     """The runs have a full store, an election, locks and crowds."""
-    report = play((seed, None))
+    report = run_seed((seed, None))
 
     assert report.violation is None
-    assert report.counted["grants"] > 5
-    assert report.counted["restores"] + report.counted["recoveries"] > 0
+    assert report.counters["grants"] > 5
+    assert report.counters["restores"] + report.counters["recoveries"] > 0
 
 
-def test_the_store_has_room_again_before_fairness_is_checked() -> None:
+def test_the_store_has_free_space_again_before_fairness_is_checked() -> None:
     """In this run, the last filling is still under way when the faults end."""
-    assert play((46291, None)).violation is None
+    assert run_seed((46291, None)).violation is None
 
 
-@pytest.mark.parametrize("name", MISTAKES)
-def test_the_checker_finds_each_mistake(name: str) -> None:
+@pytest.mark.parametrize("name", RECIPE_BUGS)
+def test_the_checker_finds_each_injected_bug(name: str) -> None:
     """It names the promise that the mistake breaks."""
-    first = FIRST_SEEDS.get(name, 0)
+    first_seed = FIRST_SEEDS.get(name, 0)
 
-    violations = (play((seed, name)).violation for seed in range(first, first + RUNS_MAX))
+    violations = (
+        run_seed((seed, name)).violation for seed in range(first_seed, first_seed + RUNS_MAX)
+    )
 
-    assert any(MISTAKES[name].breaks in str(violation) for violation in violations)
+    assert any(RECIPE_BUGS[name].violates in str(violation) for violation in violations)
 
 
 def test_the_command_says_how_to_repeat_a_failed_run() -> None:
     """It exits with code 1."""
-    words = f"--recipes --seed 0 --runs {RUNS_MAX} --jobs 1 --bug invented-answer"
+    arguments = f"--recipes --seed 0 --runs {RUNS_MAX} --jobs 1 --bug invented-answer"
 
-    result = CliRunner().invoke(simulate, words.split())
+    result = CliRunner().invoke(simulate, arguments.split())
 
     assert result.exit_code == 1
     assert "To repeat it: multipaxos simulate --recipes --seed" in result.output

@@ -11,7 +11,7 @@ from multipaxos.recipes import AsyncQueue, AsyncSession
 
 @pytest.mark.parametrize("duplicate", [copy, deepcopy, replace])
 @pytest.mark.parametrize("count", [2, 12], ids=["on a store", "tied to a session"])
-def test_the_claim_runs_out_with_the_last_copy(stage, caplog, duplicate, count):
+def test_an_items_lease_expires_after_its_last_copy_is_dropped(stage, caplog, duplicate, count):
     """An item that was sent to another process stays claimed."""
     program, items = stage.program(), []
     (session := AsyncSession(program, lease_seconds=1)).start()

@@ -6,18 +6,18 @@ import pytest
 import pytz
 from dateutil import tz
 
-from multipaxos.recipes.due_times import DueTimes
+from multipaxos.recipes.scheduling.due_times import DueTimes
 
-NEW_YEAR = int(1000 * datetime(2023, 1, 1, tzinfo=UTC).timestamp())
+NEW_YEAR_MS = int(1000 * datetime(2023, 1, 1, tzinfo=UTC).timestamp())
 
 
-def first_times(cron, zone, count):
+def first_due_times(cron, zone, count):
     """Return the first due times of a year."""
     times = DueTimes(cron, None, zone)
-    found = [NEW_YEAR]
+    due_times_ms = [NEW_YEAR_MS]
     for _ in range(count):
-        found.append(times.first_after(found[-1]))
-    return found[1:]
+        due_times_ms.append(times.first_after(due_times_ms[-1]))
+    return due_times_ms[1:]
 
 
 @pytest.mark.slow
@@ -26,7 +26,7 @@ def first_times(cron, zone, count):
 @pytest.mark.parametrize("cron", ["30 2 * * *", "@daily", "*/30 0-2 * * SUN"])
 def test_the_zones_of_other_libraries_give_the_times_of_zoneinfo(library, name, cron):
     """Havana changes its clocks at midnight."""
-    assert first_times(cron, library(name), 365) == first_times(cron, name, 365)
+    assert first_due_times(cron, library(name), 365) == first_due_times(cron, name, 365)
     assert DueTimes(cron, None, library(name)).timetable.zone == name
 
 
@@ -44,4 +44,4 @@ def test_the_zones_of_other_libraries_give_the_times_of_zoneinfo(library, name, 
 )
 def test_nicknames_mean_what_they_do_in_cron(cron, hours):
     """The year began on a Sunday."""
-    assert first_times(cron, None, 1) == [NEW_YEAR + hours * 3_600_000]
+    assert first_due_times(cron, None, 1) == [NEW_YEAR_MS + hours * 3_600_000]

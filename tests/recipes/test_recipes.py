@@ -5,11 +5,11 @@ from functools import partial
 from typing import Any
 
 import pytest
-from tests.recipes.stage import Stage
+from tests.recipes.simulation import RecipeSimulation
 
 from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.client import ClientError, CommandError
-from multipaxos.machines.texts.sizes import TOO_LARGE
+from multipaxos.machines.texts.sizes import RESULT_TOO_LARGE
 from multipaxos.recipes import (
     AsyncBarrier,
     AsyncConfiguration,
@@ -22,26 +22,30 @@ from multipaxos.recipes import (
     AsyncSemaphore,
     AsyncSession,
 )
-from multipaxos.recipes.ties import NAMED_MAX
+from multipaxos.recipes.leasing.session_leases import UNATTACHED_MAX
 
 # -- sessions --------------------------------------------------------------------------------------
 
 
-def hoard(stage: Stage, count: int, *, lease_seconds: float = 4, **options: Any) -> AsyncSession:
+def session_holding_keys(
+    stage: RecipeSimulation, count: int, *, lease_seconds: float = 4, **options: Any
+) -> AsyncSession:
     """Return the session of a new program that holds *count* keys, and has renewed them."""
     session = AsyncSession(stage.program(), lease_seconds=lease_seconds, **options)
     session.start()
     holds = [partial(session.hold, f"key/{number}") for number in range(count)]
-    assert all(map(stage.finish, [stage.start(session.value, hold) for hold in holds]))
+    assert all(map(stage.wait_for_result, [stage.start(session.value, hold) for hold in holds]))
     stage.wait(0.375 * lease_seconds)
     return session
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 30, 300])
-def test_a_renewal_is_one_small_request_however_much_is_held(stage: Stage, count: int) -> None:
+def test_a_renewal_is_one_small_request_however_much_is_held(
+    stage: RecipeSimulation, count: int
+) -> None:
     """The keys stay while the session lives, and vanish a lease after its program died."""
-    session = hoard(stage, count)
+    session = session_holding_keys(stage, count)
     before = len(stage.cluster.calls)
 
     stage.wait(5)
@@ -49,7 +53,7 @@ def test_a_renewal_is_one_small_request_however_much_is_held(stage: Stage, count
 
     requests = [call.command for call in stage.cluster.calls.values()][before:]
     assert len(requests) in {6, 7}
-    assert max(request.count("PEXPIRE") for request in requests) <= NAMED_MAX + 1
+    assert max(request.count("PEXPIRE") for request in requests) <= UNATTACHED_MAX + 1
     stage.cluster.crash("A")
     stage.cluster.restart("A")
     session.value.die()
@@ -59,10 +63,12 @@ def test_a_renewal_is_one_small_request_however_much_is_held(stage: Stage, count
     assert stage.call("DBSIZE") == 0
 
 
-def test_a_large_session_checks_its_keys_in_turn_and_releases_them_all(stage: Stage) -> None:
+def test_a_large_session_detects_a_deleted_key_and_releases_the_rest_on_close(
+    stage: RecipeSimulation,
+) -> None:
     """It loses only the key that was deleted."""
     lost: list[str] = []
-    session = hoard(stage, 30, on_lost=lost.append)
+    session = session_holding_keys(stage, 30, on_lost=lost.append)
 
     stage.call("DEL", "key/17")
     stage.wait(3.2)
@@ -75,12 +81,12 @@ def test_a_large_session_checks_its_keys_in_turn_and_releases_them_all(stage: St
 
 
 @pytest.mark.parametrize("mishap", ["flush", "cut-off"])
-def test_a_large_session_is_told_of_all_losses_before_its_keys_vanish(
-    stage: Stage, mishap: str
+def test_a_large_session_reports_all_losses_before_its_keys_expire(
+    stage: RecipeSimulation, mishap: str
 ) -> None:
     """It can hold them again afterwards."""
     lost: list[str] = []
-    session = hoard(stage, 30, on_lost=lost.append)
+    session = session_holding_keys(stage, 30, on_lost=lost.append)
 
     if mishap == "flush":
         stage.call("FLUSHDB")
@@ -94,10 +100,10 @@ def test_a_large_session_is_told_of_all_losses_before_its_keys_vanish(
     assert stage.run(session.value, partial(session.hold, "key/0"))
 
 
-def test_a_large_session_loses_its_keys_in_a_restore(stage: Stage) -> None:
+def test_a_large_session_loses_its_keys_in_a_restore(stage: RecipeSimulation) -> None:
     """Otherwise it would keep alive a key of the backup that it has released since."""
     lost: list[str] = []
-    session = hoard(stage, 30, on_lost=lost.append, lease_seconds=12)
+    session = session_holding_keys(stage, 30, on_lost=lost.append, lease_seconds=12)
     backup = stage.cluster.servers["A"].disk.state
     assert backup is not None
     stage.run(session.value, partial(session.release, "key/3"))
@@ -115,7 +121,7 @@ def test_a_large_session_loses_its_keys_in_a_restore(stage: Stage) -> None:
     assert stage.call("DBSIZE") == 0
 
 
-def test_a_member_can_join_again_as_soon_as_it_hears_of_flushdb(stage: Stage) -> None:
+def test_a_member_can_rejoin_as_soon_as_it_detects_flushdb(stage: RecipeSimulation) -> None:
     """Its own revoked key does not keep it out."""
     lost: list[str] = []
     party = AsyncParty(stage.program(), key="p", name="ann", on_lost=lost.append)
@@ -127,7 +133,7 @@ def test_a_member_can_join_again_as_soon_as_it_hears_of_flushdb(stage: Stage) ->
     assert stage.run(party.value, party.join)
 
 
-def test_a_worker_from_before_flushdb_does_not_finish_a_new_item(stage: Stage) -> None:
+def test_a_worker_from_before_flushdb_does_not_finish_a_new_item(stage: RecipeSimulation) -> None:
     """The new item has the same number."""
     queue = AsyncQueue(stage.program(), key="q")
     stage.run(queue.value, partial(queue.put, "old"))
@@ -140,7 +146,7 @@ def test_a_worker_from_before_flushdb_does_not_finish_a_new_item(stage: Stage) -
     assert stage.run(queue.value, partial(queue.take, timeout_seconds=0)).text == "new"
 
 
-def test_a_session_reports_only_the_key_that_it_lost(stage: Stage) -> None:
+def test_a_session_reports_only_the_key_that_it_lost(stage: RecipeSimulation) -> None:
     """The key's new value is left alone, and the other keys are still renewed."""
     program, lost = stage.program(), list[str]()
     session = AsyncSession(program, lease_seconds=2, on_lost=lost.append)
@@ -159,7 +165,9 @@ def test_a_session_reports_only_the_key_that_it_lost(stage: Stage) -> None:
     assert stage.call("TTL", "b") == -1
 
 
-def test_a_failing_callback_is_logged(stage: Stage, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_failing_callback_is_logged(
+    stage: RecipeSimulation, caplog: pytest.LogCaptureFixture
+) -> None:
     """The session goes on."""
     program = stage.program()
     session = AsyncSession(program, lease_seconds=2, on_lost=int)
@@ -178,7 +186,9 @@ def test_a_failing_callback_is_logged(stage: Stage, caplog: pytest.LogCaptureFix
 
 
 @pytest.mark.parametrize("has_session", [False, True])
-def test_a_poll_gives_the_leader_a_whole_lease(stage: Stage, has_session: bool) -> None:
+def test_campaigning_again_renews_the_leaders_full_lease(
+    stage: RecipeSimulation, has_session: bool
+) -> None:
     """Nobody else leads before it is over; both are listed as candidates meanwhile."""
 
     def candidate(name: str) -> AsyncElection:
@@ -202,11 +212,13 @@ def test_a_poll_gives_the_leader_a_whole_lease(stage: Stage, has_session: bool) 
 
     assert stage.run(ann.value, ann.leader) == "ann"
     assert stage.run(ann.value, ann.candidates) == ["ann", "bob"]
-    assert stage.finish(successor) > leader.result
+    assert stage.wait_for_result(successor) > leader.result
     assert stage.run(ann.value, ann.candidates) == ["bob"]
 
 
-def test_terms_continue_above_stored_ones_and_resigning_leaves_only_the_term(stage: Stage) -> None:
+def test_terms_continue_above_stored_ones_and_resigning_leaves_only_the_term(
+    stage: RecipeSimulation,
+) -> None:
     """An older library counts on from there."""
     stage.call("SET", "cron/term", "5000")
     program = stage.program()
@@ -227,25 +239,25 @@ def test_terms_continue_above_stored_ones_and_resigning_leaves_only_the_term(sta
 # -- groups ----------------------------------------------------------------------------------------
 
 
-def test_a_semaphore_admits_two_at_a_time_in_order(stage: Stage) -> None:
+def test_a_semaphore_admits_two_at_a_time_in_order(stage: RecipeSimulation) -> None:
     """The tasks share one object."""
-    program, began = stage.program(), stage.now
+    program, started_at = stage.program(), stage.now
     semaphore = AsyncSemaphore(program, key="room", permits=2, lease_seconds=1)
 
-    async def visit(number: int) -> int:
+    async def use_permit(number: int) -> int:
         await program.sleep(number / 20)
         async with semaphore:
-            entered = round(stage.now - began)
+            entered = round(stage.now - started_at)
             await program.sleep(2)
         return entered
 
-    calls = [stage.start(program, partial(visit, number)) for number in range(5)]
+    calls = [stage.start(program, partial(use_permit, number)) for number in range(5)]
 
-    assert list(map(stage.finish, calls)) == [0, 0, 2, 2, 4]
+    assert list(map(stage.wait_for_result, calls)) == [0, 0, 2, 2, 4]
     assert not stage.run(program, semaphore.release)
 
 
-def test_a_caller_takes_several_permits_and_gives_back_the_newest(stage: Stage) -> None:
+def test_a_caller_takes_several_permits_and_gives_back_the_newest(stage: RecipeSimulation) -> None:
     """It learns which of them it has lost."""
     semaphore = AsyncSemaphore(stage.program(), key="room", permits=2)
     run = partial(stage.run, semaphore.value)
@@ -260,7 +272,7 @@ def test_a_caller_takes_several_permits_and_gives_back_the_newest(stage: Stage) 
     assert [run(semaphore.release) for _ in "ab"] == [False, True]
 
 
-def test_a_party_lists_its_members_until_they_leave_or_die(stage: Stage) -> None:
+def test_a_party_lists_its_members_until_they_leave_or_die(stage: RecipeSimulation) -> None:
     """Members without names differ; a name can be used only once."""
     names = ("ann", "ann", "", "")
     parties = [AsyncParty(stage.program(), key="p", name=n, lease_seconds=2) for n in names]
@@ -275,7 +287,7 @@ def test_a_party_lists_its_members_until_they_leave_or_die(stage: Stage) -> None
     assert members() == ["ann"]
 
 
-def test_a_barrier_opens_for_three_that_wait_at_once(stage: Stage) -> None:
+def test_a_barrier_opens_for_three_that_wait_at_once(stage: RecipeSimulation) -> None:
     """One that has given up does not count; tasks that share the object do."""
     program = stage.program()
     barrier = AsyncBarrier(program, key="start", parties=3, lease_seconds=2)
@@ -298,7 +310,7 @@ def test_a_barrier_opens_for_three_that_wait_at_once(stage: Stage) -> None:
 # -- queues ----------------------------------------------------------------------------------------
 
 
-def test_waiting_workers_get_new_items_promptly_and_in_order(stage: Stage) -> None:
+def test_waiting_workers_get_new_items_promptly_and_in_order(stage: RecipeSimulation) -> None:
     """The first to arrive gets the first item."""
     producer, *workers = [AsyncQueue(stage.program(), key="q") for _ in range(4)]
     calls = []
@@ -314,13 +326,13 @@ def test_waiting_workers_get_new_items_promptly_and_in_order(stage: Stage) -> No
 
 
 @pytest.mark.slow
-def test_busy_workers_claim_items_side_by_side(stage: Stage) -> None:
+def test_busy_workers_take_items_concurrently(stage: RecipeSimulation) -> None:
     """Ten get through a backlog several times as fast as one, and each item is taken once."""
 
     def seconds_for(key: str, workers: int) -> float:
-        items = [word for n in range(1, 61) for word in (f"{key}/item/{n}", "work")]
+        items = [argument for n in range(1, 61) for argument in (f"{key}/item/{n}", "work")]
         stage.call("MSET", f"{key}/last", "60", *items)
-        began, numbers = stage.now, list[int]()
+        started_at, numbers = stage.now, list[int]()
 
         async def work(queue: AsyncQueue) -> None:
             for _ in range(60 // workers):
@@ -331,14 +343,14 @@ def test_busy_workers_claim_items_side_by_side(stage: Stage) -> None:
 
         queues = [AsyncQueue(stage.program(), key=key) for _ in range(workers)]
         for call in [stage.start(queue.value, partial(work, queue)) for queue in queues]:
-            stage.finish(call)
+            stage.wait_for_result(call)
         assert sorted(numbers) == list(range(1, 61))
-        return stage.now - began
+        return stage.now - started_at
 
     assert seconds_for("many", 10) < seconds_for("one", 1) / 3
 
 
-def test_a_dead_waiter_delays_only_the_item_that_was_due_to_it(stage: Stage) -> None:
+def test_a_dead_waiter_delays_only_the_item_that_was_due_to_it(stage: RecipeSimulation) -> None:
     """The next worker takes the second item at once, and the first a lease later."""
     dead, queue = [AsyncQueue(stage.program(), key="q", lease_seconds=3) for _ in range(2)]
     stage.start(dead.value, dead.take)
@@ -353,26 +365,26 @@ def test_a_dead_waiter_delays_only_the_item_that_was_due_to_it(stage: Stage) -> 
 
 
 def test_an_item_whose_text_was_lost_in_a_retry_is_taken_again(
-    stage: Stage, monkeypatch: pytest.MonkeyPatch
+    stage: RecipeSimulation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The chain remembers only the short results of a request that it has to answer twice."""
     program = stage.program()
     queue, execute = AsyncQueue(program, key="q"), program.execute
     stage.run(program, partial(queue.put, "long"))
 
-    async def forgetful(*command: str, **options: float) -> Outcome:
+    async def execute_losing_result(*command: str, **options: float) -> Outcome:
         outcome = await execute(*command, **options)
         if isinstance(outcome, Chosen) and "INCR" in command:
             monkeypatch.undo()
-            return Chosen(link=outcome.link, result=(True, TOO_LARGE, 1))
+            return Chosen(link=outcome.link, result=(True, RESULT_TOO_LARGE, 1))
         return outcome
 
-    monkeypatch.setattr(program, "execute", forgetful)
+    monkeypatch.setattr(program, "execute", execute_losing_result)
 
     assert stage.run(program, queue.take).text == "long"
 
 
-def test_the_item_of_a_dead_worker_goes_to_another(stage: Stage) -> None:
+def test_the_item_of_a_dead_worker_goes_to_another(stage: RecipeSimulation) -> None:
     """It has a higher token there, and counts as open until it is done."""
     first, second = [AsyncQueue(stage.program(), key="q", lease_seconds=n) for n in (2, 60)]
     stage.run(first.value, partial(first.put, "work"))
@@ -389,14 +401,14 @@ def test_the_item_of_a_dead_worker_goes_to_another(stage: Stage) -> None:
     assert stage.run(second.value, second.length) == 0
 
 
-def test_a_long_run_of_finished_items_is_skipped_in_few_requests(stage: Stage) -> None:
+def test_a_long_run_of_finished_items_is_skipped_in_few_requests(stage: RecipeSimulation) -> None:
     """An item that is given back comes first again, and the front moves once it is done."""
     stage.call("MSET", "q/item/1", "slow", "q/item/3000", "next", "q/last", "3000")
     program = stage.program()
     queue = AsyncQueue(program, key="q")
     slow = stage.run(program, queue.take)
 
-    with stage.counting() as requests:
+    with stage.record_commands() as requests:
         item = stage.run(program, queue.take)
 
     assert (item.text, len(requests) < 50) == ("next", True)
@@ -411,7 +423,7 @@ def test_a_long_run_of_finished_items_is_skipped_in_few_requests(stage: Stage) -
 # -- counters and settings -------------------------------------------------------------------------
 
 
-def test_a_counter_starts_again_after_its_window(stage: Stage) -> None:
+def test_a_counter_starts_again_after_its_window(stage: RecipeSimulation) -> None:
     """A key with another value is reported."""
     program = stage.program()
     counter = AsyncCounter(program, key="n", window_seconds=2)
@@ -424,20 +436,22 @@ def test_a_counter_starts_again_after_its_window(stage: Stage) -> None:
         stage.run(program, counter.add)
 
 
-def test_a_view_reports_each_change_once(stage: Stage) -> None:
+def test_a_configuration_reports_each_change_once(stage: RecipeSimulation) -> None:
     """What it read at first is no change, and neither is another key."""
-    program, told = stage.program(), list[object]()
+    program, changes = stage.program(), list[object]()
     stage.call("MSET", "c/a", "1", "c/b", "1")
-    view = AsyncConfiguration(program, prefix="c/", on_change=lambda *change: told.append(change))
-    stage.run(program, view.__aenter__)
+    config = AsyncConfiguration(
+        program, prefix="c/", on_change=lambda *change: changes.append(change)
+    )
+    stage.run(program, config.__aenter__)
 
     for command in (("SET", "c/a", "2"), ("SET", "other", "2"), ("DEL", "c/b"), ("FLUSHDB",)):
         stage.call(*command)
     stage.call("SET", "c/d", "3")
     stage.wait(0.1)
 
-    assert told == [("a", "2"), ("b", None), ("a", None), ("d", "3")]
-    assert dict(view) == {"d": "3"}
+    assert changes == [("a", "2"), ("b", None), ("a", None), ("d", "3")]
+    assert dict(config) == {"d": "3"}
 
 
 @pytest.mark.parametrize(
@@ -455,8 +469,8 @@ def test_a_view_reports_each_change_once(stage: Stage) -> None:
         lambda session: AsyncConfiguration(session, prefix="c/").__aenter__,
     ],
 )
-def test_without_a_majority_no_answer_is_invented(
-    stage: Stage, method_of: Callable[[AsyncSession], Any]
+def test_without_a_majority_calls_raise(
+    stage: RecipeSimulation, method_of: Callable[[AsyncSession], Any]
 ) -> None:
     """The call raises."""
     program = stage.program()
@@ -465,7 +479,7 @@ def test_without_a_majority_no_answer_is_invented(
         stage.run(program, method_of(AsyncSession(program)))
 
 
-def test_giving_up_outlasts_an_outage(stage: Stage) -> None:
+def test_releases_during_an_outage_take_effect_afterwards(stage: RecipeSimulation) -> None:
     """No call fails but a queue's ``done``, and all take effect long before the lease ends."""
     program = stage.program()
     run, session = partial(stage.run, program), AsyncSession(program, lease_seconds=600)
@@ -474,11 +488,11 @@ def test_giving_up_outlasts_an_outage(stage: Stage) -> None:
     queue = AsyncQueue(session, key="q")
     for take in (election.campaign, party.join, reader.acquire, permits.acquire):
         assert run(take)
-    _, finished, _, returned = (run(each) for each in (partial(queue.put, "a"), queue.take) * 2)
+    _, finished, _, returned = (run(method) for method in (partial(queue.put, "a"), queue.take) * 2)
 
     with stage.outage():
-        for give_up in (election.resign, party.leave, reader.release, permits.release):
-            run(give_up)
+        for release in (election.resign, party.leave, reader.release, permits.release):
+            run(release)
         run(partial(queue.give_back, returned))
         with pytest.raises(ClientError):
             run(partial(queue.done, finished))
@@ -499,8 +513,8 @@ def test_giving_up_outlasts_an_outage(stage: Stage) -> None:
         ("s/0", lambda session: AsyncSemaphore(session, key="s", permits=1).acquire),
     ],
 )
-def test_a_collection_in_the_way_is_an_error(
-    stage: Stage, key: str, method_of: Callable[[AsyncSession], Any]
+def test_a_collection_at_a_recipes_key_raises_wrongtype(
+    stage: RecipeSimulation, key: str, method_of: Callable[[AsyncSession], Any]
 ) -> None:
     """MGET shows its key as missing, but no attempt to take that key can succeed."""
     program = stage.program()

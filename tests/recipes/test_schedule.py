@@ -11,30 +11,30 @@ from math import inf
 from random import Random
 
 import pytest
-from tests.recipes.test_limits import fill
+from tests.recipes.test_limits import fill_store
 
 from multipaxos.recipes import AsyncLock, AsyncSchedule, AsyncSession
-from multipaxos.recipes.due_times import DueTimes
+from multipaxos.recipes.scheduling.due_times import DueTimes
 
-YEAR = 365 * 86400
+YEAR_SECONDS = 365 * 86400
 
 
 @dataclass
-class Run:
+class JobRun:
     """One call of the job."""
 
-    process: "Process"
+    process: "SchedulerProcess"
     due: float
     token: int
-    began: float
-    ended: float = inf
-    is_whole: bool = False
+    started_at: float
+    ended_at: float = inf
+    is_complete: bool = False
 
 
-class Process:
-    """A program whose clock is *ahead*. Its job takes *seconds*, and adds itself to *runs*."""
+class SchedulerProcess:
+    """A program whose clock is *clock_offset*. Its job takes *seconds*, and adds itself to *runs*."""
 
-    def __init__(self, stage, runs, *, seconds=0.1, ahead=0, raises=False, **options):
+    def __init__(self, stage, runs, *, seconds=0.1, clock_offset=0, raises=False, **options):
         program = self.program = stage.program()
         options = {"every_seconds": 10, "lease_seconds": 2} | options
         self.schedule = AsyncSchedule(program, key="job", **options)
@@ -43,25 +43,25 @@ class Process:
             return stage.now
 
         async def job(due, token):
-            runs.append(run := Run(self, due.timestamp(), token, stage.now))
+            runs.append(run := JobRun(self, due.timestamp(), token, stage.now))
             try:
                 await program.sleep(seconds)
-                run.is_whole = True
+                run.is_complete = True
             finally:
-                run.ended = stage.now
+                run.ended_at = stage.now
             if raises:
                 raise SystemExit("no paper")
 
-        program.time_of_day, program.servers_time = lambda: stage.now + ahead, servers_time
+        program.time_of_day, program.servers_time = lambda: stage.now + clock_offset, servers_time
         self.schedule.start(job)
 
 
-def dues(runs):
+def due_times(runs):
     """Return the due time of each run."""
     return [run.due for run in runs]
 
 
-def record(stage):
+def stored_record(stage):
     """Return what the schedule has stored."""
     return json.loads(stage.call("GET", "job#last"))
 
@@ -74,26 +74,26 @@ def wait_until(stage, time):
 def test_each_due_time_runs_once_and_promptly(stage):
     """Neither wrong clocks nor the death of the last runner matter."""
     runs = []
-    for ahead in (0, 0, YEAR, -YEAR):
-        Process(stage, runs, ahead=ahead)
+    for clock_offset in (0, 0, YEAR_SECONDS, -YEAR_SECONDS):
+        SchedulerProcess(stage, runs, clock_offset=clock_offset)
 
     wait_until(stage, 19.9)
     runs[-1].process.program.die()
     wait_until(stage, 45)
 
-    assert dues(runs) == [10, 20, 30, 40]
-    assert all(0 <= run.began - run.due < 1 for run in runs)
+    assert due_times(runs) == [10, 20, 30, 40]
+    assert all(0 <= run.started_at - run.due < 1 for run in runs)
 
 
 def test_missed_times_give_one_run_for_the_latest(stage, caplog):
     """A schedule counts from its first start, even if that falls into an outage."""
     runs = []
     with stage.outage():
-        Process(stage, runs)
+        SchedulerProcess(stage, runs)
         wait_until(stage, 42)
     wait_until(stage, 55)
 
-    assert dues(runs) == [40, 50]
+    assert due_times(runs) == [40, 50]
     assert "due times skipped: 3" in caplog.text
 
 
@@ -102,29 +102,29 @@ def test_the_run_of_a_dead_process_is_repeated(stage, caplog, attempts):
     """After the last attempt, the schedule goes on with the next due time."""
     runs = []
     for _ in range(4):
-        Process(stage, runs, seconds=5, every_seconds=20, attempts=attempts)
+        SchedulerProcess(stage, runs, seconds=5, every_seconds=20, attempts=attempts)
     for attempt in range(attempts):
         assert stage.cluster.run_until(lambda: len(runs) > attempt, limit_seconds=30)  # noqa: B023
         runs[-1].process.program.die()
     wait_until(stage, 38)
-    asker = stage.program()
-    last = stage.run(asker, AsyncSchedule(asker, key="job", every_seconds=20).last_run)
+    observer = stage.program()
+    last = stage.run(observer, AsyncSchedule(observer, key="job", every_seconds=20).last_run)
     assert last[1:] == (runs[-1].process.program.name, attempts, "died")
     wait_until(stage, 41)
 
-    assert dues(runs) == [20] * attempts + [40]
+    assert due_times(runs) == [20] * attempts + [40]
     assert caplog.text.count("is given up") == 1
 
 
-def test_a_job_that_raises_has_ended(stage, caplog):
+def test_a_job_that_raises_is_recorded_and_not_retried(stage, caplog):
     """The record is a stored format."""
-    process = Process(stage, runs := [], raises=True)
+    process = SchedulerProcess(stage, runs := [], raises=True)
     assert stage.run(process.program, process.schedule.last_run) is None
 
     wait_until(stage, 25)
 
-    assert (dues(runs), caplog.text.count("SystemExit: no paper")) == ([10, 20], 2)
-    assert record(stage) == {
+    assert (due_times(runs), caplog.text.count("SystemExit: no paper")) == ([10, 20], 2)
+    assert stored_record(stage) == {
         "due": 20000,
         "name": "program-1",
         "attempt": 1,
@@ -139,15 +139,15 @@ def test_a_job_that_raises_has_ended(stage, caplog):
 
 def test_stop_waits_only_for_a_job_of_its_own_process(stage):
     """Runs that take longer than their interval do not overlap."""
-    first = Process(stage, runs := [], seconds=15)
+    first = SchedulerProcess(stage, runs := [], seconds=15)
     wait_until(stage, 11)
-    second = Process(stage, runs)
+    second = SchedulerProcess(stage, runs)
     stopping = stage.start(first.program, first.schedule.stop)
     wait_until(stage, 27)
     stage.run(second.program, second.schedule.stop)
 
-    assert runs[0].ended <= stopping.returned_at < stage.now < 28
-    assert (dues(runs), runs[1].began > runs[0].ended) == ([10, 20], True)
+    assert runs[0].ended_at <= stopping.returned_at < stage.now < 28
+    assert (due_times(runs), runs[1].started_at > runs[0].ended_at) == ([10, 20], True)
 
 
 @pytest.mark.parametrize("event", ["outage", "flush", "full"])
@@ -155,7 +155,7 @@ def test_a_run_that_has_ended_is_not_repeated(stage, event):
     """That holds even if its end cannot be recorded at once."""
     runs = []
     for _ in range(2):
-        Process(stage, runs, seconds=3, every_seconds=30, lease_seconds=10)
+        SchedulerProcess(stage, runs, seconds=3, every_seconds=30, lease_seconds=10)
     wait_until(stage, 31)
 
     if event == "outage":
@@ -170,20 +170,20 @@ def test_a_run_that_has_ended_is_not_repeated(stage, event):
         stage.call("DEL", "filler")
     wait_until(stage, 62)
 
-    assert dues(runs) == [30, 60]
+    assert due_times(runs) == [30, 60]
 
 
 def test_a_record_in_the_future_names_its_remedy(stage, caplog):
     """A process adds its timetable once. Then, as between any two runs, it reads once a minute."""
     stage.call("SET", "job#last", '{"due":9999999000,"name":"a","attempt":1,"outcome":"done"}')
-    Process(stage, runs := [])
+    SchedulerProcess(stage, runs := [])
 
-    with stage.counting() as requests:
+    with stage.record_commands() as requests:
         stage.wait(119)
     stage.call("DEL", "job#last")
     wait_until(stage, 135)
 
-    assert (requests, dues(runs)) == (["MGET", "TRANSACTION", "MGET"], [130])
+    assert (requests, due_times(runs)) == (["MGET", "TRANSACTION", "MGET"], [130])
     assert caplog.text.count("delete the key 'job#last'") == 1
 
 
@@ -194,7 +194,7 @@ def test_a_job_that_holds_up_the_next_run_is_reported_once(
 ):
     """That happens 30 seconds after the next run was due."""
     for _ in range(processes):
-        Process(stage, [], seconds=seconds, lease_seconds=60)
+        SchedulerProcess(stage, [], seconds=seconds, lease_seconds=60)
 
     wait_until(stage, 49.9)
     assert "still running" not in caplog.text
@@ -228,20 +228,20 @@ def test_a_job_survives_an_outage_of_25_seconds(stage, caplog, begin):
     """The worst moment is just before a renewal."""
     runs = []
     for _ in range(2):
-        Process(stage, runs, seconds=90, every_seconds=100, lease_seconds=None)
+        SchedulerProcess(stage, runs, seconds=90, every_seconds=100, lease_seconds=None)
     wait_until(stage, begin)
 
     with stage.outage():
         wait_until(stage, begin + 25)
     wait_until(stage, 195)
 
-    assert dues(runs) == [100]
+    assert due_times(runs) == [100]
     assert "is lost" not in caplog.text
 
 
-def each_minute(stage, runs, seconds):
+def start_minutely_process(stage, runs, seconds):
     """Start a process whose job is due at these *seconds* of each minute."""
-    return Process(stage, runs, every_seconds=None, cron=f"{seconds} * * * * *")
+    return SchedulerProcess(stage, runs, every_seconds=None, cron=f"{seconds} * * * * *")
 
 
 @pytest.mark.parametrize(
@@ -256,44 +256,46 @@ def each_minute(stage, runs, seconds):
 )
 def test_a_changed_expression_catches_up_only_on_a_missed_run(stage, seconds, starts, expected):
     """Each process but the last lives only for a moment."""
-    process = each_minute(stage, runs := [], "10")
+    process = start_minutely_process(stage, runs := [], "10")
     wait_until(stage, 11)
     for start in starts:
         process.program.die()
         wait_until(stage, start)
-        process = each_minute(stage, runs, seconds)
+        process = start_minutely_process(stage, runs, seconds)
         stage.wait(1)
     wait_until(stage, 90)
 
-    assert dues(runs) == expected
+    assert due_times(runs) == expected
 
 
 @pytest.mark.parametrize("start, dropped", [(15, []), (40, ["00:00:20"]), (75, ["00:01:10"])])
 def test_a_time_that_a_changed_expression_drops_is_logged_once(stage, caplog, start, dropped):
     """It may be a time of the old expression or of the new one."""
-    old = each_minute(stage, runs := [], "10")
+    old = start_minutely_process(stage, runs := [], "10")
     wait_until(stage, 11)
     old.program.die()
     wait_until(stage, start)
 
     for _ in range(3):
-        Process(stage, runs, every_seconds=None, cron="20 * * * * *" if start < 60 else "@daily")
+        SchedulerProcess(
+            stage, runs, every_seconds=None, cron="20 * * * * *" if start < 60 else "@daily"
+        )
     stage.wait(2)
 
-    assert dues(runs) == [10]
+    assert due_times(runs) == [10]
     assert re.findall(r"is not run for \S+ ([\d:]+)", caplog.text) == dropped
 
 
 def test_the_expression_that_outlasts_a_rolling_deployment_is_recorded(stage):
     """Otherwise the schedule would look overdue."""
-    old = Process(stage, runs := [])
+    old = SchedulerProcess(stage, runs := [])
     wait_until(stage, 15)
-    Process(stage, runs, every_seconds=1000)
+    SchedulerProcess(stage, runs, every_seconds=1000)
     wait_until(stage, 35)
     old.program.die()
     wait_until(stage, 80)
 
-    assert (dues(runs), record(stage)["next_due"]) == ([10, 20, 30], 1_000_000)
+    assert (due_times(runs), stored_record(stage)["next_due"]) == ([10, 20, 30], 1_000_000)
 
 
 @pytest.mark.parametrize("outcome, expected", [("done", [20]), ("running", [10, 20])])
@@ -302,36 +304,36 @@ def test_a_record_of_release_0_11_is_caught_up_on(stage, outcome, expected):
     stage.call("SET", "job#last", f'{{"due":10000,"name":"a","attempt":1,"outcome":"{outcome}"}}')
     wait_until(stage, 40)
 
-    each_minute(stage, runs := [], "20")
+    start_minutely_process(stage, runs := [], "20")
     stage.wait(2)
 
-    assert dues(runs) == expected
+    assert due_times(runs) == expected
 
 
-def test_even_a_first_run_begins_whenever_a_lock_can_be_taken(stage, monkeypatch):
+def test_a_first_run_starts_in_a_store_that_only_has_space_for_locks(stage, monkeypatch):
     """The record gets no expiry."""
-    monkeypatch.setattr("multipaxos.runtime.node.reserve.RESERVE_MIB_MIN", 0)
-    fill(stage, beyond=-1000)
-    process = Process(stage, runs := [], raises=True)
+    monkeypatch.setattr("multipaxos.runtime.node.quota_reserve.RESERVE_MIB_MIN", 0)
+    fill_store(stage, extra_bytes=-1000)
+    process = SchedulerProcess(stage, runs := [], raises=True)
 
     wait_until(stage, 25)
 
     assert stage.run(process.program, AsyncLock(process.program, key="k").acquire)
-    assert (dues(runs), record(stage)["error"]) == ([10, 20], "SystemExit: no paper")
+    assert (due_times(runs), stored_record(stage)["error"]) == ([10, 20], "SystemExit: no paper")
     assert stage.call("TTL", "job#last") == -1
 
 
-def test_a_run_ends_without_its_error_if_the_reserve_is_used_up(stage, monkeypatch):
+def test_a_run_is_recorded_without_its_error_if_the_store_is_full(stage, monkeypatch):
     """It is not repeated."""
-    monkeypatch.setattr("multipaxos.runtime.node.reserve.RESERVE_MIB_MIN", 0)
-    Process(stage, [], seconds=3, raises=True)
+    monkeypatch.setattr("multipaxos.runtime.node.quota_reserve.RESERVE_MIB_MIN", 0)
+    SchedulerProcess(stage, [], seconds=3, raises=True)
     wait_until(stage, 11)
     stage.call("SET", "filler", "x" * 2**21)
     stage.call("MULTIPAXOS", "RULES", "SET", str(stage.cluster.charter.since), "quota_mib", "1")
 
     wait_until(stage, 15)
 
-    assert (record(stage)["outcome"], "error" in record(stage)) == ("raised", False)
+    assert (stored_record(stage)["outcome"], "error" in stored_record(stage)) == ("raised", False)
 
 
 @pytest.mark.slow
@@ -348,7 +350,7 @@ def test_schedules_that_are_due_together_waste_few_writes(stage):
             AsyncSchedule(program, key=key, every_seconds=10).start(partial(job, key))
     wait_until(stage, 9)
 
-    with stage.counting() as requests:
+    with stage.record_commands() as requests:
         wait_until(stage, 15)
 
     assert len(runs) == len(set(runs)) == 50
@@ -358,19 +360,19 @@ def test_schedules_that_are_due_together_waste_few_writes(stage):
 def test_start_checks_only_the_job_s_own_signature(stage):
     """A decorator may supply further arguments, and a built-in may have no signature."""
     needs_three = lambda due, token, database: (due, token, database)  # noqa: E731
-    new = partial(AsyncSchedule, stage.program(), key="job", every_seconds=10)
+    new_schedule = partial(AsyncSchedule, stage.program(), key="job", every_seconds=10)
 
-    new().start(wraps(needs_three)(lambda *_: None))
-    new().start(max)
+    new_schedule().start(wraps(needs_three)(lambda *_: None))
+    new_schedule().start(max)
     for job in (needs_three, lambda: None):
         with pytest.raises(TypeError, match=r"must take the arguments \(due, token\)"):
-            new().start(job)
+            new_schedule().start(job)
 
 
-def test_a_plain_job_and_a_lost_lock_point_to_a_thread(stage, caplog):
+def test_a_blocking_job_and_a_lost_lock_both_suggest_to_thread(stage, caplog):
     """With ``async def`` alone, the job would block the renewals."""
     AsyncSchedule(stage.program(), key="plain", every_seconds=8).start(lambda *_: None)
-    process = Process(stage, [], seconds=5)
+    process = SchedulerProcess(stage, [], seconds=5)
     wait_until(stage, 10.5)
     assert "asyncio.to_thread" in caplog.text
 
@@ -384,23 +386,26 @@ def test_a_plain_job_and_a_lost_lock_point_to_a_thread(stage, caplog):
 @pytest.mark.parametrize("seed", range(8))
 def test_each_due_time_is_run_or_reported_under_random_faults(stage, caplog, seed):
     """A whole run is repeated only if its process could not tell anybody of its end."""
-    rng, runs, hurt = Random(seed), [], []
+    rng, runs, faults = Random(seed), [], []
 
-    def start(ahead):
-        return Process(stage, runs, every_seconds=3, seconds=rng.uniform(0, 1.2), ahead=ahead)
+    def start(clock_offset):
+        return SchedulerProcess(
+            stage, runs, every_seconds=3, seconds=rng.uniform(0, 1.2), clock_offset=clock_offset
+        )
 
-    clocks = [0, rng.uniform(-2, 2), rng.choice([YEAR, -YEAR])]
-    processes = [*map(start, clocks)]
+    clock_offsets = [0, rng.uniform(-2, 2), rng.choice([YEAR_SECONDS, -YEAR_SECONDS])]
+    processes = [*map(start, clock_offsets)]
     stage.wait(0.5)
     while stage.now < 90:
         stage.wait(rng.uniform(0, 2))
         victim, fault = rng.randrange(3), rng.choice(["kill", "kill", "cut", "cut", "outage"])
-        hurt += [
-            (it, stage.now) for it in (processes if fault == "outage" else [processes[victim]])
+        faults += [
+            (process, stage.now)
+            for process in (processes if fault == "outage" else [processes[victim]])
         ]
         if fault == "kill":
             processes[victim].program.die()
-            processes[victim] = start(clocks[victim])
+            processes[victim] = start(clock_offsets[victim])
         elif fault == "cut":
             processes[victim].program.cut_off_until = stage.now + rng.uniform(0, 5)
         else:
@@ -409,15 +414,18 @@ def test_each_due_time_is_run_or_reported_under_random_faults(stage, caplog, see
     wait_until(stage, 122)
 
     for run, later in pairwise(runs):
-        assert (run.ended <= later.began, run.token < later.token) == (True, True)
-        assert run.due <= later.due <= later.began
-        if run.due == later.due and run.is_whole:
-            assert any(it is run.process and run.began <= at <= later.began for it, at in hurt)
-    assert max(Counter(dues(runs)).values()) <= 3
+        assert (run.ended_at <= later.started_at, run.token < later.token) == (True, True)
+        assert run.due <= later.due <= later.started_at
+        if run.due == later.due and run.is_complete:
+            assert any(
+                process is run.process and run.started_at <= fault_time <= later.started_at
+                for process, fault_time in faults
+            )
+    assert max(Counter(due_times(runs)).values()) <= 3
     given_up = map(datetime.fromisoformat, re.findall(r"for (.*) is given up", caplog.text))
-    begun = {*dues(runs), *map(datetime.timestamp, given_up)}
+    begun = {*due_times(runs), *map(datetime.timestamp, given_up)}
     assert len(begun) + sum(map(int, re.findall(r"skipped: (\d+)", caplog.text))) >= 120 / 3
-    assert dues(runs)[-3:] == [114, 117, 120]
+    assert due_times(runs)[-3:] == [114, 117, 120]
 
 
 # ---------------------------------------------------------------------------------------- the times
@@ -439,7 +447,7 @@ def test_summer_time_neither_doubles_nor_drops_a_run(cron, start, expected):
 
     for text in expected:
         due = times.first_after(due)
-        assert times.moment(due).strftime("%d %H:%M %z") == text
+        assert times.to_datetime(due).strftime("%d %H:%M %z") == text
         assert {times.latest(due + minutes * 60_000) for minutes in range(60)} == {due}
 
 

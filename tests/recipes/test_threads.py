@@ -13,8 +13,8 @@ from types import ModuleType
 from typing import Any
 
 import pytest
-from tests.client.cluster import SocketCluster
-from tests.client.forked import CAN_FORK, in_child
+from tests.client.fake_cluster import SocketCluster
+from tests.client.forked import FORK_MARKS, run_in_child
 
 from multipaxos import Value, connect, recipes
 from multipaxos.client import ClosedError, Watch
@@ -37,13 +37,13 @@ from multipaxos.recipes import (
     lock,
     queue,
     session,
-    succession,
-    thread_runner,
 )
+from multipaxos.recipes.execution import thread_runner
+from multipaxos.recipes.locking import lock_handoff
 
-pytestmark = CAN_FORK
+pytestmark = FORK_MARKS
 
-LONG = 3600.0
+LONG_SECONDS = 3600.0
 """A lease or a wait that no busy machine reaches."""
 
 
@@ -52,10 +52,10 @@ def store() -> Iterator[Value]:
     """Yield a blocking client of a server in which no time passes."""
     endpoint = ("10.0.0.1", 7001)
     cluster = SocketCluster(endpoint)
-    cluster.name_members(endpoint)
+    cluster.set_members(endpoint)
     with connect("10.0.0.1:7001", open_socket=cluster.connect, timeout_seconds=600) as store:
         yield store
-    cluster.end()
+    cluster.close()
 
 
 def join_recipe_threads(before: set[threading.Thread]) -> None:
@@ -66,7 +66,7 @@ def join_recipe_threads(before: set[threading.Thread]) -> None:
 
 
 @pytest.mark.parametrize("module", [configuration, counter, election, groups, lock, queue, session])
-def test_the_examples_hold(module: ModuleType, store: Value) -> None:
+def test_docstring_examples_pass(module: ModuleType, store: Value) -> None:
     """Each is run as it stands."""
     linecache.clearcache()  # For each example, doctest looks at every file in it.
     failed, tried = doctest.testmod(module, extraglobs={**vars(recipes), "store": store})
@@ -112,38 +112,38 @@ def test_a_bad_argument_is_named(
 @pytest.mark.parametrize(
     "make",
     [
-        lambda store: Lock(store, key="job", lease_seconds=LONG),
-        lambda store: Lock(store, lease_seconds=LONG),
-        lambda store: Election(Session(store, lease_seconds=LONG), key="job"),
+        lambda store: Lock(store, key="job", lease_seconds=LONG_SECONDS),
+        lambda store: Lock(store, lease_seconds=LONG_SECONDS),
+        lambda store: Election(Session(store, lease_seconds=LONG_SECONDS), key="job"),
     ],
 )
 def test_threads_that_share_an_object_enter_one_at_a_time(
     store: Value, make: Callable[[Value], Any]
 ) -> None:
     """Watches wake them, for no lease ends here. No thread is left over."""
-    shared, steps, before = make(store), list[int](), set(threading.enumerate())
+    shared, tokens, before = make(store), list[int](), set(threading.enumerate())
 
     def work(_: int) -> None:
         with shared as token:
-            steps.append(token)
+            tokens.append(token)
             store.get("anything")
-            steps.append(token)
+            tokens.append(token)
 
     with ThreadPoolExecutor(4) as threads:
         list(threads.map(work, range(12)))
 
-    assert steps == sorted(steps)
-    assert len(set(steps)) == 12
+    assert tokens == sorted(tokens)
+    assert len(set(tokens)) == 12
     join_recipe_threads(before)
 
 
 def test_a_waiter_gives_up_after_its_timeout(store: Value) -> None:
     """Nothing changes meanwhile."""
-    with Lock(store, key="job", lease_seconds=LONG):
-        assert not Lock(store, key="job", lease_seconds=LONG).acquire(timeout_seconds=0.05)
+    with Lock(store, key="job", lease_seconds=LONG_SECONDS):
+        assert not Lock(store, key="job", lease_seconds=LONG_SECONDS).acquire(timeout_seconds=0.05)
 
 
-def test_an_interrupted_waiter_has_left_the_line_when_its_call_raises(
+def test_an_interrupted_waiter_has_left_the_wait_queue_when_its_call_raises(
     store: Value, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its program may end at once."""
@@ -152,30 +152,30 @@ def test_an_interrupted_waiter_has_left_the_line_when_its_call_raises(
         raise KeyboardInterrupt
 
     monkeypatch.setattr(Watch, "next", interrupt)
-    monkeypatch.setattr(thread_runner, "GRACE_SECONDS", LONG)
-    with Semaphore(store, key="k", permits=1, lease_seconds=LONG):
+    monkeypatch.setattr(thread_runner, "GRACE_SECONDS", LONG_SECONDS)
+    with Semaphore(store, key="k", permits=1, lease_seconds=LONG_SECONDS):
         with pytest.raises(KeyboardInterrupt):
-            Semaphore(store, key="k", permits=1, lease_seconds=LONG).acquire()
+            Semaphore(store, key="k", permits=1, lease_seconds=LONG_SECONDS).acquire()
 
         assert store.keys() == ["k/0"]
 
 
 def test_the_default_name_is_host_and_process(store: Value) -> None:
     """A forked process has its own."""
-    held = Lock(store, key="job", lease_seconds=LONG)
+    job_lock = Lock(store, key="job", lease_seconds=LONG_SECONDS)
 
     def check() -> None:
-        assert held.name == f"{socket.gethostname()}:{os.getpid()}"
+        assert job_lock.name == f"{socket.gethostname()}:{os.getpid()}"
 
-    with held:
-        assert held.holder() == held.name
+    with job_lock:
+        assert job_lock.holder() == job_lock.name
         check()
-        in_child(check)
+        run_in_child(check)
 
 
 def test_a_job_that_raises_releases_the_lock(store: Value) -> None:
     """Its period stays taken."""
-    job = Lock(store, key="job", lease_seconds=LONG)
+    job = Lock(store, key="job", lease_seconds=LONG_SECONDS)
 
     with pytest.raises(ZeroDivisionError):
         job.run_once(lambda token: token / 0, period_seconds=1e10)
@@ -187,12 +187,12 @@ def test_a_thread_renews_and_reports_a_loss(store: Value) -> None:
     """By the session's clock, the lease never runs out, however busy the machine is."""
     lost: SimpleQueue[str] = SimpleQueue()
     now = [0.0]
-    held = Lock(store, key="job", lease_seconds=0.04, on_lost=lost.put, clock=lambda: now[0])
+    job_lock = Lock(store, key="job", lease_seconds=0.04, on_lost=lost.put, clock=lambda: now[0])
 
-    with pytest.raises(LockLostError), held:  # noqa: PT012 - the end of the block raises
+    with pytest.raises(LockLostError), job_lock:  # noqa: PT012 - the end of the block raises
         store.delete("job")
         now[0] = 0.02
-        assert lost.get(timeout=LONG) == "job"
+        assert lost.get(timeout=LONG_SECONDS) == "job"
 
 
 def test_a_lost_lock_does_not_hide_an_error_of_the_work(store: Value) -> None:
@@ -214,35 +214,35 @@ def test_a_queue_has_a_length_but_is_always_true(store: Value) -> None:
 
 def test_a_forked_process_does_not_hold_what_its_parent_holds(store: Value) -> None:
     """Nor does it release it, or count as inside its block."""
-    held = Lock(store, key="job", lease_seconds=LONG)
+    job_lock = Lock(store, key="job", lease_seconds=LONG_SECONDS)
 
     def check() -> None:
-        assert held.seconds_left == 0
+        assert job_lock.seconds_left == 0
         with pytest.raises(LockLostError, match="not held"):
-            held.release()
+            job_lock.release()
 
-    with held:
-        in_child(check)
+    with job_lock:
+        run_in_child(check)
 
 
-def test_a_view_raises_once_its_store_is_closed(store: Value) -> None:
+def test_a_configuration_raises_once_its_store_is_closed(store: Value) -> None:
     """One that was closed itself keeps its values."""
     store.set("c/a", "1")
     with Configuration(store, prefix="c/") as closed:
         pass
     before = set(threading.enumerate())
-    view = Configuration(store, prefix="c/")
+    config = Configuration(store, prefix="c/")
 
     store.close()
     join_recipe_threads(before)
 
     assert dict(closed) == {"a": "1"}
     with pytest.raises(ClosedError, match="no longer follows changes"):
-        view.get("a")
-    view.close()
+        config.get("a")
+    config.close()
 
 
-def test_a_poll_continues_the_hold_of_a_thread_that_has_ended(store: Value) -> None:
+def test_acquire_with_a_timeout_takes_over_the_lock_of_an_exited_thread(store: Value) -> None:
     """As with a timer, which starts a new thread each time."""
     lock, tokens = Lock(store, key="polled", lease_seconds=600), list[int]()
 
@@ -260,12 +260,15 @@ def test_a_poll_continues_the_hold_of_a_thread_that_has_ended(store: Value) -> N
 def test_each_recipe_has_the_same_methods_under_asyncio() -> None:
     """Under a name that begins with Async."""
     for name in (name for name in recipes.__all__ if name.startswith("Async")):
-        kinds = getattr(recipes, name), getattr(recipes, name.removeprefix("Async"))
-        ours, theirs = ({each for each in dir(kind) if each[0] != "_"} for kind in kinds)
-        assert ours == theirs, name
+        classes = getattr(recipes, name), getattr(recipes, name.removeprefix("Async"))
+        async_names, blocking_names = (
+            {attribute for attribute in dir(recipe_class) if attribute[0] != "_"}
+            for recipe_class in classes
+        )
+        assert async_names == blocking_names, name
 
 
-def test_the_job_that_keeps_a_bell_connected_ends_with_its_store(
+def test_the_job_that_watches_a_wakeup_key_ends_with_its_store(
     store: Value, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An embedded server may be stopped before the job's thread has begun."""
@@ -273,11 +276,14 @@ def test_the_job_that_keeps_a_bell_connected_ends_with_its_store(
     def watch(*_: object, **__: object) -> None:
         raise NotRunningError("server A is not running: it was stopped")
 
-    bell, runner = succession.Bell("bell", link=1), Lock(store, key="job").runner
+    wakeup_key, runner = (
+        lock_handoff.WakeupKey("bell", last_enqueue_link=1),
+        Lock(store, key="job").runner,
+    )
     before = set(threading.enumerate())
     monkeypatch.setattr(store, "watch", watch)
 
-    runner.job(bell.stay_connected).start()
+    runner.new_job(wakeup_key.keep_watch_open).start()
     join_recipe_threads(before)
 
-    assert bell.link == 0
+    assert wakeup_key.last_enqueue_link == 0

@@ -19,20 +19,20 @@ from typing import Any
 
 import pytest
 from tests.docs.documents import ROOT, documents, read
-from tests.docs.wire import messages
+from tests.docs.wire import message_examples
 
 from multipaxos.moved import new_name
 from multipaxos.runtime.codec import decode_envelope
 
 HERE = Path(__file__).parent
 PROGRAMS = sorted(HERE.glob("*/*.txt"))
-RELEASED = [
+RELEASED_NAMES = [
     pytest.param(module, names, id=f"{path.parent.name} {module}")
     for path in sorted(HERE.glob("*/names"))
     for entry in re.split(r"\n(?=\S)", path.read_text(encoding="utf-8"))
     for module, *names in [entry.split()]
 ]
-PAGE = {
+DOCUMENTED_NAMES = {
     module: set(re.findall(r"`(\w+)`", names))
     for module, names in re.findall(
         r"^\| `([\w.]+)` \|(.*)$", read("docs/reference/public-api.md"), re.MULTILINE
@@ -55,21 +55,25 @@ def test_the_page_lists_exactly_what_is_public() -> None:
     """A name enters an ``__all__`` only together with the page, so none is promised by accident."""
     declared = {module: set(import_module(module).__all__) for module in modules_with_all()}
 
-    assert {module: PAGE.get(module) for module in declared} == declared
-    for module, names in PAGE.items():
+    assert {module: DOCUMENTED_NAMES.get(module) for module in declared} == declared
+    for module, names in DOCUMENTED_NAMES.items():
         assert {name for name in names if not hasattr(import_module(module), name)} == set()
 
 
-@pytest.mark.parametrize("module, entries", RELEASED)
-def test_a_released_name_keeps_its_place_and_arguments(module: str, entries: list[str]) -> None:
+@pytest.mark.parametrize("module, entries", RELEASED_NAMES)
+def test_a_released_name_keeps_its_import_path_and_arguments(
+    module: str, entries: list[str]
+) -> None:
     """Whatever has moved is found under its old name, and is still on the page."""
     for entry in entries:
         name, *arguments = re.findall(r"[\w.]+", entry)
-        found: Any = reduce(getattr, name.split("."), import_module(module))
+        member: Any = reduce(getattr, name.split("."), import_module(module))
         if arguments:
-            parameters = inspect.signature(found).parameters
-            assert [each for each in parameters if each in arguments] == arguments, name
-        assert name.partition(".")[0] in PAGE[new_name(module) or module]
+            parameters = inspect.signature(member).parameters
+            assert [parameter for parameter in parameters if parameter in arguments] == arguments, (
+                name
+            )
+        assert name.partition(".")[0] in DOCUMENTED_NAMES[new_name(module) or module]
 
 
 @pytest.mark.slow
@@ -90,7 +94,7 @@ def test_a_documented_program_still_runs(
 @pytest.mark.parametrize("keyword", ["datagram", "text"])
 def test_an_argument_that_was_renamed_has_both_names(keyword: str) -> None:
     """The two releases called it differently."""
-    datagram = messages()["prepare"].encode()
+    datagram = message_examples()["prepare"].encode()
 
     assert decode_envelope(**{keyword: datagram}) == decode_envelope(datagram)
 
@@ -100,12 +104,14 @@ def test_the_manual_tells_users_to_import_only_what_is_public() -> None:
     imports = re.compile(
         r"^from ((?:multipaxos|composable_paxos)[\w.]*) import (.+)$", re.MULTILINE
     )
-    shown = {
+    imported = {
         (module, name)
         for document in documents()
         for module, names in imports.findall(read(document))
         for name in re.findall(r"\w+", names)
     }
 
-    assert len(shown) > 20
-    assert {(module, name) for module, name in shown if name not in PAGE.get(module, ())} == set()
+    assert len(imported) > 20
+    assert {
+        (module, name) for module, name in imported if name not in DOCUMENTED_NAMES.get(module, ())
+    } == set()

@@ -10,14 +10,14 @@ from inspect import isfunction
 from pathlib import Path
 
 import pytest
-from tests.client.forked import CAN_FORK
-from tests.live.cluster import WAIT_SECONDS_MAX, keeping
+from tests.client.forked import FORK_MARKS
+from tests.live.cluster import WAIT_SECONDS_MAX, running_quiet_cluster
 
 from multipaxos import Value, connect
 
-pytestmark = [pytest.mark.live, *CAN_FORK]
+pytestmark = [pytest.mark.live, *FORK_MARKS]
 
-PROMISES = [
+DOCUMENTED_BEHAVIOURS = [
     pytest.param(function, id=f"{path.parent.name} {name}")
     for path in sorted(Path(__file__).parent.glob("*/recipes.program"))
     for name, function in runpy.run_path(str(path)).items()
@@ -28,13 +28,13 @@ PROMISES = [
 @pytest.fixture(scope="module")
 def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """Yield the addresses of three servers."""
-    with keeping(tmp_path_factory.mktemp("releases"), "dictionary") as cluster:
+    with running_quiet_cluster(tmp_path_factory.mktemp("releases"), "dictionary") as cluster:
         yield cluster.addresses
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("promise", PROMISES)
-def test_a_documented_promise_still_holds(
+@pytest.mark.parametrize("promise", DOCUMENTED_BEHAVIOURS)
+def test_behaviour_documented_by_an_earlier_release_still_holds(
     promise: Callable[[Value, str], None], address: str
 ) -> None:
     """The function's name says which."""

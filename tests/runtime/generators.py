@@ -16,7 +16,6 @@ from composable_paxos import (
     Promise,
     ProposalID,
 )
-from multipaxos.chain.fields import hints_of, without_none
 from multipaxos.chain.links import (
     DecidedLink,
     DurableState,
@@ -30,6 +29,7 @@ from multipaxos.chain.links import (
     Update,
     Updates,
 )
+from multipaxos.chain.message_fields import field_types, without_none
 from multipaxos.chain.messages import (
     Answered,
     Envelope,
@@ -48,54 +48,55 @@ LETTERS = "ABCXYZabcxyz0189"
 T = TypeVar("T")
 
 
-def names(longest: int, punctuation: str) -> st.SearchStrategy[str]:
-    """Return names of 1 to *longest* letters, digits and *punctuation*."""
-    return st.text(alphabet=LETTERS + punctuation, min_size=1, max_size=longest)
+def names(length_max: int, punctuation: str) -> st.SearchStrategy[str]:
+    """Return names of 1 to *length_max* letters, digits and *punctuation*."""
+    return st.text(alphabet=LETTERS + punctuation, min_size=1, max_size=length_max)
 
 
 def tuples_of(
-    elements: st.SearchStrategy[T], longest: int, by: Callable[[T], object] | None = None
+    elements: st.SearchStrategy[T], length_max: int, unique_by: Callable[[T], object] | None = None
 ) -> st.SearchStrategy[tuple[T, ...]]:
-    """Return tuples of *elements* that differ in what *by* says of them, if it is given."""
-    if by is None:
-        return st.lists(elements, max_size=longest).map(tuple)
-    return st.lists(elements, max_size=longest, unique_by=by).map(tuple)
+    """Return tuples of *elements* that differ in what *unique_by* says of them, if it is given."""
+    if unique_by is None:
+        return st.lists(elements, max_size=length_max).map(tuple)
+    return st.lists(elements, max_size=length_max, unique_by=unique_by).map(tuple)
 
 
 uids = names(16, "_-")
-clusters = names(32, "_-.")
-clients = names(40, "_-.:")
+cluster_names = names(32, "_-.")
+client_ids = names(40, "_-.:")
 labels = names(32, "_-.:")
-births = st.text("0123456789abcdef", min_size=1, max_size=16)
-releases = st.integers(0, 999)
+incarnation_ids = st.text("0123456789abcdef", min_size=1, max_size=16)
+protocol_versions = st.integers(0, 999)
 integers = st.integers(0, 2**53 - 1)
 # All that UTF-8 can carry. Without an alphabet Hypothesis would encode every character there is, to
 # come to the same: seconds, and several times as many where lines are counted.
-texts = st.text(alphabet=st.characters(exclude_categories=["Cs"]), max_size=50)
-scalars = st.none() | st.booleans() | st.integers(-(2**63), 2**63 - 1) | texts
+strings = st.text(alphabet=st.characters(exclude_categories=["Cs"]), max_size=50)
+scalars = st.none() | st.booleans() | st.integers(-(2**63), 2**63 - 1) | strings
 results = st.recursive(
-    scalars | st.builds(Failure, texts),
+    scalars | st.builds(Failure, strings),
     lambda inner: st.lists(inner, max_size=3).map(tuple),
     max_leaves=5,
 )
 machine_states = st.recursive(
     scalars,
     lambda inner: (
-        st.lists(inner, max_size=3).map(tuple) | st.dictionaries(texts, inner, max_size=3).map(Map)
+        st.lists(inner, max_size=3).map(tuple)
+        | st.dictionaries(strings, inner, max_size=3).map(Map)
     ),
     max_leaves=5,
 )
-leases = st.floats(min_value=0, max_value=3600, exclude_min=True)
+lease_durations = st.floats(min_value=0, max_value=3600, exclude_min=True)
 
 proposal_ids = st.builds(ProposalID, st.integers(1, 10**9), uids)
-request_ids = st.builds(RequestID, clients, integers)
+request_ids = st.builds(RequestID, client_ids, integers)
 updates = st.builds(
     Update,
     request_id=request_ids,
-    command=st.lists(texts, min_size=1, max_size=4).map(tuple),
+    command=st.lists(strings, min_size=1, max_size=4).map(tuple),
     since=integers,
 )
-founders = tuples_of(st.tuples(uids, labels), 9, by=lambda founder: founder[0])
+founders = tuples_of(st.tuples(uids, labels), 9, unique_by=lambda founder: founder[0])
 rules = st.builds(Rules, sessions_max=st.integers(1, 10**9), machine_version=st.integers(1, 10**9))
 foundings = st.builds(
     Founding,
@@ -104,7 +105,7 @@ foundings = st.builds(
     founders=founders,
     rules=st.none() | rules,
 )
-new_masters = st.builds(NewMaster, uid=uids, lease_seconds=leases, bid=labels)
+new_masters = st.builds(NewMaster, uid=uids, lease_seconds=lease_durations, bid=labels)
 links = (
     foundings | st.builds(Updates, updates=tuples_of(updates, 4)) | new_masters | st.builds(Nothing)
 )
@@ -112,14 +113,14 @@ links = (
 members = st.builds(
     Member,
     uid=uids,
-    birth=st.just("") | births,
-    peer=texts,
-    client=texts,
+    birth=st.just("") | incarnation_ids,
+    peer=strings,
+    client=strings,
     replaces=st.just("") | uids,
 )
 charters = st.builds(
     Charter,
-    members=tuples_of(members, 9, by=lambda member: member.uid).filter(
+    members=tuples_of(members, 9, unique_by=lambda member: member.uid).filter(
         lambda some: any(member.birth for member in some)
     ),
     rules=rules,
@@ -130,7 +131,7 @@ snapshots = st.builds(
     Snapshot,
     value=machine_states,
     sessions=st.dictionaries(
-        clients, st.builds(Session, sequence=integers, link=integers, result=results), max_size=4
+        client_ids, st.builds(Session, sequence=integers, link=integers, result=results), max_size=4
     ),
     forgotten_before=integers,
     master=st.none() | new_masters,
@@ -150,7 +151,7 @@ def acceptor_states(draw: st.DrawFn) -> AcceptorState:
     return AcceptorState(promised_id=promised, accepted_id=accepted, accepted_value=value)
 
 
-states = st.builds(
+durable_states = st.builds(
     DurableState,
     birth=labels,
     founders=founders,
@@ -189,16 +190,16 @@ messages = {
     ),
     "sync": st.builds(Sync, votes_from=integers, digest=st.none() | st.tuples(integers, digests)),
     "answered": st.builds(Answered, request_id=request_ids, link=integers, result=results),
-    "where_are_you": st.builds(WhereAreYou, birth=births, release=releases),
+    "where_are_you": st.builds(WhereAreYou, birth=incarnation_ids, release=protocol_versions),
     "i_am_at": st.builds(
         IAmAt,
-        asked_in=births,
-        birth=births,
+        asked_in=incarnation_ids,
+        birth=incarnation_ids,
         newborn=st.booleans(),
         may_have_voted_on=integers,
         founders=founders,
         founding=st.none() | foundings,
-        release=releases,
+        release=protocol_versions,
         heard=st.none() | st.tuples(integers, proposal_ids),
         clock=st.none() | st.floats(min_value=0, max_value=2**40),
         voters=st.sampled_from([(), ("A", "B")]),
@@ -206,22 +207,22 @@ messages = {
 }
 
 
-def values_of(hint: Any) -> st.SearchStrategy[Any]:
+def values_for_type(hint: Any) -> st.SearchStrategy[Any]:
     """Return values for a message's field of the type *hint*."""
     origin, items = get_origin(hint), get_args(hint)
     if origin is Annotated:
-        return values_of(items[0])
+        return values_for_type(items[0])
     if origin is tuple and items[-1] is Ellipsis:
-        return st.lists(values_of(items[0]), min_size=1, max_size=4).map(tuple)
+        return st.lists(values_for_type(items[0]), min_size=1, max_size=4).map(tuple)
     if origin is tuple:
-        return st.tuples(*map(values_of, items))
+        return st.tuples(*map(values_for_type, items))
     if without_none(hint) is not None:
-        return st.none() | values_of(without_none(hint))
-    known: dict[Any, st.SearchStrategy[Any]] = {
+        return st.none() | values_for_type(without_none(hint))
+    strategies_by_type: dict[Any, st.SearchStrategy[Any]] = {
         bool: st.booleans(),
         int: integers,
-        float: leases,
-        str: texts,
+        float: lease_durations,
+        str: strings,
         ProposalID: proposal_ids,
         RequestID: request_ids,
         Update: updates,
@@ -230,7 +231,7 @@ def values_of(hint: Any) -> st.SearchStrategy[Any]:
         Snapshot: snapshots,
         DecidedLink: st.builds(DecidedLink, number=integers, link=links),
     }
-    return known[hint]
+    return strategies_by_type[hint]
 
 
 messages["accept_early"] = st.builds(
@@ -241,7 +242,9 @@ messages["accept_early"] = st.builds(
     members_since=integers,
 )
 messages |= {
-    snake_name(kind): st.builds(kind, **{f: values_of(hint) for f, hint in hints_of(kind).items()})
+    snake_name(kind): st.builds(
+        kind, **{f: values_for_type(hint) for f, hint in field_types(kind).items()}
+    )
     for kind in MESSAGES.values()
     if snake_name(kind) not in messages
 }
@@ -252,7 +255,7 @@ def envelopes(type_: str | None = None) -> st.SearchStrategy[Envelope]:
     """Return envelopes with messages of *type_*, or of all types."""
     return st.builds(
         Envelope,
-        cluster=clusters,
+        cluster=cluster_names,
         chain_id=st.just("") | labels,
         instance=integers,
         sender=uids,

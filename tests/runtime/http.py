@@ -8,29 +8,29 @@ from typing import Any
 from twisted.internet.testing import StringTransport
 from twisted.logger import LogEvent, LogLevel, globalLogPublisher
 
-from multipaxos.runtime.monitoring.bounded_http import BoundedConnections
+from multipaxos.runtime.monitoring.bounded_http import BoundedHttpFactory
 
 
-class Answer:
+class ParsedResponse:
     """What came back for one request, taken apart."""
 
-    def __init__(self, written: bytes) -> None:
-        """Take what was *written*."""
-        head, _, self.body = written.partition(b"\r\n\r\n")
-        first, *lines = head.decode("latin-1").split("\r\n")
-        self.status = int(first.split()[1])
+    def __init__(self, raw_response: bytes) -> None:
+        """Take what was *raw_response*."""
+        head, _, self.body = raw_response.partition(b"\r\n\r\n")
+        status_line, *lines = head.decode("latin-1").split("\r\n")
+        self.status = int(status_line.split()[1])
         self.headers = dict(line.split(": ", 1) for line in lines)
 
     @property
-    def told(self) -> Any:
+    def json_body(self) -> Any:
         """What the JSON in it says."""
         return json.loads(self.body)
 
 
-class Asker:
+class HttpClient:
     """Whoever opens connections to a *port*."""
 
-    def __init__(self, port: BoundedConnections) -> None:
+    def __init__(self, port: BoundedHttpFactory) -> None:
         """Ask that port."""
         self.port = port
 

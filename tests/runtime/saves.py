@@ -27,7 +27,7 @@ MACHINE = Dictionary()
 SESSIONS_MAX = 3
 
 
-def storage(
+def sqlite_storage(
     directory: Path,
     *,
     history_max: int = 100,
@@ -45,12 +45,12 @@ def storage(
     )
 
 
-def first(machine: StateMachine = MACHINE) -> DurableState:
+def initial_state(machine: StateMachine = MACHINE) -> DurableState:
     """Return the state before link 0."""
     return DurableState(birth="b", snapshot=Snapshot(value=machine.initial()))
 
 
-def after(state: DurableState, *links: Link, machine: StateMachine = MACHINE) -> Save:
+def save_after(state: DurableState, *links: Link, machine: StateMachine = MACHINE) -> Save:
     """Return the save of what *links* make of *state*."""
     decided = []
     for link in links:
@@ -67,50 +67,52 @@ def after(state: DurableState, *links: Link, machine: StateMachine = MACHINE) ->
     return Save(state=state, decided=tuple(decided))
 
 
-def accepting(save: Save, link: Link, *, number: int = 1) -> Save:
+def with_accepted(save: Save, link: Link, *, number: int = 1) -> Save:
     """Return *save* with the acceptance of *link* in the instance in progress, too."""
     accepted = ProposalID(number, "A")
     acceptor = AcceptorState(promised_id=accepted, accepted_id=accepted, accepted_value=link)
     return replace(save, state=replace(save.state, acceptor=acceptor))
 
 
-def command(*words: str, client: str = "c", sequence: int = 1) -> Updates:
+def command_link(*arguments: str, client: str = "c", sequence: int = 1) -> Updates:
     """Return a link with one command."""
     request_id = RequestID(client, sequence)
-    return Updates(updates=(Update(request_id=request_id, command=words, since=0),))
+    return Updates(updates=(Update(request_id=request_id, command=arguments, since=0),))
 
 
-def put(key: str, value: str, *, client: str = "c", sequence: int = 1) -> Updates:
+def set_link(key: str, value: str, *, client: str = "c", sequence: int = 1) -> Updates:
     """Return a link that sets *key*."""
-    return command("SET", key, value, client=client, sequence=sequence)
+    return command_link("SET", key, value, client=client, sequence=sequence)
 
 
-BEGIN = command("MULTIPAXOS", "BEGIN", "sessions_max=3", "machine_version=3", "A:b", client="up")
+INITIAL_CONFIG_LINK = command_link(
+    "MULTIPAXOS", "BEGIN", "sessions_max=3", "machine_version=3", "A:b", client="up"
+)
 """Gives a chain its charter, and a version of the machine that has FLUSHDB."""
 
 
-def reloaded(directory: Path, **options: Any) -> DurableState | None:
+def reload_state(directory: Path, **options: Any) -> DurableState | None:
     """Return what the next process would find."""
-    with closing(storage(directory, **options)) as disk:
+    with closing(sqlite_storage(directory, **options)) as disk:
         return disk.load()
 
 
-def rows(directory: Path, query: str) -> list[Any]:
+def query_rows(directory: Path, query: str) -> list[Any]:
     """Return what a person would find in the database; of rows with one column, that."""
     with closing(sqlite3.connect(directory / "A.sqlite3", isolation_level=None)) as database:
-        found = database.execute(query).fetchall()
-    return [row[0] if len(row) == 1 else row for row in found]
+        fetched = database.execute(query).fetchall()
+    return [row[0] if len(row) == 1 else row for row in fetched]
 
 
-def saved(
+def save_links(
     directory: Path, links: Sequence[Link], machine: StateMachine = MACHINE, **options: Any
 ) -> DurableState:
     """Save the state before link 0, and then link by link; return the last state."""
-    state = first(machine)
-    with closing(storage(directory, machine=machine, **options)) as disk:
+    state = initial_state(machine)
+    with closing(sqlite_storage(directory, machine=machine, **options)) as disk:
         disk.save(Save(state=state))
         for link in links:
-            save = after(state, link, machine=machine)
+            save = save_after(state, link, machine=machine)
             disk.save(save)
             state = save.state
     return state

@@ -4,113 +4,115 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from tests.chain.support import CHAIN, CHARTER, FOUNDING
-from tests.runtime.sockets import B_ADDRESS, Server, from_a, to_a
-from tests.runtime.test_stream import framed
+from tests.chain.support import CHAIN_ID, CLUSTER_CONFIG, LEGACY_LINK_0
+from tests.runtime.fake_sockets import B_ADDRESS, MessengerHarness, from_a, to_a
+from tests.runtime.test_peer_tcp import framed
 
 from multipaxos.chain.messages import Envelope, IAmAt, Sync, WhereAreYou
 from multipaxos.machines.charter import Member
 from multipaxos.runtime.codec import decode_envelope, encode_envelope
 from multipaxos.runtime.node import status
-from multipaxos.runtime.peers.address_book import STRANGERS_MAX
-from multipaxos.runtime.peers.arrivals import Refusal
+from multipaxos.runtime.peers.address_book import UNKNOWN_PEERS_MAX
+from multipaxos.runtime.peers.receiving import DropReason
 from multipaxos.runtime.peers.resolver import SocketAddress
 
-ELSEWHERE = ("10.0.0.9", 7109)
+NEW_ADDRESS = ("10.0.0.9", 7109)
 
 
-def member(position: tuple[str, int] = (CHAIN, 5), **options: Any) -> Server:
+def server_at(position: tuple[str, int] = (CHAIN_ID, 5), **options: Any) -> MessengerHarness:
     """Return the messenger of A, which is at *position*."""
-    return Server(position=position, **options)
+    return MessengerHarness(position=position, **options)
 
 
-def move_b(server: Server, *, birth: str = "new", peer: str = "10.0.0.9:7109") -> None:
+def move_b(server: MessengerHarness, *, birth: str = "new", peer: str = "10.0.0.9:7109") -> None:
     """Let the chain say that B is elsewhere."""
     b = Member(uid="B", birth=birth, peer=peer, client="10.0.0.9:7009")
-    server.messenger.follow(replace(CHARTER, members=(CHARTER.members[0], b)))
+    server.messenger.update_members(replace(CLUSTER_CONFIG, members=(CLUSTER_CONFIG.members[0], b)))
 
 
-def sync(**fields: Any) -> Envelope:
+def sync_from_b(**fields: Any) -> Envelope:
     """Return a message of B, at the same link as A unless *fields* differ."""
-    return to_a(Sync(votes_from=0), **{"chain_id": CHAIN, "instance": 5, **fields})
+    return to_a(Sync(votes_from=0), **{"chain_id": CHAIN_ID, "instance": 5, **fields})
 
 
-def reached(server: Server, uid: str = "B") -> list[SocketAddress]:
+def destinations(server: MessengerHarness, uid: str = "B") -> list[SocketAddress]:
     """Return where a message to *uid* goes."""
-    server.reactor.written.clear()
+    server.reactor.sent_datagrams.clear()
     server.messenger.send(replace(from_a(), receiver=uid))
-    return [address for _, address in server.reactor.written]
+    return [address for _, address in server.reactor.sent_datagrams]
 
 
-def answer(server: Server, first: Envelope) -> Envelope:
+def probe_reply(server: MessengerHarness, first: Envelope) -> Envelope:
     """Return the answer of the sender of *first* to the newest question of *server*."""
-    question = decode_envelope(server.reactor.written[-1][0]).message
-    assert isinstance(question, WhereAreYou)
-    at = IAmAt(
-        asked_in=question.birth,
+    probe = decode_envelope(server.reactor.sent_datagrams[-1][0]).message
+    assert isinstance(probe, WhereAreYou)
+    reply = IAmAt(
+        asked_in=probe.birth,
         birth="its-birth",
         newborn=False,
         may_have_voted_on=first.instance,
         founders=(),
-        founding=FOUNDING,
+        founding=LEGACY_LINK_0,
     )
-    return replace(first, message=at)
+    return replace(first, message=reply)
 
 
 # ------------------------------------------------------------------ the chain and the configuration
 
 
-def test_an_expected_member_is_reached_only_at_its_address_in_the_chain() -> None:
+def test_a_pending_member_is_reached_only_at_its_address_in_the_chain() -> None:
     """The removed server of that name may still run at the configured one."""
-    server = member()
-    server.arrive(sync())
+    server = server_at()
+    server.receive(sync_from_b())
 
     move_b(server, birth="")
-    server.arrive(sync())
-    server.arrive(sync(chain_id=""), ELSEWHERE)
+    server.receive(sync_from_b())
+    server.receive(sync_from_b(chain_id=""), NEW_ADDRESS)
 
-    assert server.messenger.refused == {Refusal.WRONG_ADDRESS: 1}
-    assert server.received == [sync(), sync(chain_id="")]
-    assert reached(server) == [ELSEWHERE]
+    assert server.messenger.refused == {DropReason.WRONG_ADDRESS: 1}
+    assert server.received == [sync_from_b(), sync_from_b(chain_id="")]
+    assert destinations(server) == [NEW_ADDRESS]
 
 
 def test_newer_address_in_the_chain_replaces_the_older() -> None:
     """The first one was mistyped."""
-    server = member()
+    server = server_at()
     move_b(server, birth="", peer="10.0.0.9:7190")
 
     move_b(server, birth="")
 
-    assert reached(server) == [ELSEWHERE]
+    assert destinations(server) == [NEW_ADDRESS]
 
 
-@pytest.mark.parametrize("address, client", [(ELSEWHERE, 7009), (B_ADDRESS, 7002)])
+@pytest.mark.parametrize("address, client", [(NEW_ADDRESS, 7009), (B_ADDRESS, 7002)])
 def test_both_addresses_are_tried_until_one_answers(address: SocketAddress, client: int) -> None:
     """An operator may have moved the server with its state, and edited the files."""
-    server = member()
+    server = server_at()
     move_b(server)
-    assert reached(server) == [ELSEWHERE, B_ADDRESS]
+    assert destinations(server) == [NEW_ADDRESS, B_ADDRESS]
 
-    server.arrive(sync(), address)
+    server.receive(sync_from_b(), address)
 
-    assert reached(server) == [address]
+    assert destinations(server) == [address]
     b = Member(uid="B", birth="new", peer="10.0.0.9:7109", client="10.0.0.9:7009")
     book = server.messenger.address_book
-    told = status.addresses(replace(CHARTER, members=(b,)), server.config, book.address_of)["B"]
-    assert told.client is not None
-    assert told.client.port == client
+    addresses = status.addresses(
+        replace(CLUSTER_CONFIG, members=(b,)), server.config, book.address_of
+    )["B"]
+    assert addresses.client is not None
+    assert addresses.client.port == client
 
 
 def test_empty_server_at_the_old_address_does_not_take_the_members_place() -> None:
     """The replaced machine was started again, without state."""
-    server = member()
+    server = server_at()
     move_b(server)
-    server.arrive(sync(), ELSEWHERE)
+    server.receive(sync_from_b(), NEW_ADDRESS)
 
-    server.arrive(sync(chain_id="", instance=0))
+    server.receive(sync_from_b(chain_id="", instance=0))
 
-    assert server.messenger.refused == {Refusal.WRONG_ADDRESS: 1}
-    assert reached(server) == [ELSEWHERE]
+    assert server.messenger.refused == {DropReason.WRONG_ADDRESS: 1}
+    assert destinations(server) == [NEW_ADDRESS]
 
 
 # ---------------------------------------------------------------------------------------- strangers
@@ -119,11 +121,11 @@ def test_empty_server_at_the_old_address_does_not_take_the_members_place() -> No
 @pytest.mark.parametrize(
     "position, first",
     [
-        ((CHAIN, 5), sync(sender="D", instance=9)),
-        ((CHAIN, 5), sync(instance=9)),
-        (("", 0), sync(sender="D")),
-        (("", 0), sync()),
-        (("chain-2", 5), sync(sender="D")),
+        ((CHAIN_ID, 5), sync_from_b(sender="D", instance=9)),
+        ((CHAIN_ID, 5), sync_from_b(instance=9)),
+        (("", 0), sync_from_b(sender="D")),
+        (("", 0), sync_from_b()),
+        (("chain-2", 5), sync_from_b(sender="D")),
     ],
     ids=["added while away", "moved while away", "disk lost", "disk lost, moved", "founded anew"],
 )
@@ -131,69 +133,73 @@ def test_an_unknown_sender_is_accepted_after_it_answers_a_probe(
     position: tuple[str, int], first: Envelope
 ) -> None:
     """One stray datagram changes nothing."""
-    server = member(position)
+    server = server_at(position)
 
-    server.arrive(first, ELSEWHERE)
+    server.receive(first, NEW_ADDRESS)
     assert server.received == []
-    server.arrive(answer(server, first), ELSEWHERE)
-    server.arrive(first, ELSEWHERE)
+    server.receive(probe_reply(server, first), NEW_ADDRESS)
+    server.receive(first, NEW_ADDRESS)
 
     assert server.received[-1] == first
-    assert ELSEWHERE in reached(server, first.sender)
+    assert NEW_ADDRESS in destinations(server, first.sender)
 
 
 @pytest.mark.parametrize(
     "first",
-    [sync(), sync(chain_id="chain-2", instance=9), sync(sender="D", chain_id="")],
+    [
+        sync_from_b(),
+        sync_from_b(chain_id="chain-2", instance=9),
+        sync_from_b(sender="D", chain_id=""),
+    ],
     ids=["not ahead", "known name on another chain", "no chain"],
 )
 def test_an_unknown_sender_without_newer_links_is_not_probed(first: Envelope) -> None:
     """It has to be added first."""
-    server = member()
+    server = server_at()
 
-    server.arrive(first, ELSEWHERE)
+    server.receive(first, NEW_ADDRESS)
 
-    assert (server.received, server.reactor.written) == ([], [])
+    assert (server.received, server.reactor.sent_datagrams) == ([], [])
 
 
-def test_stranger_must_answer_from_each_address() -> None:
+def test_an_unknown_peer_must_answer_a_probe_from_each_address() -> None:
     """Its name proves nothing."""
-    server, first = member(), sync(sender="D", instance=9)
-    server.arrive(first, ELSEWHERE)
-    server.arrive(answer(server, first), ELSEWHERE)
+    server, first = server_at(), sync_from_b(sender="D", instance=9)
+    server.receive(first, NEW_ADDRESS)
+    server.receive(probe_reply(server, first), NEW_ADDRESS)
 
-    server.arrive(first, ("10.0.0.8", 1))
+    server.receive(first, ("10.0.0.8", 1))
 
     assert first not in server.received
 
 
-def test_a_peer_that_seems_to_have_moved_is_asked_at_both_addresses() -> None:
+def test_a_peer_that_seems_to_have_moved_is_probed_at_both_addresses() -> None:
     """Even if all its messages so far came from the old one."""
-    server = member()
-    server.arrive(sync())
+    server = server_at()
+    server.receive(sync_from_b())
 
-    server.arrive(sync(instance=9), ELSEWHERE)
+    server.receive(sync_from_b(instance=9), NEW_ADDRESS)
 
-    assert reached(server) == [B_ADDRESS, ELSEWHERE]
+    assert destinations(server) == [B_ADDRESS, NEW_ADDRESS]
 
 
-def test_stranger_on_a_stream_is_answered_at_the_port_that_it_names() -> None:
+def test_an_unknown_peer_on_tcp_is_answered_at_the_port_that_it_names() -> None:
     """A connection's own port is of no use."""
-    server = member(tcp_only=True)
-    connection = server.port.connect(ELSEWHERE[0])
+    server = server_at(tcp_only=True)
+    connection = server.port.connect(NEW_ADDRESS[0])
     assert connection is not None
-    greeting = replace(sync(sender="D"), message=WhereAreYou(birth=f"born.mark.{7109:04x}"))
+    probe = replace(sync_from_b(sender="D"), message=WhereAreYou(birth=f"born.mark.{7109:04x}"))
 
-    connection.arrive(framed(encode_envelope(greeting)))
+    connection.receive(framed(encode_envelope(probe)))
 
-    assert [attempt.where for attempt in server.reactor.attempts] == [ELSEWHERE]
+    assert [attempt.address for attempt in server.reactor.attempts] == [NEW_ADDRESS]
 
 
 def test_the_number_of_unknown_senders_is_bounded() -> None:
     """Stray traffic cannot fill the memory."""
-    server = member()
+    server = server_at()
 
-    for number in range(STRANGERS_MAX + 5):
-        server.arrive(sync(sender=f"X{number}"), ELSEWHERE)
+    for number in range(UNKNOWN_PEERS_MAX + 5):
+        server.receive(sync_from_b(sender=f"X{number}"), NEW_ADDRESS)
 
-    assert len(server.reactor.written) == STRANGERS_MAX
+    assert len(server.reactor.sent_datagrams) == UNKNOWN_PEERS_MAX

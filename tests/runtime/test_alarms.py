@@ -6,20 +6,20 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from tests.runtime.watched import Watched
+from tests.runtime.monitored_server import MonitoredServer
 from tests.servers.cluster import Cluster
 
 from multipaxos.chain.links import RequestID
 from multipaxos.chain.messages import Envelope, Sync
 from multipaxos.runtime.codec import encode_envelope
 from multipaxos.runtime.node.alarms import is_nearly_full
-from multipaxos.runtime.node.health import REFUSING_SECONDS, DiskSpace
-from multipaxos.runtime.peers.arrivals import Refusal
+from multipaxos.runtime.node.health import RECENT_REFUSAL_SECONDS, DiskSpace
+from multipaxos.runtime.peers.receiving import DropReason
 
 
-def founded(directory: Path) -> Watched:
+def bootstrapped_server(directory: Path) -> MonitoredServer:
     """Return a server that has founded its chain."""
-    server = Watched(directory=directory)
+    server = MonitoredServer(directory=directory)
     server.driver.start()
     server.reactor.pump([server.replica.settings.founding_grace_seconds] * 2)
     return server
@@ -27,13 +27,13 @@ def founded(directory: Path) -> Watched:
 
 def test_a_healthy_server_has_no_alarm(tmp_path: Path) -> None:
     """Nor does a server that is still starting: its phase reports that."""
-    assert founded(tmp_path).alarms() == {}
-    assert Watched(3, directory=tmp_path).alarms() == {}
+    assert bootstrapped_server(tmp_path).alarms() == {}
+    assert MonitoredServer(3, directory=tmp_path).alarms() == {}
 
 
-def test_a_state_near_its_quota_or_the_end_of_the_memory_raises_an_alarm(tmp_path: Path) -> None:
+def test_a_state_near_its_quota_or_the_memory_limit_raises_an_alarm(tmp_path: Path) -> None:
     """Well before writes are refused."""
-    server = founded(tmp_path)
+    server = bootstrapped_server(tmp_path)
     server.driver.submit(RequestID("c", 1), ("MULTIPAXOS", "RULES", "SET", "0", "quota_mib", "1"))
     server.driver.submit(RequestID("c", 2), ("SET", "k", "x" * 800_000))
     assert server.alarms() == {}
@@ -44,16 +44,16 @@ def test_a_state_near_its_quota_or_the_end_of_the_memory_raises_an_alarm(tmp_pat
     assert server.samples()["quota_used_bytes"] == 900_129
     server.requests.admission.headroom.state_bytes_max = 2**20
 
-    said = "has a state of 0.9 MiB, and memory for one of 1 MiB"
+    message = "has a state of 0.9 MiB, and memory for one of 1 MiB"
     assert (
         server.alarms()["MultipaxosMemoryNearlyFull"]
-        == f"{said}; database 0 is the largest, with 0.9 MiB"
+        == f"{message}; database 0 is the largest, with 0.9 MiB"
     )
 
 
 def test_lag_raises_an_alarm_with_its_duration(tmp_path: Path) -> None:
     """A short lag raises none."""
-    server = founded(tmp_path)
+    server = bootstrapped_server(tmp_path)
     ahead = Envelope(
         cluster="main",
         chain_id=server.replica.chain_id,
@@ -63,7 +63,7 @@ def test_lag_raises_an_alarm_with_its_duration(tmp_path: Path) -> None:
         message=Sync(votes_from=0),
     )
     server.health.poll()
-    server.health.heard(ahead)
+    server.health.record_position(ahead)
     server.health.poll()
     server.reactor.advance(30)
     assert server.alarms() == {}
@@ -79,56 +79,56 @@ def test_lag_raises_an_alarm_with_its_duration(tmp_path: Path) -> None:
 
 def test_repeated_slow_saves_raise_an_alarm(tmp_path: Path) -> None:
     """One slow save does not, because a checkpoint may take a moment."""
-    server = founded(tmp_path)
-    said = []
+    server = bootstrapped_server(tmp_path)
+    alarms = []
     for number in range(1, 4):
-        server.disk.stall = partial(server.stall, 0.6)
+        server.disk.before_next_save = partial(server.stall, 0.6)
         server.driver.submit(RequestID("ann", number), ("SET", "x"))
-        said.append(server.alarms())
+        alarms.append(server.alarms())
 
-    assert said[:2] == [{}, {}]
-    assert said[2].keys() == {"MultipaxosSlowSaves"}
-    assert said[2]["MultipaxosSlowSaves"].startswith("saves slowly: 3 of its last ")
+    assert alarms[:2] == [{}, {}]
+    assert alarms[2].keys() == {"MultipaxosSlowSaves"}
+    assert alarms[2]["MultipaxosSlowSaves"].startswith("saves slowly: 3 of its last ")
 
 
 def test_differing_states_raise_an_alarm(tmp_path: Path) -> None:
     """It clears when the digests match again."""
-    server = Watched(2, directory=tmp_path)
-    other = Watched(2, directory=tmp_path)
+    server = MonitoredServer(2, directory=tmp_path)
+    other = MonitoredServer(2, directory=tmp_path)
     server.replica.digests.append(1)
     other.replica.digests.append(2)
 
-    def hear(digest: int) -> dict[str, str]:
-        told = Sync(votes_from=0, digest=(0, digest))
+    def receive_digest(digest: int) -> dict[str, str]:
+        sync = Sync(votes_from=0, digest=(0, digest))
         envelope = Envelope(
-            cluster="main", chain_id="", instance=0, sender="B", receiver="A", message=told
+            cluster="main", chain_id="", instance=0, sender="B", receiver="A", message=sync
         )
-        server.replica.receive_sync(envelope, told)
+        server.replica.receive_sync(envelope, sync)
         return server.alarms()
 
-    assert hear(2) == {
+    assert receive_digest(2) == {
         "MultipaxosStatesDiffer": "keeps another state than B, though they applied the same links"
     }
-    assert hear(1) == {}
+    assert receive_digest(1) == {}
 
 
-def test_the_drift_of_a_server_that_is_gone_is_forgotten(tmp_path: Path) -> None:
+def test_the_clock_drift_of_an_unresponsive_peer_is_forgotten(tmp_path: Path) -> None:
     """It may have been removed for its clock."""
-    server = founded(tmp_path)
-    server.hear_clock("C", rate=1.05)
+    server = bootstrapped_server(tmp_path)
+    server.sample_peer_clock("C", rate=1.05)
 
-    server.hear_clock("B", minutes=31)
+    server.sample_peer_clock("B", minutes=31)
 
     assert server.alarms() == {}
 
 
 def test_clock_drift_raises_an_alarm(tmp_path: Path) -> None:
     """Drift within the allowance for both clocks does not."""
-    server = founded(tmp_path)
-    server.hear_clock("B", rate=1.015)
+    server = bootstrapped_server(tmp_path)
+    server.sample_peer_clock("B", rate=1.015)
     assert server.alarms() == {}
 
-    server.hear_clock("C", rate=1 / 1.03)
+    server.sample_peer_clock("C", rate=1 / 1.03)
 
     assert server.alarms() == {
         "MultipaxosClocksDrift": (
@@ -139,8 +139,8 @@ def test_clock_drift_raises_an_alarm(tmp_path: Path) -> None:
 
 def test_an_unusable_changed_file_raises_an_alarm(tmp_path: Path) -> None:
     """The server keeps running, but would fail to restart."""
-    server = founded(tmp_path)
-    server.key_watch.trouble = "cluster_key_file: line 2 of keys is no key"
+    server = bootstrapped_server(tmp_path)
+    server.key_reloader.reload_error = "cluster_key_file: line 2 of keys is no key"
 
     assert server.alarms() == {
         "MultipaxosFilesRefused": (
@@ -162,27 +162,29 @@ def test_an_expiring_certificate_raises_an_alarm(
     tmp_path: Path, days: float, said: str | None
 ) -> None:
     """Early enough to get a new one."""
-    server = founded(tmp_path)
-    ends = datetime.now(UTC) + timedelta(days=days)
-    server.node.certificate = SimpleNamespace(ends=ends, trouble=None)
+    server = bootstrapped_server(tmp_path)
+    expires_at = datetime.now(UTC) + timedelta(days=days)
+    server.node.certificate = SimpleNamespace(expires_at=expires_at, reload_error=None)
 
     assert server.alarms().get("MultipaxosCertificateEnds") == said
 
 
 def test_many_messages_refused_through_misconfiguration_raise_an_alarm(tmp_path: Path) -> None:
     """An unreachable peer or a few stray messages do not."""
-    server = founded(tmp_path)
-    server.messenger.refused[Refusal.UNREACHABLE] += 500
-    server.messenger.refused[Refusal.OTHER_CLUSTER] += 3
+    server = bootstrapped_server(tmp_path)
+    server.messenger.refused[DropReason.UNREACHABLE] += 500
+    server.messenger.refused[DropReason.OTHER_CLUSTER] += 3
     assert server.alarms() == {}
 
     for _ in range(40):
-        server.messenger.refuse(Refusal.UNKNOWN_KEY, "D has another key", ("10.0.0.4", 7101))
+        server.messenger.report_drop(
+            DropReason.UNKNOWN_KEY, "D has another key", ("10.0.0.4", 7101)
+        )
     server.health.poll()
 
-    said = "refuses messages: unknown key (40 times, last from 10.0.0.4:7101)"
-    assert server.alarms() == {"MultipaxosMessagesRefused": said}
-    server.stall(REFUSING_SECONDS)
+    message = "refuses messages: unknown key (40 times, last from 10.0.0.4:7101)"
+    assert server.alarms() == {"MultipaxosMessagesRefused": message}
+    server.stall(RECENT_REFUSAL_SECONDS)
     assert server.alarms() == {}, "it ends with the refusals, as after a change of the key"
 
 
@@ -207,7 +209,7 @@ def test_the_full_disk_threshold_depends_on_disk_size_and_state_size(
 
 def test_a_nearly_full_disk_raises_an_alarm(tmp_path: Path) -> None:
     """It gives the free space and the size of the state."""
-    server = founded(tmp_path)
+    server = bootstrapped_server(tmp_path)
     with server.options.state_path.open("wb") as file:
         file.truncate(2**43)  # The file is all hole.
 
@@ -247,7 +249,7 @@ def test_a_link_that_stays_undecided_is_reported(caplog, is_master) -> None:
 
 
 @pytest.mark.parametrize("is_founded", [True, False])
-def test_the_log_names_the_ports_of_a_silent_peer(caplog, is_founded) -> None:
+def test_the_log_names_the_ports_of_a_peer_that_does_not_respond(caplog, is_founded) -> None:
     """A firewall is most likely at the first start."""
     caplog.set_level("INFO", "multipaxos")
     cluster = Cluster(starts=is_founded)

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from immutables import Map
-from tests.chain.support import CHARTER, Hand, stored
+from tests.chain.support import CLUSTER_CONFIG, ManualReplica, stored_state
 from typing_extensions import override
 
 from multipaxos.chain.links import Snapshot
@@ -20,89 +20,97 @@ from multipaxos.machines.dictionary import Dictionary, FirstDictionary
 from multipaxos.machines.json_values import is_same
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import State, StateMachine
-from multipaxos.runtime.operations.restore import beginning_of, read_beginning, state_of
+from multipaxos.runtime.operations.restore import build_state, load_backup, load_backup_file
 from multipaxos.runtime.ports import NotStartedError
-from multipaxos.runtime.serving.backups import parts_of
+from multipaxos.runtime.serving.backups import backup_chunks
 from multipaxos.runtime.storage import backup_file
-from multipaxos.runtime.storage.backup_file import BackupError, BackupReader, end_line, open_backup
+from multipaxos.runtime.storage.backup_file import (
+    BackupError,
+    BackupReader,
+    open_backup,
+    trailer_line,
+)
 
-TEXTS = st.text(st.characters(exclude_categories=["Cs"]), max_size=5)
-PLAIN = st.none() | st.booleans() | st.integers(-(2**53), 2**53) | TEXTS
+STRINGS = st.text(st.characters(exclude_categories=["Cs"]), max_size=5)
+SCALARS = st.none() | st.booleans() | st.integers(-(2**53), 2**53) | STRINGS
 STATES = st.recursive(
-    PLAIN,
+    SCALARS,
     lambda inner: (
-        st.lists(inner, max_size=3).map(tuple) | st.dictionaries(TEXTS, inner, max_size=3).map(Map)
+        st.lists(inner, max_size=3).map(tuple)
+        | st.dictionaries(STRINGS, inner, max_size=3).map(Map)
     ),
     max_leaves=8,
 )
-OF_SECOND_VERSION = replace(CHARTER, rules=replace(CHARTER.rules, machine_version=2))
-SMALL: State = Map({"a": "1", "b": ("2", 9_000_000), "ß": "\U0010ffff"})
+VERSION_2_CONFIG = replace(CLUSTER_CONFIG, rules=replace(CLUSTER_CONFIG.rules, machine_version=2))
+SMALL_STATE: State = Map({"a": "1", "b": ("2", 9_000_000), "ß": "\U0010ffff"})
 
 
-def backup_of(state: State, part_characters: int = 10) -> bytes:
+def make_backup(state: State, chunk_characters: int = 10) -> bytes:
     """Return the file of a backup of *state*, made from parts of that length."""
-    snapshot = Snapshot(value=state, charter=OF_SECOND_VERSION, time=8_000_000)
-    hand = Hand(state=stored(instance=7, snapshot=snapshot), machine=Dictionary())
-    lines = b"".join(parts_of(hand.value, part_characters))
-    return lines + end_line(hashlib.sha256(lines).hexdigest())
+    snapshot = Snapshot(value=state, charter=VERSION_2_CONFIG, time=8_000_000)
+    replica = ManualReplica(state=stored_state(instance=7, snapshot=snapshot), machine=Dictionary())
+    lines = b"".join(backup_chunks(replica.replica, chunk_characters))
+    return lines + trailer_line(hashlib.sha256(lines).hexdigest())
 
 
-def state_in(text: bytes) -> State:
+def read_state(text: bytes) -> State:
     """Return the state in a backup."""
-    return state_of(each for some in BackupReader(io.BytesIO(text)).entries() for each in some)
+    return build_state(
+        entry for batch in BackupReader(io.BytesIO(text)).entries() for entry in batch
+    )
 
 
 @settings(max_examples=40)
 @given(STATES)
 def test_any_state_survives_the_round_trip(state: State) -> None:
     """Whatever a state machine may keep, with keys or without, is the same afterwards."""
-    assert is_same(state_in(backup_of(state)), state)
+    assert is_same(read_state(make_backup(state)), state)
 
 
 def test_the_header_describes_the_backup() -> None:
     """It gives the cluster, the chain, the link and the rules."""
-    header = BackupReader(io.BytesIO(backup_of(SMALL))).header
+    header = BackupReader(io.BytesIO(make_backup(SMALL_STATE))).header
 
     assert (header.cluster, header.chain, header.link) == ("test", "chain-1", 6)
     assert (header.machine, header.time, header.entries) == ("dictionary", 8_000_000, 3)
-    assert header.rules == asdict(OF_SECOND_VERSION.rules)
+    assert header.rules == asdict(VERSION_2_CONFIG.rules)
 
 
 @pytest.mark.slow
-def test_a_file_cut_anywhere_is_refused() -> None:
+def test_a_file_truncated_anywhere_is_refused() -> None:
     """Even if only the final newline is missing."""
-    text = backup_of(SMALL)
+    text = make_backup(SMALL_STATE)
 
     for length in range(len(text)):
         with pytest.raises(BackupError):
-            state_in(text[:length])
+            read_state(text[:length])
     with pytest.raises(BackupError, match="lacks the line break at its end"):
-        state_in(text[:-1])
+        read_state(text[:-1])
 
 
 @pytest.mark.slow
 def test_a_file_with_any_byte_changed_is_refused() -> None:
     """The checksum covers all lines before it."""
-    text = backup_of(SMALL)
+    text = make_backup(SMALL_STATE)
 
-    for place, byte in enumerate(text):
+    for offset, byte in enumerate(text):
         for other in (byte ^ 1, ord("\n")):
             if other != byte:
                 with pytest.raises(BackupError):
-                    state_in(text[:place] + bytes([other]) + text[place + 1 :])
+                    read_state(text[:offset] + bytes([other]) + text[offset + 1 :])
 
 
 def test_a_newer_format_is_refused() -> None:
     """The error names both formats."""
-    newer = backup_of(SMALL).replace(b'"multipaxos_backup":1', b'"multipaxos_backup":2')
+    newer = make_backup(SMALL_STATE).replace(b'"multipaxos_backup":1', b'"multipaxos_backup":2')
 
     with pytest.raises(BackupError, match=r"format 2, from a newer version .* reads format 1"):
-        state_in(newer)
+        read_state(newer)
 
 
 def test_a_compressed_backup_is_read_unless_it_is_truncated(tmp_path: Path) -> None:
     """Many pipe a backup through gzip."""
-    path, text = tmp_path / "b.gz", gzip.compress(backup_of(SMALL))
+    path, text = tmp_path / "b.gz", gzip.compress(make_backup(SMALL_STATE))
     path.write_bytes(text)
     with open_backup(path) as reader:
         assert sum(map(len, reader.entries())) == 3
@@ -121,23 +129,23 @@ def test_a_backup_is_read_with_any_line_ending_and_encoding(
 ) -> None:
     """Line endings within values stay as they are."""
     monkeypatch.setattr(backup_file, "BLOCK_BYTES", block_bytes)
-    state = SMALL.update({f"text {length}": "é\r\n" * length for length in range(0, 300, 7)})
-    text = f"{backup_of(state).decode()}\n".replace("\n", end)
+    state = SMALL_STATE.update({f"text {length}": "é\r\n" * length for length in range(0, 300, 7)})
+    text = f"{make_backup(state).decode()}\n".replace("\n", end)
 
-    assert state_in(text.encode(encoding)) == state
+    assert read_state(text.encode(encoding)) == state
 
 
-class Endless(io.BytesIO):
-    """A file that goes on for ever with *more*, as a small compressed one nearly can."""
+class EndlessFile(io.BytesIO):
+    """A file that goes on for ever with *filler*, as a small compressed one nearly can."""
 
-    def __init__(self, beginning: bytes, more: bytes) -> None:
-        """Begin with *beginning*."""
-        super().__init__(beginning)
-        self._more = more
+    def __init__(self, prefix: bytes, filler: bytes) -> None:
+        """Begin with *prefix*."""
+        super().__init__(prefix)
+        self._filler = filler
 
     @override
     def read(self, size: int | None = -1) -> bytes:
-        return super().read(size) or self._more * 10_000
+        return super().read(size) or self._filler * 10_000
 
 
 @pytest.mark.parametrize(
@@ -153,16 +161,16 @@ def test_an_endless_backup_is_refused_before_it_fills_the_memory(
     more: bytes, entries: int, words: str
 ) -> None:
     """Whatever its first line claims."""
-    header = backup_of(SMALL).splitlines(keepends=True)[0]
-    file = Endless(header.replace(b'"entries":3', b'"entries":%d' % entries), more)
+    header = make_backup(SMALL_STATE).splitlines(keepends=True)[0]
+    file = EndlessFile(header.replace(b'"entries":3', b'"entries":%d' % entries), more)
 
     with pytest.raises(BackupError, match=words):
-        beginning_of(BackupReader(file), Dictionary(), now_microseconds=0)
+        load_backup(BackupReader(file), Dictionary(), now_microseconds=0)
 
 
 def test_a_backup_can_be_parsed_with_the_json_module_alone() -> None:
     """Each line is JSON; an expiring entry includes its expiry time."""
-    header, *entries, _ = map(json.loads, backup_of(SMALL).splitlines())
+    header, *entries, _ = map(json.loads, make_backup(SMALL_STATE).splitlines())
 
     seconds_left = {
         key: (item[1] - header["time"]) / 1e6 for key, item in entries if isinstance(item, list)
@@ -176,29 +184,33 @@ def test_a_backup_can_be_parsed_with_the_json_module_alone() -> None:
 def test_a_restored_chain_has_the_state_and_higher_link_numbers(tmp_path: Path) -> None:
     """Its time continues, and no link number or old request is reused."""
     path = tmp_path / "A.backup"
-    path.write_bytes(backup_of(SMALL))
+    path.write_bytes(make_backup(SMALL_STATE))
 
     with open_backup(path) as reader:
-        found = beginning_of(reader, Dictionary(), now_microseconds=10**15)
+        backup = load_backup(reader, Dictionary(), now_microseconds=10**15)
 
-    assert (found.chain_id, found.instance) == ("chain-1", 10**15)
-    assert found.taken == f"at {reader.header.taken_at}, after link {reader.header.link}"
-    assert found.sessions_max == CHARTER.rules.sessions_max
-    expected = Snapshot(value=SMALL, forgotten_before=10**15, time=8_000_000)
-    assert found.snapshot == expected
-    assert read_beginning(tmp_path / "B.backup", Dictionary()) is None
+    assert (backup.chain_id, backup.instance) == ("chain-1", 10**15)
+    assert backup.taken_at == f"at {reader.header.taken_at}, after link {reader.header.link}"
+    assert backup.sessions_max == CLUSTER_CONFIG.rules.sessions_max
+    expected = Snapshot(value=SMALL_STATE, forgotten_before=10**15, time=8_000_000)
+    assert backup.snapshot == expected
+    assert load_backup_file(tmp_path / "B.backup", Dictionary()) is None
 
 
-def test_a_held_chain_is_restored_in_the_version_of_its_backup() -> None:
+def test_a_restore_with_hold_version_keeps_the_machine_version_of_the_backup() -> None:
     """So a disaster does not make an upgrade final."""
-    *lines, _ = backup_of(SMALL).replace(b'"version":2', b'"version":3').splitlines(keepends=True)
-    text = b"".join([*lines, end_line(hashlib.sha256(b"".join(lines)).hexdigest())])
-    hand = Hand(compose(("rejoin",)), memoryless=True, machine=Dictionary())
+    *lines, _ = (
+        make_backup(SMALL_STATE).replace(b'"version":2', b'"version":3').splitlines(keepends=True)
+    )
+    text = b"".join([*lines, trailer_line(hashlib.sha256(b"".join(lines)).hexdigest())])
+    replica = ManualReplica(compose(("rejoin",)), empty_disk=True, machine=Dictionary())
 
     reader = BackupReader(io.BytesIO(text))
-    hand.value.backup = beginning_of(reader, Dictionary(), now_microseconds=0, is_held=True)
+    replica.replica.backup = load_backup(
+        reader, Dictionary(), now_microseconds=0, holds_version=True
+    )
 
-    assert hand.value.first_rules().machine_version == 3
+    assert replica.replica.first_rules().machine_version == 3
 
 
 def test_an_older_version_of_the_state_is_converted(tmp_path: Path) -> None:
@@ -213,12 +225,12 @@ def test_an_older_version_of_the_state_is_converted(tmp_path: Path) -> None:
             return state.set("upgraded", "yes")
 
     path = tmp_path / "A.backup"
-    path.write_bytes(backup_of(SMALL))
+    path.write_bytes(make_backup(SMALL_STATE))
 
-    found = read_beginning(path, Third())
+    backup = load_backup_file(path, Third())
 
-    assert found is not None
-    assert found.snapshot.value["upgraded"] == "yes"
+    assert backup is not None
+    assert backup.snapshot.value["upgraded"] == "yes"
 
 
 @pytest.mark.parametrize(
@@ -233,7 +245,7 @@ def test_a_backup_for_an_incompatible_state_machine_is_refused(
 ) -> None:
     """The server does not start, and says what is wrong."""
     path = tmp_path / "A.backup"
-    path.write_bytes(backup_of(SMALL))
+    path.write_bytes(make_backup(SMALL_STATE))
 
     with pytest.raises(NotStartedError, match=words):
-        read_beginning(path, machine)
+        load_backup_file(path, machine)

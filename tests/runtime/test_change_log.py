@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 from immutables import Map
-from tests.chain.support import CHARTER, link_of, request
+from tests.chain.support import CLUSTER_CONFIG, link_of, request
 from tests.servers import clients
-from tests.servers.held import HeldServer
+from tests.servers.manual_server import ManualServer
 from typing_extensions import override
 
-from multipaxos.chain.effects import Applied, Changes
+from multipaxos.chain.effects import AppliedCommands, Changes
 from multipaxos.chain.ledger import apply_link
 from multipaxos.chain.links import Snapshot, Update
 from multipaxos.configuration.limits import END_OF_LINK
@@ -20,28 +20,30 @@ from multipaxos.machines.state_machine import Change, Command, State
 from multipaxos.runtime.node import change_log
 from multipaxos.runtime.node.change_log import (
     ChangeLog,
+    ChangePosition,
     ChangesMissingError,
-    PlacedChange,
-    Position,
+    LoggedChange,
 )
 
 
-def log_of(*links: tuple[int, str], instance: int = 1) -> ChangeLog:
+def make_log(*links: tuple[int, str], instance: int = 1) -> ChangeLog:
     """Return a log that began at *instance*, and took one change for each of *links*."""
     log = ChangeLog(instance)
     for link, value in links:
-        log.take(Changes(link=link, changes=((None, value),)))
+        log.record(Changes(link=link, changes=((None, value),)))
     return log
 
 
 def values_after(log: ChangeLog, link: int, index: int = END_OF_LINK) -> list[object]:
     """Return the values after a position."""
-    return [change.value for change in log.since(log.number_after(Position(link, index)))]
+    return [
+        change.value for change in log.changes_since(log.number_after(ChangePosition(link, index)))
+    ]
 
 
 def test_changes_after_a_position_are_returned_in_order() -> None:
     """A reader that knows link 1 gets everything after it."""
-    log = log_of((1, "a"), (3, "b"), (4, "c"))
+    log = make_log((1, "a"), (3, "b"), (4, "c"))
 
     assert values_after(log, 1) == ["b", "c"]
     assert values_after(log, 0) == ["a", "b", "c"]
@@ -52,84 +54,84 @@ def test_changes_after_a_position_are_returned_in_order() -> None:
 def test_reading_can_resume_in_the_middle_of_a_link() -> None:
     """A position counts the changes within its link, so none is repeated."""
     log = ChangeLog(1)
-    log.take(Changes(link=1, changes=(("k", "a"), ("l", "b"), ("k", None))))
+    log.record(Changes(link=1, changes=(("k", "a"), ("l", "b"), ("k", None))))
 
     assert values_after(log, 1, 0) == ["b", None]
-    assert next(log.since(0)) == PlacedChange(Position(1, 0), "k", "a")
+    assert next(log.changes_since(0)) == LoggedChange(ChangePosition(1, 0), "k", "a")
 
 
 def test_changes_before_the_start_are_reported_missing() -> None:
     """A server that started at link 5 can serve readers that know link 4."""
-    log = log_of((5, "e"), instance=5)
+    log = make_log((5, "e"), instance=5)
 
     assert values_after(log, 4) == ["e"]
     with pytest.raises(ChangesMissingError, match="up to link 4 are not known"):
-        log.number_after(Position(4, 0))
+        log.number_after(ChangePosition(4, 0))
 
 
 def test_a_catch_up_leaves_a_gap_for_all_earlier_positions() -> None:
     """Readers before it learn that changes are missing; later ones continue."""
-    log = log_of((1, "a"))
-    up_to_date, behind = log.number_after(Position(1, END_OF_LINK)), 0
-    log.take(Changes(link=7, changes=None))
-    log.take(Changes(link=8, changes=((None, "h"),)))
+    log = make_log((1, "a"))
+    up_to_date, behind = log.number_after(ChangePosition(1, END_OF_LINK)), 0
+    log.record(Changes(link=7, changes=None))
+    log.record(Changes(link=8, changes=((None, "h"),)))
 
     for number in (up_to_date, behind):
         with pytest.raises(ChangesMissingError, match="up to link 7 are no longer kept"):
-            list(log.since(number))
+            list(log.changes_since(number))
     assert values_after(log, 7) == ["h"]
     with pytest.raises(ChangesMissingError):
-        log.number_after(Position(6, END_OF_LINK))
+        log.number_after(ChangePosition(6, END_OF_LINK))
 
 
 def test_the_oldest_changes_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
     """The rest of a partly dropped link can still be read."""
     monkeypatch.setattr(change_log, "CHANGES_MAX", 3)
     log = ChangeLog(1)
-    log.take(Changes(link=1, changes=(("k", "a"), ("l", "b"))))
-    log.take(Changes(link=2, changes=(("k", "c"), ("l", "d"))))
+    log.record(Changes(link=1, changes=(("k", "a"), ("l", "b"))))
+    log.record(Changes(link=2, changes=(("k", "c"), ("l", "d"))))
 
     assert values_after(log, 1, 0) == ["b", "c", "d"]
     with pytest.raises(ChangesMissingError):
-        log.number_after(Position(0, END_OF_LINK))
+        log.number_after(ChangePosition(0, END_OF_LINK))
 
 
 def test_large_values_are_dropped_sooner(monkeypatch: pytest.MonkeyPatch) -> None:
     """A few large values do not fill the memory."""
     monkeypatch.setattr(change_log, "CHARACTERS_MAX", 10)
 
-    log = log_of((1, "x" * 6), (2, "y" * 6), (3, "z"))
+    log = make_log((1, "x" * 6), (2, "y" * 6), (3, "z"))
 
     assert values_after(log, 1) == ["y" * 6, "z"]
     with pytest.raises(ChangesMissingError):
-        log.number_after(Position(0, END_OF_LINK))
+        log.number_after(ChangePosition(0, END_OF_LINK))
 
 
 def test_a_waiter_is_woken_until_it_unregisters() -> None:
     """Every change and every gap wakes it."""
-    log, woken = log_of(), list[int]()
-    log.wake("one", lambda first, _: woken.append(first))
-    log.take(Changes(link=1, changes=((None, "a"),)))
-    log.take(Changes(link=3, changes=None))
-    log.wake("one", None)
-    log.take(Changes(link=4, changes=((None, "b"),)))
+    log, woken = make_log(), list[int]()
+    log.set_wake_callback("one", lambda first, _: woken.append(first))
+    log.record(Changes(link=1, changes=((None, "a"),)))
+    log.record(Changes(link=3, changes=None))
+    log.set_wake_callback("one", None)
+    log.record(Changes(link=4, changes=((None, "b"),)))
 
     assert woken == [0, 1]
 
 
 def test_a_waiter_on_a_key_is_not_woken_by_other_keys() -> None:
     """A gap or the closing of the log does wake it. It hears how many are woken with it."""
-    log, woken = log_of(), list[tuple[int, ...]]()
-    for who in ("one", "two"):
-        log.wake(who, lambda *news: woken.append(news), "k")
-    log.take(Changes(link=1, changes=(("j", "a"), ("l", "b"))))
+    log, woken = make_log(), list[tuple[int, ...]]()
+    for waiter in ("one", "two"):
+        log.set_wake_callback(waiter, lambda *event: woken.append(event), "k")
+    log.record(Changes(link=1, changes=(("j", "a"), ("l", "b"))))
     assert woken == []
-    log.take(Changes(link=2, changes=(("j", "a"), ("k", "b"))))
+    log.record(Changes(link=2, changes=(("j", "a"), ("k", "b"))))
     assert woken == [(2, 2)] * 2
-    log.wake("two", None, "k")
-    log.take(Changes(link=4, changes=None))
+    log.set_wake_callback("two", None, "k")
+    log.record(Changes(link=4, changes=None))
     log.close()
-    log.wake("one", None, "k")
+    log.set_wake_callback("one", None, "k")
     log.close()
 
     assert woken[2:] == [(4, 1), (5, 1)]
@@ -143,7 +145,7 @@ class CountingMachine(Dictionary):
 
     def __init__(self) -> None:
         """Begin without a question."""
-        self.asked = 0
+        self.changes_calls = 0
 
     @override
     def at(self, time: int) -> "CountingMachine":
@@ -152,11 +154,11 @@ class CountingMachine(Dictionary):
 
     @override
     def changes(self, before: State, after: State, command: Command) -> tuple[Change, ...]:
-        self.asked += 1
+        self.changes_calls += 1
         return super().changes(before, after, command)
 
 
-class Chain:
+class FakeChain:
     """A dictionary's chain that tells a *log* what its links apply."""
 
     def __init__(self) -> None:
@@ -171,27 +173,29 @@ class Chain:
         self.link += 1
         before = self.state
         self.state, _ = self.machine.apply_all(before, commands)
-        self.log.take(
-            Applied(link=self.link, commands=commands, before=before, machine=self.machine, time=0)
+        self.log.record(
+            AppliedCommands(
+                link=self.link, commands=commands, before=before, machine=self.machine, time=0
+            )
         )
 
 
-def told_after(
+def changes_after(
     log: ChangeLog, link: int, index: int = END_OF_LINK
 ) -> list[tuple[int, int, str | None, object]]:
     """Return the changes after a position, each with its own."""
-    number = log.number_after(Position(link, index))
-    return [(*each.position, each.key, each.value) for each in log.since(number)]
+    number = log.number_after(ChangePosition(link, index))
+    return [(*change.position, change.key, change.value) for change in log.changes_since(number)]
 
 
 def test_changes_are_computed_only_on_demand() -> None:
     """They then come in order, each with its position."""
-    chain = Chain()
+    chain = FakeChain()
     chain.apply(("SET", "k", "a"), ("MSET", "k", "b", "l", "c"))
     chain.apply(("INCR", "n"), ("SET", "k", "b"), ("DEL", "l", "k"))
-    assert chain.machine.asked == 0
+    assert chain.machine.changes_calls == 0
 
-    assert told_after(chain.log, 0) == [
+    assert changes_after(chain.log, 0) == [
         (1, 0, "k", "a"),
         (1, 1, "k", "b"),
         (1, 2, "l", "c"),
@@ -199,63 +203,65 @@ def test_changes_are_computed_only_on_demand() -> None:
         (2, 1, "l", None),
         (2, 2, "k", None),
     ]
-    assert told_after(chain.log, 1) == told_after(chain.log, 0)[3:]
-    assert chain.machine.asked == 5
+    assert changes_after(chain.log, 1) == changes_after(chain.log, 0)[3:]
+    assert chain.machine.changes_calls == 5
 
 
 def test_a_listener_gets_each_new_link_at_once() -> None:
     """It must ask for the links from before it registered."""
-    chain, heard = Chain(), list[Changes]()
+    chain, received = FakeChain(), list[Changes]()
     chain.apply(("SET", "k", "a"))
-    chain.log.listen("me", heard.append)
+    chain.log.set_listener("me", received.append)
     chain.apply(("SET", "k", "b"))
     chain.apply(("SET", "l", "c"), ("SET", "l", "d"))
-    chain.log.listen("me", None)
+    chain.log.set_listener("me", None)
     chain.apply(("SET", "k", "e"))
 
-    assert heard == [
+    assert received == [
         Changes(link=2, changes=(("k", "b"),)),
         Changes(link=3, changes=(("l", "c"), ("l", "d"))),
     ]
-    assert [each[0] for each in told_after(chain.log, 0)] == [1, 2, 3, 3, 4]
+    assert [change[0] for change in changes_after(chain.log, 0)] == [1, 2, 3, 3, 4]
 
 
 def test_a_waiter_is_woken_only_when_the_change_is_readable() -> None:
     """It can read everything up to that change."""
-    chain, woken = Chain(), list[int]()
+    chain, woken = FakeChain(), list[int]()
     chain.apply(("SET", "k", "a"))
-    number = chain.log.number_after(Position(1, END_OF_LINK))
-    chain.log.wake("me", lambda *_: woken.extend(p.position.link for p in chain.log.since(number)))
+    number = chain.log.number_after(ChangePosition(1, END_OF_LINK))
+    chain.log.set_wake_callback(
+        "me", lambda *_: woken.extend(p.position.link for p in chain.log.changes_since(number))
+    )
 
     chain.apply(("SET", "k", "b"))
 
     assert woken == [2]
 
 
-def test_a_skip_discards_earlier_pending_links() -> None:
+def test_a_catch_up_discards_earlier_pending_links() -> None:
     """Links after the skip are still reported."""
-    chain = Chain()
+    chain = FakeChain()
     chain.apply(("SET", "k", "a"))
-    chain.log.take(Changes(link=7, changes=None))
+    chain.log.record(Changes(link=7, changes=None))
     chain.link = 7
     chain.apply(("SET", "k", "b"))
     chain.apply(("SET", "k", "c"))
 
-    assert chain.log.complete_after == Position(7, END_OF_LINK)
-    assert told_after(chain.log, 7) == [(8, 0, "k", "b"), (9, 0, "k", "c")]
+    assert chain.log.complete_after == ChangePosition(7, END_OF_LINK)
+    assert changes_after(chain.log, 7) == [(8, 0, "k", "b"), (9, 0, "k", "c")]
     with pytest.raises(ChangesMissingError, match="up to link 7"):
-        chain.log.number_after(Position(1, END_OF_LINK))
+        chain.log.number_after(ChangePosition(1, END_OF_LINK))
 
 
 def test_computed_and_pending_changes_stay_in_order() -> None:
     """They come out in the order in which the log took them."""
-    chain = Chain()
+    chain = FakeChain()
     chain.apply(("SET", "k", "a"))
-    chain.log.take(Changes(link=2, changes=(("k", "b"),)))
+    chain.log.record(Changes(link=2, changes=(("k", "b"),)))
     chain.link = 2
     chain.apply(("SET", "k", "c"))
 
-    assert [each[-1] for each in told_after(chain.log, 0)] == ["a", "b", "c"]
+    assert [change[-1] for change in changes_after(chain.log, 0)] == ["a", "b", "c"]
 
 
 @pytest.mark.parametrize(
@@ -265,43 +271,43 @@ def test_computed_and_pending_changes_stay_in_order() -> None:
 def test_pending_links_are_bounded(bound: str, most: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """The oldest are dropped uncomputed, and their readers learn of the gap."""
     monkeypatch.setattr(change_log, bound, most)
-    chain = Chain()
-    early = chain.log.next_number
+    chain = FakeChain()
+    first_number = chain.log.next_number
     for value in "abcde":
         chain.apply(("SET", "k", value))
-    assert chain.machine.asked == 0
+    assert chain.machine.changes_calls == 0
 
-    assert told_after(chain.log, 2) == [(3, 0, "k", "c"), (4, 0, "k", "d"), (5, 0, "k", "e")]
-    assert chain.machine.asked == 3
-    assert chain.log.complete_after == Position(2, END_OF_LINK)
+    assert changes_after(chain.log, 2) == [(3, 0, "k", "c"), (4, 0, "k", "d"), (5, 0, "k", "e")]
+    assert chain.machine.changes_calls == 3
+    assert chain.log.complete_after == ChangePosition(2, END_OF_LINK)
     with pytest.raises(ChangesMissingError, match="up to link 2"):
-        list(chain.log.since(early))
+        list(chain.log.changes_since(first_number))
     # What was asked for once is bounded as everything is, and the count begins anew.
     chain.apply(("SET", "k", "f"))
-    assert [each[0] for each in told_after(chain.log, 5)] == [6]
+    assert [change[0] for change in changes_after(chain.log, 5)] == [6]
 
 
 def test_the_newest_link_is_kept_however_large_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
     """Up to the bound for changes, like any other."""
     monkeypatch.setattr(change_log, "CHANGES_MAX", 2)
-    chain = Chain()
+    chain = FakeChain()
     chain.apply(("SET", "k", "a"))
     chain.apply(("SET", "k", "b"), ("SET", "k", "c"), ("SET", "k", "d"))
 
-    assert told_after(chain.log, 2, 0) == [(2, 1, "k", "c"), (2, 2, "k", "d")]
+    assert changes_after(chain.log, 2, 0) == [(2, 1, "k", "c"), (2, 2, "k", "d")]
     with pytest.raises(ChangesMissingError):
-        chain.log.number_after(Position(1, END_OF_LINK))
+        chain.log.number_after(ChangePosition(1, END_OF_LINK))
 
 
 def test_commands_with_many_keys_do_not_pile_up(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each pending link holds an old state, so those far beyond the limit are dropped unread."""
     monkeypatch.setattr(change_log, "CHANGES_MAX", 10)
-    chain = Chain()
+    chain = FakeChain()
     for text in "abcdef":
         chain.apply(("MSET", *(word for key in range(20) for word in (str(key), text))))
 
-    assert len(told_after(chain.log, 6, 9)) == 10
-    assert chain.machine.asked == 2
+    assert len(changes_after(chain.log, 6, 9)) == 10
+    assert chain.machine.changes_calls == 2
 
 
 @pytest.mark.parametrize("command", [("APPEND", "k", "x"), ("DEL", "k"), ("FLUSHALL",)])
@@ -310,11 +316,13 @@ def test_the_values_that_links_replaced_count_towards_the_limit(command: Command
     log, before = ChangeLog(1), Map({"k": "x" * (change_log.CHARACTERS_MAX // 3)})
 
     for link in range(1, 6):
-        log.take(
-            Applied(link=link, commands=(command,), before=before, machine=Dictionary(), time=0)
+        log.record(
+            AppliedCommands(
+                link=link, commands=(command,), before=before, machine=Dictionary(), time=0
+            )
         )
 
-    assert log.complete_after >= Position(2, END_OF_LINK)
+    assert log.complete_after >= ChangePosition(2, END_OF_LINK)
 
 
 def test_the_pages_that_links_replaced_count_towards_the_limit(
@@ -323,16 +331,16 @@ def test_the_pages_that_links_replaced_count_towards_the_limit(
     """A few short members keep a leaf each alive, although the key's own entry is short."""
     monkeypatch.setattr(change_log, "CHARACTERS_MAX", 100_000)
     machine, log = find_machine("dictionary"), ChangeLog(1)
-    state, _ = machine.apply(Map(), ("SADD", "set", *(f"{one:040}" for one in range(3000))))
+    state, _ = machine.apply(Map(), ("SADD", "set", *(f"{index:040}" for index in range(3000))))
     rules = Rules(sessions_max=9, machine_version=machine.version)
-    snapshot = Snapshot(value=state, charter=replace(CHARTER, rules=rules))
+    snapshot = Snapshot(value=state, charter=replace(CLUSTER_CONFIG, rules=rules))
 
     for number in range(1, 11):
-        command = ("SADD", "set", *(f"{number}.{one}" for one in range(10)))
+        command = ("SADD", "set", *(f"{number}.{index}" for index in range(10)))
         link = link_of(Update(request_id=request(number), command=command, since=1))
         effect = apply_link(snapshot, number, link, machine=machine, sessions_max=9)
         snapshot = effect.snapshot
-        log.take(*effect.changes)
+        log.record(*effect.changes)
 
     assert 5 <= log.complete_after.link <= 8
 
@@ -342,9 +350,12 @@ def test_the_commands_of_a_link_that_flushes_are_not_read_again(
 ) -> None:
     """A transaction may replace all data. Going through it would stall the event loop."""
     machine, log = find_machine("dictionary"), ChangeLog(1)
-    charter = replace(CHARTER, rules=Rules(sessions_max=9, machine_version=machine.version))
+    charter = replace(CLUSTER_CONFIG, rules=Rules(sessions_max=9, machine_version=machine.version))
     writes = [("FLUSHALL",), ("SET", "new", "1")]
-    reload = ("TRANSACTION", *(word for one in writes for word in (str(len(one)), *one)))
+    reload = (
+        "TRANSACTION",
+        *(argument for write in writes for argument in (str(len(write)), *write)),
+    )
     link = link_of(Update(request_id=request(1), command=reload, since=1))
     before = Snapshot(value=Map(old="1"), charter=charter)
     effect = apply_link(before, 1, link, machine=machine, sessions_max=9)
@@ -352,7 +363,7 @@ def test_the_commands_of_a_link_that_flushes_are_not_read_again(
     with monkeypatch.context() as patch:
         for module in ("flushes", "pipelined"):
             patch.delattr(f"multipaxos.machines.execution.{module}.commands_of")
-        log.take(*effect.changes)
+        log.record(*effect.changes)
 
     assert values_after(log, 0) == [None, "1"]
 
@@ -361,7 +372,9 @@ def test_changes_are_computed_at_the_time_of_their_link() -> None:
     """A key that had expired by then was missing, however much later somebody asks."""
     log, before, commands = ChangeLog(1), Map({"k": ("5", 1000)}), (("INCR", "k"),)
 
-    log.take(Applied(link=1, commands=commands, before=before, machine=Dictionary(), time=2000))
+    log.record(
+        AppliedCommands(link=1, commands=commands, before=before, machine=Dictionary(), time=2000)
+    )
 
     assert values_after(log, 0) == ["1"]
 
@@ -372,47 +385,47 @@ def test_clearing_a_large_state_is_a_gap_for_watchers(
 ) -> None:
     """Its changes are computed only for a listener, and the state is handed on to be freed."""
     monkeypatch.setattr(change_log, "CHANGES_MAX", 2)
-    chain, freed, heard, woken = Chain(), list[State](), list[Changes](), list[int]()
+    chain, freed, received, woken = FakeChain(), list[State](), list[Changes](), list[int]()
     chain.log = ChangeLog(1, freed.append)
     chain.apply(("MSET", "a", "1", "b", "2", "c", "3"))
     before, number = chain.state, chain.log.next_number
-    chain.log.wake("watcher", lambda first, _: woken.append(first), "a")
-    chain.log.listen("listener", heard.append if has_listener else None)
+    chain.log.set_wake_callback("watcher", lambda first, _: woken.append(first), "a")
+    chain.log.set_listener("listener", received.append if has_listener else None)
 
     chain.apply(("FLUSHDB",))
 
-    assert (freed, woken, chain.machine.asked) == ([before], [number], 1 + has_listener)
-    assert [len(one.changes or ()) for one in heard] == [3] * has_listener
+    assert (freed, woken, chain.machine.changes_calls) == ([before], [number], 1 + has_listener)
+    assert [len(link_changes.changes or ()) for link_changes in received] == [3] * has_listener
     with pytest.raises(ChangesMissingError):
-        list(chain.log.since(number))
+        list(chain.log.changes_since(number))
 
 
-def test_recent_links_are_examined_in_steps_that_gain_on_new_ones() -> None:
+def test_incremental_computation_of_changes_catches_up_with_new_links() -> None:
     """So a busy server gets ready for its first watcher, and answers meanwhile."""
-    chain = Chain()
+    chain = FakeChain()
     for _ in range(3):
         chain.apply(("INCR", "n"))
 
-    for _ in chain.log.examine():
+    for _ in chain.log.compute_in_steps():
         chain.apply(("INCR", "n"))
         chain.apply(("INCR", "n"))
 
-    assert chain.log.is_examined
+    assert chain.log.is_computed
     assert values_after(chain.log, 0) == [*"123456789"]
 
 
-def test_the_first_watch_begins_once_recent_links_are_examined() -> None:
+def test_the_first_watch_begins_once_pending_changes_are_computed() -> None:
     """No more pile up while that watcher lags."""
-    chain, service = Chain(), HeldServer()
+    chain, service = FakeChain(), ManualServer()
     service.server.change_log = chain.log
     chain.apply(("SET", "k", "value"))
     connection, transport = service.connect()
 
     connection.dataReceived(clients.request("MULTIPAXOS", "WATCH", "0", str(END_OF_LINK), "k"))
-    assert (chain.log.is_examined, transport.take()) == (False, b"")
+    assert (chain.log.is_computed, transport.take()) == (False, b"")
     service.clock.advance(0)
     assert b"value" in transport.take()
     connection.pauseProducing()
     chain.apply(("DEL", "k"))
 
-    assert chain.log.is_examined
+    assert chain.log.is_computed

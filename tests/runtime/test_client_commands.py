@@ -16,23 +16,23 @@ from multipaxos.configuration.address import Address
 from multipaxos.front_end.commands import resp
 from multipaxos.front_end.commands.actions import (
     Action,
-    Ask,
-    Become,
-    CommandRules,
+    CommandConfig,
     ConnectionState,
+    InvalidCommandError,
+    LocalCommand,
     Propose,
     Quit,
     ReadStale,
-    RefusedError,
+    SetClientState,
 )
-from multipaxos.front_end.commands.command_table import shown, values
+from multipaxos.front_end.commands.command_table import decode_arguments, decode_truncated
 from multipaxos.front_end.commands.interpreter import interpret
-from multipaxos.front_end.port.clients import client_line
-from multipaxos.front_end.port.info import Info, info_text
-from multipaxos.front_end.port.replies import role_reply, welcome
+from multipaxos.front_end.port.client_commands import client_line
+from multipaxos.front_end.port.info import Info, format_info
+from multipaxos.front_end.port.local_replies import hello_reply, role_reply
 from multipaxos.front_end.role import Role
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution.pipelined import Pipelined
+from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.guard import GuardedMachine
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import (
@@ -46,45 +46,59 @@ from multipaxos.machines.state_machine import (
 )
 from multipaxos.runtime.node import logins
 
-RULES = CommandRules(machine=Register(), value_bytes_max=100)
-DICTIONARY = replace(RULES, machine=Dictionary())
-STRANGER = ConnectionState(number=7, login=logins.STRANGER, first_login=logins.STRANGER)
-IN_RESP3 = ConnectionState(encoding=resp.Encoding(3))
+REGISTER_CONFIG = CommandConfig(machine=Register(), value_bytes_max=100)
+DICTIONARY_CONFIG = replace(REGISTER_CONFIG, machine=Dictionary())
+UNAUTHENTICATED_CLIENT = ConnectionState(
+    connection_id=7, login=logins.UNAUTHENTICATED, initial_login=logins.UNAUTHENTICATED
+)
+RESP3_CLIENT = ConnectionState(encoding=resp.Encoding(3))
 
 
-def ask(
-    *arguments: str | bytes, caller: ConnectionState | None = None, rules: CommandRules = RULES
+def action_for(
+    *arguments: str | bytes,
+    client_state: ConnectionState | None = None,
+    config: CommandConfig = REGISTER_CONFIG,
 ) -> Action:
     """Return what a request of these *arguments* asks for."""
-    texts = [each.encode() if isinstance(each, str) else each for each in arguments]
-    return interpret(texts, caller=caller or ConnectionState(number=7), rules=rules)
+    encoded = [
+        argument.encode() if isinstance(argument, str) else argument for argument in arguments
+    ]
+    return interpret(
+        encoded, client_state=client_state or ConnectionState(connection_id=7), config=config
+    )
 
 
-def say(
-    *arguments: str | bytes, caller: ConnectionState | None = None, rules: CommandRules = RULES
+def reply_to(
+    *arguments: str | bytes,
+    client_state: ConnectionState | None = None,
+    config: CommandConfig = REGISTER_CONFIG,
 ) -> bytes:
     """Return the reply to a request that is answered at once."""
-    action = ask(*arguments, caller=caller, rules=rules)
+    action = action_for(*arguments, client_state=client_state, config=config)
     assert isinstance(action, bytes), action
     return action
 
 
-def become(
-    *arguments: str, caller: ConnectionState | None = None, rules: CommandRules = RULES
+def state_after(
+    *arguments: str,
+    client_state: ConnectionState | None = None,
+    config: CommandConfig = REGISTER_CONFIG,
 ) -> ConnectionState:
     """Return the caller that a request leads to."""
-    action = ask(*arguments, caller=caller, rules=rules)
-    assert isinstance(action, Become), action
-    return action.caller
+    action = action_for(*arguments, client_state=client_state, config=config)
+    assert isinstance(action, SetClientState), action
+    return action.client_state
 
 
 @pytest.mark.parametrize("name", ["APPEND", "append", "aPPend"])
 def test_append_is_proposed_with_its_size_limit(name: str) -> None:
     """The limit is in the chain, so all servers apply the same one."""
-    plain = ask(name, "k", "v", rules=DICTIONARY)
-    named = ask("MULTIPAXOS", "PROPOSE", "c", "7", "0", name, "k", "v", rules=DICTIONARY)
+    without_id = action_for(name, "k", "v", config=DICTIONARY_CONFIG)
+    with_id = action_for(
+        "MULTIPAXOS", "PROPOSE", "c", "7", "0", name, "k", "v", config=DICTIONARY_CONFIG
+    )
 
-    for action in (plain, named):
+    for action in (without_id, with_id):
         assert isinstance(action, Propose)
         assert action.command == ("APPEND", "k", "v", "100")
 
@@ -161,10 +175,10 @@ def test_invalid_commands_get_the_errors_of_redis(
     arguments: list[str | bytes], reply: bytes
 ) -> None:
     """An error has Redis' form, stays one line, and changes nothing."""
-    assert say(*arguments) == reply
+    assert reply_to(*arguments) == reply
 
 
-def test_the_port_refuses_invalid_questions() -> None:
+def test_the_port_refuses_invalid_local_commands() -> None:
     """Each gets its error, and the connection goes on."""
     errors = {
         "MULTIPAXOS HELLO main": "syntax error",
@@ -180,11 +194,11 @@ def test_the_port_refuses_invalid_questions() -> None:
     assert replies == [f"-ERR {error}" for error in errors.values()]
 
 
-def test_a_stale_read_of_all_keys_in_a_transaction_takes_steps() -> None:
+def test_a_stale_read_of_all_keys_in_a_transaction_is_incremental() -> None:
     """Other clients are served in between, as they are outside a transaction."""
     cluster = Cluster(uids="A")
     client = cluster.connect()
-    vars(cluster.server).update(stale_steps=cluster.server.requests.long_reads.steps)
+    vars(cluster.server).update(stale_read_steps=cluster.server.requests.costly_reads.read_in_steps)
     client.ask("SET", "k", "v")
 
     *_, ((_, keys),) = client.ask_all(["MULTI"], ["MULTIPAXOS", "STALE", "KEYS", "*"], ["EXEC"])
@@ -195,14 +209,20 @@ def test_a_stale_read_of_all_keys_in_a_transaction_takes_steps() -> None:
 @given(st.lists(st.binary(max_size=30), min_size=1, max_size=5), st.booleans(), st.booleans())
 def test_no_request_raises(request: list[bytes], is_trusted: bool, is_dictionary: bool) -> None:
     """Each becomes an action or is refused."""
-    rules = DICTIONARY if is_dictionary else RULES
-    interpret(request, caller=ConnectionState() if is_trusted else STRANGER, rules=rules)
+    config = DICTIONARY_CONFIG if is_dictionary else REGISTER_CONFIG
+    interpret(
+        request,
+        client_state=ConnectionState() if is_trusted else UNAUTHENTICATED_CLIENT,
+        config=config,
+    )
 
 
 def test_the_size_limit_applies_to_each_argument() -> None:
     """The key does not count against the value, and the error gives the limit."""
-    assert isinstance(ask("SET", "k", "\n" * 100, rules=DICTIONARY), Propose)
-    assert b"it has 101 bytes, and 100 is the most" in say("SET", "k", "x" * 101, rules=DICTIONARY)
+    assert isinstance(action_for("SET", "k", "\n" * 100, config=DICTIONARY_CONFIG), Propose)
+    assert b"it has 101 bytes, and 100 is the most" in reply_to(
+        "SET", "k", "x" * 101, config=DICTIONARY_CONFIG
+    )
 
 
 @pytest.mark.parametrize(
@@ -216,29 +236,29 @@ def test_the_size_limit_applies_to_each_argument() -> None:
 )
 def test_a_command_that_cannot_be_queued_aborts_the_transaction(request_words: list[str]) -> None:
     """The client gets an error at once, and EXEC runs nothing."""
-    begun = ask("MULTI")
-    assert isinstance(begun, Become)
+    after_multi = action_for("MULTI")
+    assert isinstance(after_multi, SetClientState)
 
-    spoilt = ask(*request_words, caller=begun.caller)
-    assert isinstance(spoilt, Become)
-    ended = ask("EXEC", caller=spoilt.caller)
+    after_error = action_for(*request_words, client_state=after_multi.client_state)
+    assert isinstance(after_error, SetClientState)
+    after_exec = action_for("EXEC", client_state=after_error.client_state)
 
-    assert spoilt.reply[:1] == b"-"
-    assert isinstance(ended, Become)
-    assert ended.reply[:11] == b"-EXECABORT "
-    assert isinstance(ask("SET", "v", caller=ended.caller), Propose)
+    assert after_error.reply[:1] == b"-"
+    assert isinstance(after_exec, SetClientState)
+    assert after_exec.reply[:11] == b"-EXECABORT "
+    assert isinstance(action_for("SET", "v", client_state=after_exec.client_state), Propose)
 
 
 @pytest.mark.parametrize("name", ["EXEC", "DISCARD"])
 def test_ending_a_transaction_without_multi_is_an_error(name: str) -> None:
     """As in Redis."""
-    assert say(name) == f"-ERR {name} without MULTI\r\n".encode()
+    assert reply_to(name) == f"-ERR {name} without MULTI\r\n".encode()
 
 
 @pytest.mark.parametrize("name", ["POST", "Host:"])
 def test_an_http_request_closes_the_connection(name: str) -> None:
     """Nothing that a browser sends may run as a command, not even in the body."""
-    assert ask(name, "/", "HTTP/1.1") == Quit(reply=b"")
+    assert action_for(name, "/", "HTTP/1.1") == Quit(reply=b"")
 
 
 class Stopwatch(StateMachine):
@@ -259,10 +279,10 @@ class Stopwatch(StateMachine):
 @pytest.mark.parametrize("name", Stopwatch.forms)
 def test_new_server_commands_do_not_shadow_those_of_a_machine(name: str) -> None:
     """A state machine keeps a command that it already had under that name."""
-    rules = CommandRules(machine=Stopwatch(), value_bytes_max=100)
-    machine = Pipelined(GuardedMachine(Stopwatch()))
+    config = CommandConfig(machine=Stopwatch(), value_bytes_max=100)
+    machine = PipelinedMachine(GuardedMachine(Stopwatch()))
 
-    action = interpret([name.encode()], caller=ConnectionState(), rules=rules)
+    action = interpret([name.encode()], client_state=ConnectionState(), config=config)
 
     assert isinstance(action, Propose)
     assert apply_safely(machine, None, action.command) == (None, name)
@@ -292,32 +312,42 @@ def test_connection_commands_are_answered_at_once(
     arguments: list[str | bytes], reply: bytes
 ) -> None:
     """The replies are the same as Redis's."""
-    assert say(*arguments) == reply
+    assert reply_to(*arguments) == reply
 
 
 def test_commands_of_the_state_machine_are_proposed() -> None:
     """In any spelling; the result has its form in the protocol that the client speaks."""
-    plain = ask("set", "v")
-    newer = ask("GET", caller=IN_RESP3)
-    named = ask("MULTIPAXOS", "propose", "c", "3", "8", "get")
+    without_id = action_for("set", "v")
+    in_resp3 = action_for("GET", client_state=RESP3_CLIENT)
+    with_id = action_for("MULTIPAXOS", "propose", "c", "3", "8", "get")
 
-    assert isinstance(plain, Propose)
-    assert (plain.request_id, plain.command, plain.since) == (None, ("SET", "v"), None)
-    assert plain.encoding == resp.Encoding(2)
-    assert isinstance(newer, Propose)
-    assert newer.encoding == resp.Encoding(3)
-    assert isinstance(named, Propose)
-    assert (named.request_id, named.command, named.since) == (RequestID("c", 3), ("GET",), 8)
-    assert named.encoding is None, "it is told of the link, too"
+    assert isinstance(without_id, Propose)
+    assert (without_id.request_id, without_id.command, without_id.earliest_link) == (
+        None,
+        ("SET", "v"),
+        None,
+    )
+    assert without_id.encoding == resp.Encoding(2)
+    assert isinstance(in_resp3, Propose)
+    assert in_resp3.encoding == resp.Encoding(3)
+    assert isinstance(with_id, Propose)
+    assert (with_id.request_id, with_id.command, with_id.earliest_link) == (
+        RequestID("c", 3),
+        ("GET",),
+        8,
+    )
+    assert with_id.encoding is None, "it is told of the link, too"
 
 
 def test_commands_that_need_the_server_become_actions() -> None:
     """The connection performs them."""
-    assert ask("QUIT") == Quit(reply=b"+OK\r\n")
-    assert ask("ROLE") == Ask("ROLE", ())
-    assert ask("INFO", "Server", "stats") == Ask("INFO", ("Server", "stats"))
-    assert ask("MULTIPAXOS", "hello", "m", "A") == Ask("MULTIPAXOS|HELLO", ("m", "A"))
-    assert ask("MULTIPAXOS", "STALE", "get") == ReadStale(command=("GET",))
+    assert action_for("QUIT") == Quit(reply=b"+OK\r\n")
+    assert action_for("ROLE") == LocalCommand("ROLE", ())
+    assert action_for("INFO", "Server", "stats") == LocalCommand("INFO", ("Server", "stats"))
+    assert action_for("MULTIPAXOS", "hello", "m", "A") == LocalCommand(
+        "MULTIPAXOS|HELLO", ("m", "A")
+    )
+    assert action_for("MULTIPAXOS", "STALE", "get") == ReadStale(command=("GET",))
 
 
 @pytest.mark.parametrize(
@@ -336,7 +366,7 @@ def test_command_info_knows_subcommands(name: str, is_known: bool) -> None:
     """As in Redis, a bar joins a subcommand to its command. ``migrate --check`` asks this."""
     reader = hiredis.Reader()
 
-    reader.feed(say("COMMAND", "INFO", name, rules=DICTIONARY))
+    reader.feed(reply_to("COMMAND", "INFO", name, config=DICTIONARY_CONFIG))
 
     (row,) = reader.gets()
     assert (row and row[0]) == (name.encode() if is_known else None)
@@ -345,9 +375,14 @@ def test_command_info_knows_subcommands(name: str, is_known: bool) -> None:
 def test_command_lists_the_commands() -> None:
     """COMMAND has Redis' table: arity, flags, and where the keys are."""
     reader = hiredis.Reader()
-    reader.feed(say("COMMAND", "INFO", "mset", "get", "ping", "client", rules=DICTIONARY))
+    reader.feed(
+        reply_to("COMMAND", "INFO", "mset", "get", "ping", "client", config=DICTIONARY_CONFIG)
+    )
     mset, get, ping, client = reader.gets()
-    reader.feed(say("COMMAND", rules=DICTIONARY) + say("COMMAND", "COUNT", rules=DICTIONARY))
+    reader.feed(
+        reply_to("COMMAND", config=DICTIONARY_CONFIG)
+        + reply_to("COMMAND", "COUNT", config=DICTIONARY_CONFIG)
+    )
 
     assert mset[:6] == [b"mset", -3, [b"write", b"denyoom"], 1, -1, 2]
     assert get[:6] == [b"get", 2, [b"readonly"], 1, 1, 1]
@@ -355,7 +390,9 @@ def test_command_lists_the_commands() -> None:
     assert ping[3:6] == [0, 0, 0]
     assert client[:2] == [b"client", -2]
     assert len(reader.gets()) == reader.gets()
-    reader.feed(say("COMMAND", "DOCS", "set", rules=DICTIONARY, caller=IN_RESP3))
+    reader.feed(
+        reply_to("COMMAND", "DOCS", "set", config=DICTIONARY_CONFIG, client_state=RESP3_CLIENT)
+    )
     assert reader.gets()[b"set"][b"summary"].startswith(b"SET key value [NX | XX] [GET]")
 
 
@@ -377,15 +414,17 @@ def test_command_lists_the_commands() -> None:
         ("xgroup|create", [-5, 2, 2, 1]),
     ],
 )
-def test_command_info_has_the_numbers_of_redis(name: str, outline: list[object]) -> None:
+def test_command_info_has_the_arity_and_key_positions_of_redis(
+    name: str, outline: list[object]
+) -> None:
     """Although servers add some arguments, and a register's commands may lack their key."""
     reader = hiredis.Reader()
-    reader.feed(say("COMMAND", "INFO", name))
+    reader.feed(reply_to("COMMAND", "INFO", name))
 
-    ((found, arity, flags, first, last, step, *_),) = reader.gets()
+    ((reported_name, arity, flags, first, last, step, *_),) = reader.gets()
 
     movable = [flag for flag in flags if flag == b"movablekeys"]
-    assert [found.decode(), arity, first, last, step, *movable] == [name, *outline]
+    assert [reported_name.decode(), arity, first, last, step, *movable] == [name, *outline]
 
 
 # -- the caller -----------------------------------------------------------------------------------
@@ -393,16 +432,18 @@ def test_command_info_has_the_numbers_of_redis(name: str, outline: list[object])
 
 def test_client_names_are_kept_until_reset() -> None:
     """SETNAME and SETINFO are kept for GETNAME and INFO; RESET forgets them."""
-    caller = become("CLIENT", "SETNAME", "ann")
-    caller = become("CLIENT", "SETINFO", "LIB-NAME", "redis-py", caller=caller)
-    caller = become("CLIENT", "SETINFO", "lib-ver", "8.1", caller=caller)
-    caller = become("HELLO", "3", caller=caller)
+    client_state = state_after("CLIENT", "SETNAME", "ann")
+    client_state = state_after(
+        "CLIENT", "SETINFO", "LIB-NAME", "redis-py", client_state=client_state
+    )
+    client_state = state_after("CLIENT", "SETINFO", "lib-ver", "8.1", client_state=client_state)
+    client_state = state_after("HELLO", "3", client_state=client_state)
 
-    assert say("CLIENT", "GETNAME", caller=caller) == b"$3\r\nann\r\n"
-    line = client_line(caller)
+    assert reply_to("CLIENT", "GETNAME", client_state=client_state) == b"$3\r\nann\r\n"
+    line = client_line(client_state)
     for field in ("id=7 ", "name=ann ", "resp=3 ", "lib-name=redis-py ", "lib-ver=8.1"):
         assert field in line
-    assert become("RESET", caller=caller) == ConnectionState(number=7)
+    assert state_after("RESET", client_state=client_state) == ConnectionState(connection_id=7)
 
 
 @pytest.mark.parametrize(
@@ -429,20 +470,20 @@ def test_client_names_are_kept_until_reset() -> None:
 )
 def test_invalid_connection_settings_are_refused(arguments: list[str], reply: bytes) -> None:
     """A name must have no spaces, and the protocol version must exist."""
-    assert say(*arguments) == reply
+    assert reply_to(*arguments) == reply
 
 
 @pytest.mark.parametrize("version", [2, 3])
 def test_hello_describes_the_server(version: int) -> None:
     """It is a map in RESP3 and a flat list in RESP2."""
-    caller = become("HELLO", str(version), "SETNAME", "ann")
+    client_state = state_after("HELLO", str(version), "SETNAME", "ann")
     reader = hiredis.Reader(encoding="utf-8")
-    reader.feed(welcome(caller, Role(link=3)))
-    told = reader.gets()
-    found = told if version == 3 else dict(zip(told[::2], told[1::2], strict=True))
+    reader.feed(hello_reply(client_state, Role(link=3)))
+    reply = reader.gets()
+    fields = reply if version == 3 else dict(zip(reply[::2], reply[1::2], strict=True))
 
-    assert (caller.name, caller.encoding.version) == ("ann", version)
-    assert found == {
+    assert (client_state.name, client_state.encoding.version) == ("ann", version)
+    assert fields == {
         "server": "redis",
         "version": "7.2.0",
         "proto": version,
@@ -455,7 +496,7 @@ def test_hello_describes_the_server(version: int) -> None:
 
 def test_hello_without_a_version_keeps_the_protocol() -> None:
     """The connection is unchanged."""
-    assert become("HELLO", caller=IN_RESP3) == IN_RESP3
+    assert state_after("HELLO", client_state=RESP3_CLIENT) == RESP3_CLIENT
 
 
 # -- the password ----------------------------------------------------------------------------------
@@ -475,13 +516,13 @@ def test_hello_without_a_version_keeps_the_protocol() -> None:
 )
 def test_commands_are_refused_before_authentication(arguments: list[str], reply: bytes) -> None:
     """A client can only authenticate or quit."""
-    assert say(*arguments, caller=STRANGER).startswith(reply)
-    assert ask("QUIT", caller=STRANGER) == Quit(reply=b"+OK\r\n")
+    assert reply_to(*arguments, client_state=UNAUTHENTICATED_CLIENT).startswith(reply)
+    assert action_for("QUIT", client_state=UNAUTHENTICATED_CLIENT) == Quit(reply=b"+OK\r\n")
 
 
 def test_a_password_is_not_shown() -> None:
     """Not even where its action is printed."""
-    assert "sésame" not in repr(ask("AUTH", "sésame", caller=STRANGER))
+    assert "sésame" not in repr(action_for("AUTH", "sésame", client_state=UNAUTHENTICATED_CLIENT))
 
 
 # -- replies ---------------------------------------------------------------------------------------
@@ -511,13 +552,13 @@ def test_info_has_the_sections_that_were_asked_for() -> None:
     """In Redis' form: a title, and a field a line."""
     info: Info = {"Server": {"redis_version": "7.2.0", "tcp_port": 1}, "Stats": {"x": 2}}
 
-    assert info_text(info, frozenset({"stats"})) == "# Stats\r\nx:2\r\n"
+    assert format_info(info, frozenset({"stats"})) == "# Stats\r\nx:2\r\n"
     assert (
-        info_text(info, ["all", "server"])
-        == info_text(info, frozenset())
+        format_info(info, ["all", "server"])
+        == format_info(info, frozenset())
         == ("# Server\r\nredis_version:7.2.0\r\ntcp_port:1\r\n\r\n# Stats\r\nx:2\r\n")
     )
-    assert info_text(info, frozenset({"nope"})) == ""
+    assert format_info(info, frozenset({"nope"})) == ""
 
 
 def test_role_names_the_master() -> None:
@@ -528,17 +569,17 @@ def test_role_names_the_master() -> None:
     assert role_reply(Role(link=5, master=master)) == (
         b"*5\r\n$5\r\nslave\r\n$13\r\nb.example.org\r\n:7002\r\n$7\r\nconnect\r\n:5\r\n"
     )
-    followed = Role(link=5, master=master, is_followed=True)
-    assert b"$9\r\nconnected\r\n" in role_reply(followed)
+    with_lease = Role(link=5, master=master, master_has_lease=True)
+    assert b"$9\r\nconnected\r\n" in role_reply(with_lease)
 
 
 def test_the_total_size_of_a_command_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each argument may be as large as a value, but all must fit in one message."""
     monkeypatch.setattr("multipaxos.front_end.commands.command_table.COMMAND_BYTES_MAX", 150)
 
-    fits = values([b"x" * 70, b"y" * 70], DICTIONARY)
-    with pytest.raises(RefusedError, match="takes more than 150 bytes in a message"):
-        values([b"x" * 78, b"y" * 78], DICTIONARY)
+    fits = decode_arguments([b"x" * 70, b"y" * 70], DICTIONARY_CONFIG)
+    with pytest.raises(InvalidCommandError, match="takes more than 150 bytes in a message"):
+        decode_arguments([b"x" * 78, b"y" * 78], DICTIONARY_CONFIG)
 
     assert fits == ("x" * 70, "y" * 70)
 
@@ -550,11 +591,11 @@ def test_an_argument_is_shown_with_its_invalid_bytes_escaped(parts: list[bytes])
     """Text that only looks like an escape stays as it is."""
     argument = b"".join(parts[:30])
 
-    assert shown(argument) == argument.decode(errors="backslashreplace")
+    assert decode_truncated(argument) == argument.decode(errors="backslashreplace")
 
 
 @pytest.mark.parametrize("name", ["COMMAND INFO", "COMMAND DOCS", "CONFIG GET", "SCRIPT EXISTS"])
-def test_binary_arguments_cost_no_call_for_each_byte(name: str) -> None:
+def test_binary_arguments_do_not_call_an_error_handler_per_byte(name: str) -> None:
     """Python calls its error handler for each invalid byte, which takes 0.5 s for a request."""
     calls: list[UnicodeError] = []
 
@@ -564,13 +605,13 @@ def test_binary_arguments_cost_no_call_for_each_byte(name: str) -> None:
 
     codecs.register_error("backslashreplace", count)
     try:
-        ask(*name.split(), *[b"\xff" * 100] * 10)
+        action_for(*name.split(), *[b"\xff" * 100] * 10)
     finally:
         codecs.register_error("backslashreplace", codecs.backslashreplace_errors)
 
     assert not calls
 
 
-def test_the_last_of_many_names_in_hello_counts() -> None:
+def test_the_last_of_many_names_in_hello_wins() -> None:
     """As in Redis, an option may be repeated."""
-    assert become("HELLO", "3", *["SETNAME", "ann"] * 8000, "SETNAME", "bob").name == "bob"
+    assert state_after("HELLO", "3", *["SETNAME", "ann"] * 8000, "SETNAME", "bob").name == "bob"

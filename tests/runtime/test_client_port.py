@@ -4,10 +4,10 @@ import json
 
 import pytest
 from immutables import Map
-from tests.chain.support import Hand, link_of, stored
-from tests.servers.clients import Transport, request
+from tests.chain.support import ManualReplica, link_of, stored_state
+from tests.servers.clients import FakeTransport, request
 from tests.servers.cluster import Cluster
-from tests.servers.held import HeldServer
+from tests.servers.manual_server import ManualServer
 
 from multipaxos.chain.effects import Changes
 from multipaxos.chain.links import (
@@ -19,74 +19,74 @@ from multipaxos.chain.links import (
     Snapshot,
     Unknown,
     Update,
-    busy,
+    busy_refusal,
 )
 from multipaxos.configuration.address import Address
 from multipaxos.front_end.commands import resp
-from multipaxos.front_end.commands.relayed import Answer
+from multipaxos.front_end.commands.proxy_protocol import Answer
 from multipaxos.front_end.port import connection as client_connection
 from multipaxos.front_end.port.connection import READ_AHEAD_BYTES
-from multipaxos.front_end.requests.interface import must_divide
+from multipaxos.front_end.requests.interface import must_split_pipeline
 from multipaxos.front_end.role import Role
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.state_machine import Result
-from multipaxos.machines.texts import value_of
-from multipaxos.runtime.node.admission import SHORT_OF_MEMORY
+from multipaxos.machines.texts import value_from_bytes
+from multipaxos.runtime.node.admission import STATE_EXCEEDS_MEMORY
 from multipaxos.runtime.ports import StorageError
-from multipaxos.runtime.serving.backups import BACKUP_SECONDS_MAX, BACKUPS_MAX
+from multipaxos.runtime.serving.backups import BACKUP_IDLE_SECONDS_MAX, BACKUPS_MAX
 
-CHOSEN = Chosen(link=5, result="value")
-DONE = Chosen(link=5, result=True)
+CHOSEN_VALUE = Chosen(link=5, result="value")
+CHOSEN_OK = Chosen(link=5, result=True)
 
 # -- connections -----------------------------------------------------------------------------------
 
 
-def test_value_is_set_and_got() -> None:
+def test_set_and_get_are_answered_once_they_are_chosen() -> None:
     """SET is answered OK and GET the value, once the protocol has chosen them."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
 
     connection.dataReceived(request("SET", "v"))
     assert transport.take() == b""
-    assert service.commands() == [("SET", "v")]
-    service.answer(DONE)
+    assert service.pending_commands() == [("SET", "v")]
+    service.answer(CHOSEN_OK)
     assert transport.take() == b"+OK\r\n"
 
     connection.dataReceived(request("GET"))
-    assert service.commands() == [("GET",)]
-    service.answer(CHOSEN)
+    assert service.pending_commands() == [("GET",)]
+    service.answer(CHOSEN_VALUE)
     assert transport.take() == b"$5\r\nvalue\r\n"
 
 
-@pytest.mark.parametrize("count", [1, 2 * resp.ITEMS_TOGETHER])
+@pytest.mark.parametrize("count", [1, 2 * resp.CHUNK_ITEMS_MAX])
 @pytest.mark.parametrize("is_packed", [False, True])
-def test_json_has_packed_values_only_for_a_client_that_asks(count: int, *, is_packed: bool) -> None:
+def test_json_has_base64_values_only_for_a_client_that_asks(count: int, *, is_packed: bool) -> None:
     """Older client libraries know only the escapes."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
     connection.dataReceived(request("MULTIPAXOS", "PACKED") * is_packed)
 
     connection.dataReceived(request("MULTIPAXOS", "PROPOSE", "c", "1", "0", "GET"))
-    service.answer(Chosen(link=5, result=(value_of(b"\xff"),) * count))
+    service.answer(Chosen(link=5, result=(value_from_bytes(b"\xff"),) * count))
     for _ in range(count):
         service.clock.advance(0)
 
-    word = '"\\u0000mpx64:/w=="' if is_packed else '"\U0010ffff"'
-    assert transport.take().endswith(f"[{','.join([word] * count)}]\r\n".encode())
+    encoded = '"\\u0000mpx64:/w=="' if is_packed else '"\U0010ffff"'
+    assert transport.take().endswith(f"[{','.join([encoded] * count)}]\r\n".encode())
 
 
 @pytest.mark.parametrize(
     "outcome, code, words",
     [
         (
-            SHORT_OF_MEMORY,
+            STATE_EXCEEDS_MEMORY,
             "NO_MEMORY",
             (
                 "REFUSED{} this server's memory has no room for a larger state: delete keys, or "
                 "give it more"
             ),
         ),
-        (busy("7 wait"), "BUSY", "REFUSED{} busy: 7 wait"),
+        (busy_refusal("7 wait"), "BUSY", "REFUSED{} busy: 7 wait"),
         (
             NOT_PROPOSED,
             "NOT_PROPOSED",
@@ -102,7 +102,7 @@ def test_errors_have_codes_only_for_a_client_that_asks(
     outcome: Outcome, code: str, words: str, *, asks: bool
 ) -> None:
     """Older client libraries decide on retries by exactly these words."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
     connection.dataReceived(request("MULTIPAXOS", "CODES") * asks)
     transport.take()
@@ -115,7 +115,7 @@ def test_errors_have_codes_only_for_a_client_that_asks(
 
 def test_hello_to_the_right_server_is_answered() -> None:
     """HELLO tells the link in progress, and what follows is served."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
 
     connection.dataReceived(request("MULTIPAXOS", "HELLO", "main", "A") + request("PING"))
@@ -127,7 +127,7 @@ def test_hello_to_the_right_server_is_answered() -> None:
 @pytest.mark.parametrize("cluster, uid", [("other", "A"), ("main", "B"), ("MAIN", "A")])
 def test_hello_to_the_wrong_server_closes_the_connection(cluster: str, uid: str) -> None:
     """The server identifies itself and runs nothing."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
 
     connection.dataReceived(request("MULTIPAXOS", "HELLO", cluster, uid) + request("SET", "v"))
@@ -135,24 +135,24 @@ def test_hello_to_the_wrong_server_closes_the_connection(cluster: str, uid: str)
 
     assert transport.take() == b"-OTHER server A of cluster main\r\n"
     assert transport.closed == "after writing"
-    assert service.asked == []
+    assert service.pending == []
 
 
 def test_requests_of_a_connection_run_one_at_a_time() -> None:
     """The next one starts when the previous one is answered."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
 
     connection.dataReceived(request("SET", "a"))
     connection.dataReceived(request("SET", "b") + request("PING"))
-    assert [command for _, command in service.asked] == [("SET", "a")]
-    first, _ = service.asked[0]
-    service.answer(DONE)
+    assert [command for _, command in service.pending] == [("SET", "a")]
+    first, _ = service.pending[0]
+    service.answer(CHOSEN_OK)
     assert transport.take() == b"+OK\r\n"
-    ((second, command),) = service.asked
+    ((second, command),) = service.pending
     assert command == ("SET", "b")
     assert (second.client, second.sequence) == (first.client, first.sequence + 1)
-    service.answer(DONE)
+    service.answer(CHOSEN_OK)
 
     assert transport.take() == b"+OK\r\n+PONG\r\n"
 
@@ -160,12 +160,12 @@ def test_requests_of_a_connection_run_one_at_a_time() -> None:
 @pytest.mark.slow
 def test_immediate_answers_do_not_recurse_in_a_long_pipeline() -> None:
     """A server that answers at once serves thousands of waiting requests without recursion."""
-    service = HeldServer()
-    service.at_once = Chosen(link=5, result=None)
+    service = ManualServer()
+    service.immediate_outcome = Chosen(link=5, result=None)
     connection, transport = service.connect()
-    named = request("MULTIPAXOS", "PROPOSE", "c", "7", "3", "GET")
+    with_id = request("MULTIPAXOS", "PROPOSE", "c", "7", "3", "GET")
 
-    connection.dataReceived(named * 5000 + request("GET") * 5000)
+    connection.dataReceived(with_id * 5000 + request("GET") * 5000)
 
     assert transport.take() == b"*2\r\n:5\r\n$4\r\nnull\r\n" * 5000 + b"$-1\r\n" * 5000
 
@@ -173,7 +173,7 @@ def test_immediate_answers_do_not_recurse_in_a_long_pipeline() -> None:
 @pytest.mark.parametrize(
     "outcome, reply",
     [
-        (CHOSEN, b'*2\r\n:5\r\n$7\r\n"value"\r\n'),
+        (CHOSEN_VALUE, b'*2\r\n:5\r\n$7\r\n"value"\r\n'),
         (Chosen(link=0, result=None), b"*2\r\n:0\r\n$4\r\nnull\r\n"),
         (Refused(reason="no\r\n+OK"), b"-REFUSED no  +OK\r\n"),
         (Unknown(reason="who knows"), b"-UNKNOWN who knows\r\n"),
@@ -181,12 +181,12 @@ def test_immediate_answers_do_not_recurse_in_a_long_pipeline() -> None:
 )
 def test_a_request_with_an_id_gets_its_link_and_result(outcome: Outcome, reply: bytes) -> None:
     """Or the reason why there is none."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
 
     connection.dataReceived(request("MULTIPAXOS", "PROPOSE", "c", "7", "3", "set", "v"))
     assert service.since == 3
-    assert service.asked[0] == (RequestID("c", 7), ("SET", "v"))
+    assert service.pending[0] == (RequestID("c", 7), ("SET", "v"))
     service.answer(outcome)
 
     assert transport.take() == reply
@@ -194,26 +194,26 @@ def test_a_request_with_an_id_gets_its_link_and_result(outcome: Outcome, reply: 
 
 def test_two_connections_may_wait_for_one_request() -> None:
     """A client that retries through a second connection gets its answer there too."""
-    service = HeldServer()
+    service = ManualServer()
     first, first_transport = service.connect()
     second, second_transport = service.connect()
     propose = request("MULTIPAXOS", "PROPOSE", "c", "7", "0", "GET")
 
     first.dataReceived(propose)
     second.dataReceived(propose)
-    service.answer(CHOSEN)
+    service.answer(CHOSEN_VALUE)
 
     assert first_transport.take() == second_transport.take() != b""
 
 
 def test_the_answer_for_a_disconnected_client_is_dropped() -> None:
     """The request continues without its client."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
     connection.dataReceived(request("SET", "v"))
 
     connection.connectionLost()
-    service.answer(CHOSEN)
+    service.answer(CHOSEN_VALUE)
 
     assert transport.take() == b""
     assert not service.port.connections
@@ -222,7 +222,7 @@ def test_the_answer_for_a_disconnected_client_is_dropped() -> None:
 
 def test_a_half_closed_connection_gets_all_its_replies() -> None:
     """As with ``printf ... | nc -N``: everything sent is answered before the close."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
     connection.dataReceived(request("SET", "a") * 200 + request("PING") + request("GET")[:-1])
 
@@ -239,7 +239,7 @@ def test_a_half_closed_connection_gets_all_its_replies() -> None:
 
 def test_a_half_closed_connection_without_a_request_is_closed() -> None:
     """The same holds for a watcher."""
-    service = HeldServer()
+    service = ManualServer()
     idle, idle_transport = service.connect()
     watching, watching_transport = service.connect()
     watching.dataReceived(request("MULTIPAXOS", "WATCH", "7", "0"))
@@ -253,7 +253,7 @@ def test_a_half_closed_connection_without_a_request_is_closed() -> None:
 
 def test_unread_replies_survive_a_half_close() -> None:
     """A client that has sent all may take its time to read."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
     connection.pauseProducing()
     connection.dataReceived(request("PING"))
@@ -269,11 +269,11 @@ def test_unread_replies_survive_a_half_close() -> None:
 @pytest.mark.parametrize("ends", ["the stream", "the connection"])
 def test_a_request_is_withdrawn_when_its_client_gives_up(ends: str) -> None:
     """Otherwise every retry would run in addition to it."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
     connection.dataReceived(request("SET", "v"))
-    ((request_id, _),) = service.asked
-    service.clock.advance(client_connection.GIVEN_UP_SECONDS)
+    ((request_id, _),) = service.pending
+    service.clock.advance(client_connection.HALF_CLOSE_ABORT_SECONDS)
 
     if ends == "the stream":
         connection.readConnectionLost()
@@ -285,7 +285,7 @@ def test_a_request_is_withdrawn_when_its_client_gives_up(ends: str) -> None:
 
 def test_a_request_with_an_id_outlives_its_connection() -> None:
     """Its client may ask for its outcome through another one."""
-    service = HeldServer()
+    service = ManualServer()
     connection, _ = service.connect()
     connection.dataReceived(request("MULTIPAXOS", "PROPOSE", "c", "7", "0", "SET", "v"))
 
@@ -294,53 +294,53 @@ def test_a_request_with_an_id_outlives_its_connection() -> None:
     assert service.withdrawn == []
 
 
-DOWN = b"-CLUSTERDOWN not done: too few servers answer to decide anything\r\n"
+CLUSTERDOWN_REPLY = b"-CLUSTERDOWN not done: too few servers answer to decide anything\r\n"
 
 
 def test_without_a_majority_a_request_is_refused_at_once() -> None:
     """It gets the error that Redis clients know. Commands that need no quorum still work."""
-    service = HeldServer()
+    service = ManualServer()
     service.lose_majority()
     connection, transport = service.connect()
 
     connection.dataReceived(request("SET", "v") * 2 + request("PING") + request("GET"))
 
-    assert transport.take() == DOWN * 2 + b"+PONG\r\n" + DOWN
-    assert service.asked == []
-    service.server.contact.why_cut_off = None
+    assert transport.take() == CLUSTERDOWN_REPLY * 2 + b"+PONG\r\n" + CLUSTERDOWN_REPLY
+    assert service.pending == []
+    service.server.connectivity.why_cut_off = None
     connection.dataReceived(request("GET"))
-    service.answer(CHOSEN)
+    service.answer(CHOSEN_VALUE)
     assert transport.take() == b"$5\r\nvalue\r\n"
 
 
 def test_losing_the_majority_ends_waiting_requests() -> None:
     """A write gets UNKNOWN, because it may still be chosen; a read is refused."""
-    service = HeldServer()
-    (writer, writes), (reader, reads), (namer, names) = (service.connect() for _ in range(3))
+    service = ManualServer()
+    (writer, writes), (reader, reads), (proposer, proposals) = (service.connect() for _ in range(3))
     writer.dataReceived(request("SET", "a") + request("GET"))
     reader.dataReceived(request("GET"))
-    namer.dataReceived(request("MULTIPAXOS", "PROPOSE", "c", "7", "0", "GET"))
-    asked = [request_id for request_id, _ in service.asked]
+    proposer.dataReceived(request("MULTIPAXOS", "PROPOSE", "c", "7", "0", "GET"))
+    request_ids = [request_id for request_id, _ in service.pending]
 
     service.lose_majority()
     service.clock.advance(0)
 
     reason = b"too few servers answer to decide anything"
     assert writes.take() == b"-UNKNOWN %b\r\n" % reason * 2
-    assert reads.take() == DOWN
-    assert names.take() == b"", "it can ask again, and may wait"
-    assert sorted(service.withdrawn) == sorted(asked[:2])
+    assert reads.take() == CLUSTERDOWN_REPLY
+    assert proposals.take() == b"", "it can ask again, and may wait"
+    assert sorted(service.withdrawn) == sorted(request_ids[:2])
 
 
-def test_a_request_is_measured_until_its_answer() -> None:
+def test_a_requests_latency_and_outcome_are_recorded() -> None:
     """The metrics learn what a client asked, how it ended, and how long that took."""
-    service = HeldServer()
+    service = ManualServer()
     connection, _ = service.connect()
 
     propose = request("MULTIPAXOS", "PROPOSE", "c", "7", "0", "GET")
     connection.dataReceived(request("PING") + propose)
     service.clock.advance(2)
-    service.answer(CHOSEN)
+    service.answer(CHOSEN_VALUE)
 
     assert service.served == [([("GET",)], Chosen, 2)]
 
@@ -348,7 +348,7 @@ def test_a_request_is_measured_until_its_answer() -> None:
 @pytest.mark.parametrize("ends", ["the client leaves", "the server stops", "it takes too long"])
 def test_a_call_whose_connection_ends_is_counted_once_as_unknown(ends: str) -> None:
     """The metrics count it at once, and not again when the outcome arrives."""
-    service = HeldServer()
+    service = ManualServer()
     connection, _ = service.connect()
     connection.dataReceived(request("MULTIPAXOS", "PROPOSE", "c", "7", "0", "GET"))
 
@@ -359,7 +359,7 @@ def test_a_call_whose_connection_ends_is_counted_once_as_unknown(ends: str) -> N
             service.clock.advance(client_connection.ANSWER_SECONDS_MAX)
     unknown = [kind for _, kind, _ in service.served]
     connection.connectionLost()
-    service.answer(CHOSEN)
+    service.answer(CHOSEN_VALUE)
 
     returned = [kind for _, kind, _ in service.served]
     assert returned == [Unknown]
@@ -389,8 +389,8 @@ def test_members_are_listed_locally_and_changed_through_the_chain(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Only CHECK asks the other servers; a change is an ordinary request."""
-    service = HeldServer()
-    monkeypatch.setattr(service.server, "members", lambda *, asks_around: f"[{asks_around}]")
+    service = ManualServer()
+    monkeypatch.setattr(service.server, "members", lambda *, probes_peers: f"[{probes_peers}]")
     connection, transport = service.connect()
 
     connection.dataReceived(request("MULTIPAXOS", "MEMBERS"))
@@ -398,7 +398,7 @@ def test_members_are_listed_locally_and_changed_through_the_chain(
     assert transport.take() == b"$7\r\n[False]\r\n$6\r\n[True]\r\n"
 
     connection.dataReceived(request("MULTIPAXOS", "MEMBERS", "remove", "3", "B"))
-    assert service.commands() == [("MULTIPAXOS", "MEMBERS", "REMOVE", "3", "B")]
+    assert service.pending_commands() == [("MULTIPAXOS", "MEMBERS", "REMOVE", "3", "B")]
 
 
 def test_recover_requires_the_name_of_the_current_chain() -> None:
@@ -421,7 +421,7 @@ def test_recover_requires_the_name_of_the_current_chain() -> None:
 
 def test_quit_ends_the_connection() -> None:
     """QUIT is answered, and nothing after it is served."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
 
     connection.dataReceived(request("QUIT") + request("PING"))
@@ -432,7 +432,7 @@ def test_quit_ends_the_connection() -> None:
 
 def test_a_protocol_error_is_reported_and_closes_the_connection() -> None:
     """Requests before the error are served; those after it are not read."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
 
     connection.dataReceived(request("PING") + b"*1\r\n!" + request("PING"))
@@ -456,27 +456,27 @@ def test_an_oversized_request_is_refused_without_closing_the_connection(
     arguments: list[str], excess: str
 ) -> None:
     """A client whose value is too large is told so, and can go on with a smaller one."""
-    service = HeldServer(value_bytes_max=2 * 2**20)
+    service = ManualServer(value_bytes_max=2 * 2**20)
     connection, transport = service.connect()
 
     connection.dataReceived(request(*arguments) + request("PING"))
 
     service.cluster.run()
 
-    told = f"-REFUSED the request is too large: it has {excess}\r\n+PONG\r\n"
-    assert transport.take() == told.encode()
+    expected = f"-REFUSED the request is too large: it has {excess}\r\n+PONG\r\n"
+    assert transport.take() == expected.encode()
     assert transport.is_open()
-    assert service.asked == []
+    assert service.pending == []
 
 
 def test_a_connection_beyond_the_limit_is_refused_with_an_error() -> None:
     """Beyond the limit a client is turned away; when another leaves there is room again."""
-    service = HeldServer(connections_max=1)
+    service = ManualServer(connections_max=1)
     first, _ = service.connect()
-    turned_away = service.port.buildProtocol(None)
-    transport = Transport()
+    rejected = service.port.buildProtocol(None)
+    transport = FakeTransport()
 
-    turned_away.makeConnection(transport)  # type: ignore[no-untyped-call]
+    rejected.makeConnection(transport)  # type: ignore[no-untyped-call]
 
     assert transport.take() == b"-ERR max number of clients reached\r\n"
     assert transport.closed == "after writing"
@@ -484,20 +484,20 @@ def test_a_connection_beyond_the_limit_is_refused_with_an_error() -> None:
     service.connect()
 
 
-def test_a_client_may_rest_between_requests() -> None:
+def test_an_idle_client_stays_connected_unless_it_has_unread_replies() -> None:
     """As in Redis, for however long. One that does not read its replies may not."""
-    service = HeldServer()
-    (_, resting), (connection, deaf) = service.connect(), service.connect()
+    service = ManualServer()
+    (_, idle), (connection, not_reading) = service.connect(), service.connect()
     connection.pauseProducing()
 
     service.clock.pump([client_connection.IDLE_SECONDS_MAX] * 3)
 
-    assert (resting.closed, deaf.closed) == (None, "at once")
+    assert (idle.closed, not_reading.closed) == (None, "at once")
 
 
-def test_an_unfinished_request_ends_its_connection() -> None:
+def test_an_unfinished_request_times_out() -> None:
     """A client that is waiting for an answer gets more time."""
-    service = HeldServer()
+    service = ManualServer()
     idle_connection, idle = service.connect()
     idle_connection.dataReceived(b"*1\r\n")
     waiting_connection, waiting = service.connect()
@@ -517,14 +517,14 @@ def test_an_unfinished_request_ends_its_connection() -> None:
 
 def test_the_idle_timeout_restarts_after_an_answer() -> None:
     """The answer timeout likewise restarts with each request."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
 
     for waits_seconds in (client_connection.ANSWER_SECONDS_MAX - 1, 2):
         service.clock.advance(client_connection.IDLE_SECONDS_MAX - 1)
         connection.dataReceived(request("GET"))
         service.clock.advance(waits_seconds)
-        service.answer(CHOSEN)
+        service.answer(CHOSEN_VALUE)
     connection.dataReceived(b"*1\r\n")
     service.clock.advance(client_connection.IDLE_SECONDS_MAX - 1)
     assert transport.is_open()
@@ -535,12 +535,12 @@ def test_the_idle_timeout_restarts_after_an_answer() -> None:
 
 def test_client_that_does_not_read_is_not_served() -> None:
     """It is still read: redis-py sends a whole pipeline before it reads the first reply."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
 
     connection.pauseProducing()
     connection.dataReceived(request("PING") + request("GET") + b" " * READ_AHEAD_BYTES)
-    assert (transport.take(), transport.is_read()) == (b"", True)
+    assert (transport.take(), transport.is_reading()) == (b"", True)
     connection.resumeProducing()
 
     assert transport.take() == b"+PONG\r\n"
@@ -548,9 +548,9 @@ def test_client_that_does_not_read_is_not_served() -> None:
 
 def test_client_that_only_sends_is_evicted() -> None:
     """Its requests count towards the memory of all clients."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
-    connection.port.budget.bytes_max = 100_000
+    connection.port.memory_budget.bytes_max = 100_000
 
     connection.pauseProducing()
     connection.dataReceived(request("PING") * 10_000)
@@ -561,21 +561,21 @@ def test_client_that_only_sends_is_evicted() -> None:
 
 def test_reading_pauses_when_too_much_input_is_buffered() -> None:
     """A client that keeps sending cannot fill the memory."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
     connection.dataReceived(request("GET"))
-    assert transport.is_read()
+    assert transport.is_reading()
 
     connection.dataReceived(request("GET", "x" * 1000) * (READ_AHEAD_BYTES // 1000))
-    assert not transport.is_read()
-    service.answer(CHOSEN)
+    assert not transport.is_reading()
+    service.answer(CHOSEN_VALUE)
 
-    assert transport.is_read()
+    assert transport.is_reading()
 
 
-def test_any_request_resets_the_idle_clock() -> None:
+def test_any_request_resets_the_idle_timeout() -> None:
     """A client that asks now and then stays; one that stalls in a request does not."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
 
     for _ in range(3):
@@ -594,24 +594,24 @@ def test_any_request_resets_the_idle_clock() -> None:
     assert not service.leftover_calls()
 
 
-def test_a_finishing_port_answers_pending_requests() -> None:
+def test_a_graceful_close_answers_pending_requests() -> None:
     """Then it closes; idle connections close at once."""
-    service = HeldServer()
-    (asking, waits), (_, idle) = service.connect(), service.connect()
-    asking.dataReceived(request("SET", "x") + request("PING"))
+    service = ManualServer()
+    (requester, waiting), (_, idle) = service.connect(), service.connect()
+    requester.dataReceived(request("SET", "x") + request("PING"))
 
-    service.port.finish()
-    closed = [idle.closed, waits.closed]
+    service.port.close_gracefully()
+    closed = [idle.closed, waiting.closed]
     service.answer(Chosen(link=7, result=True))
 
     assert closed == ["after writing", None]
-    assert waits.take() == b"+OK\r\n+PONG\r\n"
-    assert waits.closed == "after writing"
+    assert waiting.take() == b"+OK\r\n+PONG\r\n"
+    assert waiting.closed == "after writing"
 
 
 def test_closing_the_port_closes_all_connections() -> None:
     """A waiting client does not learn its outcome."""
-    service = HeldServer()
+    service = ManualServer()
     _, first = service.connect()
     _, second = service.connect()
 
@@ -625,11 +625,11 @@ def test_closing_the_port_closes_all_connections() -> None:
 
 def test_a_client_is_served_only_after_authentication() -> None:
     """Nothing reaches the protocol before that, even from the same packet."""
-    service = HeldServer(password="sesame")
+    service = ManualServer(password="sesame")
     connection, transport = service.connect()
 
     connection.dataReceived(request("GET") + request("AUTH", "wrong") + request("GET"))
-    assert service.asked == []
+    assert service.pending == []
     assert transport.take() == (
         b"-NOAUTH Authentication required.\r\n"
         b"-WRONGPASS invalid username-password pair or user is disabled.\r\n"
@@ -639,12 +639,12 @@ def test_a_client_is_served_only_after_authentication() -> None:
     connection.dataReceived(request("GET"))
 
     assert transport.take() == b"+OK\r\n-ERR unknown subcommand 'x'.\r\n"
-    assert service.commands() == [("GET",)]
+    assert service.pending_commands() == [("GET",)]
 
 
 def test_a_large_request_before_authentication_is_not_read() -> None:
     """An unauthenticated client cannot make the server buffer much."""
-    service = HeldServer(password="sesame")
+    service = ManualServer(password="sesame")
     connection, transport = service.connect()
 
     connection.dataReceived(b"*2\r\n$4\r\nAUTH\r\n$1000000\r\n")
@@ -655,20 +655,20 @@ def test_a_large_request_before_authentication_is_not_read() -> None:
 
 def test_the_password_is_not_recorded() -> None:
     """Requests are recorded, but authentication is not."""
-    service = HeldServer(password="sesame")
+    service = ManualServer(password="sesame")
     connection, _ = service.connect()
 
     connection.dataReceived(request("AUTH", "sesame") + request("GET"))
-    service.answer(CHOSEN)
+    service.answer(CHOSEN_VALUE)
 
     assert service.served == [([("GET",)], Chosen, 0)]
-    assert "sesame" not in repr(connection.intake.caller)
-    assert "sesame" not in repr(service.port.rules)
+    assert "sesame" not in repr(connection.request_input.client_state)
+    assert "sesame" not in repr(service.port.command_config)
 
 
 def test_a_connection_may_change_its_protocol() -> None:
     """HELLO is answered in the protocol that it asks for, and all that follows."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
 
     connection.dataReceived(request("HELLO", "3"))
@@ -681,9 +681,9 @@ def test_a_connection_may_change_its_protocol() -> None:
     assert transport.take() == b"+RESET\r\n$-1\r\n"
 
 
-def test_connections_have_numbers_and_addresses() -> None:
+def test_connections_have_ids_and_addresses() -> None:
     """A client can say which connection it is."""
-    service = HeldServer()
+    service = ManualServer()
     service.connect()
     connection, transport = service.connect()
 
@@ -692,16 +692,16 @@ def test_connections_have_numbers_and_addresses() -> None:
     assert b"id=2 addr=127.0.0.1:50000 laddr=127.0.0.1:7001 " in transport.take()
 
 
-def test_the_list_of_clients_tells_what_each_did_last_and_when() -> None:
+def test_client_list_shows_each_clients_last_command_and_idle_time() -> None:
     """Also after a long rest. A name that is no command cannot forge a field."""
-    service = HeldServer()
-    (resting, _), (odd, _), (asking, transport) = (service.connect() for _ in range(3))
+    service = ManualServer()
+    (idle, _), (malformed, _), (requester, transport) = (service.connect() for _ in range(3))
     service.clock.advance(5)
-    resting.dataReceived(request("PING"))
-    odd.dataReceived(request("a user=b"))
+    idle.dataReceived(request("PING"))
+    malformed.dataReceived(request("a user=b"))
     service.clock.pump([100] * 7)
 
-    asking.dataReceived(request("CLIENT", "LIST"))
+    requester.dataReceived(request("CLIENT", "LIST"))
 
     listed = transport.take()
     for fields in (b"idle=700 cmd=ping", b"idle=700 cmd=NULL", b"idle=0 cmd=client|list"):
@@ -710,8 +710,8 @@ def test_the_list_of_clients_tells_what_each_did_last_and_when() -> None:
 
 def test_role_and_info_come_from_the_server(monkeypatch: pytest.MonkeyPatch) -> None:
     """ROLE names the master; INFO counts the clients and what they asked."""
-    service = HeldServer(connections_max=2)
-    role = Role(link=6, master=Address(host="127.0.0.1", port=7002), is_followed=True)
+    service = ManualServer(connections_max=2)
+    role = Role(link=6, master=Address(host="127.0.0.1", port=7002), master_has_lease=True)
     monkeypatch.setattr(service.server, "role", lambda: role)
     connection, transport = service.connect()
     service.connect()
@@ -736,13 +736,13 @@ def test_role_and_info_come_from_the_server(monkeypatch: pytest.MonkeyPatch) -> 
 
 def test_inline_commands_are_served() -> None:
     """A person with a plain terminal is a client, too."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
 
     connection.dataReceived(b"ping\r\nSET 'two words'\r\n")
 
     assert transport.take() == b"+PONG\r\n"
-    assert service.commands() == [("SET", "two words")]
+    assert service.pending_commands() == [("SET", "two words")]
 
 
 def test_stale_reads_are_answered_locally() -> None:
@@ -760,9 +760,11 @@ def test_stale_reads_are_answered_locally() -> None:
 
 def test_a_backup_is_a_snapshot_at_one_link() -> None:
     """It includes everything acknowledged before it, and nothing decided later."""
-    service = HeldServer()
-    hand = Hand(state=stored(snapshot=Snapshot(value=Map({"a": "1"}))), machine=Dictionary())
-    service.server.replica = hand.value
+    service = ManualServer()
+    replica = ManualReplica(
+        state=stored_state(snapshot=Snapshot(value=Map({"a": "1"}))), machine=Dictionary()
+    )
+    service.server.replica = replica.replica
     connection, transport = service.connect()
 
     connection.dataReceived(request("MULTIPAXOS", "BACKUP"))
@@ -771,10 +773,10 @@ def test_a_backup_is_a_snapshot_at_one_link() -> None:
     connection.dataReceived(request("MULTIPAXOS", "BACKUP", "NEXT"))
     assert transport.take() == b"$-1\r\n"  # Link 1 is not known here yet.
 
-    hand.value.learn_link(link_of(write_to("b")))
+    replica.replica.learn_link(link_of(write_to("b")))
     connection.dataReceived(request("MULTIPAXOS", "BACKUP", "NEXT"))
     assert b'"link":1,' in transport.take()
-    hand.value.learn_link(link_of(write_to("c")))
+    replica.replica.learn_link(link_of(write_to("c")))
     connection.dataReceived(request("MULTIPAXOS", "BACKUP", "NEXT") * 2)
 
     entries, end = transport.take().split(b"\r\n", 1)[1].split(b"\r\n", 1)
@@ -784,14 +786,14 @@ def test_a_backup_is_a_snapshot_at_one_link() -> None:
 
 def test_a_stale_backup_needs_no_majority_and_is_marked() -> None:
     """A server without a state has nothing to copy."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
 
-    service.server.replica = Hand(memoryless=True).value
+    service.server.replica = ManualReplica(empty_disk=True).replica
     connection.dataReceived(request("MULTIPAXOS", "BACKUP", "STALE"))
     assert transport.take() == b"-REFUSED this server has no state\r\n"
 
-    service.server.replica = Hand().value
+    service.server.replica = ManualReplica().replica
     connection.dataReceived(request("MULTIPAXOS", "BACKUP", "STALE"))
     connection.dataReceived(request("MULTIPAXOS", "BACKUP", "NEXT"))
     assert b'"possibly_behind":1' in transport.take()
@@ -799,25 +801,25 @@ def test_a_stale_backup_needs_no_majority_and_is_marked() -> None:
 
 def test_open_backups_are_limited_and_abandoned_ones_are_released() -> None:
     """Each holds a state in memory."""
-    service = HeldServer()
-    service.server.replica = Hand().value
+    service = ManualServer()
+    service.server.replica = ManualReplica().replica
     connections = [service.connect() for _ in range(BACKUPS_MAX + 1)]
 
     for connection, _ in connections[:-1]:
         connection.dataReceived(request("MULTIPAXOS", "BACKUP"))
-        service.answer(CHOSEN)
+        service.answer(CHOSEN_VALUE)
     last, transport = connections[-1]
     last.dataReceived(request("MULTIPAXOS", "BACKUP"))
     assert transport.take() == b"-REFUSED busy: 4 backups are being taken\r\n"
 
-    service.clock.advance(BACKUP_SECONDS_MAX - 1)
+    service.clock.advance(BACKUP_IDLE_SECONDS_MAX - 1)
     for connection, _ in connections:
         connection.dataReceived(request("PING"))
     service.clock.advance(1)
     connections[0][0].dataReceived(request("MULTIPAXOS", "BACKUP", "NEXT"))
     assert connections[0][1].take().endswith(b"-ERR no backup was begun on this connection\r\n")
     last.dataReceived(request("MULTIPAXOS", "BACKUP"))
-    service.answer(CHOSEN)
+    service.answer(CHOSEN_VALUE)
     assert transport.take() == b"+PONG\r\n:5\r\n"
 
 
@@ -831,29 +833,29 @@ def write_to(key: str) -> Update:
 
 @pytest.mark.parametrize("items", [("text",), ("é", 7, None), (("a", "b"),)], ids=str)
 @pytest.mark.parametrize("is_named", [False, True])
-def test_long_list_is_encoded_in_slices(items: tuple[Result, ...], *, is_named: bool) -> None:
+def test_long_list_is_encoded_in_chunks(items: tuple[Result, ...], *, is_named: bool) -> None:
     """Others are served in between; the reply is what it would be in one go."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
-    result = items * resp.ITEMS_TOGETHER * 2
-    asked = ("MULTIPAXOS", "PROPOSE", "client", "1", "0", "GET") if is_named else ("GET",)
-    whole = resp.link_and_result(5, result) if is_named else resp.Encoding().result(result)
+    result = items * resp.CHUNK_ITEMS_MAX * 2
+    command = ("MULTIPAXOS", "PROPOSE", "client", "1", "0", "GET") if is_named else ("GET",)
+    expected = resp.link_and_result(5, result) if is_named else resp.Encoding().result(result)
 
-    connection.dataReceived(request(*asked) + request("PING"))
+    connection.dataReceived(request(*command) + request("PING"))
     service.answer(Chosen(link=5, result=result))
 
-    assert transport.take() == whole + b"+PONG\r\n"
+    assert transport.take() == expected + b"+PONG\r\n"
 
 
 def test_list_is_not_encoded_for_a_client_that_is_gone() -> None:
     """It may have given up because the list is so long."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
     connection.dataReceived(request("GET"))
-    request_id, _ = service.asked.pop()
+    request_id, _ = service.pending.pop()
 
-    (on_outcome,) = service.waiting.pop(request_id)
-    on_outcome(Chosen(link=5, result=("text",) * resp.ITEMS_TOGETHER * 2))
+    (on_outcome,) = service.callbacks.pop(request_id)
+    on_outcome(Chosen(link=5, result=("text",) * resp.CHUNK_ITEMS_MAX * 2))
     connection.abort()
     service.clock.advance(0)
 
@@ -863,9 +865,9 @@ def test_list_is_not_encoded_for_a_client_that_is_gone() -> None:
 # -- watchers --------------------------------------------------------------------------------------
 
 
-def test_watchers_take_turns_and_get_batched_changes() -> None:
+def test_watchers_are_notified_later_and_get_batched_changes() -> None:
     """Thousands may watch one key; one that is behind gets several changes at once."""
-    service = HeldServer()
+    service = ManualServer()
     watchers = [service.connect() for _ in range(6)]
     for connection, transport in watchers:
         connection.dataReceived(request("MULTIPAXOS", "WATCH", "7", "0", "k"))
@@ -873,22 +875,22 @@ def test_watchers_take_turns_and_get_batched_changes() -> None:
         assert transport.take() == b"+OK\r\n"
 
     for link in (8, 9):
-        service.server.change_log.take(Changes(link=link, changes=(("k", str(link)),)))
+        service.server.change_log.record(Changes(link=link, changes=(("k", str(link)),)))
     assert [transport.take() for _, transport in watchers] == [b""] * 6
     watchers[1][0].abort()
     service.clock.advance(0)
 
-    told = [transport.take().count(b"change") for _, transport in watchers]
-    assert told == [2, 0, 2, 2, 2, 2]
-    service.server.change_log.take(Changes(link=10, changes=(("k", "10"),)))
+    change_counts = [transport.take().count(b"change") for _, transport in watchers]
+    assert change_counts == [2, 0, 2, 2, 2, 2]
+    service.server.change_log.record(Changes(link=10, changes=(("k", "10"),)))
     service.clock.advance(0)
     assert watchers[0][1].take().count(b"change") == 1
 
 
-def test_a_lack_of_memory_reaches_a_proxy_without_its_code() -> None:
+def test_an_out_of_memory_error_reaches_a_proxy_without_its_code() -> None:
     """Proxies up to release 0.8 cannot decode it. A pipeline is divided with or without it."""
-    answer = Answer.of(1, SHORT_OF_MEMORY)
+    answer = Answer.from_outcome(1, STATE_EXCEEDS_MEMORY)
 
     assert answer.code is None
-    assert must_divide(answer.outcome())
-    assert must_divide(SHORT_OF_MEMORY)
+    assert must_split_pipeline(answer.outcome())
+    assert must_split_pipeline(STATE_EXCEEDS_MEMORY)

@@ -61,106 +61,108 @@ def test_the_lease_clock_counts_suspended_time(
 
 def test_an_action_runs_once_when_it_is_due() -> None:
     """Neither before nor twice."""
-    two = TwoClocks()
-    two.clock.call_at(1002.0, two.fire, "lease")
+    clocks = TwoClocks()
+    clocks.clock.call_at(1002.0, clocks.fire, "lease")
 
-    two.advance(reactor=1.9, boot=1.9)
-    assert two.fired == []
-    two.advance(reactor=0.2, boot=0.2)
-    assert two.fired == [pytest.approx(1002.1)]
-    two.advance(reactor=10, boot=10)
-    assert len(two.fired) == 1
-    assert two.reactor.getDelayedCalls() == []
+    clocks.advance(reactor=1.9, boot=1.9)
+    assert clocks.fired == []
+    clocks.advance(reactor=0.2, boot=0.2)
+    assert clocks.fired == [pytest.approx(1002.1)]
+    clocks.advance(reactor=10, boot=10)
+    assert len(clocks.fired) == 1
+    assert clocks.reactor.getDelayedCalls() == []
 
 
 def test_a_reactor_that_wakes_too_early_does_not_shorten_a_lease() -> None:
     """The wall clock may jump ahead by an hour: the action waits for the machine's own time."""
-    two = TwoClocks()
-    two.clock.call_at(1002.0, two.fire, "lease")
+    clocks = TwoClocks()
+    clocks.clock.call_at(1002.0, clocks.fire, "lease")
 
-    two.advance(reactor=3600, boot=0.5)
-    two.advance(reactor=1.4, boot=1.4)
-    assert two.fired == []
-    two.advance(reactor=0.2, boot=0.2)
-    assert two.fired == [pytest.approx(1002.1)]
+    clocks.advance(reactor=3600, boot=0.5)
+    clocks.advance(reactor=1.4, boot=1.4)
+    assert clocks.fired == []
+    clocks.advance(reactor=0.2, boot=0.2)
+    assert clocks.fired == [pytest.approx(1002.1)]
 
 
 def test_after_a_suspension_the_action_runs_at_once() -> None:
     """No more delay is added after the machine slept through the deadline."""
-    two = TwoClocks()
-    two.clock.call_at(1002.0, two.fire, "lease")
+    clocks = TwoClocks()
+    clocks.clock.call_at(1002.0, clocks.fire, "lease")
 
-    two.advance(reactor=2.0, boot=500.0)
+    clocks.advance(reactor=2.0, boot=500.0)
 
-    assert two.fired == [1500.0]
+    assert clocks.fired == [1500.0]
 
 
 @pytest.mark.parametrize("delay_seconds", [0.0, -1.0])
-def test_an_action_that_is_due_runs_in_the_next_turn(delay_seconds: float) -> None:
+def test_an_action_that_is_due_runs_in_the_next_loop_iteration(delay_seconds: float) -> None:
     """Never inside the call itself, and never refused."""
-    two = TwoClocks()
-    two.clock.call_at(1000.0 + delay_seconds, two.fire, "lease")
-    assert two.fired == []
+    clocks = TwoClocks()
+    clocks.clock.call_at(1000.0 + delay_seconds, clocks.fire, "lease")
+    assert clocks.fired == []
 
-    two.advance(reactor=0, boot=0)
+    clocks.advance(reactor=0, boot=0)
 
-    assert two.fired == [1000.0]
+    assert clocks.fired == [1000.0]
 
 
 def test_a_cancelled_action_never_runs() -> None:
     """Also not after the reactor woke us too early; and cancelling again does nothing."""
-    two = TwoClocks()
-    two.clock.call_at(1002.0, two.fire, "lease")
-    two.advance(reactor=2.0, boot=1.0)
+    clocks = TwoClocks()
+    clocks.clock.call_at(1002.0, clocks.fire, "lease")
+    clocks.advance(reactor=2.0, boot=1.0)
 
-    two.clock.cancel("lease")
-    two.clock.cancel("lease")
-    two.advance(reactor=100, boot=100)
+    clocks.clock.cancel("lease")
+    clocks.clock.cancel("lease")
+    clocks.advance(reactor=100, boot=100)
 
-    assert two.fired == []
-    assert two.reactor.getDelayedCalls() == []
+    assert clocks.fired == []
+    assert clocks.reactor.getDelayedCalls() == []
 
 
 def test_cancelling_a_finished_action_does_nothing() -> None:
     """The driver need not know whether the timer has fired."""
-    two = TwoClocks()
-    two.clock.call_at(1001.0, two.fire, "lease")
-    two.advance(reactor=1, boot=1)
+    clocks = TwoClocks()
+    clocks.clock.call_at(1001.0, clocks.fire, "lease")
+    clocks.advance(reactor=1, boot=1)
 
-    two.clock.cancel("lease")
+    clocks.clock.cancel("lease")
 
-    assert len(two.fired) == 1
+    assert len(clocks.fired) == 1
 
 
 def test_an_action_may_cancel_itself_and_set_another() -> None:
     """As a timer does that starts anew when it fires."""
-    two = TwoClocks()
+    clocks = TwoClocks()
 
-    def again(_key: str) -> None:
-        two.clock.cancel("lease")
-        two.clock.call_at(1002.0, two.fire, "lease")
+    def restart_timer(_key: str) -> None:
+        clocks.clock.cancel("lease")
+        clocks.clock.call_at(1002.0, clocks.fire, "lease")
 
-    two.clock.call_at(1001.0, again, "lease")
+    clocks.clock.call_at(1001.0, restart_timer, "lease")
 
-    two.advance(reactor=1, boot=1)
-    two.advance(reactor=1, boot=1)
+    clocks.advance(reactor=1, boot=1)
+    clocks.advance(reactor=1, boot=1)
 
-    assert two.fired == [1002.0]
+    assert clocks.fired == [1002.0]
 
 
 def test_a_call_replaces_the_earlier_one_for_its_key() -> None:
     """Even one that is due in the same turn: a timer that was restarted must not fire early."""
-    two = TwoClocks()
-    two.clock.call_at(1002.0, two.fire, "lease")
-    two.clock.call_at(1001.0, lambda _: two.clock.call_at(1005.0, two.fire, "lease"), "renewal")
+    clocks = TwoClocks()
+    clocks.clock.call_at(1002.0, clocks.fire, "lease")
+    clocks.clock.call_at(
+        1001.0, lambda _: clocks.clock.call_at(1005.0, clocks.fire, "lease"), "renewal"
+    )
 
-    two.advance(reactor=3, boot=3)
-    two.advance(reactor=2, boot=2)
+    clocks.advance(reactor=3, boot=3)
+    clocks.advance(reactor=2, boot=2)
 
-    assert two.fired == [1005.0]
+    assert clocks.fired == [1005.0]
 
 
-def test_a_real_reactor_is_made_to_count_boot_time() -> None:
+def test_a_real_reactor_can_be_switched_to_boot_time() -> None:
     """Otherwise a wall clock that is set back stops all timers until it has caught up."""
     reactor = SelectReactor()
     now = [5.0]
@@ -194,15 +196,15 @@ def test_the_clock_cannot_be_switched_after_a_call_is_scheduled() -> None:
 def test_the_reactor_of_an_embedding_program_keeps_its_clock() -> None:
     """An embedded server uses its own clock."""
     reactor = SelectReactor()
-    own, call = reactor.seconds, reactor.callLater(1, print)
+    original_seconds, call = reactor.seconds, reactor.callLater(1, print)
 
     BootTimeClock(reactor)
 
-    assert reactor.seconds == own
+    assert reactor.seconds == original_seconds
     call.cancel()
 
 
-def test_a_system_without_boot_time_takes_the_monotonic_clock() -> None:
+def test_a_system_without_boot_time_uses_the_monotonic_clock() -> None:
     """As macOS and the BSDs do."""
     code = (
         "import time\n"

@@ -1,7 +1,7 @@
 """How a server finds out that clocks do not run equally fast."""
 
 import pytest
-from tests.runtime.watched import Watched
+from tests.runtime.monitored_server import MonitoredServer
 
 from multipaxos.chain.messages import Envelope, IAmAt
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
@@ -9,7 +9,7 @@ from multipaxos.instruments.simulation.network import ROUGH
 from multipaxos.runtime.node.clock_rates import ClockRates
 
 
-class Comparing:
+class ClockObserver:
     """An observer that lets server A compare its clock with those of the others."""
 
     def __init__(self) -> None:
@@ -21,47 +21,47 @@ class Comparing:
         message = envelope.message
         if self.rates is not None and envelope.receiver == "A" and isinstance(message, IAmAt):
             assert message.clock is not None
-            self.rates.heard(envelope.sender, message.clock)
+            self.rates.record_reading(envelope.sender, message.clock)
 
 
 def test_servers_find_out_which_clock_runs_too_fast() -> None:
     """From the messages that they send each other, though some are lost, late or told twice."""
-    comparing = Comparing()
+    observer = ClockObserver()
     cluster = SimulatedCluster(
-        "ABC", founded=True, rates={"A": 0.995, "B": 1.03}, weather=ROUGH, observers=[comparing]
+        "ABC", founded=True, rates={"A": 0.995, "B": 1.03}, weather=ROUGH, observers=[observer]
     )
     cluster.start()
     server = cluster.servers["A"]
-    comparing.rates = ClockRates(server.clock.peek)
+    observer.rates = ClockRates(server.clock.peek)
 
     for _ in range(40):
         cluster.run_for(30)
         assert server.driver is not None
         server.driver.run(server.replica.ask_around)
 
-    differences = comparing.rates.differences()
+    differences = observer.rates.rate_differences()
     assert differences["B"] == pytest.approx(1 - 1.03 / 0.995, abs=1e-3)
     assert differences["C"] == pytest.approx(1 - 1 / 0.995, abs=1e-3)
 
 
 def test_clocks_are_compared_after_some_minutes_only() -> None:
     """Over a shorter time, network delay would distort the rate."""
-    server = Watched()
-    server.hear_clock("B", rate=1.2, minutes=7)
-    soon = server.health.clocks.differences()
-    server.hear_clock("B", rate=1.2, minutes=3)
+    server = MonitoredServer()
+    server.sample_peer_clock("B", rate=1.2, minutes=7)
+    early_differences = server.health.clock_rates.rate_differences()
+    server.sample_peer_clock("B", rate=1.2, minutes=3)
 
-    assert soon == {}
-    assert server.health.clocks.differences() == {"B": pytest.approx(-0.2)}
+    assert early_differences == {}
+    assert server.health.clock_rates.rate_differences() == {"B": pytest.approx(-0.2)}
 
 
 def test_a_restarted_clock_does_not_count_as_slow() -> None:
     """After a reboot, the clock counts from zero again."""
-    server = Watched()
-    server.hear_clock("B")
-    server.hear_clock("B", since=server.reactor.seconds(), minutes=5)
-    soon = server.health.clocks.differences()
-    server.hear_clock("B", since=1200.0)
+    server = MonitoredServer()
+    server.sample_peer_clock("B")
+    server.sample_peer_clock("B", started_at=server.reactor.seconds(), minutes=5)
+    early_differences = server.health.clock_rates.rate_differences()
+    server.sample_peer_clock("B", started_at=1200.0)
 
-    assert soon == {}
-    assert server.health.clocks.differences() == {"B": 0.0}
+    assert early_differences == {}
+    assert server.health.clock_rates.rate_differences() == {"B": 0.0}

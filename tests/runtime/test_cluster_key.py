@@ -5,13 +5,13 @@ from pathlib import Path
 
 import pytest
 
-from multipaxos.configuration.cluster_key import ClusterKey, make_key, read_keys, written
+from multipaxos.configuration.cluster_key import ClusterKey, format_key_file, make_key, read_keys
 from multipaxos.configuration.config import ConfigError
 
-OLD, NEW = ClusterKey(b"o" * 32), ClusterKey(b"n" * 32)
+OLD_KEY, NEW_KEY = ClusterKey(b"o" * 32), ClusterKey(b"n" * 32)
 
 
-def save(directory: Path, content: bytes, mode: int = 0o600) -> Path:
+def write_key_file(directory: Path, content: bytes, mode: int = 0o600) -> Path:
     """Save a file of keys."""
     path = directory / "cluster.key"
     path.write_bytes(content)
@@ -19,21 +19,23 @@ def save(directory: Path, content: bytes, mode: int = 0o600) -> Path:
     return path
 
 
-@pytest.mark.parametrize("keys", [(NEW,), (OLD, NEW), (None, NEW), (None, OLD, NEW)])
+@pytest.mark.parametrize(
+    "keys", [(NEW_KEY,), (OLD_KEY, NEW_KEY), (None, NEW_KEY), (None, OLD_KEY, NEW_KEY)]
+)
 def test_keys_survive_the_round_trip(tmp_path: Path, keys: tuple[ClusterKey | None, ...]) -> None:
     """The newest key is last."""
-    assert read_keys(save(tmp_path, written(keys).encode())) == keys
+    assert read_keys(write_key_file(tmp_path, format_key_file(keys).encode())) == keys
 
 
 @pytest.mark.parametrize(
     "content",
     [
-        written([NEW]).replace("\n", "\r\n").encode(),
-        written([NEW]).rstrip().encode(),
-        codecs.BOM_UTF8 + written([NEW]).encode(),
-        written([NEW]).encode("utf-16"),
-        f"\n  {NEW.secret.hex().upper()}  \n\n# of the café\n".encode(),
-        written([NEW, NEW]).encode(),
+        format_key_file([NEW_KEY]).replace("\n", "\r\n").encode(),
+        format_key_file([NEW_KEY]).rstrip().encode(),
+        codecs.BOM_UTF8 + format_key_file([NEW_KEY]).encode(),
+        format_key_file([NEW_KEY]).encode("utf-16"),
+        f"\n  {NEW_KEY.secret.hex().upper()}  \n\n# of the café\n".encode(),
+        format_key_file([NEW_KEY, NEW_KEY]).encode(),
     ],
     ids=["windows", "no newline", "mark", "utf-16", "typed", "twice"],
 )
@@ -42,7 +44,7 @@ def test_a_key_file_is_read_in_any_common_text_format(
     tmp_path: Path, content: bytes, mode: int
 ) -> None:
     """Line endings, byte order marks, encodings and comments may vary."""
-    assert read_keys(save(tmp_path, content, mode)) == (NEW,)
+    assert read_keys(write_key_file(tmp_path, content, mode)) == (NEW_KEY,)
 
 
 @pytest.mark.parametrize(
@@ -50,9 +52,12 @@ def test_a_key_file_is_read_in_any_common_text_format(
     [
         (b"", "holds no key: make one with 'multipaxos keygen'"),
         (b"unsealed\n", "holds no key"),
-        (written([OLD, NEW])[:-40].encode(), "line 4 of .* is not a key: copy the whole file"),
-        (f"{NEW.secret.hex()}\nunsealed\n".encode(), "line 2 of .* is not a key"),
-        (f"{NEW.secret.hex()} {OLD.secret.hex()}".encode(), "line 1 of .* is not a key"),
+        (
+            format_key_file([OLD_KEY, NEW_KEY])[:-40].encode(),
+            "line 4 of .* is not a key: copy the whole file",
+        ),
+        (f"{NEW_KEY.secret.hex()}\nunsealed\n".encode(), "line 2 of .* is not a key"),
+        (f"{NEW_KEY.secret.hex()} {OLD_KEY.secret.hex()}".encode(), "line 1 of .* is not a key"),
         (bytes(range(128, 256)), "line 1 of .* is not a key"),
         (b"\xff\xfe\x00", "is damaged or cut off"),
     ],
@@ -61,19 +66,19 @@ def test_an_invalid_key_file_gets_a_clear_error(
     tmp_path: Path, content: bytes, sentence: str
 ) -> None:
     """It names the file and reveals none of its content."""
-    path = save(tmp_path, content)
+    path = write_key_file(tmp_path, content)
 
     with pytest.raises(ConfigError, match=sentence) as caught:
         read_keys(path)
 
     assert str(caught.value).startswith("cluster_key_file: ")
-    assert NEW.secret.hex() not in str(caught.value)
+    assert NEW_KEY.secret.hex() not in str(caught.value)
 
 
 def test_a_key_that_everybody_can_read_is_refused(tmp_path: Path) -> None:
     """So is one that is not there."""
     with pytest.raises(ConfigError, match=r"every user of this machine can access .*chmod o= "):
-        read_keys(save(tmp_path, written([NEW]).encode(), 0o644))
+        read_keys(write_key_file(tmp_path, format_key_file([NEW_KEY]).encode(), 0o644))
     with pytest.raises(ConfigError, match=r"cluster_key_file: cannot read .*: No such file"):
         read_keys(tmp_path / "none.key")
 
@@ -83,7 +88,7 @@ def test_keys_are_secret_and_differ() -> None:
     first, second = make_key(), make_key()
 
     assert first != second
-    assert first.name != second.name
+    assert first.fingerprint != second.fingerprint
     assert len(first.secret) == 32
     assert "secret" not in repr(first)
-    assert first.secret.hex()[:8] != first.name
+    assert first.secret.hex()[:8] != first.fingerprint

@@ -5,30 +5,30 @@ from dataclasses import replace
 
 import pytest
 from tests.servers.clients import request
-from tests.servers.held import HeldServer
+from tests.servers.manual_server import ManualServer
 from typing_extensions import override
 
 from multipaxos.chain.links import Chosen, RequestID
-from multipaxos.front_end.commands.own_commands import BATCH_CHARACTERS_MAX
-from multipaxos.machines.pipelines import ALONE, LEFT_OUT, PIPELINE_COMMANDS_MAX
+from multipaxos.front_end.commands.multipaxos_commands import BATCH_CHARACTERS_MAX
+from multipaxos.machines.pipelines import PIPELINE_COMMANDS_MAX, PLACEHOLDER_COMMAND, RESEND_ALONE
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure, apply_safely
-from multipaxos.machines.texts import value_of
+from multipaxos.machines.texts import value_from_bytes
 
 
-def shared(*commands: object, text: str | None = None) -> bytes:
+def batch_request(*commands: object, text: str | None = None) -> bytes:
     """Return the request that asks for *commands* together, or for what *text* says."""
-    words = ("MULTIPAXOS", "TOGETHER", json.dumps(commands) if text is None else text)
-    return request("MULTIPAXOS", "PROPOSE", "c", "7", "3", *words)
+    arguments = ("MULTIPAXOS", "TOGETHER", json.dumps(commands) if text is None else text)
+    return request("MULTIPAXOS", "PROPOSE", "c", "7", "3", *arguments)
 
 
 def test_commands_of_many_callers_are_one_request_of_one_client() -> None:
     """They are a pipeline under the client's id; the reply has the link and all results."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
 
-    connection.dataReceived(shared(["SET", "a"], ["CAS", "a", "é"], ["GET"]))
-    assert service.asked == [
+    connection.dataReceived(batch_request(["SET", "a"], ["CAS", "a", "é"], ["GET"]))
+    assert service.pending == [
         (RequestID("c", 7), ("PIPELINE", "2", "SET", "a", "3", "CAS", "a", "é", "1", "GET"))
     ]
     service.answer(Chosen(link=9, result=(True, False, "b")))
@@ -39,10 +39,10 @@ def test_commands_of_many_callers_are_one_request_of_one_client() -> None:
 
 def test_an_invalid_command_does_not_block_the_others() -> None:
     """A placeholder takes its position, so the results still line up."""
-    service = HeldServer()
+    service = ManualServer()
     connection, _ = service.connect()
 
-    wrong: tuple[list[str], ...] = (
+    invalid: tuple[list[str], ...] = (
         ["SET"],
         ["SING"],
         ["CAS"],
@@ -50,14 +50,14 @@ def test_an_invalid_command_does_not_block_the_others() -> None:
         ["MULTIPAXOS", "MEMBERS"],
         ["get"],
     )
-    connection.dataReceived(shared(["SET", "a"], *wrong))
+    connection.dataReceived(batch_request(["SET", "a"], *invalid))
 
-    (command,) = service.commands()
-    assert command == ("PIPELINE", "2", "SET", "a", *("1", *LEFT_OUT) * len(wrong))
-    assert apply_safely(Register(), "x", LEFT_OUT) == ("x", ALONE)
+    (command,) = service.pending_commands()
+    assert command == ("PIPELINE", "2", "SET", "a", *("1", *PLACEHOLDER_COMMAND) * len(invalid))
+    assert apply_safely(Register(), "x", PLACEHOLDER_COMMAND) == ("x", RESEND_ALONE)
 
 
-class Credulous(Register):
+class PermissiveMachine(Register):
     """A machine that finds fault with long commands only."""
 
     @override
@@ -67,35 +67,35 @@ class Credulous(Register):
 
 def test_coalescing_is_refused_if_the_machine_would_run_the_placeholder() -> None:
     """The callers then send their commands separately."""
-    service = HeldServer()
-    service.port.rules = replace(service.port.rules, machine=Credulous())
+    service = ManualServer()
+    service.port.command_config = replace(service.port.command_config, machine=PermissiveMachine())
     connection, transport = service.connect()
 
-    connection.dataReceived(shared(["SET", "a"], ["SET", "a", "b"]))
+    connection.dataReceived(batch_request(["SET", "a"], ["SET", "a", "b"]))
 
     assert transport.take() == b"-ERR these commands cannot be done together\r\n"
 
 
 def test_coalesced_reads_are_one_read_with_a_bounded_reply() -> None:
     """A caller whose value would make the reply too long must ask alone."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
     text = "x" * (BATCH_CHARACTERS_MAX // 2)
 
-    connection.dataReceived(shared(["GET"], ["GET"], ["GET"]))
-    assert service.commands() == [("READS", "1", "GET", "1", "GET", "1", "GET")]
+    connection.dataReceived(batch_request(["GET"], ["GET"], ["GET"]))
+    assert service.pending_commands() == [("READS", "1", "GET", "1", "GET", "1", "GET")]
     service.answer(Chosen(link=9, result=(text,) * 3))
     _, _, _, results, _ = transport.take().split(b"\r\n")
 
-    assert json.loads(results) == [text, text, {"error": ALONE.text}]
+    assert json.loads(results) == [text, text, {"error": RESEND_ALONE.text}]
 
 
 def test_a_failure_of_the_whole_request_is_passed_on() -> None:
     """The chain may remember only that the commands ran."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
 
-    connection.dataReceived(shared(["GET"], ["GET"]))
+    connection.dataReceived(batch_request(["GET"], ["GET"]))
     service.answer(Chosen(link=9, result=Failure("ERR gone")))
 
     assert transport.take().endswith(b'{"error":"ERR gone"}\r\n')
@@ -104,33 +104,41 @@ def test_a_failure_of_the_whole_request_is_passed_on() -> None:
 @pytest.mark.parametrize(
     "asked, reason",
     [
-        (shared(text="["), b"ERR these are no commands: "),
-        (shared(text='[["SET",1]]'), b"ERR these are no commands: "),
-        (shared(text='[["SET","\\ud800"]]'), b"ERR these are no commands: "),
-        (shared(text="[]"), b"ERR these commands cannot be done together"),
-        (shared(["SING"], ["SET"]), b"ERR these commands cannot be done together"),
-        (shared(["SET", "x" * 100]), b"ERR the commands must be one JSON text, no longer than a"),
+        (batch_request(text="["), b"ERR these are no commands: "),
+        (batch_request(text='[["SET",1]]'), b"ERR these are no commands: "),
+        (batch_request(text='[["SET","\\ud800"]]'), b"ERR these are no commands: "),
+        (batch_request(text="[]"), b"ERR these commands cannot be done together"),
+        (batch_request(["SING"], ["SET"]), b"ERR these commands cannot be done together"),
+        (
+            batch_request(["SET", "x" * 100]),
+            b"ERR the commands must be one JSON text, no longer than a",
+        ),
         (request("MULTIPAXOS", "PROPOSE", "c", "7", "3", "MULTIPAXOS", "TOGETHER"), b"ERR the com"),
-        (shared(text="[" + ",".join(["[]"] * 129) + "]"), b"ERR at most 128 commands share a"),
+        (
+            batch_request(text="[" + ",".join(["[]"] * 129) + "]"),
+            b"ERR at most 128 commands share a",
+        ),
     ],
 )
 def test_a_malformed_request_is_refused_as_a_whole(asked: bytes, reason: bytes) -> None:
     """None of it runs."""
-    service = HeldServer(value_bytes_max=100 if b"xxx" in asked else 10_000)
+    service = ManualServer(value_bytes_max=100 if b"xxx" in asked else 10_000)
     connection, transport = service.connect()
 
     connection.dataReceived(asked)
 
     assert PIPELINE_COMMANDS_MAX == 128
     assert transport.take().startswith(b"-" + reason)
-    assert service.asked == []
+    assert service.pending == []
 
 
-def test_texts_are_normalized_before_they_are_proposed() -> None:
+def test_strings_are_normalized_before_they_are_proposed() -> None:
     """Equal bytes become the same text in the chain."""
-    service = HeldServer(value_bytes_max=1000)
+    service = ManualServer(value_bytes_max=1000)
     connection, _ = service.connect()
 
-    connection.dataReceived(shared(["SET", "\U0010ffc3\U0010ffa9"], ["SET", "\U0010ffff"]))
+    connection.dataReceived(batch_request(["SET", "\U0010ffc3\U0010ffa9"], ["SET", "\U0010ffff"]))
 
-    assert service.commands() == [("PIPELINE", "2", "SET", "é", "2", "SET", value_of(b"\xff"))]
+    assert service.pending_commands() == [
+        ("PIPELINE", "2", "SET", "é", "2", "SET", value_from_bytes(b"\xff"))
+    ]

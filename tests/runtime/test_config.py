@@ -8,12 +8,12 @@ import pytest
 from multipaxos.chain.settings import Settings
 from multipaxos.configuration.config import Address, ConfigError, built_in_config, load_config
 
-A = '[servers.A]\npeer = "127.0.0.1:7101"\nclient = "127.0.0.1:7001"\n'
-B = '[servers.B]\npeer = "127.0.0.1:7102"\nclient = "127.0.0.1:7002"\n'
-MAIN = 'cluster = "main"\n'
+SERVER_A = '[servers.A]\npeer = "127.0.0.1:7101"\nclient = "127.0.0.1:7001"\n'
+SERVER_B = '[servers.B]\npeer = "127.0.0.1:7102"\nclient = "127.0.0.1:7002"\n'
+CLUSTER_LINE = 'cluster = "main"\n'
 
 
-def write(directory: Path, text: str | bytes) -> Path:
+def write_config(directory: Path, text: str | bytes) -> Path:
     """Write a configuration and return its path."""
     path = directory / "cluster.toml"
     path.write_bytes(text.encode() if isinstance(text, str) else text)
@@ -51,14 +51,14 @@ def test_the_built_in_cluster_has_one_to_nine_servers(servers: int) -> None:
 def test_the_built_in_settings_pass_the_checks_of_a_file(tmp_path: Path) -> None:
     """A file that spells out the defaults gives the defaults."""
     lines = [f"{field.name} = {field.default}" for field in fields(Settings)]
-    path = write(tmp_path, "\n".join([MAIN, A, "[settings]", *lines]))
+    path = write_config(tmp_path, "\n".join([CLUSTER_LINE, SERVER_A, "[settings]", *lines]))
 
     assert load_config(path).settings == Settings()
 
 
 def test_a_file_with_every_option_is_loaded(tmp_path: Path) -> None:
     """Names, several machines, IPv6, settings, history."""
-    path = write(
+    path = write_config(
         tmp_path,
         """
         cluster = "test-1.eu"
@@ -100,162 +100,185 @@ def test_the_error_for_an_unknown_server_lists_the_known_ones() -> None:
         built_in_config().membership("X")
 
 
-MISTAKES = {
+INVALID_CONFIGS = {
     "not TOML": ("cluster = main", "is not TOML"),
-    "a key twice": (MAIN + MAIN + A, "is not TOML"),
+    "a key twice": (CLUSTER_LINE + CLUSTER_LINE + SERVER_A, "is not TOML"),
     "more digits than Python reads": ("x = " + "9" * 5000, "is not TOML"),
     "deep nesting": ("x = " + "[" * 5000, "is not TOML"),
     "an empty file": ("", "cluster is missing"),
-    "an unknown key": (MAIN + "servrs = 1\n" + A, "servrs is not a known key"),
-    "an unknown table": (MAIN + A + "[setting]\n", "setting is not a known key"),
-    "no cluster": (A, "cluster is missing"),
-    "a cluster that is a number": ("cluster = 1\n" + A, "cluster must be"),
-    "an empty cluster": ('cluster = ""\n' + A, "cluster must be"),
-    "a cluster with a space": ('cluster = "my cluster"\n' + A, "cluster must be"),
-    "a long cluster": (f'cluster = "{"c" * 33}"\n' + A, "cluster must be"),
-    "no servers": (MAIN, r"\[servers\] must list 1 to 9 servers, not 0"),
-    "empty servers": (MAIN + "[servers]\n", r"\[servers\] must list 1 to 9 servers, not 0"),
-    "servers that are a list": (MAIN + "servers = []\n", r"\[servers\] must be a table"),
+    "an unknown key": (CLUSTER_LINE + "servrs = 1\n" + SERVER_A, "servrs is not a known key"),
+    "an unknown table": (CLUSTER_LINE + SERVER_A + "[setting]\n", "setting is not a known key"),
+    "no cluster": (SERVER_A, "cluster is missing"),
+    "a cluster that is a number": ("cluster = 1\n" + SERVER_A, "cluster must be"),
+    "an empty cluster": ('cluster = ""\n' + SERVER_A, "cluster must be"),
+    "a cluster with a space": ('cluster = "my cluster"\n' + SERVER_A, "cluster must be"),
+    "a long cluster": (f'cluster = "{"c" * 33}"\n' + SERVER_A, "cluster must be"),
+    "no servers": (CLUSTER_LINE, r"\[servers\] must list 1 to 9 servers, not 0"),
+    "empty servers": (CLUSTER_LINE + "[servers]\n", r"\[servers\] must list 1 to 9 servers, not 0"),
+    "servers that are a list": (CLUSTER_LINE + "servers = []\n", r"\[servers\] must be a table"),
     "ten servers": (
-        MAIN
+        CLUSTER_LINE
         + "".join(
             f'[servers.S{i}]\npeer = "h:{7101 + i}"\nclient = "h:{7001 + i}"\n' for i in range(10)
         ),
         r"\[servers\] must list 1 to 9 servers, not 10",
     ),
-    "a server that is a text": (MAIN + '[servers]\nA = "x"\n', r"\[servers.A\] must be a table"),
+    "a server that is a text": (
+        CLUSTER_LINE + '[servers]\nA = "x"\n',
+        r"\[servers.A\] must be a table",
+    ),
     "a bad uid": (
-        MAIN + A.replace("servers.A", 'servers."A B"'),
+        CLUSTER_LINE + SERVER_A.replace("servers.A", 'servers."A B"'),
         "'A B' is not a valid server name",
     ),
     "a long uid": (
-        MAIN + A.replace("servers.A", f"servers.{'A' * 17}"),
+        CLUSTER_LINE + SERVER_A.replace("servers.A", f"servers.{'A' * 17}"),
         "is not a valid server name",
     ),
-    "an empty uid": (MAIN + A.replace("servers.A", 'servers.""'), "is not a valid server name"),
-    "an unknown key of a server": (MAIN + A + "port = 1\n", r"servers\.A\.port is not a known key"),
-    "no peer": (MAIN + '[servers.A]\nclient = "h:1"\n', r"servers\.A\.peer is missing"),
-    "no client": (MAIN + '[servers.A]\npeer = "h:1"\n', r"servers\.A\.client is missing"),
+    "an empty uid": (
+        CLUSTER_LINE + SERVER_A.replace("servers.A", 'servers.""'),
+        "is not a valid server name",
+    ),
+    "an unknown key of a server": (
+        CLUSTER_LINE + SERVER_A + "port = 1\n",
+        r"servers\.A\.port is not a known key",
+    ),
+    "no peer": (CLUSTER_LINE + '[servers.A]\nclient = "h:1"\n', r"servers\.A\.peer is missing"),
+    "no client": (CLUSTER_LINE + '[servers.A]\npeer = "h:1"\n', r"servers\.A\.client is missing"),
     "a peer that is a number": (
-        MAIN + '[servers.A]\npeer = 7101\nclient = "h:1"\n',
+        CLUSTER_LINE + '[servers.A]\npeer = 7101\nclient = "h:1"\n',
         r"servers\.A\.peer must be a text",
     ),
     "two servers at one peer address": (
-        MAIN + A + B.replace("7102", "7101"),
+        CLUSTER_LINE + SERVER_A + SERVER_B.replace("7102", "7101"),
         r"servers\.A\.peer and servers\.B\.peer are both 127\.0\.0\.1:7101",
     ),
     "two servers at one client address": (
-        MAIN + A + B.replace("7002", "7001"),
+        CLUSTER_LINE + SERVER_A + SERVER_B.replace("7002", "7001"),
         r"servers\.A\.client and servers\.B\.client are both",
     ),
     "two servers at one address for metrics": (
-        MAIN + A + 'metrics = "h:9101"\n' + B + 'metrics = "h:9101"\n',
+        CLUSTER_LINE + SERVER_A + 'metrics = "h:9101"\n' + SERVER_B + 'metrics = "h:9101"\n',
         r"servers\.A\.metrics and servers\.B\.metrics are both h:9101",
     ),
     "metrics where its own clients are": (
-        MAIN + A + 'metrics = "127.0.0.1:7001"\n',
+        CLUSTER_LINE + SERVER_A + 'metrics = "127.0.0.1:7001"\n',
         r"servers\.A\.client and servers\.A\.metrics are both 127\.0\.0\.1:7001",
     ),
     "metrics where another's clients are": (
-        MAIN + A + B + 'metrics = "127.0.0.1:7001"\n',
+        CLUSTER_LINE + SERVER_A + SERVER_B + 'metrics = "127.0.0.1:7001"\n',
         r"servers\.A\.client and servers\.B\.metrics are both 127\.0\.0\.1:7001",
     ),
     "metrics where the other servers are": (
-        MAIN + A + 'metrics = "127.0.0.1:7101"\n',
+        CLUSTER_LINE + SERVER_A + 'metrics = "127.0.0.1:7101"\n',
         r"servers\.A\.peer and servers\.A\.metrics are both 127\.0\.0\.1:7101",
     ),
     "metrics that are a number": (
-        MAIN + A + "metrics = 9101\n",
+        CLUSTER_LINE + SERVER_A + "metrics = 9101\n",
         r"servers\.A\.metrics must be a text",
     ),
     "a client address that is a peer's": (
-        MAIN + A + B.replace("7002", "7101"),
+        CLUSTER_LINE + SERVER_A + SERVER_B.replace("7002", "7101"),
         r"servers\.A\.peer and servers\.B\.client are both 127\.0\.0\.1:7101",
     ),
     "one address for servers and clients": (
-        MAIN + A.replace("7001", "7101"),
+        CLUSTER_LINE + SERVER_A.replace("7001", "7101"),
         r"servers\.A\.peer and servers\.A\.client are both",
     ),
     "one address written in two ways": (
-        MAIN
-        + A.replace("127.0.0.1:7101", "[2001:db8::1]:7101")
-        + B.replace("127.0.0.1:7102", "[2001:0DB8:0::1]:07101"),
+        CLUSTER_LINE
+        + SERVER_A.replace("127.0.0.1:7101", "[2001:db8::1]:7101")
+        + SERVER_B.replace("127.0.0.1:7102", "[2001:0DB8:0::1]:07101"),
         r"servers\.A\.peer and servers\.B\.peer are both",
     ),
     "IPv4 and IPv6 mixed": (
-        MAIN + A + B.replace("127.0.0.1:7102", "[::1]:7102"),
+        CLUSTER_LINE + SERVER_A + SERVER_B.replace("127.0.0.1:7102", "[::1]:7102"),
         r"servers\.A\.peer is an IPv4 address and servers\.B\.peer an IPv6",
     ),
-    "settings that are a number": (MAIN + "settings = 1\n" + A, r"\[settings\] must be a table"),
-    "an unknown setting": (MAIN + A + "[settings]\nlease = 1\n", r"settings\.lease is not a known"),
+    "settings that are a number": (
+        CLUSTER_LINE + "settings = 1\n" + SERVER_A,
+        r"\[settings\] must be a table",
+    ),
+    "an unknown setting": (
+        CLUSTER_LINE + SERVER_A + "[settings]\nlease = 1\n",
+        r"settings\.lease is not a known",
+    ),
     "a setting that is a text": (
-        MAIN + A + '[settings]\nlease_seconds = "2"\n',
+        CLUSTER_LINE + SERVER_A + '[settings]\nlease_seconds = "2"\n',
         r"settings\.lease_seconds must be a number",
     ),
     "a setting that is true": (
-        MAIN + A + "[settings]\nlease_seconds = true\n",
+        CLUSTER_LINE + SERVER_A + "[settings]\nlease_seconds = true\n",
         r"settings\.lease_seconds must be a number",
     ),
     "a number that is true": (
-        MAIN + A + "[settings]\nqueue_max = true\n",
+        CLUSTER_LINE + SERVER_A + "[settings]\nqueue_max = true\n",
         r"settings\.queue_max must be a whole number",
     ),
     "a number with a fraction": (
-        MAIN + A + "[settings]\nqueue_max = 10.0\n",
+        CLUSTER_LINE + SERVER_A + "[settings]\nqueue_max = 10.0\n",
         r"settings\.queue_max must be a whole number",
     ),
-    "a zero": (MAIN + A + "[settings]\nqueue_max = 0\n", r"settings\.queue_max must be a whole"),
+    "a zero": (
+        CLUSTER_LINE + SERVER_A + "[settings]\nqueue_max = 0\n",
+        r"settings\.queue_max must be a whole",
+    ),
     "a queue as long as the sessions": (
-        MAIN + A + "[settings]\nqueue_max = 1024\n",
+        CLUSTER_LINE + SERVER_A + "[settings]\nqueue_max = 1024\n",
         r"settings\.queue_max, 1024, must be below settings\.sessions_max, 1024",
     ),
-    "a history that is a number": (MAIN + "history = 1\n" + A, r"\[history\] must be a table"),
+    "a history that is a number": (
+        CLUSTER_LINE + "history = 1\n" + SERVER_A,
+        r"\[history\] must be a table",
+    ),
     "an unknown key of the history": (
-        MAIN + A + "[history]\nmax = 1\n",
+        CLUSTER_LINE + SERVER_A + "[history]\nmax = 1\n",
         r"history\.max is not a known key",
     ),
     "values that are too large": (
-        MAIN + A + "[limits]\nvalue_bytes_max = 67108865\n",
+        CLUSTER_LINE + SERVER_A + "[limits]\nvalue_bytes_max = 67108865\n",
         r"limits\.value_bytes_max must be a whole number from 1 to 67108864, not 67108865",
     ),
     "an unknown limit": (
-        MAIN + A + "[limits]\nvalue_bytes = 1\n",
+        CLUSTER_LINE + SERVER_A + "[limits]\nvalue_bytes = 1\n",
         r"limits\.value_bytes is not a known key; the keys are value_bytes_max",
     ),
     "a negative history": (
-        MAIN + A + "[history]\nlinks_max = -1\n",
+        CLUSTER_LINE + SERVER_A + "[history]\nlinks_max = -1\n",
         r"history\.links_max must be a whole number from 0",
     ),
     "a huge history": (
-        MAIN + A + f"[history]\nlinks_max = {10**10}\n",
+        CLUSTER_LINE + SERVER_A + f"[history]\nlinks_max = {10**10}\n",
         r"history\.links_max must be a whole number",
     ),
     "a backoff that shrinks": (
-        MAIN + A + "[settings]\nbackoff_seconds_min = 3.0\n",
+        CLUSTER_LINE + SERVER_A + "[settings]\nbackoff_seconds_min = 3.0\n",
         r"settings\.backoff_seconds_min must not be above settings\.backoff_seconds_max",
     ),
     "a renewal as early as the lease": (
-        MAIN + A + "[settings]\nlease_seconds = 1.01\nrenewal_head_start_seconds = 1.0\n",
+        CLUSTER_LINE
+        + SERVER_A
+        + "[settings]\nlease_seconds = 1.01\nrenewal_head_start_seconds = 1.0\n",
         r"settings\.renewal_head_start_seconds must be below the 0\.99 seconds",
     ),
     "clocks that are half wrong": (
-        MAIN + A + "[settings]\nclock_rate_error = 0.5\n",
+        CLUSTER_LINE + SERVER_A + "[settings]\nclock_rate_error = 0.5\n",
         r"settings\.clock_rate_error must be at least 0 and below 0\.5",
     ),
     "clocks better than perfect": (
-        MAIN + A + "[settings]\nclock_rate_error = -0.1\n",
+        CLUSTER_LINE + SERVER_A + "[settings]\nclock_rate_error = -0.1\n",
         r"settings\.clock_rate_error must be at least 0",
     ),
 }
 
 
-@pytest.mark.parametrize("name", MISTAKES)
+@pytest.mark.parametrize("name", INVALID_CONFIGS)
 def test_each_configuration_error_names_the_key(tmp_path: Path, name: str) -> None:
     """The user sees which file, which key, and what to write instead."""
-    text, sentence = MISTAKES[name]
-    path = write(tmp_path, text)
+    text, message = INVALID_CONFIGS[name]
+    path = write_config(tmp_path, text)
 
-    with pytest.raises(ConfigError, match=sentence) as caught:
+    with pytest.raises(ConfigError, match=message) as caught:
         load_config(path)
 
     assert str(caught.value).startswith((f"in {path}: ", f"the file {path} is not "))
@@ -265,9 +288,9 @@ def test_each_configuration_error_names_the_key(tmp_path: Path, name: str) -> No
 @pytest.mark.parametrize(
     "name", [field.name for field in fields(Settings) if "seconds" in field.name]
 )
-def test_every_time_is_positive_and_finite(tmp_path: Path, name: str, number: str) -> None:
+def test_every_duration_is_positive_and_finite(tmp_path: Path, name: str, number: str) -> None:
     """Zero, negative, NaN, infinite and absurdly long times are refused, each by its name."""
-    path = write(tmp_path, f"{MAIN}{A}[settings]\n{name} = {number}\n")
+    path = write_config(tmp_path, f"{CLUSTER_LINE}{SERVER_A}[settings]\n{name} = {number}\n")
 
     with pytest.raises(ConfigError, match=f"settings.{name} must be above 0 and at most 3600"):
         load_config(path)
@@ -275,7 +298,9 @@ def test_every_time_is_positive_and_finite(tmp_path: Path, name: str, number: st
 
 def test_an_integer_of_a_thousand_digits_is_refused(tmp_path: Path) -> None:
     """TOML knows no limit for integers; floats do."""
-    path = write(tmp_path, f"{MAIN}{A}[settings]\nlease_seconds = {'9' * 1000}\n")
+    path = write_config(
+        tmp_path, f"{CLUSTER_LINE}{SERVER_A}[settings]\nlease_seconds = {'9' * 1000}\n"
+    )
 
     with pytest.raises(ConfigError, match=r"settings\.lease_seconds is too large"):
         load_config(path)
@@ -283,7 +308,7 @@ def test_an_integer_of_a_thousand_digits_is_refused(tmp_path: Path) -> None:
 
 def test_the_clock_rate_error_may_be_zero(tmp_path: Path) -> None:
     """A rate error of zero is a valid assumption in an experiment."""
-    path = write(tmp_path, f"{MAIN}{A}[settings]\nclock_rate_error = 0\n")
+    path = write_config(tmp_path, f"{CLUSTER_LINE}{SERVER_A}[settings]\nclock_rate_error = 0\n")
 
     assert load_config(path).settings.held_lease_seconds == Settings().lease_seconds
 
@@ -330,7 +355,7 @@ def test_an_invalid_address_gets_a_clear_error(
     """Ports, hosts and addresses are checked when the file is read, not when a packet is lost."""
     addresses = {"peer": "h:1", "client": "h:2", key: address.replace("\n", "\\n")}
     lines = [f'{name} = "{value}"\n' for name, value in addresses.items()]
-    path = write(tmp_path, f"{MAIN}[servers.A]\n{''.join(lines)}")
+    path = write_config(tmp_path, f"{CLUSTER_LINE}[servers.A]\n{''.join(lines)}")
 
     with pytest.raises(ConfigError, match=rf"servers\.A\.{key} ") as caught:
         load_config(path)
@@ -353,7 +378,7 @@ def test_a_directory_gets_a_clear_error(tmp_path: Path) -> None:
 def test_a_file_that_is_not_utf8_gets_a_clear_error(tmp_path: Path) -> None:
     """TOML is UTF-8."""
     with pytest.raises(ConfigError, match="is not UTF-8"):
-        load_config(write(tmp_path, b"cluster = '\xff'"))
+        load_config(write_config(tmp_path, b"cluster = '\xff'"))
 
 
 # -- the password ----------------------------------------------------------------------------------
@@ -363,7 +388,7 @@ def write_password(directory: Path, content: bytes, *, mode: int = 0o600) -> Pat
     """Write a file that holds a password, and a configuration that names it."""
     (directory / "password").write_bytes(content)
     (directory / "password").chmod(mode)
-    return write(directory, f'{MAIN}client_password_file = "password"\n{A}')
+    return write_config(directory, f'{CLUSTER_LINE}client_password_file = "password"\n{SERVER_A}')
 
 
 @pytest.mark.parametrize(
@@ -428,7 +453,7 @@ def test_a_password_that_everybody_can_read_is_refused(tmp_path: Path, mode: int
 @pytest.mark.parametrize("name", ['"nowhere"', '"."', '""', "7", '"a\\u0000b"'])
 def test_the_password_file_must_exist(tmp_path: Path, name: str) -> None:
     """A missing file is an error, not a cluster without a password."""
-    path = write(tmp_path, f"{MAIN}client_password_file = {name}\n{A}")
+    path = write_config(tmp_path, f"{CLUSTER_LINE}client_password_file = {name}\n{SERVER_A}")
 
     with pytest.raises(ConfigError, match="client_password_file"):
         load_config(path)

@@ -9,13 +9,13 @@ from twisted.internet.task import Clock
 from multipaxos.chain.links import Chosen
 from multipaxos.front_end.statistics import Statistics
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.keyed import COMMANDS
+from multipaxos.machines.keyed_machine import COMMANDS
 from multipaxos.runtime.monitoring.metrics import Metrics
 
 REPEATS = 20
 
 
-class Name(str):
+class CountingName(str):
     """The name of a command, which counts how often it is compared."""
 
     __slots__ = ()
@@ -24,7 +24,7 @@ class Name(str):
 
     def __eq__(self, other: object) -> bool:
         """Compare as a string does."""
-        Name.comparisons += 1
+        CountingName.comparisons += 1
         return super().__eq__(other)
 
 
@@ -37,16 +37,16 @@ def count_for_info(commands: Any) -> None:
 
 def count_for_metrics(commands: Any) -> None:
     """Count *commands* as the metrics show them."""
-    Metrics(Dictionary()).served(commands, Chosen, 0.001)
+    Metrics(Dictionary()).record_requests(commands, Chosen, 0.001)
 
 
 @pytest.mark.parametrize("count", [count_for_info, count_for_metrics])
-def test_the_work_does_not_grow_with_the_number_of_different_commands(count: Any) -> None:
+def test_the_cost_does_not_grow_with_the_number_of_different_commands(count: Any) -> None:
     """A pass for each name took over half a second for 100,000 commands, and risked the lease."""
     names = [name for name in COMMANDS if name.startswith(("H", "L", "S", "Z"))]
-    commands = [(Name(name), "key") for name in names * REPEATS]
-    Name.comparisons = 0
+    commands = [(CountingName(name), "key") for name in names * REPEATS]
+    CountingName.comparisons = 0
 
     count(commands)
 
-    assert Name.comparisons < 5 * len(commands)
+    assert CountingName.comparisons < 5 * len(commands)

@@ -14,19 +14,19 @@ from multipaxos.chain.events import Event, EventKind
 from multipaxos.chain.links import Chosen, DecidedLink, DurableState, RequestID, Update, Updates
 from multipaxos.chain.messages import ChainMessage, Envelope, OtherChain, Sync
 from multipaxos.chain.settings import Membership, Settings
-from multipaxos.instruments.simulation.clock import Gate, SimulatedClock, VirtualTime
-from multipaxos.machines.pipelines import LongRequest
+from multipaxos.instruments.simulation.clock import PauseGate, SimulatedClock, VirtualTime
+from multipaxos.machines.pipelines import LargeRequest
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.driver import Driver
-from multipaxos.runtime.ports import Host, StorageError
+from multipaxos.runtime.ports import DriverHost, StorageError
 from multipaxos.speed.hooks import SpeedHooks
 
-ASKED = RequestID("client", 1)
+REQUEST_ID = RequestID("client", 1)
 LEASE = Timer.LEASE_LEFT
 OTHER_LEASE = Timer.LEASE_RIGHT
 READ = LocalRead(
-    update=Update(request_id=ASKED, command=("GET",), since=1),
+    update=Update(request_id=REQUEST_ID, command=("GET",), since=1),
     origin="A",
     outcome=Chosen(link=4, result="x"),
     lease=LEASE,
@@ -41,41 +41,41 @@ PREPARE = Envelope(
 )
 
 
-class Scripted(SpeedHooks):
+class ScriptedReplica(SpeedHooks):
     """
     A protocol object that does what a test tells it: *script* runs at the next event.
 
-    State: *seen*, the events so far; and *may_overtake*, true if its effects may precede the save.
+    State: *handled_events*, the events so far; and *may_overtake*, true if its effects may precede the save.
     """
 
-    seen: list[str]
+    handled_events: list[str]
     script: Callable[[], None]
     may_overtake = False
 
-    def obey(self, event: str) -> None:
+    def run_script(self, event: str) -> None:
         """Take note of *event*, and run the script once."""
-        self.seen.append(event)
+        self.handled_events.append(event)
         script, self.script = self.script, lambda: None
         script()
 
     @override
     def start(self) -> None:
-        self.obey("start")
+        self.run_script("start")
 
     @override
     def propose_update(
         self, request_id: RequestID, command: Command, since: int | None = None
     ) -> None:
-        self._waiting.add(request_id)
-        self.obey(f"request {request_id}")
+        self._awaiting_answer.add(request_id)
+        self.run_script(f"request {request_id}")
 
     @override
     def receive(self, envelope: Envelope) -> None:
-        self.obey("message")
+        self.run_script("message")
 
     @override
     def timeout(self, timer: Timer) -> None:
-        self.obey(f"timeout {timer}")
+        self.run_script(f"timeout {timer}")
 
     @override
     def may_overtake_save(self, message: Message | ChainMessage) -> bool:
@@ -88,14 +88,14 @@ class Scripted(SpeedHooks):
     @override
     def release_read(self, read: LocalRead) -> None:
         super().release_read(read)
-        self.obey("release")
+        self.run_script("release")
 
     @override
     def retry_read(self, read: LocalRead) -> None:
-        self.obey("retry")
+        self.run_script("retry")
 
 
-class Stage:
+class DriverHarness:
     """
     A driver on ports that write down what is asked of them, in virtual time.
 
@@ -111,19 +111,19 @@ class Stage:
         self.disk_is_full = False
         self.save_seconds = 0.0
         self.time = VirtualTime()
-        self.clock = SimulatedClock(self.time, origin_seconds=100.0, gate=Gate())
-        self.value = Scripted(
+        self.clock = SimulatedClock(self.time, origin_seconds=100.0, gate=PauseGate())
+        self.replica = ScriptedReplica(
             membership=Membership(cluster="test", uid="A", servers=("A", "B", "C")),
             settings=Settings(),
             machine=Register(),
             state=DurableState(birth="b", instance=1),
             rng=Random(0),
         )
-        self.value.seen = []
-        self.value.script = lambda: None
+        self.replica.handled_events = []
+        self.replica.script = lambda: None
         self.driver = Driver(
-            self.value,
-            host=Host(
+            self.replica,
+            host=DriverHost(
                 on_answer=lambda answer: self.log.append(f"tell {answer.request_id}"),
                 on_changes=lambda changes: self.log.append(f"changes {changes.link}"),
                 on_halt=lambda reason: self.log.append(f"stop: {reason}"),
@@ -136,7 +136,7 @@ class Stage:
 
     def on_next_event(self, script: Callable[[], None]) -> None:
         """Have the protocol object run *script* at its next event."""
-        self.value.script = script
+        self.replica.script = script
 
     # The storage.
 
@@ -209,13 +209,13 @@ class Stage:
         self.log.append(f"halted: {reason}")
 
 
-def everything(stage: Stage) -> None:
+def request_all_effects(harness: DriverHarness) -> None:
     """Ask for one effect of each kind, in another order than the right one."""
-    stage.value.answer(ASKED, Chosen(link=1, result=None))
-    stage.value.set_timer(Timer.SYNC, 10.0)
-    stage.value.send("B", Sync(votes_from=0))
-    stage.value.note(EventKind.WAITING, "waits")
-    stage.value.votes_from = 7
+    harness.replica.answer(REQUEST_ID, Chosen(link=1, result=None))
+    harness.replica.set_timer(Timer.SYNC, 10.0)
+    harness.replica.send("B", Sync(votes_from=0))
+    harness.replica.note(EventKind.WAITING, "waits")
+    harness.replica.votes_from = 7
 
 
 # -------------------------------------------------------------------------------------------- order
@@ -223,12 +223,12 @@ def everything(stage: Stage) -> None:
 
 def test_effects_happen_in_a_fixed_order() -> None:
     """Save, then send, then timers, then answers."""
-    stage = Stage()
-    stage.on_next_event(lambda: everything(stage))
+    harness = DriverHarness()
+    harness.on_next_event(lambda: request_all_effects(harness))
 
-    stage.driver.submit(ASKED, ("SET", "x"))
+    harness.driver.submit(REQUEST_ID, ("SET", "x"))
 
-    assert stage.log == [
+    assert harness.log == [
         "save",
         "saved",
         "happened waits",
@@ -240,57 +240,57 @@ def test_effects_happen_in_a_fixed_order() -> None:
     ]
 
 
-def test_watchers_are_told_before_clients_are_answered() -> None:
+def test_watchers_are_notified_before_clients_are_answered() -> None:
     """The heir of a lock goes before the client that released it."""
-    stage = Stage()
+    harness = DriverHarness()
 
     def decide() -> None:
-        stage.value.answer(ASKED, Chosen(link=1, result=None))
-        stage.value.outbox.changes += (Changes(link=1, changes=()),)
+        harness.replica.answer(REQUEST_ID, Chosen(link=1, result=None))
+        harness.replica.outbox.changes += (Changes(link=1, changes=()),)
 
-    stage.on_next_event(decide)
-    stage.driver.submit(ASKED, ("SET", "x"))
+    harness.on_next_event(decide)
+    harness.driver.submit(REQUEST_ID, ("SET", "x"))
 
-    assert stage.log == ["changes 1", "answered client/1", "tell client/1"]
+    assert harness.log == ["changes 1", "answered client/1", "tell client/1"]
 
 
-def test_messages_that_waited_together_are_saved_together() -> None:
+def test_a_batch_of_messages_needs_only_one_save() -> None:
     """Each is answered, behind one save: a slow disk would fall behind with one for each."""
-    stage = Stage()
-    stage.on_next_event(lambda: everything(stage))
+    harness = DriverHarness()
+    harness.on_next_event(lambda: request_all_effects(harness))
 
-    stage.driver.receive(PREPARE, replace(PREPARE, sender="C"))
+    harness.driver.receive(PREPARE, replace(PREPARE, sender="C"))
 
-    assert stage.log[:2] == ["delivered from B", "delivered from C"]
-    assert stage.log.count("save") == 1
-    assert stage.log.index("saved") < stage.log.index("send to B")
+    assert harness.log[:2] == ["delivered from B", "delivered from C"]
+    assert harness.log.count("save") == 1
+    assert harness.log.index("saved") < harness.log.index("send to B")
 
 
-def test_when_saving_fails_nothing_leaves_and_the_server_stops() -> None:
+def test_when_saving_fails_nothing_is_sent_and_the_server_stops() -> None:
     """What is in memory is ahead of the disk: nobody may ever see it."""
-    stage = Stage()
-    stage.disk_is_full = True
-    stage.on_next_event(lambda: everything(stage))
+    harness = DriverHarness()
+    harness.disk_is_full = True
+    harness.on_next_event(lambda: request_all_effects(harness))
 
-    stage.driver.submit(ASKED, ("SET", "x"))
+    harness.driver.submit(REQUEST_ID, ("SET", "x"))
 
-    assert stage.log == ["halted: the disk is full", "stop: the disk is full"]
-    assert stage.driver.halted
+    assert harness.log == ["halted: the disk is full", "stop: the disk is full"]
+    assert harness.driver.halted
 
 
 def test_messages_and_answers_may_overtake_the_save() -> None:
     """All other effects follow the save."""
-    stage = Stage()
-    stage.value.may_overtake = True
+    harness = DriverHarness()
+    harness.replica.may_overtake = True
 
     def script() -> None:
-        everything(stage)
-        stage.value.send("C", OtherChain())
+        request_all_effects(harness)
+        harness.replica.send("C", OtherChain())
 
-    stage.on_next_event(script)
-    stage.driver.submit(ASKED, ("SET", "x"))
+    harness.on_next_event(script)
+    harness.driver.submit(REQUEST_ID, ("SET", "x"))
 
-    assert stage.log == [
+    assert harness.log == [
         "sent to B",
         "send to B",
         "answered client/1",
@@ -306,57 +306,57 @@ def test_messages_and_answers_may_overtake_the_save() -> None:
 
 def test_a_failed_save_halts_the_server_after_the_effects_that_overtook_it() -> None:
     """These effects remain true without the save; nothing else leaves."""
-    stage = Stage()
-    stage.value.may_overtake = True
-    stage.disk_is_full = True
-    stage.on_next_event(lambda: everything(stage))
+    harness = DriverHarness()
+    harness.replica.may_overtake = True
+    harness.disk_is_full = True
+    harness.on_next_event(lambda: request_all_effects(harness))
 
-    stage.driver.submit(ASKED, ("SET", "x"))
+    harness.driver.submit(REQUEST_ID, ("SET", "x"))
 
-    assert stage.log[:4] == ["sent to B", "send to B", "answered client/1", "tell client/1"]
-    assert stage.log[4:] == ["halted: the disk is full", "stop: the disk is full"]
-    assert stage.driver.halted
+    assert harness.log[:4] == ["sent to B", "send to B", "answered client/1", "tell client/1"]
+    assert harness.log[4:] == ["halted: the disk is full", "stop: the disk is full"]
+    assert harness.driver.halted
 
 
 def test_stopping_during_an_answer_before_the_save_skips_the_save() -> None:
     """The storage may be closed by then. This equals a crash at that instant."""
-    stage = Stage()
-    stage.value.may_overtake = True
-    stage.driver.host = replace(stage.driver.host, on_answer=lambda _: stage.driver.stop())
-    stage.on_next_event(lambda: everything(stage))
+    harness = DriverHarness()
+    harness.replica.may_overtake = True
+    harness.driver.host = replace(harness.driver.host, on_answer=lambda _: harness.driver.stop())
+    harness.on_next_event(lambda: request_all_effects(harness))
 
-    stage.driver.submit(ASKED, ("SET", "x"))
+    harness.driver.submit(REQUEST_ID, ("SET", "x"))
 
-    assert stage.log == ["sent to B", "send to B", "answered client/1"]
+    assert harness.log == ["sent to B", "send to B", "answered client/1"]
 
 
 def test_no_event_may_begin_while_another_awaits_its_save() -> None:
     """It would be saved first, then overwritten by the older state."""
-    stage = Stage()
-    stage.value.may_overtake = True
-    stage.driver.host = replace(
-        stage.driver.host, on_answer=lambda _: stage.driver.submit(ASKED, ("GET",))
+    harness = DriverHarness()
+    harness.replica.may_overtake = True
+    harness.driver.host = replace(
+        harness.driver.host, on_answer=lambda _: harness.driver.submit(REQUEST_ID, ("GET",))
     )
-    stage.on_next_event(lambda: everything(stage))
+    harness.on_next_event(lambda: request_all_effects(harness))
 
     with pytest.raises(AssertionError, match="SavedBeforeSent: an event began during another"):
-        stage.driver.submit(ASKED, ("SET", "x"))
+        harness.driver.submit(REQUEST_ID, ("SET", "x"))
 
-    assert "save" not in stage.log
-    assert stage.driver.halted
+    assert "save" not in harness.log
+    assert harness.driver.halted
 
 
 def test_every_event_reaches_the_protocol() -> None:
     """Start, requests, messages; a message's arrival is seen before its effects."""
-    stage = Stage()
-    stage.driver.start()
-    stage.driver.submit(ASKED, ("GET",))
+    harness = DriverHarness()
+    harness.driver.start()
+    harness.driver.submit(REQUEST_ID, ("GET",))
 
-    stage.on_next_event(lambda: stage.value.note(EventKind.WAITING, "waits"))
-    stage.driver.receive(PREPARE)
+    harness.on_next_event(lambda: harness.replica.note(EventKind.WAITING, "waits"))
+    harness.driver.receive(PREPARE)
 
-    assert stage.value.seen == ["start", "request client/1", "message"]
-    assert stage.log == ["delivered from B", "happened waits"]
+    assert harness.replica.handled_events == ["start", "request client/1", "message"]
+    assert harness.log == ["delivered from B", "happened waits"]
 
 
 # ------------------------------------------------------------------------------------------ halting
@@ -364,40 +364,40 @@ def test_every_event_reaches_the_protocol() -> None:
 
 def test_a_halt_comes_after_the_other_effects_of_its_event() -> None:
     """The refusal that explains it leaves first."""
-    stage = Stage()
+    harness = DriverHarness()
 
     def script() -> None:
-        stage.value.halt("enough")
-        everything(stage)
+        harness.replica.halt("enough")
+        request_all_effects(harness)
 
-    stage.on_next_event(script)
+    harness.on_next_event(script)
 
-    stage.driver.submit(ASKED, ("GET",))
+    harness.driver.submit(REQUEST_ID, ("GET",))
 
-    assert stage.log[-3:] == ["tell client/1", "halted: enough", "stop: enough"]
+    assert harness.log[-3:] == ["tell client/1", "halted: enough", "stop: enough"]
 
 
 @pytest.mark.parametrize("by_itself", [True, False])
 def test_a_stopped_server_ignores_all_events(by_itself: bool) -> None:
     """No timer fires, no message is taken, no client is heard."""
-    stage = Stage()
-    stage.on_next_event(lambda: stage.value.set_timer(Timer.SYNC, 10.0))
-    stage.driver.start()
+    harness = DriverHarness()
+    harness.on_next_event(lambda: harness.replica.set_timer(Timer.SYNC, 10.0))
+    harness.driver.start()
     if by_itself:
-        stage.on_next_event(lambda: stage.value.halt("enough"))
-        stage.driver.receive(PREPARE)
+        harness.on_next_event(lambda: harness.replica.halt("enough"))
+        harness.driver.receive(PREPARE)
     else:
-        stage.driver.stop()
-    seen, log = list(stage.value.seen), list(stage.log)
+        harness.driver.stop()
+    events, log = list(harness.replica.handled_events), list(harness.log)
 
-    stage.time.run_until(100.0)
-    stage.driver.start()
-    stage.driver.submit(ASKED, ("GET",))
-    stage.driver.receive(PREPARE)
+    harness.time.run_until(100.0)
+    harness.driver.start()
+    harness.driver.submit(REQUEST_ID, ("GET",))
+    harness.driver.receive(PREPARE)
 
-    assert (stage.value.seen, stage.log) == (seen, log)
-    assert stage.driver.seconds_left(Timer.SYNC) == 0
-    assert "close" not in stage.log
+    assert (harness.replica.handled_events, harness.log) == (events, log)
+    assert harness.driver.seconds_left(Timer.SYNC) == 0
+    assert "close" not in harness.log
 
 
 # ------------------------------------------------------------------------------------------- timers
@@ -405,200 +405,205 @@ def test_a_stopped_server_ignores_all_events(by_itself: bool) -> None:
 
 def test_a_timer_fires_at_its_time() -> None:
     """Not before; once; and then it does not run any more."""
-    stage = Stage()
-    stage.on_next_event(lambda: stage.value.set_timer(Timer.SYNC, 10.0))
-    stage.driver.start()
+    harness = DriverHarness()
+    harness.on_next_event(lambda: harness.replica.set_timer(Timer.SYNC, 10.0))
+    harness.driver.start()
 
-    stage.time.run_until(9.9)
-    assert stage.driver.seconds_left(Timer.SYNC) == pytest.approx(0.1)
-    assert stage.value.seen == ["start"]
-    stage.time.run_until(30.0)
+    harness.time.run_until(9.9)
+    assert harness.driver.seconds_left(Timer.SYNC) == pytest.approx(0.1)
+    assert harness.replica.handled_events == ["start"]
+    harness.time.run_until(30.0)
 
-    assert stage.value.seen == ["start", "timeout sync"]
-    assert stage.driver.seconds_left(Timer.SYNC) == 0
-    assert "fired sync" in stage.log
+    assert harness.replica.handled_events == ["start", "timeout sync"]
+    assert harness.driver.seconds_left(Timer.SYNC) == 0
+    assert "fired sync" in harness.log
 
 
 def test_a_timer_that_is_set_again_fires_once_at_its_new_time() -> None:
     """Setting one that runs starts it anew."""
-    stage = Stage()
-    stage.on_next_event(lambda: stage.value.set_timer(Timer.SYNC, 10.0))
-    stage.driver.start()
-    stage.time.run_until(5.0)
-    stage.on_next_event(lambda: stage.value.set_timer(Timer.SYNC, 10.0))
-    stage.driver.receive(PREPARE)
+    harness = DriverHarness()
+    harness.on_next_event(lambda: harness.replica.set_timer(Timer.SYNC, 10.0))
+    harness.driver.start()
+    harness.time.run_until(5.0)
+    harness.on_next_event(lambda: harness.replica.set_timer(Timer.SYNC, 10.0))
+    harness.driver.receive(PREPARE)
 
-    stage.time.run_until(14.9)
-    at_first = list(stage.value.seen)
-    stage.time.run_until(50.0)
+    harness.time.run_until(14.9)
+    events_before = list(harness.replica.handled_events)
+    harness.time.run_until(50.0)
 
-    assert at_first == ["start", "message"]
-    assert stage.value.seen == ["start", "message", "timeout sync"]
+    assert events_before == ["start", "message"]
+    assert harness.replica.handled_events == ["start", "message", "timeout sync"]
 
 
 def test_a_cancelled_timer_does_not_fire() -> None:
     """Nor does it run, from then on; one that does not run can be cancelled too."""
-    stage = Stage()
-    stage.on_next_event(lambda: stage.value.set_timer(Timer.SYNC, 10.0))
-    stage.driver.start()
+    harness = DriverHarness()
+    harness.on_next_event(lambda: harness.replica.set_timer(Timer.SYNC, 10.0))
+    harness.driver.start()
     for _ in range(2):
-        stage.on_next_event(lambda: stage.value.cancel_timer(Timer.SYNC))
-        stage.driver.receive(PREPARE)
+        harness.on_next_event(lambda: harness.replica.cancel_timer(Timer.SYNC))
+        harness.driver.receive(PREPARE)
 
-    stage.time.run_until(50.0)
+    harness.time.run_until(50.0)
 
-    assert stage.value.seen == ["start", "message", "message"]
-    assert stage.driver.seconds_left(Timer.SYNC) == 0
-    assert stage.log.count("cancelled sync") == 1
+    assert harness.replica.handled_events == ["start", "message", "message"]
+    assert harness.driver.seconds_left(Timer.SYNC) == 0
+    assert harness.log.count("cancelled sync") == 1
 
 
 def test_timers_count_from_the_beginning_of_the_event() -> None:
     """A slow disk makes no lease begin later than the proposal that won it left."""
-    stage = Stage()
-    stage.save_seconds = 4.0
-    stage.on_next_event(lambda: everything(stage))
-    stage.driver.submit(ASKED, ("GET",))
+    harness = DriverHarness()
+    harness.save_seconds = 4.0
+    harness.on_next_event(lambda: request_all_effects(harness))
+    harness.driver.submit(REQUEST_ID, ("GET",))
 
-    stage.time.run_until(9.9)
-    at_first = list(stage.value.seen)
-    stage.time.run_until(10.1)
+    harness.time.run_until(9.9)
+    events_before = list(harness.replica.handled_events)
+    harness.time.run_until(10.1)
 
-    assert at_first == ["request client/1"]
-    assert stage.value.seen == ["request client/1", "timeout sync"]
+    assert events_before == ["request client/1"]
+    assert harness.replica.handled_events == ["request client/1", "timeout sync"]
 
 
-def test_a_timer_that_ran_out_during_a_slow_save_fires_at_once() -> None:
+def test_a_timer_that_expired_during_a_slow_save_fires_at_once() -> None:
     """Not in the past, and not a moment later than it must."""
-    stage = Stage()
-    stage.save_seconds = 40.0
-    stage.on_next_event(lambda: everything(stage))
-    stage.driver.submit(ASKED, ("GET",))
-    assert stage.driver.seconds_left(Timer.SYNC) == pytest.approx(-30.0)
+    harness = DriverHarness()
+    harness.save_seconds = 40.0
+    harness.on_next_event(lambda: request_all_effects(harness))
+    harness.driver.submit(REQUEST_ID, ("GET",))
+    assert harness.driver.seconds_left(Timer.SYNC) == pytest.approx(-30.0)
 
-    stage.time.run_until(40.0)
+    harness.time.run_until(40.0)
 
-    assert stage.value.seen == ["request client/1", "timeout sync"]
+    assert harness.replica.handled_events == ["request client/1", "timeout sync"]
 
 
 # -------------------------------------------------------------------------------------- local reads
 
 
-def test_a_read_is_released_while_its_lease_runs() -> None:
+def test_a_read_is_released_while_its_lease_is_valid() -> None:
     """The clock is checked after the value was read."""
-    stage = Stage()
-    stage.on_next_event(lambda: stage.value.set_timer(LEASE, 2.0))
-    stage.driver.start()
-    stage.on_next_event(lambda: stage.value.read_locally(READ))
+    harness = DriverHarness()
+    harness.on_next_event(lambda: harness.replica.set_timer(LEASE, 2.0))
+    harness.driver.start()
+    harness.on_next_event(lambda: harness.replica.read_locally(READ))
 
-    stage.driver.submit(ASKED, ("GET",))
+    harness.driver.submit(REQUEST_ID, ("GET",))
 
-    assert stage.value.seen == ["start", "request client/1", "release"]
-    assert stage.log[-1] == "tell client/1"
+    assert harness.replica.handled_events == ["start", "request client/1", "release"]
+    assert harness.log[-1] == "tell client/1"
 
 
 def test_a_read_past_the_end_of_its_lease_expires_the_lease_and_is_retried() -> None:
     """The process slept too long: the lease timer fires once, then the read is retried."""
-    stage = Stage()
-    stage.on_next_event(lambda: stage.value.set_timer(LEASE, 2.0))
-    stage.driver.start()
-    stage.time.now = 2.0
-    stage.on_next_event(lambda: stage.value.read_locally(READ))
+    harness = DriverHarness()
+    harness.on_next_event(lambda: harness.replica.set_timer(LEASE, 2.0))
+    harness.driver.start()
+    harness.time.now = 2.0
+    harness.on_next_event(lambda: harness.replica.read_locally(READ))
 
-    stage.driver.submit(ASKED, ("GET",))
-    stage.time.run_until(50.0)
+    harness.driver.submit(REQUEST_ID, ("GET",))
+    harness.time.run_until(50.0)
 
-    assert stage.value.seen == [
+    assert harness.replica.handled_events == [
         "start",
         "request client/1",
         "timeout left hourglass",
         "retry",
     ]
-    assert "tell client/1" not in stage.log
+    assert "tell client/1" not in harness.log
 
 
 def test_a_read_whose_lease_ended_before_is_retried() -> None:
     """Its lease timer has already stopped."""
-    stage = Stage()
-    stage.on_next_event(lambda: stage.value.read_locally(READ))
+    harness = DriverHarness()
+    harness.on_next_event(lambda: harness.replica.read_locally(READ))
 
-    stage.driver.submit(ASKED, ("GET",))
+    harness.driver.submit(REQUEST_ID, ("GET",))
 
-    assert stage.value.seen == ["request client/1", "retry"]
+    assert harness.replica.handled_events == ["request client/1", "retry"]
 
 
 def test_another_lease_timer_does_not_validate_a_read() -> None:
     """Only the one that ran when the value was read counts."""
-    stage = Stage()
-    stage.on_next_event(lambda: stage.value.set_timer(OTHER_LEASE, 2.0))
-    stage.driver.start()
-    stage.on_next_event(lambda: stage.value.read_locally(READ))
+    harness = DriverHarness()
+    harness.on_next_event(lambda: harness.replica.set_timer(OTHER_LEASE, 2.0))
+    harness.driver.start()
+    harness.on_next_event(lambda: harness.replica.read_locally(READ))
 
-    stage.driver.submit(ASKED, ("GET",))
+    harness.driver.submit(REQUEST_ID, ("GET",))
 
-    assert stage.value.seen[-1] == "retry"
-    assert stage.driver.seconds_left(OTHER_LEASE) == pytest.approx(2.0)
+    assert harness.replica.handled_events[-1] == "retry"
+    assert harness.driver.seconds_left(OTHER_LEASE) == pytest.approx(2.0)
 
 
 def test_a_read_is_retried_if_the_lease_ends_during_the_save() -> None:
     """The lease ends while the disk is busy: the read is not answered."""
-    stage = Stage()
-    stage.on_next_event(lambda: stage.value.set_timer(LEASE, 2.0))
-    stage.driver.start()
-    stage.save_seconds = 3.0
+    harness = DriverHarness()
+    harness.on_next_event(lambda: harness.replica.set_timer(LEASE, 2.0))
+    harness.driver.start()
+    harness.save_seconds = 3.0
 
     def script() -> None:
-        stage.value.read_locally(READ)
-        stage.value.votes_from = 9
+        harness.replica.read_locally(READ)
+        harness.replica.votes_from = 9
 
-    stage.on_next_event(script)
+    harness.on_next_event(script)
 
-    stage.driver.submit(ASKED, ("GET",))
+    harness.driver.submit(REQUEST_ID, ("GET",))
 
-    assert stage.value.seen[-2:] == ["timeout left hourglass", "retry"]
+    assert harness.replica.handled_events[-2:] == ["timeout left hourglass", "retry"]
 
 
 def test_an_exception_in_an_event_halts_the_server() -> None:
     """None of the event's effects happen, and no further event runs."""
-    stage = Stage()
-    stage.on_next_event(lambda: stage.value.set_timer(Timer.SYNC, 1.0))
-    stage.driver.start()
+    harness = DriverHarness()
+    harness.on_next_event(lambda: harness.replica.set_timer(Timer.SYNC, 1.0))
+    harness.driver.start()
 
     def script() -> None:
-        stage.value.votes_from = 9
-        stage.value.send("B", Sync(votes_from=9))
+        harness.replica.votes_from = 9
+        harness.replica.send("B", Sync(votes_from=9))
         raise RuntimeError("a bug")
 
-    stage.on_next_event(script)
+    harness.on_next_event(script)
 
     with pytest.raises(RuntimeError, match="a bug"):
-        stage.driver.submit(ASKED, ("GET",))
-    stage.time.run_until(50.0)
-    stage.driver.receive(PREPARE)
+        harness.driver.submit(REQUEST_ID, ("GET",))
+    harness.time.run_until(50.0)
+    harness.driver.receive(PREPARE)
 
-    assert stage.driver.halted
-    assert stage.value.seen == ["start", "request client/1"]
-    assert not any(line.startswith(("save", "send")) for line in stage.log)
+    assert harness.driver.halted
+    assert harness.replica.handled_events == ["start", "request client/1"]
+    assert not any(line.startswith(("save", "send")) for line in harness.log)
 
 
 @pytest.mark.parametrize(
     "was_chosen, learned, is_in_background",
     [(False, (), True), (True, (1,), True), (False, (1,), False), (True, (1, 2), False)],
 )
-def test_a_long_link_is_saved_in_the_background_unless_a_decision_rests_on_that(
+def test_a_large_link_is_saved_in_the_background_unless_a_decision_needs_the_save(
     was_chosen: bool, learned: tuple[int, ...], is_in_background: bool
 ) -> None:
     """Clients could otherwise read a link that a crash takes back, with our vote on it."""
-    stage, number, begun = Stage(), ProposalID(1, "B"), []
-    stage.driver.worker = SimpleNamespace(begin=lambda *work: begun.append(work))
-    command = LongRequest(("PIPELINE", "1", "GET"))
-    link = Updates(updates=(Update(request_id=ASKED, command=command, since=1),))
+    harness, number, background_jobs = DriverHarness(), ProposalID(1, "B"), []
+    harness.driver.worker = SimpleNamespace(begin=lambda *work: background_jobs.append(work))
+    command = LargeRequest(("PIPELINE", "1", "GET"))
+    link = Updates(updates=(Update(request_id=REQUEST_ID, command=command, since=1),))
     for uid in "BC" * was_chosen:
-        stage.value.paxos.receive_accepted(Accepted(acceptor=uid, proposal_id=number, value=link))
+        harness.replica.paxos.receive_accepted(
+            Accepted(acceptor=uid, proposal_id=number, value=link)
+        )
     vote = AcceptorState(promised_id=number, accepted_id=number, accepted_value=link)
     decided = tuple(DecidedLink(at, link) for at in learned)
     save = Save(state=DurableState(birth="b", acceptor=vote), decided=decided)
-    stage.value.take_outbox = lambda: Outbox(save=save)
+    harness.replica.take_outbox = lambda: Outbox(save=save)
 
-    stage.driver.end_long_link(lambda _: None, None)
+    harness.driver.finish_slow_link(lambda _: None, None)
 
-    assert (bool(begun), "save" in stage.log) == (is_in_background, not is_in_background)
+    assert (bool(background_jobs), "save" in harness.log) == (
+        is_in_background,
+        not is_in_background,
+    )

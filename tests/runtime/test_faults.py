@@ -15,11 +15,11 @@ from hypothesis import strategies as st
 
 from composable_paxos import Prepare, ProposalID
 from multipaxos.chain.messages import Envelope
-from multipaxos.runtime.operations.standard_input import heed_input
+from multipaxos.runtime.operations.standard_input import watch_stdin
 from multipaxos.runtime.peers.faults import (
-    CUT_OFF,
+    INJECTED_LOSS,
+    INJECTED_PARTITION,
     LINE_BYTES_MAX,
-    LOST,
     FaultLineError,
     FaultyMessenger,
     NetworkFaults,
@@ -41,17 +41,17 @@ def envelope(number: int, receiver: str = "B") -> Envelope:
     )
 
 
-class Network:
+class FakeNetwork:
     """A messenger under the layer, a clock that a test moves, and what was lost."""
 
     def __init__(self) -> None:
         """Begin with nothing sent."""
         self.arrived: list[Envelope] = []
-        self.late: list[tuple[float, Callable[[], None]]] = []
+        self.delayed: list[tuple[float, Callable[[], None]]] = []
         self.lost: list[tuple[Envelope, str]] = []
-        self.layer = FaultyMessenger(
+        self.messenger = FaultyMessenger(
             self,
-            call_later=lambda seconds, action: self.late.append((seconds, action)),
+            call_later=lambda seconds, action: self.delayed.append((seconds, action)),
             rng=Random(1),
             on_lost=lambda envelope, reason: self.lost.append((envelope, reason)),
         )
@@ -63,49 +63,49 @@ class Network:
 
 def test_without_faults_all_messages_pass_at_once() -> None:
     """A new fault layer changes nothing."""
-    network, sent = Network(), [envelope(number) for number in range(2, 9)]
+    network, sent = FakeNetwork(), [envelope(number) for number in range(2, 9)]
 
-    for each in sent:
-        network.layer.send(each)
+    for message in sent:
+        network.messenger.send(message)
 
     assert network.arrived == sent
     assert not network.lost
-    assert not network.late
+    assert not network.delayed
 
 
 def test_a_blocked_pair_is_cut_off_one_way() -> None:
     """The other receiver still gets what it is sent."""
-    network = Network()
-    network.layer.faults = NetworkFaults(blocked=frozenset({("A", "B"), ("C", "A")}))
+    network = FakeNetwork()
+    network.messenger.faults = NetworkFaults(blocked=frozenset({("A", "B"), ("C", "A")}))
 
-    network.layer.send(envelope(2, "B"))
-    network.layer.send(envelope(2, "C"))
+    network.messenger.send(envelope(2, "B"))
+    network.messenger.send(envelope(2, "C"))
 
-    assert network.lost == [(envelope(2, "B"), CUT_OFF)]
+    assert network.lost == [(envelope(2, "B"), INJECTED_PARTITION)]
     assert network.arrived == [envelope(2, "C")]
 
 
 def test_messages_are_lost_at_the_given_rate() -> None:
     """The injected random generator decides which."""
-    network = Network()
-    network.layer.faults = NetworkFaults(loss=0.3)
+    network = FakeNetwork()
+    network.messenger.faults = NetworkFaults(loss=0.3)
 
     for number in range(2, 1002):
-        network.layer.send(envelope(number))
+        network.messenger.send(envelope(number))
 
     assert 250 < len(network.lost) < 350
     assert len(network.arrived) == 1000 - len(network.lost)
-    assert {reason for _, reason in network.lost} == {LOST}
+    assert {reason for _, reason in network.lost} == {INJECTED_LOSS}
 
 
 def test_messages_are_delayed_by_the_given_time() -> None:
     """They arrive when the clock says so."""
-    network = Network()
-    network.layer.faults = NetworkFaults(delay_seconds=0.25)
+    network = FakeNetwork()
+    network.messenger.faults = NetworkFaults(delay_seconds=0.25)
 
-    network.layer.send(envelope(2))
+    network.messenger.send(envelope(2))
     before = list(network.arrived)
-    ((seconds, action),) = network.late
+    ((seconds, action),) = network.delayed
     action()
 
     assert (before, seconds) == ([], 0.25)
@@ -116,7 +116,7 @@ def test_faults_survive_the_json_round_trip() -> None:
     """An empty object means no faults."""
     faults = NetworkFaults(blocked=frozenset({("A", "C")}), loss=0.5, delay_seconds=2.0)
 
-    assert parse_faults(json.dumps(faults.plain()), SERVERS) == faults
+    assert parse_faults(json.dumps(faults.to_dict()), SERVERS) == faults
     assert parse_faults("{}", SERVERS) == NetworkFaults()
 
 
@@ -154,27 +154,27 @@ def test_parsing_raises_only_the_fault_line_error(line: str) -> None:
         parse_faults(line, SERVERS)
 
 
-def heeded(*pieces: bytes) -> list[object]:
+def feed_stdin(*chunks: bytes) -> list[object]:
     """Return the faults and complaints that come of an input of *pieces*, up to its end."""
-    came: SimpleQueue[object] = SimpleQueue()
+    events: SimpleQueue[object] = SimpleQueue()
     reactor: Any = SimpleNamespace(callFromThread=lambda call: call())
-    reading, writing = os.pipe()
-    with open(reading) as stdin, pytest.MonkeyPatch.context() as patch:  # noqa: PTH123
+    read_fd, write_fd = os.pipe()
+    with open(read_fd) as stdin, pytest.MonkeyPatch.context() as patch:  # noqa: PTH123
         patch.setattr("sys.stdin", stdin)
-        heed_input(
+        watch_stdin(
             reactor,
-            lambda line: came.put(parse_faults(line, SERVERS)),
-            came.put,
-            lambda: came.put(None),
+            lambda line: events.put(parse_faults(line, SERVERS)),
+            events.put,
+            lambda: events.put(None),
         )
-        with open(writing, "wb", buffering=0) as pipe:  # noqa: PTH123
-            pipe.writelines(pieces)
-        return list(iter(came.get, None))
+        with open(write_fd, "wb", buffering=0) as pipe:  # noqa: PTH123
+            pipe.writelines(chunks)
+        return list(iter(events.get, None))
 
 
 def test_each_input_line_replaces_the_faults() -> None:
     """Lines may arrive in pieces; an invalid one is reported and skipped."""
-    assert heeded(b'{"loss"', b": 0.5}\nnonsense\n{}", b"\n") == [
+    assert feed_stdin(b'{"loss"', b": 0.5}\nnonsense\n{}", b"\n") == [
         NetworkFaults(loss=0.5),
         "the faults were not changed: each line must be a JSON object",
         NetworkFaults(),
@@ -183,7 +183,7 @@ def test_each_input_line_replaces_the_faults() -> None:
 
 def test_an_overlong_line_is_dropped() -> None:
     """It cannot fill the memory, and the next one counts."""
-    assert heeded(b" " * (3 * LINE_BYTES_MAX), b"{}\n{}\n") == [
+    assert feed_stdin(b" " * (3 * LINE_BYTES_MAX), b"{}\n{}\n") == [
         f"the faults were not changed: a line may have at most {LINE_BYTES_MAX} bytes",
         NetworkFaults(),
     ]
@@ -191,4 +191,4 @@ def test_an_overlong_line_is_dropped() -> None:
 
 def test_the_end_of_input_is_reported() -> None:
     """It means that the parent process has exited."""
-    assert heeded(b"{}") == []
+    assert feed_stdin(b"{}") == []

@@ -6,10 +6,10 @@ import pytest
 
 from multipaxos.front_end.port.file_limit import RESERVED_FILES, allowed_connections
 
-HIGHEST = 3000
+KERNEL_FILES_MAX = 3000
 
 
-class System:
+class FakeRlimits:
     """An operating system, which lets nobody have more than HIGHEST files, whatever it says."""
 
     def __init__(self, soft: int, hard: int, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -26,7 +26,7 @@ class System:
     def setrlimit(self, resource: int, limits: tuple[int, int]) -> None:
         """Change the limits, or fail."""
         del resource
-        if limits[0] > HIGHEST:
+        if limits[0] > KERNEL_FILES_MAX:
             raise ValueError("not allowed to raise maximum limit")
         self.limits = limits
 
@@ -47,7 +47,7 @@ def test_the_file_limit_is_raised_as_far_as_allowed(
     soft: int, hard: int, connections: int, after: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A thousand clients where that is possible, else as many as there can be."""
-    system = System(soft, hard, monkeypatch)
+    system = FakeRlimits(soft, hard, monkeypatch)
 
     assert allowed_connections(1000) == connections
     assert system.limits == (after, hard)
@@ -55,7 +55,7 @@ def test_the_file_limit_is_raised_as_far_as_allowed(
 
 def test_a_refused_increase_lowers_the_connection_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     """Some systems have an undisclosed limit below the hard one."""
-    system = System(1024, RLIM_INFINITY, monkeypatch)
+    system = FakeRlimits(1024, RLIM_INFINITY, monkeypatch)
 
     assert allowed_connections(5000) == 1024 - RESERVED_FILES
     assert system.limits == (1024, RLIM_INFINITY)

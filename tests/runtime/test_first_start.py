@@ -18,7 +18,7 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cluster:
     return Cluster(tmp_path, starts=False, options={"shares_directory": True})
 
 
-def lose(cluster: Cluster, pattern: str) -> None:
+def delete_files(cluster: Cluster, pattern: str) -> None:
     """Delete these files."""
     for path in cluster.directory.glob(pattern):
         path.unlink()
@@ -44,7 +44,7 @@ def test_a_server_that_loses_its_state_does_not_vote_as_before(cluster: Cluster)
     cluster.run_until_serving()
     cluster.ask("SET key value")
     cluster.stop("AB")
-    lose(cluster, "B.state")
+    delete_files(cluster, "B.state")
 
     cluster.start("BC")
     cluster.run(30)
@@ -55,58 +55,60 @@ def test_a_server_that_loses_its_state_does_not_vote_as_before(cluster: Cluster)
     assert cluster.ask("GET key", "C") == "value"
 
 
-def first_unsafe_history(cluster: Cluster, *, keeps_tickets: bool) -> str | None:
+def first_unsafe_history(cluster: Cluster, *, keeps_bootstrap_files: bool) -> str | None:
     """Try each order of four steps; "A" starts server A once, and "a" deletes its state."""
     for steps in product("ABCabc", repeat=3):
-        history, lives, chains = "A" + "".join(steps), [], {}
-        lose(cluster, "*")
+        history, incarnations, chains = "A" + "".join(steps), [], {}
+        delete_files(cluster, "*")
         for step in history:
             uid = step.upper()
             if step.islower():
-                lose(cluster, f"{uid}.state")
+                delete_files(cluster, f"{uid}.state")
                 chains.pop(uid, None)
             elif uid not in chains:
-                tickets = {path: path.read_bytes() for path in cluster.directory.glob("*.first")}
+                bootstrap_files = {
+                    path: path.read_bytes() for path in cluster.directory.glob("*.first")
+                }
                 cluster.start(uid)
                 replica = cluster.servers[uid].replica
                 if not replica.memoryless:
-                    lives.append(replica.durable.birth)
+                    incarnations.append(replica.durable.birth)
                     chains[uid] = replica.chain_id
                 cluster.stop(uid)
-                for path, content in tickets.items() if keeps_tickets else ():
+                for path, content in bootstrap_files.items() if keeps_bootstrap_files else ():
                     path.write_bytes(content)
-            if len(set(lives)) < len(lives) or len(set(chains.values())) > 1:
+            if len(set(incarnations)) < len(incarnations) or len(set(chains.values())) > 1:
                 return history
     return None
 
 
-def test_no_order_of_starts_and_losses_repeats_a_life_or_founds_two_chains(
+def test_no_order_of_starts_and_disk_losses_reuses_an_incarnation_or_creates_two_chains(
     cluster: Cluster,
 ) -> None:
     """A server that began the same life twice would have forgotten its votes."""
-    assert first_unsafe_history(cluster, keeps_tickets=False) is None
+    assert first_unsafe_history(cluster, keeps_bootstrap_files=False) is None
 
 
-def test_a_ticket_that_is_kept_lets_a_server_forget_its_votes(cluster: Cluster) -> None:
+def test_a_reused_bootstrap_file_lets_a_server_forget_its_votes(cluster: Cluster) -> None:
     """The search above finds this bug."""
-    assert first_unsafe_history(cluster, keeps_tickets=True) == "ABbB"
+    assert first_unsafe_history(cluster, keeps_bootstrap_files=True) == "ABbB"
 
 
 def test_deleting_all_states_begins_a_new_cluster(cluster: Cluster) -> None:
     """The unused ticket of C does not bring the old cluster back."""
     cluster.start("A")
-    old = cluster.server.replica.chain_id
+    old_chain_id = cluster.server.replica.chain_id
     cluster.stop("A")
-    lose(cluster, "A.*")
+    delete_files(cluster, "A.*")
 
     cluster.start("CB")
     cluster.run_until_serving()
 
-    assert cluster.servers["C"].replica.chain_id not in ("", old)
+    assert cluster.servers["C"].replica.chain_id not in ("", old_chain_id)
 
 
 @pytest.mark.parametrize("obstacle", ["own directories", "a server runs", "a backup", "a state"])
-def test_in_every_other_case_founding_needs_all_servers(
+def test_bootstrapping_needs_all_servers_unless_they_share_an_unused_directory(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, obstacle: str
 ) -> None:
     """The missing server may know of a cluster."""

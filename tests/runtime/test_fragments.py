@@ -3,133 +3,133 @@
 import socket
 
 import pytest
-from tests.runtime.sockets import Server, from_a, to_a
-from tests.runtime.test_seals import NEW
-from tests.runtime.test_stream import accept, read
+from tests.runtime.fake_sockets import MessengerHarness, from_a, to_a
+from tests.runtime.test_encryption import NEW_KEY
+from tests.runtime.test_peer_tcp import accept_message, read_frames
 
 from multipaxos.configuration.cluster_key import NO_KEY
 from multipaxos.runtime.codec import encode_envelope
 from multipaxos.runtime.peers import stream_sender
-from multipaxos.runtime.peers.frames import CONFIRMATION, header
+from multipaxos.runtime.peers.frames import ACK_BYTE, length_prefix
 from multipaxos.runtime.peers.stream_sender import IDLE_SECONDS_MAX
 
 IPV6_AND_UDP_HEADER_BYTES = 48
 
 
-def connected(server, answer=CONFIRMATION):
+def open_connection(server, answer=ACK_BYTE):
     """Return the connection that a first message opens."""
-    server.messenger.send(from_a(accept(2000)))
-    connection = server.attempt.succeed()
-    assert len(read(connection.drain())) == 1
-    connection.arrive(answer)
-    server.reactor.written.clear()
+    server.messenger.send(from_a(accept_message(2000)))
+    connection = server.last_attempt.succeed()
+    assert len(read_frames(connection.drain())) == 1
+    connection.receive(answer)
+    server.reactor.sent_datagrams.clear()
     return connection
 
 
-@pytest.mark.parametrize("keys", [NO_KEY, (NEW,)])
+@pytest.mark.parametrize("keys", [NO_KEY, (NEW_KEY,)])
 def test_while_tcp_works_every_datagram_fits_the_smallest_mtu(keys):
     """Each message is sent once."""
-    server = Server(keys=keys)
-    server.arrive(to_a())
-    connection = connected(server)
+    server = MessengerHarness(keys=keys)
+    server.receive(to_a())
+    connection = open_connection(server)
 
     for size in range(700, 1300):
-        server.messenger.send(from_a(accept(size)))
+        server.messenger.send(from_a(accept_message(size)))
 
-    sizes = [len(datagram) for datagram, _ in server.reactor.written]
+    sizes = [len(datagram) for datagram, _ in server.reactor.sent_datagrams]
     assert max(sizes) + IPV6_AND_UDP_HEADER_BYTES == 1280
-    assert len(sizes) + len(read(connection.drain())) == 600
+    assert len(sizes) + len(read_frames(connection.drain())) == 600
 
 
 @pytest.mark.parametrize("is_rejected", [True, False])
-def test_while_tcp_is_blocked_each_message_leaves_at_once_as_a_datagram(is_rejected):
+def test_while_tcp_is_blocked_each_message_is_sent_at_once_as_a_datagram(is_rejected):
     """A firewall may reject connections, or drop their packets."""
-    server = Server()
+    server = MessengerHarness()
     failed = 0
 
     for number in range(1, 201):
-        server.arrive(to_a())
-        server.messenger.send(from_a(accept(60_000, number)))
-        assert len(server.reactor.written) == number
+        server.receive(to_a())
+        server.messenger.send(from_a(accept_message(60_000, number)))
+        assert len(server.reactor.sent_datagrams) == number
         if is_rejected and failed < len(server.reactor.attempts):
-            server.attempt.fail()
+            server.last_attempt.fail()
             failed += 1
         server.reactor.advance(0.2)
 
-    assert server.refused == []
+    assert server.dropped == []
 
 
 @pytest.mark.parametrize("answer", [b"", b"HTTP/1.1 400 Bad Request"])
-def test_datagrams_go_on_until_the_peer_has_confirmed_a_connection(answer):
+def test_datagrams_continue_until_the_peer_has_acknowledged_a_connection(answer):
     """A firewall or a proxy may accept a connection, and pass nothing on."""
-    server = Server()
-    connection = connected(server, answer)
+    server = MessengerHarness()
+    connection = open_connection(server, answer)
 
     for number in range(1, 21):
-        server.messenger.send(from_a(accept(2000, number)))
-        assert len(read(connection.drain())) == 1
+        server.messenger.send(from_a(accept_message(2000, number)))
+        assert len(read_frames(connection.drain())) == 1
         server.reactor.advance(1)
-    connection.arrive(CONFIRMATION)
-    server.messenger.send(from_a(accept(2000, 21)))
+    connection.receive(ACK_BYTE)
+    server.messenger.send(from_a(accept_message(2000, 21)))
 
-    assert len(server.reactor.written) == 20
+    assert len(server.reactor.sent_datagrams) == 20
 
 
-@pytest.mark.parametrize("host, answer", [("127.0.0.1", CONFIRMATION), ("127.0.0.6", b"")])
-def test_whole_messages_from_the_host_of_a_peer_are_confirmed_at_intervals(host, answer):
+@pytest.mark.parametrize("host, answer", [("127.0.0.1", ACK_BYTE), ("127.0.0.6", b"")])
+def test_whole_messages_from_the_host_of_a_peer_are_acknowledged_at_intervals(host, answer):
     """A service mesh changes the source address, so the messages that it passes on are refused."""
-    server = Server()
+    server = MessengerHarness()
     connection = server.port.connect(host)
     message = encode_envelope(to_a())
 
-    connection.arrive(header(message))
+    connection.receive(length_prefix(message))
     assert connection.value() == b""
-    connection.arrive(message)
-    connection.arrive(header(message) + message)
+    connection.receive(message)
+    connection.receive(length_prefix(message) + message)
 
     assert connection.value() == answer
     server.reactor.advance(1)
-    connection.arrive(header(message) + message)
+    connection.receive(length_prefix(message) + message)
     assert connection.value() == 2 * answer
 
 
-def test_datagrams_resume_when_the_confirmations_end():
+def test_datagrams_resume_when_the_tcp_acknowledgements_stop():
     """A proxy that has lost the peer still acknowledges data."""
-    server = Server()
-    connected(server)
+    server = MessengerHarness()
+    open_connection(server)
 
-    server.reactor.advance(stream_sender.FALLBACK_SECONDS)
-    server.messenger.send(from_a(accept(2000, 2)))
+    server.reactor.advance(stream_sender.UDP_FALLBACK_SECONDS)
+    server.messenger.send(from_a(accept_message(2000, 2)))
 
-    assert len(server.reactor.written) == 1
+    assert len(server.reactor.sent_datagrams) == 1
 
 
 def test_a_connection_in_use_stays_open_and_an_idle_one_is_closed(monkeypatch):
     """Most messages bypass the queue, which would restart the idle timeout."""
-    server = Server()
-    connection = connected(server)
+    server = MessengerHarness()
+    connection = open_connection(server)
     monkeypatch.setattr(stream_sender, "is_drained", lambda _: True)
-    envelopes = [from_a(accept(2000, number)) for number in range(1, 9)]
+    envelopes = [from_a(accept_message(2000, number)) for number in range(1, 9)]
 
     for envelope in envelopes:
-        connection.arrive(CONFIRMATION)
+        connection.receive(ACK_BYTE)
         server.messenger.send(envelope)
         server.reactor.advance(IDLE_SECONDS_MAX / 2)
 
-    assert read(connection.value()) == [*map(encode_envelope, envelopes)]
+    assert read_frames(connection.value()) == [*map(encode_envelope, envelopes)]
     assert not connection.disconnected
     server.reactor.pump([IDLE_SECONDS_MAX] * 2)
     assert connection.disconnected
 
 
 @pytest.mark.skipif(not hasattr(socket, "TCP_USER_TIMEOUT"), reason="it needs Linux")
-def test_datagrams_soon_replace_a_connection_that_has_gone_silent():
+def test_datagrams_soon_replace_a_connection_that_has_stopped_responding():
     """After a partition, TCP would still be backing off."""
-    server = Server()
-    connection = connected(server)
+    server = MessengerHarness()
+    connection = open_connection(server)
     assert (socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 2000) in connection.handle.options
 
-    connection.end()
-    server.messenger.send(from_a(accept(2000)))
+    connection.disconnect()
+    server.messenger.send(from_a(accept_message(2000)))
 
-    assert len(server.reactor.written) == 1
+    assert len(server.reactor.sent_datagrams) == 1

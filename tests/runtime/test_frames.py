@@ -10,7 +10,7 @@ from multipaxos.runtime.codec import MalformedDatagramError
 from multipaxos.runtime.peers.frames import (
     FRAME_BYTES_MAX,
     FrameReader,
-    header,
+    length_prefix,
 )
 
 
@@ -20,7 +20,7 @@ def test_messages_survive_any_split_of_the_stream(
     messages: list[bytes], data: st.DataObject
 ) -> None:
     """A stream has no message boundaries."""
-    stream = b"".join(header(message) + message for message in messages)
+    stream = b"".join(length_prefix(message) + message for message in messages)
     reader = FrameReader()
     read = []
 
@@ -36,7 +36,7 @@ def test_messages_survive_any_split_of_the_stream(
 
 def test_the_header_is_the_length_in_four_bytes() -> None:
     """It is big-endian."""
-    assert header(b"x" * 258) == b"\x00\x00\x01\x02"
+    assert length_prefix(b"x" * 258) == b"\x00\x00\x01\x02"
 
 
 @pytest.mark.parametrize("length", [FRAME_BYTES_MAX + 1, 2**32 - 1])
@@ -60,7 +60,7 @@ def test_the_longest_message_is_read() -> None:
     message = bytes(FRAME_BYTES_MAX)
     reader = FrameReader()
 
-    reader.feed(header(message))
+    reader.feed(length_prefix(message))
     for start in range(0, len(message), 65_536):
         reader.feed(message[start : start + 65_536])
 

@@ -6,18 +6,18 @@ from typing import Any
 import pytest
 from twisted.internet.testing import MemoryReactorClock
 
-from multipaxos.embedding.guest_reactor import GuestReactor, Host
+from multipaxos.embedding.guest_reactor import GuestReactor, HostLoop
 
 
-class Guest:
+class GuestHarness:
     """A guest reactor, its host, and how many faults it has reported."""
 
     def __init__(self) -> None:
         self.host: Any = MemoryReactorClock()  # type: ignore[no-untyped-call]
-        host = Host(reactor=self.host, soon=self._soon, later=self.host.callLater)
+        host = HostLoop(reactor=self.host, call_soon=self._soon, call_later=self.host.callLater)
         self.reactor = GuestReactor(host, self.host.seconds)
-        self.faults: list[None] = []
-        self.reactor.on_fault = lambda: self.faults.append(None)
+        self.exceptions: list[None] = []
+        self.reactor.on_exception = lambda: self.exceptions.append(None)
 
     def _soon(self, action: Callable[[], object]) -> None:
         self.host.callLater(0, action)
@@ -31,9 +31,9 @@ class BrokenSocket:
         raise ZeroDivisionError
 
 
-def test_timers_run_when_they_are_due_even_if_they_were_moved() -> None:
+def test_timers_run_when_they_are_due_even_if_they_were_rescheduled() -> None:
     """The host is woken for the first timer, whenever that was set."""
-    guest = Guest()
+    guest = GuestHarness()
     ran: list[tuple[str, float]] = []
     calls = {
         name: guest.reactor.callLater(
@@ -52,9 +52,9 @@ def test_timers_run_when_they_are_due_even_if_they_were_moved() -> None:
 
 
 @pytest.mark.parametrize("way", ["timer", "thread", "socket"])
-def test_an_exception_in_any_call_of_the_server_is_a_fault(way: str) -> None:
+def test_an_exception_in_any_call_of_the_server_is_reported(way: str) -> None:
     """A dedicated process halts for it, so an embedded server must."""
-    guest, broken = Guest(), BrokenSocket()
+    guest, broken = GuestHarness(), BrokenSocket()
 
     if way == "timer":
         guest.reactor.callLater(1, broken.doRead)
@@ -66,4 +66,4 @@ def test_an_exception_in_any_call_of_the_server_is_a_fault(way: str) -> None:
         guest.reactor.removeReader(broken)
     guest.host.advance(1)
 
-    assert (len(guest.faults), guest.host.getReaders()) == (1, [])
+    assert (len(guest.exceptions), guest.host.getReaders()) == (1, [])

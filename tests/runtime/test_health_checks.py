@@ -3,20 +3,20 @@
 from collections import Counter
 from pathlib import Path
 
-from tests.runtime.watched import Watched
+from tests.runtime.monitored_server import MonitoredServer
 
 from multipaxos.chain.messages import Envelope, Sync
 from multipaxos.runtime.node.health import WINDOW_SECONDS, RecentCounts, disk_space_at
 
 
-def founded(server: Watched) -> Watched:
+def bootstrap(server: MonitoredServer) -> MonitoredServer:
     """Let *server* found its chain."""
     server.driver.start()
     assert server.replica.instance == 1
     return server
 
 
-def told(server: Watched, link: int, *, chain: str | None = None) -> Envelope:
+def sync_at_link(server: MonitoredServer, link: int, *, chain: str | None = None) -> Envelope:
     """Return a message of a server that is at *link*."""
     return Envelope(
         cluster=server.cluster,
@@ -30,27 +30,27 @@ def told(server: Watched, link: int, *, chain: str | None = None) -> Envelope:
 
 def test_a_server_that_does_not_reach_a_link_is_behind() -> None:
     """The lag counts from when the others first had that link."""
-    server = founded(Watched())
+    server = bootstrap(MonitoredServer())
     server.health.poll()
     server.reactor.advance(100)
-    server.health.heard(told(server, 9))
+    server.health.record_position(sync_at_link(server, 9))
 
     server.health.poll()
-    at_once = server.samples()["behind_seconds"]
+    initial_lag = server.samples()["behind_seconds"]
     for link in range(10, 70):
-        server.health.heard(told(server, link))
+        server.health.record_position(sync_at_link(server, link))
         server.reactor.advance(1)
         server.health.poll()
 
-    assert at_once == 0
+    assert initial_lag == 0
     assert server.samples()["behind_seconds"] == 60
 
 
 def test_a_server_that_is_always_a_little_late_is_not_behind() -> None:
     """On a busy chain it never has the newest link, but soon those of a moment ago."""
-    server = founded(Watched())
+    server = bootstrap(MonitoredServer())
     for link in range(10, 70):
-        server.health.heard(told(server, link))
+        server.health.record_position(sync_at_link(server, link))
         server.health.poll()
         server.reactor.advance(1)
         server.replica.instance = link - 2
@@ -61,8 +61,8 @@ def test_a_server_that_is_always_a_little_late_is_not_behind() -> None:
 
 def test_links_of_another_chain_do_not_count_as_lag() -> None:
     """Not even those of the chain that this one succeeds."""
-    server = founded(Watched())
-    server.health.heard(told(server, 900, chain="another"))
+    server = bootstrap(MonitoredServer())
+    server.health.record_position(sync_at_link(server, 900, chain="another"))
     server.health.poll()
     server.health.poll()
     server.reactor.advance(100)
@@ -72,17 +72,17 @@ def test_links_of_another_chain_do_not_count_as_lag() -> None:
 
 def test_counts_are_reported_for_one_window() -> None:
     """Then it is forgotten."""
-    server = Watched()
+    server = MonitoredServer()
     counts = Counter(slow=5)
     recent = RecentCounts(counts, server.reactor.seconds)
-    told = []
-    for grows in (3, 1, 0, 0):
-        counts["slow"] += grows
-        told.append(recent.growth()["slow"])
+    increases = []
+    for increase in (3, 1, 0, 0):
+        counts["slow"] += increase
+        increases.append(recent.recent_increase()["slow"])
         server.reactor.advance(WINDOW_SECONDS)
         recent.poll()
 
-    assert told == [3, 4, 1, 0]
+    assert increases == [3, 4, 1, 0]
 
 
 def test_the_size_of_a_state_includes_all_its_files(tmp_path: Path) -> None:

@@ -7,54 +7,54 @@ from typing import Any, cast
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.runtime.http import Answer, Asker, nothing_critical_logged
+from tests.runtime.http import HttpClient, ParsedResponse, nothing_critical_logged
 from twisted.internet.task import Clock
 from twisted.logger import LogEvent
 
 from multipaxos.runtime.monitoring.http_port import CONNECTIONS_MAX, IDLE_SECONDS_MAX, HttpPort
 
 
-class Subject:
+class FakeMonitor:
     """A server that is as the test says."""
 
     title = "server A of cluster main"
 
     def __init__(self) -> None:
         """Begin well."""
-        self.accepts: list[str] = []
-        self.ill: str | None = None
-        self.waits: str | None = None
+        self.accept_headers: list[str] = []
+        self.unhealthy_reason: str | None = None
+        self.not_ready_reason: str | None = None
         self.is_broken = False
 
     def render(self, accept: str) -> tuple[bytes, str]:
         """Return a metric."""
         if self.is_broken:
             raise RuntimeError("a bug")
-        self.accepts.append(accept)
+        self.accept_headers.append(accept)
         return b"metric 1\n", "text/plain; version=0.0.4; charset=utf-8"
 
     def why_not_healthy(self) -> str | None:
         """Say what the test wants."""
-        return self.ill
+        return self.unhealthy_reason
 
     def why_not_ready(self) -> str | None:
         """Say what the test wants."""
-        return self.waits
+        return self.not_ready_reason
 
 
-class Stage(Asker):
+class HttpHarness(HttpClient):
     """A port of which a test opens connections."""
 
     def __init__(self) -> None:
         """Begin without connections."""
-        self.subject = Subject()
+        self.monitor = FakeMonitor()
         self.clock = Clock()
-        super().__init__(HttpPort(cast("Any", self.subject), reactor=self.clock))
+        super().__init__(HttpPort(cast("Any", self.monitor), reactor=self.clock))
 
-    def ask(self, path: str, *, method: str = "GET", headers: str = "") -> Answer:
+    def request(self, path: str, *, method: str = "GET", headers: str = "") -> ParsedResponse:
         """Return the reply for *path*."""
         request = f"{method} {path} HTTP/1.1\r\nHost: h\r\n{headers}\r\n"
-        return Answer(self.send(request.encode("latin-1")).value())
+        return ParsedResponse(self.send(request.encode("latin-1")).value())
 
 
 @pytest.fixture(autouse=True)
@@ -69,7 +69,7 @@ def log() -> Iterator[list[LogEvent]]:
 
 def test_the_index_names_the_server_and_lists_the_pages() -> None:
     """A visitor with a browser can find the rest from there."""
-    reply = Stage().ask("/")
+    reply = HttpHarness().request("/")
 
     assert reply.status == 200
     assert b"server A of cluster main" in reply.body
@@ -78,34 +78,34 @@ def test_the_index_names_the_server_and_lists_the_pages() -> None:
 
 def test_the_metrics_come_with_their_own_content_type() -> None:
     """The Accept header selects the format; repeated headers are combined."""
-    stage = Stage()
+    harness = HttpHarness()
 
-    reply = stage.ask("/metrics", headers="Accept: text/plain\r\nAccept: x/\xff;q=0.1\r\n")
+    reply = harness.request("/metrics", headers="Accept: text/plain\r\nAccept: x/\xff;q=0.1\r\n")
 
     assert (reply.status, reply.body) == (200, b"metric 1\n")
     assert reply.headers["Content-Type"] == "text/plain; version=0.0.4; charset=utf-8"
-    assert stage.subject.accepts == ["text/plain,x/\xff;q=0.1"]
+    assert harness.monitor.accept_headers == ["text/plain,x/\xff;q=0.1"]
 
 
 def test_health_is_ok_until_the_server_halts() -> None:
     """Then it says why."""
-    stage = Stage()
-    well = stage.ask("/healthz")
-    stage.subject.ill = "the disk is full"
+    harness = HttpHarness()
+    healthy = harness.request("/healthz")
+    harness.monitor.unhealthy_reason = "the disk is full"
 
-    ill = stage.ask("/healthz")
+    unhealthy = harness.request("/healthz")
 
-    assert (well.status, well.body) == (200, b"ok\n")
-    assert (ill.status, ill.body) == (503, b"the disk is full\n")
+    assert (healthy.status, healthy.body) == (200, b"ok\n")
+    assert (unhealthy.status, unhealthy.body) == (503, b"the disk is full\n")
 
 
 def test_readiness_says_what_the_server_waits_for() -> None:
     """A load balancer looks at the status, a person at the sentence."""
-    stage = Stage()
-    ready = stage.ask("/readyz?verbose")
-    stage.subject.waits = "it waits for word of B, C"
+    harness = HttpHarness()
+    ready = harness.request("/readyz?verbose")
+    harness.monitor.not_ready_reason = "it waits for word of B, C"
 
-    waiting = stage.ask("/readyz")
+    waiting = harness.request("/readyz")
 
     assert (ready.status, ready.body) == (200, b"ok\n")
     assert (waiting.status, waiting.body) == (503, b"it waits for word of B, C\n")
@@ -114,16 +114,16 @@ def test_readiness_says_what_the_server_waits_for() -> None:
 @pytest.mark.parametrize("path", ["/", "/metrics", "/healthz", "/readyz", "/other"])
 def test_head_gives_the_headers_alone(path: str) -> None:
     """All of them, with the length of what GET would give."""
-    stage = Stage()
-    whole = stage.ask(path)
+    harness = HttpHarness()
+    get_reply = harness.request(path)
 
-    head = stage.ask(path, method="HEAD")
+    head = harness.request(path, method="HEAD")
 
     assert head.body == b""
-    assert head.status == whole.status
-    del head.headers["Date"], whole.headers["Date"]
-    assert head.headers == whole.headers
-    assert int(head.headers["Content-Length"]) == len(whole.body) > 0
+    assert head.status == get_reply.status
+    del head.headers["Date"], get_reply.headers["Date"]
+    assert head.headers == get_reply.headers
+    assert int(head.headers["Content-Length"]) == len(get_reply.body) > 0
 
 
 @pytest.mark.parametrize(
@@ -132,7 +132,7 @@ def test_head_gives_the_headers_alone(path: str) -> None:
 )
 def test_an_unknown_path_is_not_found(path: str) -> None:
     """The reply lists the pages, and does not echo the request."""
-    reply = Stage().ask(path)
+    reply = HttpHarness().request(path)
 
     assert reply.status == 404
     assert reply.body == b"There is no such page. The pages are /, /metrics, /healthz, /readyz.\n"
@@ -142,7 +142,7 @@ def test_an_unknown_path_is_not_found(path: str) -> None:
 @pytest.mark.parametrize("method", ["POST", "PUT", "DELETE", "OPTIONS", "TRACE", "get", "X"])
 def test_only_get_and_head_are_served(method: str) -> None:
     """The port changes nothing, so that there is nothing to send to it."""
-    reply = Stage().ask("/metrics", method=method)
+    reply = HttpHarness().request("/metrics", method=method)
 
     assert reply.status == 405
     assert reply.headers["Allow"] == "GET, HEAD"
@@ -151,7 +151,7 @@ def test_only_get_and_head_are_served(method: str) -> None:
 @pytest.mark.parametrize("path", ["/", "/metrics", "/other"])
 def test_every_reply_has_the_security_headers(path: str) -> None:
     """No sniffing, frames, scripts or caching, and no server version."""
-    headers = Stage().ask(path).headers
+    headers = HttpHarness().request(path).headers
 
     assert headers["X-Content-Type-Options"] == "nosniff"
     assert headers["Cache-Control"] == "no-store"
@@ -161,14 +161,14 @@ def test_every_reply_has_the_security_headers(path: str) -> None:
 
 def test_an_exception_in_a_page_gives_status_500() -> None:
     """A server must not end because its metrics cannot be shown."""
-    stage = Stage()
-    stage.subject.is_broken = True
+    harness = HttpHarness()
+    harness.monitor.is_broken = True
 
-    reply = stage.ask("/metrics")
+    reply = harness.request("/metrics")
 
     assert reply.status == 500
     assert b"RuntimeError('a bug')" in reply.body
-    assert stage.ask("/healthz").status == 200
+    assert harness.request("/healthz").status == 200
 
 
 # -------------------------------------------------------------------------------------- connections
@@ -176,8 +176,8 @@ def test_an_exception_in_a_page_gives_status_500() -> None:
 
 def test_requests_on_one_connection_are_answered_in_their_order() -> None:
     """Also those that come before the answer to the one before, in pieces of any size."""
-    stage = Stage()
-    connection, transport = stage.connect()
+    harness = HttpHarness()
+    connection, transport = harness.connect()
     requests = b"GET /healthz HTTP/1.1\r\n\r\nGET /x HTTP/1.1\r\n\r\nGET /metrics HTTP/1.1\r\n\r\n"
 
     for byte in requests:
@@ -199,7 +199,7 @@ def test_requests_on_one_connection_are_answered_in_their_order() -> None:
 @pytest.mark.parametrize("method", [b"GET", b"POST"])
 def test_a_request_with_a_body_is_refused_unread(method: bytes, announced: bytes) -> None:
     """Nobody is asked to go on, nothing is kept, and the connection ends."""
-    transport = Stage().send(method + b" /metrics HTTP/1.1\r\n" + announced)
+    transport = HttpHarness().send(method + b" /metrics HTTP/1.1\r\n" + announced)
 
     assert transport.value().startswith(b"HTTP/1.1 413 ")
     assert transport.value().endswith(b"\r\n\r\nA request here has no body.\n")
@@ -208,56 +208,56 @@ def test_a_request_with_a_body_is_refused_unread(method: bytes, announced: bytes
 
 def test_an_empty_body_is_accepted() -> None:
     """Some programs announce a length of zero."""
-    assert Stage().ask("/healthz", headers="Content-Length: 0\r\n").status == 200
+    assert HttpHarness().request("/healthz", headers="Content-Length: 0\r\n").status == 200
 
 
 def test_an_idle_connection_ends() -> None:
     """Half a request is idle, too, when nothing more comes."""
-    stage = Stage()
-    connection, transport = stage.connect()
+    harness = HttpHarness()
+    connection, transport = harness.connect()
     connection.dataReceived(b"GET /healthz HTTP/1.1\r\n")
 
-    stage.clock.advance(IDLE_SECONDS_MAX - 1)
+    harness.clock.advance(IDLE_SECONDS_MAX - 1)
     assert not transport.disconnecting
-    stage.clock.advance(1)
+    harness.clock.advance(1)
 
     assert transport.disconnecting
 
 
 def test_connections_are_limited() -> None:
     """One more is closed at once; there is room again when another has gone."""
-    stage = Stage()
-    connection, *_ = [stage.connect()[0] for _ in range(CONNECTIONS_MAX)]
+    harness = HttpHarness()
+    connection, *_ = [harness.connect()[0] for _ in range(CONNECTIONS_MAX)]
 
-    assert stage.port.buildProtocol(None) is None
+    assert harness.port.buildProtocol(None) is None
     connection.connectionLost(None)
 
-    assert stage.ask("/healthz").status == 200
+    assert harness.request("/healthz").status == 200
 
 
 def test_closing_the_port_closes_its_connections() -> None:
     """And leaves nothing for the reactor to do."""
-    stage = Stage()
-    stage.port.doStart()  # type: ignore[no-untyped-call]
-    transports = [stage.send(b"GET /healthz HTTP/1.1\r\n\r\n") for _ in range(3)]
+    harness = HttpHarness()
+    harness.port.doStart()  # type: ignore[no-untyped-call]
+    transports = [harness.send(b"GET /healthz HTTP/1.1\r\n\r\n") for _ in range(3)]
 
-    stage.port.close()
-    stage.port.doStop()  # type: ignore[no-untyped-call]
+    harness.port.close()
+    harness.port.doStop()  # type: ignore[no-untyped-call]
 
     assert all(transport.disconnected for transport in transports)
-    for connection in tuple(stage.port.protocols):
+    for connection in tuple(harness.port.protocols):
         connection.connectionLost(None)
-    assert stage.clock.getDelayedCalls() == []
+    assert harness.clock.getDelayedCalls() == []
 
 
 def test_requests_are_not_logged(log: list[LogEvent]) -> None:
     """A scrape every few seconds would drown out everything else."""
-    stage = Stage()
-    stage.port.doStart()  # type: ignore[no-untyped-call]
+    harness = HttpHarness()
+    harness.port.doStart()  # type: ignore[no-untyped-call]
     before = len(log)
 
-    stage.ask("/metrics")
-    stage.ask("/other")
+    harness.request("/metrics")
+    harness.request("/other")
 
     assert log[before:] == []
 
@@ -286,14 +286,14 @@ GARBAGE = {
 @pytest.mark.parametrize("name", GARBAGE)
 def test_garbage_raises_nothing(name: str) -> None:
     """What would raise in the reactor would stop the whole server; others are served on."""
-    stage = Stage()
+    harness = HttpHarness()
 
-    stage.send(GARBAGE[name])
+    harness.send(GARBAGE[name])
 
-    assert stage.ask("/healthz").status == 200
+    assert harness.request("/healthz").status == 200
 
 
-PIECES = st.sampled_from(
+REQUEST_FRAGMENTS = st.sampled_from(
     [
         *(b"GET ", b"HEAD ", b"POST ", b"/", b"/metrics", b"/readyz", b" HTTP/1.1", b" HTTP/1.0"),
         *(b"\r\n", b"\r\n\r\n", b"\n", b"\r", b"\0", b"\xff", b" ", b"\t", b":", b";", b"%", b"?"),
@@ -303,10 +303,12 @@ PIECES = st.sampled_from(
 )
 
 
-@given(chunks=st.lists(st.lists(PIECES | st.binary(max_size=20), max_size=12), max_size=4))
+@given(
+    chunks=st.lists(st.lists(REQUEST_FRAGMENTS | st.binary(max_size=20), max_size=12), max_size=4)
+)
 def test_arbitrary_bytes_raise_nothing(chunks: list[list[bytes]]) -> None:
     """They may be random, or made of request fragments."""
-    connection, transport = Stage().connect()
+    connection, transport = HttpHarness().connect()
 
     for chunk in chunks:
         if not (transport.disconnecting or transport.disconnected):

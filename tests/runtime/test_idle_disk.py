@@ -4,19 +4,19 @@ from pathlib import Path
 
 from tests.servers.cluster import Cluster
 
-from multipaxos.runtime.node.node import PROBE_SECONDS
+from multipaxos.runtime.node.node import DISK_PROBE_SECONDS
 
 
 def test_a_server_probes_its_disk_a_minute_after_its_last_save(tmp_path: Path) -> None:
     """A write in between begins the minute anew."""
     cluster = Cluster(tmp_path, has_master=False, seed=1)
     storage = cluster.servers["A"].storage
-    cluster.run(PROBE_SECONDS / 2)
+    cluster.run(DISK_PROBE_SECONDS / 2)
     cluster.ask("SET k v")
     cluster.run()
     saves, counts = storage.saves, []
 
-    for seconds in (PROBE_SECONDS - 5, 10, PROBE_SECONDS - 10, 10):
+    for seconds in (DISK_PROBE_SECONDS - 5, 10, DISK_PROBE_SECONDS - 10, 10):
         cluster.run(seconds)
         counts.append(storage.saves - saves)
 

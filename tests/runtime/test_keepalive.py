@@ -22,44 +22,44 @@ from multipaxos.loop.keepalive import (
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads Linux' state of a socket")
 
 
-class Accepted(socket.socket):
+class AcceptedSocket(socket.socket):
     """A real socket, whose system may tell of *retransmissions*, *probes* and long silence."""
 
-    trouble: tuple[int, int, int] | None = None
+    fake_tcp_info: tuple[int, int, int] | None = None
 
     @override
     def getsockopt(self, *arguments: Any) -> Any:
-        found: Any = super().getsockopt(*arguments)
-        if self.trouble is None:
-            return found
-        retransmissions, probes, seconds = self.trouble
+        real_value: Any = super().getsockopt(*arguments)
+        if self.fake_tcp_info is None:
+            return real_value
+        retransmissions, probes, seconds = self.fake_tcp_info
         counts, silence = bytes([retransmissions, probes]), struct.pack("I", 1000 * seconds)
-        return found[:2] + counts + found[4:56] + silence
+        return real_value[:2] + counts + real_value[4:56] + silence
 
 
 @pytest.fixture
-def watched() -> Iterator[tuple[Accepted, Clock]]:
+def watched() -> Iterator[tuple[AcceptedSocket, Clock]]:
     """Yield the server's end of a watched connection, and the clock."""
     with (
         socket.create_server(("127.0.0.1", 0)) as listener,
         socket.create_connection(listener.getsockname()),
-        Accepted(fileno=listener.accept()[0].detach()) as accepted,
+        AcceptedSocket(fileno=listener.accept()[0].detach()) as accepted,
     ):
         clock: Any = Clock()
         port = SimpleNamespace(transport=lambda _: None)
         clock.logged = []
-        Keepalive(clock, lambda _, text, **_fields: clock.logged.append(text)).cover(port)
+        Keepalive(clock, lambda _, text, **_fields: clock.logged.append(text)).watch_port(port)
         port.transport(accepted)
         yield accepted, clock
 
 
-def test_the_system_gives_up_on_a_silent_host_within_a_minute(
-    watched: tuple[Accepted, Clock],
+def test_the_system_gives_up_on_an_unresponsive_host_within_a_minute(
+    watched: tuple[AcceptedSocket, Clock],
 ) -> None:
     """Nothing is left to watch once the connection is closed."""
     accepted, clock = watched
     options = socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL, socket.TCP_KEEPCNT
-    idle, interval, count = (accepted.getsockopt(socket.IPPROTO_TCP, each) for each in options)
+    idle, interval, count = (accepted.getsockopt(socket.IPPROTO_TCP, option) for option in options)
 
     assert accepted.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
     assert UNACKNOWLEDGED_SECONDS + POLL_SECONDS < idle + interval * count < 60
@@ -68,7 +68,9 @@ def test_the_system_gives_up_on_a_silent_host_within_a_minute(
     assert clock.getDelayedCalls() == []
 
 
-def test_a_client_that_does_not_read_is_probed_as_often(watched: tuple[Accepted, Clock]) -> None:
+def test_a_client_that_does_not_read_gets_frequent_window_probes(
+    watched: tuple[AcceptedSocket, Clock],
+) -> None:
     """Otherwise the probes back off to two minutes, and its host could vanish for six."""
     try:
         milliseconds = watched[0].getsockopt(socket.IPPROTO_TCP, TCP_RTO_MAX_MS)
@@ -78,10 +80,10 @@ def test_a_client_that_does_not_read_is_probed_as_often(watched: tuple[Accepted,
     assert PROBES * milliseconds < 1000 * UNACKNOWLEDGED_SECONDS
 
 
-def test_a_connection_stays_if_an_emulator_tells_too_little(watched, monkeypatch):
+def test_a_connection_stays_if_tcp_info_is_truncated(watched, monkeypatch):
     """QEMU returns only the first four bytes of a socket's state."""
     accepted, clock = watched
-    monkeypatch.setattr(Accepted, "getsockopt", lambda *_: bytes(4))
+    monkeypatch.setattr(AcceptedSocket, "getsockopt", lambda *_: bytes(4))
 
     clock.advance(POLL_SECONDS)
 
@@ -101,12 +103,12 @@ def test_a_connection_stays_if_an_emulator_tells_too_little(watched, monkeypatch
     ids=["well", "unacknowledged", "probed in vain", "a short outage", "not reading"],
 )
 def test_a_host_that_acknowledges_nothing_loses_its_connection(
-    watched: tuple[Accepted, Clock], trouble: tuple[int, int, int] | None, is_ended: bool
+    watched: tuple[AcceptedSocket, Clock], trouble: tuple[int, int, int] | None, is_ended: bool
 ) -> None:
     """A client that does not read may be probed only every two minutes, and answers."""
     accepted, clock = watched
     clock.advance(POLL_SECONDS)
-    accepted.trouble = trouble
+    accepted.fake_tcp_info = trouble
 
     clock.pump([POLL_SECONDS] * 2)
 

@@ -37,7 +37,7 @@ reactor.run()
         "threading.Thread(target=reactor.callFromThread, args=[reactor.stop]).start()",
     ],
 )
-def test_what_a_reader_asks_for_does_not_wait_for_the_next_timer(act: str) -> None:
+def test_work_scheduled_by_a_reader_does_not_wait_for_the_next_timer(act: str) -> None:
     """Nor does the end of the loop. Otherwise the program would run for an hour."""
     program = [sys.executable, "-c", PROGRAM.format(act=act)]
 

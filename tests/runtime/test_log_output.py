@@ -8,7 +8,7 @@ import pytest
 
 from multipaxos.runtime.operations.log_output import LogOutput
 
-LINES = 40_000
+LINE_COUNT = 40_000
 """More than a pipe and the output take together."""
 
 
@@ -25,26 +25,26 @@ def test_the_oldest_lines_are_dropped_and_counted_while_nobody_reads(
 ) -> None:
     """A reader that returns gets the newest lines, and a note about those dropped."""
     reader, writer = pipe
-    output = LogOutput(writer, waiting_bytes_max=4096)
-    for number in range(LINES):
+    output = LogOutput(writer, buffered_bytes_max=4096)
+    for number in range(LINE_COUNT):
         output.write(b"line %d\n" % number)
 
     with open(reader, encoding="utf-8", closefd=False) as lines:
-        found = [lines.readline()]
-        while found[-1] != f"line {LINES - 1}\n":
-            found.append(lines.readline())
+        lines_read = [lines.readline()]
+        while lines_read[-1] != f"line {LINE_COUNT - 1}\n":
+            lines_read.append(lines.readline())
 
-    assert output.finish(60.0)
+    assert output.drain(60.0)
     os.close(writer)
-    notes = [(at, line) for at, line in enumerate(found) if "missing" in line]
-    assert notes
-    for at, note in notes:
-        told = re.fullmatch(r"\.\.\. ([\d,]+) lines are missing here: (.*)\n", note)
-        assert told is not None
-        assert told[2] == "nobody read them in time"
-        before = int(found[at - 1].split()[1]) if at > 0 else -1
-        after = int(found[at + 1].split()[1])
-        assert after - before - 1 == int(told[1].replace(",", ""))
+    notices = [(index, line) for index, line in enumerate(lines_read) if "missing" in line]
+    assert notices
+    for index, notice in notices:
+        match = re.fullmatch(r"\.\.\. ([\d,]+) lines are missing here: (.*)\n", notice)
+        assert match is not None
+        assert match[2] == "nobody read them in time"
+        before = int(lines_read[index - 1].split()[1]) if index > 0 else -1
+        after = int(lines_read[index + 1].split()[1])
+        assert after - before - 1 == int(match[1].replace(",", ""))
 
 
 def test_a_closed_pipe_does_not_block_the_writer() -> None:
@@ -57,6 +57,6 @@ def test_a_closed_pipe_does_not_block_the_writer() -> None:
     output.write(b"one\n")
     output.write(b"two\n")
 
-    assert not output.finish(60.0)
+    assert not output.drain(60.0)
     assert [type(error) for error in errors] == [BrokenPipeError]
     os.close(writer)

@@ -15,27 +15,36 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from immutables import Map
-from tests.runtime.saves import BEGIN, MACHINE, SESSIONS_MAX, accepting, after, command, first, put
-from tests.runtime.test_checkpoints import steps
+from tests.runtime.saves import (
+    INITIAL_CONFIG_LINK,
+    MACHINE,
+    SESSIONS_MAX,
+    command_link,
+    initial_state,
+    save_after,
+    set_link,
+    with_accepted,
+)
+from tests.runtime.test_checkpoints import server_steps
 
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState, Link, Snapshot
-from multipaxos.instruments.cli.simulated_storage import HastyLog
-from multipaxos.instruments.simulation.disks.disk import PowerCut
+from multipaxos.instruments.cli.simulated_storage import FrequentCheckpointLog
+from multipaxos.instruments.simulation.disks.disk import SimulatedCrash
 from multipaxos.instruments.simulation.disks.file_system import SimulatedFileSystem
 from multipaxos.machines.charter import Charter, Member, Rules
 from multipaxos.machines.register import Register
 from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage
-from multipaxos.runtime.storage.base import FileStorage, kind_in
+from multipaxos.runtime.storage.base import FileStorage, detect_storage_kind
 from multipaxos.runtime.storage.records import Record, RecordWriter, read_records
 
-STATE = Path("/state")
-PATH = STATE / "A.state"
+STATE_DIRECTORY = Path("/state")
+LOG_PATH = STATE_DIRECTORY / "A.state"
 
 
-def opened(
-    where: SimulatedFileSystem | Path, kind: type[FileStorage] = LogStorage, **changes: Any
+def open_storage(
+    location: SimulatedFileSystem | Path, kind: type[FileStorage] = LogStorage, **changes: Any
 ) -> closing[FileStorage]:
     """Return the storage of a dictionary, on simulated files or in a real directory."""
     arguments: dict[str, Any] = {
@@ -45,55 +54,55 @@ def opened(
         "sessions_max": SESSIONS_MAX,
         "history_max": 1000,
     } | changes
-    if isinstance(where, Path):
-        return closing(kind(where, **arguments))
-    return closing(kind(STATE, files=where, **arguments))
+    if isinstance(location, Path):
+        return closing(kind(location, **arguments))
+    return closing(kind(STATE_DIRECTORY, files=location, **arguments))
 
 
-def loaded(where: SimulatedFileSystem | Path, **changes: Any) -> DurableState | None:
+def load_state(location: SimulatedFileSystem | Path, **changes: Any) -> DurableState | None:
     """Return what the next process finds."""
-    with opened(where, **changes) as storage:
+    with open_storage(location, **changes) as storage:
         return storage.load()
 
 
-def holding(text: bytes, *, lock: bytes = b"") -> SimulatedFileSystem:
+def files_with_log(text: bytes, *, lock: bytes = b"") -> SimulatedFileSystem:
     """Return files with *text* as the log."""
     files = SimulatedFileSystem()
-    files.create(PATH).write(0, text)
-    files.create(STATE / "A.lock").write(0, lock)
+    files.create(LOG_PATH).write(0, text)
+    files.create(STATE_DIRECTORY / "A.lock").write(0, lock)
     return files
 
 
-def usual_saves(number: int, value: str = "value") -> Iterator[Save]:
+def typical_saves(number: int, value: str = "value") -> Iterator[Save]:
     """Yield a first save, and saves that each decide the accepted link and accept the next."""
-    save = Save(state=replace(first(), snapshot=Snapshot(value=Map({"old": "one"}))))
+    save = Save(state=replace(initial_state(), snapshot=Snapshot(value=Map({"old": "one"}))))
     yield save
     for sequence in range(1, number):
         accepted = save.state.acceptor.accepted_value
-        save = after(save.state, *[accepted] * (accepted is not None))
-        save = accepting(save, put(f"key-{sequence % 7}", value, sequence=sequence))
+        save = save_after(save.state, *[accepted] * (accepted is not None))
+        save = with_accepted(save, set_link(f"key-{sequence % 7}", value, sequence=sequence))
         yield save
 
 
-def kinds_in(text: bytes) -> list[bytes]:
+def record_kinds(text: bytes) -> list[bytes]:
     """Return the kinds of the records in a log."""
     return [kind for kind, _ in read_records(BytesIO(text))]
 
 
-class Written:
+class SampleLog:
     """A log of four saves: its *text* without the zeros, each save's state, and where each ends."""
 
     def __init__(self) -> None:
         files = SimulatedFileSystem()
         self.states: list[DurableState] = []
-        self.ends: list[int] = []
-        with opened(files) as storage:
-            for save in usual_saves(4):
+        self.end_offsets: list[int] = []
+        with open_storage(files) as storage:
+            for save in typical_saves(4):
                 storage.save(save)
                 self.states.append(save.state)
-                self.ends.append(len(files.read(PATH).rstrip(b"\0")))
-        self.text = files.read(PATH).rstrip(b"\0")
-        self.lock = files.read(STATE / "A.lock")
+                self.end_offsets.append(len(files.read(LOG_PATH).rstrip(b"\0")))
+        self.content = files.read(LOG_PATH).rstrip(b"\0")
+        self.lock_content = files.read(STATE_DIRECTORY / "A.lock")
 
 
 # ---------------------------------------------------------------------------------- at every byte
@@ -101,73 +110,75 @@ class Written:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("zeros", [0, 2000], ids=["at the end of the file", "before zeros"])
-def test_a_log_cut_at_any_byte_gives_its_whole_saves_or_is_refused(zeros: int) -> None:
+def test_a_log_truncated_at_any_byte_gives_its_complete_saves_or_is_refused(zeros: int) -> None:
     """A cut checkpoint is damage. A cut save is a torn write, unless the lock file knows better."""
-    log = Written()
+    log = SampleLog()
 
-    for size in range(len(log.text)):
-        text = log.text[:size] + bytes(zeros)
-        whole = [state for state, end in zip(log.states, log.ends, strict=True) if end <= size]
+    for size in range(len(log.content)):
+        text = log.content[:size] + bytes(zeros)
+        complete_states = [
+            state for state, end in zip(log.states, log.end_offsets, strict=True) if end <= size
+        ]
 
-        if whole:
-            assert loaded(holding(text)) == whole[-1]
+        if complete_states:
+            assert load_state(files_with_log(text)) == complete_states[-1]
         else:
             with pytest.raises(StorageError, match="is damaged"):
-                loaded(holding(text))
+                load_state(files_with_log(text))
         with pytest.raises(StorageError, match=r"is damaged|is an old copy"):
-            loaded(holding(text, lock=log.lock))
+            load_state(files_with_log(text, lock=log.lock_content))
 
 
 @pytest.mark.slow
 def test_an_incomplete_last_save_is_ignored() -> None:
     """Sectors reach the disk in any order: the start, the middle or a single byte may be lost."""
-    log = Written()
-    start, end = log.ends[-2:]
+    log = SampleLog()
+    start, end = log.end_offsets[-2:]
 
     for at in range(start, end):
         for lost in (range(start, at + 1), range(at, at + 1), range(at, min(at + 32, end))):
-            text = log.text[: lost.start] + bytes(len(lost)) + log.text[lost.stop :]
+            text = log.content[: lost.start] + bytes(len(lost)) + log.content[lost.stop :]
 
-            assert loaded(holding(text + bytes(100))) == log.states[-2]
+            assert load_state(files_with_log(text + bytes(100))) == log.states[-2]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("flipped", [0x01, 0x10, 0x80])
 def test_a_log_changed_at_any_byte_is_refused(flipped: int) -> None:
     """Even in the last save, and without the lock file: a torn write leaves zeros, not errors."""
-    log = Written()
+    log = SampleLog()
 
-    for at, byte in enumerate(log.text):
-        text = log.text[:at] + bytes([byte ^ flipped]) + log.text[at + 1 :] + bytes(100)
-        files = holding(text)
+    for at, byte in enumerate(log.content):
+        text = log.content[:at] + bytes([byte ^ flipped]) + log.content[at + 1 :] + bytes(100)
+        files = files_with_log(text)
 
         with pytest.raises(StorageError, match="is damaged"):
-            loaded(files)
-        assert files.read(PATH) == text
+            load_state(files)
+        assert files.read(LOG_PATH) == text
 
 
 def test_zeros_before_the_last_save_are_damage() -> None:
     """The save after them shows that theirs was complete."""
-    log = Written()
+    log = SampleLog()
 
-    for at in range(log.ends[-2]):
+    for at in range(log.end_offsets[-2]):
         with pytest.raises(StorageError, match="is damaged"):
-            loaded(holding(log.text[:at] + b"\0" + log.text[at + 1 :]))
+            load_state(files_with_log(log.content[:at] + b"\0" + log.content[at + 1 :]))
 
 
-def test_a_record_is_valid_only_in_its_place() -> None:
+def test_a_record_is_valid_only_at_its_position() -> None:
     """None can be left out, repeated or swapped."""
-    lines = Written().text.splitlines(keepends=True)
+    lines = SampleLog().content.splitlines(keepends=True)
 
     for at in range(len(lines) - 1):
-        before, (one, other), rest = lines[:at], lines[at : at + 2], lines[at + 2 :]
-        for middle in ([other], [one, one, other], [other, one]):
+        before, (record, next_record), rest = lines[:at], lines[at : at + 2], lines[at + 2 :]
+        for middle in ([next_record], [record, record, next_record], [next_record, record]):
             with pytest.raises(StorageError, match="is damaged"):
-                loaded(holding(b"".join(before + middle + rest)))
+                load_state(files_with_log(b"".join(before + middle + rest)))
 
 
 Edit = Callable[[list[Record]], list[Record]]
-SENSELESS: dict[str, Edit] = {
+INVALID_EDITS: dict[str, Edit] = {
     "which server's state": lambda records: records[1:],
     "a part of the state is missing": lambda records: [r for r in records if r[0] != b"snapshot"],
     "lies among the saves": lambda records: [*records, records[1]],
@@ -180,103 +191,110 @@ SENSELESS: dict[str, Edit] = {
 }
 
 
-@pytest.mark.parametrize("sentence", SENSELESS)
+@pytest.mark.parametrize("sentence", INVALID_EDITS)
 def test_records_with_right_checksums_are_still_checked(sentence: str) -> None:
     """No content crashes the reader."""
     files = SimulatedFileSystem()
-    writer = RecordWriter(files.create(PATH))
-    for kind, text in SENSELESS[sentence](list(read_records(BytesIO(Written().text)))):
+    writer = RecordWriter(files.create(LOG_PATH))
+    for kind, text in INVALID_EDITS[sentence](list(read_records(BytesIO(SampleLog().content)))):
         writer.append(kind, text)
 
     with pytest.raises(StorageError, match=f"is damaged: .*{sentence}"):
-        loaded(files)
+        load_state(files)
 
 
 # ---------------------------------------------------------------------------------- at every step
 
 
-def interrupt(files: SimulatedFileSystem, step: int, error: BaseException) -> None:
+def fail_at_operation(files: SimulatedFileSystem, step: int, error: BaseException) -> None:
     """Let the *step*-th operation from now on raise *error*; a dead process does no later one."""
-    due = files.steps + step
+    due = files.operation_count + step
 
     def before_step() -> None:
-        if files.steps == due or (files.steps > due and isinstance(error, PowerCut)):
+        if files.operation_count == due or (
+            files.operation_count > due and isinstance(error, SimulatedCrash)
+        ):
             raise error
 
-    files.before_step = before_step
+    files.before_operation = before_step
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("error", [PowerCut(), OSError(errno.EIO, "I/O")], ids=["cut", "fails"])
+@pytest.mark.parametrize(
+    "error", [SimulatedCrash(), OSError(errno.EIO, "I/O")], ids=["cut", "fails"]
+)
 @pytest.mark.parametrize("restarts_first", [False, True], ids=["power cut", "restart, power cut"])
 def test_a_crash_at_any_step_leaves_the_old_state_or_the_new_one(
     error: BaseException, restarts_first: bool
 ) -> None:
     """Through two checkpoints. What a restarted process has seen survives a later power cut."""
-    saves = list(usual_saves(24))
+    saves = list(typical_saves(24))
     for step in count(1):
-        files, done = SimulatedFileSystem(), 0
-        interrupt(files, step, error)
-        with suppress(PowerCut, StorageError), opened(files, HastyLog) as storage:
+        files, saved_count = SimulatedFileSystem(), 0
+        fail_at_operation(files, step, error)
+        with (
+            suppress(SimulatedCrash, StorageError),
+            open_storage(files, FrequentCheckpointLog) as storage,
+        ):
             for save in saves:
                 storage.save(save)
-                done += 1
-        if files.steps < step:
+                saved_count += 1
+        if files.operation_count < step:
             break
-        files.before_step = lambda: None
-        files.release()
-        possible = [None, *(save.state for save in saves)][done : done + 2]
+        files.before_operation = lambda: None
+        files.release_locks()
+        possible = [None, *(save.state for save in saves)][saved_count : saved_count + 2]
         if restarts_first:
-            possible = [seen] if (seen := loaded(files)) in possible else []
+            possible = [loaded_state] if (loaded_state := load_state(files)) in possible else []
 
         files.lose_power(step * 0.618 % 1)
 
-        assert loaded(files) in possible
+        assert load_state(files) in possible
     assert step > 2 * len(saves) + 20, "checkpoints were written"
 
 
 def test_a_power_cut_at_any_step_of_a_start_loses_nothing() -> None:
     """A start writes a new file, which replaces the old one only when it is complete."""
-    saves = list(usual_saves(4))
+    saves = list(typical_saves(4))
     for step in range(1, 12):
         files = SimulatedFileSystem()
-        with opened(files) as storage:
+        with open_storage(files) as storage:
             for save in saves:
                 storage.save(save)
-        interrupt(files, step, PowerCut())
-        with suppress(PowerCut):
-            loaded(files)
-        files.before_step = lambda: None
-        files.release()
+        fail_at_operation(files, step, SimulatedCrash())
+        with suppress(SimulatedCrash):
+            load_state(files)
+        files.before_operation = lambda: None
+        files.release_locks()
 
         files.lose_power(step * 0.618 % 1)
 
-        assert loaded(files) == saves[-1].state
+        assert load_state(files) == saves[-1].state
 
 
-def test_a_start_without_room_says_how_much_it_needs() -> None:
+def test_a_start_without_disk_space_reports_how_much_it_needs() -> None:
     """It leaves nothing behind that would take more."""
-    log = Written()
-    files = holding(log.text)
-    interrupt(files, 3, OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)))
+    log = SampleLog()
+    files = files_with_log(log.content)
+    fail_at_operation(files, 3, OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)))
 
     with pytest.raises(StorageError, match=r"No space left on device\. .*a second copy"):
-        loaded(files)
+        load_state(files)
 
-    assert not files.exists(STATE / "A.state.new")
-    assert loaded(files) == log.states[-1]
+    assert not files.exists(STATE_DIRECTORY / "A.state.new")
+    assert load_state(files) == log.states[-1]
 
 
 def test_a_short_write_is_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The system may write fewer bytes than requested."""
     monkeypatch.setattr(os, "pwrite", lambda file, data, at: os.pwritev(file, [data[:50]], at))
-    *_, last = saves = list(usual_saves(3))
+    *_, last = saves = list(typical_saves(3))
 
-    with opened(tmp_path) as storage:
+    with open_storage(tmp_path) as storage:
         for save in saves:
             storage.save(save)
 
-    assert loaded(tmp_path) == last.state
+    assert load_state(tmp_path) == last.state
 
 
 # ------------------------------------------------------------------------------------ checkpoints
@@ -284,52 +302,52 @@ def test_a_short_write_is_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 
 @pytest.mark.slow
 @settings(max_examples=50)
-@given(run=st.lists(steps, max_size=25))
+@given(run=st.lists(server_steps, max_size=25))
 def test_any_sequence_of_events_loads_as_it_was_saved(
     run: list[tuple[str, bool, list[Link], Link | None]],
 ) -> None:
     """After every save, whichever step the next checkpoint has reached."""
-    files, state, history = SimulatedFileSystem(), first(), list[DecidedLink]()
-    with opened(files, HastyLog) as storage:
+    files, state, history = SimulatedFileSystem(), initial_state(), list[DecidedLink]()
+    with open_storage(files, FrequentCheckpointLog) as storage:
         storage.save(Save(state=state))
         for event, is_resolved, decided, accepted in run:
             value = state.acceptor.accepted_value
-            save = after(state, *[value] * (is_resolved and value is not None), *decided)
+            save = save_after(state, *[value] * (is_resolved and value is not None), *decided)
             if event == "catches up" and not is_resolved:
                 save = Save(state=replace(save.state, instance=save.state.instance + 1))
             if event == "starts again":
                 save = replace(save, state=replace(save.state, votes_from=len(history)))
             if accepted is not None:
-                save = accepting(save, accepted)
+                save = with_accepted(save, accepted)
             storage.save(save)
             state = save.state
             history += save.decided
 
-            with opened(holding(files.read(PATH))) as copy:
+            with open_storage(files_with_log(files.read(LOG_PATH))) as copy:
                 assert copy.load() == state
                 assert copy.history(1000) == storage.history(1000) == history
 
 
 def test_a_value_that_is_accepted_and_then_decided_is_written_once() -> None:
     """Also when it is accepted again, under a higher number."""
-    files, link = SimulatedFileSystem(), put("key", "precious")
-    with opened(files) as storage:
-        storage.save(start := Save(state=first()))
+    files, link = SimulatedFileSystem(), set_link("key", "precious")
+    with open_storage(files) as storage:
+        storage.save(start := Save(state=initial_state()))
 
-        storage.save(accepting(start, link))
-        storage.save(accepting(start, link, number=2))
-        storage.save(after(start.state, link))
+        storage.save(with_accepted(start, link))
+        storage.save(with_accepted(start, link, number=2))
+        storage.save(save_after(start.state, link))
 
-    assert files.read(PATH).count(b"precious") == 1
+    assert files.read(LOG_PATH).count(b"precious") == 1
 
 
-def test_the_file_does_not_grow_without_end() -> None:
+def test_the_file_does_not_grow_without_bound() -> None:
     """Checkpoints replace old saves."""
     files, sizes = SimulatedFileSystem(), []
-    with opened(files, HastyLog, history_max=4) as storage:
-        for save in usual_saves(400):
+    with open_storage(files, FrequentCheckpointLog, history_max=4) as storage:
+        for save in typical_saves(400):
             storage.save(save)
-            sizes.append(len(files.read(PATH)))
+            sizes.append(len(files.read(LOG_PATH)))
 
     assert max(sizes[200:]) < 1.1 * max(sizes[:100])
 
@@ -338,20 +356,23 @@ def test_no_save_writes_much_of_a_large_state(monkeypatch: pytest.MonkeyPatch) -
     """Its checkpoint is spread over many saves, and begins only when they are half its size."""
     monkeypatch.setattr("multipaxos.runtime.storage.blocks.BLOCK_BYTES", 200)
     entries = Map({f"key-{number}": "value" for number in range(1000)})
-    files, state = SimulatedFileSystem(), replace(first(), snapshot=Snapshot(value=entries))
+    files, state = SimulatedFileSystem(), replace(initial_state(), snapshot=Snapshot(value=entries))
     steps_taken, is_writing = [], []
-    with opened(files, HastyLog, history_max=4) as storage:
+    with open_storage(files, FrequentCheckpointLog, history_max=4) as storage:
         storage.save(Save(state=state))
         for sequence in range(1, 200):
-            save, before = after(state, put("key", "value", sequence=sequence)), files.steps
+            save, before = (
+                save_after(state, set_link("key", "value", sequence=sequence)),
+                files.operation_count,
+            )
             storage.save(save)
             state = save.state
-            steps_taken.append(files.steps - before)
-            is_writing.append(files.exists(STATE / "A.state.new"))
+            steps_taken.append(files.operation_count - before)
+            is_writing.append(files.exists(STATE_DIRECTORY / "A.state.new"))
 
     assert max(steps_taken) < 10
     assert 40 < is_writing.index(True) < is_writing.index(False, is_writing.index(True)) - 40
-    assert loaded(files) == state
+    assert load_state(files) == state
 
 
 @pytest.mark.parametrize("is_built_in, saves", [(False, 1), (True, 3)])
@@ -363,101 +384,105 @@ def test_a_new_version_of_a_users_machine_leaves_no_links_to_replay(
     files = SimulatedFileSystem()
     rules = Rules(sessions_max=3, machine_version=1)
     charter = Charter(members=(Member(uid="A", birth="b"),), rules=rules, since=0)
-    state = replace(first(), snapshot=replace(first().snapshot, charter=charter))
-    with opened(files) as storage:
+    state = replace(initial_state(), snapshot=replace(initial_state().snapshot, charter=charter))
+    with open_storage(files) as storage:
         storage.save(Save(state=state))
-        storage.save(save := after(state, put("key", "value")))
-        assert kinds_in(files.read(PATH)).count(b"save") == 2
+        storage.save(save := save_after(state, set_link("key", "value")))
+        assert record_kinds(files.read(LOG_PATH)).count(b"save") == 2
 
-        save = after(save.state, put("key", "value", sequence=2))
+        save = save_after(save.state, set_link("key", "value", sequence=2))
         changed = replace(charter, rules=replace(rules, machine_version=2))
         snapshot = replace(save.state.snapshot, charter=changed)
         storage.save(replace(save, state=replace(save.state, snapshot=snapshot)))
 
-    assert kinds_in(files.read(PATH)).count(b"save") == saves
+    assert record_kinds(files.read(LOG_PATH)).count(b"save") == saves
 
 
-def test_a_checkpoint_of_what_was_flushed_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_checkpoint_of_flushed_keys_is_abandoned(monkeypatch: pytest.MonkeyPatch) -> None:
     """It would keep the old entries until its end, and then free them all in one step."""
     monkeypatch.setattr(LogStorage, "_is_checkpoint_due", lambda *_: True)
     files, entries = SimulatedFileSystem(), Map({str(n): "v" * 99 for n in range(11_000)})
-    save = Save(state=replace(first(), snapshot=Snapshot(value=entries)))
-    with opened(files) as storage:
+    save = Save(state=replace(initial_state(), snapshot=Snapshot(value=entries)))
+    with open_storage(files) as storage:
         storage.save(save)
         for link in (
-            BEGIN,
-            put("a", "1"),
-            command("FLUSHDB", sequence=2),
-            put("b", "2", sequence=3),
+            INITIAL_CONFIG_LINK,
+            set_link("a", "1"),
+            command_link("FLUSHDB", sequence=2),
+            set_link("b", "2", sequence=3),
         ):
-            storage.save(save := after(save.state, link))
+            storage.save(save := save_after(save.state, link))
 
-    assert b"v" * 99 not in files.read(PATH)
-    assert loaded(files) == save.state
+    assert b"v" * 99 not in files.read(LOG_PATH)
+    assert load_state(files) == save.state
 
 
 @pytest.mark.parametrize("seconds, is_due", [(0.1, False), (10, True)])
-def test_a_short_link_that_was_slow_makes_a_checkpoint_due(seconds: float, is_due: bool) -> None:
+def test_a_small_link_that_was_slow_to_apply_makes_a_checkpoint_due(
+    seconds: float, is_due: bool
+) -> None:
     """A restart would otherwise replay thousands of them."""
-    with opened(SimulatedFileSystem()) as storage:
-        storage.save(save := Save(state=first()))
-        storage.save(save := after(save.state, BEGIN))
+    with open_storage(SimulatedFileSystem()) as storage:
+        storage.save(save := Save(state=initial_state()))
+        storage.save(save := save_after(save.state, INITIAL_CONFIG_LINK))
 
         storage.note_slow_link(seconds)
-        storage.save(after(save.state, put("a", "1")))
+        storage.save(save_after(save.state, set_link("a", "1")))
 
         assert storage.is_writing_checkpoint == is_due
 
 
 def test_changing_sessions_max_does_not_alter_the_saved_state() -> None:
     """Links are replayed with the number of sessions that applied them."""
-    files, state = SimulatedFileSystem(), first()
-    with opened(files) as storage:
+    files, state = SimulatedFileSystem(), initial_state()
+    with open_storage(files) as storage:
         storage.save(Save(state=state))
-        storage.save(save := after(state, *(put("k", "v", client=each) for each in "abcde")))
+        storage.save(
+            save := save_after(state, *(set_link("k", "v", client=client) for client in "abcde"))
+        )
 
-    assert loaded(files, sessions_max=1) == loaded(files, sessions_max=9) == save.state
+    assert load_state(files, sessions_max=1) == load_state(files, sessions_max=9) == save.state
 
 
 def test_the_links_of_another_machine_are_not_replayed() -> None:
     """The error names the machine, not a failure in its links."""
     with pytest.raises(StorageError, match="holds the state machine dictionary, not register"):
-        loaded(holding(Written().text), machine=Register())
+        load_state(files_with_log(SampleLog().content), machine=Register())
 
 
 def test_a_long_history_takes_several_records() -> None:
     """So a step of a checkpoint can be short."""
     files = SimulatedFileSystem()
-    with opened(files) as storage:
-        for save in usual_saves(8, "x" * 40_000):
+    with open_storage(files) as storage:
+        for save in typical_saves(8, "x" * 40_000):
             storage.save(save)
         history = storage.history(100)
 
-    loaded(files)
+    load_state(files)
 
-    assert kinds_in(files.read(PATH)).count(b"history") == 3
-    with opened(files) as storage:
+    assert record_kinds(files.read(LOG_PATH)).count(b"history") == 3
+    with open_storage(files) as storage:
         assert storage.history(100) == history
 
 
 def test_a_history_of_large_links_is_short(monkeypatch: pytest.MonkeyPatch) -> None:
     """It keeps the newest link, however large."""
-    for bytes_max, kept in ((3500, [6, 7, 8]), (10, [8])):
+    for bytes_max, expected_numbers in ((3500, [6, 7, 8]), (10, [8])):
         monkeypatch.setattr("multipaxos.runtime.storage.log_storage.HISTORY_BYTES_MAX", bytes_max)
-        with opened(SimulatedFileSystem()) as storage:
-            for save in usual_saves(11, "x" * 1000):
+        with open_storage(SimulatedFileSystem()) as storage:
+            for save in typical_saves(11, "x" * 1000):
                 storage.save(save)
 
-            assert [link.number for link in storage.history(100)] == kept
+            assert [link.number for link in storage.history(100)] == expected_numbers
 
 
 # ------------------------------------------------------------------------------------- converting
 
 
-def fill(where: SimulatedFileSystem | Path, kind: type[FileStorage]) -> DurableState:
+def save_five_states(location: SimulatedFileSystem | Path, kind: type[FileStorage]) -> DurableState:
     """Save five states in a storage of this *kind*; return the last."""
-    with opened(where, kind) as storage:
-        for save in usual_saves(5):
+    with open_storage(location, kind) as storage:
+        for save in typical_saves(5):
             storage.save(save)
     return save.state
 
@@ -467,19 +492,19 @@ def test_another_format_is_converted_with_its_history(
     tmp_path: Path, kind: type[FileStorage]
 ) -> None:
     """The old file is renamed. Without an option, a server uses the format that it finds."""
-    assert kind_in(tmp_path, "A") == "log"
-    state = fill(tmp_path, kind)
-    with opened(tmp_path, kind) as old:
+    assert detect_storage_kind(tmp_path, "A") == "log"
+    state = save_five_states(tmp_path, kind)
+    with open_storage(tmp_path, kind) as old:
         history, name = old.history(100), old.path.name
-    assert kind_in(tmp_path, "A") == kind.kind
+    assert detect_storage_kind(tmp_path, "A") == kind.kind
 
-    assert loaded(tmp_path) == state
+    assert load_state(tmp_path) == state
 
-    with opened(tmp_path) as storage:
+    with open_storage(tmp_path) as storage:
         assert (storage.load(), storage.history(100)) == (state, history)
     names = {path.name for path in tmp_path.iterdir()} - {"A.sqlite3-journal", "A.json.new"}
     assert names == {"A.state", "A.lock", f"{name}.old"}
-    assert kind_in(tmp_path, "A") == "log"
+    assert detect_storage_kind(tmp_path, "A") == "log"
 
 
 def test_a_power_cut_at_any_step_of_a_conversion_loses_nothing() -> None:
@@ -487,55 +512,55 @@ def test_a_power_cut_at_any_step_of_a_conversion_loses_nothing() -> None:
     is_done = False
     for step in range(1, 22):
         files = SimulatedFileSystem()
-        state = fill(files, JsonStorage)
-        interrupt(files, step, PowerCut())
-        with suppress(PowerCut):
-            loaded(files)
-        is_done, files.before_step = files.exists(STATE / "A.json.old"), lambda: None
-        files.release()
+        state = save_five_states(files, JsonStorage)
+        fail_at_operation(files, step, SimulatedCrash())
+        with suppress(SimulatedCrash):
+            load_state(files)
+        is_done, files.before_operation = files.exists(STATE_DIRECTORY / "A.json.old"), lambda: None
+        files.release_locks()
 
         files.lose_power(step * 0.618 % 1)
 
-        with opened(files) as storage:
+        with open_storage(files) as storage:
             assert (storage.load(), len(storage.history(100))) == (state, 3)
     assert is_done
 
 
 def test_the_file_from_before_a_conversion_does_not_replace_the_log(tmp_path: Path) -> None:
     """Neither beside it, nor in its place."""
-    state = fill(tmp_path, SqliteStorage)
-    with opened(tmp_path) as storage:
+    state = save_five_states(tmp_path, SqliteStorage)
+    with open_storage(tmp_path) as storage:
         storage.save(Save(state=replace(state, votes_from=1)))
     shutil.copy(tmp_path / "A.sqlite3.old", tmp_path / "A.sqlite3")
 
     with pytest.raises(StorageError, match="A has two states"):
-        loaded(tmp_path)
+        load_state(tmp_path)
     (tmp_path / "A.state").unlink()
     for kind in (LogStorage, SqliteStorage):
         with pytest.raises(StorageError, match="is an old copy"):
-            loaded(tmp_path, kind=kind)
+            load_state(tmp_path, kind=kind)
 
 
 def test_a_state_that_is_refused_is_not_converted(tmp_path: Path) -> None:
     """It stays as it is."""
-    state = fill(tmp_path, SqliteStorage)
+    state = save_five_states(tmp_path, SqliteStorage)
 
     with pytest.raises(StorageError, match="of cluster main, not of A of other"):
-        loaded(tmp_path, cluster="other")
+        load_state(tmp_path, cluster="other")
 
     assert not (tmp_path / "A.state").exists()
-    assert loaded(tmp_path, kind=SqliteStorage) == state
+    assert load_state(tmp_path, kind=SqliteStorage) == state
 
 
-def test_a_long_record_is_the_same_when_written_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_large_record_is_the_same_when_written_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     """A checkpoint may hold a link of 72 MiB, of which each save writes only a piece."""
-    monkeypatch.setattr("multipaxos.runtime.storage.records.LONG_BYTES", 10)
+    monkeypatch.setattr("multipaxos.runtime.storage.records.LARGE_MESSAGE_BYTES", 10)
     files = SimulatedFileSystem()
-    writer = RecordWriter(files.create(PATH))
+    writer = RecordWriter(files.create(LOG_PATH))
     records = [(b"history", b"a" * 25), (b"save", b"b"), (b"save", b"c" * 20)]
 
     steps = [len([*writer.append_in_steps(*record)]) for record in records]
 
     assert steps == [3, 0, 2]
-    assert [*read_records(BytesIO(files.read(PATH)))] == records
-    assert writer.is_at(str(PATH))
+    assert [*read_records(BytesIO(files.read(LOG_PATH)))] == records
+    assert writer.is_at(str(LOG_PATH))

@@ -5,16 +5,20 @@ import json
 import pytest
 from tests.servers.cluster import Cluster
 
-from multipaxos.cli.alarms import AFTER_LOST_MAJORITY, after_lost_majority
-from multipaxos.cli.recover import survivor_of
+from multipaxos.cli.cluster_access.alarms import LOST_MAJORITY_ADVICE, lost_majority_advice
+from multipaxos.cli.recover import choose_survivor
 
 
-def advice(cluster: Cluster) -> str:
+def status_advice(cluster: Cluster) -> str:
     """Return what ``multipaxos status`` advises."""
-    return after_lost_majority({u: json.loads(s.status()) for u, s in cluster.servers.items()})
+    return lost_majority_advice(
+        {u: json.loads(server.status()) for u, server in cluster.servers.items()}
+    )
 
 
-def test_all_say_that_waiting_cannot_help(caplog: pytest.LogCaptureFixture) -> None:
+def test_all_servers_report_that_a_majority_has_lost_its_state(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     """A recovery then continues with the voter that has kept its state."""
     cluster = Cluster()
 
@@ -24,13 +28,16 @@ def test_all_say_that_waiting_cannot_help(caplog: pytest.LogCaptureFixture) -> N
 
     for uid in "ABC":
         assert f"server {uid}: does not take part: A, B lost their state" in caplog.text
-    assert "waiting cannot help" in advice(cluster)
-    assert "'multipaxos recover'" in advice(cluster)
-    assert survivor_of({u: json.loads(s.status()) for u, s in cluster.servers.items()}) == "C"
+    assert "waiting cannot help" in status_advice(cluster)
+    assert "'multipaxos recover'" in status_advice(cluster)
+    assert (
+        choose_survivor({u: json.loads(server.status()) for u, server in cluster.servers.items()})
+        == "C"
+    )
 
 
 @pytest.mark.slow
-def test_nobody_gives_up_while_a_voter_with_its_state_is_away(
+def test_no_permanent_quorum_loss_is_reported_while_a_voter_with_state_is_down(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """Not even a server that returns to find that three others have had new lives."""
@@ -42,12 +49,12 @@ def test_nobody_gives_up_while_a_voter_with_its_state_is_away(
     cluster.stop("D")
     cluster.restart("A", None)
     cluster.run(10)
-    assert advice(cluster) == AFTER_LOST_MAJORITY
+    assert status_advice(cluster) == LOST_MAJORITY_ADVICE
 
     cluster.start("E")
     cluster.run_until(
-        lambda: advice(cluster) != AFTER_LOST_MAJORITY or cluster.server.replica.is_member
+        lambda: status_advice(cluster) != LOST_MAJORITY_ADVICE or cluster.server.replica.is_member
     )
 
-    assert advice(cluster) == AFTER_LOST_MAJORITY
+    assert status_advice(cluster) == LOST_MAJORITY_ADVICE
     assert "cannot help" not in caplog.text

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from prometheus_client import REGISTRY
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as parse_openmetrics
-from tests.runtime.watched import Watched, samples
+from tests.runtime.monitored_server import MonitoredServer, samples
 from twisted.internet.testing import MemoryReactorClock
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
@@ -23,7 +23,7 @@ from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.instruments.simulation.servers.observers import TraceList
 from multipaxos.machines.pipelines import pack
 from multipaxos.machines.register import Register
-from multipaxos.runtime.building import build_server
+from multipaxos.runtime.build_server import build_server
 from multipaxos.runtime.monitoring.metrics import Metrics
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.trace import Sink, TraceEvent
@@ -33,7 +33,7 @@ INFINITE = float("inf")
 # ----------------------------------------------------------------------------------------- counting
 
 
-COUNTED = {
+COUNTER_BY_EVENT = {
     "resolved": "links_resolved_total",
     "caught up": "catch_ups_total",
     "round lost": "rounds_lost_total",
@@ -43,7 +43,7 @@ COUNTED = {
 """The kinds of the trace's events, and what counts them."""
 
 
-def told_of(event: TraceEvent) -> str | None:
+def counter_for(event: TraceEvent) -> str | None:
     """Return the name of what must count *event*; None if nothing does."""
     fields: Any = event.fields
     match event.kind:
@@ -54,10 +54,10 @@ def told_of(event: TraceEvent) -> str | None:
         case "refused":
             return f"messages_refused_total{{{fields['reason']}}}"
         case kind:
-            return COUNTED.get(kind)
+            return COUNTER_BY_EVENT.get(kind)
 
 
-def accepted_by(cluster: SimulatedCluster, uid: str) -> bool:
+def has_accepted(cluster: SimulatedCluster, uid: str) -> bool:
     """Tell whether *uid* has accepted anything."""
     return any((e.server, e.kind) == (uid, "accepted") for e in cluster.trace.events)
 
@@ -66,38 +66,40 @@ def accepted_by(cluster: SimulatedCluster, uid: str) -> bool:
 def test_the_counters_agree_with_the_trace() -> None:
     """Every message, refusal and event of runs with all faults; each kind of them occurs."""
     metrics = Metrics(Register())
-    told: Counter[str] = Counter()
+    traced: Counter[str] = Counter()
     for seed in range(8):
         plan = RunPlan(seed=seed, master=seed % 2 == 0, faults="cruel", traced=True)
         run = RandomRun(plan, observers=[metrics])
         run.play()
-        told.update(name for event in run.cluster.trace.events if (name := told_of(event)))
+        traced.update(name for event in run.cluster.trace.events if (name := counter_for(event)))
 
     cluster = SimulatedCluster("ABCDE", founded=True, observers=[metrics])
     cluster.start()
     cluster.submit("A", ("SET", "x"))
-    cluster.run_until(lambda: accepted_by(cluster, "A"), limit_seconds=1.0)
+    cluster.run_until(lambda: has_accepted(cluster, "A"), limit_seconds=1.0)
     cluster.set_blocked(("A", uid) for uid in "CDE")
-    cluster.run_until(lambda: accepted_by(cluster, "B"), limit_seconds=1.0)
+    cluster.run_until(lambda: has_accepted(cluster, "B"), limit_seconds=1.0)
     cluster.crash("A")  # B alone has accepted its value, and takes over.
     cluster.run_for(10.0)
-    told.update(name for event in cluster.trace.events if (name := told_of(event)))
+    traced.update(name for event in cluster.trace.events if (name := counter_for(event)))
 
     counted = {
         name: value
         for name, value in samples(metrics).items()
-        if name.startswith((*COUNTED.values(), "messages_")) and "_total" in name and value
+        if name.startswith((*COUNTER_BY_EVENT.values(), "messages_")) and "_total" in name and value
     }
 
-    assert counted == told
-    assert {*COUNTED.values(), "messages_refused_total{lease}", "messages_sent_total{Forward}"} <= (
-        told.keys()
-    )
+    assert counted == traced
+    assert {
+        *COUNTER_BY_EVENT.values(),
+        "messages_refused_total{lease}",
+        "messages_sent_total{Forward}",
+    } <= (traced.keys())
 
 
 def test_unused_counters_are_shown_as_zero() -> None:
     """A rate needs a first sample, and authors of alerts can see which series exist."""
-    shown = Watched().samples()
+    values = MonitoredServer().samples()
 
     for name in (
         "messages_sent_total{Prepare}",
@@ -109,7 +111,7 @@ def test_unused_counters_are_shown_as_zero() -> None:
         "save_seconds_count",
         "takeovers_total",
     ):
-        assert shown[name] == 0, name
+        assert values[name] == 0, name
 
 
 @pytest.mark.parametrize(
@@ -124,99 +126,99 @@ def test_a_request_is_counted_by_its_outcome_and_measured_if_it_was_chosen(
     outcome: Outcome, label: str
 ) -> None:
     """A refusal is quick: it would make a server that refuses everything look fast."""
-    server = Watched()
-    ended = server.port.record(ConnectionState(), ("SET", "x"))
+    server = MonitoredServer()
+    record_outcome = server.port.track_request(ConnectionState(), ("SET", "x"))
     server.reactor.advance(0.25)
 
-    ended(outcome)
+    record_outcome(outcome)
 
-    shown = server.samples()
+    values = server.samples()
     is_chosen = label == "chosen"
-    assert shown[f"requests_total{{SET,{label}}}"] == 1
-    assert shown["request_seconds_count{write}"] == is_chosen
-    assert shown["request_seconds_sum{write}"] == (0.25 if is_chosen else 0)
-    assert shown["request_seconds_count{read}"] == 0
+    assert values[f"requests_total{{SET,{label}}}"] == 1
+    assert values["request_seconds_count{write}"] == is_chosen
+    assert values["request_seconds_sum{write}"] == (0.25 if is_chosen else 0)
+    assert values["request_seconds_count{read}"] == 0
 
 
 def test_reads_are_measured_apart_from_writes() -> None:
     """A master answers them without a round."""
-    server = Watched()
+    server = MonitoredServer()
     for name, seconds in (("GET", 0.001), ("CAS", 0.5)):
-        ended = server.port.record(ConnectionState(), (name,))
+        record_outcome = server.port.track_request(ConnectionState(), (name,))
         server.reactor.advance(seconds)
-        ended(Chosen(link=4, result=None))
+        record_outcome(Chosen(link=4, result=None))
 
-    shown = server.samples()
+    values = server.samples()
 
-    assert shown["request_seconds_sum{read}"] == pytest.approx(0.001)
-    assert shown["request_seconds_sum{write}"] == pytest.approx(0.5)
+    assert values["request_seconds_sum{read}"] == pytest.approx(0.001)
+    assert values["request_seconds_sum{write}"] == pytest.approx(0.5)
 
 
 def test_a_request_repeated_while_pending_is_measured_each_time() -> None:
     """A client that has lost its connection asks the same on another one."""
-    server = Watched()
-    first = server.port.record(ConnectionState(), ("GET",))
+    server = MonitoredServer()
+    first = server.port.track_request(ConnectionState(), ("GET",))
     server.reactor.advance(1)
-    second = server.port.record(ConnectionState(), ("GET",))
+    second = server.port.track_request(ConnectionState(), ("GET",))
     server.reactor.advance(1)
 
     first(Unknown(reason="the connection closed"))
     second(Chosen(link=4, result="x"))
 
-    shown = server.samples()
-    assert shown["requests_total{GET,unknown}"] == shown["requests_total{GET,chosen}"] == 1
-    assert shown["request_seconds_sum{read}"] == 1
+    values = server.samples()
+    assert values["requests_total{GET,unknown}"] == values["requests_total{GET,chosen}"] == 1
+    assert values["request_seconds_sum{read}"] == 1
 
 
 def test_each_request_of_a_pipeline_is_counted_and_their_time_is_measured_once() -> None:
     """They came together and are answered together; one that writes makes it a write."""
-    server = Watched()
+    server = MonitoredServer()
     mixed = pack([("SET", "x"), ("GET",), ("SET", "y")], reads=False)
     reads = pack([("GET",), ("GET",)], reads=True)
-    ended: list[tuple[tuple[str, ...], Outcome]] = [
+    outcomes: list[tuple[tuple[str, ...], Outcome]] = [
         (mixed, Chosen(link=4, result=(True, "x", True))),
         (reads, Chosen(link=4, result=("y", "y"))),
         (reads, Refused(reason="busy")),
     ]
-    for command, outcome in ended:
-        record = server.port.record(ConnectionState(), command)
+    for command, outcome in outcomes:
+        record = server.port.track_request(ConnectionState(), command)
         server.reactor.advance(0.25)
         record(outcome)
 
-    shown = server.samples()
+    values = server.samples()
 
-    assert shown["requests_total{SET,chosen}"] == shown["requests_total{GET,refused}"] == 2
-    assert shown["requests_total{GET,chosen}"] == 3
-    assert shown["request_seconds_count{write}"] == shown["request_seconds_count{read}"] == 1
-    assert shown["request_seconds_sum{write}"] == 0.25
-    assert shown["requests_total{other,chosen}"] == 0
-    assert not any("PIPELINE" in name for name in shown if "requests" in name)
+    assert values["requests_total{SET,chosen}"] == values["requests_total{GET,refused}"] == 2
+    assert values["requests_total{GET,chosen}"] == 3
+    assert values["request_seconds_count{write}"] == values["request_seconds_count{read}"] == 1
+    assert values["request_seconds_sum{write}"] == 0.25
+    assert values["requests_total{other,chosen}"] == 0
+    assert not any("PIPELINE" in name for name in values if "requests" in name)
 
 
 def test_unknown_commands_share_one_label() -> None:
     """Every label takes memory, here and in the monitoring system."""
-    server = Watched()
+    server = MonitoredServer()
     for number in range(3):
-        server.port.record(ConnectionState(), (f"X{number}",))(Refused(reason="none"))
+        server.port.track_request(ConnectionState(), (f"X{number}",))(Refused(reason="none"))
 
-    shown = server.samples()
+    values = server.samples()
 
-    assert shown["requests_total{other,refused}"] == 3
-    assert not any("X1" in name for name in shown)
+    assert values["requests_total{other,refused}"] == 3
+    assert not any("X1" in name for name in values)
 
 
 def test_the_time_of_a_save_is_measured() -> None:
     """From the call to the return, in seconds of the server's clock."""
-    server = Watched()
-    server.disk.stall = server.stall
+    server = MonitoredServer()
+    server.disk.before_next_save = server.stall
 
     server.driver.start()
 
-    shown = server.samples()
-    assert shown["save_seconds_count"] == server.disk.saves > 0
-    assert shown["save_seconds_sum"] == pytest.approx(0.3)
-    assert shown["save_seconds_bucket{0.25}"] == server.disk.saves - 1
-    assert shown["save_seconds_bucket{0.5}"] == server.disk.saves
+    values = server.samples()
+    assert values["save_seconds_count"] == server.disk.saves > 0
+    assert values["save_seconds_sum"] == pytest.approx(0.3)
+    assert values["save_seconds_bucket{0.25}"] == server.disk.saves - 1
+    assert values["save_seconds_bucket{0.5}"] == server.disk.saves
 
 
 # ------------------------------------------------------------------------------------------ reading
@@ -224,40 +226,40 @@ def test_the_time_of_a_save_is_measured() -> None:
 
 def test_the_metrics_show_readiness_and_the_current_link() -> None:
     """The one server of its cluster has founded the chain, and is ready."""
-    server = Watched()
+    server = MonitoredServer()
     before = server.samples()
     server.driver.start()
 
-    shown = server.samples()
+    values = server.samples()
 
     assert (before["ready"], before["link_in_progress"]) == (0, 0)
-    assert (shown["ready"], shown["link_in_progress"]) == (1, 1)
-    assert shown["links_resolved_total"] == 1
-    assert any(name.startswith("server_info{main,A,") for name in shown)
-    assert shown["connections_open"] == shown["queue_length"] == shown["is_master"] == 0
+    assert (values["ready"], values["link_in_progress"]) == (1, 1)
+    assert values["links_resolved_total"] == 1
+    assert any(name.startswith("server_info{main,A,") for name in values)
+    assert values["connections_open"] == values["queue_length"] == values["is_master"] == 0
 
 
-def test_the_metrics_show_the_queue_and_silent_peers() -> None:
+def test_the_metrics_show_the_queue_and_unresponsive_peers() -> None:
     """Nobody answers, and the socket is closed."""
-    server = Watched(3)
-    server.silence = {"B": 2.5, "C": None}
+    server = MonitoredServer(3)
+    server.peer_silence_seconds = {"B": 2.5, "C": None}
     server.driver.start()
     server.driver.submit(RequestID("ann", 1), ("SET", "x"))
 
-    shown = server.samples()
+    values = server.samples()
 
-    assert shown["queue_length"] == 1
-    assert shown["peer_silence_seconds{B}"] == 2.5
-    assert shown["peer_silence_seconds{C}"] == INFINITE
+    assert values["queue_length"] == 1
+    assert values["peer_silence_seconds{B}"] == 2.5
+    assert values["peer_silence_seconds{C}"] == INFINITE
     assert (
-        shown["datagrams_refused_total{unreachable}"] == shown["messages_sent_total{WhereAreYou}"]
+        values["datagrams_refused_total{unreachable}"] == values["messages_sent_total{WhereAreYou}"]
     )
-    assert shown["messages_sent_total{WhereAreYou}"] == 2
+    assert values["messages_sent_total{WhereAreYou}"] == 2
 
 
 def test_a_master_shows_how_long_its_lease_runs() -> None:
     """And none once it has run out, though its timer has not fired yet."""
-    server = Watched(master=True)
+    server = MonitoredServer(master=True)
     server.driver.start()
     server.reactor.advance(Settings().election_seconds_max)
 
@@ -273,13 +275,13 @@ def test_a_master_shows_how_long_its_lease_runs() -> None:
 
 def test_open_client_connections_are_counted() -> None:
     """The port itself knows them."""
-    server = Watched()
+    server = MonitoredServer()
     connection: Any = server.port.buildProtocol(None)
     server.port.connections[connection] = None
-    shown = server.samples()
+    values = server.samples()
     server.port.connections.pop(connection)
 
-    assert (shown["connections_open"], server.samples()["connections_open"]) == (1, 0)
+    assert (values["connections_open"], server.samples()["connections_open"]) == (1, 0)
 
 
 # ------------------------------------------------------------------------------------------- health
@@ -287,39 +289,39 @@ def test_open_client_connections_are_counted() -> None:
 
 def test_wrong_passwords_are_shown() -> None:
     """As the logins have counted them."""
-    server = Watched()
+    server = MonitoredServer()
 
-    server.logins.wrong = 3
+    server.logins.wrong_password_count = 3
 
     assert server.samples()["wrong_passwords_total"] == 3
 
 
 def test_a_server_is_healthy_until_its_driver_halts() -> None:
     """Then it says why, and is not ready either."""
-    server = Watched()
+    server = MonitoredServer()
     server.driver.start()
-    well = server.readings.why_not_healthy()
-    server.disk.full = True
+    reason_before = server.monitor.why_not_healthy()
+    server.disk.is_full = True
 
     server.driver.submit(RequestID("ann", 1), ("SET", "x"))
 
-    assert well is None
-    assert server.readings.why_not_healthy() == (
+    assert reason_before is None
+    assert server.monitor.why_not_healthy() == (
         "the disk is full: make room and start the server again"
     )
-    assert server.readings.why_not_ready() == server.readings.why_not_healthy()
+    assert server.monitor.why_not_ready() == server.monitor.why_not_healthy()
     assert server.samples()["ready"] == 0
     assert server.samples()["save_seconds_count"] == server.disk.saves
 
 
-def test_a_server_that_was_stopped_says_so() -> None:
+def test_a_server_that_was_stopped_is_unhealthy() -> None:
     """There is no failure to report."""
-    server = Watched()
+    server = MonitoredServer()
     server.driver.start()
 
     server.driver.stop()
 
-    assert server.readings.why_not_healthy() == "it was stopped"
+    assert server.monitor.why_not_healthy() == "it was stopped"
 
 
 # ---------------------------------------------------------------------------------------- rendering
@@ -327,10 +329,10 @@ def test_a_server_that_was_stopped_says_so() -> None:
 
 def test_openmetrics_is_served_on_request() -> None:
     """Prometheus asks for it."""
-    server = Watched()
+    server = MonitoredServer()
     server.driver.start()
 
-    text, content_type = server.readings.render("application/openmetrics-text;version=1.0.0,*/*")
+    text, content_type = server.monitor.render("application/openmetrics-text;version=1.0.0,*/*")
 
     assert content_type.startswith("application/openmetrics-text; version=1.0.0")
     families: Any = parse_openmetrics(text.decode())  # type: ignore[no-untyped-call]
@@ -341,7 +343,7 @@ def test_openmetrics_is_served_on_request() -> None:
 @pytest.mark.parametrize("accept", ["", "*/*", "text/html", "text/plain; version=new", "\xff;;=,;"])
 def test_plain_text_is_the_default_format(accept: str) -> None:
     """It is also served for an invalid Accept header."""
-    text, content_type = Watched().readings.render(accept)
+    text, content_type = MonitoredServer().monitor.render(accept)
 
     assert content_type.startswith("text/plain; version=")
     assert text.startswith(b"# HELP multipaxos_")
@@ -349,29 +351,29 @@ def test_plain_text_is_the_default_format(accept: str) -> None:
 
 def test_an_invalid_openmetrics_version_is_tolerated() -> None:
     """The library chooses the format."""
-    text, _ = Watched().readings.render("application/openmetrics-text; version=new")
+    text, _ = MonitoredServer().monitor.render("application/openmetrics-text; version=new")
 
     assert text.startswith(b"# HELP multipaxos_")
 
 
 def test_every_server_of_a_process_has_its_own_metrics() -> None:
     """The process-wide registry is left to the embedding program."""
-    one, other = Watched(), Watched()
-    one.driver.start()
+    first, other = MonitoredServer(), MonitoredServer()
+    first.driver.start()
 
-    assert one.samples()["links_resolved_total"] == 1
+    assert first.samples()["links_resolved_total"] == 1
     assert other.samples()["links_resolved_total"] == 0
     assert not any(family.name.startswith("multipaxos") for family in REGISTRY.collect())
 
 
 # -------------------------------------------------------------------------------------- on and off
-HTTP = Address(host="127.0.0.1", port=9101)
+METRICS_ADDRESS = Address(host="127.0.0.1", port=9101)
 
 
-def measured(tmp_path: Path, *sinks: Sink) -> Any:
+def server_with_metrics(tmp_path: Path, *sinks: Sink) -> Any:
     """Return a real server with metrics at HTTP, on a reactor without sockets."""
     options = ServerOptions(
-        config=built_in_config(1), uid="A", directory=tmp_path / "state", metrics=HTTP
+        config=built_in_config(1), uid="A", directory=tmp_path / "state", metrics=METRICS_ADDRESS
     )
     reactor = MemoryReactorClock()  # type: ignore[no-untyped-call]
     return build_server(options, reactor=reactor, sinks=sinks, on_halt=print)
@@ -381,7 +383,7 @@ def test_metrics_are_served_at_their_address_until_the_server_stops(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Besides its clients' port, it opens only this one."""
-    server, listening = measured(tmp_path), set[int]()
+    server, listening = server_with_metrics(tmp_path), set[int]()
 
     def listen(port: int, *_: object, **__: object) -> object:
         listening.add(port)
@@ -389,10 +391,10 @@ def test_metrics_are_served_at_their_address_until_the_server_stops(
 
     monkeypatch.setattr(server.reactor, "listenTCP", listen)
     monkeypatch.setattr(server.messenger, "listen", lambda *_: None)
-    monkeypatch.setattr("multipaxos.runtime.server.Keepalive.cover", lambda *_: None)
+    monkeypatch.setattr("multipaxos.runtime.server.Keepalive.watch_port", lambda *_: None)
 
     server.listen()
-    assert listening == {7001, HTTP.port}
+    assert listening == {7001, METRICS_ADDRESS.port}
     server.stop()
 
     assert listening == set()
@@ -400,13 +402,13 @@ def test_metrics_are_served_at_their_address_until_the_server_stops(
 
 def test_trace_and_metrics_both_observe_every_event(tmp_path: Path) -> None:
     """An event that only the trace wants goes straight there."""
-    server = measured(tmp_path, TraceList())
+    server = server_with_metrics(tmp_path, TraceList())
     server.stop()
 
-    watching, trace = server.driver.observer, server.observer
+    observer, trace = server.driver.observer, server.observer
 
-    assert watching.timer_set == trace.timer_set
-    assert watching.happened not in (trace.happened, server.metrics.happened)
+    assert observer.timer_set == trace.timer_set
+    assert observer.happened not in (trace.happened, server.metrics.happened)
 
 
 def test_without_a_metrics_address_no_observer_is_added(tmp_path: Path) -> None:

@@ -5,7 +5,7 @@ from typing import Any
 from multipaxos.runtime.monitoring.observers import Observers
 
 
-class Writer:
+class TimerFiredObserver:
     """Writes down what it is told, together with its own name."""
 
     def __init__(self, name: str, log: list[str]) -> None:
@@ -18,7 +18,7 @@ class Writer:
         self.log.append(f"{self.name} fired {timer}")
 
 
-class Listener(Writer):
+class TimerObserver(TimerFiredObserver):
     """Listens to timers that are set, too."""
 
     def timer_set(self, timer: object, seconds: object) -> None:
@@ -29,10 +29,10 @@ class Listener(Writer):
 def test_observers_are_called_in_order() -> None:
     """The trace comes first, in case a later observer fails."""
     log: list[str] = []
-    told: Any = Observers(Writer("first", log), Listener("second", log))
+    observers: Any = Observers(TimerFiredObserver("first", log), TimerObserver("second", log))
 
-    told.timer_fired("sync")
-    told.timer_set("sync", 1)
+    observers.timer_fired("sync")
+    observers.timer_set("sync", 1)
 
     assert log == ["first fired sync", "second fired sync", "second set sync 1"]
 
@@ -40,18 +40,18 @@ def test_observers_are_called_in_order() -> None:
 def test_an_event_without_an_observer_is_ignored() -> None:
     """An observer has the methods that it needs."""
     log: list[str] = []
-    told: Any = Observers(Writer("only", log))
+    observers: Any = Observers(TimerFiredObserver("only", log))
 
-    told.sent("an envelope")
-    told.timer_set("sync", 1)
-    told.halted("a reason")
+    observers.sent("an envelope")
+    observers.timer_set("sync", 1)
+    observers.halted("a reason")
 
     assert log == []
 
 
 def test_one_listener_is_called_directly() -> None:
     """A single listener costs no extra call."""
-    listener = Listener("one", [])
-    told: Any = Observers(Writer("other", []), listener)
+    listener = TimerObserver("one", [])
+    observers: Any = Observers(TimerFiredObserver("other", []), listener)
 
-    assert told.timer_set == listener.timer_set
+    assert observers.timer_set == listener.timer_set

@@ -6,26 +6,26 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.strategies.support import MASTER, PLAIN, result_of
+from tests.strategies.support import WITH_MASTER, WITHOUT_MASTER, result_of
 
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DurableState
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.machines import find_machine
-from multipaxos.machines.keyspace.databases import entries_of, tagged
+from multipaxos.machines.keyspace.databases import append_database, database_entries
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.machines.texts import bytes_of
-from multipaxos.runtime.operations.restore import beginning_of
+from multipaxos.runtime.operations.restore import load_backup
 from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage
 from multipaxos.runtime.storage.backup_file import open_backup
 
-STATES = Path(__file__).parent.parent / "live" / "states"
+ARCHIVE_DIRECTORY = Path(__file__).parent.parent / "live" / "states"
 
 
 def unpack(name: str, directory: Path) -> None:
     """Unpack the states of three servers."""
-    with tarfile.open(STATES / f"{name}.tar.xz") as states:
+    with tarfile.open(ARCHIVE_DIRECTORY / f"{name}.tar.xz") as states:
         # Python has the filter since 3.11.4; Debian 12 ships 3.11.2.
         states.extraction_filter = getattr(tarfile, "data_filter", None)
         states.extractall(directory)  # noqa: S202 - our own archive
@@ -38,14 +38,14 @@ def directory(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     return tmp_path
 
 
-def log_of(directory: Path, uid: str, machine: StateMachine) -> LogStorage:
+def open_log(directory: Path, uid: str, machine: StateMachine) -> LogStorage:
     """Return the log of the server *uid*."""
     return LogStorage(
         directory, cluster="old", uid=uid, machine=machine, sessions_max=1024, history_max=100
     )
 
 
-def storage_of(directory: Path, uid: str) -> SqliteStorage | JsonStorage:
+def open_storage(directory: Path, uid: str) -> SqliteStorage | JsonStorage:
     """Return the storage that a server *uid* would open."""
     is_sqlite = (directory / f"{uid}.sqlite3").exists()
     return (SqliteStorage if is_sqlite else JsonStorage)(
@@ -58,9 +58,9 @@ def storage_of(directory: Path, uid: str) -> SqliteStorage | JsonStorage:
     )
 
 
-def load(directory: Path, uid: str) -> DurableState:
+def load_state(directory: Path, uid: str) -> DurableState:
     """Return what is on the disk of *uid*."""
-    storage = storage_of(directory, uid)
+    storage = open_storage(directory, uid)
     state = storage.load()
     storage.close()
     assert state is not None
@@ -69,7 +69,7 @@ def load(directory: Path, uid: str) -> DurableState:
 
 def test_old_states_keep_their_values_and_votes(directory: Path) -> None:
     """Nothing is known of members; one server had lost its memory."""
-    states = {uid: load(directory, uid) for uid in "ABC"}
+    states = {uid: load_state(directory, uid) for uid in "ABC"}
 
     for state in states.values():
         assert state.snapshot.charter is None
@@ -89,21 +89,21 @@ def test_old_states_keep_their_values_and_votes(directory: Path) -> None:
 def test_old_states_are_converted_to_a_log_without_loss(directory: Path) -> None:
     """With votes and history."""
     for uid in "ABC":
-        with closing(storage_of(directory, uid)) as old:
+        with closing(open_storage(directory, uid)) as old:
             expected = old.load(), old.history(100)
         assert expected[1]
 
         for _ in ("converts", "opens"):
-            with closing(log_of(directory, uid, old.machine)) as log:
+            with closing(open_log(directory, uid, old.machine)) as log:
                 assert (log.load(), log.history(100)) == expected
 
 
-def test_the_first_logs_open(tmp_path: Path) -> None:
+def test_logs_of_the_oldest_format_can_be_opened(tmp_path: Path) -> None:
     """With their checkpoint, the saves after it, and their history."""
     unpack("8e4dbd4-log-master", tmp_path)
 
     for uid in "AB":
-        with closing(log_of(tmp_path, uid, find_machine("dictionary"))) as log:
+        with closing(open_log(tmp_path, uid, find_machine("dictionary"))) as log:
             state = log.load()
 
             assert state is not None
@@ -126,35 +126,35 @@ def test_old_collections_and_databases_open(
     others = [name for name in names if name != "n7"]
     if file == "old.backup":
         with open_backup(tmp_path / file) as reader:
-            snapshot = beginning_of(reader, machine, 0).snapshot
+            snapshot = load_backup(reader, machine, 0).snapshot
     else:
         kind = LogStorage if file == "A.state" else SqliteStorage
         options: Any = {"cluster": "old", "sessions_max": 1024, "history_max": 100}
         with closing(kind(tmp_path, uid=file[0], machine=machine, **options)) as storage:
             snapshot = (storage.load() or DurableState(birth="")).snapshot
 
-    def ask(line: str) -> Any:
-        command = tagged(tuple(line.split()), database)
+    def execute(line: str) -> Any:
+        command = append_database(tuple(line.split()), database)
         return machine.at(snapshot.time).apply(snapshot.value, command)[1]
 
-    assert ask("DBSIZE") == 7 < len(entries_of(snapshot.value, database)) - 20
-    assert ask("LRANGE list 0 -1") == (*names[1:], "n0")
-    assert [ask(f"HGET hash {name}") for name in others] == [name.upper() for name in others]
-    assert (ask("HLEN hash"), ask("SISMEMBER set n599")) == (599, 1)
-    assert (ask("SMEMBERS set"), ask("SMEMBERS single")) == (tuple(sorted(others)), ("n7",))
-    assert ask("ZRANGE zset 0 -1") == (*reversed(others), "n7")
-    assert ask("ZMSCORE zset n7 n599") == ("inf", "-149.75")
-    assert [*map(bytes_of, ask("LRANGE small 0 -1"))] == [b"\xff\x00", b"two\nlines\t", b""]
-    assert 10**9 - 100 < ask("TTL small") <= 10**9
+    assert execute("DBSIZE") == 7 < len(database_entries(snapshot.value, database)) - 20
+    assert execute("LRANGE list 0 -1") == (*names[1:], "n0")
+    assert [execute(f"HGET hash {name}") for name in others] == [name.upper() for name in others]
+    assert (execute("HLEN hash"), execute("SISMEMBER set n599")) == (599, 1)
+    assert (execute("SMEMBERS set"), execute("SMEMBERS single")) == (tuple(sorted(others)), ("n7",))
+    assert execute("ZRANGE zset 0 -1") == (*reversed(others), "n7")
+    assert execute("ZMSCORE zset n7 n599") == ("inf", "-149.75")
+    assert [*map(bytes_of, execute("LRANGE small 0 -1"))] == [b"\xff\x00", b"two\nlines\t", b""]
+    assert 10**9 - 100 < execute("TTL small") <= 10**9
 
 
 def test_an_old_cluster_continues_and_learns_its_members(directory: Path) -> None:
     """Its clients notice nothing."""
-    states = {uid: load(directory, uid) for uid in "ABC"}
+    states = {uid: load_state(directory, uid) for uid in "ABC"}
     is_keyed = (directory / "A.sqlite3").exists()
     read: Command = ("GET", "last") if is_keyed else ("GET",)
     cluster = SimulatedCluster(
-        strategies=MASTER if is_keyed else PLAIN,
+        strategies=WITH_MASTER if is_keyed else WITHOUT_MASTER,
         machine=find_machine("dictionary" if is_keyed else "register"),
         disks=lambda uid: SimulatedDisk(states[uid]),
         tolerant=True,  # It has seen none of the links that are there.
@@ -171,20 +171,23 @@ def test_an_old_cluster_continues_and_learns_its_members(directory: Path) -> Non
 
 def test_a_file_keeps_its_format_until_the_chain_knows_its_members(directory: Path) -> None:
     """Up to then the earlier version of the program can go on with it."""
-    old = storage_of(directory, "A")
+    old = open_storage(directory, "A")
     state = old.load()
     assert state is not None
     old.save(Save(state=state))
     before = old.identity.format
-    charter = SimulatedCluster(founded=True).servers["A"].disk.state
-    assert charter is not None
+    bootstrapped = SimulatedCluster(founded=True).servers["A"].disk.state
+    assert bootstrapped is not None
     with_members = DurableState(
-        birth=state.birth, founding=charter.founding, instance=1, snapshot=charter.snapshot
+        birth=state.birth,
+        founding=bootstrapped.founding,
+        instance=1,
+        snapshot=bootstrapped.snapshot,
     )
     old.save(Save(state=with_members))
     old.close()
 
-    again = storage_of(directory, "A")
-    again.load()
-    again.close()
-    assert (before, again.identity.format) == (3, 5)  # The chain has a quota, too.
+    reopened = open_storage(directory, "A")
+    reopened.load()
+    reopened.close()
+    assert (before, reopened.identity.format) == (3, 5)  # The chain has a quota, too.

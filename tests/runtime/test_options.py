@@ -10,7 +10,7 @@ from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.ports import NotStartedError
 
 
-def strategies(*without: str) -> tuple[str, ...]:
+def strategies_without(*without: str) -> tuple[str, ...]:
     """Return the strategies of a server that leaves some out."""
     options = ServerOptions(config=built_in_config(), uid="A", directory=Path(), without=without)
     return options.strategies
@@ -20,7 +20,7 @@ def strategies(*without: str) -> tuple[str, ...]:
     "key, variable, holds",
     [(False, "", False), (True, "", True), (False, "1", True), (True, "False", False)],
 )
-def test_the_environment_overrides_the_hold_in_the_configuration(
+def test_the_environment_overrides_hold_version_in_the_configuration(
     monkeypatch: pytest.MonkeyPatch, key: bool, variable: str, holds: bool
 ) -> None:
     """An earlier release ignores the variable. A typing error must not end the hold in silence."""
@@ -35,14 +35,14 @@ def test_the_environment_overrides_the_hold_in_the_configuration(
         assert options.holds_version
 
 
-def test_a_strategy_is_left_out() -> None:
+def test_a_strategy_is_disabled() -> None:
     """To see what it is for."""
-    assert "replay" not in strategies("replay")
+    assert "replay" not in strategies_without("replay")
 
 
-def test_a_real_server_keeps_sync_even_if_it_is_left_out() -> None:
+def test_a_real_server_keeps_sync_even_if_it_is_disabled() -> None:
     """The option is accepted, but the others depend on this server's vote."""
-    assert strategies("sync", "replay") == strategies("replay")
+    assert strategies_without("sync", "replay") == strategies_without("replay")
 
 
 def test_listen_changes_the_host_but_not_the_ports() -> None:
@@ -57,7 +57,7 @@ def test_listen_changes_the_host_but_not_the_ports() -> None:
     assert options.metrics_address == metrics
 
 
-def listening(listen: str, host: str) -> ServerOptions:
+def listen_options(listen: str, host: str) -> ServerOptions:
     """Return the options of server A of a cluster whose peers are at *host*."""
     config = built_in_config()
     servers = {
@@ -74,11 +74,11 @@ def test_the_wildcard_address_matches_the_ip_version_of_the_peers(
     listen: str, host: str, address: str
 ) -> None:
     """A socket of one version of IP cannot send to the other."""
-    assert str(listening(listen, host).peer_address) == address
+    assert str(listen_options(listen, host).peer_address) == address
 
 
 @pytest.mark.parametrize("listen, host", [("::1", "127.0.0.1"), ("127.0.0.1", "::1")])
 def test_a_listen_address_of_the_wrong_ip_version_is_refused(listen: str, host: str) -> None:
     """The server would say that it is ready, and never hear from anybody."""
     with pytest.raises(NotStartedError, match="but the servers use IPv"):
-        _ = listening(listen, host).peer_address
+        _ = listen_options(listen, host).peer_address

@@ -2,19 +2,19 @@
 
 import pytest
 from tests.servers.clients import request
-from tests.servers.held import HeldServer
+from tests.servers.manual_server import ManualServer
 
 from multipaxos.chain.links import Chosen, Code, Outcome, Refused, Unknown
-from multipaxos.front_end.commands.resp import LOST
+from multipaxos.front_end.commands.resp import RESULT_LOST_ERROR
 from multipaxos.machines import pipelines
-from multipaxos.machines.execution.pipelined import Pipelined
+from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.pipelines import PIPELINE_CHARACTERS_MAX, PIPELINE_COMMANDS_MAX
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure
-from multipaxos.machines.texts.sizes import TOO_LARGE
+from multipaxos.machines.texts.sizes import RESULT_TOO_LARGE
 
 SET_A, SET_B, GET = request("SET", "a"), request("SET", "b"), request("GET")
-NAMED = request("MULTIPAXOS", "PROPOSE", "c", "7", "3", "GET")
+GET_WITH_ID = request("MULTIPAXOS", "PROPOSE", "c", "7", "3", "GET")
 
 
 def chosen(*results: object) -> Chosen:
@@ -22,37 +22,39 @@ def chosen(*results: object) -> Chosen:
     return Chosen(link=5, result=results)  # type: ignore[arg-type]
 
 
-def waiting(service: HeldServer) -> list[Command]:
+def pending_commands(service: ManualServer) -> list[Command]:
     """Return the commands of the one request that waits for its answer."""
-    (command,) = service.commands()
+    (command,) = service.pending_commands()
     return list(pipelines.commands_of(command))
 
 
 def test_requests_that_arrive_together_form_one_pipeline() -> None:
     """Their replies come in their order, each as if its request had come alone."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
 
     connection.dataReceived(SET_A + GET + request("CAS", "x", "y"))
-    assert service.commands() == [("PIPELINE", "2", "SET", "a", "1", "GET", "3", "CAS", "x", "y")]
+    assert service.pending_commands() == [
+        ("PIPELINE", "2", "SET", "a", "1", "GET", "3", "CAS", "x", "y")
+    ]
     assert transport.take() == b""
     service.answer(chosen(True, "a", False))
 
     assert transport.take() == b"+OK\r\n$1\r\na\r\n$-1\r\n"
 
 
-def test_a_request_that_came_alone_stays_alone() -> None:
+def test_a_request_that_arrives_alone_is_proposed_alone() -> None:
     """What comes while it is in the protocol is gathered for the next turn."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
 
     connection.dataReceived(SET_A)
     connection.dataReceived(SET_B)
     connection.dataReceived(GET)
-    ((first, command),) = service.asked
+    ((first, command),) = service.pending
     assert command == ("SET", "a")
     service.answer(chosen())
-    ((second, command),) = service.asked
+    ((second, command),) = service.pending
     assert command == ("PIPELINE", "2", "SET", "b", "1", "GET")
     assert (second.client, second.sequence) == (first.client, first.sequence + 1)
     transport.take()
@@ -63,15 +65,15 @@ def test_a_request_that_came_alone_stays_alone() -> None:
 
 def test_a_pipeline_of_reads_counts_as_a_read() -> None:
     """A master may then answer them alone; with one write among them it may not."""
-    service = HeldServer()
+    service = ManualServer()
     connection, _ = service.connect()
     connection.dataReceived(GET * 3)
-    reads = service.commands()[0]
+    reads = service.pending_commands()[0]
     service.answer(chosen("a", "a", "a"))
     connection.dataReceived(GET + SET_A)
-    mixed = service.commands()[0]
+    mixed = service.pending_commands()[0]
 
-    machine = Pipelined(Register())
+    machine = PipelinedMachine(Register())
     assert (reads, machine.is_read(reads)) == (("READS", *("1", "GET") * 3), True)
     assert not machine.is_read(mixed)
 
@@ -91,14 +93,14 @@ def test_a_pipeline_of_reads_counts_as_a_read() -> None:
 )
 def test_a_local_command_splits_a_pipeline(between: bytes, reply: bytes | None) -> None:
     """Its reply comes between those of the two parts."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
 
     connection.dataReceived(SET_A + GET + between + SET_B + GET)
-    assert waiting(service) == [("SET", "a"), ("GET",)]
+    assert pending_commands(service) == [("SET", "a"), ("GET",)]
     service.answer(chosen(True, "a"))
     replies = transport.take()
-    assert waiting(service) == [("SET", "b"), ("GET",)]
+    assert pending_commands(service) == [("SET", "b"), ("GET",)]
     service.answer(chosen(True, "b"))
 
     assert replies.startswith(b"+OK\r\n$1\r\na\r\n")
@@ -109,7 +111,7 @@ def test_a_local_command_splits_a_pipeline(between: bytes, reply: bytes | None) 
 
 def test_requests_after_hello_are_answered_in_the_new_protocol() -> None:
     """Earlier requests keep the protocol in which they were sent."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
 
     connection.dataReceived(GET + GET + request("HELLO", "3") + GET + GET)
@@ -122,18 +124,18 @@ def test_requests_after_hello_are_answered_in_the_new_protocol() -> None:
 
 def test_a_transaction_goes_through_the_chain_alone() -> None:
     """The requests around it are not part of it."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
 
     connection.dataReceived(SET_A + GET + request("MULTI") + SET_B + SET_B + request("EXEC") + GET)
-    assert waiting(service) == [("SET", "a"), ("GET",)]
+    assert pending_commands(service) == [("SET", "a"), ("GET",)]
     service.answer(chosen(True, "a"))
     assert transport.take() == b"+OK\r\n$1\r\na\r\n"
-    assert waiting(service) == [("SET", "b"), ("SET", "b")]
+    assert pending_commands(service) == [("SET", "b"), ("SET", "b")]
     service.answer(chosen(True, True))
 
     assert transport.take() == b"+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n+OK\r\n"
-    assert service.commands() == [("GET",)]
+    assert service.pending_commands() == [("GET",)]
 
 
 @pytest.mark.parametrize(
@@ -152,7 +154,7 @@ def test_connection_commands_are_refused_in_a_transaction(
     words: tuple[str, ...],
 ) -> None:
     """EXEC then runs nothing."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
 
     connection.dataReceived(request("MULTI") + request(*words) + SET_A + request("EXEC") + GET)
@@ -161,7 +163,7 @@ def test_connection_commands_are_refused_in_a_transaction(
     assert (opened, queued) == (b"+OK", b"+QUEUED")
     assert refused == b"-ERR this is not allowed in a transaction"
     assert aborted.startswith(b"-EXECABORT")
-    assert service.commands() == [("GET",)]
+    assert service.pending_commands() == [("GET",)]
 
 
 @pytest.mark.parametrize(
@@ -172,9 +174,9 @@ def test_connection_commands_are_refused_in_a_transaction(
         (Chosen(link=5, result=Failure("ERR unknown command")), b"-ERR unknown command\r\n"),
     ],
 )
-def test_watch_and_exec_report_what_became_of_them(outcome: Outcome, reply: bytes) -> None:
+def test_watch_and_exec_report_their_failures(outcome: Outcome, reply: bytes) -> None:
     """A WATCH that has failed can be sent again."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
 
     connection.dataReceived(request("WATCH", "k"))
@@ -183,21 +185,21 @@ def test_watch_and_exec_report_what_became_of_them(outcome: Outcome, reply: byte
 
     connection.dataReceived(request("WATCH", "k") + request("MULTI") + SET_A + request("EXEC"))
     service.answer(Chosen(link=5, result=0))
-    assert service.commands()[0][:5] == ("TRANSACTION", "3", "UNWRITTEN", "6", "k")
+    assert service.pending_commands()[0][:5] == ("TRANSACTION", "3", "UNWRITTEN", "6", "k")
     service.answer(outcome)
     assert transport.take().endswith(reply)
 
 
 def test_a_pipeline_begins_only_after_authentication() -> None:
     """Earlier requests are refused one by one."""
-    service = HeldServer(password="sesame")
+    service = ManualServer(password="sesame")
     connection, transport = service.connect()
 
     connection.dataReceived(SET_A + SET_A + request("AUTH", "sesame") + SET_B + GET)
 
     refused = b"-NOAUTH Authentication required.\r\n"
     assert transport.take() == 2 * refused + b"+OK\r\n"
-    assert waiting(service) == [("SET", "b"), ("GET",)]
+    assert pending_commands(service) == [("SET", "b"), ("GET",)]
 
 
 @pytest.mark.parametrize(
@@ -209,7 +211,7 @@ def test_a_pipeline_begins_only_after_authentication() -> None:
 )
 def test_quit_and_garbage_wait_for_earlier_requests(last: bytes, reply: bytes) -> None:
     """The pipeline is answered first; nothing after them is served."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
 
     connection.dataReceived(SET_A + GET + last + SET_B)
@@ -218,35 +220,35 @@ def test_quit_and_garbage_wait_for_earlier_requests(last: bytes, reply: bytes) -
 
     assert transport.take() == b"+OK\r\n$1\r\na\r\n" + reply
     assert transport.closed == "after writing"
-    assert service.asked == []
+    assert service.pending == []
 
 
 def test_requests_with_an_id_are_served_one_by_one() -> None:
     """Each has its own place in the chain, under its own name: so a client can ask again."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
 
-    connection.dataReceived(SET_A + SET_A + NAMED + NAMED + SET_B + GET)
-    asked = []
+    connection.dataReceived(SET_A + SET_A + GET_WITH_ID + GET_WITH_ID + SET_B + GET)
+    submitted = []
     for outcome in (chosen(True, True), Chosen(link=6, result="a"), Chosen(link=6, result="a")):
-        asked += [command for _, command in service.asked]
+        submitted += [command for _, command in service.pending]
         service.answer(outcome)
-    asked += service.commands()
+    submitted += service.pending_commands()
 
-    assert [command[0] for command in asked] == ["PIPELINE", "GET", "GET", "PIPELINE"]
+    assert [command[0] for command in submitted] == ["PIPELINE", "GET", "GET", "PIPELINE"]
     assert transport.take() == 2 * b"+OK\r\n" + 2 * b'*2\r\n:6\r\n$3\r\n"a"\r\n'
 
 
 def test_a_pipeline_has_a_command_limit() -> None:
     """The rest goes into the next ones; none is lost, and none comes out of turn."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
     sent = [("SET", str(number)) for number in range(2 * PIPELINE_COMMANDS_MAX + 3)]
 
     connection.dataReceived(b"".join(request(*command) for command in sent))
     parts = []
-    while service.asked:
-        parts.append(waiting(service))
+    while service.pending:
+        parts.append(pending_commands(service))
         service.answer(chosen(*[True] * len(parts[-1])))
 
     assert [len(part) for part in parts] == [PIPELINE_COMMANDS_MAX, PIPELINE_COMMANDS_MAX, 3]
@@ -256,14 +258,14 @@ def test_a_pipeline_has_a_command_limit() -> None:
 
 def test_a_pipeline_has_a_size_limit() -> None:
     """It is proposed as soon as it reaches the limit."""
-    service = HeldServer(value_bytes_max=10 * PIPELINE_CHARACTERS_MAX)
+    service = ManualServer(value_bytes_max=10 * PIPELINE_CHARACTERS_MAX)
     connection, _ = service.connect()
     half, whole = (request("SET", "x" * (PIPELINE_CHARACTERS_MAX // n)) for n in (2, 1))
 
     connection.dataReceived(whole + half + half + half + half)
     counts = []
-    while service.asked:
-        counts.append(len(waiting(service)))
+    while service.pending:
+        counts.append(len(pending_commands(service)))
         service.answer(chosen(*[True] * counts[-1]))
 
     assert counts == [1, 2, 2]
@@ -274,14 +276,14 @@ def test_a_pipeline_has_a_size_limit() -> None:
     [
         (Refused(reason="busy", code=Code.BUSY), b"-REFUSED busy\r\n"),
         (Unknown(reason="who knows"), b"-UNKNOWN who knows\r\n"),
-        (Chosen(link=5, result=TOO_LARGE), LOST),
+        (Chosen(link=5, result=RESULT_TOO_LARGE), RESULT_LOST_ERROR),
     ],
 )
 def test_a_failure_of_the_pipeline_is_reported_for_each_request(
     outcome: Outcome, reply: bytes
 ) -> None:
     """A client counts on one reply to each request."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
 
     connection.dataReceived(SET_A + GET + SET_B + request("PING"))
@@ -292,7 +294,7 @@ def test_a_failure_of_the_pipeline_is_reported_for_each_request(
 
 def test_a_failing_command_does_not_affect_the_others() -> None:
     """As if each had come alone."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
 
     connection.dataReceived(SET_A + GET + SET_B)
@@ -303,23 +305,23 @@ def test_a_failing_command_does_not_affect_the_others() -> None:
 
 def test_a_disconnect_drops_the_requests_not_yet_proposed() -> None:
     """The proposed pipeline continues, and is counted as unknown."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
-    connection.dataReceived(SET_A + GET + NAMED + SET_B)
+    connection.dataReceived(SET_A + GET + GET_WITH_ID + SET_B)
 
     connection.connectionLost()
     service.answer(chosen(True, "a"))
 
     assert transport.take() == b""
-    assert service.asked == []
+    assert service.pending == []
     assert not service.port.connections
     assert not service.leftover_calls()
     assert service.served == [([("SET", "a"), ("GET",)], Unknown, 0)]
 
 
-def test_each_request_of_a_pipeline_counts() -> None:
+def test_info_counts_each_request_of_a_pipeline() -> None:
     """INFO tells how many requests there were, not how many links they took."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
 
     connection.dataReceived(SET_A + GET + SET_B + request("PING"))
@@ -333,7 +335,7 @@ def test_each_request_of_a_pipeline_counts() -> None:
 @pytest.mark.parametrize("name", ["PIPELINE", "READS", "pipeline"])
 def test_clients_cannot_send_internal_pipeline_commands(name: str) -> None:
     """They get the error for an unknown command."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
 
     connection.dataReceived(request(name, "1", "GET"))
@@ -341,12 +343,12 @@ def test_clients_cannot_send_internal_pipeline_commands(name: str) -> None:
     connection.dataReceived(request("MULTIPAXOS", "STALE", name, "1", "GET"))
 
     assert transport.take().count(b"-ERR unknown command") == 3
-    assert service.asked == []
+    assert service.pending == []
 
 
-def test_a_transaction_that_is_sent_at_once_is_answered_at_once() -> None:
+def test_a_pipelined_transaction_is_answered_in_one_write() -> None:
     """Each reply of its own would wake the client."""
-    service = HeldServer()
+    service = ManualServer()
     connection, transport = service.connect()
 
     connection.dataReceived(request("MULTI") + SET_A + GET + request("EXEC"))
@@ -368,7 +370,7 @@ def test_a_transaction_that_is_sent_at_once_is_answered_at_once() -> None:
 )
 def test_no_reply_waits_for_an_exec_that_has_not_come(rest: bytes, reply: bytes) -> None:
     """The client may be waiting for it."""
-    connection, transport = HeldServer().connect()
+    connection, transport = ManualServer().connect()
 
     connection.dataReceived(request("MULTI") + SET_A + rest)
 

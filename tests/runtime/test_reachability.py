@@ -5,14 +5,16 @@ import socket
 import pytest
 
 from multipaxos.configuration.config import Address, Config, ServerConfig
-from multipaxos.runtime.operations.cautions import why_unreachable
+from multipaxos.runtime.operations.startup_warnings import why_unreachable
 from multipaxos.runtime.peers.resolver import SocketAddress
 
 
 @pytest.fixture(autouse=True)
 def on_debian(monkeypatch: pytest.MonkeyPatch) -> None:
     """Look names up as Debian would."""
-    monkeypatch.setattr("multipaxos.runtime.operations.cautions.look_up_own", debian)
+    monkeypatch.setattr(
+        "multipaxos.runtime.operations.startup_warnings.look_up_listen_address", debian_lookup
+    )
 
 
 def cluster_on(*hosts: str) -> Config:
@@ -22,15 +24,15 @@ def cluster_on(*hosts: str) -> Config:
         servers={
             uid: ServerConfig(
                 uid=uid,
-                peer=Address(host=host, port=7101 + place),
-                client=Address(host=host, port=7001 + place),
+                peer=Address(host=host, port=7101 + index),
+                client=Address(host=host, port=7001 + index),
             )
-            for place, (uid, host) in enumerate(zip("ABC", hosts, strict=False))
+            for index, (uid, host) in enumerate(zip("ABC", hosts, strict=False))
         },
     )
 
 
-def debian(address: Address) -> tuple[int, SocketAddress]:
+def debian_lookup(address: Address) -> tuple[int, SocketAddress]:
     """Look up as the machine "one" does, whose own name is in its /etc/hosts."""
     numeric = {"one": "127.0.1.1", "two": "10.0.0.2", "localhost": "127.0.0.1"}
     return socket.AF_INET, (numeric.get(address.host, address.host), address.port)
@@ -38,19 +40,19 @@ def debian(address: Address) -> tuple[int, SocketAddress]:
 
 def test_a_host_name_that_resolves_to_loopback_gives_a_warning() -> None:
     """Debian does so by default, and the cluster would silently fail to form."""
-    said = why_unreachable(cluster_on("one", "two"), "A")
+    warning = why_unreachable(cluster_on("one", "two"), "A")
 
-    assert said is not None
-    assert said.startswith("one is 127.0.1.1 here, which only this machine can reach")
-    assert "/etc/hosts" in said
+    assert warning is not None
+    assert warning.startswith("one is 127.0.1.1 here, which only this machine can reach")
+    assert "/etc/hosts" in warning
 
 
 def test_a_loopback_address_among_remote_ones_gives_a_warning() -> None:
     """Somebody edited the example for B, and not for A."""
-    said = why_unreachable(cluster_on("127.0.0.1", "10.0.0.2"), "A")
+    warning = why_unreachable(cluster_on("127.0.0.1", "10.0.0.2"), "A")
 
-    assert said is not None
-    assert "servers.A.peer" in said
+    assert warning is not None
+    assert "servers.A.peer" in warning
 
 
 @pytest.mark.parametrize(

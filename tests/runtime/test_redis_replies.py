@@ -16,20 +16,23 @@ from pathlib import Path
 import hiredis
 from tests.servers.cluster import Cluster
 
-from multipaxos.client.wire import pack
+from multipaxos.client.wire import encode_resp
 from multipaxos.front_end.commands.request_reader import split_quoted
 
-PATH = Path(__file__).with_name("redis_replies.txt")
-SECOND = "2> "
+REPLIES_PATH = Path(__file__).with_name("redis_replies.txt")
+SECOND_CLIENT_PREFIX = "2> "
 
 
-def _shown(reply: bytes) -> str:
+def _escape(reply: bytes) -> str:
     return repr(reply)[2:-1]
 
 
-def _request(line: str) -> bytes:
-    return pack(
-        *(word.decode(errors="surrogateescape") for word in split_quoted(line.encode()) or [])
+def _encode_request(line: str) -> bytes:
+    return encode_resp(
+        *(
+            argument.decode(errors="surrogateescape")
+            for argument in split_quoted(line.encode()) or []
+        )
     )
 
 
@@ -37,23 +40,23 @@ def test_replies_match_those_of_redis() -> None:
     """One after the other, on one state."""
     cluster = Cluster(uids="A", has_master=False, options={"state": "dictionary"})
     clients = {is_second: cluster.connect() for is_second in (False, True)}
-    lines = PATH.read_text(encoding="ascii").splitlines()
+    lines = REPLIES_PATH.read_text(encoding="ascii").splitlines()
     differences = []
     for line, expected in zip(lines[::2], lines[1::2], strict=True):
-        client = clients[line.startswith(SECOND)]
-        client.connection.dataReceived(_request(line.removeprefix(SECOND)))
+        client = clients[line.startswith(SECOND_CLIENT_PREFIX)]
+        client.connection.dataReceived(_encode_request(line.removeprefix(SECOND_CLIENT_PREFIX)))
         cluster.reactor.advance(0)
-        reply = _shown(client.transport.take())
+        reply = _escape(client.transport.take())
         if reply != expected.strip():
             differences.append((line, reply, expected.strip()))
 
     assert differences == []
 
 
-def _client(port: int) -> Callable[[bytes], bytes]:
+def _connect(port: int) -> Callable[[bytes], bytes]:
     connection = socket.create_connection(("127.0.0.1", port))
 
-    def ask(request: bytes) -> bytes:
+    def round_trip(request: bytes) -> bytes:
         connection.sendall(request)
         reply, reader = b"", hiredis.Reader()
         while reader.gets() is False:
@@ -62,19 +65,27 @@ def _client(port: int) -> Callable[[bytes], bytes]:
             reply += received
         return reply
 
-    return ask
+    return round_trip
 
 
 def _record(port: int) -> None:
-    client = cache(lambda is_second: _client(port))  # noqa: ARG005 - one for each
-    client(False)(_request("FLUSHALL"))
-    commands = [line for line in PATH.read_text(encoding="ascii").splitlines() if line[:1] != " "]
+    client = cache(lambda is_second: _connect(port))  # noqa: ARG005 - one for each
+    client(False)(_encode_request("FLUSHALL"))
+    commands = [
+        line for line in REPLIES_PATH.read_text(encoding="ascii").splitlines() if line[:1] != " "
+    ]
     replies = [
-        _shown(client(line.startswith(SECOND))(_request(line.removeprefix(SECOND))))
+        _escape(
+            client(line.startswith(SECOND_CLIENT_PREFIX))(
+                _encode_request(line.removeprefix(SECOND_CLIENT_PREFIX))
+            )
+        )
         for line in commands
     ]
     pairs = zip(commands, replies, strict=True)
-    PATH.write_text("".join(f"{line}\n    {reply}\n" for line, reply in pairs), encoding="ascii")
+    REPLIES_PATH.write_text(
+        "".join(f"{line}\n    {reply}\n" for line, reply in pairs), encoding="ascii"
+    )
 
 
 if __name__ == "__main__":

@@ -5,8 +5,8 @@ import gc
 import pytest
 from tests.servers.cluster import Cluster
 
-from multipaxos.runtime.node import background
-from multipaxos.system.garbage import no_garbage_collection
+from multipaxos.runtime.node import slow_link_thread
+from multipaxos.system.gc_suspension import no_garbage_collection
 
 VALUE = "x" * 500_000
 
@@ -16,8 +16,10 @@ def values_in_garbage():
     gc.set_debug(gc.DEBUG_SAVEALL)
     try:
         gc.collect()
-        texts = [each for each in gc.get_referents(*gc.garbage) if type(each) in (str, bytes)]
-        return sum(len(text) >= len(VALUE) for text in texts)
+        strings = [
+            referent for referent in gc.get_referents(*gc.garbage) if type(referent) in (str, bytes)
+        ]
+        return sum(len(string) >= len(VALUE) for string in strings)
     finally:
         gc.set_debug(0)
         gc.garbage.clear()
@@ -36,7 +38,7 @@ def values_in_garbage():
 )
 def test_a_request_to_a_slow_server_leaves_no_value_as_garbage(command, monkeypatch):
     """Such a server interrupts a write with an exception, whose traceback refers to the state."""
-    monkeypatch.setattr(background, "PATIENCE_SECONDS", -1)
+    monkeypatch.setattr(slow_link_thread, "INLINE_SECONDS_MAX", -1)
     with Cluster() as cluster, no_garbage_collection():
         client = cluster.connect(cluster.followers[0])
         client.ask("SET", "text", VALUE)

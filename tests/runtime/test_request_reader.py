@@ -14,30 +14,32 @@ from multipaxos.front_end.commands import request_reader
 from multipaxos.front_end.commands.request_reader import (
     ARGUMENT_BYTES_MAX,
     ARGUMENTS_MAX,
-    LIMITS,
-    LIMITS_OF_STRANGERS,
+    DEFAULT_LIMITS,
     LINE_BYTES_MAX,
-    Limits,
+    UNAUTHENTICATED_LIMITS,
     RequestError,
+    RequestLimits,
     RequestReader,
     TooLargeError,
-    limits_for,
+    request_limits,
     split_quoted,
 )
 
 # What a parser could take for the beginning of something, in the midst of a value, too.
-TEASING = st.sampled_from(
+RESP_FRAGMENTS = st.sampled_from(
     [b"*", b"*1\r\n", b"*99999", b"%100000\r\n", b"$3\r\n", b"\r\n", b"+", b"*2\r\n*9", b"~", b">7"]
 )
-VALUES = st.one_of(st.binary(max_size=20), st.lists(TEASING, max_size=6).map(b"".join))
+VALUES = st.one_of(st.binary(max_size=20), st.lists(RESP_FRAGMENTS, max_size=6).map(b"".join))
 ARRAYS = st.lists(VALUES, min_size=1, max_size=5)
-LINES = st.lists(st.from_regex(rb"[A-Za-z0-9:$%]{1,8}", fullmatch=True), min_size=1, max_size=4)
-CUTS = st.lists(st.integers(1, 30))
+INLINE_COMMANDS = st.lists(
+    st.from_regex(rb"[A-Za-z0-9:$%]{1,8}", fullmatch=True), min_size=1, max_size=4
+)
+CHUNK_SIZES = st.lists(st.integers(1, 30))
 GARBAGE = st.one_of(
     st.binary(max_size=60),
     st.lists(
         st.one_of(
-            TEASING,
+            RESP_FRAGMENTS,
             st.sampled_from([b"*3\r\n", b"_\r\n", b":1\r\n", b"$-1\r\n", b"#t\r\n", b"-E\r\n"]),
             st.sampled_from([b"$1\r\nx\r\n", b"$1\r\nxYY", b"PING\r\n", b"(1\r\n", b",1.5\r\n"]),
         ),
@@ -46,29 +48,29 @@ GARBAGE = st.one_of(
 )
 
 
-def pieces(stream: bytes, cuts: list[int]) -> list[bytes]:
+def split_stream(stream: bytes, sizes: list[int]) -> list[bytes]:
     """Cut *stream* into pieces of these sizes, and what is left over."""
-    found = []
-    for size in [*cuts, len(stream)]:
-        found.append(stream[:size])
+    chunks = []
+    for size in [*sizes, len(stream)]:
+        chunks.append(stream[:size])
         stream = stream[size:]
-    return [piece for piece in found if piece]
+    return [chunk for chunk in chunks if chunk]
 
 
 def read_all(reader: RequestReader, *received: bytes) -> list[object]:
     """Return the requests in what was *received*, and the text of the error that ends them."""
-    found: list[object] = []
+    parsed: list[object] = []
     try:
-        for piece in received:
-            reader.feed(piece)
-            while (arguments := next_of(reader)) is not None:
-                found.append(arguments)
+        for chunk in received:
+            reader.feed(chunk)
+            while (arguments := next_request_or_error(reader)) is not None:
+                parsed.append(arguments)
     except RequestError as error:
-        found.append(str(error))
-    return found
+        parsed.append(str(error))
+    return parsed
 
 
-def next_of(reader: RequestReader) -> list[bytes] | str | None:
+def next_request_or_error(reader: RequestReader) -> list[bytes] | str | None:
     """Return the next request, or what is too large of one that was passed over."""
     try:
         while (arguments := reader.next_request()) == []:
@@ -79,8 +81,11 @@ def next_of(reader: RequestReader) -> list[bytes] | str | None:
 
 
 @pytest.mark.slow
-@given(requests=st.lists(st.tuples(st.booleans(), ARRAYS, LINES), max_size=8), cuts=CUTS)
-def test_requests_are_read_however_they_are_cut(
+@given(
+    requests=st.lists(st.tuples(st.booleans(), ARRAYS, INLINE_COMMANDS), max_size=8),
+    cuts=CHUNK_SIZES,
+)
+def test_requests_are_read_however_the_stream_is_split(
     requests: list[tuple[bool, list[bytes], list[bytes]]], cuts: list[int]
 ) -> None:
     """The network may cut the stream anywhere; arrays and typed lines may follow each other."""
@@ -91,9 +96,9 @@ def test_requests_are_read_however_they_are_cut(
         expected.append(line if is_line else array)
     reader = RequestReader()
 
-    found = read_all(reader, *pieces(stream, cuts))
+    parsed = read_all(reader, *split_stream(stream, cuts))
 
-    assert found == expected
+    assert parsed == expected
     assert len(reader) == 0
 
 
@@ -105,34 +110,34 @@ def test_requests_are_read_however_they_are_cut(
     cuts=st.lists(st.integers(1, 5000)),
     bytes_max=st.sampled_from([10, 5000, 9000, ARGUMENT_BYTES_MAX]),
 )
-def test_runs_of_short_arguments_are_read_as_their_headers_say(
+def test_the_fast_path_for_short_arguments_agrees_with_the_general_parser(
     runs: list[tuple[bytes, int]], garbage: bytes, place: int, cuts: list[int], bytes_max: int
 ) -> None:
     """Splitting gives what walking does: the same request, the same error, or the same limit."""
     whole = request(*(value for value, count in runs for _ in range(count))) + request(b"PING")
-    limits = Limits(
+    limits = RequestLimits(
         arguments_max=ARGUMENTS_MAX, argument_bytes_max=bytes_max, request_bytes_max=2 * bytes_max
     )
 
     for stream in (whole, whole[:place] + garbage + whole[place:]):
-        split = read_all(RequestReader(limits), *pieces(stream, cuts))
+        split = read_all(RequestReader(limits), *split_stream(stream, cuts))
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(request_reader, "_RUN_MIN", inf)
-            walked = read_all(RequestReader(limits), *pieces(stream, cuts))
+            patch.setattr(request_reader, "_SPLIT_ARGUMENTS_MIN", inf)
+            parsed_by_headers = read_all(RequestReader(limits), *split_stream(stream, cuts))
 
-        assert split == walked
+        assert split == parsed_by_headers
 
 
-@given(garbage=GARBAGE, cuts=CUTS)
+@given(garbage=GARBAGE, cuts=CHUNK_SIZES)
 @example(garbage=b"*1\r\n$2\r\nabXX*1\r\n$4\r\nPING\r\n", cuts=[18])
 @example(garbage=b"*2\r\n$1\r\nabcPING\r\n+x\r\n", cuts=[3])
 def test_garbage_is_parsed_the_same_however_it_is_split(garbage: bytes, cuts: list[int]) -> None:
     """Any bytes give requests, a partial request, or an error."""
     whole = read_all(RequestReader(), garbage)
-    cut = read_all(RequestReader(), *pieces(garbage, cuts))
+    cut = read_all(RequestReader(), *split_stream(garbage, cuts))
 
     assert cut == whole
-    assert all(isinstance(each, str) or each for each in whole)
+    assert all(isinstance(item, str) or item for item in whole)
 
 
 @pytest.mark.parametrize(
@@ -180,7 +185,7 @@ def test_malformed_requests_get_the_errors_of_redis(stream: bytes, error: str) -
 @pytest.mark.parametrize("size", [1, 7, 4096, 10**6])
 def test_an_announced_length_allocates_no_memory(stream: bytes, size: int) -> None:
     """Memory is needed for what arrived, not for what was announced."""
-    received = pieces(stream, [size] * min(len(stream) // size, 3000))
+    received = split_stream(stream, [size] * min(len(stream) // size, 3000))
     reader = RequestReader()
     start_tracing()
     try:
@@ -200,7 +205,7 @@ def test_the_largest_requests_are_read() -> None:
     large = [b"SET", b"x" * ARGUMENT_BYTES_MAX]
     reader = RequestReader()
 
-    assert read_all(reader, request(*many), *pieces(request(*large), [65_536] * 20)) == [
+    assert read_all(reader, request(*many), *split_stream(request(*large), [65_536] * 20)) == [
         many,
         large,
     ]
@@ -221,14 +226,16 @@ def test_the_largest_requests_are_read() -> None:
 @pytest.mark.parametrize("size", [1, 7, 64, 10**5])
 def test_an_oversized_request_is_skipped(large: bytes, excess: str, size: int) -> None:
     """The client gets an error, nothing is buffered, and the next request is read."""
-    reader = RequestReader(Limits(arguments_max=8, argument_bytes_max=100, request_bytes_max=200))
+    reader = RequestReader(
+        RequestLimits(arguments_max=8, argument_bytes_max=100, request_bytes_max=200)
+    )
     stream = request("PING") + large + request("GET", "k") + large[:-1]
-    found, name = [], large.split()[2].decode().strip("x")
-    for piece in pieces(stream, [size] * (len(stream) // size)):
-        found += read_all(reader, piece)
+    parsed, name = [], large.split()[2].decode().strip("x")
+    for chunk in split_stream(stream, [size] * (len(stream) // size)):
+        parsed += read_all(reader, chunk)
         assert len(reader) <= 200
 
-    assert found == [
+    assert parsed == [
         [b"PING"],
         f"{name}: the request is too large: it has {excess} is the most",
         [b"GET", b"k"],
@@ -254,16 +261,16 @@ def test_empty_requests_are_skipped() -> None:
 )
 def test_unauthenticated_clients_have_lower_limits(stream: bytes, error: str) -> None:
     """The errors are the same as Redis's."""
-    assert read_all(RequestReader(LIMITS_OF_STRANGERS), stream) == [f"Protocol error: {error}"]
+    assert read_all(RequestReader(UNAUTHENTICATED_LIMITS), stream) == [f"Protocol error: {error}"]
 
 
-def test_limits_hold_from_the_next_request_on() -> None:
+def test_new_limits_apply_from_the_next_request_on() -> None:
     """A request after AUTH in the same packet gets the higher limits."""
-    reader = RequestReader(LIMITS_OF_STRANGERS)
+    reader = RequestReader(UNAUTHENTICATED_LIMITS)
     reader.feed(request("AUTH", "secret") + request(*["x"] * 100))
 
     assert reader.next_request() == [b"AUTH", b"secret"]
-    reader.limits = LIMITS
+    reader.limits = DEFAULT_LIMITS
     assert reader.next_request() == [b"x"] * 100
 
 
@@ -282,7 +289,9 @@ def test_limits_hold_from_the_next_request_on() -> None:
         (rb'"a\"', None),
     ],
 )
-def test_lines_are_cut_into_words_as_redis_does(line: bytes, words: list[bytes] | None) -> None:
+def test_inline_commands_are_split_into_arguments_as_redis_does(
+    line: bytes, words: list[bytes] | None
+) -> None:
     """Quotes of both kinds keep blanks together; one that is left open is an error."""
     assert split_quoted(line) == words
 
@@ -297,9 +306,9 @@ def test_any_line_is_split_or_refused(line: bytes) -> None:
 
 def test_limits_follow_the_largest_value() -> None:
     """Larger values allow larger requests; the limits never fall below the defaults."""
-    small, large = limits_for(100, 2**30), limits_for(5 * 2**20, 2**30)
+    small, large = request_limits(100, 2**30), request_limits(5 * 2**20, 2**30)
 
-    assert small == LIMITS
+    assert small == DEFAULT_LIMITS
     assert large.argument_bytes_max == 5 * 2**20
     value = b"x" * (3 * 2**20)
     reader = RequestReader(large)

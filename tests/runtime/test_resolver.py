@@ -9,9 +9,9 @@ def test_an_address_that_has_failed_is_tried_last() -> None:
     resolver, name = Resolver(lambda: None), Address(host="a.example.org", port=7001)
     first, second = ("10.0.0.1", 7001), ("10.0.0.2", 7001)
     resolver.track([name])
-    resolver.known[name] = first, second
+    resolver.resolved[name] = first, second
 
-    resolver.pass_over(name, first)
+    resolver.deprioritize(name, first)
 
-    assert resolver.known[name] == (second, first)
+    assert resolver.resolved[name] == (second, first)
     assert not resolver.has_failed(name)

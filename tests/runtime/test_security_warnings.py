@@ -7,14 +7,16 @@ import pytest
 
 from multipaxos.configuration.config import Address, Config, ServerConfig
 from multipaxos.configuration.tls_files import TlsFiles
-from multipaxos.runtime.operations.cautions import why_exposed
+from multipaxos.runtime.operations.startup_warnings import security_warning
 from multipaxos.runtime.options import ServerOptions
 
 TLS = TlsFiles(certificate_file=Path("server.crt"))
-CERTIFICATES = replace(TLS, client_ca_file=Path("ca.crt"))
+MUTUAL_TLS = replace(TLS, client_ca_file=Path("ca.crt"))
 
 
-def options(host: str = "10.0.0.1", *, listen: str | None = None, **more: object) -> ServerOptions:
+def options(
+    host: str = "10.0.0.1", *, listen: str | None = None, **config_fields: object
+) -> ServerOptions:
     """Return the options of one of two servers at *host*."""
     servers = {
         uid: ServerConfig(
@@ -22,13 +24,13 @@ def options(host: str = "10.0.0.1", *, listen: str | None = None, **more: object
         )
         for uid, port in (("A", 7101), ("B", 7103))
     }
-    config = Config(cluster="main", servers=servers, **more)  # type: ignore[arg-type]
+    config = Config(cluster="main", servers=servers, **config_fields)  # type: ignore[arg-type]
     return ServerOptions(config=config, uid="A", directory=Path(), listen=listen)
 
 
 def test_an_unsecured_server_warns() -> None:
     """In one line, which names the remedies."""
-    assert why_exposed(options()) == (
+    assert security_warning(options()) == (
         "anybody in its network can pose as another server and read and change everything: set "
         "cluster_key_file and client_password_file in the configuration"
     )
@@ -40,24 +42,24 @@ def test_an_unsecured_server_warns() -> None:
         ({"client_password": "x"}, "cluster_key_file and [tls]"),
         ({"client_password": "x", "tls": TLS}, "cluster_key_file"),
         ({"tls": TLS}, "cluster_key_file and client_password_file"),
-        ({"tls": CERTIFICATES}, "cluster_key_file"),
+        ({"tls": MUTUAL_TLS}, "cluster_key_file"),
         ({"cluster_key_file": Path("key")}, "client_password_file"),
     ],
 )
 def test_the_warning_names_only_the_missing_settings(more: dict[str, object], remedy: str) -> None:
     """That includes TLS for a password that would travel in clear text."""
-    said = why_exposed(options(**more))  # type: ignore[arg-type]
+    warning = security_warning(options(**more))  # type: ignore[arg-type]
 
-    assert said is not None
-    assert said.endswith(f": set {remedy} in the configuration")
+    assert warning is not None
+    assert warning.endswith(f": set {remedy} in the configuration")
 
 
 def test_a_secured_server_does_not_warn() -> None:
     """Nor does one that nobody else can reach, unless it is told to listen elsewhere."""
     key = Path("key")
 
-    assert why_exposed(options(cluster_key_file=key, client_password="x", tls=TLS)) is None
-    assert why_exposed(options(cluster_key_file=key, tls=CERTIFICATES)) is None
-    assert why_exposed(options("127.0.0.1")) is None
-    assert why_exposed(options("localhost")) is None
-    assert why_exposed(options("127.0.0.1", listen="10.0.0.1")) is not None
+    assert security_warning(options(cluster_key_file=key, client_password="x", tls=TLS)) is None
+    assert security_warning(options(cluster_key_file=key, tls=MUTUAL_TLS)) is None
+    assert security_warning(options("127.0.0.1")) is None
+    assert security_warning(options("localhost")) is None
+    assert security_warning(options("127.0.0.1", listen="10.0.0.1")) is not None

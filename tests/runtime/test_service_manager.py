@@ -11,8 +11,8 @@ import pytest
 from twisted.internet.task import Clock
 
 from multipaxos.runtime.operations.service_manager import (
-    CHECKS_PER_ALARM,
-    EXTENSION,
+    CHECKS_PER_ALARM_REFRESH,
+    EXTEND_TIMEOUT,
     ServiceManager,
 )
 
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="systemd needs L
 PID = 7
 
 
-class Managed:
+class ManagedServer:
     """A server that can be as the test wants it, its loop, and the socket of its manager."""
 
     def __init__(self, address: str, **environment: str) -> None:
@@ -29,22 +29,22 @@ class Managed:
         self.socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self.socket.bind(address.replace("@", "\0"))
         self.socket.setblocking(False)
-        self.complaints: list[str] = []
+        self.warnings: list[str] = []
         self.loop = Clock()
-        self.why_not: str | None = "it has no memory yet"
+        self.not_ready_reason: str | None = "it has no memory yet"
         self.alarms: dict[str, str] = {}
         self.server: Any = SimpleNamespace(
             uid="A",
             replica=SimpleNamespace(master=None),
             driver=SimpleNamespace(is_saving=False),
-            why_not_ready=lambda: self.why_not,
+            why_not_ready=lambda: self.not_ready_reason,
             alarms=lambda: self.alarms,
         )
         self.manager = ServiceManager(
-            {"NOTIFY_SOCKET": address, **environment}, PID, self.complaints.append
+            {"NOTIFY_SOCKET": address, **environment}, PID, self.warnings.append
         )
 
-    def told(self) -> list[str]:
+    def take_notifications(self) -> list[str]:
         """Return what the manager was told since the last time."""
         lines: list[str] = []
         while True:
@@ -53,105 +53,105 @@ class Managed:
             except BlockingIOError:
                 return lines
 
-    def turn(self) -> None:
+    def advance_second(self) -> None:
         """Let the loop turn once."""
         self.loop.advance(1.0)
 
 
 @pytest.fixture(params=["a path", "an abstract name"])
-def managed(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Managed]:
+def managed(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ManagedServer]:
     """Return a server whose manager listens at a path, or at a name that is in no directory."""
     path = str(tmp_path / "notify")
-    managed = Managed(path if request.param == "a path" else f"@{path}")
+    managed = ManagedServer(path if request.param == "a path" else f"@{path}")
     yield managed
     managed.socket.close()
 
 
-def test_a_server_is_ready_when_it_can_decide_with_the_others(managed: Managed) -> None:
+def test_a_server_is_ready_when_it_can_decide_with_the_others(managed: ManagedServer) -> None:
     """A rolling restart waits for this notification, which is sent once."""
-    managed.manager.follow(managed.server, managed.loop)
-    before = managed.told()
-    managed.why_not = None
-    managed.turn()
-    ready = managed.told()
+    managed.manager.monitor_server(managed.server, managed.loop)
+    before = managed.take_notifications()
+    managed.not_ready_reason = None
+    managed.advance_second()
+    ready = managed.take_notifications()
     managed.server.replica.master = "B"
-    managed.turn()
-    managed.turn()
+    managed.advance_second()
+    managed.advance_second()
 
     assert before == ["STATUS=Not ready: it has no memory yet."]
     assert ready == ["READY=1", "STATUS=Serving."]
-    assert managed.told() == ["STATUS=Serving. The master is B."]
+    assert managed.take_notifications() == ["STATUS=Serving. The master is B."]
 
 
-def test_alarms_appear_in_the_status_within_a_minute(managed: Managed) -> None:
+def test_alarms_appear_in_the_status_within_a_minute(managed: ManagedServer) -> None:
     """The service manager shows them to the operator."""
-    managed.why_not = None
-    managed.manager.follow(managed.server, managed.loop)
-    managed.told()
+    managed.not_ready_reason = None
+    managed.manager.monitor_server(managed.server, managed.loop)
+    managed.take_notifications()
     managed.alarms = {"MultipaxosServerBehind": "is behind", "MultipaxosSlowSaves": "saves slowly"}
 
-    managed.loop.pump([1.0] * CHECKS_PER_ALARM)
+    managed.loop.pump([1.0] * CHECKS_PER_ALARM_REFRESH)
 
-    assert managed.told() == ["STATUS=Serving. It is behind. It saves slowly."]
+    assert managed.take_notifications() == ["STATUS=Serving. It is behind. It saves slowly."]
 
 
-def test_an_alarm_from_the_start_does_not_outlast_it(managed: Managed) -> None:
+def test_a_startup_alarm_is_cleared_once_the_server_is_ready(managed: ManagedServer) -> None:
     """The status would say both that it serves and that it does not."""
     managed.alarms = {"MultipaxosServerMissing": "does not take part"}
-    managed.manager.follow(managed.server, managed.loop)
-    managed.why_not, managed.alarms = None, {}
+    managed.manager.monitor_server(managed.server, managed.loop)
+    managed.not_ready_reason, managed.alarms = None, {}
 
-    managed.turn()
+    managed.advance_second()
 
-    assert managed.told()[-1] == "STATUS=Serving."
+    assert managed.take_notifications()[-1] == "STATUS=Serving."
 
 
-def test_a_hung_loop_stops_the_watchdog_notifications(managed: Managed) -> None:
+def test_a_hung_loop_stops_the_watchdog_notifications(managed: ManagedServer) -> None:
     """The service manager then restarts the server."""
-    managed.why_not = None
-    managed.manager.follow(managed.server, managed.loop)
-    managed.told()
+    managed.not_ready_reason = None
+    managed.manager.monitor_server(managed.server, managed.loop)
+    managed.take_notifications()
 
-    managed.manager.beat()
-    assert managed.told() == ["WATCHDOG=1"]
-    managed.manager.beat()
-    assert managed.told() == []
+    managed.manager.send_heartbeat()
+    assert managed.take_notifications() == ["WATCHDOG=1"]
+    managed.manager.send_heartbeat()
+    assert managed.take_notifications() == []
 
 
-def test_a_slow_disk_does_not_stop_the_watchdog_notifications(managed: Managed) -> None:
+def test_a_slow_disk_does_not_stop_the_watchdog_notifications(managed: ManagedServer) -> None:
     """A new process would wait for the same disk. The status names the cause."""
-    managed.why_not = None
-    managed.manager.follow(managed.server, managed.loop)
-    managed.manager.beat()
-    managed.told()
+    managed.not_ready_reason = None
+    managed.manager.monitor_server(managed.server, managed.loop)
+    managed.manager.send_heartbeat()
+    managed.take_notifications()
     managed.server.driver.is_saving = True
 
-    managed.manager.beat()
-    managed.manager.beat()
-    waiting = managed.told()
+    managed.manager.send_heartbeat()
+    managed.manager.send_heartbeat()
+    waiting = managed.take_notifications()
     managed.server.driver.is_saving = False
-    managed.turn()
+    managed.advance_second()
 
     assert waiting == ["WATCHDOG=1", "STATUS=Waiting for a slow disk.", "WATCHDOG=1"]
-    assert managed.told() == ["STATUS=Serving."]
+    assert managed.take_notifications() == ["STATUS=Serving."]
 
 
-def test_a_starting_server_extends_its_start_timeout(managed: Managed) -> None:
+def test_a_starting_server_extends_its_start_timeout(managed: ManagedServer) -> None:
     """A large state takes long to read, and a majority may come hours later."""
-    managed.manager.beat()
-    reading = managed.told()
-    managed.manager.follow(managed.server, managed.loop)
-    managed.told()
-    managed.manager.beat()
+    managed.manager.send_heartbeat()
+    while_loading = managed.take_notifications()
+    managed.manager.monitor_server(managed.server, managed.loop)
+    managed.take_notifications()
+    managed.manager.send_heartbeat()
 
-    assert reading == managed.told() == ["WATCHDOG=1", EXTENSION]
+    assert while_loading == managed.take_notifications() == ["WATCHDOG=1", EXTEND_TIMEOUT]
 
 
-def test_a_status_is_one_line(managed: Managed) -> None:
+def test_a_status_is_one_line(managed: ManagedServer) -> None:
     """The service manager would read a second line as a command."""
-    managed.manager.say("Stopped: the file a\nREADY=1 is damaged")
+    managed.manager.set_status("Stopped: the file a\nREADY=1 is damaged")
 
-    assert managed.told() == [r"STATUS=Stopped: the file a\nREADY=1 is damaged"]
+    assert managed.take_notifications() == [r"STATUS=Stopped: the file a\nREADY=1 is damaged"]
 
 
 @pytest.mark.parametrize(
@@ -172,28 +172,28 @@ def test_watchdog_notifications_come_several_times_per_timeout(
     """The timeout applies only if the manager names this process, or none."""
     manager = ServiceManager(environment, PID, lambda _: None)
 
-    assert manager.beat_seconds == seconds
+    assert manager.heartbeat_seconds == seconds
 
 
 def test_a_missing_service_manager_is_reported_once(tmp_path: Path) -> None:
     """The server goes on without."""
-    complaints: list[str] = []
+    warnings: list[str] = []
     address = str(tmp_path / "nobody")
-    manager = ServiceManager({"NOTIFY_SOCKET": address}, PID, complaints.append)
+    manager = ServiceManager({"NOTIFY_SOCKET": address}, PID, warnings.append)
 
-    manager.say("Serving.")
-    manager.beat()
+    manager.set_status("Serving.")
+    manager.send_heartbeat()
 
-    (complaint,) = complaints
-    assert complaint.endswith(f"NOTIFY_SOCKET is {address}, No such file or directory")
+    (warning,) = warnings
+    assert warning.endswith(f"NOTIFY_SOCKET is {address}, No such file or directory")
 
 
 def test_without_a_service_manager_nothing_is_sent() -> None:
     """For example, when started from a terminal."""
     manager = ServiceManager({}, PID, pytest.fail)
 
-    manager.begin()
-    manager.say("Serving.")
+    manager.start_heartbeats()
+    manager.set_status("Serving.")
     manager.stop()
 
-    assert not manager.is_there
+    assert not manager.is_present

@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from tests.runtime.test_storage import KINDS, STATE, Disk, decided
+from tests.runtime.test_storage import STATE, STORAGE_CLASSES, Disk, save_of_links
 
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import RequestID, Update, Updates
@@ -20,32 +20,32 @@ from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage
 from multipaxos.runtime.storage.base import FileStorage
 from multipaxos.system.files import sync_file
 
-NEWEST = decided(6)
+NEWEST_SAVE = save_of_links(6)
 
 
-@pytest.fixture(params=KINDS, ids=lambda kind: kind.kind)
+@pytest.fixture(params=STORAGE_CLASSES, ids=lambda kind: kind.kind)
 def disk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Disk]:
     """Return a directory that holds a state, for each kind of storage."""
     disk = Disk(request.param, tmp_path / "data")
-    disk.fill()
+    disk.save_sample_state()
     shutil.copytree(disk.directory, tmp_path / "old")
     yield disk
     disk.close()
 
 
-def running(disk: Disk, told: list[str] | None = None) -> FileStorage:
-    """Return a storage that has saved NEWEST, and appends its warnings to *told*."""
-    disk.open().save(decided(5))
+def running_storage(disk: Disk, warnings: list[str] | None = None) -> FileStorage:
+    """Return a storage that has saved NEWEST, and appends its warnings to *warnings*."""
+    disk.open().save(save_of_links(5))
     disk.close()
-    storage = disk.open(tell=([] if told is None else told).append)
-    storage.save(NEWEST)
+    storage = disk.open(tell=([] if warnings is None else warnings).append)
+    storage.save(NEWEST_SAVE)
     return storage
 
 
-def is_newest(disk: Disk) -> bool:
+def restart_finds_newest(disk: Disk) -> bool:
     """Return whether a restart finds NEWEST."""
     state = disk.reload(is_only_copy=True)
-    return state is not None and state.instance == NEWEST.state.instance
+    return state is not None and state.instance == NEWEST_SAVE.state.instance
 
 
 # --------------------------------------------------------------------------------------- at a start
@@ -53,11 +53,11 @@ def is_newest(disk: Disk) -> bool:
 
 def test_a_missing_state_is_reported(disk: Disk) -> None:
     """The server may learn it again from the others."""
-    told: list[str] = []
+    warnings: list[str] = []
     disk.path.unlink()
 
-    assert disk.reload(tell=told.append) is None
-    assert [f"{disk.path} is missing" in each for each in told] == [True]
+    assert disk.reload(tell=warnings.append) is None
+    assert [f"{disk.path} is missing" in warning for warning in warnings] == [True]
 
 
 def test_a_missing_only_copy_is_refused_until_all_files_are_gone(disk: Disk) -> None:
@@ -72,7 +72,7 @@ def test_a_missing_only_copy_is_refused_until_all_files_are_gone(disk: Disk) -> 
     assert disk.reload(is_only_copy=True) is None
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", STORAGE_CLASSES)
 @pytest.mark.parametrize("target", ["unmounted/state", None])
 def test_a_dangling_symlink_is_not_a_missing_state(
     disk: Disk, kind: type[FileStorage], target: str | None
@@ -87,7 +87,7 @@ def test_a_dangling_symlink_is_not_a_missing_state(
     assert disk.path.is_symlink()
 
 
-def test_a_link_to_a_missing_directory_is_refused(disk: Disk, tmp_path: Path) -> None:
+def test_a_symlink_to_a_missing_directory_is_refused(disk: Disk, tmp_path: Path) -> None:
     """That holds for a parent of the state directory, too."""
     (tmp_path / "link").symlink_to("unmounted")
 
@@ -111,39 +111,41 @@ def test_a_symlinked_state_stays_at_its_target(disk: Disk, tmp_path: Path) -> No
     target = disk.path.rename(tmp_path / "volume" / disk.path.name)
     disk.path.symlink_to(target)
 
-    running(disk)
+    running_storage(disk)
     disk.close()
 
     assert disk.path.readlink() == target
     disk.directory = target.parent
-    assert is_newest(disk)
+    assert restart_finds_newest(disk)
 
 
-def test_the_state_of_an_earlier_life_is_reported(disk: Disk, tmp_path: Path) -> None:
+def test_the_state_of_an_earlier_incarnation_is_reported(disk: Disk, tmp_path: Path) -> None:
     """The lock file notes another file, so the save counts cannot be compared."""
-    told: list[str] = []
+    warnings: list[str] = []
     disk.path.unlink()
-    disk.fill()
+    disk.save_sample_state()
     shutil.copy(tmp_path / "old" / disk.path.name, disk.path)
 
-    assert disk.reload(tell=told.append) == STATE
-    assert ["is not the state that A used last" in each for each in told] == [True]
+    assert disk.reload(tell=warnings.append) == STATE
+    assert ["is not the state that A used last" in warning for warning in warnings] == [True]
 
 
 def test_a_dropped_tail_is_reported_once(tmp_path: Path) -> None:
     """The zeros that a log preallocates do not count."""
-    told: list[str] = []
+    warnings: list[str] = []
     disk = Disk(LogStorage, tmp_path)
-    running(disk)
+    running_storage(disk)
     disk.close()
     disk.path.write_bytes(disk.path.read_bytes().rstrip(b"\0") + b"\x1e1234" + bytes(99))
 
     for _ in range(2):
-        disk.reload(tell=told.append)
+        disk.reload(tell=warnings.append)
         disk.opened[0].save(Save(state=STATE))
     disk.close()
 
-    assert [each.partition(":")[0] for each in told] == [f"dropped the last 5 bytes of {disk.path}"]
+    assert [warning.partition(":")[0] for warning in warnings] == [
+        f"dropped the last 5 bytes of {disk.path}"
+    ]
 
 
 # ------------------------------------------------------------------------------ while a server runs
@@ -166,51 +168,51 @@ LOSSES: dict[str, Callable[[Path, Path], object]] = {
 
 
 @pytest.mark.parametrize("loss", LOSSES)
-def test_a_lost_state_is_rescued_and_nothing_more_is_saved(
+def test_a_lost_state_is_recovered_to_a_copy_and_nothing_more_is_saved(
     disk: Disk, tmp_path: Path, loss: str
 ) -> None:
     """A restart never gets an older state, and the rescued files hold every save."""
-    storage = running(disk)
+    storage = running_storage(disk)
     LOSSES[loss](disk.path, tmp_path / "old" / disk.path.name)
 
     with pytest.raises(StorageError, match=r"by another program.*was rescued"):
-        storage.save(decided(7))
+        storage.save(save_of_links(7))
     with pytest.raises(StorageError, match="nothing more is saved"):
-        storage.save(decided(7))
+        storage.save(save_of_links(7))
     with suppress(StorageError):
-        assert is_newest(disk), "an older state was accepted"
+        assert restart_finds_newest(disk), "an older state was accepted"
 
     disk.close()
     rescued = (disk.directory / "A.rescued").rename(tmp_path / "rescued")
     shutil.rmtree(disk.directory)
     rescued.rename(disk.directory)
-    assert is_newest(disk)
+    assert restart_finds_newest(disk)
 
 
-def test_an_idle_server_rescues_its_state_when_it_stops(disk: Disk) -> None:
+def test_an_idle_server_recovers_its_deleted_state_when_it_stops(disk: Disk) -> None:
     """No save has noticed the loss."""
-    told: list[str] = []
-    running(disk, told)
+    warnings: list[str] = []
+    running_storage(disk, warnings)
     shutil.rmtree(disk.directory)
 
     disk.close()
 
-    assert ["was rescued" in each for each in told] == [True]
+    assert ["was rescued" in warning for warning in warnings] == [True]
     disk.directory /= "A.rescued"
-    assert is_newest(disk)
+    assert restart_finds_newest(disk)
 
 
 def test_a_moved_directory_keeps_the_only_state(disk: Disk, tmp_path: Path) -> None:
     """Nothing appears in the old place, so the directory can simply be moved back."""
-    storage = running(disk)
+    storage = running_storage(disk)
     disk.directory.rename(tmp_path / "moved")
 
     with pytest.raises(StorageError, match="name its new place"):
-        storage.save(decided(7))
+        storage.save(save_of_links(7))
 
     assert not disk.directory.exists()
     disk.directory = tmp_path / "moved"
-    assert is_newest(disk)
+    assert restart_finds_newest(disk)
 
 
 @pytest.mark.parametrize("is_saving", [False, True])
@@ -219,24 +221,24 @@ def test_a_server_stops_without_its_lock_file(
     disk: Disk, is_renamed: bool, is_saving: bool
 ) -> None:
     """A second process could open the same state, so not one more save is made."""
-    storage, lock = running(disk), disk.directory / "A.lock"
+    storage, lock = running_storage(disk), disk.directory / "A.lock"
     lock.rename(lock.with_name("other")) if is_renamed else lock.unlink()
 
     with pytest.raises(StorageError, match=r"A\.lock was deleted.*The state is intact"):
-        storage.save(decided(7)) if is_saving else storage.check()
+        storage.save(save_of_links(7)) if is_saving else storage.check()
 
-    assert is_newest(disk)
+    assert restart_finds_newest(disk)
 
 
 def test_sqlite_stops_without_its_write_ahead_log(tmp_path: Path) -> None:
     """Commits would go to a file without a name."""
     disk = Disk(SqliteStorage, tmp_path)
     storage = disk.open()
-    storage.save(NEWEST)
+    storage.save(NEWEST_SAVE)
     (tmp_path / "A.sqlite3-wal").unlink()
 
     with pytest.raises(StorageError, match="was rescued"):
-        storage.save(decided(7))
+        storage.save(save_of_links(7))
 
     disk.close()
 
@@ -247,11 +249,11 @@ def test_copies_and_a_change_of_directory_do_no_harm(
     """Backup tools read files and make hard links, and embedding programs change directory."""
     monkeypatch.chdir(tmp_path)
     disk.directory = Path("data")
-    storage = running(disk)
+    storage = running_storage(disk)
     shutil.copytree("data", "linked", copy_function=os.link)
     monkeypatch.chdir("linked")
 
-    storage.save(decided(7))
+    storage.save(save_of_links(7))
 
     storage.check()
 
@@ -265,7 +267,7 @@ def test_a_log_blocks_older_versions_until_it_is_gone(
 ) -> None:
     """They refuse a journal without its database, and cannot replace a directory with JSON."""
     disk = Disk(JsonStorage, tmp_path)
-    disk.fill()
+    disk.save_sample_state()
     disk.kind = LogStorage
 
     assert disk.reload() == STATE
@@ -275,7 +277,7 @@ def test_a_log_blocks_older_versions_until_it_is_gone(
     disk.close()
     disk.path.unlink()
     disk.kind = kind
-    disk.fill()
+    disk.save_sample_state()
     assert disk.reload() == STATE
     disk.close()
 
@@ -301,25 +303,25 @@ def test_a_file_system_without_full_sync_gets_an_ordinary_one(
 
 
 @pytest.mark.parametrize("is_decided", [False, True])
-def test_a_quota_takes_a_format_that_older_versions_refuse(
+def test_a_quota_requires_a_format_that_older_versions_refuse(
     disk: Disk, monkeypatch: pytest.MonkeyPatch, is_decided: bool
 ) -> None:
     """They would call it damaged, and advise moving it away. Until then, they can read it."""
     charter = Charter(
         members=(Member(uid="A", birth="4f1c"),), rules=Rules(sessions_max=9), since=1
     )
-    without = replace(STATE, snapshot=replace(STATE.snapshot, charter=charter))
+    without_quota = replace(STATE, snapshot=replace(STATE.snapshot, charter=charter))
     update = Update(request_id=RequestID("A", 1), command=first_quota_command(charter), since=5)
     accepted = replace(STATE.acceptor, accepted_value=Updates(updates=(update,)))
     limited = replace(charter, rules=replace(charter.rules, quota_mib=1))
     storage = disk.open()
 
-    storage.save(Save(state=without))
+    storage.save(Save(state=without_quota))
     assert storage.identity.format == 4
     storage.save(
-        Save(state=replace(without, snapshot=replace(STATE.snapshot, charter=limited)))
+        Save(state=replace(without_quota, snapshot=replace(STATE.snapshot, charter=limited)))
         if is_decided
-        else Save(state=replace(without, acceptor=accepted))
+        else Save(state=replace(without_quota, acceptor=accepted))
     )
 
     assert disk.reload() is not None

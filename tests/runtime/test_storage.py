@@ -20,7 +20,7 @@ from typing import Any
 
 import pytest
 from hypothesis import given, settings
-from tests.client.forked import CAN_FORK, in_child
+from tests.client.forked import FORK_MARKS, run_in_child
 from tests.runtime import generators
 from typing_extensions import override
 
@@ -46,14 +46,16 @@ from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage, d
 from multipaxos.runtime.storage.base import SUFFIXES, FileStorage
 from multipaxos.runtime.storage.file_system import RealFileSystem
 
-pytestmark = CAN_FORK
+pytestmark = FORK_MARKS
 
 NEEDS_FDATASYNC = pytest.mark.skipif(
     not hasattr(os, "fdatasync"), reason="needs the calls with which Linux syncs"
 )
-KINDS: list[type[FileStorage]] = [LogStorage, SqliteStorage, JsonStorage]
-MASTER = NewMaster(uid="A", lease_seconds=2.0, bid="77aa")
-HELLO = Updates(updates=(Update(request_id=RequestID("c1", 7), command=("SET", "hello"), since=3),))
+STORAGE_CLASSES: list[type[FileStorage]] = [LogStorage, SqliteStorage, JsonStorage]
+MASTER_LINK = NewMaster(uid="A", lease_seconds=2.0, bid="77aa")
+HELLO_LINK = Updates(
+    updates=(Update(request_id=RequestID("c1", 7), command=("SET", "hello"), since=3),)
+)
 STATE = DurableState(
     birth="4f1c",
     founders=(("A", "4f1c"), ("B", "a200")),
@@ -61,13 +63,13 @@ STATE = DurableState(
     instance=5,
     votes_from=2,
     acceptor=AcceptorState(
-        promised_id=ProposalID(3, "C"), accepted_id=ProposalID(2, "A"), accepted_value=HELLO
+        promised_id=ProposalID(3, "C"), accepted_id=ProposalID(2, "A"), accepted_value=HELLO_LINK
     ),
     snapshot=Snapshot(
         value="hello, too",
         sessions={"c2": Session(sequence=1, link=4, result=None)},
         forgotten_before=1,
-        master=MASTER,
+        master=MASTER_LINK,
     ),
 )
 
@@ -109,13 +111,13 @@ class Disk:
         self.close()
         return self.open(**changes).load()
 
-    def fill(self) -> None:
+    def save_sample_state(self) -> None:
         """Save a state, and end the process."""
-        self.open().save(Save(state=STATE, decided=(DecidedLink(number=4, link=HELLO),)))
+        self.open().save(Save(state=STATE, decided=(DecidedLink(number=4, link=HELLO_LINK),)))
         self.close()
 
 
-@pytest.fixture(params=KINDS, ids=lambda kind: kind.kind)
+@pytest.fixture(params=STORAGE_CLASSES, ids=lambda kind: kind.kind)
 def disk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Disk]:
     """Return an empty directory for one kind of storage."""
     disk = Disk(request.param, tmp_path / "data")
@@ -123,23 +125,26 @@ def disk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Disk]:
     disk.close()
 
 
-def decided(*numbers: int) -> Save:
+def save_of_links(*numbers: int) -> Save:
     """Return the save of links that can be told apart, and are the newest."""
-    return Save(state=replace(STATE, instance=numbers[-1] + 1), decided=links(*numbers))
+    return Save(state=replace(STATE, instance=numbers[-1] + 1), decided=decided_links(*numbers))
 
 
-def links(*numbers: int) -> tuple[DecidedLink, ...]:
+def decided_links(*numbers: int) -> tuple[DecidedLink, ...]:
     """Return decided links that can be told apart; none renews the lease before it."""
     return tuple(
-        DecidedLink(number=number, link=replace(MASTER, uid="ABC"[number % 3], bid=f"b{number}"))
+        DecidedLink(
+            number=number, link=replace(MASTER_LINK, uid="ABC"[number % 3], bid=f"b{number}")
+        )
         for number in numbers
     )
 
 
-def renewals(*numbers: int) -> Save:
+def save_of_renewals(*numbers: int) -> Save:
     """Return the save of a lease, or of its renewals."""
     leases = tuple(
-        DecidedLink(number=number, link=replace(MASTER, bid=f"b{number}")) for number in numbers
+        DecidedLink(number=number, link=replace(MASTER_LINK, bid=f"b{number}"))
+        for number in numbers
     )
     return Save(state=replace(STATE, instance=numbers[-1] + 1), decided=leases)
 
@@ -169,7 +174,7 @@ def test_the_last_saved_state_is_loaded(disk: Disk) -> None:
 
 @pytest.mark.slow
 @settings(max_examples=40)
-@given(state=generators.states, later=generators.states)
+@given(state=generators.durable_states, later=generators.durable_states)
 def test_every_state_survives_the_round_trip(
     disk: Disk, tmp_path_factory: pytest.TempPathFactory, state: DurableState, later: DurableState
 ) -> None:
@@ -200,7 +205,7 @@ def test_saves_with_and_without_a_new_snapshot_both_load(disk: Disk) -> None:
     assert disk.reload() == moved
 
 
-def test_a_restarted_server_goes_on_saving(disk: Disk) -> None:
+def test_a_restarted_server_continues_saving(disk: Disk) -> None:
     """Restart after restart."""
     for instance in range(5):
         state = replace(STATE, instance=instance)
@@ -211,7 +216,7 @@ def test_a_restarted_server_goes_on_saving(disk: Disk) -> None:
 
 def test_a_state_that_cannot_be_encoded_fails_the_save(disk: Disk) -> None:
     """A state that could not be read again is an error now, not at the next start."""
-    disk.fill()
+    disk.save_sample_state()
     storage = disk.open()
     wrong = replace(STATE, birth="two words")
 
@@ -227,21 +232,21 @@ def test_a_state_that_cannot_be_encoded_fails_the_save(disk: Disk) -> None:
 def test_history_is_ordered_and_kept(disk: Disk) -> None:
     """The newest links, the oldest of them first; also after a restart."""
     storage = disk.open()
-    storage.save(decided(0, 1))
+    storage.save(save_of_links(0, 1))
     storage.save(Save(state=replace(STATE, instance=2, votes_from=1)))
-    storage.save(decided(2))
+    storage.save(save_of_links(2))
 
-    assert storage.history(10) == list(links(0, 1, 2))
-    assert storage.history(2) == list(links(1, 2))
+    assert storage.history(10) == list(decided_links(0, 1, 2))
+    assert storage.history(2) == list(decided_links(1, 2))
     assert storage.history(0) == storage.history(-1) == []
     disk.close()
-    assert disk.open().history(10) == list(links(0, 1, 2))
+    assert disk.open().history(10) == list(decided_links(0, 1, 2))
 
 
 def test_history_holds_every_kind_of_link(disk: Disk) -> None:
     """As they were decided."""
     assert STATE.founding is not None
-    kinds: list[Link] = [STATE.founding, HELLO, MASTER, Nothing()]
+    kinds: list[Link] = [STATE.founding, HELLO_LINK, MASTER_LINK, Nothing()]
     decided = tuple(DecidedLink(number=number, link=link) for number, link in enumerate(kinds))
 
     disk.open().save(Save(state=STATE, decided=decided))
@@ -254,54 +259,54 @@ def test_history_is_bounded(disk: Disk) -> None:
     """It keeps the newest links; the bound may change between runs."""
     storage = disk.open(history_max=3)
     for number in range(10):
-        storage.save(decided(number))
-    assert storage.history(100) == list(links(7, 8, 9))
+        storage.save(save_of_links(number))
+    assert storage.history(100) == list(decided_links(7, 8, 9))
 
     disk.close()
     storage = disk.open(history_max=2)
-    storage.save(decided(10))
-    assert storage.history(100) == list(links(9, 10))
+    storage.save(save_of_links(10))
+    assert storage.history(100) == list(decided_links(9, 10))
 
 
 def test_history_may_have_gaps(disk: Disk) -> None:
     """A server that caught up has not seen the links between."""
     storage = disk.open(history_max=5)
-    storage.save(decided(0, 1))
-    storage.save(decided(4))
-    assert storage.history(10) == list(links(0, 1, 4))
+    storage.save(save_of_links(0, 1))
+    storage.save(save_of_links(4))
+    assert storage.history(10) == list(decided_links(0, 1, 4))
 
-    storage.save(decided(1000))
-    assert storage.history(10) == list(links(0, 1, 4, 1000))
+    storage.save(save_of_links(1000))
+    assert storage.history(10) == list(decided_links(0, 1, 4, 1000))
 
-    storage.save(decided(1001, 1002))
+    storage.save(save_of_links(1001, 1002))
 
-    assert storage.history(10) == list(links(1, 4, 1000, 1001, 1002))
+    assert storage.history(10) == list(decided_links(1, 4, 1000, 1001, 1002))
 
 
 def test_renewals_of_a_lease_push_nothing_out_of_the_history(disk: Disk) -> None:
     """A cluster that nobody asks for anything renews its lease twice a second, for days."""
-    hello = DecidedLink(number=0, link=HELLO)
+    hello = DecidedLink(number=0, link=HELLO_LINK)
     storage = disk.open(history_max=6)
     storage.save(Save(state=replace(STATE, instance=1), decided=(hello,)))
     for number in range(1, 201, 10):
-        storage.save(renewals(*range(number, number + 10)))
+        storage.save(save_of_renewals(*range(number, number + 10)))
 
-    first, joined, *newest = storage.history(10)
+    first, merged, *newest = storage.history(10)
 
     assert first == hello
-    assert joined == DecidedLink(number=197, link=replace(MASTER, bid="renewals:196"))
-    assert newest == list(renewals(198, 199, 200).decided)
+    assert merged == DecidedLink(number=197, link=replace(MASTER_LINK, bid="renewals:196"))
+    assert newest == list(save_of_renewals(198, 199, 200).decided)
     disk.close()
     storage = disk.open(history_max=6)
-    assert storage.history(10) == [first, joined, *newest]
-    storage.save(renewals(201, 202, 203))
+    assert storage.history(10) == [first, merged, *newest]
+    storage.save(save_of_renewals(201, 202, 203))
     assert [link.number for link in storage.history(10)] == [0, 200, 201, 202, 203]
 
 
 def test_the_history_can_be_disabled(disk: Disk) -> None:
     """links_max = 0 keeps none."""
     storage = disk.open(history_max=0)
-    storage.save(decided(0, 1))
+    storage.save(save_of_links(0, 1))
 
     assert storage.history(10) == []
     assert disk.reload(history_max=0) == replace(STATE, instance=2)
@@ -314,7 +319,7 @@ def test_the_directory_is_private_to_its_owner(disk: Disk) -> None:
     """New directories have mode 0700, files 0600: values may be confidential."""
     disk.directory = disk.directory / "deeper"
 
-    disk.fill()
+    disk.save_sample_state()
     disk.open().load()
 
     assert stat.S_IMODE(disk.directory.stat().st_mode) == 0o700
@@ -337,7 +342,7 @@ def test_a_setgid_volume_of_our_own_group_is_accepted(disk: Disk) -> None:
         os.chown(disk.directory, 12345, os.getegid())
     disk.directory.chmod(0o2770)
 
-    disk.fill()
+    disk.save_sample_state()
 
     assert disk.reload() == STATE
 
@@ -385,7 +390,7 @@ def test_a_directory_that_others_may_read_is_accepted(disk: Disk) -> None:
     disk.directory.mkdir()
     disk.directory.chmod(0o755)
 
-    disk.fill()
+    disk.save_sample_state()
 
     assert disk.reload() == STATE
 
@@ -403,40 +408,40 @@ def test_no_error_advises_switching_to_another_directory(
     disk: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It would be empty, and acknowledged writes would be lost."""
-    disk.fill()
+    disk.save_sample_state()
     lock = disk.directory / "A.lock"
     refusals: dict[str, StorageError] = {}
 
-    def refused(what: str, **changes: Any) -> None:
-        with pytest.raises(StorageError) as told:
+    def expect_refusal(case: str, **changes: Any) -> None:
+        with pytest.raises(StorageError) as error:
             disk.open(**changes).load()
-        refusals[what] = told.value
+        refusals[case] = error.value
 
     def fail(*_: object) -> None:
         raise OSError(errno.EROFS, os.strerror(errno.EROFS))
 
     with monkeypatch.context() as patch:
         patch.setattr(RealFileSystem, "lock", fail)
-        refused("read-only")
+        expect_refusal("read-only")
     disk.directory.chmod(0o777)
-    refused("writable by all")
+    expect_refusal("writable by all")
     disk.directory.chmod(0o700)
-    refused("another cluster", cluster="renamed")
-    refused("another kind", machine=Dictionary())
+    expect_refusal("another cluster", cluster="renamed")
+    expect_refusal("another kind", machine=Dictionary())
     holder = disk.open()
     holder.load()
-    refused("in use")
+    expect_refusal("in use")
     holder.close()
     assert lock.exists()
 
-    for what, told in refusals.items():
-        assert "--data" not in str(told) or re.search(
-            r"Only a new (server|cluster)|another cluster needs", str(told)
-        ), (what, told)
+    for case, error in refusals.items():
+        assert "--data" not in str(error) or re.search(
+            r"Only a new (server|cluster)|another cluster needs", str(error)
+        ), (case, error)
 
 
 @pytest.mark.slow
-def test_a_second_process_is_told_who_holds_the_state(disk: Disk) -> None:
+def test_a_second_process_gets_the_pid_of_the_lock_holder(disk: Disk) -> None:
     """Two processes with one state would promise against each other."""
     disk.open().save(Save(state=STATE))
     code = (
@@ -474,7 +479,7 @@ def test_two_servers_share_a_directory(disk: Disk) -> None:
 
 def test_a_refused_state_is_not_kept_locked(disk: Disk) -> None:
     """The user can repair it and start again."""
-    disk.fill()
+    disk.save_sample_state()
     text = disk.path.read_bytes()
     disk.path.write_bytes(b"garbage")
     storage = disk.open()
@@ -529,7 +534,7 @@ def truncate(path: Path) -> None:
     path.write_bytes(path.read_bytes()[: path.stat().st_size // 2])
 
 
-def flip(path: Path) -> None:
+def corrupt_value(path: Path) -> None:
     """Change one byte of the value."""
     text = path.read_bytes()
     assert text.count(b"hello") >= 1
@@ -542,7 +547,7 @@ DAMAGE: dict[str, Callable[[Path], object]] = {
     "garbage": lambda path: path.write_bytes(os.urandom(5000)),
     "text": lambda path: path.write_text("hello\n"),
     "zeros": lambda path: path.write_bytes(bytes(path.stat().st_size)),
-    "a changed byte": flip,
+    "a changed byte": corrupt_value,
 }
 
 
@@ -551,7 +556,7 @@ def test_a_damaged_state_is_refused_and_never_taken_for_a_missing_one(
     disk: Disk, name: str
 ) -> None:
     """The error says that the promises are lost, and what to do. Nothing is overwritten."""
-    disk.fill()
+    disk.save_sample_state()
     DAMAGE[name](disk.path)
     damaged = disk.path.read_bytes()
 
@@ -565,7 +570,7 @@ def test_a_damaged_state_is_refused_and_never_taken_for_a_missing_one(
 
 def test_moving_a_damaged_state_away_allows_a_fresh_start(disk: Disk) -> None:
     """As the error advises: the server starts without memory."""
-    disk.fill()
+    disk.save_sample_state()
     disk.path.write_bytes(b"garbage")
     with pytest.raises(StorageError):
         disk.open().load()
@@ -579,7 +584,7 @@ def test_moving_a_damaged_state_away_allows_a_fresh_start(disk: Disk) -> None:
 
 def test_a_state_that_cannot_be_read_is_not_called_damaged(disk: Disk) -> None:
     """The cause may be fixable: here, a directory is in place of the file."""
-    disk.fill()
+    disk.save_sample_state()
     disk.path.unlink()
     disk.path.mkdir()
 
@@ -601,7 +606,7 @@ def test_the_state_of_another_cluster_or_machine_is_refused(
     disk: Disk, changes: dict[str, Any], sentence: str
 ) -> None:
     """A chain keeps its cluster and its kind of state machine."""
-    disk.fill()
+    disk.save_sample_state()
 
     with pytest.raises(StorageError, match=sentence):
         disk.open(**changes).load()
@@ -610,24 +615,24 @@ def test_the_state_of_another_cluster_or_machine_is_refused(
 
 
 @pytest.mark.parametrize("changes", [{"cluster": "test"}, {"machine": Dictionary()}])
-def test_a_state_with_only_a_birth_accepts_other_settings(
+def test_a_state_with_only_an_incarnation_id_accepts_other_settings(
     disk: Disk, changes: dict[str, Any]
 ) -> None:
     """A wrong option at the first start can be corrected at the next."""
     disk.open().save(Save(state=DurableState(birth="4f1c")))
     machine = changes.get("machine", Register())
 
-    found = disk.reload(**changes)
+    loaded = disk.reload(**changes)
 
-    assert found == DurableState(birth="4f1c", snapshot=Snapshot(value=machine.initial()))
-    assert disk.reload(**changes) == found
-    disk.opened[-1].save(Save(state=replace(STATE, snapshot=found.snapshot)))
-    assert disk.reload(**changes) == replace(STATE, snapshot=found.snapshot)
+    assert loaded == DurableState(birth="4f1c", snapshot=Snapshot(value=machine.initial()))
+    assert disk.reload(**changes) == loaded
+    disk.opened[-1].save(Save(state=replace(STATE, snapshot=loaded.snapshot)))
+    assert disk.reload(**changes) == replace(STATE, snapshot=loaded.snapshot)
 
 
 def test_the_state_of_another_server_is_refused(disk: Disk) -> None:
     """Two servers with one state would be one server with two votes."""
-    disk.fill()
+    disk.save_sample_state()
     shutil.copy(disk.path, disk.path.with_stem("B"))
 
     with pytest.raises(StorageError, match="state of server A of cluster main, not of B of main"):
@@ -643,7 +648,7 @@ def test_an_unknown_format_version_is_refused(disk: Disk, monkeypatch: pytest.Mo
     ):
         for name in ("FORMAT", "FORMAT_WITHOUT_QUOTA"):
             monkeypatch.setattr(f"multipaxos.runtime.storage.base.{name}", version)
-        disk.fill()
+        disk.save_sample_state()
         monkeypatch.undo()
 
         with pytest.raises(StorageError, match=sentence):
@@ -655,7 +660,7 @@ def test_an_unknown_format_version_is_refused(disk: Disk, monkeypatch: pytest.Mo
 def test_a_state_in_another_storage_format_is_refused(disk: Disk) -> None:
     """A new state beside the existing one would forget its promises."""
     other = JsonStorage if disk.kind is SqliteStorage else SqliteStorage
-    disk.fill()
+    disk.save_sample_state()
 
     with pytest.raises(StorageError, match=f"start it with --storage-format {disk.kind.kind}"):
         disk.open(other).load()
@@ -663,18 +668,18 @@ def test_a_state_in_another_storage_format_is_refused(disk: Disk) -> None:
     assert disk.reload() == STATE
 
 
-def test_a_user_of_join_is_advised_no_option_for_a_foreign_state(disk: Disk) -> None:
+def test_a_wrong_cluster_error_under_join_suggests_no_server_option(disk: Disk) -> None:
     """Nobody can give options to a server that join starts."""
-    disk.fill()
+    disk.save_sample_state()
     disk.close()
 
     with pytest.raises(StorageError, match=r"give this replica a directory of its own$"):
         disk.open(cluster="joined").load()
 
 
-def test_an_old_copy_is_refused(disk: Disk) -> None:
+def test_a_rolled_back_file_is_refused(disk: Disk) -> None:
     """Restoring a copy would make the server forget its newest promises."""
-    disk.fill()
+    disk.save_sample_state()
     copy = disk.path.read_bytes()
     storage = disk.open()
     storage.save(Save(state=replace(STATE, instance=6)))
@@ -686,9 +691,9 @@ def test_an_old_copy_is_refused(disk: Disk) -> None:
         disk.open().load()
 
 
-def test_without_the_lock_file_an_old_copy_is_not_detected(disk: Disk) -> None:
+def test_without_the_lock_file_a_rolled_back_file_is_not_detected(disk: Disk) -> None:
     """The lock file holds the save count for the comparison."""
-    disk.fill()
+    disk.save_sample_state()
     (disk.directory / "A.lock").unlink()
 
     assert disk.reload() == STATE
@@ -702,7 +707,7 @@ def test_a_fresh_state_ignores_the_save_count_of_the_old_one(disk: Disk) -> None
     disk.close()
     disk.path.unlink()
 
-    disk.fill()
+    disk.save_sample_state()
 
     assert disk.reload() == STATE
 
@@ -711,7 +716,7 @@ def test_a_fresh_state_ignores_the_save_count_of_the_old_one(disk: Disk) -> None
 
 
 @contextmanager
-def no_room() -> Iterator[None]:
+def full_disk() -> Iterator[None]:
     """Let no file grow beyond a few bytes, as on a full disk."""
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (64, hard))
@@ -725,11 +730,11 @@ def no_room() -> Iterator[None]:
 def test_no_save_is_accepted_after_a_failed_one(disk: Disk, is_first: bool) -> None:
     """The disk's content is uncertain; the old state stays."""
     if not is_first:
-        disk.fill()
+        disk.save_sample_state()
     storage = disk.open()
     storage.load()
 
-    with no_room(), pytest.raises(StorageError, match=r"cannot save to .*The server must stop"):
+    with full_disk(), pytest.raises(StorageError, match=r"cannot save to .*The server must stop"):
         storage.save(Save(state=replace(STATE, instance=6)))
     with pytest.raises(StorageError, match=r"an earlier save to .* failed"):
         storage.save(Save(state=replace(STATE, instance=7)))
@@ -745,7 +750,7 @@ def test_the_strongest_sync_of_the_system_is_used(
     monkeypatch.setattr("multipaxos.system.files.FULL_SYNC", 51)
     monkeypatch.setattr(fcntl, "fcntl", lambda _, command: commands.append(command))
 
-    disk.fill()
+    disk.save_sample_state()
 
     # The directory's name, then the content and name of each file; a log has a second one.
     assert commands == [51] * (5 if disk.kind is LogStorage else 3)
@@ -784,7 +789,7 @@ def test_a_failed_write_to_the_lock_file_does_not_fail_the_save(
 
     with monkeypatch.context() as patch:
         patch.setattr("multipaxos.runtime.storage.file_system._RealLockFile.write", fail)
-        disk.fill()
+        disk.save_sample_state()
 
     assert disk.reload() == STATE
 
@@ -792,7 +797,7 @@ def test_a_failed_write_to_the_lock_file_does_not_fail_the_save(
 # --------------------------------------------------------------------------- the end at any instant
 
 
-class Witness:
+class CrashImages:
     """Copies the directory at every step of the write path, as a kill would leave it."""
 
     def __init__(self, disk: Disk, directory: Path) -> None:
@@ -806,19 +811,19 @@ class Witness:
         shutil.copytree(self.disk.directory, copy)
         self.copies.append(copy)
 
-    def around(self, function: Callable[..., Any]) -> Callable[..., Any]:
+    def wrap(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """Return *function* with a copy before and after it."""
 
-        def wrapped(*arguments: Any, **named: Any) -> Any:
+        def wrapped(*arguments: Any, **keywords: Any) -> Any:
             self.copy()
             try:
-                return function(*arguments, **named)
+                return function(*arguments, **keywords)
             finally:
                 self.copy()
 
         return wrapped
 
-    def found(self) -> list[DurableState | None]:
+    def load_all(self) -> list[DurableState | None]:
         """Return what a restarted server would find in each copy."""
         return [self._load(Disk(self.disk.kind, copy)) for copy in self.copies]
 
@@ -834,36 +839,36 @@ def test_a_kill_at_any_step_leaves_the_old_state_or_the_new_one(
     disk: Disk, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """From the first save on: nothing, then one state after the other, never half of one."""
-    witness = Witness(disk, tmp_path)
+    images = CrashImages(disk, tmp_path)
     states = [replace(STATE, instance=instance) for instance in range(3)]
     connect = sqlite3.connect
 
-    def connect_and_watch(*arguments: Any, **named: Any) -> sqlite3.Connection:
-        connection: sqlite3.Connection = connect(*arguments, **named)
-        connection.set_trace_callback(witness.copy)
+    def connect_and_watch(*arguments: Any, **keywords: Any) -> sqlite3.Connection:
+        connection: sqlite3.Connection = connect(*arguments, **keywords)
+        connection.set_trace_callback(images.copy)
         return connection
 
     storage = disk.open()
     storage.load()
     with monkeypatch.context() as patch:
-        patch.setattr(os, "fsync", witness.around(os.fsync))
-        patch.setattr(os, "fdatasync", witness.around(os.fdatasync))
-        patch.setattr(os, "pwrite", witness.around(os.pwrite))
-        patch.setattr(os, "open", witness.around(os.open))
-        patch.setattr(Path, "replace", witness.around(Path.replace))
+        patch.setattr(os, "fsync", images.wrap(os.fsync))
+        patch.setattr(os, "fdatasync", images.wrap(os.fdatasync))
+        patch.setattr(os, "pwrite", images.wrap(os.pwrite))
+        patch.setattr(os, "open", images.wrap(os.open))
+        patch.setattr(Path, "replace", images.wrap(Path.replace))
         patch.setattr(sqlite3, "connect", connect_and_watch)
         for state in states:
             storage.save(Save(state=state))
-            witness.copy()
+            images.copy()
         disk.close()
-        witness.copy()
+        images.copy()
 
-    found = witness.found()
+    loaded = images.load_all()
 
-    order = [-1 if state is None else states.index(state) for state in found]
+    order = [-1 if state is None else states.index(state) for state in loaded]
     assert order == sorted(order)
     assert set(order) == {-1, 0, 1, 2}
-    assert len(found) > 20
+    assert len(loaded) > 20
 
 
 @NEEDS_FDATASYNC
@@ -871,17 +876,17 @@ def test_a_loaded_state_is_synced_before_it_is_used(
     disk: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A killed save may have left it in the system's cache only: a power cut could take it back."""
-    disk.fill()
+    disk.save_sample_state()
     disk.close()
     synced: list[int] = []
     fsync = os.fsync
 
-    def note_and_sync(descriptor: int) -> None:
+    def record_and_sync(descriptor: int) -> None:
         synced.append(os.fstat(descriptor).st_ino)
         fsync(descriptor)
 
-    monkeypatch.setattr(os, "fsync", note_and_sync)
-    monkeypatch.setattr(os, "fdatasync", note_and_sync)
+    monkeypatch.setattr(os, "fsync", record_and_sync)
+    monkeypatch.setattr(os, "fdatasync", record_and_sync)
 
     disk.open().load()
 
@@ -890,18 +895,18 @@ def test_a_loaded_state_is_synced_before_it_is_used(
 
 class FilesWithCache(RealFileSystem):
     """
-    Files of which the *platter* has what was written since the last failed sync, and no more.
+    Files of which the *synced_content* has what was written since the last failed sync, and no more.
 
     Linux takes the rest for clean after such a sync, and every later one succeeds in vain.
     """
 
-    def __init__(self, platter: dict[Path, bytes]) -> None:
-        self.platter = platter
+    def __init__(self, synced_content: dict[Path, bytes]) -> None:
+        self.synced_content = synced_content
 
     @override
     def rewrite(self, path: Path) -> None:
         super().rewrite(path)
-        self.platter[path] = path.read_bytes()
+        self.synced_content[path] = path.read_bytes()
 
 
 # ----------------------------------------------------------------------------- SQLite in particular
@@ -949,7 +954,7 @@ def run_sql(disk: Disk, *statements: str) -> None:
 )
 def test_an_altered_database_is_reported_as_damaged(sqlite_disk: Disk, statement: str) -> None:
     """SQLite's own checks pass; ours do not."""
-    sqlite_disk.fill()
+    sqlite_disk.save_sample_state()
     run_sql(sqlite_disk, statement)
 
     with pytest.raises(StorageError, match="is damaged"):
@@ -960,7 +965,7 @@ def test_a_database_with_a_lost_page_is_damaged(sqlite_disk: Disk) -> None:
     """Also where the state itself can still be read."""
     storage = sqlite_disk.open(history_max=1000)
     for number in range(0, 400, 100):
-        storage.save(decided(*range(number, number + 100)))
+        storage.save(save_of_links(*range(number, number + 100)))
     sqlite_disk.close()
     size = sqlite_disk.path.stat().st_size
     with sqlite_disk.path.open("r+b") as file:
@@ -985,7 +990,7 @@ def test_the_database_of_another_program_is_left_alone(sqlite_disk: Disk) -> Non
 
 def test_a_damaged_history_link_gets_a_clear_error(sqlite_disk: Disk) -> None:
     """The state still loads; only reading the history fails."""
-    sqlite_disk.fill()
+    sqlite_disk.save_sample_state()
     run_sql(sqlite_disk, "UPDATE links SET text = replace(text, 'hello', 'jello') WHERE number = 4")
     storage = sqlite_disk.open()
     assert storage.load() == STATE
@@ -1004,7 +1009,7 @@ def save_and_die(directory: Path, saves: int) -> None:
 
 def crash(disk: Disk, saves: int) -> None:
     """Let a process save and die."""
-    in_child(lambda: save_and_die(disk.directory, saves))
+    run_in_child(lambda: save_and_die(disk.directory, saves))
 
 
 def test_commits_in_the_write_ahead_log_survive_a_crash(sqlite_disk: Disk) -> None:
@@ -1016,7 +1021,9 @@ def test_commits_in_the_write_ahead_log_survive_a_crash(sqlite_disk: Disk) -> No
 
 
 @pytest.mark.parametrize("size", [None, 0, 4000])
-def test_a_log_that_was_removed_or_cut_is_noticed(sqlite_disk: Disk, size: int | None) -> None:
+def test_a_log_that_was_removed_or_truncated_is_noticed(
+    sqlite_disk: Disk, size: int | None
+) -> None:
     """The last commits went with it: the count of saves in the lock file tells."""
     crash(sqlite_disk, 3)
     log = sqlite_disk.path.with_name("A.sqlite3-wal")
@@ -1037,14 +1044,14 @@ def test_a_commit_whose_sync_failed_is_rewritten_before_it_is_trusted(
     log = sqlite_disk.path.with_name("A.sqlite3-wal")
     files = FilesWithCache({log: log.read_bytes()[:-4096]})
     process = sqlite_disk.open(files=files)
-    found = process.load()
+    loaded = process.load()
     copy = Disk(SqliteStorage, sqlite_disk.directory.with_name("after the power cut"))
 
     shutil.copytree(sqlite_disk.directory, copy.directory)
-    (copy.directory / log.name).write_bytes(files.platter[log])
+    (copy.directory / log.name).write_bytes(files.synced_content[log])
 
-    assert found == replace(STATE, instance=2)
-    assert copy.reload() == found
+    assert loaded == replace(STATE, instance=2)
+    assert copy.reload() == loaded
     copy.close()
 
 
@@ -1096,7 +1103,7 @@ def test_remains_of_an_interrupted_first_save_are_deleted(sqlite_disk: Disk) -> 
 
     assert sqlite_disk.open().load() is None
     sqlite_disk.close()
-    sqlite_disk.fill()
+    sqlite_disk.save_sample_state()
 
     assert sqlite_disk.reload() == STATE
     assert not list(sqlite_disk.directory.glob("*.new*"))
@@ -1129,7 +1136,7 @@ def json_disk(tmp_path: Path) -> Iterator[Disk]:
 
 def test_the_json_file_is_human_readable(json_disk: Disk) -> None:
     """It shows the identity, the save count, the votes, the snapshot and the history."""
-    json_disk.fill()
+    json_disk.save_sample_state()
 
     content = json.loads(json_disk.path.read_text())["content"]
 
@@ -1173,7 +1180,7 @@ def test_remains_of_an_interrupted_save_are_replaced(json_disk: Disk) -> None:
     assert json_disk.open().load() is None
     json_disk.close()
 
-    json_disk.fill()
+    json_disk.save_sample_state()
 
     assert json_disk.reload() == STATE
     assert not list(json_disk.directory.glob("*.new*"))

@@ -6,13 +6,13 @@ from typing import Any
 import hiredis
 import pytest
 from tests.servers.clients import request
-from tests.servers.held import HeldServer
+from tests.servers.manual_server import ManualServer
 
 from multipaxos.configuration.address import Address
 from multipaxos.front_end.port.channels import PATTERNS_MAX
 from multipaxos.front_end.port.connection import IDLE_SECONDS_MAX
 from multipaxos.front_end.role import Role
-from multipaxos.loop.slices import SLICE_SECONDS
+from multipaxos.loop.time_slices import SLICE_SECONDS
 from multipaxos.machines.texts.patterns import matcher
 
 NEW_MASTER = Address(host="10.0.0.2", port=7002)
@@ -23,21 +23,21 @@ class Subscriber:
 
     def __init__(self, *commands: str) -> None:
         """Connect, and send *commands*."""
-        self.service = HeldServer()
+        self.service = ManualServer()
         self.connection, self.transport = self.service.connect()
         self.ask(*commands)
 
     def ask(self, *commands: str) -> list[Any]:
         """Send *commands*, and return all that has arrived; an error as its text."""
-        self.connection.dataReceived(b"".join(request(*each.split()) for each in commands))
+        self.connection.dataReceived(b"".join(request(*item.split()) for item in commands))
         reader = hiredis.Reader(encoding="utf-8")
         reader.feed(self.transport.take())
         replies = iter(reader.gets, False)
-        return [str(each) if isinstance(each, hiredis.ReplyError) else each for each in replies]
+        return [str(item) if isinstance(item, hiredis.ReplyError) else item for item in replies]
 
-    def hear_of_new_master(self) -> list[Any]:
+    def change_master(self) -> list[Any]:
         """Change the master, and return what arrives."""
-        role = Role(link=6, master=NEW_MASTER, is_followed=True)
+        role = Role(link=6, master=NEW_MASTER, master_has_lease=True)
         vars(self.service.server).update(role=lambda: role)
         self.service.clock.pump([0.1] * 5)
         return self.ask()
@@ -58,7 +58,7 @@ def test_each_change_of_a_subscription_is_confirmed() -> None:
     ]
 
 
-def test_in_resp2_a_subscriber_may_send_little_else() -> None:
+def test_in_resp2_a_subscriber_may_not_send_ordinary_commands() -> None:
     """It could not tell a reply from a message."""
     pong, get, unknown = Subscriber("SUBSCRIBE a").ask("PING", "GET k", "BOGUS")
 
@@ -74,14 +74,14 @@ def test_in_resp3_a_subscriber_may_send_anything() -> None:
     client.connection.dataReceived(b"SUBSCRIBE a\r\nPING\r\nGET k\r\n")
 
     assert client.transport.take() == b">3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n+PONG\r\n"
-    assert client.service.commands() == [("GET", "k")]
+    assert client.service.pending_commands() == [("GET", "k")]
 
 
-def test_a_subscriber_hears_of_a_new_master_once() -> None:
+def test_a_subscriber_is_notified_of_a_new_master_once() -> None:
     """It uses Sentinel's channels and format. node-redis subscribes to these patterns."""
     client = Subscriber("SUBSCRIBE +switch-master", "PSUBSCRIBE switch-master [-+]sdown +slave")
 
-    assert client.hear_of_new_master() == [
+    assert client.change_master() == [
         ["message", "+switch-master", "main 127.0.0.1 7001 10.0.0.2 7002"],
         [
             "pmessage",
@@ -95,10 +95,10 @@ def test_a_subscriber_hears_of_a_new_master_once() -> None:
 @pytest.mark.parametrize("command", ["PUNSUBSCRIBE", "RESET", "QUIT"])
 def test_nothing_is_announced_after_a_subscription_ends(command: str) -> None:
     """However it ends."""
-    assert Subscriber("PSUBSCRIBE *", command).hear_of_new_master() == []
+    assert Subscriber("PSUBSCRIBE *", command).change_master() == []
 
 
-def test_a_silent_subscriber_stays_connected() -> None:
+def test_an_idle_subscriber_stays_connected() -> None:
     """It has no reason to send anything."""
     client = Subscriber("SUBSCRIBE a")
 
@@ -118,7 +118,7 @@ def test_patterns_are_bounded() -> None:
         "PSUBSCRIBE c",
     )
 
-    assert [each.split()[0] for each in refused] == ["REFUSED"] * 3
+    assert [item.split()[0] for item in refused] == ["REFUSED"] * 3
     assert last == ["psubscribe", "c", PATTERNS_MAX]
 
 
@@ -128,19 +128,19 @@ def test_patterns_are_compiled_when_they_are_subscribed_to() -> None:
     subscriber = Subscriber(f"PSUBSCRIBE {wide} é* {'?' * 15}*")
     matcher.cache_clear()
 
-    heard = subscriber.hear_of_new_master()
+    messages = subscriber.change_master()
 
-    assert [message[:3] for message in heard] == [["pmessage", wide, "+switch-master"]]
+    assert [message[:3] for message in messages] == [["pmessage", wide, "+switch-master"]]
     assert matcher.cache_info().misses == 0
 
 
-def test_a_pipeline_that_needs_no_link_lets_others_have_their_turn(
+def test_a_pipeline_that_needs_no_link_yields_to_other_clients(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Once it has taken a few milliseconds, the rest waits for the reactor's next turn."""
     client, seconds = Subscriber(), count(step=SLICE_SECONDS / 3)
-    with monkeypatch.context() as slowly:
-        slowly.setattr(client.service.clock, "seconds", lambda: next(seconds))
+    with monkeypatch.context() as patch:
+        patch.setattr(client.service.clock, "seconds", lambda: next(seconds))
         first = client.ask(*["PING"] * 20)
 
     client.service.clock.advance(1)

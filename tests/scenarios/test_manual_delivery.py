@@ -4,10 +4,10 @@ import pytest
 
 from multipaxos.instruments.simulation.manual_network import NoSuchMessageError
 from multipaxos.instruments.simulation.stage import BadCommandError, Stage
-from multipaxos.instruments.simulation.stage.cut import cut
+from multipaxos.instruments.simulation.stage.truncation import truncate_script
 
 
-def play(*commands: str) -> Stage:
+def run_script(*commands: str) -> Stage:
     """Perform *commands* on a new stage."""
     stage = Stage()
     for command in commands:
@@ -15,96 +15,100 @@ def play(*commands: str) -> Stage:
     return stage
 
 
-def kinds(stage: Stage, *wanted: str) -> list[tuple[str, object]]:
+def message_events(stage: Stage, *event_kinds: str) -> list[tuple[str, object]]:
     """Return the kind and the message's number of the events of these kinds."""
-    return [(e.kind, e.fields["id"]) for e in stage.events if e.kind in wanted]
+    return [(e.kind, e.fields["id"]) for e in stage.events if e.kind in event_kinds]
 
 
 def in_flight(stage: Stage) -> list[int]:
     """Return the numbers of the messages on their way."""
-    return [stage.delivery.number(envelope) for envelope in stage.delivery.on_their_way()]
+    return [stage.delivery.number(envelope) for envelope in stage.delivery.undelivered()]
 
 
-def test_a_message_is_taken_by_its_number() -> None:
+def test_a_message_can_be_delivered_dropped_or_duplicated_by_number() -> None:
     """One of two equal ones is delivered, another lost, another duplicated."""
-    stage = play("propose A x")
+    stage = run_script("propose A x")
     first, second = in_flight(stage)
 
     stage.perform(f"duplicate #{second}")
     stage.perform(f"drop #{first}")
     stage.perform(f"deliver #{second}, #{second}")
 
-    assert ("dropped", first) in kinds(stage, "dropped")
-    assert kinds(stage, "delivered") == [("delivered", second), ("delivered", second)]
+    assert ("dropped", first) in message_events(stage, "dropped")
+    assert message_events(stage, "delivered") == [("delivered", second), ("delivered", second)]
 
 
 def test_a_number_that_is_not_in_flight_is_refused() -> None:
     """Whoever wrote it is told which ones are."""
-    stage = play("propose A x")
+    stage = run_script("propose A x")
 
     with pytest.raises(NoSuchMessageError, match="no message #999 is in flight; in flight: #"):
         stage.perform("deliver #999")
 
 
-def test_the_network_is_held_and_flows_again() -> None:
+def test_automatic_delivery_can_be_suspended_and_resumed() -> None:
     """What was under way waits for a person; then the network carries it."""
-    stage = play("automatic", "propose A x", "hold")
+    stage = run_script("automatic", "propose A x", "hold")
     held = in_flight(stage)
     stage.perform("advance 100ms")
-    waited = kinds(stage, "delivered")
+    waited = message_events(stage, "delivered")
 
     stage.perform(f"drop #{held[0]}")
     stage.perform("flow")
     stage.perform("advance 5s")
 
     assert waited == []
-    assert {number for _, number in kinds(stage, "delivered")} >= set(held[1:])
-    assert ("delivered", held[0]) not in kinds(stage, "delivered")
+    assert {number for _, number in message_events(stage, "delivered")} >= set(held[1:])
+    assert ("delivered", held[0]) not in message_events(stage, "delivered")
     assert stage.cluster.invariants.chosen.keys() >= {1}
 
 
-def test_messages_of_a_network_that_flows_are_taken_as_well() -> None:
+def test_messages_can_be_selected_by_number_during_automatic_delivery() -> None:
     """Each is delivered at once, lost, doubled, or delayed, by its number."""
-    stage = play("automatic", "propose A x")
+    stage = run_script("automatic", "propose A x")
     first, second, *_ = [
-        stage.delivery.number(e) for e in stage.delivery.on_their_way() if e.sender == "A"
+        stage.delivery.number(e) for e in stage.delivery.undelivered() if e.sender == "A"
     ]
 
     stage.perform(f"deliver #{first}")
     stage.perform(f"duplicate #{second}")
     stage.perform(f"drop #{second}")
     stage.perform(f"delay #{second} 2s")
-    early = kinds(stage, "delivered", "dropped", "duplicated")
+    early = message_events(stage, "delivered", "dropped", "duplicated")
     stage.perform("advance 1900ms")
-    before = ("delivered", second) in kinds(stage, "delivered")
+    before = ("delivered", second) in message_events(stage, "delivered")
     stage.perform("advance 200ms")
 
     assert early == [("delivered", first), ("duplicated", second), ("dropped", second)]
     assert not before
-    assert ("delivered", second) in kinds(stage, "delivered")
+    assert ("delivered", second) in message_events(stage, "delivered")
     assert stage.cluster.network.in_flight >= 0
 
 
 def test_a_held_message_that_is_delayed_arrives_when_time_passes() -> None:
     """A person need not deliver it."""
-    stage = play("propose A x")
+    stage = run_script("propose A x")
     number = in_flight(stage)[0]
 
     stage.perform(f"delay #{number} 500ms")
     stage.perform("advance 499ms")
-    before = kinds(stage, "delivered")
+    before = message_events(stage, "delivered")
     stage.perform("advance 1ms")
 
     assert before == []
-    assert kinds(stage, "delivered") == [("delivered", number)]
+    assert message_events(stage, "delivered") == [("delivered", number)]
 
 
 @pytest.mark.slow
-def test_chance_strikes_in_a_script_as_in_a_run_and_ends() -> None:
+def test_random_faults_in_a_script_are_seeded_and_end_on_time() -> None:
     """Faults and clients are drawn from the seed; after its time there is peace."""
     script = ("seed 3", "master", "faults cruel 10s", "clients 2 4 10s", "advance 20s")
 
-    stage, again, other = play(*script), play(*script), play("seed 4", *script[1:])
+    stage, again, other = (
+        run_script(*script),
+        run_script(*script),
+        run_script("seed 4", *script[1:]),
+    )
 
     assert stage.events == again.events
     assert stage.events != other.events
@@ -112,9 +116,9 @@ def test_chance_strikes_in_a_script_as_in_a_run_and_ends() -> None:
     assert len(stage.cluster.live()) == len(stage.setup.servers)
 
 
-def test_a_bug_breaks_an_invariant_and_the_run_goes_on() -> None:
+def test_a_run_with_an_injected_bug_continues_after_a_violation() -> None:
     """Each invariant is told once a link, where it breaks; in the end two values are chosen."""
-    stage = play(
+    stage = run_script(
         "bug forgetful-acceptor",
         "propose A x",
         "propose B y",
@@ -131,41 +135,41 @@ def test_a_bug_breaks_an_invariant_and_the_run_goes_on() -> None:
     assert len(broken) == len(set(broken))
 
 
-def test_a_correct_stage_still_ends_with_its_violation() -> None:
+def test_only_a_script_with_an_injected_bug_tolerates_violations() -> None:
     """Only a bug, or who asks for it, makes a stage tolerant: its check must be able to fail."""
-    assert not play("propose A x").cluster.tolerant
-    assert play("bug own-value", "propose A x").cluster.tolerant
+    assert not run_script("propose A x").cluster.tolerant
+    assert run_script("bug own-value", "propose A x").cluster.tolerant
 
 
 @pytest.mark.parametrize("place", range(0, 120, 7))
-def test_a_script_is_cut_at_any_event(place: int) -> None:
+def test_a_script_can_be_truncated_at_any_event(place: int) -> None:
     """What is left gives the same trace up to there, and not much more."""
-    stage = play("automatic", "seed 5", "propose A x", "propose B y", "advance 3s", "read A")
+    stage = run_script("automatic", "seed 5", "propose A x", "propose B y", "advance 3s", "read A")
     at = min(place, len(stage.events))
 
-    beginning = cut(stage, at)
-    short = play(*beginning.commands)
+    truncated = truncate_script(stage, at)
+    short = run_script(*truncated.commands)
 
-    assert len(short.events) == beginning.events >= at
+    assert len(short.events) == truncated.events >= at
     assert short.events == stage.events[: len(short.events)]
     assert len(short.events) - at < 25
 
 
-def test_a_command_of_several_deliveries_is_cut_between_them() -> None:
+def test_a_command_of_several_deliveries_can_be_truncated_between_them() -> None:
     """Each delivery is named by its number then."""
-    stage = play("propose A x", "deliver all")
-    whole = stage.steps_taken[-1].events
+    stage = run_script("propose A x", "deliver all")
+    all_events = stage.steps_taken[-1].events
     middle = next(s.events for s in stage.steps_taken if s.command.startswith("deliver #"))
 
-    assert cut(stage, whole).commands == ("propose A x", "deliver all")
-    first, second, *_ = cut(stage, middle).commands
+    assert truncate_script(stage, all_events).commands == ("propose A x", "deliver all")
+    first, second, *_ = truncate_script(stage, middle).commands
     assert first == "propose A x"
     assert second.startswith("deliver #")
 
 
-def test_quorums_of_other_sizes_are_counted() -> None:
+def test_a_script_can_set_the_quorum_sizes() -> None:
     """Three promises and one acceptance: the proposer's own acceptance decides."""
-    stage = play(
+    stage = run_script(
         "quorums 3 1", "propose A x", "deliver A->B Prepare, A->C Prepare", "deliver B->A *"
     )
     early = dict(stage.cluster.invariants.chosen)
@@ -176,9 +180,9 @@ def test_quorums_of_other_sizes_are_counted() -> None:
     assert stage.cluster.invariants.chosen[1].acceptors == ("A",)
 
 
-def test_quorums_that_need_not_meet_are_refused_before_anything_happens() -> None:
+def test_quorums_that_need_not_intersect_are_refused_before_anything_happens() -> None:
     """With the reason; a stage that was refused can be set otherwise."""
-    stage = play("quorums 1 2")
+    stage = run_script("quorums 1 2")
 
     with pytest.raises(BadCommandError, match="their sum must exceed the acceptors"):
         stage.perform("propose A x")
@@ -220,4 +224,4 @@ def test_quorums_that_need_not_meet_are_refused_before_anything_happens() -> Non
 def test_a_bad_command_is_refused(command: str, sentence: str) -> None:
     """It says what is wrong and how it is written; nothing happens."""
     with pytest.raises(BadCommandError, match=sentence):
-        play(command)
+        run_script(command)

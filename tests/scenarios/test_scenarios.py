@@ -24,7 +24,7 @@ def test_a_scenario_gives_its_golden_trace(path: Path, request: pytest.FixtureRe
 
 
 @pytest.mark.parametrize("path", FILES, ids=[path.stem for path in FILES])
-def test_a_scenario_says_what_it_is_about(path: Path) -> None:
+def test_a_scenario_begins_with_a_comment(path: Path) -> None:
     """Its first lines tell what happens, why, and what to look at."""
     header = path.read_text(encoding="utf-8").splitlines()[:3]
 

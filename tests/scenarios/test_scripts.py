@@ -12,7 +12,7 @@ from multipaxos.instruments.simulation.scenario import (
 )
 
 
-def play(directory: Path, script: str) -> str:
+def run_script(directory: Path, script: str) -> str:
     """Write *script* into a file, run it, and return the trace."""
     path = directory / "play.txt"
     path.write_text(script, encoding="utf-8")
@@ -65,13 +65,13 @@ def test_an_error_names_the_file_and_line(tmp_path: Path, line: str, sentence: s
     number = 2 + line.count("\n")
 
     with pytest.raises(ScenarioError) as error:
-        play(tmp_path, f"# A comment.\n{line}\n")
+        run_script(tmp_path, f"# A comment.\n{line}\n")
 
     assert str(error.value).startswith(f"play.txt, line {number}: ")
     assert sentence in str(error.value)
 
 
-def test_every_command_says_how_it_is_written() -> None:
+def test_every_command_has_a_docstring() -> None:
     """The vocabulary documents itself."""
     assert len(COMMANDS) > 20
     assert COMMANDS.keys() > SETTINGS
@@ -82,11 +82,11 @@ def test_a_script_can_leave_strategies_out(tmp_path: Path) -> None:
     """As --without does, to show what the others do by themselves."""
     script = "master\n{}fire A election\ndeliver all\n"
 
-    whole = play(tmp_path, script.format(""))
-    without = play(tmp_path, script.format("without brevity group-commit\n"))
+    with_all = run_script(tmp_path, script.format(""))
+    without = run_script(tmp_path, script.format("without brevity group-commit\n"))
 
     assert "B->C #1 Accepted 2.A" in without
-    assert "B->C #1 Accepted 2.A" not in whole
+    assert "B->C #1 Accepted 2.A" not in with_all
     assert "is master and trusts its lease" in without
 
 
@@ -94,7 +94,7 @@ def test_a_script_can_add_strategies(tmp_path: Path) -> None:
     """Ours by name, and somebody's own; its timers are fired by name as well."""
     script = "with thrifty tests.strategies.own:Unhurried\npropose A x\nfire A later\ndeliver all\n"
 
-    trace = play(tmp_path, script)
+    trace = run_script(tmp_path, script)
 
     assert "> fire A later\n  A is woken by its timer 'later'\n" in trace
     assert "*** link 1 is chosen" in trace
@@ -105,7 +105,7 @@ def test_the_same_script_gives_the_same_trace(tmp_path: Path) -> None:
     """Chance is seeded, time is virtual, and the order of all things is fixed."""
     script = "propose A x\npropose B y\ndeliver all\nadvance 3s\ndeliver all\nshow\n"
 
-    assert play(tmp_path, script) == play(tmp_path, script)
+    assert run_script(tmp_path, script) == run_script(tmp_path, script)
 
 
 def test_rewriting_keeps_the_script_and_replaces_the_trace(tmp_path: Path) -> None:
@@ -116,15 +116,15 @@ def test_rewriting_keeps_the_script_and_replaces_the_trace(tmp_path: Path) -> No
     scenario = read_scenario(path)
     scenario.rewrite(scenario.run())
 
-    again = read_scenario(path)
-    assert again.script == "# Why.\npropose A x  # ask\n"
-    assert again.golden == again.run()
-    assert again.golden.startswith("> propose A x\n")
+    reread = read_scenario(path)
+    assert reread.script == "# Why.\npropose A x  # ask\n"
+    assert reread.golden == reread.run()
+    assert reread.golden.startswith("> propose A x\n")
 
 
-def test_servers_without_memory_found_their_chain_in_a_script(tmp_path: Path) -> None:
+def test_servers_with_empty_disks_bootstrap_their_chain_in_a_script(tmp_path: Path) -> None:
     """The setting `newborn` begins before link 0."""
-    trace = play(tmp_path, "newborn\ndeliver all\nadvance 1s\ndeliver all\nshow\n")
+    trace = run_script(tmp_path, "newborn\ndeliver all\nadvance 1s\ndeliver all\nshow\n")
 
     assert "founds a chain with A, B, C" in trace
     assert "*** link 0 is chosen" in trace
@@ -132,7 +132,7 @@ def test_servers_without_memory_found_their_chain_in_a_script(tmp_path: Path) ->
 
 def test_commands_fill_a_disk_and_slow_a_clock(tmp_path: Path) -> None:
     """The remaining commands do what they say."""
-    trace = play(
+    trace = run_script(
         tmp_path,
         "disk-full A\nclock B 1.01\npropose A x\ndisk-ok A\nrestart A\nblock A->B\nread B\n"
         "pause B\nresume B\ndeliver all\nshow\n",

@@ -8,30 +8,45 @@ from tests.servers.cluster import Cluster
 
 from multipaxos.configuration.limits import VALUE_BYTES_MAX
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution.arguments import command_from
-from multipaxos.machines.keyspace.entries import by_key
+from multipaxos.machines.execution.arguments import decode_command
+from multipaxos.machines.keyspace.entries import as_entries
 from multipaxos.machines.register import Register
-from multipaxos.machines.texts import text_of, value_of
+from multipaxos.machines.texts import text_of, value_from_bytes
 from multipaxos.runtime.peers.frames import MESSAGE_BYTES_MAX
 from multipaxos.runtime.storage.backup_file import LINE_BYTES_MAX
 from multipaxos.strategies.upgrade import Upgrading
 
-KEY, DATA = b"\xffkey", b"\x80\0data"
-ESCAPED_KEY, ESCAPED, PACKED = text_of(KEY), text_of(DATA), value_of(DATA)
-ID = ("MULTIPAXOS", "PROPOSE", "c", "1", "0")
-TOGETHER = f'[["SET", "{ESCAPED_KEY}", "%s"]]'
-WAYS: dict[str, list[tuple[str | bytes, ...]]] = {
-    "alone": [("SET", KEY, DATA)],
-    "in pieces": [("APPEND", KEY, DATA[:1]), ("SETRANGE", KEY, "2", DATA[2:])],
-    "multi": [("MULTI",), ("MSET", "other", "", KEY, DATA), ("DEL", "other"), ("EXEC",)],
-    "script": [("EVAL", "redis.call('set', KEYS[1], ARGV[1])", "1", KEY, DATA)],
-    "transaction": [(*ID, "TRANSACTION", "2", "WATCHED", KEY, "3", "SET", KEY, DATA)],
-    "older batch": [(*ID, "MULTIPAXOS", "TOGETHER", TOGETHER % ESCAPED.replace("\0", "\\u0000"))],
-    "batch": [(*ID, "MULTIPAXOS", "TOGETHER", TOGETHER % f"\\u0000{PACKED[1:]}", "PACKED")],
+KEY, VALUE = b"\xffkey", b"\x80\0data"
+ESCAPED_KEY, ESCAPED_VALUE, BASE64_VALUE = text_of(KEY), text_of(VALUE), value_from_bytes(VALUE)
+PROPOSE_WITH_ID = ("MULTIPAXOS", "PROPOSE", "c", "1", "0")
+BATCH_TEMPLATE = f'[["SET", "{ESCAPED_KEY}", "%s"]]'
+REQUEST_PATHS: dict[str, list[tuple[str | bytes, ...]]] = {
+    "alone": [("SET", KEY, VALUE)],
+    "in pieces": [("APPEND", KEY, VALUE[:1]), ("SETRANGE", KEY, "2", VALUE[2:])],
+    "multi": [("MULTI",), ("MSET", "other", "", KEY, VALUE), ("DEL", "other"), ("EXEC",)],
+    "script": [("EVAL", "redis.call('set', KEYS[1], ARGV[1])", "1", KEY, VALUE)],
+    "transaction": [(*PROPOSE_WITH_ID, "TRANSACTION", "2", "WATCHED", KEY, "3", "SET", KEY, VALUE)],
+    "older batch": [
+        (
+            *PROPOSE_WITH_ID,
+            "MULTIPAXOS",
+            "TOGETHER",
+            BATCH_TEMPLATE % ESCAPED_VALUE.replace("\0", "\\u0000"),
+        )
+    ],
+    "batch": [
+        (
+            *PROPOSE_WITH_ID,
+            "MULTIPAXOS",
+            "TOGETHER",
+            BATCH_TEMPLATE % f"\\u0000{BASE64_VALUE[1:]}",
+            "PACKED",
+        )
+    ],
 }
 
 
-def asking(cluster: Cluster) -> Callable[..., object]:
+def raw_requester(cluster: Cluster) -> Callable[..., object]:
     """Return a function that sends a request to *cluster*, and returns the reply in bytes."""
     client = cluster.connect()
     client.decode = lambda reply: reply
@@ -39,57 +54,57 @@ def asking(cluster: Cluster) -> Callable[..., object]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("way", WAYS)
-@pytest.mark.parametrize("version, stored", [(3, ESCAPED), (4, PACKED)])
-def test_bytes_are_one_value_by_whatever_way_they_come(
+@pytest.mark.parametrize("way", REQUEST_PATHS)
+@pytest.mark.parametrize("version, stored", [(3, ESCAPED_VALUE), (4, BASE64_VALUE)])
+def test_a_binary_value_is_stored_alike_on_every_request_path(
     monkeypatch: pytest.MonkeyPatch, cluster: Cluster, way: str, version: int, stored: str
 ) -> None:
     """They are packed only once all members know that form. Keys never are."""
-    monkeypatch.setattr(Upgrading, "_next_step", lambda _: None)
+    monkeypatch.setattr(Upgrading, "_next_upgrade_command", lambda _: None)
     cluster.set_rules(machine_version=version)
-    ask = asking(cluster)
+    call = raw_requester(cluster)
 
-    for words in WAYS[way]:
-        ask(*words)
+    for command in REQUEST_PATHS[way]:
+        call(*command)
 
-    assert ask("GET", KEY) == ask("EVAL", "return redis.call('get', KEYS[1])", "1", KEY) == DATA
-    assert by_key(cluster.servers["A"].replica.snapshot.value) == Map({ESCAPED_KEY: stored})
-    assert ask("KEYS", b"\xff?e*") == [KEY]
-    assert ask("CAS", KEY, DATA, "new") == b"OK"
+    assert call("GET", KEY) == call("EVAL", "return redis.call('get', KEYS[1])", "1", KEY) == VALUE
+    assert as_entries(cluster.servers["A"].replica.snapshot.value) == Map({ESCAPED_KEY: stored})
+    assert call("KEYS", b"\xff?e*") == [KEY]
+    assert call("CAS", KEY, VALUE, "new") == b"OK"
 
 
 @pytest.mark.slow
 def test_a_binary_value_may_be_as_long_as_a_text(cluster: Cluster) -> None:
     """The limit counts its bytes."""
-    ask, longest = asking(cluster), b"\xff" * cluster.servers["A"].value_bytes_max
+    call, longest = raw_requester(cluster), b"\xff" * cluster.servers["A"].value_bytes_max
 
-    assert ask("SET", "k", longest) == b"OK"
-    assert "too large" in str(ask("SET", "k", longest + b"x"))
-    assert "too large" in str(ask("APPEND", "k", "x"))
+    assert call("SET", "k", longest) == b"OK"
+    assert "too large" in str(call("SET", "k", longest + b"x"))
+    assert "too large" in str(call("APPEND", "k", "x"))
 
 
-def test_only_a_built_in_machine_gets_packed_values() -> None:
+def test_only_a_built_in_machine_gets_base64_values() -> None:
     """A user's machine sees what it always saw."""
 
     class Own(Dictionary):
         pass
 
-    assert command_from(Own(), "SET", [KEY, DATA]) == ("SET", ESCAPED_KEY, ESCAPED)
-    assert command_from(Register(), "SET", [KEY, DATA]) == ("SET", ESCAPED_KEY, PACKED)
-    assert command_from(Register(), "CAS", [DATA, DATA]) == ("CAS", PACKED, PACKED)
+    assert decode_command(Own(), "SET", [KEY, VALUE]) == ("SET", ESCAPED_KEY, ESCAPED_VALUE)
+    assert decode_command(Register(), "SET", [KEY, VALUE]) == ("SET", ESCAPED_KEY, BASE64_VALUE)
+    assert decode_command(Register(), "CAS", [VALUE, VALUE]) == ("CAS", BASE64_VALUE, BASE64_VALUE)
 
 
 def test_a_lock_with_binary_holders_is_handed_over() -> None:
     """Its line cuts and joins values."""
-    machine, heir = Dictionary(), text_of(b"\xfe:1")
-    lock = ("LOCK", "k", "line", f"line/{heir}", PACKED, "10")
+    machine, next_waiter = Dictionary(), text_of(b"\xfe:1")
+    lock = ("LOCK", "k", "line", f"line/{next_waiter}", BASE64_VALUE, "10")
     unlock = ("UNLOCK", "k", "line", "line/a:1", text_of(KEY), "free")
-    before, _ = machine.apply(Map({"k": value_of(KEY)}), lock)
+    before, _ = machine.apply(Map({"k": value_from_bytes(KEY)}), lock)
 
     after, _ = machine.apply(before, unlock)
 
-    assert after["k"][0] == PACKED
-    assert machine.changes(before, after, unlock)[-2] == (f"k#bell/{heir[0]}", heir)
+    assert after["k"][0] == BASE64_VALUE
+    assert machine.changes(before, after, unlock)[-2] == (f"k#bell/{next_waiter[0]}", next_waiter)
 
 
 def test_the_longest_binary_value_can_be_sent_and_backed_up() -> None:

@@ -6,12 +6,12 @@ import pytest
 from immutables import Map
 from immutables.map import Map as PureMap
 
-from multipaxos.machines.changed_keys import changed_keys, unshared
+from multipaxos.machines.changed_keys import changed_keys, unshared_items
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.keyspace.databases import tagged
+from multipaxos.machines.keyspace.databases import append_database
 from multipaxos.machines.keyspace.entries import SECOND
-from multipaxos.machines.keyspace.quota import sized_state_of
-from multipaxos.machines.workspace import Workspace
+from multipaxos.machines.keyspace.quota import measure_state
+from multipaxos.machines.script_keyspace import ScriptKeyspace
 
 
 @pytest.mark.slow
@@ -33,7 +33,7 @@ def test_few_keys_are_visited_without_the_compiled_library() -> None:
     """A write to a user's machine would otherwise cost as much as its whole state."""
     old = PureMap({str(number): number for number in range(5000)})
 
-    visited = unshared(old, old.set("7", 0))
+    visited = unshared_items(old, old.set("7", 0))
 
     assert "7" in visited
     assert len(visited) < 300
@@ -65,18 +65,20 @@ def test_the_keys_are_found_in_a_map_of_an_unknown_layout() -> None:
         ("XAUTOCLAIM s g bob 1000 0", "GET a", 1, False),
     ],
 )
-def test_a_script_is_outdated_by_what_it_has_used(
+def test_a_script_is_invalidated_only_by_changes_to_what_it_used(
     command: str, change: str, seconds: int, database: int, *, is_same: bool
 ) -> None:
     """Its keys may have come, gone or expired. After a read of a time or all keys, all counts."""
     machine = Dictionary()
     stream = "XADD s 1 f v", "XGROUP CREATE s g 0", "XREADGROUP GROUP g ann STREAMS s >"
-    texts = "SET a x EX 5", "SET b x", *stream, command, change
-    *writes, called, later = (tagged(tuple(text.split()), database) for text in texts)
+    lines = "SET a x EX 5", "SET b x", *stream, command, change
+    *writes, script_command, concurrent_command = (
+        append_database(tuple(line.split()), database) for line in lines
+    )
     state, _ = machine.apply_all(machine.initial(), writes)
-    keys = Workspace(machine, sized_state_of(state))
-    keys.apply(called)
+    keyspace = ScriptKeyspace(machine, measure_state(state))
+    keyspace.apply(script_command)
 
-    state, _ = machine.apply(state, later)
+    state, _ = machine.apply(state, concurrent_command)
 
-    assert keys.would_do_the_same(state, seconds * SECOND, changed_keys) == is_same
+    assert keyspace.has_same_reads(state, seconds * SECOND, changed_keys) == is_same

@@ -4,16 +4,16 @@ from hashlib import sha1
 from typing import Any
 
 import pytest
-from tests.scripting.host import Host
+from tests.scripting.sandbox_host import FakeSandboxHost
 from tests.servers.clients import Client
 
 from multipaxos.front_end.commands import script_sources as sources
 from multipaxos.front_end.commands.script_sources import SourceCache
 
 
-def encoded(script: str, version: int) -> bytes:
+def encoded_reply(script: str, version: int) -> bytes:
     """Return the reply of a *script* that calls no command, in that *version* of RESP."""
-    return Host().run(script, version)
+    return FakeSandboxHost().run(script, version)
 
 
 @pytest.mark.parametrize(
@@ -40,8 +40,8 @@ def encoded(script: str, version: int) -> bytes:
 )
 def test_a_result_becomes_a_reply(result: str, resp2: bytes, resp3: bytes | None) -> None:
     """Numbers lose their fraction, arrays end at a nil, and some tables stand for other types."""
-    assert encoded(f"return {result}", 2) == resp2
-    assert encoded(f"return {result}", 3) == (resp3 or resp2)
+    assert encoded_reply(f"return {result}", 2) == resp2
+    assert encoded_reply(f"return {result}", 3) == (resp3 or resp2)
 
 
 @pytest.mark.uncounted
@@ -162,7 +162,7 @@ def test_bytecode_is_not_loaded(client: Client) -> None:
         "loadstring('shared = 1')()",
     ],
 )
-def test_a_script_cannot_change_what_others_see(client: Client, script: str) -> None:
+def test_a_script_cannot_modify_shared_tables(client: Client, script: str) -> None:
     """All tables that scripts share are read-only."""
     assert "Attempt to modify a readonly table" in client.eval(script)
 
@@ -171,12 +171,12 @@ def test_settings_end_with_their_script(client: Client) -> None:
     """The next script has the defaults, and its own keys."""
     client.eval("redis.setresp(3) cjson.encode_number_precision(2) KEYS[2] = 'left'", "k")
 
-    found = client.eval("return {redis.call('get', 'k') == false, cjson.encode(1.234), #KEYS}", "k")
+    reply = client.eval("return {redis.call('get', 'k') == false, cjson.encode(1.234), #KEYS}", "k")
 
-    assert found == [1, "1.234", 1]
+    assert reply == [1, "1.234", 1]
 
 
-def test_the_cache_drops_the_script_that_was_unused_for_longest() -> None:
+def test_the_script_cache_evicts_the_least_recently_used() -> None:
     """So its memory is bounded."""
     cache, third = SourceCache(), b" " * (sources.CACHED_BYTES_MAX // 3)
     cache.add("first", third)
@@ -190,7 +190,7 @@ def test_the_cache_drops_the_script_that_was_unused_for_longest() -> None:
 
 @pytest.mark.slow
 @pytest.mark.uncounted
-def test_a_stack_overflow_is_the_script_s_even_if_it_comes_in_the_hook(client: Client) -> None:
+def test_a_stack_overflow_in_the_debug_hook_is_reported_as_a_script_error(client: Client) -> None:
     """Where the hook is called depends on how many instructions came before."""
     recursion = "local function f() return 1 + f() end f()"
 

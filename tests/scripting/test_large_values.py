@@ -6,14 +6,14 @@ from random import Random
 
 import pytest
 from tests.allocations import start_tracing
-from tests.scripting.host import Host
+from tests.scripting.sandbox_host import FakeSandboxHost
 from tests.servers.clients import Client
 
-from multipaxos.front_end.commands.resp import LOST
-from multipaxos.front_end.commands.script_tasks import Report, Stop
-from multipaxos.machines.declaring.reply_shapes import Shape, Type
-from multipaxos.machines.texts.sizes import TOO_LARGE
-from multipaxos.runtime.scripting import executor, json_reading, sandbox
+from multipaxos.front_end.commands.resp import RESULT_LOST_ERROR
+from multipaxos.front_end.commands.script_protocol import AbortReason, ScriptResult
+from multipaxos.machines.declaring.reply_shapes import ReplyShape, ReplyType
+from multipaxos.machines.texts.sizes import RESULT_TOO_LARGE
+from multipaxos.runtime.scripting import executor, json_decoding, sandbox
 
 MIB = 2**20
 
@@ -21,7 +21,7 @@ MIB = 2**20
 @pytest.mark.parametrize("count", [900, 1100])
 def test_repeated_arguments_are_counted_before_they_are_copied(count: int) -> None:
     """Lua holds such a string once, but Python would hold each copy."""
-    host = Host()
+    host = FakeSandboxHost()
     start_tracing()
     try:
         host.run(
@@ -32,38 +32,38 @@ def test_repeated_arguments_are_counted_before_they_are_copied(count: int) -> No
     finally:
         tracemalloc.stop()
 
-    assert (host.reason, peak < MIB) == (Stop.DATA, True)
+    assert (host.abort_reason, peak < MIB) == (AbortReason.DATA, True)
 
 
 def test_an_oversized_argument_is_refused_unread(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As text, binary data would take many times its size."""
-    monkeypatch.delattr(executor, "machine_command")
+    monkeypatch.delattr(executor, "parse_data_command")
 
     reply = client.eval(r"redis.call('get', ('\255'):rep(17e6))")
 
-    assert reply == f"-REFUSED {Stop.COMMAND.refusal}"
+    assert reply == f"-REFUSED {AbortReason.COMMAND.refusal}"
 
 
 @pytest.mark.parametrize("count", [900, 1100])
-@pytest.mark.parametrize("kind", [None, Type.MAP, Type.SET, Type.PAIRS])
+@pytest.mark.parametrize("kind", [None, ReplyType.MAP, ReplyType.SET, ReplyType.PAIRS])
 def test_a_script_can_be_stopped_while_a_reply_becomes_a_table(
-    kind: Type | None, count: int
+    kind: ReplyType | None, count: int
 ) -> None:
     """Lua takes quadratic time for strings that look alike."""
-    host = Host(lambda: tuple(map(str, range(count))), asks=200)
-    host.shape = Shape(kind) if kind else host.shape
+    host = FakeSandboxHost(lambda: tuple(map(str, range(count))), stop_checks_max=200)
+    host.shape = ReplyShape(kind) if kind else host.shape
 
     host.run("redis.setresp(3) next(redis.call('any'))")
 
-    assert host.reason is Stop.TIME
+    assert host.abort_reason is AbortReason.TIME
 
 
 @pytest.mark.parametrize("keys, arguments", [(900, 0), (0, 900)])
 def test_a_script_can_be_stopped_while_it_gets_its_arguments(keys: int, arguments: int) -> None:
     """That is before its first instruction."""
-    host = Host(asks=200)
+    host = FakeSandboxHost(stop_checks_max=200)
     host.sandbox.compile("digest", b"return 1")
 
     with pytest.raises(sandbox.StoppedError):
@@ -72,41 +72,45 @@ def test_a_script_can_be_stopped_while_it_gets_its_arguments(keys: int, argument
 
 def test_a_script_can_be_stopped_while_json_becomes_a_table() -> None:
     """Its strings may look alike too."""
-    host = Host(asks=200)
+    host = FakeSandboxHost(stop_checks_max=200)
 
     host.run("cjson.decode('[' .. ('1,'):rep(900) .. '1]')")
 
-    assert host.reason is Stop.TIME
+    assert host.abort_reason is AbortReason.TIME
 
 
 @pytest.mark.parametrize(
     "item", [r'{"a": [1, -2.5e3, null, true, "\u00e9é\n"]}', '{"a": 1,}', '{"a": "\t"}']
 )
-def test_long_json_means_the_same(item: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_both_json_scanners_give_the_same_result(
+    item: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """It is read by another scanner, which lets other threads run."""
     script = f"return cjson.encode(cjson.decode([==[{item}]==] .. (' '):rep(2^20)))"
-    usual = Host().run(script)
-    monkeypatch.setattr(json_reading, "KEYS_AT_ONCE", 0)
+    usual = FakeSandboxHost().run(script)
+    monkeypatch.setattr(json_decoding, "C_SCANNER_KEYS_MAX", 0)
 
-    assert Host().run(script) == usual
+    assert FakeSandboxHost().run(script) == usual
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
-def test_json_is_read_and_counted_wherever_its_pieces_end(
+def test_json_decoding_does_not_depend_on_chunk_boundaries(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What stands in strings is no item, and an escape becomes the bytes of its character."""
     rng, units = Random(seed), [*',[{:"\\\né€😀', "u00e9", "u005c"]
-    texts = ["".join(rng.choices(units, k=rng.randrange(90))) for _ in range(40)]
-    text = f"[{','.join(json.dumps(one, ensure_ascii=rng.random() < 0.5) for one in texts)}]"
+    strings = ["".join(rng.choices(units, k=rng.randrange(90))) for _ in range(40)]
+    text = (
+        f"[{','.join(json.dumps(string, ensure_ascii=rng.random() < 0.5) for string in strings)}]"
+    )
     script = f"return table.concat(cjson.decode([==[{text}]==]), '|')"
 
-    monkeypatch.setattr(json_reading, "PIECE_CHARACTERS", 1 + 3 * seed)
-    monkeypatch.setattr(json_reading, "JSON_ITEMS_MAX", len(texts))
-    assert "|".join(texts).encode() in Host().run(script)
-    monkeypatch.setattr(json_reading, "JSON_ITEMS_MAX", len(texts) - 1)
-    assert b"too many items" in Host().run(script)
+    monkeypatch.setattr(json_decoding, "CHUNK_CHARACTERS", 1 + 3 * seed)
+    monkeypatch.setattr(json_decoding, "JSON_ITEMS_MAX", len(strings))
+    assert "|".join(strings).encode() in FakeSandboxHost().run(script)
+    monkeypatch.setattr(json_decoding, "JSON_ITEMS_MAX", len(strings) - 1)
+    assert b"too many items" in FakeSandboxHost().run(script)
 
 
 @pytest.mark.parametrize("number", [b"1e-300", b"9" * 300])
@@ -114,33 +118,33 @@ def test_long_json_returns_to_python_for_each_number(
     number: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Only then can another thread run, and a million such numbers take a second."""
-    monkeypatch.setattr(json_reading, "_number", len)
+    monkeypatch.setattr(json_decoding, "_parse_number", len)
 
-    assert json_reading.parsed_json(number.rjust(2 * MIB)) == len(number)
+    assert json_decoding.parse_json(number.rjust(2 * MIB)) == len(number)
 
 
 def test_json_beyond_the_limit_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     """A string in it is read in one step."""
-    monkeypatch.setattr(json_reading, "JSON_BYTES_MAX", 100)
+    monkeypatch.setattr(json_decoding, "JSON_BYTES_MAX", 100)
 
-    assert b"more than 100 bytes" in Host().run("cjson.decode((' '):rep(100) .. 1)")
+    assert b"more than 100 bytes" in FakeSandboxHost().run("cjson.decode((' '):rep(100) .. 1)")
 
 
 @pytest.mark.parametrize("unit", [b"abcde", "a😀".encode(), b"\xff\0abc"])
-def test_a_long_reply_travels_in_short_words(unit: bytes) -> None:
+def test_a_long_reply_is_encoded_in_short_ascii_chunks(unit: bytes) -> None:
     """One emoji would also make all of its text four times as large."""
-    report = Report([b":1\r\n", unit * MIB, unit * MIB, b":2\r\n"], [])
+    script_result = ScriptResult([b":1\r\n", unit * MIB, unit * MIB, b":2\r\n"], [])
 
-    words = report.words()
+    chunks = script_result.to_strings()
 
-    assert all(word.isascii() and len(word) < 2 * MIB for word in words)
-    assert Report.parse(words) == report
+    assert all(chunk.isascii() and len(chunk) < 2 * MIB for chunk in chunks)
+    assert ScriptResult.parse(chunks) == script_result
 
 
 @pytest.mark.parametrize("place", [2, 4, -2])
-def test_a_reply_is_lost_with_any_of_its_words(place: int) -> None:
+def test_a_reply_is_lost_if_any_of_its_chunks_is(place: int) -> None:
     """A session may have dropped it."""
-    words = [*Report([b"x" * 5 * MIB, b":1\r\n"], []).words()]
-    words[place] = TOO_LARGE
+    chunks = [*ScriptResult([b"x" * 5 * MIB, b":1\r\n"], []).to_strings()]
+    chunks[place] = RESULT_TOO_LARGE
 
-    assert Report.parse(words).replies == [LOST, b":1\r\n"]
+    assert ScriptResult.parse(chunks).replies == [RESULT_LOST_ERROR, b":1\r\n"]

@@ -3,12 +3,12 @@
 from typing import Any
 
 import pytest
-from tests.commands.ways import Store
+from tests.commands.request_paths import SimulatedStore
 
 
 def reply_to(script: str) -> Any:
     """Return the reply of a new server to *script*."""
-    return Store().send([(b"EVAL", script.encode(), b"0")])[0]
+    return SimulatedStore().send([(b"EVAL", script.encode(), b"0")])[0]
 
 
 @pytest.mark.uncounted

@@ -7,28 +7,28 @@ from random import Random
 from threading import Event
 
 import pytest
-from tests.scripting.host import Host
+from tests.scripting.sandbox_host import FakeSandboxHost
 from tests.servers.clients import Client
 
-from multipaxos.front_end.commands.script_tasks import ScriptCall, Stop, Task
+from multipaxos.front_end.commands.script_protocol import AbortReason, ScriptCall, ScriptRequest
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.keyspace.quota import sized_state_of
-from multipaxos.machines.keyspace.work import WORK_BETWEEN_CHECKS
+from multipaxos.machines.keyspace.cost import COST_BETWEEN_CHECKS
+from multipaxos.machines.keyspace.quota import measure_state
+from multipaxos.machines.script_keyspace import ScriptKeyspace
 from multipaxos.machines.state_machine import Command, Result
-from multipaxos.machines.workspace import Workspace
-from multipaxos.runtime.scripting import executor, sandbox, settlement, threads
-from multipaxos.runtime.scripting.runs import Batch, Run
+from multipaxos.runtime.scripting import effects, executor, sandbox, threads
+from multipaxos.runtime.scripting.executions import ScriptBatch, ScriptExecution
 
-LOOP = "function() while true do end end"
-RUNAWAYS = (
+ENDLESS_LOOP = "function() while true do end end"
+RUNAWAY_SCRIPTS = (
     "while true do end",
-    f"while true do pcall({LOOP}) end",
-    f"while true do xpcall({LOOP}, {LOOP}) end",
-    f"while true do xpcall(error, {LOOP}) end",
-    f"while true do coroutine.resume(coroutine.create({LOOP})) end",
+    f"while true do pcall({ENDLESS_LOOP}) end",
+    f"while true do xpcall({ENDLESS_LOOP}, {ENDLESS_LOOP}) end",
+    f"while true do xpcall(error, {ENDLESS_LOOP}) end",
+    f"while true do coroutine.resume(coroutine.create({ENDLESS_LOOP})) end",
     "local function f() coroutine.wrap(f)() end while true do pcall(f) end",
     # At the end of the C stack, the hook itself fails.
-    f"local function f() while true do pcall(f) pcall({LOOP}) end end f()",
+    f"local function f() while true do pcall(f) pcall({ENDLESS_LOOP}) end end f()",
     "local function f() while true do pcall(string.gsub, 'x', 'x', f) end end f()",
     "string.find(('a'):rep(5000), ('a*'):rep(20) .. 'b')",
     "return (('a'):rep(40)):match(('a?'):rep(40) .. ('a'):rep(41))",
@@ -48,40 +48,43 @@ RUNAWAYS = (
 
 @pytest.mark.slow
 @pytest.mark.uncounted
-@pytest.mark.parametrize("script", RUNAWAYS)
+@pytest.mark.parametrize("script", RUNAWAY_SCRIPTS)
 def test_a_runaway_script_is_stopped(script: str) -> None:
     """Whatever it catches, and inside Lua's libraries too."""
-    host = Host(asks=500)
+    host = FakeSandboxHost(stop_checks_max=500)
 
     host.run(script)
 
-    assert host.reason is Stop.TIME
+    assert host.abort_reason is AbortReason.TIME
 
 
-@pytest.mark.parametrize("seconds, reason", [(1, Stop.TIME), (0, None)])
-def test_a_script_with_long_strings_is_asked_more_often_if_time_passes(
-    seconds: int, reason: Stop | None, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("seconds, reason", [(1, AbortReason.TIME), (0, None)])
+def test_the_time_limit_is_checked_more_often_for_a_slow_script_with_long_strings(
+    seconds: int, reason: AbortReason | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each of its instructions may take milliseconds. If they don't, to ask would slow it down."""
     clock = b"local now = 0 function os.time() now = now + %d return now end " % seconds
-    monkeypatch.setitem(sandbox._LUA, "limits", clock + sandbox._LUA["limits"])  # noqa: SLF001
+    monkeypatch.setitem(sandbox._LUA_SOURCES, "limits", clock + sandbox._LUA_SOURCES["limits"])  # noqa: SLF001
     loop = "for _ = 1, 1e4 do end"
-    small, large = Host(asks=100), Host(asks=100)
+    small, large = FakeSandboxHost(stop_checks_max=100), FakeSandboxHost(stop_checks_max=100)
 
     small.run(loop)
     large.run(f"local s = ('x'):rep(1e7) {loop}")
 
-    assert (small.reason, large.reason) == (None, reason)
+    assert (small.abort_reason, large.abort_reason) == (None, reason)
 
 
 def test_a_script_can_be_stopped_while_it_is_compiled() -> None:
     """Nothing of it is kept."""
-    host, source = Host(asks=5), "local a if a " + "or a " * 3000 + "then end return 1"
+    host, source = (
+        FakeSandboxHost(stop_checks_max=5),
+        "local a if a " + "or a " * 3000 + "then end return 1",
+    )
 
     host.sandbox.compile(source, source.encode())
 
-    reason, host.reason, host.asks = host.reason, None, inf
-    assert (reason, host.run(source)) == (Stop.TIME, b":1\r\n")
+    reason, host.abort_reason, host.stop_checks_left = host.abort_reason, None, inf
+    assert (reason, host.run(source)) == (AbortReason.TIME, b":1\r\n")
 
 
 @pytest.mark.uncounted
@@ -100,10 +103,10 @@ def test_a_script_can_be_stopped_while_it_is_compiled() -> None:
 )
 def test_what_would_hang_or_crash_lua_ends_at_once(script: str, reply: bytes) -> None:
     """An error of this kind is the script's own."""
-    host = Host()
+    host = FakeSandboxHost()
 
     assert host.run(script).startswith(reply)
-    assert host.reason is None
+    assert host.abort_reason is None
 
 
 @pytest.mark.parametrize(
@@ -117,60 +120,70 @@ def test_what_would_hang_or_crash_lua_ends_at_once(script: str, reply: bytes) ->
         "local t = {} while true do t[#t + 1] = redis.call('get', 'k') end",
     ],
 )
-def test_no_script_catches_a_lack_of_memory(
+def test_a_script_cannot_catch_an_out_of_memory_error(
     catch: str, greed: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Not even if it runs out in a command's reply. The next script runs as usual."""
     monkeypatch.setattr(sandbox, "MEMORY_BYTES_MAX", 2**22)
     monkeypatch.setattr(sandbox, "GARBAGE_BYTES_MAX", 2**20)
     sizes = count(2**20)
-    host = Host(lambda: "x" * next(sizes))
+    host = FakeSandboxHost(lambda: "x" * next(sizes))
 
     host.run(f"local resume = coroutine.resume local function f() {greed} end {catch}")
 
-    reason, host.reason = host.reason, None
-    assert (reason, host.run("return 1")) == (Stop.MEMORY, b":1\r\n")
+    reason, host.abort_reason = host.abort_reason, None
+    assert (reason, host.run("return 1")) == (AbortReason.MEMORY, b":1\r\n")
 
 
 def test_a_script_may_be_stopped_at_any_instruction() -> None:
     """Even at its last. If Lua kept its limit on memory, the next call could end the process."""
-    host, reasons = Host(), set[Stop | None]()
+    host, reasons = FakeSandboxHost(), set[AbortReason | None]()
     scripts = [f"for _ = 1, {count} do end" for count in range(700, 1001)]
 
     for script in scripts:
-        host.reason, host.asks = None, inf
+        host.abort_reason, host.stop_checks_left = None, inf
         host.run(script)
-        host.asks = 1
+        host.stop_checks_left = 1
         host.run(script)
-        reasons.add(host.reason)
+        reasons.add(host.abort_reason)
 
         assert not host.sandbox._lua.get_max_memory(total=True)  # noqa: SLF001
-    assert reasons == {None, Stop.TIME}
+    assert reasons == {None, AbortReason.TIME}
 
 
-def test_a_fault_of_ours_stops_the_script(internal_errors: list[Exception]) -> None:
+def test_an_internal_error_stops_the_script(internal_errors: list[Exception]) -> None:
     """The operator gets its traceback, and the script never sees a Python object."""
-    host = Host(lambda: {1: 1}[2])
+    host = FakeSandboxHost(lambda: {1: 1}[2])
 
     host.run("while true do pcall(redis.call, 'get', 'k') end")
 
-    assert host.reason is Stop.FAULT
+    assert host.abort_reason is AbortReason.FAULT
     assert repr(internal_errors.pop()) == "KeyError(2)"
 
 
 @pytest.mark.parametrize(
     "owner, limit, script, stop",
     [
-        (executor, "COMMANDS_MAX", "while true do redis.call('ping') end", Stop.COMMANDS),
-        (executor, "DATA_BYTES_MAX", "while true do redis.call('incr', 'n') end", Stop.DATA),
-        (executor, "DATA_BYTES_MAX", "return ('x'):rep(2000)", Stop.DATA),
-        (settlement, "DATA_BYTES_MAX", "return ('\\1'):rep(200)", Stop.DATA),
-        (executor, "MEMORY_BYTES_MAX", "redis.call('setrange', 'n', 2000, 'x')", Stop.MEMORY),
-        (settlement, "WORK_MAX", "for i = 1, 9 do redis.call('zadd', 'z', i, i) end", Stop.WORK),
+        (executor, "COMMANDS_MAX", "while true do redis.call('ping') end", AbortReason.COMMANDS),
+        (executor, "DATA_BYTES_MAX", "while true do redis.call('incr', 'n') end", AbortReason.DATA),
+        (executor, "DATA_BYTES_MAX", "return ('x'):rep(2000)", AbortReason.DATA),
+        (effects, "DATA_BYTES_MAX", "return ('\\1'):rep(200)", AbortReason.DATA),
+        (
+            executor,
+            "MEMORY_BYTES_MAX",
+            "redis.call('setrange', 'n', 2000, 'x')",
+            AbortReason.MEMORY,
+        ),
+        (
+            effects,
+            "REQUEST_COST_MAX",
+            "for i = 1, 9 do redis.call('zadd', 'z', i, i) end",
+            AbortReason.WORK,
+        ),
     ],
 )
 def test_a_script_over_a_limit_writes_nothing(
-    client: Client, owner: object, limit: str, script: str, stop: Stop
+    client: Client, owner: object, limit: str, script: str, stop: AbortReason
 ) -> None:
     """It is told which."""
     with pytest.MonkeyPatch.context() as patch:
@@ -180,77 +193,90 @@ def test_a_script_over_a_limit_writes_nothing(
     assert (reply, client.ask("DBSIZE")) == (f"-REFUSED {stop.refusal}", 0)
 
 
-def test_the_server_goes_on_without_a_slow_script_and_can_stop_it(
+def test_a_slow_script_runs_in_the_background_and_can_be_stopped(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """No later script of its batch begins."""
     monkeypatch.setattr(executor, "SECONDS_MAX", 600)
     monkeypatch.setattr(executor, "SECONDS_WITH_COMMANDS_MAX", 600)
     monkeypatch.setattr(threads, "THREADS_MAX", 1)
-    pool, ended, state = threads.Threads(1024), Event(), sized_state_of(Dictionary().initial())
-    runs = [
-        Run(Task([ScriptCall("d", 0, [])], [], 2), {"d": b"while true do end"}) for _ in range(3)
+    pool, ended, state = threads.ScriptThreads(1024), Event(), measure_state(Dictionary().initial())
+    executions = [
+        ScriptExecution(ScriptRequest([ScriptCall("d", 0, [])], [], 2), {"d": b"while true do end"})
+        for _ in range(3)
     ]
-    batch = Batch(runs[:2], Dictionary(), state, lambda _: ended.set())
+    batch = ScriptBatch(executions[:2], Dictionary(), state, lambda _: ended.set())
 
     assert not pool.are_busy()
     pool.run(batch)
     assert pool.are_busy()
-    pool.run(Batch(runs[2:], Dictionary(), state, lambda _: state))
-    is_done, runs[0].stop = runs[0].is_done, Stop.TIME
+    pool.run(ScriptBatch(executions[2:], Dictionary(), state, lambda _: state))
+    is_done, executions[0].stop_reason = executions[0].is_done, AbortReason.TIME
     ended.wait()
     pool.close()
 
-    assert (is_done, batch.begun, runs[2].stop) == (False, runs[:1], Stop.THREADS)
+    assert (is_done, batch.started, executions[2].stop_reason) == (
+        False,
+        executions[:1],
+        AbortReason.THREADS,
+    )
 
 
 def test_what_a_stopped_script_wrote_is_freed_in_its_thread() -> None:
     """The server's loop would free up to 256 MiB of it in one step."""
-    run, state = Run(Task([], [], 2), {}), sized_state_of(Dictionary().initial())
+    execution, state = (
+        ScriptExecution(ScriptRequest([], [], 2), {}),
+        measure_state(Dictionary().initial()),
+    )
     key = str(object())
     references = sys.getrefcount(key)
 
-    def write_and_stop(run: Run) -> bool:
-        run.workspace.put_page(key, "leaf")
+    def write_and_stop(execution: ScriptExecution) -> bool:
+        execution.workspace.put_page(key, "leaf")
         assert sys.getrefcount(key) > references
-        run.stop = Stop.MEMORY
+        execution.stop_reason = AbortReason.MEMORY
         return True
 
-    Batch([run], Dictionary(), state, lambda _: state).work(write_and_stop)
+    ScriptBatch([execution], Dictionary(), state, lambda _: state).execute_all(write_and_stop)
 
     assert sys.getrefcount(key) == references
 
 
-def test_a_stopped_script_gives_up_a_long_command(
+def test_a_stopped_script_abandons_a_slow_command(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Its thread is free at once. The reason stays, and the operator sees no traceback."""
     members = [f"{number:0200}" for number in range(2000)]
-    state = sized_state_of(Dictionary().apply(Dictionary().initial(), ("SADD", "s", *members))[0])
-    run = Run(
-        Task([ScriptCall("d", 0, [])], [], 2), {"d": b"redis.pcall('sunionstore', 'copy', 's')"}
+    state = measure_state(Dictionary().apply(Dictionary().initial(), ("SADD", "s", *members))[0])
+    execution = ScriptExecution(
+        ScriptRequest([ScriptCall("d", 0, [])], [], 2),
+        {"d": b"redis.pcall('sunionstore', 'copy', 's')"},
     )
-    run.workspace = keys = Workspace(Dictionary(), state)
+    execution.workspace = keyspace = ScriptKeyspace(Dictionary(), state)
 
     def stop_and_apply(command: Command) -> Result:
-        run.stop = Stop.COALESCED
-        return Workspace.apply(keys, command)
+        execution.stop_reason = AbortReason.COALESCED
+        return ScriptKeyspace.apply(keyspace, command)
 
-    monkeypatch.setattr(keys, "apply", stop_and_apply)
-    executor.Executor(1024).execute(run)
+    monkeypatch.setattr(keyspace, "apply", stop_and_apply)
+    executor.Executor(1024).execute(execution)
 
-    assert keys.spent > WORK_BETWEEN_CHECKS
-    assert (keys.writes, run.stop, capsys.readouterr().err) == ([], Stop.COALESCED, "")
+    assert keyspace.total_cost > COST_BETWEEN_CHECKS
+    assert (keyspace.writes, execution.stop_reason, capsys.readouterr().err) == (
+        [],
+        AbortReason.COALESCED,
+        "",
+    )
 
 
 # ----------------------------------------------------------------------------------------- patterns
 
-ITEMS = (
+PATTERN_ITEMS = (
     *("a", "b", ".", "%a", "%d", "%S", "[ab]", "[^a]", "[]a]", "[%d-]", "%.", "%(", "^", "$"),
     *("a*", ".*", "%a+", ".-", "b-", "a?", "[ab]+", "%b()", "%f[%a]", "()", "(a*)", "(.(b?))"),
     *("(.)%1", "(%a-)b"),
 )
-COMPARISON = """
+COMPARE_MATCHERS_SCRIPT = """
 local long, found = '[' .. ('\\255'):rep(200) .. ']?', {}
 local function all(text, pattern, from)
   local each = {}
@@ -272,18 +298,18 @@ return found
 
 
 @pytest.mark.uncounted
-def test_the_matcher_that_can_be_stopped_finds_what_lua_does() -> None:
+def test_the_interruptible_pattern_matcher_agrees_with_luas() -> None:
     """A long class that matches nothing makes a pattern too long for Lua's own matcher."""
     rng = Random(1)
     cases = [
         (
             "".join(rng.choices("aab1 ().", k=rng.randrange(7))),
-            rng.choice(("", "^")) + rng.choice(ITEMS),
-            "".join(rng.choices(ITEMS[:-2], k=rng.randrange(1, 3))),
+            rng.choice(("", "^")) + rng.choice(PATTERN_ITEMS),
+            "".join(rng.choices(PATTERN_ITEMS[:-2], k=rng.randrange(1, 3))),
             rng.randrange(-8, 9),
         )
         for _ in range(400)
     ]
     tables = ", ".join(f"{{{str(case)[1:-1]}}}" for case in cases if case[1] != "^")
 
-    assert Host().run(COMPARISON.replace("CASES", tables)) == b"*0\r\n"
+    assert FakeSandboxHost().run(COMPARE_MATCHERS_SCRIPT.replace("CASES", tables)) == b"*0\r\n"

@@ -8,25 +8,31 @@ from typing import Any
 import pytest
 from tests.servers.cluster import Cluster
 
-from multipaxos.machines.requests import PIPELINED_RESULTS_MAX, TAKEN_BYTES_MAX
+from multipaxos.machines.requests import PIPELINED_RESULTS_MAX, POPPED_RESULT_BYTES_MAX
 from multipaxos.machines.texts.sizes import RESULT_LOST
 
-SHORT = ["EVAL", "return redis.call('incr', 'n')", 0]
-LONG = ["EVAL", f"redis.call('incr', 'n') return ('x'):rep({TAKEN_BYTES_MAX})", 0]
-LOST = f"-UNKNOWN {RESULT_LOST}"
-MANY = PIPELINED_RESULTS_MAX - 1
+SHORT_REPLY_EVAL = ["EVAL", "return redis.call('incr', 'n')", 0]
+LONG_REPLY_EVAL = [
+    "EVAL",
+    f"redis.call('incr', 'n') return ('x'):rep({POPPED_RESULT_BYTES_MAX})",
+    0,
+]
+RESULT_LOST_REPLY = f"-UNKNOWN {RESULT_LOST}"
+MANY_REPLIES = PIPELINED_RESULTS_MAX - 1
 """With so many replies, nothing of a long report is kept."""
 
 
-def replies_after_gap(cluster: Cluster, *pipelines: Sequence[Sequence[object]]) -> list[Any]:
+def replies_after_skipped_link(
+    cluster: Cluster, *pipelines: Sequence[Sequence[object]]
+) -> list[Any]:
     """Have a client send each pipeline to a follower, which then skips their link."""
     cluster.run(0.1)  # Until it knows the master, it forwards nothing.
     uid = cluster.followers[0]
     clients = [cluster.connect(uid) for _ in pipelines]
     for client, commands in zip(clients, pipelines, strict=True):
         client.send(*commands)
-    cluster.skip_links(uid)
-    cluster.run_until(lambda: all(one.connection.proposals.pending is None for one in clients))
+    cluster.force_snapshot_catch_up(uid)
+    cluster.run_until(lambda: all(one.connection.submitter.pending is None for one in clients))
     return [reply for client in clients for reply in client.read()]
 
 
@@ -34,12 +40,24 @@ def replies_after_gap(cluster: Cluster, *pipelines: Sequence[Sequence[object]]) 
 @pytest.mark.parametrize(
     "pipelines, replies, count",
     [
-        ([[LONG]], [LOST], 1),
-        ([[SHORT, LONG, SHORT]], [1, LOST, 3], 3),
-        ([[SHORT], [LONG], [SHORT]], [1, LOST, 3], 3),
-        ([[["MULTI"], SHORT, LONG, ["EXEC"]]], ["OK", "QUEUED", "QUEUED", [1, LOST]], 2),
-        ([[LONG, *[SHORT] * MANY]], [LOST] * (MANY + 1), MANY + 1),
-        ([[LONG], [SHORT] * MANY], [LOST] * (MANY + 1), MANY + 1),
+        ([[LONG_REPLY_EVAL]], [RESULT_LOST_REPLY], 1),
+        ([[SHORT_REPLY_EVAL, LONG_REPLY_EVAL, SHORT_REPLY_EVAL]], [1, RESULT_LOST_REPLY, 3], 3),
+        ([[SHORT_REPLY_EVAL], [LONG_REPLY_EVAL], [SHORT_REPLY_EVAL]], [1, RESULT_LOST_REPLY, 3], 3),
+        (
+            [[["MULTI"], SHORT_REPLY_EVAL, LONG_REPLY_EVAL, ["EXEC"]]],
+            ["OK", "QUEUED", "QUEUED", [1, RESULT_LOST_REPLY]],
+            2,
+        ),
+        (
+            [[LONG_REPLY_EVAL, *[SHORT_REPLY_EVAL] * MANY_REPLIES]],
+            [RESULT_LOST_REPLY] * (MANY_REPLIES + 1),
+            MANY_REPLIES + 1,
+        ),
+        (
+            [[LONG_REPLY_EVAL], [SHORT_REPLY_EVAL] * MANY_REPLIES],
+            [RESULT_LOST_REPLY] * (MANY_REPLIES + 1),
+            MANY_REPLIES + 1,
+        ),
     ],
     ids=["alone", "pipeline", "clients", "transaction", "long pipeline", "many"],
 )
@@ -47,10 +65,10 @@ def test_a_script_whose_reply_is_lost_runs_once(
     cluster: Cluster, pipelines: list[Any], replies: list[Any], count: int
 ) -> None:
     """Its client gets UNKNOWN, because any other error would invite a retry."""
-    found = replies_after_gap(cluster, *pipelines)
+    actual = replies_after_skipped_link(cluster, *pipelines)
 
     assert cluster.connect().ask("GET", "n") == str(count)
-    assert found == replies
+    assert actual == replies
 
 
 def test_a_script_whose_list_of_writes_is_lost_is_audited_by_its_keys(tmp_path: Path) -> None:
@@ -58,7 +76,7 @@ def test_a_script_whose_list_of_writes_is_lost_is_audited_by_its_keys(tmp_path: 
     cluster = Cluster(audit_file=tmp_path / "audit")
     script = "for i = 1, 200 do redis.call('incr', KEYS[1] .. ('x'):rep(100)) end return 7"
 
-    replies = replies_after_gap(cluster, [["EVAL", script, 1, "k"]])
+    replies = replies_after_skipped_link(cluster, [["EVAL", script, 1, "k"]])
 
     line = json.loads((tmp_path / "audit").read_text())
     assert (replies, line["command"], line["keys"]) == ([7], "EVAL", ["k"])

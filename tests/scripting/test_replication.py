@@ -6,26 +6,33 @@ from typing import Any
 import pytest
 from tests.servers.clients import Client
 from tests.servers.cluster import UIDS, Cluster
-from tests.servers.proxy import Front
-from tests.servers.scripts import LocalThreads
+from tests.servers.proxy import ProxyHarness
+from tests.servers.scripts import InlineScriptThreads
 
 from multipaxos.chain.links import RequestID, updates_in
-from multipaxos.front_end.commands.script_tasks import Report, ScriptCall, Task, request_for
-from multipaxos.machines.keyed import KeyedMachine
+from multipaxos.front_end.commands.script_protocol import (
+    ScriptCall,
+    ScriptRequest,
+    ScriptResult,
+    encode_script_request,
+)
+from multipaxos.machines.keyed_machine import KeyedMachine
 from multipaxos.machines.keyspace.keyspace import Keyspace
-from multipaxos.machines.requests import is_evaluated
+from multipaxos.machines.requests import is_script
 from multipaxos.machines.state_machine import Command, Result
 
-ADD = "local n = (redis.call('get', KEYS[1]) or 0) + 1 redis.call('set', KEYS[1], n) return n"
+INCREMENT_SCRIPT = (
+    "local n = (redis.call('get', KEYS[1]) or 0) + 1 redis.call('set', KEYS[1], n) return n"
+)
 """Loses counts unless it is atomic."""
-GET = "return redis.call('get', KEYS[1])"
+GET_SCRIPT = "return redis.call('get', KEYS[1])"
 
 
-def stop_all(cluster: Cluster, clients: list[Client]) -> list[int]:
+def drain_clients(cluster: Cluster, clients: list[Client]) -> list[int]:
     """Let *clients* finish their last requests; return all their replies in ascending order."""
     for client in clients:
-        client.again = None
-    cluster.run_until(lambda: all(each.connection.proposals.pending is None for each in clients))
+        client.repeated_command = None
+    cluster.run_until(lambda: all(each.connection.submitter.pending is None for each in clients))
     return sorted(reply for client in clients for reply in client.read())
 
 
@@ -47,13 +54,13 @@ def test_writing_back_a_time_to_live_does_not_prolong_a_key(cluster: Cluster) ->
     script = "local t = redis.call('pttl', 'k') redis.call('set', 'k', ARGV[1], 'px', t) return t"
     began = cluster.reactor.seconds()
 
-    left = [client.ask("EVAL", script, 0, number) for number in range(1, 50)]
+    ttl_ms = [client.ask("EVAL", script, 0, number) for number in range(1, 50)]
 
-    assert left[-1] == pytest.approx(1000 - 1000 * (cluster.reactor.seconds() - began), abs=20)
+    assert ttl_ms[-1] == pytest.approx(1000 - 1000 * (cluster.reactor.seconds() - began), abs=20)
 
 
 @pytest.mark.parametrize(
-    "script, reply", [(GET, "1"), ("return redis.call('dbsize')", 1), (ADD, 2)]
+    "script, reply", [(GET_SCRIPT, "1"), ("return redis.call('dbsize')", 1), (INCREMENT_SCRIPT, 2)]
 )
 def test_a_script_at_a_stale_server_sees_the_newest_write(
     cluster: Cluster, script: str, reply: object
@@ -102,7 +109,13 @@ def test_at_the_quota_one_script_is_refused_and_another_deletes(cluster: Cluster
 
 def test_a_transaction_holds_scripts_and_commands(client: Client) -> None:
     """Each sees the effects of those before it."""
-    steps = (["SET", "k", 1], ["EVAL", ADD, 1, "k"], ["PING"], ["SET", "bare"], ["INCR", "k"])
+    steps = (
+        ["SET", "k", 1],
+        ["EVAL", INCREMENT_SCRIPT, 1, "k"],
+        ["PING"],
+        ["SET", "bare"],
+        ["INCR", "k"],
+    )
 
     *_, replies = client.ask_all(["MULTI"], *steps, ["EXEC"])
 
@@ -116,7 +129,7 @@ def test_a_changed_key_aborts_a_transaction_with_a_script(cluster: Cluster) -> N
     client.ask("WATCH", "watched")
     other.ask("SET", "watched", 1)
 
-    assert client.ask_all(["MULTI"], ["EVAL", ADD, 1, "k"], ["EXEC"])[-1] is None
+    assert client.ask_all(["MULTI"], ["EVAL", INCREMENT_SCRIPT, 1, "k"], ["EXEC"])[-1] is None
     assert other.ask("GET", "k") is None
 
 
@@ -125,7 +138,7 @@ def test_a_script_that_sees_a_watched_key_changed_aborts_the_transaction(cluster
     client, other = cluster.connect("A"), cluster.connect("B")
     client.ask("WATCH", "k")
     other.ask("SET", "k", "briefly")
-    assert client.eval(GET, "k") == "briefly"
+    assert client.eval(GET_SCRIPT, "k") == "briefly"
     other.ask("DEL", "k")
 
     assert client.ask_all(["MULTI"], ["SET", "k", 1], ["EXEC"])[-1] is None
@@ -136,14 +149,17 @@ def test_pipelined_scripts_share_a_link(cluster: Cluster) -> None:
     client, server = cluster.connect(cluster.master), cluster.servers[cluster.master]
     before = server.instance
 
-    replies = client.ask_all(*[["EVAL", ADD, 1, "k"]] * 20)
+    replies = client.ask_all(*[["EVAL", INCREMENT_SCRIPT, 1, "k"]] * 20)
 
     assert (replies, server.instance) == (list(range(1, 21)), before + 1)
 
 
 def test_a_slow_script_keeps_its_place_in_a_pipeline(client: Client) -> None:
     """One that is refused does not fail the others."""
-    quick, slow = ["EVAL", ADD, 1, "k"], ["EVAL", f"{ADD} -- slow", 1, "k"]
+    quick, slow = (
+        ["EVAL", INCREMENT_SCRIPT, 1, "k"],
+        ["EVAL", f"{INCREMENT_SCRIPT} -- slow", 1, "k"],
+    )
     greedy = ["EVAL", "return ('x'):rep(2^30)", 0]
 
     replies = client.ask_all(quick, slow, greedy, quick, ["INCR", "k"])
@@ -158,7 +174,7 @@ def test_a_slow_script_keeps_its_place_in_a_pipeline(client: Client) -> None:
 def test_a_loaded_script_outlives_its_server(cluster: Cluster) -> None:
     """SCRIPT LOAD reaches all servers that run."""
     loader, other = cluster.master, cluster.followers[0]
-    digest = cluster.connect(loader).ask("SCRIPT", "LOAD", ADD)
+    digest = cluster.connect(loader).ask("SCRIPT", "LOAD", INCREMENT_SCRIPT)
 
     cluster.cut_off = {loader}
 
@@ -167,7 +183,7 @@ def test_a_loaded_script_outlives_its_server(cluster: Cluster) -> None:
 
 def test_a_flushed_script_is_unknown(client: Client) -> None:
     """The error makes clients load it again."""
-    digest = client.ask("SCRIPT", "LOAD", GET)
+    digest = client.ask("SCRIPT", "LOAD", GET_SCRIPT)
     assert client.ask("SCRIPT", "EXISTS", digest, "other") == [1, 0]
     assert client.ask("EVALSHA_RO", digest, 1, "k") is None
 
@@ -179,10 +195,10 @@ def test_a_flushed_script_is_unknown(client: Client) -> None:
 @pytest.mark.parametrize(
     "command, error",
     [
-        (["EVAL", GET, "x"], "ERR value is not an integer"),
-        (["EVAL", GET, -1], "ERR Number of keys can't be negative"),
-        (["EVAL", GET, 2, "k"], "ERR Number of keys can't be greater"),
-        (["EVAL_RO", ADD, 1, "k"], "ERR Write commands are not allowed"),
+        (["EVAL", GET_SCRIPT, "x"], "ERR value is not an integer"),
+        (["EVAL", GET_SCRIPT, -1], "ERR Number of keys can't be negative"),
+        (["EVAL", GET_SCRIPT, 2, "k"], "ERR Number of keys can't be greater"),
+        (["EVAL_RO", INCREMENT_SCRIPT, 1, "k"], "ERR Write commands are not allowed"),
         (["EVAL", " " * (2**24 + 1), 0], "REFUSED"),
         (["SCRIPT", "LOAD", "return ("], "ERR Error compiling script"),
         (["SCRIPT", "FLUSH", "LATER"], "ERR SCRIPT FLUSH only"),
@@ -198,7 +214,7 @@ def test_an_invalid_request_gets_an_error(client: Client, command: list[str], er
 def test_a_master_gets_a_script_that_it_lacks(cluster: Cluster) -> None:
     """The server that was asked has it."""
     client = cluster.connect(cluster.followers[0])
-    digest = client.ask("SCRIPT", "LOAD", ADD)
+    digest = client.ask("SCRIPT", "LOAD", INCREMENT_SCRIPT)
 
     cluster.connect(cluster.master).ask("SCRIPT", "FLUSH")
 
@@ -217,49 +233,53 @@ def test_scripts_and_plain_writes_on_a_hot_key_lose_nothing(has_master: bool) ->
     clients = [cluster.connect(uid) for uid in UIDS * 2]
     for plain, scripting in zip(clients[:3], clients[3:], strict=True):
         plain.repeat("INCR", "hot")
-        scripting.repeat("EVAL", ADD, 1, "hot")
+        scripting.repeat("EVAL", INCREMENT_SCRIPT, 1, "hot")
     cluster.run_until(lambda: all(len(client.read()) >= 10 for client in clients))
 
-    counts = stop_all(cluster, clients)
+    counts = drain_clients(cluster, clients)
 
     assert counts == list(range(1, len(counts) + 1))
-    shares = [len(client.read()) for client in clients]
-    assert shares[3:] == pytest.approx(shares[:3], abs=2)
+    reply_counts = [len(client.read()) for client in clients]
+    assert reply_counts[3:] == pytest.approx(reply_counts[:3], abs=2)
 
 
-@pytest.mark.parametrize("script", [ADD, f"{ADD} -- slow"])
-def test_a_script_gets_through_although_its_server_loses_every_link(
+@pytest.mark.parametrize("script", [INCREMENT_SCRIPT, f"{INCREMENT_SCRIPT} -- slow"])
+def test_a_script_completes_although_its_server_never_wins_a_link(
     script: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without a master, its rounds begin late because it runs the script first. Here none does."""
-    monkeypatch.setattr(LocalThreads, "slow_seconds", 0.02)
+    monkeypatch.setattr(InlineScriptThreads, "slow_seconds", 0.02)
     cluster = Cluster(has_master=False)
-    rival, client = cluster.connect("B"), cluster.connect("A")
+    competitor, client = cluster.connect("B"), cluster.connect("A")
     client.eval("return 1")
     monkeypatch.setattr(cluster.servers["A"].replica, "start_round", lambda: None)
-    rival.repeat("INCR", "k" if script == ADD else "other")
+    competitor.repeat("INCR", "k" if script == INCREMENT_SCRIPT else "other")
     client.send(["EVAL", script, 1, "k"])
 
     cluster.run_until(lambda: bool(client.read()[1:]), seconds_max=0.5)
 
-    counts = sorted(client.read()[1:] + stop_all(cluster, [rival]) * (script == ADD))
-    assert counts == list(range(1, int(rival.ask("GET", "k")) + 1))
+    counts = sorted(
+        client.read()[1:] + drain_clients(cluster, [competitor]) * (script == INCREMENT_SCRIPT)
+    )
+    assert counts == list(range(1, int(competitor.ask("GET", "k")) + 1))
 
 
-def test_a_script_is_shared_although_plain_writes_are_proposed_between_its_runs(
+def test_a_script_is_shared_with_peers_although_plain_writes_alternate_with_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """They are whenever scripts pause, as here for every second link."""
     cluster = Cluster(has_master=False)
-    rival, client, plain = map(cluster.connect, "BAA")
+    competitor, client, plain = map(cluster.connect, "BAA")
     client.eval("return 1")
     replica = cluster.servers["A"].replica
     monkeypatch.setattr(replica, "start_round", lambda: None)
     monkeypatch.setattr(
-        replica.evaluator, "is_held", lambda one: is_evaluated(one.command) == replica.instance % 2
+        replica.evaluator,
+        "is_held",
+        lambda update: is_script(update.command) == replica.instance % 2,
     )
-    rival.repeat("INCR", "other")
-    client.send(["EVAL", ADD, 1, "k"])
+    competitor.repeat("INCR", "other")
+    client.send(["EVAL", INCREMENT_SCRIPT, 1, "k"])
     plain.send(["INCR", "n"])
 
     cluster.run(0.1)
@@ -274,21 +294,21 @@ def test_a_script_runs_once_and_its_writes_once_at_each_server(
 ) -> None:
     """Also if it names no key, and behind links that are still in flight."""
     monkeypatch.setattr(Cluster, "hop_seconds", hop_seconds)
-    cluster, commands, right = Cluster(), Counter[str](), KeyedMachine.result_in
+    cluster, commands, original_run = Cluster(), Counter[str](), KeyedMachine.run_command
     cluster.run(3)
     clients = [cluster.connect(uid) for uid in UIDS * 4]
 
-    def counting(machine: KeyedMachine, keys: Keyspace, command: Command) -> Result:
+    def counting_run(machine: KeyedMachine, keyspace: Keyspace, command: Command) -> Result:
         commands[command[0]] += 1
-        return right(machine, keys, command)
+        return original_run(machine, keyspace, command)
 
-    monkeypatch.setattr(KeyedMachine, "result_in", counting)
+    monkeypatch.setattr(KeyedMachine, "run_command", counting_run)
     for client in clients:
         client.send(["EVAL", "redis.call('get', 'k') return redis.call('incrby', 'k', 1)", 0])
         cluster.run(hop_seconds / 3)
     cluster.run(0.5)
 
-    assert stop_all(cluster, clients) == list(range(1, 13))
+    assert drain_clients(cluster, clients) == list(range(1, 13))
     assert commands == {"GET": 12, "INCRBY": 3 * 12}
     master: Any = cluster.servers[cluster.master].replica
     assert master.has_open_window == (hop_seconds > 0.001)
@@ -297,7 +317,9 @@ def test_a_script_runs_once_and_its_writes_once_at_each_server(
 def test_a_retry_under_the_same_id_gets_the_first_reply(cluster: Cluster) -> None:
     """At any server, also after a failover; the script does not run again."""
     source = b"return ('x'):rep(5000) .. redis.call('incr', 'k')"
-    request = request_for(Task([ScriptCall("d", 0, [])], [], 2, sources={"d": source}))
+    request = encode_script_request(
+        ScriptRequest([ScriptCall("d", 0, [])], [], 2, sources={"d": source})
+    )
     outcomes: list[Any] = []
 
     for uid in sorted(UIDS, key=cluster.master.__ne__):
@@ -306,16 +328,16 @@ def test_a_retry_under_the_same_id_gets_the_first_reply(cluster: Cluster) -> Non
         cluster.run_until(lambda: len(outcomes) > count)  # noqa: B023 - called at once
         cluster.cut_off = cluster.cut_off or {uid}
 
-    replies = [Report.parse(outcome.result).replies for outcome in outcomes]
+    replies = [ScriptResult.parse(outcome.result).replies for outcome in outcomes]
     assert replies == [[b"$5001\r\n" + b"x" * 5000 + b"1\r\n"]] * 3
 
 
-def test_a_link_holds_no_script_that_it_could_skip(cluster: Cluster) -> None:
+def test_a_link_contains_no_script_whose_session_could_be_evicted(cluster: Cluster) -> None:
     """With too few sessions the chain forgets callers. No script may see their writes."""
     cluster.set_rules(sessions_max=3)
     clients = [cluster.connect(uid) for uid in UIDS * 3]
     for client in clients:
-        client.send(["EVAL", ADD, 1, "k"])
+        client.send(["EVAL", INCREMENT_SCRIPT, 1, "k"])
 
     cluster.run_until(lambda: all(client.read() for client in clients))
 
@@ -329,18 +351,20 @@ def test_a_link_holds_no_more_scripts_than_proxies_have_sessions(
     """The link would skip the last ones, and their proposer would give their writes to others."""
     for module in ("proxy_sessions", "evaluation"):
         monkeypatch.setattr(f"multipaxos.chain.{module}.SESSIONS_MAX", 2)
-    fronts = [Front(cluster) for _ in range(7)]
+    proxies = [ProxyHarness(cluster) for _ in range(7)]
     cluster.run(0.5)
-    for front in fronts:
-        front.connect().send(["EVAL", ADD, 1, "k"])
+    for proxy in proxies:
+        proxy.connect().send(["EVAL", INCREMENT_SCRIPT, 1, "k"])
 
     cluster.run(1)
 
-    names = ([one.command[0] for one in updates_in(link)] for link in cluster.links[cluster.master])
-    assert max(each.count("TRANSACTION") for each in names) == 2
+    names = (
+        [update.command[0] for update in updates_in(link)] for link in cluster.links[cluster.master]
+    )
+    assert max(link_names.count("TRANSACTION") for link_names in names) == 2
 
 
-def test_no_client_proposes_effects(client: Client) -> None:
+def test_a_client_cannot_propose_script_effects(client: Client) -> None:
     """They are free of the limits on a transaction."""
     reply = client.ask("MULTIPAXOS", "PROPOSE", "c", 1, 0, "TRANSACTION", 2, "REPLY", "x")
 
@@ -350,11 +374,11 @@ def test_no_client_proposes_effects(client: Client) -> None:
 def test_a_script_whose_client_has_left_does_not_run(cluster: Cluster) -> None:
     """If it has not begun."""
     leaving, staying = cluster.connect(), cluster.connect()
-    leaving.send(["EVAL", ADD, 1, "k"])
+    leaving.send(["EVAL", INCREMENT_SCRIPT, 1, "k"])
 
     leaving.connection.connectionLost()
 
-    assert staying.eval(ADD, "k") == 1
+    assert staying.eval(INCREMENT_SCRIPT, "k") == 1
 
 
 def test_a_script_at_an_idle_master_reads_its_clock(cluster: Cluster) -> None:
@@ -363,6 +387,6 @@ def test_a_script_at_an_idle_master_reads_its_clock(cluster: Cluster) -> None:
     client.ask("SET", "k", "v", "PX", 100_000)
     cluster.run(0.3)
 
-    left = client.eval("return redis.call('pttl', 'k')")
+    ttl_ms = client.eval("return redis.call('pttl', 'k')")
 
-    assert 0 <= left - client.ask("PTTL", "k") < 10
+    assert 0 <= ttl_ms - client.ask("PTTL", "k") < 10

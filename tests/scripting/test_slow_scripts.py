@@ -4,30 +4,30 @@ from random import Random
 from typing import Any
 
 import pytest
-from tests.scripting.test_replication import ADD, stop_all
+from tests.scripting.test_replication import INCREMENT_SCRIPT, drain_clients
 from tests.servers.clients import Client
 from tests.servers.cluster import UIDS, Cluster
-from tests.servers.scripts import LocalThreads
+from tests.servers.scripts import InlineScriptThreads
 
 from multipaxos.chain.links import updates_in
-from multipaxos.machines import workspace
-from multipaxos.machines.keyspace import allowances
+from multipaxos.machines import script_keyspace
+from multipaxos.machines.keyspace import legacy_cost_limits
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.runtime.scripting import runner
 
-SLOW_ADD = f"{ADD} -- slow"
+SLOW_INCREMENT = f"{INCREMENT_SCRIPT} -- slow"
 
 
-RENEW = (
+RENEW_LOCK_SCRIPT = (
     "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('pexpire', KEYS[1], 300) end"
 )
 
 
-def test_a_slow_script_runs_once_and_holds_up_writes_to_its_keys(cluster: Cluster) -> None:
+def test_a_slow_script_runs_once_and_blocks_writes_to_its_keys(cluster: Cluster) -> None:
     """They are applied after it, even if they do not name the key. Reads go on."""
     slow, reader = cluster.connect(cluster.followers[0]), cluster.connect(cluster.master)
     writers = [cluster.connect(uid) for uid in UIDS]
-    slow.send(["EVAL", SLOW_ADD, 1, "k"])
+    slow.send(["EVAL", SLOW_INCREMENT, 1, "k"])
     cluster.run(0.1)
 
     writes = ["INCR", "k"], ["FLUSHDB"], ["EVAL", "return redis.call('incr', 'k')", 0]
@@ -37,13 +37,17 @@ def test_a_slow_script_runs_once_and_holds_up_writes_to_its_keys(cluster: Cluste
 
     assert reader.ask("GET", "k") is None
     assert not any(client.read() for client in (slow, *writers))
-    cluster.run(LocalThreads.slow_seconds)
+    cluster.run(InlineScriptThreads.slow_seconds)
     assert [one.read() for one in (slow, *writers)] == [[1], [2], ["OK"], [1]]
-    assert cluster.threads[cluster.master].runs == 3  # The quick script has run twice.
+    assert (
+        cluster.script_threads[cluster.master].execution_count == 3
+    )  # The quick script has run twice.
 
 
 @pytest.mark.uncounted
-@pytest.mark.parametrize("renewal", [("PEXPIRE", "lock", 300), ("EVAL", RENEW, 1, "lock", "me")])
+@pytest.mark.parametrize(
+    "renewal", [("PEXPIRE", "lock", 300), ("EVAL", RENEW_LOCK_SCRIPT, 1, "lock", "me")]
+)
 def test_a_lock_outlasts_a_slow_script(cluster: Cluster, renewal: tuple[Any, ...]) -> None:
     """Its renewals pass the script, which still runs only once. A producer waits."""
     slow, holder, producer = (cluster.connect(uid) for uid in UIDS)
@@ -59,7 +63,9 @@ def test_a_lock_outlasts_a_slow_script(cluster: Cluster, renewal: tuple[Any, ...
 
     assert renewed == [1] * len(renewed) > [1] * 3
     assert (slow.read(), producer.read()) == ([1], [2])
-    assert cluster.threads[cluster.master].runs == 1 + len(renewed) * (renewal[0] == "EVAL")
+    assert cluster.script_threads[cluster.master].execution_count == 1 + len(renewed) * (
+        renewal[0] == "EVAL"
+    )
 
 
 def renewals_during(cluster: Cluster, slow: Client, holder: Client) -> list[Any]:
@@ -79,61 +85,69 @@ def test_a_lock_outlasts_a_slow_script_whose_key_expires(cluster: Cluster) -> No
     slow.send(["EVAL", "return redis.call('exists', 'k') -- slow", 0])
 
     assert {*renewals_during(cluster, slow, holder)} == {1}
-    assert (slow.read(), cluster.threads[cluster.master].runs) == ([0], 2)
+    assert (slow.read(), cluster.script_threads[cluster.master].execution_count) == ([0], 2)
 
 
 @pytest.mark.uncounted
-def test_what_precedes_a_renewal_on_its_connection_does_not_wait(cluster: Cluster) -> None:
+def test_commands_before_a_lock_renewal_do_not_wait_for_a_slow_script(cluster: Cluster) -> None:
     """Many clients have one connection, and load a lock's script when they first need it."""
     slow, holder = cluster.connect(), cluster.connect(cluster.followers[0])
     holder.ask("SET", "lock", "me", "PX", 300)
-    slow.send(["EVAL", SLOW_ADD, 1, "k"])
+    slow.send(["EVAL", SLOW_INCREMENT, 1, "k"])
     cluster.run(0.05)
 
     assert (holder.ask("INCR", "jobs"), holder.ask("PUBLISH", "news", "x")) == (1, 0)
-    assert holder.ask("EVALSHA", holder.ask("SCRIPT", "LOAD", RENEW), 1, "lock", "me") == 1
+    assert (
+        holder.ask("EVALSHA", holder.ask("SCRIPT", "LOAD", RENEW_LOCK_SCRIPT), 1, "lock", "me") == 1
+    )
     assert holder.ask("EVAL", "return redis.call('pexpire', ARGV[1], 300)", 0, "lock") == 1
     assert not slow.read()
 
 
 @pytest.mark.uncounted
-def test_a_script_that_a_write_has_outdated_runs_again(cluster: Cluster) -> None:
+def test_a_script_invalidated_by_a_write_runs_again(cluster: Cluster) -> None:
     """The write had passed it before it reached that key. Then writes to that key wait."""
     slow, other, holder = (cluster.connect() for _ in range(3))
     holder.ask("SET", "lock", "me", "PX", 300)
-    slow.send(["EVAL", SLOW_ADD, 1, "k"])
+    slow.send(["EVAL", SLOW_INCREMENT, 1, "k"])
     cluster.run(0.1)
     evaluator: Any = cluster.servers[cluster.master].replica.evaluator
-    vars(vars(evaluator)["_slow"].run.workspace).update(has_read=lambda _: False)
+    vars(vars(evaluator)["_slow_script"].execution.workspace).update(has_read=lambda _: False)
 
     assert other.ask("SET", "k", 10) == "OK"
-    while cluster.threads[cluster.master].runs < 2:
+    while cluster.script_threads[cluster.master].execution_count < 2:
         assert holder.ask("PEXPIRE", "lock", 300) == 1
         cluster.run(0.05)
-    vars(vars(evaluator)["_slow"].run.workspace).update(has_read=lambda _: False)
+    vars(vars(evaluator)["_slow_script"].execution.workspace).update(has_read=lambda _: False)
     other.send(["INCR", "k"])
     cluster.run(0.01)
 
     assert {*renewals_during(cluster, slow, holder)} == {1}
-    assert (slow.read(), other.read()[-1], cluster.threads[cluster.master].runs) == ([11], 12, 2)
+    assert (
+        slow.read(),
+        other.read()[-1],
+        cluster.script_threads[cluster.master].execution_count,
+    ) == ([11], 12, 2)
 
 
-def test_no_write_passes_the_last_run_of_a_script(cluster: Cluster) -> None:
+def test_no_write_overtakes_the_last_attempt_of_a_script(cluster: Cluster) -> None:
     """So it ends, even if all earlier runs were outdated."""
     slow, other = cluster.connect(), cluster.connect()
-    slow.send(["EVAL", SLOW_ADD, 1, "k"])
+    slow.send(["EVAL", SLOW_INCREMENT, 1, "k"])
     evaluator: Any = cluster.servers[cluster.master].replica.evaluator
 
-    for _ in range(runner.RUNS_MAX - 1):
+    for _ in range(runner.ATTEMPTS_MAX - 1):
         cluster.run(0.1)
-        (running := vars(evaluator)["_slow"]).run.workspace.would_do_the_same = lambda *_: False
-        cluster.run_until(lambda running=running: vars(evaluator)["_slow"] is not running)
+        (running := vars(evaluator)["_slow_script"]).execution.workspace.has_same_reads = (
+            lambda *_: False
+        )
+        cluster.run_until(lambda running=running: vars(evaluator)["_slow_script"] is not running)
 
     assert not slow.read()
     assert (other.ask("INCR", "n"), slow.read()) == (1, [1])
 
 
-def test_a_script_that_has_seen_its_own_expiry_keeps_its_time(cluster: Cluster) -> None:
+def test_an_expiry_time_that_a_slow_script_has_observed_does_not_shift(cluster: Cluster) -> None:
     """A fingerprint covers the instant of the expiry, which a later link would move."""
     slow, holder = cluster.connect(), cluster.connect()
     holder.ask("SET", "lock", "me", "EX", 99)
@@ -147,23 +161,23 @@ def test_a_script_that_has_seen_its_own_expiry_keeps_its_time(cluster: Cluster) 
     assert slow.read() == [holder.ask("FINGERPRINT", "k")]
 
 
-def test_no_time_is_lost_while_a_slow_script_runs(cluster: Cluster) -> None:
+def test_chain_time_catches_up_after_a_slow_script(cluster: Cluster) -> None:
     """Its link has the time that it has seen, and the next link makes up for that."""
     client = cluster.connect(cluster.master)
     client.ask("SET", "k", 1, "PX", 5000)
 
-    seen = client.eval("return redis.call('pttl', 'k') -- slow")
+    ttl_ms = client.eval("return redis.call('pttl', 'k') -- slow")
 
-    assert 550 < seen - client.eval("return redis.call('pttl', 'k')") < 650
-    assert cluster.threads[cluster.master].runs == 2
+    assert 550 < ttl_ms - client.eval("return redis.call('pttl', 'k')") < 650
+    assert cluster.script_threads[cluster.master].execution_count == 2
 
 
-def test_a_crowd_of_slow_scripts_lets_other_writes_in_between(cluster: Cluster) -> None:
+def test_many_slow_scripts_do_not_starve_other_writes(cluster: Cluster) -> None:
     """None is refused, although each tries to pass the one that runs."""
     clients = [cluster.connect(uid) for uid in UIDS * 2]
     cluster.connect().ask_all(*(["SET", number, 0, "EX", 99] for number in range(len(clients))))
     for number, client in enumerate(clients):
-        client.send(["EVAL", SLOW_ADD, 1, number])
+        client.send(["EVAL", SLOW_INCREMENT, 1, number])
         cluster.run(0.01)
 
     assert cluster.connect().ask("INCR", 0) == 2
@@ -173,7 +187,7 @@ def test_a_crowd_of_slow_scripts_lets_other_writes_in_between(cluster: Cluster) 
     assert [client.read() for client in clients] == [[1]] * len(clients)
 
 
-def test_without_a_master_a_slow_script_is_refused_if_each_run_is_outdated() -> None:
+def test_without_a_master_a_slow_script_is_refused_if_each_attempt_conflicts() -> None:
     """Other servers propose for themselves, and know nothing of it."""
     cluster = Cluster(has_master=False)
     slow, writer = cluster.connect("A"), cluster.connect("B")
@@ -187,7 +201,7 @@ def test_without_a_master_a_slow_script_is_refused_if_each_run_is_outdated() -> 
     assert writer.ask("GET", "copy") is None
 
 
-def test_scripts_pause_once_the_server_has_waited_for_them(
+def test_scripts_pause_once_the_inline_time_budget_is_used_up(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its waits would add up if many requests arrive in one turn of the reactor."""
@@ -201,15 +215,17 @@ def test_scripts_pause_once_the_server_has_waited_for_them(
         return done
 
     monkeypatch.setattr(evaluator, "evaluate", evaluate_twice)
-    client.ask("EVAL", ADD, 1, "n")
-    monkeypatch.setattr(runner, "PATIENCE_SECONDS", -1)
+    client.ask("EVAL", INCREMENT_SCRIPT, 1, "n")
+    monkeypatch.setattr(runner, "INLINE_SECONDS_MAX", -1)
 
-    assert [client.ask("EVAL", ADD, 1, "n") for _ in range(2)] == [2, 3]
+    assert [client.ask("EVAL", INCREMENT_SCRIPT, 1, "n") for _ in range(2)] == [2, 3]
     assert repeated == [1, 0, 0]
 
 
 @pytest.mark.uncounted
-def test_a_slow_script_does_not_wait_for_a_removal_that_it_keeps_out(cluster: Cluster) -> None:
+def test_a_slow_script_that_fills_the_queue_does_not_deadlock_with_key_expiry(
+    cluster: Cluster,
+) -> None:
     """A key expires meanwhile, and the script has the only place in the master's queue."""
     client = cluster.connect(cluster.master)
     client.ask_all(["SET", "brief", 1, "PX", 700], ["SET", "k", 1, "EX", 900])
@@ -221,33 +237,33 @@ def test_a_slow_script_does_not_wait_for_a_removal_that_it_keeps_out(cluster: Cl
 
 
 @pytest.mark.uncounted
-def test_slow_scripts_follow_each_other_and_outlive_their_master(cluster: Cluster) -> None:
+def test_slow_scripts_run_in_sequence_and_survive_a_failover(cluster: Cluster) -> None:
     """The next master runs those that the old one had begun."""
     clients = [cluster.connect(cluster.followers[0]) for _ in range(3)]
     for client in clients:
-        client.send(["EVAL", SLOW_ADD, 1, "k"])
+        client.send(["EVAL", SLOW_INCREMENT, 1, "k"])
     cluster.run_until(lambda: any(client.read() for client in clients))
 
     cluster.cut_off = {cluster.master}
 
-    assert stop_all(cluster, clients) == [1, 2, 3]
+    assert drain_clients(cluster, clients) == [1, 2, 3]
 
 
 # ----------------------------------------------------------------------------------------- backlogs
 
 
 @pytest.mark.uncounted
-def test_a_script_takes_more_elements_than_a_command_of_version_8_may() -> None:
+def test_a_script_is_exempt_from_the_command_cost_limit_of_version_8() -> None:
     """The scheduler of huey takes all due tasks like this. All servers remove them."""
     script = """
         local due = redis.call('zrangebyscore', KEYS[1], '-inf', 1199)
         if redis.call('zremrangebyscore', KEYS[1], '-inf', 1199) == #due then return due end
     """
     client = Cluster(version=8).connect()
-    client.ask("ZADD", "z", *(word for n in range(2000) for word in (n, f"task{n}")))
+    client.ask("ZADD", "z", *(argument for n in range(2000) for argument in (n, f"task{n}")))
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(allowances, "CHARGE_MAX", 100_000)
+        patch.setattr(legacy_cost_limits, "COMMAND_COST_MAX", 100_000)
         assert client.ask("ZRANGE", "z", 0, 1199).startswith("-REFUSED")
         assert client.eval(script, "z") == [f"task{n}" for n in range(1200)]
 
@@ -280,9 +296,9 @@ def test_a_long_array_is_a_table_like_any_other(client: Client, use: str, reply:
 @pytest.mark.uncounted
 def test_a_script_may_have_many_arguments(client: Client) -> None:
     """A worker of Dramatiq gives its messages back in one call."""
-    words = ["x" * 200] * 17_000
+    arguments = ["x" * 200] * 17_000
 
-    assert client.ask("EVAL", "return #ARGV", 0, *words) == len(words)
+    assert client.ask("EVAL", "return #ARGV", 0, *arguments) == len(arguments)
 
 
 WRITES = (
@@ -291,44 +307,47 @@ WRITES = (
 )
 
 
-LOOKS = ("LRANGE {} 0 -1", "SMEMBERS {}", "HGETALL {}")
+READS = ("LRANGE {} 0 -1", "SMEMBERS {}", "HGETALL {}")
 
 
 @pytest.mark.slow
-def test_joined_writes_have_the_effect_of_single_ones(
+def test_merged_writes_have_the_same_effect_as_separate_ones(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """They are joined across those to other keys, but not across any that could see them."""
-    monkeypatch.setattr(workspace, "WRITES_MAX", 0)
+    monkeypatch.setattr(script_keyspace, "UNMERGED_WRITES_MAX", 0)
     rng = Random(0)
-    look = [[*form.format(key).split()] for key in "ab" for form in LOOKS]
+    reads = [[*template.format(key).split()] for key in "ab" for template in READS]
 
     for _ in range(40):
-        forms = rng.choices(rng.sample(WRITES, 5), k=12)
-        commands = [form.format(*rng.sample("ab", 2)).split() for form in forms]
-        script = " ".join(f"redis.pcall({str(words)[1:-1]})" for words in commands)
-        wanted = client.ask_all(["FLUSHDB"], *commands, *look)[-len(look) :]
+        templates = rng.choices(rng.sample(WRITES, 5), k=12)
+        commands = [template.format(*rng.sample("ab", 2)).split() for template in templates]
+        script = " ".join(f"redis.pcall({str(arguments)[1:-1]})" for arguments in commands)
+        expected = client.ask_all(["FLUSHDB"], *commands, *reads)[-len(reads) :]
 
-        assert client.ask_all(["FLUSHDB"], ["EVAL", script, 0], *look)[2:] == wanted, commands
+        assert client.ask_all(["FLUSHDB"], ["EVAL", script, 0], *reads)[2:] == expected, commands
 
 
 @pytest.mark.uncounted
-def test_many_writes_to_few_collections_travel_as_few(cluster: Cluster) -> None:
+def test_many_writes_to_few_collections_are_merged_in_the_link(cluster: Cluster) -> None:
     """Dramatiq gives messages back like this."""
     script = "for n = 1, 600 do redis.call('srem', 's', n) redis.call('rpush', 'q', n) end"
 
     cluster.connect().eval(script)
 
     *_, update = updates_in(cluster.links["A"][-1])
-    assert [one[:2] for one in commands_of(update.command)] == [("SREM", "s"), ("RPUSH", "q")]
+    assert [command[:2] for command in commands_of(update.command)] == [
+        ("SREM", "s"),
+        ("RPUSH", "q"),
+    ]
 
 
-def test_a_slow_script_ends_after_the_master_was_switched_off() -> None:
+def test_a_slow_script_completes_after_the_master_strategy_was_disabled() -> None:
     """The chain still names the last master, but each server now proposes for itself."""
     cluster = Cluster()
     follower, cluster.has_master = cluster.followers[0], False
     cluster.set_rules()
     client = cluster.connect(follower)
 
-    assert client.eval(SLOW_ADD, "n") == 1
+    assert client.eval(SLOW_INCREMENT, "n") == 1
     assert client.ask("INCR", "n") == 2

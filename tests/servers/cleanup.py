@@ -13,5 +13,5 @@ def _close_clusters() -> Iterator[None]:
     """Spare the clusters of fixtures with a wider scope, which were started earlier."""
     earlier = [*closers]
     yield
-    for close in [one for one in closers if one not in earlier]:
+    for close in [closer for closer in closers if closer not in earlier]:
         close()

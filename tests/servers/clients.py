@@ -9,17 +9,22 @@ from twisted.internet.address import IPv4Address
 if TYPE_CHECKING:
     from tests.servers.cluster import Cluster
 
-HOST = "10.0.0.5"
+CLIENT_HOST = "10.0.0.5"
 """Where clients are, unless a test names another host."""
 
 
-def request(*words: object) -> bytes:
+def request(*arguments: object) -> bytes:
     """Encode a request. A word that is no bytes is sent as its text."""
-    texts = [each if isinstance(each, bytes) else str(each).encode() for each in words]
-    return b"*%d\r\n" % len(texts) + b"".join(b"$%d\r\n%b\r\n" % (len(t), t) for t in texts)
+    encoded = [
+        argument if isinstance(argument, bytes) else str(argument).encode()
+        for argument in arguments
+    ]
+    return b"*%d\r\n" % len(encoded) + b"".join(
+        b"$%d\r\n%b\r\n" % (len(item), item) for item in encoded
+    )
 
 
-class Transport:
+class FakeTransport:
     """A TCP transport that keeps what is written."""
 
     def __init__(self, host: str = "127.0.0.1") -> None:
@@ -29,15 +34,15 @@ class Transport:
         """Whoever wants to know whether there is room for more."""
         self.written = b""
         self.closed: str | None = None
-        self._reads = True
+        self._is_reading = True
 
     def is_open(self) -> bool:
         """Tell whether the server has not closed the connection."""
         return self.closed is None
 
-    def is_read(self) -> bool:
+    def is_reading(self) -> bool:
         """Tell whether the server reads what arrives."""
-        return self._reads
+        return self._is_reading
 
     # ruff: disable[N802]
     def getPeer(self) -> IPv4Address:
@@ -62,11 +67,11 @@ class Transport:
 
     def pauseProducing(self) -> None:
         """Stop reading."""
-        self._reads = False
+        self._is_reading = False
 
     def resumeProducing(self) -> None:
         """Read."""
-        self._reads = True
+        self._is_reading = True
 
     def registerProducer(self, producer: object, streaming: bool) -> None:
         """Keep *producer*, which the test may pause."""
@@ -91,15 +96,17 @@ class Transport:
 class Client:
     """One connection. In its replies, strings are texts, and an error begins with a dash."""
 
-    def __init__(self, cluster: "Cluster", port: Any, *commands: str, host: str = HOST) -> None:
+    def __init__(
+        self, cluster: "Cluster", port: Any, *commands: str, host: str = CLIENT_HOST
+    ) -> None:
         """Connect from *host* to the *port* of a server or a proxy, and send *commands*."""
-        self.cluster, self.transport = cluster, Transport(host)
+        self.cluster, self.transport = cluster, FakeTransport(host)
         self.reader: Any = hiredis.Reader()
-        self.decode = _as_text
+        self.decode = _decode_reply
         """Converts each reply of the reader."""
         self.replies: list[Any] = []
         """The replies that it has read since its last question."""
-        self.again: Sequence[object] | None = None
+        self.repeated_command: Sequence[object] | None = None
         """The command that it sends after each reply."""
         self.connection: Any = port.buildProtocol(None)
         self.connection.makeConnection(self.transport)
@@ -108,7 +115,7 @@ class Client:
 
     def send(self, *commands: Sequence[object]) -> None:
         """Send *commands* as a pipeline."""
-        self.send_bytes(b"".join(request(*each) for each in commands))
+        self.send_bytes(b"".join(request(*command) for command in commands))
 
     def send_bytes(self, content: bytes) -> None:
         """Send *content* as it is."""
@@ -116,8 +123,8 @@ class Client:
 
     def repeat(self, *command: object) -> None:
         """Send *command* now, and after each reply."""
-        self.again = command
-        self.cluster.repeating.append(self)
+        self.repeated_command = command
+        self.cluster.repeating_clients.append(self)
         self.send(command)
 
     def read(self) -> list[Any]:
@@ -126,8 +133,8 @@ class Client:
             self.reader.feed(self.transport.take())
             while (reply := self.reader.gets()) is not False:
                 self.replies.append(self.decode(reply))
-                if self.again is not None:
-                    self.send(self.again)
+                if self.repeated_command is not None:
+                    self.send(self.repeated_command)
         return self.replies
 
     def ask_all(self, *commands: Sequence[object]) -> list[Any]:
@@ -146,7 +153,7 @@ class Client:
         """Return the reply of *script*."""
         return self.ask("EVAL", script, len(keys), *keys)
 
-    def leave(self) -> None:
+    def half_close(self) -> None:
         """Close the connection, as the server would notice it."""
         self.connection.readConnectionLost()
 
@@ -155,9 +162,9 @@ class Client:
         self.connection.connectionLost()
 
 
-def _as_text(reply: Any) -> Any:
+def _decode_reply(reply: Any) -> Any:
     if isinstance(reply, list):
-        return list(map(_as_text, reply))
+        return list(map(_decode_reply, reply))
     if isinstance(reply, bytes):
         return reply.decode(errors="backslashreplace")
     return f"-{reply}" if isinstance(reply, hiredis.ReplyError) else reply

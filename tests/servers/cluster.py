@@ -12,9 +12,9 @@ from typing import Any, Self
 
 import pytest
 from tests.servers.cleanup import closers
-from tests.servers.clients import HOST, Client
-from tests.servers.reactor import Reactor
-from tests.servers.scripts import LocalThreads
+from tests.servers.clients import CLIENT_HOST, Client
+from tests.servers.reactor import VirtualReactor
+from tests.servers.scripts import InlineScriptThreads
 
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DurableState, Link, updates_in
@@ -23,7 +23,7 @@ from multipaxos.configuration.config import built_in_config
 from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.loop.timers import BootTimeClock
 from multipaxos.machines.pipelines import commands_of
-from multipaxos.runtime import building
+from multipaxos.runtime import build_server
 from multipaxos.runtime.codec.notices import KnownCommands, Subscribers
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.options import ServerOptions
@@ -69,29 +69,33 @@ class Cluster:
         self._is_in_memory = directory is None
         self.directory = directory or Path(mkdtemp())
         self.config = replace(built_in_config(len(uids)), hold_version=bool(version), **settings)
-        self.has_master, self._is_traced, self._given = has_master, is_traced, options or {}
-        self.reactor = Reactor()
+        self.has_master, self._is_traced, self._option_overrides = (
+            has_master,
+            is_traced,
+            options or {},
+        )
+        self.reactor = VirtualReactor()
         self.servers: dict[str, Server] = {}
         """The servers that run."""
-        self.threads: dict[str, LocalThreads] = {}
+        self.script_threads: dict[str, InlineScriptThreads] = {}
         """What runs the scripts of each server."""
         self.links: dict[str, list[Link]] = {}
         """The links that each server has applied since its start."""
-        self.told: list[str] = []
+        self.warnings: list[str] = []
         """The warnings of all servers."""
         self.halted: dict[str, str] = {}
         """Why each server has stopped by itself since its start."""
         self.cut_off: set[str] = set()
         """The network loses all messages from and to these servers."""
-        self.deaf: set[str] = set()
+        self.cannot_receive: set[str] = set()
         """The network loses all messages to these servers."""
         self.blocked: set[tuple[str, str]] = set()
         """The network loses all messages on these routes, each a sender and a receiver."""
-        self.repeating: list[Client] = []
+        self.repeating_clients: list[Client] = []
         """The clients that read each reply at once, to send their command again."""
         self.disks: dict[str, SimulatedDisk] = defaultdict(SimulatedDisk)
         """Where the servers keep their states, unless those are in files."""
-        self._seed, self._randoms = seed, dict[str, Random]()
+        self._seed, self._rngs = seed, dict[str, Random]()
         closers.append(self.close)
         if starts:
             self.start(uids)
@@ -124,7 +128,7 @@ class Cluster:
     @property
     def master(self) -> str:
         """The server that holds a lease and can be reached, or nothing."""
-        holders = (uid for uid, one in self.servers.items() if one.replica.lease is not None)
+        holders = (uid for uid, server in self.servers.items() if server.replica.lease is not None)
         return next((uid for uid in holders if uid not in self.cut_off), "")
 
     @property
@@ -132,7 +136,7 @@ class Cluster:
         """The other servers."""
         return [uid for uid in sorted(self.servers) if uid != self.master]
 
-    def connect(self, uid: str = "A", *commands: str, host: str = HOST) -> Client:
+    def connect(self, uid: str = "A", *commands: str, host: str = CLIENT_HOST) -> Client:
         """Return a client of the server *uid* at *host*, which has sent *commands*."""
         return Client(self, self.servers[uid].port, *commands, host=host)
 
@@ -140,12 +144,12 @@ class Cluster:
         """Return the reply to *command* from *uid*, by default the master."""
         return self.connect(uid or self.master or "A").ask(*command.split())
 
-    def applied(self) -> list[str]:
+    def applied_commands(self) -> list[str]:
         """Return the names of all commands in the chain."""
         updates = (
             update for link in max(self.links.values(), key=len) for update in updates_in(link)
         )
-        return [one[0] for update in updates for one in commands_of(update.command)]
+        return [command[0] for update in updates for command in commands_of(update.command)]
 
     # -- time --------------------------------------------------------------------------------------
 
@@ -161,21 +165,21 @@ class Cluster:
             assert self.reactor.seconds() < end, "the condition never held"
             for server in self.servers.values():
                 if server.logins._is_hashing:  # noqa: SLF001
-                    self.finish_hash()
+                    self.finish_password_hash()
                     break
             else:
                 self.reactor.call_next()
-            for client in self.repeating:
+            for client in self.repeating_clients:
                 client.read()
 
     def run_until_serving(self) -> None:
         """Wait until the servers that can be reached are ready, with a master if they elect one."""
-        reached = [one for uid, one in self.servers.items() if uid not in self.cut_off]
-        self.run_until(lambda: all(one.why_not_ready() is None for one in reached))
+        reachable = [server for uid, server in self.servers.items() if uid not in self.cut_off]
+        self.run_until(lambda: all(server.why_not_ready() is None for server in reachable))
         self.run_until(lambda: self.master or not self.has_master)
         self.run()
 
-    def finish_hash(self) -> None:
+    def finish_password_hash(self) -> None:
         """Wait for the hash that a thread computes, and let its server have it."""
         self.reactor.from_threads.get()()
 
@@ -184,23 +188,23 @@ class Cluster:
     def build(self, uid: str) -> Server:
         """Return the server *uid*, which is neither started nor connected to the network."""
 
-        def threads_of(server: Server) -> LocalThreads:
-            self.threads[uid] = LocalThreads(server)
-            return self.threads[uid]
+        def make_script_threads(server: Server) -> InlineScriptThreads:
+            self.script_threads[uid] = InlineScriptThreads(server)
+            return self.script_threads[uid]
 
-        rng = self._randoms.setdefault(uid, Random(f"{uid}{self._seed}"))
+        rng = self._rngs.setdefault(uid, Random(f"{uid}{self._seed}"))
         with pytest.MonkeyPatch.context() as patch:
             clock = partial(BootTimeClock, seconds=self.reactor.seconds)
-            patch.setattr(building, "BootTimeClock", clock)
-            patch.setattr(building, "SystemRandom", lambda: rng)
-            patch.setattr(Server, "_make_script_threads", threads_of)
+            patch.setattr(build_server, "BootTimeClock", clock)
+            patch.setattr(build_server, "SystemRandom", lambda: rng)
+            patch.setattr(Server, "_make_script_threads", make_script_threads)
             if self._is_in_memory:
-                patch.setattr(building, "_open_storage", lambda *_: self.disks[uid].open())
-            return building.build_server(
+                patch.setattr(build_server, "_open_storage", lambda *_: self.disks[uid].open())
+            return build_server.build_server(
                 self._options(uid),
                 reactor=self.reactor,
-                on_halt=partial(self._halted, uid),
-                tell=self.told.append,
+                on_halt=partial(self._on_halt, uid),
+                warn=self.warnings.append,
             )
 
     def start(self, uids: str) -> None:
@@ -209,8 +213,10 @@ class Cluster:
             self.servers[uid] = server = self.build(uid)
             self.links[uid] = []
             self.halted.pop(uid, None)
-            server.driver.host = replace(server.driver.host, on_learned=partial(self._note, server))
-            self._plug_in(server)
+            server.driver.host = replace(
+                server.driver.host, on_learned=partial(self._record_link, server)
+            )
+            self._connect_to_network(server)
             Node.start(server)  # It has no sockets, which Server.start would pause.
 
     def stop(self, uids: str) -> None:
@@ -243,10 +249,10 @@ class Cluster:
         """Leave a server that lags no other way to catch up than a snapshot."""
         for server in self.servers.values():
             replica: Any = server.replica
-            replica.kept.clear()
+            replica.recent_links.clear()
             replica.kept_characters = 0
 
-    def skip_links(self, uid: str) -> None:
+    def force_snapshot_catch_up(self, uid: str) -> None:
         """Let *uid* forward its requests, and then learn of them only from a snapshot."""
         self.reactor.advance(0)
         self.cut_off = {uid}
@@ -261,39 +267,39 @@ class Cluster:
         """Deliver *envelope* a moment later."""
         route = envelope.sender, envelope.receiver
         is_lost = self.cut_off.intersection(route) or route in self.blocked
-        if not is_lost and envelope.receiver not in self.deaf:
-            self.reactor.callLater(self.hop_seconds, self._arrive, envelope)
+        if not is_lost and envelope.receiver not in self.cannot_receive:
+            self.reactor.callLater(self.hop_seconds, self._deliver, envelope)
 
-    def _plug_in(self, server: Server) -> None:
+    def _connect_to_network(self, server: Server) -> None:
         """Connect *server* to the network."""
         server.driver.messenger = self
 
     def _options(self, uid: str) -> ServerOptions:
-        usual = ServerOptions(
+        defaults = ServerOptions(
             config=self.config,
             uid=uid,
             directory=self.directory,
             is_master=self.has_master,
             trace=self.directory / f"{uid}.trace" if self._is_traced else None,
         )
-        return replace(usual, **self._given)
+        return replace(defaults, **self._option_overrides)
 
     # -- internals ---------------------------------------------------------------------------------
 
-    def _halted(self, uid: str, reason: str) -> None:
+    def _on_halt(self, uid: str, reason: str) -> None:
         self.halted[uid] = reason
         if not self.may_halt:
             pytest.fail(reason)
 
-    def _note(self, server: Server, link: Link) -> None:
+    def _record_link(self, server: Server, link: Link) -> None:
         self.links[server.uid].append(link)
         server.link_learned(link)
 
-    def _arrive(self, envelope: Envelope) -> None:
+    def _deliver(self, envelope: Envelope) -> None:
         """Do what the receiver's messenger would."""
         if (server := self.servers.get(envelope.receiver)) is None:
             return
-        server._greeted(envelope)  # noqa: SLF001
+        server._on_peer_status(envelope)  # noqa: SLF001
         if not isinstance(envelope.message, KnownCommands | Subscribers):
             server.last_heard[envelope.sender] = self.reactor.seconds()
             server.driver.receive(envelope)

@@ -4,72 +4,72 @@ from itertools import count
 from typing import Any
 
 from msgspec import msgpack
-from tests.servers.clients import Client, Transport
+from tests.servers.clients import Client, FakeTransport
 from tests.servers.cluster import UIDS, Cluster
 from typing_extensions import override
 
 from multipaxos.client.servers import Servers
-from multipaxos.front_end.commands.relayed import Message
+from multipaxos.front_end.commands.proxy_protocol import ProxyMessage
 from multipaxos.proxy.proxy import Proxy
-from multipaxos.proxy.server_connection import Credentials, Receiver, Surroundings
+from multipaxos.proxy.server_connection import Credentials, ProxyEnvironment, Receiver
 
 TIMEOUT_SECONDS = 5
-_NUMBERS = count(1)
+_PROXY_NUMBERS = count(1)
 
 
-class KeptLog(list[str]):
+class RecordingLog(list[str]):
     """An operator's log that keeps its sentences."""
 
-    def note(self, event: str, text: str, **_: object) -> None:
+    def info_event(self, event: str, text: str, **_: object) -> None:
         """Keep *text*."""
         self.append(f"{event}: {text}")
 
-    alert = note
+    warning_event = info_event
 
     def report_chain(self, **_: object) -> None:
         """Log nothing of the chain."""
 
 
-class _Wire(Transport):
+class _ServerSocket(FakeTransport):
     """A connection to the server *uid*: a wire to the proxy, and a transport to the server."""
 
-    def __init__(self, front: "Front", uid: str, receiver: Receiver) -> None:
+    def __init__(self, harness: "ProxyHarness", uid: str, receiver: Receiver) -> None:
         super().__init__()
-        self.uid, self._front, self._receiver = uid, front, receiver
-        self.held = b""
+        self.uid, self._harness, self._receiver = uid, harness, receiver
+        self.undelivered = b""
         self.connection: Any = None
-        if uid in front.cluster.servers and uid not in front.dead:
-            self.connection = front.cluster.servers[uid].port.buildProtocol(None)
+        if uid in harness.cluster.servers and uid not in harness.dead:
+            self.connection = harness.cluster.servers[uid].port.buildProtocol(None)
             self.connection.makeConnection(self)
-            front.wires.append(self)
+            harness.sockets.append(self)
         else:
             self.close()
 
     def send(self, data: bytes) -> None:
-        self.held += data
-        self._front.clock.callLater(0, self.deliver)
+        self.undelivered += data
+        self._harness.clock.callLater(0, self.deliver)
 
     def deliver(self) -> None:
-        if self.held and self.is_open() and self.uid not in self._front.frozen:
-            data, self.held = self.held, b""
+        if self.undelivered and self.is_open() and self.uid not in self._harness.frozen:
+            data, self.undelivered = self.undelivered, b""
             self.connection.dataReceived(data)
 
     def close(self) -> None:
-        if self.is_open() and self.uid not in self._front.frozen:
+        if self.is_open() and self.uid not in self._harness.frozen:
             self.closed = "at once"
-            self._front.clock.callLater(0, self._receiver.receive_close)
+            self._harness.clock.callLater(0, self._receiver.receive_close)
             if self.connection is not None:
-                self._front.clock.callLater(0, self.connection.connectionLost)
+                self._harness.clock.callLater(0, self.connection.connectionLost)
 
     @override
     def write(self, data: bytes) -> None:
-        if self.is_open() and self.uid not in self._front.mute | self._front.frozen:
-            self._front.clock.callLater(0, self._receiver.receive, data)
+        if self.is_open() and self.uid not in self._harness.cannot_send | self._harness.frozen:
+            self._harness.clock.callLater(0, self._receiver.receive, data)
 
     loseConnection = abortConnection = close  # noqa: N815 - Twisted's names
 
 
-class Front:
+class ProxyHarness:
     """
     A *proxy* with its *log*, and its *wires* to the servers.
 
@@ -77,29 +77,33 @@ class Front:
     *mute* ones are lost.
     """
 
-    def __init__(self, cluster: Cluster, given: str = UIDS, own: Credentials = ()) -> None:
-        """Start a proxy that is *given* some of the servers of *cluster*."""
+    def __init__(
+        self, cluster: Cluster, configured_uids: str = UIDS, credentials: Credentials = ()
+    ) -> None:
+        """Start a proxy that is *configured_uids* some of the servers of *cluster*."""
         self.cluster, self.clock = cluster, cluster.reactor
-        self.dead, self.frozen, self.mute = set[str](), set[str](), set[str]()
-        self.wires: list[_Wire] = []
-        self.log = KeptLog()
-        uids = {one.options.client_address.endpoint: uid for uid, one in cluster.servers.items()}
+        self.dead, self.frozen, self.cannot_send = set[str](), set[str](), set[str]()
+        self.sockets: list[_ServerSocket] = []
+        self.log = RecordingLog()
+        uids = {
+            server.options.client_address.endpoint: uid for uid, server in cluster.servers.items()
+        }
         self._uids = uids
-        around = Surroundings(
-            name=f"proxy-{next(_NUMBERS)}",
-            servers=Servers([at for at, uid in uids.items() if uid in given]),
+        environment = ProxyEnvironment(
+            name=f"proxy-{next(_PROXY_NUMBERS)}",
+            servers=Servers([endpoint for endpoint, uid in uids.items() if uid in configured_uids]),
             clock=self.clock,
-            dial=lambda at, receiver: _Wire(self, uids.get(at, ""), receiver),
+            dial=lambda endpoint, receiver: _ServerSocket(self, uids.get(endpoint, ""), receiver),
             log=self.log,
             timeout_seconds=TIMEOUT_SECONDS,
         )
-        self.proxy = Proxy(around, own=own)
+        self.proxy = Proxy(environment, own_credentials=credentials)
 
     @property
-    def used(self) -> str:
+    def current_server(self) -> str:
         """The server to which it sends the commands of clients without a password."""
-        line = self.proxy.accounts[()].upstream.current
-        return "" if line is None else self._uids[line.server]
+        connection = self.proxy.login_contexts[()].upstream.current
+        return "" if connection is None else self._uids[connection.server]
 
     def connect(self, *commands: str) -> Client:
         """Return a client that has sent *commands*."""
@@ -112,19 +116,19 @@ class Front:
     def kill(self, uid: str) -> None:
         """Close all connections to *uid*, and refuse new ones."""
         self.dead.add(uid)
-        for wire in self.wires:
-            if wire.uid == uid:
-                wire.close()
+        for socket in self.sockets:
+            if socket.uid == uid:
+                socket.close()
 
-    def thaw(self) -> None:
+    def unfreeze(self) -> None:
         """Let the frozen servers read what was sent to them, however long ago."""
-        thawed, self.frozen = self.frozen, set()
-        for wire in self.wires:
-            if wire.uid in thawed:
-                wire.deliver()
-                self.clock.callLater(0.5, wire.close)
+        unfrozen, self.frozen = self.frozen, set()
+        for socket in self.sockets:
+            if socket.uid in unfrozen:
+                socket.deliver()
+                self.clock.callLater(0.5, socket.close)
 
 
-def relayed_by(client: Client, *messages: Message) -> str:
+def send_as_proxy(client: Client, *messages: ProxyMessage) -> str:
     """Let *client* speak as a proxy; return the server's answer as a text."""
     return str(client.ask("MULTIPAXOS", "PROXY", msgpack.encode(messages)))

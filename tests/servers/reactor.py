@@ -11,7 +11,7 @@ from twisted.internet.task import Clock
 from typing_extensions import override
 
 
-class Reactor(Clock):
+class VirtualReactor(Clock):
     """Keeps its calls in a heap: Twisted's clock would sort a thousand timeouts for each call."""
 
     def __init__(self) -> None:

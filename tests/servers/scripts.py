@@ -5,17 +5,17 @@ from typing import Any
 
 from typing_extensions import override
 
+from multipaxos.runtime.scripting.executions import ScriptBatch, ScriptExecution
 from multipaxos.runtime.scripting.executor import Executor
-from multipaxos.runtime.scripting.runs import Batch, Run
-from multipaxos.runtime.scripting.threads import THREADS_MAX, Threads
+from multipaxos.runtime.scripting.threads import THREADS_MAX, ScriptThreads
 
-SLOW = b"-- slow"
+SLOW_MARKER = b"-- slow"
 """A script that contains this is slow."""
 
 _executor = cache(Executor)
 
 
-class LocalThreads(Threads):
+class InlineScriptThreads(ScriptThreads):
     """Runs each script at once, but hides the end of a slow one for a while."""
 
     slow_seconds = 0.6
@@ -24,31 +24,31 @@ class LocalThreads(Threads):
     def __init__(self, server: Any) -> None:
         """Work for *server*."""
         super().__init__(server.value_bytes_max)
-        self.runs = 0
+        self.execution_count = 0
         """How many runs have begun."""
-        self._slow: list[Run] = []
+        self._slow_executions: list[ScriptExecution] = []
         self._reactor = server.reactor
 
     @override
     def are_busy(self) -> bool:
-        return sum(not run.is_done for run in self._slow) >= THREADS_MAX
+        return sum(not execution.is_done for execution in self._slow_executions) >= THREADS_MAX
 
     @override
-    def run(self, batch: Batch) -> None:
+    def run(self, batch: ScriptBatch) -> None:
         assert not self.are_busy(), "the script would be refused"
 
-        def execute(run: Run) -> bool:
-            self.runs += 1
-            _executor(self._value_bytes_max).execute(run)
-            run.is_slow = _is_slow(run)
-            return not run.is_slow
+        def execute(execution: ScriptExecution) -> bool:
+            self.execution_count += 1
+            _executor(self._value_bytes_max).execute(execution)
+            execution.is_slow = _is_slow(execution)
+            return not execution.is_slow
 
-        batch.work(execute)
-        if _is_slow(last := batch.begun[-1]):
+        batch.execute_all(execute)
+        if _is_slow(last := batch.started[-1]):
             last.is_done = False
-            self._slow.append(last)
+            self._slow_executions.append(last)
             self._reactor.callLater(self.slow_seconds, setattr, last, "is_done", True)
 
 
-def _is_slow(run: Run) -> bool:
-    return any(SLOW in source for source in run.sources.values())
+def _is_slow(execution: ScriptExecution) -> bool:
+    return any(SLOW_MARKER in source for source in execution.sources.values())

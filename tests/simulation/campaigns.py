@@ -7,4 +7,4 @@ from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan, C
 
 def all_runs(plan: CampaignPlan) -> Iterator[CampaignRun]:
     """Yield the runs of *plan*, without steering by a search."""
-    return map(plan.run, range(plan.runs))
+    return map(plan.plan_run, range(plan.runs))

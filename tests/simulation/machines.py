@@ -30,10 +30,10 @@ class Bids(StateMachine):
 
     @override
     def refusal(self, command: Command) -> str | None:
-        fault = super().refusal(command)
-        if fault is None and command[0] == "BID" and not command[1].isdecimal():
+        error = super().refusal(command)
+        if error is None and command[0] == "BID" and not command[1].isdecimal():
             return "ERR that is no amount"
-        return fault
+        return error
 
     @override
     def apply(self, state: Any, command: Command) -> tuple[Any, Result]:

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 from immutables import Map
-from tests.simulation.test_planted_bugs import pass_on
+from tests.simulation.test_scripted_bugs import deliver
 
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import DecidedLink, Nothing, Snapshot
@@ -18,7 +18,7 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.speed.parts import SnapshotPart
 
 
-def started(uids: str, bug: str | None, *, audited: bool) -> SimulatedCluster:
+def start_manual_cluster(uids: str, bug: str | None, *, audited: bool) -> SimulatedCluster:
     """Return a cluster with *bug* in which messages and elections wait for the test."""
     replica_class = compose_with(strategy_names(master=True), bug)
     cluster = SimulatedCluster(
@@ -36,14 +36,14 @@ def started(uids: str, bug: str | None, *, audited: bool) -> SimulatedCluster:
 
 def count_a_late_vote(bug: str | None, *, audited: bool) -> None:
     """Let A adopt a rival's value before one vote for its first value arrives."""
-    cluster = started("ABCDE", bug, audited=audited)
+    cluster = start_manual_cluster("ABCDE", bug, audited=audited)
     cluster.submit("A", ("SET", "x"))
-    pass_on(cluster, "A->B Prepare", "A->C Prepare", "B->A Promise", "C->A Promise", "A->B Accept")
+    deliver(cluster, "A->B Prepare", "A->C Prepare", "B->A Promise", "C->A Promise", "A->B Accept")
     cluster.submit("E", ("SET", "y"))
-    pass_on(cluster, "E->C Prepare", "E->D Prepare", "C->E Promise", "D->E Promise", "E->A Accept")
-    pass_on(cluster, "A->C Accept", "C->A Nack")
+    deliver(cluster, "E->C Prepare", "E->D Prepare", "C->E Promise", "D->E Promise", "E->A Accept")
+    deliver(cluster, "A->C Accept", "C->A Nack")
     cluster.hurry("A", Timer.RETRANSMIT)
-    pass_on(cluster, "B->A Accepted")
+    deliver(cluster, "B->A Accepted")
 
 
 def test_a_miscounted_vote_is_caught_without_a_quorum() -> None:
@@ -57,16 +57,16 @@ def test_a_miscounted_vote_is_caught_without_a_quorum() -> None:
 
 def elect_slowly(bug: str | None, *, audited: bool) -> None:
     """Elect A with a promise that takes 30 ms, and tell B of the result."""
-    cluster = started("ABC", bug, audited=audited)
+    cluster = start_manual_cluster("ABC", bug, audited=audited)
     cluster.hurry("A", Timer.ELECTION)
-    pass_on(cluster, "A->B Prepare")
+    deliver(cluster, "A->B Prepare")
     cluster.run_for(0.03)
-    pass_on(cluster, "B->A Promise", "A->B Accept", "B->A Accepted")
+    deliver(cluster, "B->A Promise", "A->B Accept", "B->A Accepted")
     cluster.hurry("A", Timer.TELL)
-    pass_on(cluster, "A->B Sync")
+    deliver(cluster, "A->B Sync")
 
 
-def test_a_lease_that_is_respected_too_briefly_is_caught_without_a_rival() -> None:
+def test_an_audit_catches_a_follower_that_ends_the_masters_lease_early() -> None:
     """I10: a follower's timer ends no earlier than its master's."""
     with pytest.raises(InvariantViolation, match=r"I10 .*A trusts .*, but B respects it for only"):
         elect_slowly("lease-respected-early", audited=True)
@@ -75,36 +75,38 @@ def test_a_lease_that_is_respected_too_briefly_is_caught_without_a_rival() -> No
     elect_slowly(None, audited=True)
 
 
-def test_a_false_transfer_is_caught_when_it_is_sent() -> None:
+def test_an_audit_catches_a_wrong_state_transfer_when_it_is_sent() -> None:
     """I1, I7, I9: links, states and parts must be true even if the receiver does not need them."""
     cluster = SimulatedCluster(founded=True, machine=Dictionary(), audited=True)
     cluster.start()
     cluster.submit("A", ("MSET", "a", "1", "b", "2"))
     cluster.run_for(1)
     replica = cluster.servers["A"].replica
-    founding, whole, at = replica.founding, replica.snapshot, replica.instance
+    founding, snapshot, instance = replica.founding, replica.snapshot, replica.instance
     assert founding is not None
-    half = Snapshot(value=whole.value.delete("b"))
-    part = SnapshotPart(founding=founding, at=at, number=1, is_last=False, snapshot=half)
+    partial_snapshot = Snapshot(value=snapshot.value.delete("b"))
+    chunk = SnapshotPart(
+        founding=founding, at=instance, number=1, is_last=False, snapshot=partial_snapshot
+    )
 
     def send(message: ChainMessage) -> None:
         envelope = Envelope(
             cluster=CLUSTER,
             chain_id=FOUNDED_CHAIN,
-            instance=at,
+            instance=instance,
             sender="A",
             receiver="B",
             message=message,
         )
         cluster.send(envelope)
 
-    send(part)
-    send(CatchUp(founding=founding, snapshot=whole))
+    send(chunk)
+    send(CatchUp(founding=founding, snapshot=snapshot))
     for name, message in (
-        ("I9", replace(part, snapshot=Snapshot(value=Map(a="2")))),
-        ("I9", replace(part, at=1)),
-        ("I7", replace(part, at=at + 1)),
-        ("I9", CatchUp(founding=founding, snapshot=replace(whole, sessions={}))),
+        ("I9", replace(chunk, snapshot=Snapshot(value=Map(a="2")))),
+        ("I9", replace(chunk, at=1)),
+        ("I7", replace(chunk, at=instance + 1)),
+        ("I9", CatchUp(founding=founding, snapshot=replace(snapshot, sessions={}))),
         ("I1", Decided(links=(DecidedLink(number=1, link=Nothing()),))),
     ):
         with pytest.raises(InvariantViolation, match=f"^{name} "):

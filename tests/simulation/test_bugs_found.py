@@ -11,28 +11,28 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
 
-SEEDS = 80
-RARE = {"lease-from-learning", "no-second-look"}
-"""Hundreds of runs may pass before one shows these: tests/simulation/test_planted_bugs.py does."""
+SEEDS_MAX = 80
+RARE_BUGS = {"lease-from-learning", "no-second-look"}
+"""Hundreds of runs may pass before one shows these: tests/simulation/test_scripted_bugs.py does."""
 
-FOUND = [
+FINDABLE_BUGS = [
     pytest.param(bug, id=bug.name)
     for bug in BUGS.values()
-    if not bug.not_simulated and bug.name not in RARE
+    if not bug.not_simulated and bug.name not in RARE_BUGS
 ]
 
 
-BUSY = {"read-past-a-link"}
+HIGH_REQUEST_RATE_BUGS = {"read-past-a-link"}
 """With so many requests a run of ten seconds is enough."""
 
 
-def plan_of(bug: Bug) -> RunPlan:
+def plan_for_bug(bug: Bug) -> RunPlan:
     """Return the runs that show *bug* soon."""
     plan = RunPlan(seed=0, master=bug.master, bug=bug.name, **bug.plan)  # type: ignore[arg-type]
-    return replace(plan, seconds=10) if bug.name in BUSY else plan
+    return replace(plan, seconds=10) if bug.name in HIGH_REQUEST_RATE_BUGS else plan
 
 
-def violation_of(plan: RunPlan) -> tuple[InvariantViolation, float] | None:
+def find_violation(plan: RunPlan) -> tuple[InvariantViolation, float] | None:
     """Return what a run of *plan* violates, and after how many seconds."""
     run = RandomRun(plan)
     try:
@@ -42,7 +42,7 @@ def violation_of(plan: RunPlan) -> tuple[InvariantViolation, float] | None:
     return None
 
 
-OF_ANY_STATE = (
+MACHINE_INDEPENDENT_BUGS = (
     "retry-without-id",
     "read-from-anybody",
     "read-past-a-link",
@@ -51,13 +51,13 @@ OF_ANY_STATE = (
 )
 """Bugs that spoil what clients are told; and one of the protocol itself."""
 
-BIDS = "tests.simulation.machines:Bids"
-SEEN_BEFORE = {
-    ("read-from-anybody", BIDS): 75,
-    ("lease-not-caught-up", BIDS): 22,
+AUCTION_MACHINE = "tests.simulation.machines:Bids"
+FIRST_SEEDS_BY_MACHINE = {
+    ("read-from-anybody", AUCTION_MACHINE): 75,
+    ("lease-not-caught-up", AUCTION_MACHINE): 22,
     ("lease-not-caught-up", "dictionary"): 22,
     ("retry-without-id", "dictionary"): 9,
-    ("retry-without-id", BIDS): 9,
+    ("retry-without-id", AUCTION_MACHINE): 9,
     ("read-from-anybody", "dictionary"): 2,
     ("read-past-a-link", "dictionary"): 6,
 }
@@ -70,40 +70,43 @@ stale, the test only takes longer.
 
 
 # Bids only rise, and most change nothing: hardly a read there shows that it is one link too old.
-REPLICATED = [
+BUGS_AND_MACHINES = [
     (name, state)
-    for name in OF_ANY_STATE
-    for state in ("dictionary", BIDS)
-    if (name, state) != ("read-past-a-link", BIDS)
+    for name in MACHINE_INDEPENDENT_BUGS
+    for state in ("dictionary", AUCTION_MACHINE)
+    if (name, state) != ("read-past-a-link", AUCTION_MACHINE)
 ]
 
 
-@pytest.mark.parametrize("name, state", REPLICATED)
-def test_seeds_find_a_bug_whatever_is_replicated(name: str, state: str) -> None:
+@pytest.mark.parametrize("name, state", BUGS_AND_MACHINES)
+def test_random_runs_find_a_bug_with_any_state_machine(name: str, state: str) -> None:
     """The judges know no commands: they ask the state machine."""
-    plan = replace(plan_of(BUGS[name]), state=state)
+    plan = replace(plan_for_bug(BUGS[name]), state=state)
 
-    first = SEEN_BEFORE.get((name, state), 0)
-    found = (violation_of(replace(plan, seed=seed)) for seed in range(first, first + SEEDS))
+    first_seed = FIRST_SEEDS_BY_MACHINE.get((name, state), 0)
+    results = (
+        find_violation(replace(plan, seed=seed))
+        for seed in range(first_seed, first_seed + SEEDS_MAX)
+    )
 
-    violated = next(filter(None, found), None)
+    violated = next(filter(None, results), None)
     assert violated is not None
     assert violated[0].name in (*BUGS[name].breaks, STEPS_ALLOWED)
 
 
-@pytest.mark.parametrize("bug", FOUND)
-def test_seeds_find_a_bug_soon(bug: Bug) -> None:
+@pytest.mark.parametrize("bug", FINDABLE_BUGS)
+def test_random_runs_find_each_bug_within_a_few_seeds(bug: Bug) -> None:
     """It breaks a rule, or an invariant that it is said to; as long a run without it, none."""
-    plan = plan_of(bug)
-    first = FIRST_SEEDS.get(bug.name, 0)
-    for seed in range(first, first + SEEDS):
-        violated = violation_of(replace(plan, seed=seed))
+    plan = plan_for_bug(bug)
+    first_seed = FIRST_SEEDS.get(bug.name, 0)
+    for seed in range(first_seed, first_seed + SEEDS_MAX):
+        violated = find_violation(replace(plan, seed=seed))
         if violated is not None:
             break
     else:
-        pytest.fail(f"{SEEDS} runs did not find it")
+        pytest.fail(f"{SEEDS_MAX} runs did not find it")
 
     violation, seconds = violated
     assert violation.name in (*bug.breaks, STEPS_ALLOWED)
-    right = replace(plan, seed=seed, bug=None, seconds=min(plan.seconds, seconds))
-    assert violation_of(right) is None
+    plan_without_bug = replace(plan, seed=seed, bug=None, seconds=min(plan.seconds, seconds))
+    assert find_violation(plan_without_bug) is None

@@ -10,59 +10,59 @@ import pytest
 from tests.simulation.campaigns import all_runs
 
 from composable_paxos import PeerID, ProposalID
-from multipaxos.instruments.invariants.step_coverage import NEEDS
+from multipaxos.instruments.invariants.step_coverage import PREREQUISITES
 from multipaxos.instruments.simulation.campaigns.campaign import (
     COMBINATIONS,
-    DEMANDING_RUNS_MIN,
-    FREE,
-    RATES,
+    COVERAGE_CHECK_RUNS_MIN,
+    RANDOMIZED_FIELDS,
+    REQUEST_RATES,
     CampaignPlan,
+    CampaignTotals,
     Combination,
     RunReport,
-    Tally,
-    in_order,
-    play,
+    execute_run,
+    in_run_order,
 )
-from multipaxos.instruments.simulation.campaigns.search import Search
+from multipaxos.instruments.simulation.campaigns.guided_search import GuidedSearch
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.disks.disk import Cut, SimulatedDisk
-from multipaxos.instruments.simulation.nemesis.fault_plan import LEVELS
+from multipaxos.instruments.simulation.disks.disk import CrashPoint, SimulatedDisk
+from multipaxos.instruments.simulation.nemesis.fault_plan import FAULT_LEVELS
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
-from multipaxos.instruments.simulation.situations import Situation, Witness
+from multipaxos.instruments.simulation.rare_states import RareState, RareStateDetector
 from multipaxos.instruments.simulation.statistics import (
-    MEANINGS,
-    Counting,
-    Sometimes,
+    EVENT_DESCRIPTIONS,
+    CoverageEvent,
     Statistics,
+    StatisticsCollector,
     is_duel,
 )
 
-SHORT = RunPlan(seed=0, seconds=3)
+SHORT_PLAN = RunPlan(seed=0, seconds=3)
 
 
-def disks_of(_plan: RunPlan) -> Callable[[PeerID], SimulatedDisk]:
+def simulated_disk_factory(_plan: RunPlan) -> Callable[[PeerID], SimulatedDisk]:
     """Return what makes disks for any plan: simulated ones."""
     return lambda _uid: SimulatedDisk()
 
 
-def play_all(plan: CampaignPlan) -> list[RunReport]:
+def execute_all_runs(plan: CampaignPlan) -> list[RunReport]:
     """Return the reports of all runs of *plan*."""
-    return [play(run, disks_of=disks_of) for run in all_runs(plan)]
+    return [execute_run(run, disk_factory_for=simulated_disk_factory) for run in all_runs(plan)]
 
 
-def test_a_campaign_goes_through_all_levels_and_combinations() -> None:
+def test_a_campaign_covers_all_fault_levels_and_strategy_combinations() -> None:
     """One round of a campaign has each level of faults with each combination of strategies."""
-    rounds = 2 * len(LEVELS) * len(COMBINATIONS)
+    rounds = 2 * len(FAULT_LEVELS) * len(COMBINATIONS)
     plan = CampaignPlan(seed=1, runs=rounds, settled=frozenset({"focus"}))
 
     runs = list(all_runs(plan))
 
     pairs = Counter((run.plan.faults, run.combination) for run in runs)
     assert set(pairs.values()) == {2}
-    assert len(pairs) == len(LEVELS) * len(COMBINATIONS)
+    assert len(pairs) == len(FAULT_LEVELS) * len(COMBINATIONS)
     assert Counter(run.plan.founded for run in runs) == {False: len(pairs), True: len(pairs)}
-    assert {run.plan.rate for run in runs if run.plan.variety is None} == set(RATES)
+    assert {run.plan.rate for run in runs if run.plan.variety is None} == set(REQUEST_RATES)
     assert len({run.plan.seed for run in runs}) == len(runs)
     assert all(run.plan.demands_progress for run in runs)
 
@@ -72,14 +72,16 @@ def test_the_same_seed_gives_the_same_runs_and_another_gives_others() -> None:
     few, many = (list(all_runs(CampaignPlan(seed=7, runs=runs))) for runs in (10, 50))
 
     assert many[:10] == few
-    assert CampaignPlan(seed=8, runs=10).run(3).plan.seed != few[3].plan.seed
+    assert CampaignPlan(seed=8, runs=10).plan_run(3).plan.seed != few[3].plan.seed
 
 
 def test_given_options_hold_in_all_runs() -> None:
     """The pattern's seconds, storage and clients hold in every run."""
-    pattern = RunPlan(seed=0, seconds=5, clients=2, founded=True)
+    base_plan = RunPlan(seed=0, seconds=5, clients=2, founded=True)
 
-    runs = all_runs(CampaignPlan(seed=1, runs=30, levels=("calm",), rates=(2.0,), pattern=pattern))
+    runs = all_runs(
+        CampaignPlan(seed=1, runs=30, levels=("calm",), rates=(2.0,), pattern=base_plan)
+    )
 
     for run in runs:
         plan = run.plan
@@ -87,114 +89,116 @@ def test_given_options_hold_in_all_runs() -> None:
         assert (plan.faults, plan.rate) == ("calm", 2.0)
 
 
-def test_reports_are_taken_in_order_however_they_come() -> None:
+def test_reports_are_yielded_in_run_order() -> None:
     """Of two violations the one with the lower number is told, whichever process was faster."""
-    reports = play_all(CampaignPlan(seed=1, runs=6, pattern=SHORT))
-    mixed = [reports[number] for number in (2, 0, 1, 5, 4, 3)]
+    reports = execute_all_runs(CampaignPlan(seed=1, runs=6, pattern=SHORT_PLAN))
+    shuffled = [reports[number] for number in (2, 0, 1, 5, 4, 3)]
 
-    assert list(in_order(mixed)) == reports
-    assert list(in_order(mixed[:1])) == []
+    assert list(in_run_order(shuffled)) == reports
+    assert list(in_run_order(shuffled[:1])) == []
 
 
-def test_the_sums_are_those_of_the_runs() -> None:
+def test_campaign_totals_are_the_sums_of_the_runs() -> None:
     """Each run is counted once in the total, once at its level, once with its combination."""
-    reports = play_all(CampaignPlan(seed=2, runs=28, pattern=SHORT, settled=frozenset(FREE)))
-    tally = Tally()
+    reports = execute_all_runs(
+        CampaignPlan(seed=2, runs=28, pattern=SHORT_PLAN, settled=frozenset(RANDOMIZED_FIELDS))
+    )
+    totals = CampaignTotals()
 
     for report in reports:
-        tally.add(report)
+        totals.add(report)
 
-    assert tally.total.runs == 28
-    assert tally.total.delivered == sum(report.statistics.delivered for report in reports) > 0
-    for sums in (tally.by_level, tally.by_combination):
+    assert totals.total.runs == 28
+    assert totals.total.delivered == sum(report.statistics.delivered for report in reports) > 0
+    for sums in (totals.by_level, totals.by_combination):
         assert sum(each.runs for each in sums.values()) == 28
-        assert sum(each.links for each in sums.values()) == tally.total.links
-    assert set(tally.by_level) == set(LEVELS)
-    assert set(tally.by_combination) == {each.name for each in COMBINATIONS}
+        assert sum(each.links for each in sums.values()) == totals.total.links
+    assert set(totals.by_level) == set(FAULT_LEVELS)
+    assert set(totals.by_combination) == {each.name for each in COMBINATIONS}
 
 
 def test_combination_names_are_unique() -> None:
     """A line of the table stands for one combination."""
-    assert len({each.name for each in COMBINATIONS}) == len(COMBINATIONS)
+    assert len({combination.name for combination in COMBINATIONS}) == len(COMBINATIONS)
     assert Combination(master=True, without=("reads",)).name == "master, 3, no reads"
 
 
 @pytest.mark.parametrize("master", [False, True], ids=["plain", "master"])
-def test_statistics_say_what_the_trace_says(master: bool) -> None:
+def test_statistics_match_the_trace(master: bool) -> None:
     """What is counted without a trace is what a trace of the same run shows."""
-    counting = Counting()
+    collector = StatisticsCollector()
     plan = RunPlan(seed=12, faults="cruel", master=master, rate=2.0, traced=True)
-    run = RandomRun(plan, observers=(counting,))
+    run = RandomRun(plan, observers=(collector,))
 
     result = run.play()
 
-    counted = counting.result(run.cluster.invariants.chosen, result)
+    statistics = collector.result(run.cluster.invariants.chosen, result)
     events = run.cluster.trace.events
     kinds = Counter(event.kind for event in events)
-    assert counted.sent == kinds["sent"] > 100
-    assert counted.delivered == kinds["delivered"] > 100
-    assert counted.dropped == kinds["dropped"] > 0
-    assert counted.duplicated == kinds["duplicated"]
-    assert counted.seen[Sometimes.TAKEOVER] == kinds["takeover"]
-    assert counted.seen[Sometimes.CATCH_UP] == kinds["caught up"] > 0
-    assert counted.seen[Sometimes.LEASE_LOSS] == kinds["lease ended"]
-    assert counted.seen[Sometimes.FORWARDED] == kinds["forwarded"]
-    assert counted.links == kinds["chosen"]
+    assert statistics.sent == kinds["sent"] > 100
+    assert statistics.delivered == kinds["delivered"] > 100
+    assert statistics.dropped == kinds["dropped"] > 0
+    assert statistics.duplicated == kinds["duplicated"]
+    assert statistics.event_counts[CoverageEvent.TAKEOVER] == kinds["takeover"]
+    assert statistics.event_counts[CoverageEvent.CATCH_UP] == kinds["caught up"] > 0
+    assert statistics.event_counts[CoverageEvent.LEASE_LOSS] == kinds["lease ended"]
+    assert statistics.event_counts[CoverageEvent.FORWARDED] == kinds["forwarded"]
+    assert statistics.links == kinds["chosen"]
     refused = [event.fields["message"] for event in events if event.kind == "refused"]
-    assert counted.seen[Sometimes.REFUSED_ACCEPT] == sum(
+    assert statistics.event_counts[CoverageEvent.REFUSED_ACCEPT] == sum(
         isinstance(message, dict) and message["type"] == "Accept" for message in refused
     )
     assert (
-        (counted.seen[Sometimes.LEASE_LOSS] > 0)
-        == (counted.seen[Sometimes.FORWARDED] > 0)
+        (statistics.event_counts[CoverageEvent.LEASE_LOSS] > 0)
+        == (statistics.event_counts[CoverageEvent.FORWARDED] > 0)
         == master
     )
-    assert 0 < counted.wasted_rounds < counted.rounds
-    conditions = [
+    assert 0 < statistics.wasted_rounds < statistics.rounds
+    failed_conditions = [
         event for event in events if event.kind == "returned" and event.fields["result"] is False
     ]
-    assert counted.seen[Sometimes.FAILED_CONDITION] == len(conditions) > 0
-    assert counted.seen[Sometimes.ANSWERED_ELSEWHERE] > 0
-    assert (counted.seen[Sometimes.LOCAL_READ] > 0) == master
+    assert statistics.event_counts[CoverageEvent.FAILED_CONDITION] == len(failed_conditions) > 0
+    assert statistics.event_counts[CoverageEvent.ANSWERED_ELSEWHERE] > 0
+    assert (statistics.event_counts[CoverageEvent.LOCAL_READ] > 0) == master
 
 
-def test_counting_does_not_change_a_run() -> None:
+def test_collecting_statistics_does_not_change_a_run() -> None:
     """A run that is counted is the same, to the last byte of its trace, as one that is not."""
     plan = RunPlan(seed=5, faults="rough", seconds=20, traced=True)
-    counted, alone = RandomRun(plan, observers=(Counting(),)), RandomRun(plan)
+    observed, unobserved = RandomRun(plan, observers=(StatisticsCollector(),)), RandomRun(plan)
 
-    counted.play()
-    alone.play()
+    observed.play()
+    unobserved.play()
 
-    assert counted.cluster.trace.events == alone.cluster.trace.events
+    assert observed.cluster.trace.events == unobserved.cluster.trace.events
 
 
-def test_a_link_taken_as_given_is_not_counted() -> None:
+def test_the_preset_first_link_is_not_counted_as_decided() -> None:
     """A run that begins with a founded chain has not decided link 0."""
-    counting = Counting()
-    run = RandomRun(replace(SHORT, founded=True, rate=0.001), observers=(counting,))
+    collector = StatisticsCollector()
+    run = RandomRun(replace(SHORT_PLAN, founded=True, rate=0.001), observers=(collector,))
 
     result = run.play()
 
-    assert counting.result(run.cluster.invariants.chosen, result).links == 0
+    assert collector.result(run.cluster.invariants.chosen, result).links == 0
 
 
 @pytest.mark.parametrize("dies", [False, True])
-def test_a_death_between_a_save_and_its_message_is_counted_only_if_it_happens(dies: bool) -> None:
+def test_a_crash_between_save_and_send_is_counted_only_if_it_happens(dies: bool) -> None:
     """A situation that every run seems to reach tells nothing, and steers nowhere."""
     cluster = SimulatedCluster(founded=True)
-    cluster.watch(witness := Witness(cluster))
+    cluster.watch(detector := RareStateDetector(cluster))
     cluster.start()
     if dies:
-        cluster.cut_at_save("B", Cut.AFTER_SAVE)
+        cluster.cut_at_save("B", CrashPoint.AFTER_SAVE)
 
     cluster.submit("A", ("SET", "x"))
     cluster.run_for(1)
 
-    assert witness.counts[Situation.DIED_BEFORE_SENDING] == dies
+    assert detector.counts[RareState.DIED_BEFORE_SENDING] == dies
 
 
-def test_a_duel_is_to_outbid_each_other_in_turn() -> None:
+def test_a_duel_needs_two_proposers_that_preempt_each_other() -> None:
     """Two proposals in one link are no duel; a third one by whoever was outbid makes one."""
     first, second = ProposalID(2, "A"), ProposalID(3, "B")
 
@@ -210,24 +214,26 @@ def test_a_duel_is_to_outbid_each_other_in_turn() -> None:
     assert duel(ProposalID(4, "A"), second, first)
 
 
-def test_every_sometimes_property_is_reached() -> None:
+def test_every_coverage_event_and_rare_state_is_reached() -> None:
     """In idle and busy clusters under many faults nothing is missing, the rare included."""
     # Only dictionaries travel in parts, which leads to the rarest situations.
-    pattern = RunPlan(seed=0, state="dictionary", seconds=20)
-    plan = CampaignPlan(seed=1, runs=300, levels=("cruel",), rates=(0.1, 2.0, 2.0), pattern=pattern)
-    total, search = Statistics(), Search()
+    base_plan = RunPlan(seed=0, state="dictionary", seconds=20)
+    plan = CampaignPlan(
+        seed=1, runs=300, levels=("cruel",), rates=(0.1, 2.0, 2.0), pattern=base_plan
+    )
+    total, search = Statistics(), GuidedSearch()
 
     for run in chain.from_iterable(plan.generations(search)):
-        report = play(run, disks_of=disks_of)
+        report = execute_run(run, disk_factory_for=simulated_disk_factory)
         assert not report.failed
         total += report.statistics
         messages = report.statistics.delivered
-        search.note(run.number, run.plan, report.situations, messages=messages)
+        search.record_run(run.number, run.plan, report.rare_states, messages=messages)
         is_enough = min(total.crashes, total.partitions) > 30 and all(search.counts.values())
-        if is_enough and {*total.seen} == {*Sometimes}:
+        if is_enough and {*total.event_counts} == {*CoverageEvent}:
             break
 
-    assert {*total.seen} == {*Sometimes}
+    assert {*total.event_counts} == {*CoverageEvent}
     assert 0 not in search.counts.values()
     assert total.crashes > 30
     assert total.partitions > 30
@@ -239,44 +245,59 @@ def test_each_step_of_the_specification_is_taken_in_a_tenth_of_the_runs() -> Non
     # These runs are long, and take only the common steps.
     runs = [run for run in all_runs(plan) if run.plan.focus != "votes"]
 
-    total = sum((play(run, disks_of=disks_of).statistics for run in runs), Statistics())
+    total = sum(
+        (execute_run(run, disk_factory_for=simulated_disk_factory).statistics for run in runs),
+        Statistics(),
+    )
 
-    assert [step for step in NEEDS if total.took[step] <= total.could_take[step] / 10] == []
-    assert total.took["lose_disk"] < total.took["restart"] < total.took["accept"]
-    assert 0 < total.stopped_early <= total.took["lose_disk"]
+    assert [
+        step
+        for step in PREREQUISITES
+        if total.taken_spec_steps[step] <= total.possible_spec_steps[step] / 10
+    ] == []
+    assert (
+        total.taken_spec_steps["lose_disk"]
+        < total.taken_spec_steps["restart"]
+        < total.taken_spec_steps["accept"]
+    )
+    assert 0 < total.incomplete_spec_checks <= total.taken_spec_steps["lose_disk"]
 
 
-def test_required_properties_depend_on_the_plan() -> None:
+def test_required_coverage_events_depend_on_the_plan() -> None:
     """Nothing is demanded of few runs, of runs without faults, or of runs with a bug."""
-    large = CampaignPlan(seed=1, runs=DEMANDING_RUNS_MIN)
-    plain = (Combination(), Combination(servers=5))
+    large = CampaignPlan(seed=1, runs=COVERAGE_CHECK_RUNS_MIN)
+    masterless = (Combination(), Combination(servers=5))
 
-    assert large.demanded == tuple(Sometimes)
-    assert replace(large, runs=DEMANDING_RUNS_MIN - 1).demanded == ()
-    assert replace(large, levels=("none", "calm")).demanded == ()
-    assert replace(large, combinations=(Combination(servers=2),)).demanded == ()
-    assert replace(large, pattern=replace(SHORT, bug="own-value")).demanded == ()
-    without_masters = replace(large, combinations=plain).demanded
-    assert set(Sometimes) - set(without_masters) == {
-        Sometimes.LEASE_LOSS,
-        Sometimes.FORWARDED,
-        Sometimes.LOCAL_READ,
+    assert large.required_events == tuple(CoverageEvent)
+    assert replace(large, runs=COVERAGE_CHECK_RUNS_MIN - 1).required_events == ()
+    assert replace(large, levels=("none", "calm")).required_events == ()
+    assert replace(large, combinations=(Combination(servers=2),)).required_events == ()
+    assert replace(large, pattern=replace(SHORT_PLAN, bug="own-value")).required_events == ()
+    without_masters = replace(large, combinations=masterless).required_events
+    assert set(CoverageEvent) - set(without_masters) == {
+        CoverageEvent.LEASE_LOSS,
+        CoverageEvent.FORWARDED,
+        CoverageEvent.LOCAL_READ,
     }
-    of_bids = replace(large, pattern=replace(SHORT, state="tests.simulation.machines:Bids"))
-    assert set(Sometimes) - set(of_bids.demanded) == {Sometimes.FAILED_CONDITION}
+    with_custom_machine = replace(
+        large, pattern=replace(SHORT_PLAN, state="tests.simulation.machines:Bids")
+    )
+    assert set(CoverageEvent) - set(with_custom_machine.required_events) == {
+        CoverageEvent.FAILED_CONDITION
+    }
 
 
-def test_empty_statistics_miss_every_property() -> None:
+def test_statistics_start_empty_and_every_coverage_event_has_a_description() -> None:
     """Statistics of no run lack all that must happen; each of it is explained."""
-    assert not Statistics().seen
-    assert set(MEANINGS) == set(Sometimes)
+    assert not Statistics().event_counts
+    assert set(EVENT_DESCRIPTIONS) == set(CoverageEvent)
 
 
-def test_a_violation_is_reported_and_can_be_sent() -> None:
+def test_a_report_with_a_violation_can_be_pickled() -> None:
     """What breaks in another process arrives here with its name, link and explanation."""
     plan = CampaignPlan(seed=1, runs=1, pattern=RunPlan(seed=0, bug="saved-after-sent"))
 
-    (report,) = play_all(plan)
+    (report,) = execute_all_runs(plan)
     received: RunReport = pickle.loads(pickle.dumps(report))  # noqa: S301 - our own, just made
 
     assert report.failed
@@ -287,7 +308,7 @@ def test_a_violation_is_reported_and_can_be_sent() -> None:
     assert received.statistics.runs == 1
 
 
-def test_a_fault_of_the_program_is_reported_with_its_run() -> None:
+def test_an_unexpected_exception_is_reported_with_its_run() -> None:
     """An exception that is no violation ends its run, and its traceback is told."""
 
     def broken_disks(_plan: RunPlan) -> Callable[[PeerID], SimulatedDisk]:
@@ -298,12 +319,12 @@ def test_a_fault_of_the_program_is_reported_with_its_run() -> None:
 
         return make
 
-    run = CampaignPlan(seed=1, runs=1, pattern=SHORT).run(0)
+    run = CampaignPlan(seed=1, runs=1, pattern=SHORT_PLAN).plan_run(0)
 
-    report = play(run, disks_of=broken_disks)
+    report = execute_run(run, disk_factory_for=broken_disks)
 
     assert report.failed
     assert report.violation is None
-    assert report.fault is not None
-    assert "TypeError" in report.fault
+    assert report.exception_traceback is not None
+    assert "TypeError" in report.exception_traceback
     assert f"--seed {run.plan.seed}" in str(run)

@@ -6,20 +6,20 @@ from multipaxos.instruments.simulation.workloads.clients import SimulatedClient
 from multipaxos.instruments.simulation.workloads.schedule import Request
 
 
-def request(number: int, at: float, *, patience_seconds: float = 30.0) -> Request:
+def request(number: int, at: float, *, timeout_seconds: float = 30.0) -> Request:
     """Return a write whose client asks A first."""
     return Request(
         number=number,
         at=at,
         command=("SET", f"v{number}"),
-        draw=0,
-        server_draw=0,
+        client_selector=0,
+        server_selector=0,
         retry_seconds=2.0,
-        patience_seconds=patience_seconds,
+        timeout_seconds=timeout_seconds,
     )
 
 
-def client_with(cluster: SimulatedCluster, *requests: Request) -> SimulatedClient:
+def start_client(cluster: SimulatedCluster, *requests: Request) -> SimulatedClient:
     """Return a client that has begun."""
     cluster.start()
     client = SimulatedClient(cluster, "ann", requests)
@@ -30,7 +30,7 @@ def client_with(cluster: SimulatedCluster, *requests: Request) -> SimulatedClien
 def test_a_client_retries_elsewhere_with_the_same_id() -> None:
     """A is down: after two seconds it asks B, and is answered."""
     cluster = SimulatedCluster(founded=True)
-    client = client_with(cluster, request(1, 1.0))
+    client = start_client(cluster, request(1, 1.0))
     cluster.crash("A")
 
     cluster.run_for(5)
@@ -42,10 +42,10 @@ def test_a_client_retries_elsewhere_with_the_same_id() -> None:
     assert 3.0 < client.call.returned_at < 3.1
 
 
-def test_a_retry_keeps_the_requests_first_link() -> None:
+def test_a_retry_keeps_the_earliest_link_of_the_original_request() -> None:
     """After the highest link that it had heard of; a retry repeats that, through whomever."""
     cluster = SimulatedCluster(founded=True)
-    client_with(cluster, request(1, 1.0), request(2, 2.0))
+    start_client(cluster, request(1, 1.0), request(2, 2.0))
     cluster.run_for(1.5)
     cluster.crash("A")
     for number in range(3):
@@ -57,15 +57,15 @@ def test_a_retry_keeps_the_requests_first_link() -> None:
     first, second = (call for call in cluster.calls.values() if call.request_id.client == "ann")
     assert (first.since, first.tried) == (1, ["A"])
     assert (second.since, second.tried) == (2, ["A", "B"])
-    held = cluster.invariants.chosen[5].value
-    assert isinstance(held, Updates)
-    assert [update.since for update in held.updates] == [2]
+    chosen_link = cluster.invariants.chosen[5].value
+    assert isinstance(chosen_link, Updates)
+    assert [update.since for update in chosen_link.updates] == [2]
 
 
 def test_a_waiting_client_delays_its_next_request() -> None:
     """One call at a time, with growing sequences."""
     cluster = SimulatedCluster(founded=True)
-    client_with(cluster, request(1, 1.0), request(2, 1.1))
+    start_client(cluster, request(1, 1.0), request(2, 1.1))
     cluster.crash("A")
     cluster.run_for(2)
     assert [str(call) for call in cluster.calls] == ["ann/1"]
@@ -76,10 +76,10 @@ def test_a_waiting_client_delays_its_next_request() -> None:
     assert not cluster.unanswered
 
 
-def test_a_client_gives_up_and_goes_on() -> None:
+def test_a_client_times_out_and_sends_its_next_request() -> None:
     """What became of its request it does not know, and the trace says so."""
     cluster = SimulatedCluster(founded=True)
-    client = client_with(cluster, request(1, 1.0, patience_seconds=4.0), request(2, 2.0))
+    client = start_client(cluster, request(1, 1.0, timeout_seconds=4.0), request(2, 2.0))
     for uid in "ABC":
         cluster.crash(uid)
 
@@ -93,13 +93,13 @@ def test_a_client_gives_up_and_goes_on() -> None:
     cluster.start()
     cluster.run_for(10)
     assert isinstance(second.outcome, Chosen)
-    assert not client.waits
+    assert not client.is_waiting
 
 
-def test_a_client_that_was_told_to_stop_waits_for_its_last_answer() -> None:
+def test_a_stopped_client_still_waits_for_its_last_reply() -> None:
     """It does not give up any more, and asks nothing else."""
     cluster = SimulatedCluster(founded=True)
-    client = client_with(cluster, request(1, 1.0, patience_seconds=4.0), request(2, 2.0))
+    client = start_client(cluster, request(1, 1.0, timeout_seconds=4.0), request(2, 2.0))
     for uid in "ABC":
         cluster.crash(uid)
     cluster.run_for(2)
@@ -110,5 +110,5 @@ def test_a_client_that_was_told_to_stop_waits_for_its_last_answer() -> None:
 
     cluster.start()
     cluster.run_for(10)
-    assert not client.waits
+    assert not client.is_waiting
     assert len(cluster.calls) == 1

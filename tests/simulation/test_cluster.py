@@ -6,11 +6,11 @@ from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Chosen
 from multipaxos.composition import strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.disks.disk import Cut
+from multipaxos.instruments.simulation.disks.disk import CrashPoint
 from multipaxos.machines.state_machine import Result
 
 
-def founded(seed: int = 1, *, servers: str = "ABC", master: bool = False) -> SimulatedCluster:
+def start_cluster(seed: int = 1, *, servers: str = "ABC", master: bool = False) -> SimulatedCluster:
     """Return a cluster at link 1 whose servers run."""
     cluster = SimulatedCluster(
         tuple(servers), seed=seed, founded=True, strategies=strategy_names(master=master)
@@ -37,7 +37,7 @@ def read(cluster: SimulatedCluster, uid: str) -> Result:
 
 
 @pytest.mark.parametrize("servers", ["A", "AB", "ABC", "ABCD", "ABCDEFGHI"])
-def test_servers_without_memory_found_a_chain(servers: str) -> None:
+def test_servers_with_empty_disks_bootstrap_a_chain(servers: str) -> None:
     """Of any number from one to nine: link 0 names the chain, the first value is link 1."""
     cluster = SimulatedCluster(tuple(servers), seed=1)
     cluster.start()
@@ -50,7 +50,7 @@ def test_servers_without_memory_found_a_chain(servers: str) -> None:
     assert {state.snapshot.value for state in states if state} == {"x"}
 
 
-def test_a_founded_cluster_begins_at_link_1() -> None:
+def test_a_bootstrapped_cluster_begins_at_link_1() -> None:
     """Tests that are not about the founding need not wait for it."""
     cluster = SimulatedCluster(founded=True)
     cluster.start()
@@ -61,7 +61,7 @@ def test_a_founded_cluster_begins_at_link_1() -> None:
 
 def test_a_killed_server_loses_its_memory_and_keeps_its_disk() -> None:
     """The others go on; after its restart it is told what it missed."""
-    cluster = founded()
+    cluster = start_cluster()
     write(cluster, "A", "one")
     cluster.run_for(1)
     cluster.crash("C")
@@ -78,9 +78,9 @@ def test_a_killed_server_loses_its_memory_and_keeps_its_disk() -> None:
     assert cluster.servers["C"].replica.snapshot.value == "two"
 
 
-def test_a_wiped_server_votes_again_only_after_the_others_went_on() -> None:
+def test_a_wiped_server_votes_only_on_later_links() -> None:
     """It sits out what it may have voted on, and then is a full member again."""
-    cluster = founded()
+    cluster = start_cluster()
     write(cluster, "A", "one")
     cluster.run_for(1)
     cluster.crash("B")
@@ -98,7 +98,7 @@ def test_a_wiped_server_votes_again_only_after_the_others_went_on() -> None:
 
 def test_a_minority_gets_no_answer_and_a_healed_one_does() -> None:
     """The request waits, it does not fail."""
-    cluster = founded()
+    cluster = start_cluster()
     cluster.partition("A", "BC")
     call = cluster.submit("A", ("SET", "x"))
     cluster.run_for(30)
@@ -112,7 +112,7 @@ def test_a_minority_gets_no_answer_and_a_healed_one_does() -> None:
 
 def test_a_request_to_a_server_that_is_down_can_be_repeated_elsewhere() -> None:
     """Under the same id, so that it is one request."""
-    cluster = founded()
+    cluster = start_cluster()
     cluster.crash("A")
     call = cluster.submit("A", ("SET", "x"))
     cluster.run_for(5)
@@ -124,9 +124,9 @@ def test_a_request_to_a_server_that_is_down_can_be_repeated_elsewhere() -> None:
     assert call.tried == ["A", "B"]
 
 
-def test_a_paused_server_goes_on_where_it_stopped() -> None:
+def test_a_paused_server_resumes_where_it_stopped() -> None:
     """It neither answers nor forgets meanwhile."""
-    cluster = founded()
+    cluster = start_cluster()
     cluster.pause("A")
     call = cluster.submit("A", ("SET", "x"))
     cluster.run_for(5)
@@ -137,10 +137,10 @@ def test_a_paused_server_goes_on_where_it_stopped() -> None:
     assert cluster.run_until(lambda: call.answered, limit_seconds=10)
 
 
-def test_a_full_disk_stops_the_server_before_it_tells_anyone() -> None:
+def test_a_full_disk_halts_the_server_before_it_sends_anything() -> None:
     """What could not be saved is not sent; with room again the server returns."""
-    cluster = founded()
-    cluster.servers["A"].disk.full = True
+    cluster = start_cluster()
+    cluster.servers["A"].disk.is_full = True
     call = cluster.submit("A", ("SET", "x"))
     cluster.run_for(0.1)
 
@@ -153,16 +153,16 @@ def test_a_full_disk_stops_the_server_before_it_tells_anyone() -> None:
         for event in cluster.trace.events
     )
 
-    server.disk.full = False
+    server.disk.is_full = False
     cluster.start()
     assert [live.uid for live in cluster.live()] == ["A", "B", "C"]
 
 
-@pytest.mark.parametrize("cut", Cut)
-def test_a_server_that_dies_at_a_save_returns(cut: Cut) -> None:
+@pytest.mark.parametrize("cut", CrashPoint)
+def test_a_server_that_crashes_at_a_save_recovers(cut: CrashPoint) -> None:
     """Before or after: the cluster goes on without it, and with it again."""
-    cluster = founded()
-    cluster.servers["B"].disk.cut = cut
+    cluster = start_cluster()
+    cluster.servers["B"].disk.crash_point = cut
     write(cluster, "A", "x")
     cluster.run_for(1)
     assert not cluster.servers["B"].up
@@ -173,9 +173,9 @@ def test_a_server_that_dies_at_a_save_returns(cut: Cut) -> None:
     assert cluster.servers["B"].replica.snapshot.value == "x"
 
 
-def test_a_server_may_be_killed_while_it_stands_still_in_a_save() -> None:
+def test_a_server_can_be_killed_while_stalled_in_a_save() -> None:
     """The rest of its event never happens."""
-    cluster = founded()
+    cluster = start_cluster()
     cluster.stall_at_save("A", 5)
     cluster.time.call_at(cluster.time.now + 2, lambda: cluster.crash("A"))
     call = cluster.submit("A", ("SET", "x"))
@@ -188,14 +188,14 @@ def test_a_server_may_be_killed_while_it_stands_still_in_a_save() -> None:
     assert state.instance == 1
 
 
-def test_a_stall_hits_only_its_own_process() -> None:
+def test_a_pending_stall_does_not_survive_a_crash() -> None:
     """It died before its next save; what is written to the disk meanwhile, somebody else writes."""
-    cluster = founded()
-    copy = cluster.servers["A"].disk.state
-    assert copy is not None
+    cluster = start_cluster()
+    saved_state = cluster.servers["A"].disk.state
+    assert saved_state is not None
     cluster.stall_at_save("A", 5)
     cluster.crash("A")
-    cluster.put_back("A", copy)
+    cluster.put_back("A", saved_state)
     cluster.start("A")
 
     call = cluster.submit("A", ("SET", "x"))
@@ -203,9 +203,9 @@ def test_a_stall_hits_only_its_own_process() -> None:
     assert cluster.run_until(lambda: call.answered, limit_seconds=10)
 
 
-def test_a_stalled_server_goes_on_by_itself() -> None:
+def test_a_stalled_server_resumes_by_itself() -> None:
     """Others live on while it stands still in the middle of an event."""
-    cluster = founded()
+    cluster = start_cluster()
     cluster.stall_at_save("A", 5)
     call = cluster.submit("A", ("SET", "x"))
 
@@ -215,7 +215,7 @@ def test_a_stalled_server_goes_on_by_itself() -> None:
 
 def test_the_trace_holds_what_happened_from_the_call_to_its_return() -> None:
     """The instant of choice is in it, before any server learns of it."""
-    cluster = founded()
+    cluster = start_cluster()
     write(cluster, "A", "x")
     cluster.crash("C")
     kinds = [event.kind for event in cluster.trace.events]
@@ -228,9 +228,9 @@ def test_the_trace_holds_what_happened_from_the_call_to_its_return() -> None:
     assert len(chosen.fields["acceptors"]) == 2
 
 
-def test_one_master_at_a_time_is_trusted_and_the_next_follows() -> None:
+def test_the_master_reads_locally_and_is_replaced_after_a_crash() -> None:
     """A master answers reads alone; when it is dead another one takes its place."""
-    cluster = founded(master=True)
+    cluster = start_cluster(master=True)
     assert cluster.run_until(lambda: bool(cluster.trusting()), limit_seconds=5)
     (master,) = cluster.trusting()
     write(cluster, master, "x")
@@ -246,7 +246,7 @@ def test_one_master_at_a_time_is_trusted_and_the_next_follows() -> None:
 
 def test_a_running_timer_can_be_fired_manually() -> None:
     """One that does not run is an error that says so."""
-    cluster = founded()
+    cluster = start_cluster()
     cluster.hurry("A", Timer.SYNC)
 
     with pytest.raises(LookupError, match="takeover does not run on A"):
@@ -258,7 +258,7 @@ def test_a_running_timer_can_be_fired_manually() -> None:
 
 def test_waiting_for_a_false_condition_times_out() -> None:
     """The time is the limit's then, and the answer is no."""
-    cluster = founded()
+    cluster = start_cluster()
     began_at = cluster.time.now
 
     assert not cluster.run_until(lambda: False, limit_seconds=3)
@@ -269,10 +269,10 @@ def test_waiting_for_a_false_condition_times_out() -> None:
 def test_clocks_differ_and_drift() -> None:
     """No two servers show the same; a rate makes one run ahead."""
     cluster = SimulatedCluster(founded=True, rates={"B": 1.01})
-    shown_before = {uid: server.clock.peek() for uid, server in cluster.servers.items()}
+    times_before = {uid: server.clock.peek() for uid, server in cluster.servers.items()}
     cluster.run_for(100)
 
-    passed = [cluster.servers[uid].clock.peek() - shown_before[uid] for uid in cluster.uids]
+    elapsed = [cluster.servers[uid].clock.peek() - times_before[uid] for uid in cluster.uids]
 
-    assert len(set(shown_before.values())) == 3
-    assert passed == pytest.approx([100, 101, 100])
+    assert len(set(times_before.values())) == 3
+    assert elapsed == pytest.approx([100, 101, 100])

@@ -6,47 +6,47 @@ from random import Random
 import pytest
 
 from multipaxos.instruments.simulation.workloads.commands import (
-    STRINGS,
+    STRING_COMMANDS,
     NoCommandError,
-    commands_of,
+    command_generator_for,
 )
 from multipaxos.machines import find_machine
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure, StateMachine
 
-STATES = ("register", "dictionary", "tests.simulation.machines:Bids")
+MACHINE_NAMES = ("register", "dictionary", "tests.simulation.machines:Bids")
 
 
-def drawn(machine: StateMachine, count: int, *, seed: int = 1) -> list[Command]:
+def generate_commands(machine: StateMachine, count: int, *, seed: int = 1) -> list[Command]:
     """Draw *count* commands, of which every other one is to read."""
-    commands = commands_of(machine, Random(seed))
-    return [commands.draw(number, is_read=number % 2 == 0) for number in range(count)]
+    commands = command_generator_for(machine, Random(seed))
+    return [commands.generate(number, is_read=number % 2 == 0) for number in range(count)]
 
 
-@pytest.mark.parametrize("state", STATES)
-def test_every_command_is_drawn_and_none_is_refused(state: str) -> None:
+@pytest.mark.parametrize("state", MACHINE_NAMES)
+def test_every_command_is_generated_and_none_is_refused(state: str) -> None:
     """Reads where a read was asked for, and everything else otherwise."""
     machine = find_machine(state)
-    commands = drawn(machine, 6000)
+    commands = generate_commands(machine, 6000)
 
-    names = {"register": {"GET", "SET", "CAS"}, "dictionary": set(STRINGS)}.get(state)
+    names = {"register": {"GET", "SET", "CAS"}, "dictionary": set(STRING_COMMANDS)}.get(state)
     # What depends on time is judged by tests of its own.
     names = names or set(machine.forms)
     assert {command[0] for command in commands} == names
     assert [machine.refusal(command) for command in commands] == [None] * 6000
     assert [machine.is_read(command) for command in commands] == [True, False] * 3000
-    assert drawn(machine, 6000) == commands
-    assert drawn(machine, 6000, seed=2) != commands
+    assert generate_commands(machine, 6000) == commands
+    assert generate_commands(machine, 6000, seed=2) != commands
 
 
-@pytest.mark.parametrize("state", STATES[:2])
-def test_conditions_hold_sometimes_and_fail_sometimes(state: str) -> None:
+@pytest.mark.parametrize("state", MACHINE_NAMES[:2])
+def test_conditional_writes_sometimes_succeed_and_sometimes_fail(state: str) -> None:
     """Otherwise a run would show one half of what a condition means."""
     machine = find_machine(state)
     value = machine.initial()
     results: Counter[bool] = Counter()
-    for command in drawn(machine, 600):
+    for command in generate_commands(machine, 600):
         value, result = machine.apply(value, command)
         if isinstance(result, bool):
             results[result] += 1
@@ -57,17 +57,17 @@ def test_conditions_hold_sometimes_and_fail_sometimes(state: str) -> None:
 
 def test_register_values_identify_their_writer() -> None:
     """No value is written twice."""
-    written = [command[-1] for command in drawn(Register(), 600) if command[0] != "GET"]
+    written = [command[-1] for command in generate_commands(Register(), 600) if command[0] != "GET"]
 
     assert len(set(written)) == len(written) == 300
 
 
-def test_a_dictionary_sometimes_gets_arithmetic_on_text() -> None:
+def test_some_dictionary_commands_increment_a_non_numeric_string() -> None:
     """Errors are results, too."""
     machine = Dictionary()
     value = machine.initial()
     failures = 0
-    for command in drawn(machine, 600):
+    for command in generate_commands(machine, 600):
         value, result = machine.apply(value, command)
         failures += isinstance(result, Failure)
 
@@ -77,4 +77,4 @@ def test_a_dictionary_sometimes_gets_arithmetic_on_text() -> None:
 def test_a_machine_that_refuses_every_command_is_an_error() -> None:
     """The sentence names it."""
     with pytest.raises(NoCommandError, match="the state machine mute refuses"):
-        commands_of(find_machine("tests.simulation.machines:Mute"), Random(1))
+        command_generator_for(find_machine("tests.simulation.machines:Mute"), Random(1))

@@ -11,18 +11,20 @@ from pathlib import Path
 import pytest
 
 from multipaxos.chain.messages import RELEASE
-from multipaxos.instruments.cli.simulated_storage import disks_of
+from multipaxos.instruments.cli.simulated_storage import disk_factory
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.trace.file import format_line
 
-FILE = Path(__file__).with_name("digests.txt")
+DIGESTS_FILE = Path(__file__).with_name("digests.txt")
 """
 A line for each run: the SHA-256 of its whole trace, and the command.
 
 After a wanted change of the traces, or of what runs draw: ``pytest --rewrite-digests``.
 """
 
-NEWEST = re.compile(rf'(?<="release": ){RELEASE}\b|(?<="machine_version": ){RELEASE}\b')
+CURRENT_VERSION_PATTERN = re.compile(
+    rf'(?<="release": ){RELEASE}\b|(?<="machine_version": ){RELEASE}\b'
+)
 
 PLANS = tuple(
     RunPlan(
@@ -54,28 +56,28 @@ PLANS = tuple(
 
 def digest(plan: RunPlan) -> str:
     """Return the digest of the trace of *plan*."""
-    run = RandomRun(plan, disks=disks_of(plan))
+    run = RandomRun(plan, disks=disk_factory(plan))
     run.play()
     assert len(run.cluster.trace.events) > 300
     # A new version of the state machine changes nothing but these numbers.
     text = "\n".join(map(format_line, run.cluster.trace.events))
-    return sha256(NEWEST.sub("", text).encode()).hexdigest()
+    return sha256(CURRENT_VERSION_PATTERN.sub("", text).encode()).hexdigest()
 
 
-def pinned() -> dict[str, str]:
+def pinned_digests() -> dict[str, str]:
     """Return the digests that the file holds, by command."""
-    lines = FILE.read_text(encoding="ascii").splitlines()
+    lines = DIGESTS_FILE.read_text(encoding="ascii").splitlines()
     return {command: value for value, _, command in (line.partition(" ") for line in lines)}
 
 
-def test_every_trace_is_the_one_that_was_pinned(request: pytest.FixtureRequest) -> None:
+def test_every_trace_matches_its_pinned_digest(request: pytest.FixtureRequest) -> None:
     """A change shows that something else happens now, or is told otherwise; or chance got in."""
     digests = {plan.command_line(): digest(plan) for plan in PLANS}
     if request.config.getoption("--rewrite-digests"):
         lines = [f"{value} {command}\n" for command, value in digests.items()]
-        FILE.write_text("".join(lines), encoding="ascii")
+        DIGESTS_FILE.write_text("".join(lines), encoding="ascii")
 
-    assert digests == pinned(), "after a wanted change: pytest --rewrite-digests"
+    assert digests == pinned_digests(), "after a wanted change: pytest --rewrite-digests"
 
 
 def test_the_same_seed_gives_the_same_trace_and_another_does_not() -> None:
@@ -103,4 +105,4 @@ def test_a_trace_does_not_depend_on_the_order_of_sets() -> None:
         timeout=60,
     ).stdout
 
-    assert output.splitlines() == FILE.read_text(encoding="ascii").splitlines()[4:9]
+    assert output.splitlines() == DIGESTS_FILE.read_text(encoding="ascii").splitlines()[4:9]

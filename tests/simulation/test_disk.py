@@ -6,7 +6,7 @@ from typing_extensions import override
 from multipaxos.chain.effects import Outbox, Save
 from multipaxos.chain.links import DecidedLink, DurableState, Nothing
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.simulation.disks.disk import Cut, PowerCut, SimulatedDisk
+from multipaxos.instruments.simulation.disks.disk import CrashPoint, SimulatedCrash, SimulatedDisk
 from multipaxos.runtime.ports import StorageError
 
 FIRST = DurableState(birth="b", instance=1)
@@ -30,11 +30,11 @@ def test_saved_state_survives_a_restart() -> None:
     storage.save(Save(state=SECOND, decided=LINKS[1:]))
     storage.close()
 
-    again = disk.open()
+    reopened = disk.open()
 
-    assert again.load() == SECOND
-    assert again.history(2) == list(LINKS[1:])
-    assert again.history(0) == []
+    assert reopened.load() == SECOND
+    assert reopened.history(2) == list(LINKS[1:])
+    assert reopened.history(0) == []
 
 
 def test_one_process_at_a_time_holds_the_file() -> None:
@@ -51,7 +51,7 @@ def test_a_full_disk_refuses_and_keeps_what_it_had() -> None:
     disk = SimulatedDisk()
     storage = disk.open()
     storage.save(Save(state=FIRST))
-    disk.full = True
+    disk.is_full = True
 
     with pytest.raises(StorageError, match="full"):
         storage.save(Save(state=SECOND, decided=LINKS))
@@ -60,25 +60,27 @@ def test_a_full_disk_refuses_and_keeps_what_it_had() -> None:
     assert storage.history(10) == []
 
 
-@pytest.mark.parametrize("cut, state_after", [(Cut.BEFORE_SAVE, FIRST), (Cut.AFTER_SAVE, SECOND)])
+@pytest.mark.parametrize(
+    "cut, state_after", [(CrashPoint.BEFORE_SAVE, FIRST), (CrashPoint.AFTER_SAVE, SECOND)]
+)
 def test_a_power_cut_leaves_the_old_state_or_the_new_one(
-    cut: Cut, state_after: DurableState
+    cut: CrashPoint, state_after: DurableState
 ) -> None:
     """Before the save the old one is there, after it the new one; the process dies either way."""
     disk = SimulatedDisk()
     storage = disk.open()
     storage.save(Save(state=FIRST))
-    disk.cut = cut
+    disk.crash_point = cut
 
-    with pytest.raises(PowerCut):  # noqa: PT012 - the save, and what comes right after it
+    with pytest.raises(SimulatedCrash):  # noqa: PT012 - the save, and what comes right after it
         storage.save(Save(state=SECOND))
-        disk.die_if_due()
+        disk.crash_if_due()
 
     assert disk.state == state_after
-    disk.die_if_due()
+    disk.crash_if_due()
 
 
-def test_a_wiped_disk_is_new_and_counts_its_lives() -> None:
+def test_a_wipe_empties_the_disk_and_increments_its_incarnation() -> None:
     """Nothing is left; the life's number tells observers that memory was lost."""
     disk = SimulatedDisk()
     storage = disk.open()
@@ -92,7 +94,7 @@ def test_a_wiped_disk_is_new_and_counts_its_lives() -> None:
     assert disk.life == 1
 
 
-def test_the_file_of_a_running_server_cannot_be_lost() -> None:
+def test_the_disk_of_a_running_server_cannot_be_wiped() -> None:
     """A wipe needs the process to be down: the file is held."""
     disk = SimulatedDisk()
     disk.open()
@@ -111,15 +113,15 @@ def test_a_dead_process_cannot_write() -> None:
         storage.save(Save(state=FIRST))
 
 
-def cut_short(*, fails: bool = False) -> SimulatedDisk:
+def disk_with_unsynced_write(*, fails: bool = False) -> SimulatedDisk:
     """Return a disk with FIRST on it, and SECOND written and not synced: its process is gone."""
     disk = SimulatedDisk()
     storage = disk.open()
     storage.save(Save(state=FIRST))
-    disk.in_flight = Outbox(save=Save(state=SECOND))
-    disk.fails = fails
-    disk.cut = None if fails else Cut.IN_SAVE
-    with pytest.raises(StorageError if fails else PowerCut):
+    disk.in_flight_outbox = Outbox(save=Save(state=SECOND))
+    disk.fails_next_save = fails
+    disk.crash_point = None if fails else CrashPoint.IN_SAVE
+    with pytest.raises(StorageError if fails else SimulatedCrash):
         storage.save(Save(state=SECOND))
     assert disk.state == FIRST
     storage.close()
@@ -129,11 +131,11 @@ def cut_short(*, fails: bool = False) -> SimulatedDisk:
 @pytest.mark.parametrize("fails", [False, True])
 def test_unsynced_writes_survive_a_process_crash(fails: bool) -> None:
     """The next process finds it, makes it durable, and whoever watches is told."""
-    disk = cut_short(fails=fails)
+    disk = disk_with_unsynced_write(fails=fails)
 
     assert disk.open().load() == SECOND
 
-    assert disk.survived is not None
+    assert disk.recovered_outbox is not None
     assert disk.state == SECOND
     disk.release()
     assert disk.lose_power(0.0) == ""
@@ -153,16 +155,16 @@ def test_a_power_failure_loses_or_tears_what_was_not_synced(
     amount: float, lost: str, state: DurableState
 ) -> None:
     """Who loads finds the torn record, and takes the one before it: the old state or the new."""
-    disk = cut_short()
+    disk = disk_with_unsynced_write()
 
     assert disk.lose_power(amount) == lost
 
     assert disk.open().load() == state
 
 
-def test_a_torn_write_is_followed_by_sound_ones() -> None:
+def test_a_save_after_a_torn_write_is_durable() -> None:
     """The next save takes its place."""
-    disk = cut_short()
+    disk = disk_with_unsynced_write()
     disk.lose_power(0.5)
     storage = disk.open()
     storage.load()
@@ -208,7 +210,7 @@ def test_a_storage_that_does_not_sync_is_caught() -> None:
 
 def test_a_disk_that_fails_once_works_again() -> None:
     """The save is refused, the next process saves."""
-    disk = cut_short(fails=True)
+    disk = disk_with_unsynced_write(fails=True)
 
     storage = disk.open()
     storage.load()

@@ -14,19 +14,19 @@ from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, Faul
 from multipaxos.instruments.simulation.network import ROUGH
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.instruments.simulation.servers.calls import ClientCall
-from multipaxos.instruments.simulation.workloads.clients import history_of
+from multipaxos.instruments.simulation.workloads.clients import client_history
 from multipaxos.machines.dictionary import Dictionary
 
 INCREMENT = ("INCR", "n")
 COUNTERS = "tests.simulation.machines:Counters"
 
 
-def counted(run: RandomRun) -> tuple[int, int, int]:
+def count_increments(run: RandomRun) -> tuple[int, int, int]:
     """Return how many increments were acknowledged, how many were made, and how many there are."""
     calls = [call for call in run.cluster.calls.values() if call.command[0] == "INCR"]
     acknowledged = sum(isinstance(call.outcome, Chosen) for call in calls)
-    held = run.cluster.invariants.applied.model.prefixes[-1].value
-    return acknowledged, len(calls), sum(map(int, held.values()))
+    counters = run.cluster.invariants.applied.model.prefixes[-1].value
+    return acknowledged, len(calls), sum(map(int, counters.values()))
 
 
 @pytest.mark.parametrize("master", [False, True], ids=["plain", "master"])
@@ -54,9 +54,9 @@ def test_a_counter_matches_the_acknowledged_increments(master: bool, sessions: i
         run = RandomRun(plan)
         retried += run.play().answered_elsewhere
 
-        acknowledged, made, there = counted(run)
-        assert acknowledged <= there <= made
-        unknown += made - acknowledged
+        acknowledged, submitted, applied = count_increments(run)
+        assert acknowledged <= applied <= submitted
+        unknown += submitted - acknowledged
 
     assert retried > 10
     assert unknown > 10
@@ -67,19 +67,21 @@ def test_a_counter_matches_the_acknowledged_increments(master: bool, sessions: i
 )
 def test_a_failover_applies_nothing_twice(kind: FaultKind) -> None:
     """One kind of fault at a time, often: each takes mastership away, or endangers it."""
-    lost = 0
+    disrupted_requests = 0
     for seed in range(2):
-        chances = FaultPlan(network=ROUGH, chances={kind: 0.4}, clock_error=0.9)
+        fault_plan = FaultPlan(network=ROUGH, probabilities={kind: 0.4}, clock_error=0.9)
         run = RandomRun(
-            RunPlan(seed=seed, state=COUNTERS, master=True, rate=4.0, seconds=40, chances=chances)
+            RunPlan(
+                seed=seed, state=COUNTERS, master=True, rate=4.0, seconds=40, chances=fault_plan
+            )
         )
         result = run.play()
-        acknowledged, made, there = counted(run)
-        assert acknowledged <= there <= made
-        lost += result.answered_elsewhere + result.unknown
+        acknowledged, submitted, applied = count_increments(run)
+        assert acknowledged <= applied <= submitted
+        disrupted_requests += result.answered_elsewhere + result.unknown
 
     # A clock that errs within what is allowed leaves no client without its answer.
-    assert lost > 0 or kind is FaultKind.CLOCK
+    assert disrupted_requests > 0 or kind is FaultKind.CLOCK
 
 
 # -------------------------------------------------------------------------------- by hand
@@ -101,11 +103,12 @@ def cluster_of_three(*, bug: str | None = None, sessions_max: int = 256) -> Simu
     return cluster
 
 
-def increment_unanswered(cluster: SimulatedCluster) -> ClientCall:
+def increment_and_crash_before_reply(cluster: SimulatedCluster) -> ClientCall:
     """Have ann ask A to increment n: it is chosen, and A dies before it can tell her."""
     call = cluster.submit("A", INCREMENT, client="ann")
     chosen = cluster.run_until(
-        lambda: call.request_id in cluster.invariants.applied.model.done, limit_seconds=1.0
+        lambda: call.request_id in cluster.invariants.applied.model.applied_requests,
+        limit_seconds=1.0,
     )
     assert chosen
     cluster.crash("A")
@@ -116,7 +119,7 @@ def increment_unanswered(cluster: SimulatedCluster) -> ClientCall:
 def retry_after_failover(bug: str | None) -> tuple[SimulatedCluster, ClientCall]:
     """Let bob increment n through B, and then ann ask B again for what A was asked."""
     cluster = cluster_of_three(bug=bug)
-    call = increment_unanswered(cluster)
+    call = increment_and_crash_before_reply(cluster)
     cluster.submit("B", INCREMENT, client="bob")
     cluster.run_for(10.0)
     cluster.retry(call, "B")
@@ -124,7 +127,7 @@ def retry_after_failover(bug: str | None) -> tuple[SimulatedCluster, ClientCall]
     return cluster, call
 
 
-def test_a_retry_through_another_server_is_answered_as_the_first_time() -> None:
+def test_a_retry_through_another_server_returns_the_original_result() -> None:
     """Ann's was the first: she is told 1, though n is 2 by then."""
     cluster, call = retry_after_failover(None)
 
@@ -139,10 +142,10 @@ def test_a_retry_that_is_applied_again_is_caught() -> None:
         retry_after_failover("retry-without-id")
 
 
-def retry_after_others(bug: str | None) -> tuple[SimulatedCluster, ClientCall]:
+def retry_after_session_eviction(bug: str | None) -> tuple[SimulatedCluster, ClientCall]:
     """Let three others write before ann asks again, where the chain remembers two clients."""
     cluster = cluster_of_three(bug=bug, sessions_max=2)
-    call = increment_unanswered(cluster)
+    call = increment_and_crash_before_reply(cluster)
     for name in ("bob", "cid", "dan"):
         cluster.submit("B", INCREMENT, client=name)
         cluster.run_for(5.0)
@@ -151,25 +154,25 @@ def retry_after_others(bug: str | None) -> tuple[SimulatedCluster, ClientCall]:
     return cluster, call
 
 
-def test_a_retry_of_a_forgotten_request_is_not_applied() -> None:
+def test_a_retry_whose_session_was_evicted_is_not_applied() -> None:
     """Its client said when it asked first, so the chain knows what it may have forgotten."""
-    cluster, call = retry_after_others(None)
+    cluster, call = retry_after_session_eviction(None)
 
     assert isinstance(call.outcome, Unknown)
     assert "may have forgotten it" in call.outcome.reason
     assert cluster.invariants.applied.model.prefixes[-1].value["n"] == "4"
-    assert find_violation(history_of(cluster), cluster.machine) == ()
+    assert find_violation(client_history(cluster), cluster.machine) == ()
 
 
-def test_a_retry_that_is_as_old_as_its_newest_try_is_applied_twice() -> None:
+def test_a_server_that_resets_the_age_of_a_retry_is_caught_applying_it_twice() -> None:
     """I9: the bug is in what the server makes of the age, and nowhere else."""
     with pytest.raises(
         InvariantViolation, match=r"request ann/1 was applied in link \d+ and is applied again"
     ):
-        retry_after_others("age-of-newest-try")
+        retry_after_session_eviction("age-of-newest-try")
 
 
-def test_a_new_request_is_done_though_many_were_forgotten() -> None:
+def test_a_new_request_is_applied_although_sessions_were_evicted() -> None:
     """Who heard of the newest link is taken for as young as that."""
     cluster = cluster_of_three(sessions_max=2)
     for number, name in enumerate(("ann", "bob", "cid", "dan", "ann")):

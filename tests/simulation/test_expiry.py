@@ -13,7 +13,7 @@ from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.instruments.simulation.workloads.schedule import Request
 
 LOCKS = ("a", "b", "c")
-SECONDS_MAX = 8.0
+TTL_SECONDS_MAX = 8.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -26,44 +26,44 @@ class LockPlan(RunPlan):
     def request_schedule(self) -> tuple[Request, ...]:
         rng = Random(f"{self.seed}/locks")
         return tuple(
-            replace(request, command=self._taking(request.number, rng))
+            replace(request, command=self._acquire_command(request.number, rng))
             for request in RunPlan.request_schedule(self)
         )
 
-    def _taking(self, number: int, rng: Random) -> tuple[str, ...]:
-        milliseconds = str(rng.randint(1, int(SECONDS_MAX * 1000)))
+    def _acquire_command(self, number: int, rng: Random) -> tuple[str, ...]:
+        milliseconds = str(rng.randint(1, int(TTL_SECONDS_MAX * 1000)))
         return ("SET", rng.choice(LOCKS), f"holder-{number}", "NX", "PX", milliseconds)
 
 
 class LockRun(RandomRun):
     """Asks at its end whether a lock ever had two holders."""
 
-    taken = 0
+    acquisitions = 0
     """It stays so in a run that ends early, because an old copy of a disk got past the alarm."""
 
     @override
     def _check_results(self) -> None:
-        taken: defaultdict[str, list[tuple[int, float, float]]] = defaultdict(list)
+        holders_by_lock: defaultdict[str, list[tuple[int, float, float]]] = defaultdict(list)
         for call in self.cluster.calls.values():
             if isinstance(call.outcome, Chosen) and call.result is True and call.returned_at:
                 _, lock, _, _, _, milliseconds = call.command
                 held_until = call.called_at + int(milliseconds) / 1000
-                taken[lock].append((call.outcome.link, held_until, call.returned_at))
-        self.taken = sum(map(len, taken.values()))
-        for lock, holders in taken.items():
-            for (_, held_until, _), (_, _, told_at) in pairwise(sorted(holders)):
-                assert told_at >= held_until, f"{lock} has two holders"
+                holders_by_lock[lock].append((call.outcome.link, held_until, call.returned_at))
+        self.acquisitions = sum(map(len, holders_by_lock.values()))
+        for lock, holders in holders_by_lock.items():
+            for (_, held_until, _), (_, _, acquired_at) in pairwise(sorted(holders)):
+                assert acquired_at >= held_until, f"{lock} has two holders"
 
 
 @pytest.mark.parametrize("master", [False, True])
 def test_no_lock_has_two_holders(master: bool) -> None:
     """Whoever took one has it for as long as was asked, counted from the call; then others can."""
-    taken = 0
+    acquisitions = 0
     for seed in range(1, 7):
         plan = LockPlan(
             seed=seed, master=master, rate=6, seconds=30, variety=seed if seed % 2 else None
         )
         run = LockRun(plan)
         run.play()
-        taken += run.taken
-    assert taken > 50, "most locks were never free again"
+        acquisitions += run.acquisitions
+    assert acquisitions > 50, "most locks were never free again"

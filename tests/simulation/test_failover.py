@@ -2,15 +2,15 @@
 
 from functools import partial
 
-from tests.strategies.support import running_with_master
+from tests.strategies.support import cluster_with_master
 
 from composable_paxos import PeerID
 from multipaxos.chain.links import NewMaster
 from multipaxos.composition import strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 
-WITH_LINKS = strategy_names(master=True, without=["heartbeats"])
-ROUNDS_SECONDS = 0.1
+WITHOUT_HEARTBEATS = strategy_names(master=True, without=["heartbeats"])
+ELECTION_MARGIN_SECONDS = 0.1
 """What a few rounds may take, and a duel, beyond the wait for the end of the lease."""
 
 
@@ -28,7 +28,7 @@ def has_master(cluster: SimulatedCluster) -> bool:
     return bool(cluster.trusting())
 
 
-def has_settled(cluster: SimulatedCluster) -> bool:
+def is_not_renewing(cluster: SimulatedCluster) -> bool:
     """Tell whether no bid for mastership is on its way."""
     return not is_renewing(cluster)
 
@@ -41,25 +41,25 @@ def is_renewing(cluster: SimulatedCluster) -> bool:
     )
 
 
-def test_whenever_a_master_dies_writes_go_on_when_its_lease_has_ended() -> None:
+def test_writes_resume_as_soon_as_a_dead_masters_lease_expires() -> None:
     """One survivor asks a little before another's respect ends: it need not ask again."""
     for seed in range(60):
-        cluster, master = running_with_master(seed)
+        cluster, master = cluster_with_master(seed)
         cluster.run_for(1.0 + seed / 60)
 
         waited = seconds_until_answered(cluster, master)
 
-        assert waited <= cluster.settings.lease_seconds + ROUNDS_SECONDS, f"seed {seed}"
+        assert waited <= cluster.settings.lease_seconds + ELECTION_MARGIN_SECONDS, f"seed {seed}"
 
 
-def test_a_master_that_dies_while_it_renews_its_lease_gets_no_further_one() -> None:
+def test_a_crash_during_lease_renewal_does_not_delay_failover() -> None:
     """The survivors find its bid accepted and must choose it, but its time is over by then."""
     for seed in range(20):
-        cluster, master = running_with_master(seed, strategies=WITH_LINKS)
-        assert cluster.run_until(partial(has_settled, cluster), limit_seconds=1.0)
+        cluster, master = cluster_with_master(seed, strategies=WITHOUT_HEARTBEATS)
+        assert cluster.run_until(partial(is_not_renewing, cluster), limit_seconds=1.0)
         assert cluster.run_until(partial(is_renewing, cluster), limit_seconds=1.0)
 
         waited = seconds_until_answered(cluster, master)
 
-        assert waited <= cluster.settings.lease_seconds + ROUNDS_SECONDS, f"seed {seed}"
+        assert waited <= cluster.settings.lease_seconds + ELECTION_MARGIN_SECONDS, f"seed {seed}"
         assert cluster.run_until(partial(has_master, cluster), limit_seconds=1.0), f"seed {seed}"

@@ -10,10 +10,10 @@ from typing_extensions import override
 
 from multipaxos.chain.effects import Outbox, Save
 from multipaxos.chain.links import DurableState
-from multipaxos.instruments.cli.simulated_storage import disks_of, json_storage
+from multipaxos.instruments.cli.simulated_storage import disk_factory, json_storage
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.simulation.disks.disk import Cut, PowerCut
-from multipaxos.instruments.simulation.disks.file_disk import STEPS_OF_A_SAVE, FileDisk
+from multipaxos.instruments.simulation.disks.disk import CrashPoint, SimulatedCrash
+from multipaxos.instruments.simulation.disks.file_disk import FAULTY_OPERATION_NUMBERS, FileDisk
 from multipaxos.instruments.simulation.disks.file_system import SimulatedFileSystem
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.machines.register import Register
@@ -22,7 +22,9 @@ from multipaxos.runtime.storage import JsonStorage
 
 FIRST = DurableState(birth="b", instance=1)
 SECOND = DurableState(birth="b", instance=2)
-AMOUNTS = [(step - 1) / len(STEPS_OF_A_SAVE) for step in STEPS_OF_A_SAVE]
+WRITTEN_FRACTIONS = [
+    (step - 1) / len(FAULTY_OPERATION_NUMBERS) for step in FAULTY_OPERATION_NUMBERS
+]
 """One for each step of a save."""
 
 
@@ -31,57 +33,58 @@ def register_storage(files: SimulatedFileSystem, uid: str) -> Storage:
     return json_storage(files, uid, machine=Register(), sessions_max=9)
 
 
-def outbox_of(state: DurableState) -> Outbox:
+def outbox_with_save(state: DurableState) -> Outbox:
     """Return what an event leaves that saves *state*."""
     return Outbox(save=Save(state=state))
 
 
 def save_and_crash(
-    amount: float, make_storage: Callable[[SimulatedFileSystem, str], Storage] = register_storage
+    written_fraction: float,
+    make_storage: Callable[[SimulatedFileSystem, str], Storage] = register_storage,
 ) -> FileDisk:
     """Return a disk with FIRST on it, whose process died at some step of the save of SECOND."""
     disk = FileDisk("A", make_storage)
     storage = disk.open()
     storage.load()
     storage.save(Save(state=FIRST))
-    disk.in_flight = outbox_of(SECOND)
-    disk.cut, disk.amount = Cut.IN_SAVE, amount
+    disk.in_flight_outbox = outbox_with_save(SECOND)
+    disk.crash_point, disk.written_fraction = CrashPoint.IN_SAVE, written_fraction
     try:
         storage.save(Save(state=SECOND))
-    except PowerCut:
+    except SimulatedCrash:
         assert disk.state == FIRST
     storage.close()
     return disk
 
 
-@pytest.mark.parametrize("amount", AMOUNTS)
+@pytest.mark.parametrize("amount", WRITTEN_FRACTIONS)
 @pytest.mark.parametrize("kept", [0.0, 0.3, 0.6, 0.99])
 def test_a_power_cut_at_any_step_leaves_the_old_state_or_the_new_one(
     amount: float, kept: float
 ) -> None:
     """However much of what was not synced has reached the platter."""
     disk = save_and_crash(amount)
-    returned = disk.state
+    last_saved = disk.state
 
     disk.lose_power(kept)
 
-    assert disk.open().load() in ([SECOND] if returned == SECOND else [FIRST, SECOND])
+    assert disk.open().load() in ([SECOND] if last_saved == SECOND else [FIRST, SECOND])
 
 
 def test_both_the_old_and_the_new_state_occur() -> None:
     """The steps lie before and after the point of no return."""
-    found = set()
-    for amount in AMOUNTS:
-        disk = save_and_crash(amount)
+    loaded_instances = set()
+    for written_fraction in WRITTEN_FRACTIONS:
+        disk = save_and_crash(written_fraction)
         disk.lose_power(0.0)
         state = disk.open().load()
         assert state is not None
-        found.add(state.instance)
+        loaded_instances.add(state.instance)
 
-    assert found == {1, 2}
+    assert loaded_instances == {1, 2}
 
 
-@pytest.mark.parametrize("amount", AMOUNTS)
+@pytest.mark.parametrize("amount", WRITTEN_FRACTIONS)
 def test_a_loaded_state_survives_a_power_cut(amount: float) -> None:
     """It may be the state of a save that was killed: it is made durable before it is trusted."""
     disk = save_and_crash(amount)
@@ -94,14 +97,18 @@ def test_a_loaded_state_survives_a_power_cut(amount: float) -> None:
     assert disk.open().load() == loaded
 
 
-@pytest.mark.parametrize("amount", AMOUNTS)
+@pytest.mark.parametrize("amount", WRITTEN_FRACTIONS)
 def test_a_failed_write_raises_and_leaves_either_state(amount: float) -> None:
     """An error of the disk at any step: the server stops, and returns from what is there."""
     disk = FileDisk("A", register_storage)
     storage = disk.open()
     storage.load()
     storage.save(Save(state=FIRST))
-    disk.in_flight, disk.fails, disk.amount = outbox_of(SECOND), True, amount
+    disk.in_flight_outbox, disk.fails_next_save, disk.written_fraction = (
+        outbox_with_save(SECOND),
+        True,
+        amount,
+    )
     try:
         storage.save(Save(state=SECOND))
     except StorageError as error:
@@ -111,8 +118,8 @@ def test_a_failed_write_raises_and_leaves_either_state(amount: float) -> None:
     assert disk.open().load() in (FIRST, SECOND)
 
 
-@pytest.mark.parametrize("amount", AMOUNTS)
-def test_a_save_that_nobody_could_note_fails_before_it_writes(amount: float) -> None:
+@pytest.mark.parametrize("amount", WRITTEN_FRACTIONS)
+def test_a_disk_that_breaks_just_before_a_save_keeps_the_old_state(amount: float) -> None:
     """A disk that breaks while its server stands still in a save leaves the old state there."""
     disk = FileDisk("A", register_storage)
     storage = disk.open()
@@ -120,9 +127,9 @@ def test_a_save_that_nobody_could_note_fails_before_it_writes(amount: float) -> 
     storage.save(Save(state=FIRST))
 
     def break_disk() -> None:
-        disk.fails, disk.amount = True, amount
+        disk.fails_next_save, disk.written_fraction = True, amount
 
-    disk.stall = break_disk
+    disk.before_next_save = break_disk
     with pytest.raises(StorageError):
         storage.save(Save(state=SECOND))
     storage.close()
@@ -130,14 +137,18 @@ def test_a_save_that_nobody_could_note_fails_before_it_writes(amount: float) -> 
     assert disk.open().load() == FIRST
 
 
-@pytest.mark.parametrize("amount", AMOUNTS)
+@pytest.mark.parametrize("amount", WRITTEN_FRACTIONS)
 def test_a_state_loaded_after_a_failed_write_survives_a_power_cut(amount: float) -> None:
     """No later sync repairs one that failed: what is found is written anew before it is trusted."""
     disk = FileDisk("A", register_storage)
     storage = disk.open()
     storage.load()
     storage.save(Save(state=FIRST))
-    disk.in_flight, disk.fails, disk.amount = outbox_of(SECOND), True, amount
+    disk.in_flight_outbox, disk.fails_next_save, disk.written_fraction = (
+        outbox_with_save(SECOND),
+        True,
+        amount,
+    )
     with suppress(StorageError):
         storage.save(Save(state=SECOND))
     storage.close()
@@ -156,13 +167,13 @@ def test_a_full_disk_keeps_what_it_had() -> None:
     storage = disk.open()
     storage.load()
     storage.save(Save(state=FIRST))
-    disk.full = True
+    disk.is_full = True
 
     with pytest.raises(StorageError, match="No space left on device"):
         storage.save(Save(state=SECOND))
 
     storage.close()
-    disk.full = False
+    disk.is_full = False
     assert disk.open().load() == FIRST
 
 
@@ -176,7 +187,7 @@ def test_a_wiped_disk_has_no_file() -> None:
     assert disk.life == 1
 
 
-class WithoutSync(SimulatedFileSystem):
+class WithoutDirectorySync(SimulatedFileSystem):
     """Files that a storage forgets to sync: as if it had not asked."""
 
     @override
@@ -184,10 +195,10 @@ class WithoutSync(SimulatedFileSystem):
         """Leave the names in the cache."""
 
 
-def test_a_storage_that_does_not_sync_the_name_is_caught() -> None:
+def test_a_storage_that_does_not_sync_the_directory_is_caught() -> None:
     """I8: its save returns, but a power cut would take back what it renamed."""
     disk = FileDisk("A", register_storage)
-    disk.files = WithoutSync()
+    disk.files = WithoutDirectorySync()
     storage = disk.open()
     storage.load()
 
@@ -195,12 +206,12 @@ def test_a_storage_that_does_not_sync_the_name_is_caught() -> None:
         storage.save(Save(state=FIRST))
 
 
-class TearsRenamed(JsonStorage):
+class RenamesBeforeSync(JsonStorage):
     """A storage that renames a file whose content it has not synced."""
 
     @override
-    def _replace_file(self, text: bytes) -> None:
-        self.files.create(self.path.with_name("new")).write(0, text)
+    def _replace_file(self, encoded: bytes) -> None:
+        self.files.create(self.path.with_name("new")).write(0, encoded)
         self.files.rename(self.path.with_name("new"), self.path)
         self.files.sync_directory(self.path.parent)
 
@@ -209,7 +220,7 @@ def test_a_storage_that_renames_before_it_syncs_is_left_with_a_torn_file() -> No
     """Who loads it is told that it is damaged: it is not taken for a missing one."""
 
     def make_storage(files: Any, uid: str) -> Storage:
-        return TearsRenamed(
+        return RenamesBeforeSync(
             Path("/state"),
             cluster="simulated",
             uid=uid,
@@ -257,7 +268,7 @@ def test_no_fault_breaks_an_invariant_on_real_storage(
             seconds=30,
             traced=True,
         )
-        run = RandomRun(plan, disks=disks_of(plan))
+        run = RandomRun(plan, disks=disk_factory(plan))
         run.play()
         lost += sum(
             event.fields.get("fault") in ("lost writes", "torn write")
@@ -272,7 +283,7 @@ def test_the_storage_does_not_change_what_happens() -> None:
     traces = []
     for storage in ("simulated", "json", "log"):
         plan = RunPlan(seed=1, faults="calm", storage=storage, traced=True, seconds=20)
-        run = RandomRun(plan, disks=disks_of(plan))
+        run = RandomRun(plan, disks=disk_factory(plan))
         run.play()
         traces.append(run.cluster.trace.events[1:])
 

@@ -6,7 +6,7 @@ from multipaxos.cli import main
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 
 
-def test_a_read_that_a_proxy_retried_counts_from_its_first_try() -> None:
+def test_a_read_that_a_proxy_retried_may_take_effect_at_its_first_attempt() -> None:
     """A paused server answered the first try of a WATCH after another server got the second."""
     plan = RunPlan(
         seed=17, master=True, focus="proxy", state="dictionary", founded=True, seconds=2, rate=30
@@ -23,6 +23,6 @@ def test_an_absolute_time_may_be_proposed_as_a_duration() -> None:
         "--focus scripts --keep-requests 35 --switch-off delay"
     )
 
-    done = CliRunner().invoke(main, command.split())
+    result = CliRunner().invoke(main, command.split())
 
-    assert done.exit_code == 0, done.output
+    assert result.exit_code == 0, result.output

@@ -73,5 +73,5 @@ def test_a_dependence_on_the_hash_seed_fails(
     )
 
     printed = " ".join(result.output.split())
-    assert any(one in printed for one in said.split("|"))
+    assert any(alternative in printed for alternative in said.split("|"))
     assert result.exit_code == (words != "Sorted")

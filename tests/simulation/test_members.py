@@ -8,31 +8,31 @@ from multipaxos.chain.effects import Timer
 from multipaxos.composition import strategy_names
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.disks.disk import Cut
+from multipaxos.instruments.simulation.disks.disk import CrashPoint
+from multipaxos.instruments.simulation.nemesis.disk_rollbacks import DiskRollbacks
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
-from multipaxos.instruments.simulation.nemesis.old_copies import OldCopies
 from multipaxos.instruments.simulation.network import NetworkModel
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 
 
-def members_of(cluster: SimulatedCluster, uid: str) -> tuple[str, ...]:
+def voters_known_to(cluster: SimulatedCluster, uid: str) -> tuple[str, ...]:
     """Return who votes, as far as *uid* knows."""
-    charter = cluster.servers[uid].replica.snapshot.charter
-    assert charter is not None
-    return charter.voters
+    membership = cluster.servers[uid].replica.snapshot.charter
+    assert membership is not None
+    return membership.voters
 
 
-def change(cluster: SimulatedCluster, uid: str, *words: str) -> bool:
+def change_members(cluster: SimulatedCluster, uid: str, *command: str) -> bool:
     """Ask *uid* for a change of the members; return whether it was made."""
-    charter = cluster.servers[uid].replica.snapshot.charter
-    assert charter is not None
-    verb, *arguments = words
-    call = cluster.submit(uid, ("MULTIPAXOS", "MEMBERS", verb, str(charter.since), *arguments))
+    membership = cluster.servers[uid].replica.snapshot.charter
+    assert membership is not None
+    verb, *arguments = command
+    call = cluster.submit(uid, ("MULTIPAXOS", "MEMBERS", verb, str(membership.since), *arguments))
     assert cluster.run_until(lambda: call.answered, limit_seconds=10.0)
     return call.result is True
 
 
-def test_a_server_that_nobody_else_lists_founds_no_chain() -> None:
+def test_a_server_that_nobody_else_lists_bootstraps_no_chain() -> None:
     """A server that is to be added later may be there before the chain is."""
     for seed in range(12):
         cluster = SimulatedCluster(
@@ -46,47 +46,51 @@ def test_a_server_that_nobody_else_lists_founds_no_chain() -> None:
 
         cluster.run_for(20.0)
 
-        assert [members_of(cluster, uid) for uid in "ABC"] == [("A", "B", "C")] * 3
+        assert [voters_known_to(cluster, uid) for uid in "ABC"] == [("A", "B", "C")] * 3
         assert cluster.servers["E"].replica.founding is None
 
 
-def test_the_last_member_goes_on_alone_and_with_others_again() -> None:
+def test_a_cluster_can_shrink_to_one_member_and_grow_again() -> None:
     """With nobody to ask for news, a member asks nobody; once there is somebody, it does."""
     cluster = SimulatedCluster("AB", founded=True)
     cluster.start()
-    assert change(cluster, "A", "REMOVE", "B")
+    assert change_members(cluster, "A", "REMOVE", "B")
     cluster.run_for(25.0)
-    assert members_of(cluster, "A") == ("A",)
+    assert voters_known_to(cluster, "A") == ("A",)
 
-    assert change(cluster, "A", "ADD", "B", "b:1", "b:2")
+    assert change_members(cluster, "A", "ADD", "B", "b:1", "b:2")
 
-    assert cluster.run_until(lambda: members_of(cluster, "A") == ("A", "B"), limit_seconds=15.0)
+    assert cluster.run_until(
+        lambda: voters_known_to(cluster, "A") == ("A", "B"), limit_seconds=15.0
+    )
     assert cluster.servers["A"].driver is not None
     assert cluster.servers["A"].driver.seconds_left(Timer.SYNC) > 0
 
 
 @pytest.mark.parametrize(
-    "fault", [{}, {"full": True}, {"fails": True}, {"cut": Cut.BEFORE_SAVE}], ids=str
+    "fault",
+    [{}, {"is_full": True}, {"fails_next_save": True}, {"crash_point": CrashPoint.BEFORE_SAVE}],
+    ids=str,
 )
-def test_a_faulty_disk_is_not_replaced_by_a_copy(fault: dict[str, object]) -> None:
+def test_a_faulty_disk_is_not_rolled_back(fault: dict[str, object]) -> None:
     """Its file is lost, and nothing comes in its place."""
     cluster = SimulatedCluster(founded=True, strategies=strategy_names(master=False))
     cluster.start()
-    copies = OldCopies(cluster)
-    copies.take("A")
+    rollbacks = DiskRollbacks(cluster)
+    rollbacks.save_image("A")
     for number in range(3):
         cluster.submit("A", ("SET", f"v{number}"))
         cluster.run_for(1.0)
     cluster.crash("A")
     vars(cluster.servers["A"].disk).update(fault)
 
-    assert copies.put_back("A", 0) is not bool(fault)
+    assert rollbacks.roll_back("A", 0) is not bool(fault)
 
 
 @pytest.mark.parametrize("inherited", [False, True], ids=["new", "of an older version"])
 def test_no_fault_breaks_an_invariant_while_the_members_change(inherited: bool) -> None:
     """Members are added, replaced and removed; in the end every request is answered."""
-    charters = 0
+    configurations = 0
     for seed in range(6):
         plan = RunPlan(
             seed=seed,
@@ -102,8 +106,8 @@ def test_no_fault_breaks_an_invariant_while_the_members_change(inherited: bool) 
         run.play()
 
         prefixes = run.cluster.invariants.applied.model.prefixes
-        charters += len({prefix.charter for prefix in prefixes})
-    assert charters > 10
+        configurations += len({prefix.charter for prefix in prefixes})
+    assert configurations > 10
 
 
 @pytest.mark.parametrize("removed", ["B", "AB"])
@@ -113,9 +117,9 @@ def test_a_removed_server_without_a_disk_does_not_catch_up(removed: str) -> None
     cluster = run.cluster
     cluster.start()
     for change in (("ADD", "C", "c:1", "c:2"), *(("REMOVE", uid) for uid in removed)):
-        charter = cluster.invariants.applied.model.prefixes[-1].charter
-        assert charter is not None
-        command = ("MULTIPAXOS", "MEMBERS", change[0], str(charter.since), *change[1:])
+        membership = cluster.invariants.applied.model.prefixes[-1].charter
+        assert membership is not None
+        command = ("MULTIPAXOS", "MEMBERS", change[0], str(membership.since), *change[1:])
         cluster.submit("B", command)
         cluster.run_for(3)
     cluster.crash("B")
@@ -139,43 +143,45 @@ def test_no_removal_leaves_a_lost_disk_in_a_cluster_of_two(
     assert RandomRun(plan).play().happened[FaultKind.LOST_DISK]
 
 
-def test_a_life_that_was_lost_before_counts_as_forgetful_when_it_comes_back() -> None:
+def test_a_rollback_to_an_earlier_incarnation_explains_a_forgotten_promise() -> None:
     """A copy may have forgotten more than the disk that it replaces ever held."""
     cluster = SimulatedCluster(founded=True)
-    copies = OldCopies(cluster)
+    rollbacks = DiskRollbacks(cluster)
     for uid in cluster.servers:
         cluster.start(uid)
     cluster.submit("A", ("SET", "first"))
     cluster.run_for(1.0)
-    copies.take("A")
+    rollbacks.save_image("A")
     for number in range(3):
         cluster.submit("B", ("SET", str(number)))
         cluster.run_for(1.0)
-    reached, disk = cluster.servers["A"].replica.instance, cluster.servers["A"].disk
+    last_instance, disk = cluster.servers["A"].replica.instance, cluster.servers["A"].disk
     cluster.crash("A")
-    newest = disk.recent[-1]
-    disk.recent[-1] = newest._replace(state=replace(newest.state, birth="later", instance=1))
+    newest = disk.recent_images[-1]
+    disk.recent_images[-1] = newest._replace(state=replace(newest.state, birth="later", instance=1))
 
-    assert copies.put_back("A", draw=0)
+    assert rollbacks.roll_back("A", random_number=0)
 
     assert disk.rollback is not None
-    disk.rollback.has_run = True
-    assert copies.explain(InvariantViolation("I3 PromiseKept", reached - 1, "it voted there"))
+    disk.rollback.has_run_undetected = True
+    assert rollbacks.explains(
+        InvariantViolation("I3 PromiseKept", last_instance - 1, "it voted there")
+    )
 
 
-def test_an_old_copy_of_a_sole_member_counts_as_let_in_with_its_first_vote() -> None:
+def test_the_rollback_of_a_sole_member_counts_as_undetected_at_its_first_vote() -> None:
     """It needs nobody else, so it breaks a rule before it has saved or sent anything."""
     run = RandomRun(RunPlan(seed=1, servers=1, faults="none", founded=True, seconds=6.0))
-    cluster, copies = run.cluster, run.nemesis.old_copies
-    copies.take("A")
+    cluster, rollbacks = run.cluster, run.nemesis.rollbacks
+    rollbacks.save_image("A")
 
-    def put_back() -> None:
+    def roll_back() -> None:
         cluster.crash("A")
-        assert copies.put_back("A", draw=0)
+        assert rollbacks.roll_back("A", random_number=0)
         cluster.start("A")
         cluster.submit("A", ("SET", "again"))
 
-    cluster.time.call_at(5.0, put_back)
+    cluster.time.call_at(5.0, roll_back)
     result = run.play()
 
     assert result.harm is not None

@@ -8,14 +8,18 @@ import pytest
 
 from multipaxos.composition import compose, strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, FaultPlan, Gone
+from multipaxos.instruments.simulation.nemesis.fault_plan import (
+    FaultKind,
+    FaultPlan,
+    PermanentFailure,
+)
 from multipaxos.instruments.simulation.nemesis.injector import Nemesis
-from multipaxos.instruments.simulation.nemesis.schedule import Fault, draw_faults
+from multipaxos.instruments.simulation.nemesis.schedule import Fault, generate_faults
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.trace import TraceEvent
 
-SIGNS: Mapping[FaultKind, Callable[[TraceEvent], bool]] = {
+IS_TRACE_EVENT_OF_FAULT: Mapping[FaultKind, Callable[[TraceEvent], bool]] = {
     FaultKind.CRASH: lambda event: event.kind == "crashed",
     FaultKind.CRASH_IN_SAVE: lambda event: event.kind == "crashed",
     FaultKind.POWER_FAILURE: lambda event: event.kind == "crashed",
@@ -36,32 +40,34 @@ SIGNS: Mapping[FaultKind, Callable[[TraceEvent], bool]] = {
 @pytest.mark.parametrize("kind", FaultKind)
 def test_a_fault_of_each_kind_happens_and_breaks_nothing(kind: FaultKind) -> None:
     """It is counted, seen in the trace, and mended: every request is answered in the end."""
-    chances = FaultPlan(chances={kind: 0.3}, clock_error=1.0)
+    fault_plan = FaultPlan(probabilities={kind: 0.3}, clock_error=1.0)
 
     # A majority may be down for most of a run, which then shows too little.
-    plans = (RunPlan(seed=n, seconds=30, rate=3.0, chances=chances, traced=True) for n in (1, 2))
-    played = ((run, run.play()) for run in map(RandomRun, plans))
-    run, result = next(each for each in played if each[1].answered > 40)
+    plans = (RunPlan(seed=n, seconds=30, rate=3.0, chances=fault_plan, traced=True) for n in (1, 2))
+    results = ((run, run.play()) for run in map(RandomRun, plans))
+    run, result = next(pair for pair in results if pair[1].answered > 40)
 
     assert result.happened[kind] > 3
-    assert sum(map(SIGNS[kind], run.cluster.trace.events)) > 1
+    assert sum(map(IS_TRACE_EVENT_OF_FAULT[kind], run.cluster.trace.events)) > 1
 
 
-def fault_of(kind: FaultKind, **details: Any) -> Fault:
+def make_fault(kind: FaultKind, **details: Any) -> Fault:
     """Return a fault at 1 s that befalls B of A, B, C for 5 s."""
     fields: dict[str, Any] = {
         "number": 1,
         "at": 1.0,
         "kind": kind,
-        "draw": 1,
+        "selector": 1,
         "seconds": 5.0,
-        "amount": 0.5,
-        "companions": (False,) * 9,
+        "magnitude": 0.5,
+        "on_target_side": (False,) * 9,
     }
     return Fault(**(fields | details))
 
 
-def cluster_with(*faults: Fault, clock_error: float = 0.0) -> tuple[SimulatedCluster, Nemesis]:
+def start_cluster_with_faults(
+    *faults: Fault, clock_error: float = 0.0
+) -> tuple[SimulatedCluster, Nemesis]:
     """Return a cluster at link 1 whose nemesis has begun."""
     cluster = SimulatedCluster(founded=True)
     nemesis = Nemesis(cluster, faults, clock_error=clock_error)
@@ -78,9 +84,11 @@ def cluster_with(*faults: Fault, clock_error: float = 0.0) -> tuple[SimulatedClu
         (FaultKind.BRIDGE, {("A", "C"), ("C", "A")}),
     ],
 )
-def test_wires_are_cut_and_mended(kind: FaultKind, blocked: set[tuple[str, str]]) -> None:
+def test_network_paths_are_blocked_and_then_healed(
+    kind: FaultKind, blocked: set[tuple[str, str]]
+) -> None:
     """Around B; from B to one other; between the two that B still reaches."""
-    cluster, _ = cluster_with(fault_of(kind))
+    cluster, _ = start_cluster_with_faults(make_fault(kind))
 
     cluster.run_for(2)
     assert set(cluster.network.wires.blocked) == blocked
@@ -89,11 +97,11 @@ def test_wires_are_cut_and_mended(kind: FaultKind, blocked: set[tuple[str, str]]
     assert not cluster.network.wires.blocked
 
 
-def test_a_partition_that_ends_does_not_mend_another() -> None:
+def test_healing_one_partition_does_not_heal_another() -> None:
     """Each is mended after its own time."""
-    cluster, _ = cluster_with(
-        fault_of(FaultKind.PARTITION, seconds=9.0),
-        fault_of(FaultKind.ONE_WAY, number=2, draw=2, seconds=2.0),
+    cluster, _ = start_cluster_with_faults(
+        make_fault(FaultKind.PARTITION, seconds=9.0),
+        make_fault(FaultKind.ONE_WAY, number=2, selector=2, seconds=2.0),
     )
 
     cluster.run_for(4)
@@ -101,32 +109,34 @@ def test_a_partition_that_ends_does_not_mend_another() -> None:
     assert set(cluster.network.wires.blocked) == {("B", "A"), ("A", "B"), ("B", "C"), ("C", "B")}
 
 
-def test_the_disk_of_more_than_a_minority_is_never_lost() -> None:
+def test_only_a_minority_of_disks_is_ever_lost() -> None:
     """The cluster promises to survive one of three: the second loss does not happen."""
-    cluster, nemesis = cluster_with(
-        fault_of(FaultKind.LOST_DISK),
-        fault_of(FaultKind.LOST_DISK, number=2, draw=2, at=1.5),
+    cluster, nemesis = start_cluster_with_faults(
+        make_fault(FaultKind.LOST_DISK),
+        make_fault(FaultKind.LOST_DISK, number=2, selector=2, at=1.5),
     )
 
     cluster.run_for(2)
 
-    assert nemesis.happened == {FaultKind.LOST_DISK: 1}
+    assert nemesis.fault_counts == {FaultKind.LOST_DISK: 1}
     assert [cluster.servers[uid].disk.life for uid in "ABC"] == [0, 1, 0]
 
 
-def test_no_more_disks_are_lost_before_the_founding_than_the_first_rules_bear() -> None:
+def test_disk_losses_before_bootstrap_respect_the_initial_quorum_sizes() -> None:
     """Where four of five must promise, two without a memory would stop the chain for good."""
     strategies = strategy_names(master=False, extra=("flexible-quorums",))
     cluster = SimulatedCluster("ABCDE", replica_class=compose(strategies))
-    lost = [fault_of(FaultKind.LOST_DISK, draw=n, at=0.1 * n, seconds=0.01) for n in (1, 2)]
-    nemesis = Nemesis(cluster, lost)
+    disk_losses = [
+        make_fault(FaultKind.LOST_DISK, selector=n, at=0.1 * n, seconds=0.01) for n in (1, 2)
+    ]
+    nemesis = Nemesis(cluster, disk_losses)
     cluster.partition(*"ABCDE")
     cluster.start()
     nemesis.start()
 
     cluster.run_for(1)
 
-    assert nemesis.happened == {FaultKind.LOST_DISK: 1}
+    assert nemesis.fault_counts == {FaultKind.LOST_DISK: 1}
 
 
 def test_the_only_configured_server_may_lose_its_disk() -> None:
@@ -134,16 +144,19 @@ def test_the_only_configured_server_may_lose_its_disk() -> None:
     cluster = SimulatedCluster("ABC", founders="A", founded=True)
     cluster.start()
     for uid in "BC":
-        charter = cluster.servers["A"].replica.snapshot.charter
-        assert charter is not None
+        membership = cluster.servers["A"].replica.snapshot.charter
+        assert membership is not None
         cluster.submit(
-            "A", (MULTIPAXOS, "MEMBERS", "ADD", str(charter.since), uid, f"{uid}:1", f"{uid}:2")
+            "A", (MULTIPAXOS, "MEMBERS", "ADD", str(membership.since), uid, f"{uid}:1", f"{uid}:2")
         )
         cluster.run_for(10)
     assert cluster.servers["C"].replica.is_member
     now = cluster.time.now
-    lost = [fault_of(FaultKind.LOST_DISK, draw=draw, at=now + 1 + draw) for draw in (0, 1)]
-    Nemesis(cluster, lost).start()
+    disk_losses = [
+        make_fault(FaultKind.LOST_DISK, selector=selector, at=now + 1 + selector)
+        for selector in (0, 1)
+    ]
+    Nemesis(cluster, disk_losses).start()
 
     cluster.run_for(3)
 
@@ -152,12 +165,12 @@ def test_the_only_configured_server_may_lose_its_disk() -> None:
 
 def test_a_server_that_is_down_cannot_crash() -> None:
     """What did not happen is not counted."""
-    cluster, nemesis = cluster_with(
-        fault_of(FaultKind.CRASH), fault_of(FaultKind.CRASH, number=2, at=2.0)
+    cluster, nemesis = start_cluster_with_faults(
+        make_fault(FaultKind.CRASH), make_fault(FaultKind.CRASH, number=2, at=2.0)
     )
 
     cluster.run_for(3)
-    assert nemesis.happened == {FaultKind.CRASH: 1}
+    assert nemesis.fault_counts == {FaultKind.CRASH: 1}
     assert not cluster.servers["B"].up
 
     cluster.run_for(5)
@@ -166,7 +179,7 @@ def test_a_server_that_is_down_cannot_crash() -> None:
 
 def test_a_power_cut_ends_all_processes_at_once() -> None:
     """All return after a while, from their disks."""
-    cluster, _ = cluster_with(fault_of(FaultKind.POWER_CUT))
+    cluster, _ = start_cluster_with_faults(make_fault(FaultKind.POWER_CUT))
 
     cluster.run_for(2)
     assert cluster.live() == []
@@ -177,16 +190,20 @@ def test_a_power_cut_ends_all_processes_at_once() -> None:
 
 def test_a_clock_changes_its_rate_within_the_error() -> None:
     """From the slowest, at an amount of zero, to the fastest."""
-    for amount, rate in ((0.0, 0.99), (0.5, 1.0), (1.0, 1.01)):
-        cluster, _ = cluster_with(fault_of(FaultKind.CLOCK, amount=amount), clock_error=0.01)
+    for magnitude, rate in ((0.0, 0.99), (0.5, 1.0), (1.0, 1.01)):
+        cluster, _ = start_cluster_with_faults(
+            make_fault(FaultKind.CLOCK, magnitude=magnitude), clock_error=0.01
+        )
         cluster.run_for(2)
         assert cluster.servers["B"].clock.rate == pytest.approx(rate)
 
 
 def test_stopping_the_nemesis_repairs_every_fault() -> None:
     """All servers run, all wires are whole, all disks have room."""
-    everything = FaultPlan(chances=dict.fromkeys(FaultKind, 0.5), clock_error=0.01)
-    cluster, nemesis = cluster_with(*draw_faults(1, everything, 20.0), clock_error=0.01)
+    everything = FaultPlan(probabilities=dict.fromkeys(FaultKind, 0.5), clock_error=0.01)
+    cluster, nemesis = start_cluster_with_faults(
+        *generate_faults(1, everything, 20.0), clock_error=0.01
+    )
     cluster.run_for(20)
 
     nemesis.stop()
@@ -194,16 +211,18 @@ def test_stopping_the_nemesis_repairs_every_fault() -> None:
 
     assert len(cluster.live()) == 3
     assert not cluster.network.wires.blocked
-    assert not any(server.disk.full for server in cluster.servers.values())
-    before = Counter(nemesis.happened)
+    assert not any(server.disk.is_full for server in cluster.servers.values())
+    before = Counter(nemesis.fault_counts)
     cluster.run_for(30)
-    assert Counter(nemesis.happened) == before
+    assert Counter(nemesis.fault_counts) == before
 
 
-@pytest.mark.parametrize("gone", [Gone.DEAD, Gone.CUT_OFF])
-def test_a_minority_may_stay_away_and_the_others_go_on(gone: Gone) -> None:
+@pytest.mark.parametrize("gone", [PermanentFailure.DEAD, PermanentFailure.CUT_OFF])
+def test_the_majority_makes_progress_when_a_minority_fails_permanently(
+    gone: PermanentFailure,
+) -> None:
     """Of three servers one is dead, or reaches nobody, for good."""
-    cluster, nemesis = cluster_with()
+    cluster, nemesis = start_cluster_with_faults()
     cluster.run_for(1)
 
     nemesis.stop(gone)
@@ -211,15 +230,15 @@ def test_a_minority_may_stay_away_and_the_others_go_on(gone: Gone) -> None:
 
     assert cluster.run_until(lambda: call.answered, limit_seconds=20)
     assert (len(cluster.live()), len(cluster.network.wires.blocked)) == (
-        (2, 0) if gone is Gone.DEAD else (3, 4)
+        (2, 0) if gone is PermanentFailure.DEAD else (3, 4)
     )
 
 
-def test_the_server_that_stays_away_is_the_one_that_lost_its_disk() -> None:
+def test_the_server_that_fails_permanently_is_the_one_that_lost_its_disk() -> None:
     """With a sound one gone and a forgetful one left, nobody could answer."""
-    cluster, nemesis = cluster_with(fault_of(FaultKind.LOST_DISK, seconds=100.0))
+    cluster, nemesis = start_cluster_with_faults(make_fault(FaultKind.LOST_DISK, seconds=100.0))
     cluster.run_for(2)
 
-    nemesis.stop(Gone.DEAD)
+    nemesis.stop(PermanentFailure.DEAD)
 
     assert [server.uid for server in cluster.live()] == ["A", "C"]

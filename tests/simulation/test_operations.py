@@ -4,17 +4,17 @@ from dataclasses import dataclass, replace
 
 import pytest
 from tests.simulation.campaigns import all_runs
-from tests.simulation.mistakes import MISTAKES
+from tests.simulation.injected_bugs import INJECTED_BUGS
 from typing_extensions import override
 
-from multipaxos.instruments.cli.simulated_storage import real_run
-from multipaxos.instruments.invariants.timing import TimeWatch
+from multipaxos.instruments.cli.simulated_storage import build_run
+from multipaxos.instruments.invariants.chain_time import ChainTimeChecker
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.nemesis.majorities import can_decide, draw_majority
+from multipaxos.instruments.simulation.nemesis.majorities import can_decide, random_minimal_quorum
 from multipaxos.instruments.simulation.operations.schedule import (
-    NUMBERED_FROM,
+    FIRST_STEP_NUMBER,
     OperatorStep,
     StepKind,
 )
@@ -22,7 +22,7 @@ from multipaxos.instruments.simulation.plan import PlanError, RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
 from multipaxos.machines.charter import MULTIPAXOS
 
-TIGHT = next(
+SMALL_LINKS_SWARM_SEED = next(
     number
     for number in range(100)
     if "link_bytes_max" in RunPlan(seed=0, variety=number).swarm.limits
@@ -31,7 +31,7 @@ TIGHT = next(
 
 
 @dataclass(frozen=True, kw_only=True)
-class Scripted(RunPlan):
+class ScriptedOperatorPlan(RunPlan):
     """A calm run in which one server grows to three, and the operator then takes these *kinds*."""
 
     kinds: tuple[StepKind, ...] = ()
@@ -46,24 +46,24 @@ class Scripted(RunPlan):
     def step_schedule(self) -> tuple[OperatorStep, ...]:
         return tuple(
             OperatorStep(
-                number=NUMBERED_FROM + place, at=0.0, kind=kind, seed=10 * self.seed + place
+                number=FIRST_STEP_NUMBER + index, at=0.0, kind=kind, seed=10 * self.seed + index
             )
-            for place, kind in enumerate((StepKind.GROW, *self.kinds))
+            for index, kind in enumerate((StepKind.GROW, *self.kinds))
         )
 
 
 @pytest.mark.parametrize("kind", StepKind)
-def test_each_step_is_taken_and_leaves_a_cluster_that_decides(kind: StepKind) -> None:
+def test_each_operator_step_completes_and_leaves_a_working_cluster(kind: StepKind) -> None:
     """With any majority, after all servers were restarted."""
-    plan = Scripted(seed=1, kinds=(StepKind.STOP,) * (kind is StepKind.START) + (kind,))
+    plan = ScriptedOperatorPlan(seed=1, kinds=(StepKind.STOP,) * (kind is StepKind.START) + (kind,))
 
-    result = real_run(replace(plan, kinds=(*plan.kinds, StepKind.MAJORITY))).play()
+    result = build_run(replace(plan, kinds=(*plan.kinds, StepKind.MAJORITY))).play()
 
     assert result.steps_taken[kind]
     assert result.steps_taken[StepKind.MAJORITY]
 
 
-def test_the_end_of_the_faults_leaves_a_drill_its_partition() -> None:
+def test_a_restore_drill_stays_partitioned_when_the_faults_end() -> None:
     """A copy that reaches the real servers before it has begun halts, as it should."""
     plan = RunPlan(seed=337066040, servers=2, spares=2, operations=True, founded=True)
     steps = (2000023, 2000026, 2000027, 2000030)
@@ -71,14 +71,16 @@ def test_the_end_of_the_faults_leaves_a_drill_its_partition() -> None:
     drill = plan.step_schedule()[-1]
     assert (drill.kind, int(drill.at)) == (StepKind.DRILL, 58)
 
-    assert real_run(plan).play().steps_taken[StepKind.DRILL]
+    assert build_run(plan).play().steps_taken[StepKind.DRILL]
 
 
 def test_a_restored_chain_claims_no_decision_on_a_link_that_it_skipped() -> None:
     """The founder's proposal decided link 0, and not the one before the backup's."""
-    plan = Scripted(seed=1, kinds=(StepKind.RESTORE,), master=True, without=("master",), seconds=20)
+    plan = ScriptedOperatorPlan(
+        seed=1, kinds=(StepKind.RESTORE,), master=True, without=("master",), seconds=20
+    )
 
-    assert real_run(plan).play().steps_taken[StepKind.RESTORE]
+    assert build_run(plan).play().steps_taken[StepKind.RESTORE]
 
 
 @pytest.mark.parametrize(
@@ -86,61 +88,69 @@ def test_a_restored_chain_claims_no_decision_on_a_link_that_it_skipped() -> None
     [
         (
             "recovery is not saved",
-            Scripted(seed=0, kinds=(StepKind.RECOVER,), storage="log"),
+            ScriptedOperatorPlan(seed=0, kinds=(StepKind.RECOVER,), storage="log"),
             "I8 .* after a restart it",
         ),
         (
             "alarm hears its own echo",
-            Scripted(seed=0, kinds=(StepKind.LOAD,) * 2),
+            ScriptedOperatorPlan(seed=0, kinds=(StepKind.LOAD,) * 2),
             "I12 .* gives up its vote",
         ),
         (
             "save counted too soon",
-            Scripted(seed=3, kinds=(StepKind.LOAD,)),
+            ScriptedOperatorPlan(seed=3, kinds=(StepKind.LOAD,)),
             "I12 .* gives up its vote",
         ),
         (
             "founding does not listen first",
-            Scripted(seed=0, kinds=(StepKind.WIPE,) * 3),
+            ScriptedOperatorPlan(seed=0, kinds=(StepKind.WIPE,) * 3),
             "I1 .* founded a second chain",
         ),
         (
             "local addresses beat the chain's",
-            Scripted(seed=0, kinds=(StepKind.MOVE,)),
+            ScriptedOperatorPlan(seed=0, kinds=(StepKind.MOVE,)),
             "I12 .*move.* is not complete",
         ),
         (
             "link too large to be sent",
-            Scripted(seed=0, kinds=(StepKind.LARGE_VALUES,), variety=TIGHT, rate=1.0),
+            ScriptedOperatorPlan(
+                seed=0, kinds=(StepKind.LARGE_VALUES,), variety=SMALL_LINKS_SWARM_SEED, rate=1.0
+            ),
             "I12 ",
         ),
-        ("own users' file wins", Scripted(seed=0, kinds=(StepKind.OLD_USERS,)), "I23 "),
-        ("restore keeps its first users", Scripted(seed=0, kinds=(StepKind.OLD_USERS,)), "I23 "),
+        ("own users' file wins", ScriptedOperatorPlan(seed=0, kinds=(StepKind.OLD_USERS,)), "I23 "),
+        (
+            "restore keeps its first users",
+            ScriptedOperatorPlan(seed=0, kinds=(StepKind.OLD_USERS,)),
+            "I23 ",
+        ),
     ],
 )
-def test_a_fault_that_needs_an_operator_is_found(mistake: str, plan: RunPlan, words: str) -> None:
+def test_a_bug_that_only_operator_steps_trigger_is_found(
+    mistake: str, plan: RunPlan, words: str
+) -> None:
     """Most were real faults, which campaigns without an operator could not find."""
 
-    def play_seeds() -> None:
+    def run_seeds() -> None:
         for seed in range(plan.seed, plan.seed + 12):
-            real_run(replace(plan, seed=seed)).play()
+            build_run(replace(plan, seed=seed)).play()
 
-    with MISTAKES[mistake].planted(), pytest.raises(InvariantViolation, match=words):
-        play_seeds()
+    with INJECTED_BUGS[mistake].injected(), pytest.raises(InvariantViolation, match=words):
+        run_seeds()
 
 
-def test_a_founding_that_is_finished_for_other_founders_is_found() -> None:
+def test_completing_a_bootstrap_for_other_initial_members_is_caught() -> None:
     """Wiped former members found a chain, each with another list of servers."""
     plan = RunPlan(seed=2, spares=2, operations=True, faults="calm", rate=0.5)
 
-    with MISTAKES["any founding is finished"].planted():
+    with INJECTED_BUGS["any founding is finished"].injected():
         assert "I6 QuorumsIntersect at link 0" in str(RandomRun(plan).violation())
     assert RandomRun(plan).violation() is None
 
 
-def test_a_stray_chain_halts_and_its_server_rejoins() -> None:
+def test_an_accidental_second_chain_halts_and_its_server_rejoins() -> None:
     """A founder that hears nobody in time founds again; the cluster's own chain loses nothing."""
-    run = real_run(Scripted(seed=1, rate=2.0))
+    run = build_run(ScriptedOperatorPlan(seed=1, rate=2.0))
     cluster = run.cluster
 
     def lose_first_disk() -> None:
@@ -153,17 +163,21 @@ def test_a_stray_chain_halts_and_its_server_rejoins() -> None:
     cluster.time.call_at(30.0, cluster.heal)
     run.play()
 
-    assert len(cluster.chains.known) == 2
+    assert len(cluster.chains.by_name) == 2
     assert cluster.servers["A"].replica.chain_id == cluster.chains.current.name
     assert cluster.servers["A"].disk.life == 3  # It was wiped twice, and gave up its vote once.
 
 
 @pytest.mark.parametrize("servers, stays_a_copy", [(3, True), (1, False)])
-def test_a_spare_with_an_unnoticed_old_copy_is_added(servers: int, stays_a_copy: bool) -> None:
+def test_a_spare_server_with_an_undetected_disk_rollback_can_be_added(
+    servers: int, stays_a_copy: bool
+) -> None:
     """It may keep that state only if the others can decide without it, should the alarm ring."""
-    copies = []
+    undetected_rollbacks = []
     for seed in range(6):
-        run = real_run(Scripted(seed=seed, servers=servers, spares=1, founded=True, seconds=3.0))
+        run = build_run(
+            ScriptedOperatorPlan(seed=seed, servers=servers, spares=1, founded=True, seconds=3.0)
+        )
         cluster, spare = run.cluster, run.plan.uids[-1]
         state = cluster.servers["A"].disk.state
         assert state is not None
@@ -172,29 +186,29 @@ def test_a_spare_with_an_unnoticed_old_copy_is_added(servers: int, stays_a_copy:
         run.play()
 
         assert cluster.servers[spare].replica.is_member
-        copies.append(cluster.servers[spare].disk.is_old_copy)
-    assert any(copies) == stays_a_copy
+        undetected_rollbacks.append(cluster.servers[spare].disk.has_undetected_rollback)
+    assert any(undetected_rollbacks) == stays_a_copy
 
 
-def test_a_copy_of_a_replaced_life_halts_and_is_started_without_state() -> None:
+def test_a_server_rolled_back_to_a_replaced_incarnation_halts_and_rejoins_empty() -> None:
     """Its witnesses have restarted. It finds its place taken, and tells the operator."""
-    run = real_run(Scripted(seed=1, servers=3, spares=0, founded=True, seconds=10.0))
+    run = build_run(ScriptedOperatorPlan(seed=1, servers=3, spares=0, founded=True, seconds=10.0))
     cluster = run.cluster
-    copy = cluster.servers["A"].disk.recent[-1]
+    disk_image = cluster.servers["A"].disk.recent_images[-1]
 
     def lose_disk() -> None:
         cluster.crash("A")
         cluster.wipe("A")
         cluster.start("A")
 
-    def put_back() -> None:
+    def roll_back() -> None:
         for uid in "ABC":
             cluster.crash(uid)
-        cluster.put_back("A", *copy)
+        cluster.put_back("A", *disk_image)
         cluster.start()
 
     cluster.time.call_at(3.0, lose_disk)
-    cluster.time.call_at(6.0, put_back)
+    cluster.time.call_at(6.0, roll_back)
     run.play()
 
     assert cluster.servers["A"].replica.is_member
@@ -202,7 +216,9 @@ def test_a_copy_of_a_replaced_life_halts_and_is_started_without_state() -> None:
 
 
 @pytest.mark.parametrize("servers, is_permitted", [(2, True), (1, False)])
-def test_no_change_makes_a_majority_depend_on_an_old_copy(servers: int, is_permitted: bool) -> None:
+def test_no_reconfiguration_makes_a_majority_depend_on_a_rolled_back_disk(
+    servers: int, is_permitted: bool
+) -> None:
     """The operator who changes the members at random asks first, too."""
     run = RandomRun(RunPlan(seed=1, servers=servers, spares=1, founded=True))
     state, spare = run.cluster.servers["A"].disk.state, run.plan.uids[-1]
@@ -215,17 +231,17 @@ def test_no_change_makes_a_majority_depend_on_an_old_copy(servers: int, is_permi
 
 
 @pytest.mark.parametrize("seed, master", [(1, False), (2, True)])
-def test_drawn_steps_break_no_invariant_under_faults(seed: int, master: bool) -> None:
+def test_random_operator_steps_break_no_invariant_under_faults(seed: int, master: bool) -> None:
     """On the real storage, codec and address book."""
     plan = RunPlan(seed=seed, master=master, spares=2, storage="log", operations=True, seconds=20)
 
-    assert real_run(plan).play().steps_taken
+    assert build_run(plan).play().steps_taken
 
 
-def test_a_run_with_an_operator_is_the_same_each_time_and_needs_no_real_parts() -> None:
+def test_a_run_with_an_operator_is_deterministic_and_needs_no_real_components() -> None:
     """The real messenger draws marks of its own, which must not show."""
     plan = RunPlan(seed=3, spares=1, operations=True, seconds=10, traced=True)
-    runs = [real_run(plan), real_run(plan), RandomRun(plan)]
+    runs = [build_run(plan), build_run(plan), RandomRun(plan)]
 
     for run in runs:
         run.play()
@@ -233,7 +249,7 @@ def test_a_run_with_an_operator_is_the_same_each_time_and_needs_no_real_parts() 
     assert runs[0].cluster.trace.events == runs[1].cluster.trace.events
 
 
-def test_steps_are_selected_like_faults() -> None:
+def test_kept_faults_also_selects_operator_steps() -> None:
     """So a failing run shrinks to the steps that matter."""
     plan = RunPlan(seed=1, operations=True)
     second = plan.step_schedule()[1]
@@ -248,26 +264,26 @@ def test_an_operator_needs_a_cluster_that_makes_progress() -> None:
         RunPlan(seed=1, operations=True, without=("sync",))
 
 
-def test_campaigns_draw_operators_unless_the_user_has_chosen_what_they_need() -> None:
+def test_campaigns_include_operator_runs_unless_the_storage_is_fixed() -> None:
     """Such runs have real storage and spare servers."""
     plans = [run.plan for run in all_runs(CampaignPlan(seed=1, runs=200)) if run.plan.operations]
-    settled = CampaignPlan(seed=1, runs=200, settled=frozenset({"storage"}))
+    fixed_storage = CampaignPlan(seed=1, runs=200, settled=frozenset({"storage"}))
 
     assert 5 < len(plans) < 40
     assert all(plan.spares and plan.storage != "simulated" for plan in plans)
-    assert not any(run.plan.operations for run in all_runs(settled))
+    assert not any(run.plan.operations for run in all_runs(fixed_storage))
 
 
-def test_any_majority_is_drawn() -> None:
+def test_every_minimal_majority_is_sampled() -> None:
     """Progress is not always demanded of the same servers."""
     cluster = SimulatedCluster("ABC", founded=True)
 
-    drawn = {"".join(draw_majority(cluster, cluster.rng)) for _ in range(20)}
+    majorities = {"".join(random_minimal_quorum(cluster, cluster.rng)) for _ in range(20)}
 
-    assert drawn == {"AB", "AC", "BC"}
+    assert majorities == {"AB", "AC", "BC"}
 
 
-def test_a_majority_is_one_of_the_newest_members() -> None:
+def test_a_majority_is_counted_in_the_latest_membership() -> None:
     """A has missed the removal of C, but the two are a majority no more."""
     cluster = SimulatedCluster("ABC", founded=True)
     cluster.start("B", "C")
@@ -281,9 +297,11 @@ def test_a_majority_is_one_of_the_newest_members() -> None:
 def test_links_chosen_in_one_save_are_checked_in_order(monkeypatch: pytest.MonkeyPatch) -> None:
     """A lone server that admits another chooses two at once. I13 would blame the wrong link."""
     numbers: list[int] = []
-    monkeypatch.setattr(TimeWatch, "chosen", lambda _, number, *__, **___: numbers.append(number))
+    monkeypatch.setattr(
+        ChainTimeChecker, "check_chosen", lambda _, number, *__, **___: numbers.append(number)
+    )
 
-    real_run(Scripted(seed=1, seconds=10.0, master=True, founded=True)).play()
+    build_run(ScriptedOperatorPlan(seed=1, seconds=10.0, master=True, founded=True)).play()
 
     assert numbers
     assert numbers == sorted(numbers)

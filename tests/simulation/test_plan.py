@@ -31,14 +31,14 @@ def test_an_invalid_plan_is_refused(wrong: dict[str, Any], sentence: str) -> Non
         replace(RunPlan(seed=1), **wrong)
 
 
-def test_a_plan_travels_to_another_process() -> None:
+def test_a_plan_can_be_pickled() -> None:
     """A campaign hands plans to its workers."""
     plan = RunPlan(seed=1, kept_faults=(1, 2), switched_off=("loss",))
 
     assert pickle.loads(pickle.dumps(plan)) == plan  # noqa: S301 - our own
 
 
-def test_the_command_says_what_differs_from_the_usual() -> None:
+def test_the_command_line_includes_every_non_default_option() -> None:
     """And always what a reader wants to see."""
     plan = RunPlan(seed=7)
     assert plan.command_line() == (
@@ -68,7 +68,7 @@ def test_the_command_says_what_differs_from_the_usual() -> None:
 
 
 @pytest.mark.parametrize("text", ["none", "1", "1-3", "1-3,7,9-10", "12"])
-def test_numbers_are_read_as_they_are_written(text: str) -> None:
+def test_number_ranges_round_trip(text: str) -> None:
     """As spans."""
     assert render_numbers(parse_numbers(text)) == text
 

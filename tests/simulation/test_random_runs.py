@@ -6,12 +6,16 @@ import pytest
 
 from multipaxos.chain.effects import Outbox
 from multipaxos.chain.messages import Envelope
-from multipaxos.composition import ON_REQUEST, compose, with_quorums
+from multipaxos.composition import OPT_IN, compose, with_quorums
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, FaultPlan, Gone
+from multipaxos.instruments.simulation.nemesis.fault_plan import (
+    FaultKind,
+    FaultPlan,
+    PermanentFailure,
+)
 from multipaxos.instruments.simulation.network import CALM
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
-from multipaxos.machines.keyed import COMMANDS
+from multipaxos.machines.keyed_machine import COMMANDS
 
 
 @pytest.mark.parametrize("faults", ["rough", "cruel"])
@@ -22,23 +26,25 @@ def test_no_fault_breaks_an_invariant(faults: str, master: bool) -> None:
 
     Each kind of fault must have happened: a test of nothing would pass as well.
     """
-    happened: Counter[str] = Counter()
+    fault_counts: Counter[str] = Counter()
     answered = 0
 
     for seed in range(4, 11):
         result = RandomRun(RunPlan(seed=seed, master=master, faults=faults, seconds=45)).play()
-        happened.update(result.happened)
+        fault_counts.update(result.happened)
         answered += result.answered
 
-    assert set(happened) == set(FaultKind)
+    assert set(fault_counts) == set(FaultKind)
     assert answered > 60
 
 
 @pytest.mark.parametrize("state", ["dictionary", "tests.simulation.machines:Bids"])
 @pytest.mark.parametrize("sessions", [None, 2])
-def test_no_fault_breaks_an_invariant_of_any_state(state: str, sessions: int | None) -> None:
+def test_no_fault_breaks_an_invariant_with_any_state_machine(
+    state: str, sessions: int | None
+) -> None:
     """Whatever is replicated, and however many clients the chain remembers."""
-    answered = elsewhere = local = 0
+    answered = answered_elsewhere = local_reads = 0
 
     for seed in range(7):
         plan = RunPlan(
@@ -53,11 +59,11 @@ def test_no_fault_breaks_an_invariant_of_any_state(state: str, sessions: int | N
         )
         result = RandomRun(plan).play()
         answered += result.answered
-        elsewhere += result.answered_elsewhere
-        local += result.local_reads
+        answered_elsewhere += result.answered_elsewhere
+        local_reads += result.local_reads
 
     assert answered > 80
-    assert min(elsewhere, local) > 2
+    assert min(answered_elsewhere, local_reads) > 2
 
 
 @pytest.mark.parametrize("servers", [1, 2, 4, 5])
@@ -90,7 +96,7 @@ def test_a_strategy_that_is_left_out_is_not_needed_for_safety(without: str) -> N
 
 @pytest.mark.parametrize(
     "extra",
-    [*((name,) for name in ON_REQUEST), ON_REQUEST, ("tests.strategies.own:Favourite",)],
+    [*((name,) for name in OPT_IN), OPT_IN, ("tests.strategies.own:Favourite",)],
     ids=str,
 )
 @pytest.mark.parametrize("master", [False, True], ids=["plain", "master"])
@@ -136,12 +142,16 @@ def test_without_faults_nobody_waits_long() -> None:
     assert max(waits) < 0.02
 
 
-@pytest.mark.parametrize("gone", [Gone.DEAD, Gone.CUT_OFF])
-def test_every_request_is_answered_while_a_minority_stays_away(gone: Gone) -> None:
+@pytest.mark.parametrize("gone", [PermanentFailure.DEAD, PermanentFailure.CUT_OFF])
+def test_every_request_is_answered_although_a_minority_fails_permanently(
+    gone: PermanentFailure,
+) -> None:
     """I12 is demanded of the majority that healed."""
     for seed in range(4):
-        chances = FaultPlan(network=CALM, chances=dict.fromkeys(FaultKind, 0.05), gone=gone)
-        run = RandomRun(RunPlan(seed=seed, servers=5, seconds=20, chances=chances))
+        fault_plan = FaultPlan(
+            network=CALM, probabilities=dict.fromkeys(FaultKind, 0.05), permanent_failure=gone
+        )
+        run = RandomRun(RunPlan(seed=seed, servers=5, seconds=20, chances=fault_plan))
         run.play()
         assert all(call.answered for call in run.cluster.calls.values())
 
@@ -158,7 +168,7 @@ def test_a_majority_that_never_heals_breaks_progress() -> None:
     assert run.result().answered > 0
 
 
-class Counts:
+class CountingObserver:
     """Counts two things, and overrides nothing else."""
 
     def __init__(self) -> None:
@@ -182,7 +192,7 @@ class Counts:
 @pytest.mark.parametrize("traced", [False, True])
 def test_observers_see_a_run_with_a_trace_and_without_one(traced: bool) -> None:
     """And change nothing of it."""
-    counts = Counts()
+    counts = CountingObserver()
     plan = RunPlan(seed=4, seconds=20, traced=traced)
 
     result = RandomRun(plan, observers=(counts,)).play()
@@ -195,10 +205,10 @@ def test_observers_see_a_run_with_a_trace_and_without_one(traced: bool) -> None:
     assert abs(messages - result.delivered) < 20
 
 
-def test_a_run_does_not_contain_a_bug_in_a_command(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_exception_in_a_command_fails_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
     """A server would go on, and no invariant would show it."""
-    for declared in COMMANDS.values():
-        monkeypatch.setattr(declared, "function", lambda *_: 1 / 0)
+    for declaration in COMMANDS.values():
+        monkeypatch.setattr(declaration, "function", lambda *_: 1 / 0)
 
     with pytest.raises(ZeroDivisionError):
         RandomRun(RunPlan(seed=1, seconds=20, state="dictionary", faults="calm")).play()

@@ -2,10 +2,10 @@
 
 import pytest
 from tests.simulation.campaigns import all_runs
-from tests.simulation.mistakes import MISTAKES
+from tests.simulation.injected_bugs import INJECTED_BUGS
 
 from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan
-from multipaxos.instruments.simulation.campaigns.search import FIRST_GENERATION
+from multipaxos.instruments.simulation.campaigns.guided_search import FIRST_GENERATION_SIZE
 from multipaxos.instruments.simulation.random_run import RandomRun
 
 
@@ -19,11 +19,15 @@ from multipaxos.instruments.simulation.random_run import RandomRun
 )
 def test_a_campaign_finds_a_stale_read_in_its_first_runs(mistake: str, rule: str) -> None:
     """The same run without the mistake passes."""
-    runs = all_runs(CampaignPlan(seed=2, runs=FIRST_GENERATION, has_service=False))
+    runs = all_runs(CampaignPlan(seed=2, runs=FIRST_GENERATION_SIZE, has_service=False))
     plans = [run.plan for run in runs if run.plan.focus == "reads"]
 
-    with MISTAKES[mistake].planted():
-        plan, violation = next((each, v) for each in plans if (v := RandomRun(each).violation()))
+    with INJECTED_BUGS[mistake].injected():
+        plan, violation = next(
+            (candidate, violated)
+            for candidate in plans
+            if (violated := RandomRun(candidate).violation())
+        )
 
     assert f'reads alone, against the rule "{rule}"' in violation.explanation
     assert RandomRun(plan).violation() is None

@@ -5,14 +5,19 @@ from dataclasses import replace
 import pytest
 
 from multipaxos.instruments.diagram.matching import match_messages
-from multipaxos.instruments.simulation.nemesis.fault_plan import Gone, draw_fault_plan
+from multipaxos.instruments.simulation.nemesis.fault_plan import PermanentFailure, random_fault_plan
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 
 
 def with_replays(plan: RunPlan) -> RunPlan:
     """Return *plan* with twenty replays a second, and a minority that dies in the end."""
-    chances = draw_fault_plan(plan.seed, plan.faults)
-    return replace(plan, chances=replace(chances, replay_seconds=0.05, gone=Gone.DEAD))
+    fault_plan = random_fault_plan(plan.seed, plan.faults)
+    return replace(
+        plan,
+        chances=replace(
+            fault_plan, replay_interval_seconds=0.05, permanent_failure=PermanentFailure.DEAD
+        ),
+    )
 
 
 @pytest.mark.parametrize("master", [False, True], ids=["plain", "master"])
@@ -41,14 +46,14 @@ def test_a_replay_may_be_almost_as_old_as_the_run(
 
     events = run.cluster.trace.events
     ages = [
-        events[each.ended].seconds - events[each.sent].seconds
-        for each in match_messages(events)
-        if each.sent and each.ended
+        events[match.ended].seconds - events[match.sent].seconds
+        for match in match_messages(events)
+        if match.sent and match.ended
     ]
     assert (max(ages) > 8) is is_late
 
 
-def test_replays_outlast_the_faults_and_the_master() -> None:
+def test_replayed_lease_renewals_of_a_dead_master_do_not_prevent_an_election() -> None:
     """The others must elect a master, although the dead one's last request keeps coming."""
     plan = with_replays(RunPlan(seed=1, faults="calm", master=True, seconds=5, rate=0.2))
 

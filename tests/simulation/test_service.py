@@ -17,58 +17,71 @@ from typing import Any
 
 import pytest
 from tests.simulation.campaigns import all_runs
-from tests.simulation.mistakes import Method, instead
-from tests.simulation.test_focus import plan_of
+from tests.simulation.injected_bugs import Method, method_patcher
+from tests.simulation.test_fault_profiles import plan_with_profile
 
 from multipaxos.chain.links import Outcome, Unknown
-from multipaxos.front_end.commands.interpreter import TABLE
+from multipaxos.front_end.commands.interpreter import COMMAND_TABLE
 from multipaxos.front_end.commands.script_sources import SourceCache
-from multipaxos.front_end.port.proposals import Proposals
+from multipaxos.front_end.port.submitter import RequestSubmitter
 from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan
-from multipaxos.instruments.simulation.campaigns.shrink import Shrinking
-from multipaxos.instruments.simulation.nemesis.fault_plan import Gone
+from multipaxos.instruments.simulation.campaigns.shrink import Shrinker
+from multipaxos.instruments.simulation.nemesis.fault_plan import PermanentFailure
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
-from multipaxos.instruments.simulation.redis.substitution import original, substituted
+from multipaxos.instruments.simulation.redis.patching import patch_globals, resolve_path
+from multipaxos.instruments.simulation.workloads.redis.client_operations import (
+    OPERATION_WEIGHTS,
+    WORKLOAD_PROFILES,
+    ClientOperation,
+)
 from multipaxos.instruments.simulation.workloads.redis.thresholds import (
     LIMITS,
     THRESHOLDS,
     Limit,
-    draw_thresholds,
+    choose_thresholds,
 )
-from multipaxos.instruments.simulation.workloads.redis.visits import MIXES, WAYS, Visit
 from multipaxos.machines.collections import tree
-from multipaxos.machines.commands.waits import Want
+from multipaxos.machines.commands.waits import WakeCondition
 from multipaxos.machines.execution import running
-from multipaxos.machines.keyed import COMMANDS, KeyedMachine
+from multipaxos.machines.keyed_machine import COMMANDS, KeyedMachine
 from multipaxos.machines.texts.sizes import VALUE_LIMIT_DEFAULT
-from multipaxos.proxy.feed import Feed
-from multipaxos.proxy.session import ProxySession
+from multipaxos.proxy.pubsub_feed import PubSubFeed
+from multipaxos.proxy.session import ProxyClientSession
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.serving import backups
 
 pytestmark = pytest.mark.uncounted
 
 
-def short(focus: str, seed: int, **changes: object) -> RunPlan:
+def short_plan(profile: str, seed: int, **changes: object) -> RunPlan:
     """Return a run of a second."""
-    return plan_of(focus, seed, **{"seconds": 1.0, **changes})
+    return plan_with_profile(profile, seed, **{"seconds": 1.0, **changes})
 
 
-def visits_of(seeds: range) -> list[Any]:
+def generate_operations(seeds: range) -> list[Any]:
     """Return the visits of some runs."""
-    return [visit for seed in seeds for visit in plan_of("service", seed).request_schedule()]
+    return [
+        operation
+        for seed in seeds
+        for operation in plan_with_profile("service", seed).request_schedule()
+    ]
 
 
-def test_every_declared_command_is_sent_in_every_way() -> None:
+def test_the_workload_covers_every_command_and_operation_kind() -> None:
     """The workload names none of them, so a new one joins by being declared."""
-    visits = visits_of(range(25))
+    operations = generate_operations(range(25))
 
-    sent = {words[0].decode() for visit in visits for some in visit.rounds for words in some}
+    sent = {
+        command[0].decode()
+        for operation in operations
+        for batch in operation.pipelines
+        for command in batch
+    }
 
-    assert COMMANDS.keys() - TABLE.keys() <= sent
-    assert {visit.way for visit in visits} == WAYS.keys()
-    assert {(one.is_proxied, one.database > 0, one.resp) for one in visits} == {
+    assert COMMANDS.keys() - COMMAND_TABLE.keys() <= sent
+    assert {operation.kind for operation in operations} == OPERATION_WEIGHTS.keys()
+    assert {(op.is_proxied, op.database > 0, op.resp) for op in operations} == {
         (is_proxied, has_database, resp)
         for is_proxied in (False, True)
         for has_database in (False, True)
@@ -76,15 +89,18 @@ def test_every_declared_command_is_sent_in_every_way() -> None:
     }
 
 
-def test_each_threshold_exists_and_gets_its_value_back() -> None:
+def test_each_threshold_can_be_patched_and_is_restored() -> None:
     """A name that has moved would otherwise leave its rare path untried."""
-    tight = {**THRESHOLDS, **{name: one for limit in LIMITS for name, one in limit.values.items()}}
-    usual = {name: original(name) for name in tight}
+    lowered = {
+        **THRESHOLDS,
+        **{name: choices for limit in LIMITS for name, choices in limit.values.items()},
+    }
+    defaults = {name: resolve_path(name) for name in lowered}
 
-    with substituted({name: values[0] for name, values in tight.items()}):
-        assert all(original(name) != value for name, value in usual.items())
+    with patch_globals({name: values[0] for name, values in lowered.items()}):
+        assert all(resolve_path(name) != value for name, value in defaults.items())
 
-    assert {name: original(name) for name in tight} == usual
+    assert {name: resolve_path(name) for name in lowered} == defaults
 
 
 def test_no_threshold_is_the_default_of_an_argument() -> None:
@@ -93,7 +109,11 @@ def test_no_threshold_is_the_default_of_an_argument() -> None:
         module, _, name = path.rpartition(".")
         tree = ast.parse(inspect.getsource(import_module(f"multipaxos.{module}")))
         signatures = [node for node in ast.walk(tree) if isinstance(node, ast.arguments)]
-        defaults = [one for each in signatures for one in (*each.defaults, *each.kw_defaults)]
+        defaults = [
+            default
+            for signature in signatures
+            for default in (*signature.defaults, *signature.kw_defaults)
+        ]
 
         assert name not in map(ast.unparse, filter(None, defaults))
 
@@ -101,8 +121,8 @@ def test_no_threshold_is_the_default_of_an_argument() -> None:
 def transcripts() -> str:
     """Play a run of each focus, and return what their clients have sent and got."""
     lines = []
-    for seed, focus in enumerate(MIXES):
-        run = RandomRun(short(focus, seed, master=seed % 3 > 0))
+    for seed, profile in enumerate(WORKLOAD_PROFILES):
+        run = RandomRun(short_plan(profile, seed, master=seed % 3 > 0))
         assert run.play().answered > 50
         assert run.undecided is None
         assert run.redis is not None
@@ -110,25 +130,32 @@ def transcripts() -> str:
     return ascii(lines)
 
 
-def test_runs_pass_and_follow_from_their_seeds() -> None:
+def test_runs_pass_and_are_deterministic_across_processes() -> None:
     """A server draws random names, keeps connections in a set, and reads the time of day."""
     program = "from tests.simulation.test_service import transcripts; print(transcripts())"
 
-    elsewhere = subprocess.check_output(
+    subprocess_output = subprocess.check_output(
         [sys.executable, "-c", program],
         env={**os.environ, "PYTHONHASHSEED": "4711"},
         cwd=Path(__file__).parents[2],
         text=True,
     )
 
-    assert transcripts() == elsewhere.strip()
+    assert transcripts() == subprocess_output.strip()
 
 
-@pytest.mark.parametrize("gone", [Gone.MUTE, Gone.DEAF, Gone.HALF_CUT])
-def test_no_client_is_left_waiting_behind_a_one_way_cut(gone: Gone) -> None:
+@pytest.mark.parametrize(
+    "gone",
+    [
+        PermanentFailure.CANNOT_SEND,
+        PermanentFailure.CANNOT_RECEIVE,
+        PermanentFailure.PARTLY_CUT_OFF,
+    ],
+)
+def test_no_client_stays_blocked_behind_a_one_way_partition(gone: PermanentFailure) -> None:
     """All that there was for them has arrived, and no element is lost."""
-    plans = (short("waiting", seed) for seed in range(99))
-    run = RandomRun(next(plan for plan in plans if plan.fault_plan().gone is gone))
+    plans = (short_plan("waiting", seed) for seed in range(99))
+    run = RandomRun(next(plan for plan in plans if plan.fault_plan().permanent_failure is gone))
 
     result = run.play()
 
@@ -136,100 +163,109 @@ def test_no_client_is_left_waiting_behind_a_one_way_cut(gone: Gone) -> None:
     assert result.answered > 50
 
 
-def stop_halfway(right: Method, machine: Any, kind: str, commands: Any, perform: Method) -> Any:
+def apply_first_command_only(
+    original: Method, machine: Any, kind: str, commands: Any, perform: Method
+) -> Any:
     """Perform only the first command of a transaction, but give the results of all."""
 
-    def first(some: Any) -> Any:
-        return [*perform(some[:1]), *[True] * len(some[1:])]
+    def first(batch: Any) -> Any:
+        return [*perform(batch[:1]), *[True] * len(batch[1:])]
 
-    return right(machine, kind, commands, first if kind == "TRANSACTION" else perform)
+    return original(machine, kind, commands, first if kind == "TRANSACTION" else perform)
 
 
-def lose_messages(right: Method, feed: Feed, outcome: Outcome) -> None:
+def lose_messages(original: Method, feed: PubSubFeed, outcome: Outcome) -> None:
     """Give up on the subscribers as soon as there are any."""
-    right(feed, outcome if feed.after is None else Unknown(reason=""))
+    original(feed, outcome if feed.fetched_link is None else Unknown(reason=""))
 
 
-def without_deletions(right: Method, *arguments: Any) -> Any:
+def without_deletions(original: Method, *arguments: Any) -> Any:
     """Report only the changes that leave a value."""
-    return tuple((key, value) for key, value in right(*arguments) if value is not None)
+    return tuple((key, value) for key, value in original(*arguments) if value is not None)
 
 
-def rename_last_entry(right: Method, *arguments: Any) -> Any:
+def rename_last_entry(original: Method, *arguments: Any) -> Any:
     """Put the last entry of a part of a backup under another name."""
-    part = right(*arguments)
-    return part and [*part[:-1], (f"{part[-1][0]}!", part[-1][1])]
+    chunk = original(*arguments)
+    return chunk and [*chunk[:-1], (f"{chunk[-1][0]}!", chunk[-1][1])]
 
 
-def at_once(right: Method, _link: int, *arguments: Any, **options: Any) -> Any:
+def back_up_without_waiting(original: Method, _link: int, *arguments: Any, **options: Any) -> Any:
     """Take a backup without waiting for the link that it must include."""
-    return right(0, *arguments, **options)
+    return original(0, *arguments, **options)
 
 
-def first_page_by_name(right: Method, bounds: list[Any], sought: Any, *lowest: int) -> Any:
+def first_page_by_name(original: Method, separators: list[Any], sought: Any, *lowest: int) -> Any:
     """Look for every name in the first page. The search by position stays right."""
-    return 1 if isinstance(sought, str) else right(bounds, sought, *lowest)
+    return 1 if isinstance(sought, str) else original(separators, sought, *lowest)
 
 
-def fail(*_: object) -> None:
+def raise_internal_error(*_: object) -> None:
     """Meet a bug."""
     raise ZeroDivisionError
 
 
-MISTAKES: dict[str, tuple[Callable[[], Any], str, int, str]] = {
+INJECTED_BUGS: dict[str, tuple[Callable[[], Any], str, int, str]] = {
     "half a transaction": (
-        instead(running, "pipeline_result", stop_halfway),
+        method_patcher(running, "run_pipeline", apply_first_command_only),
         "scripts",
         1,
         "I(9|11) ",
     ),
     "always the same page": (
-        instead(tree, "bisect_right", first_page_by_name),
+        method_patcher(tree, "bisect_right", first_page_by_name),
         "collections",
         11,
         "I(11|18) ",
     ),
-    "nobody is served": (instead(Want, "served", lambda *_: 0), "waiting", 0, "I(11|15|17) "),
+    "nobody is served": (
+        method_patcher(WakeCondition, "satisfiable_clients", lambda *_: 0),
+        "waiting",
+        0,
+        "I(11|15|17) ",
+    ),
     "a proxy disconnects": (
-        instead(
-            ProxySession, "perform", lambda _, session, __: vars(session)["_connection"].abort()
+        method_patcher(
+            ProxyClientSession,
+            "perform",
+            lambda _, session, __: vars(session)["_connection"].abort(),
         ),
         "proxy",
         2,
         "I18 .* is disconnected",
     ),
     "a watcher misses deletions": (
-        instead(KeyedMachine, "differences", without_deletions),
+        method_patcher(KeyedMachine, "differences", without_deletions),
         "scripts",
         18,
         "I16 .* has a wrong value",
     ),
     "a backup is not the state": (
-        instead(backups, "_cut", rename_last_entry),
+        method_patcher(backups, "_take_chunk", rename_last_entry),
         "scripts",
         4,
         "I11 .* the backup of .* is not the state",
     ),
     "a backup does not wait for its link": (
-        instead(backups, "_parts_after", at_once),
+        method_patcher(backups, "_chunks_after_link", back_up_without_waiting),
         "scripts",
         18,
         "I11 .* the backup of .* had learned link",
     ),
     "scripts are not cached": (
-        instead(SourceCache, "remember", lambda *_: None),
+        method_patcher(SourceCache, "add_compiled", lambda *_: None),
         "scripts",
         12,
         "I18 .* NOSCRIPT",
     ),
     "every server calls itself the master": (
-        instead(Node, "role", lambda right, node: replace(right(node), master=None)),
+        method_patcher(Node, "role", lambda original, node: replace(original(node), master=None)),
         "waiting",
         0,
         "I11 .* for ROLE",
     ),
     "a proxy drops its subscribers": (
-        instead(Feed, "_answered", lose_messages),
+        method_patcher(PubSubFeed, "_on_outcome", lose_messages),
         "proxy",
         0,
         "I18 .* has their messages",
@@ -238,44 +274,47 @@ MISTAKES: dict[str, tuple[Callable[[], Any], str, int, str]] = {
 """How each is planted; a focus and a seed that show it; and what the judge then says."""
 
 
-@pytest.mark.parametrize("name", MISTAKES)
-def test_a_mistake_in_the_service_is_found(name: str) -> None:
+@pytest.mark.parametrize("name", INJECTED_BUGS)
+def test_a_bug_injected_into_the_service_is_found(name: str) -> None:
     """The same run without the mistake passes."""
-    planted, focus, first_seed, verdict = MISTAKES[name]
-    plans = (short(focus, seed) for seed in range(first_seed, first_seed + 40))
+    inject_bug, profile, first_seed, expected_pattern = INJECTED_BUGS[name]
+    plans = (short_plan(profile, seed) for seed in range(first_seed, first_seed + 40))
 
-    with planted():
-        found = ((plan, RandomRun(plan).violation()) for plan in plans)
-        plan, violation = next(each for each in found if each[1] is not None)
+    with inject_bug():
+        results = ((plan, RandomRun(plan).violation()) for plan in plans)
+        plan, violation = next(result for result in results if result[1] is not None)
 
-    assert re.match(verdict, str(violation))
+    assert re.match(expected_pattern, str(violation))
     assert RandomRun(plan).violation() is None
 
 
 def test_a_read_that_finds_the_wrong_page_by_position_ends() -> None:
     """Otherwise it would read that page for ever, and the run would never end."""
-    planted = instead(tree, "bisect_right", lambda *_: 1)
+    inject_bug = method_patcher(tree, "bisect_right", lambda *_: 1)
 
-    with planted(), pytest.raises(AssertionError, match="the leaf has no record"):
-        RandomRun(short("collections", 11)).violation()
+    with inject_bug(), pytest.raises(AssertionError, match="the leaf has no record"):
+        RandomRun(short_plan("collections", 11)).violation()
 
 
 def test_an_internal_error_fails_the_run() -> None:
     """A real server would contain it, and so hide it."""
-    with instead(Proposals, "submit_pipeline", fail)(), pytest.raises(ZeroDivisionError):
-        RandomRun(short("service", 0)).play()
+    with (
+        method_patcher(RequestSubmitter, "submit_pipeline", raise_internal_error)(),
+        pytest.raises(ZeroDivisionError),
+    ):
+        RandomRun(short_plan("service", 0)).play()
 
 
 def test_a_failing_run_shrinks_to_a_few_calls() -> None:
     """They are shown with their replies."""
-    plan = short("scripts", 1, faults="calm", seconds=0.5)
+    plan = short_plan("scripts", 1, faults="calm", seconds=0.5)
 
-    with MISTAKES["half a transaction"][0]():
+    with INJECTED_BUGS["half a transaction"][0]():
         violation = RandomRun(plan).violation()
         assert violation is not None
-        smallest = Shrinking(
-            plan, violation.name, lambda one: RandomRun(one).violation()
-        ).smallest()
+        smallest = Shrinker(
+            plan, violation.name, lambda candidate: RandomRun(candidate).violation()
+        ).shrink()
         run = RandomRun(smallest)
         run.violation()
 
@@ -288,7 +327,7 @@ def test_a_blocking_read_in_newer_syntax_may_time_out_before_an_upgrade(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The proxy waits for data before it asks the state machine, which would refuse the syntax."""
-    plans = (short("service", seed, faults="calm") for seed in range(99))
+    plans = (short_plan("service", seed, faults="calm") for seed in range(99))
     plan = next(one for one in plans if one.first_version is not None)
     monkeypatch.setattr(RunPlan, "first_version", 7)  # Plans draw only the latest versions.
     requests = (
@@ -296,16 +335,16 @@ def test_a_blocking_read_in_newer_syntax_may_time_out_before_an_upgrade(
         b"XGROUP CREATECONSUMER x g c",
         b"XREADGROUP BLOCK 300 GROUP g c STREAMS x >",
     )
-    visit = Visit(
+    operation = ClientOperation(
         number=1,
         at=0.5,
         command=("wait",),
-        patience_seconds=inf,
-        rounds=tuple((tuple(one.split()),) for one in requests),
+        timeout_seconds=inf,
+        pipelines=tuple((tuple(one.split()),) for one in requests),
         is_proxied=True,
     )
 
-    with instead(RunPlan, "request_schedule", lambda *_: (visit,))():
+    with method_patcher(RunPlan, "request_schedule", lambda *_: (operation,))():
         run = RandomRun(plan)
         run.play()
 
@@ -313,47 +352,49 @@ def test_a_blocking_read_in_newer_syntax_may_time_out_before_an_upgrade(
     assert any(re.search("XREADGROUP.* -> nil", line) for line in run.redis.transcript())
 
 
-def test_a_binary_read_before_the_founding_is_found_in_its_link() -> None:
+def test_the_checker_recognizes_a_binary_read_sent_before_bootstrap() -> None:
     """The link holds it in an older form, so it was taken for a read that a server made alone."""
     plan = RunPlan(seed=1, servers=2, state="dictionary", focus="service", faults="none", seconds=1)
-    visit = Visit(
+    operation = ClientOperation(
         number=1,
         at=0.0,
         command=("alone",),
-        patience_seconds=inf,
-        rounds=(((b"ZRANK", b"z", b"\xff\x00"),),),
+        timeout_seconds=inf,
+        pipelines=(((b"ZRANK", b"z", b"\xff\x00"),),),
     )
 
-    with instead(RunPlan, "request_schedule", lambda *_: (visit,))():
+    with method_patcher(RunPlan, "request_schedule", lambda *_: (operation,))():
         assert RandomRun(plan).violation() is None
 
 
-def test_a_write_before_the_founding_is_found_without_its_limit() -> None:
+def test_the_checker_recognizes_a_write_sent_before_bootstrap_without_a_size_limit() -> None:
     """The first release did not know the limit on values, so the server leaves it out."""
-    seed = next(one for one in range(99) if any(map(is_on_values, draw_thresholds(one)[1])))
+    seed = next(
+        number for number in range(99) if any(map(lowers_value_size, choose_thresholds(number)[1]))
+    )
     plan = RunPlan(
         seed=seed, servers=2, state="dictionary", focus="service", faults="none", seconds=1
     )
-    visit = Visit(
+    operation = ClientOperation(
         number=1,
         at=0.0,
         command=("alone",),
-        patience_seconds=inf,
-        rounds=(((b"ZDIFFSTORE", b"z", b"1", b"y"),),),
+        timeout_seconds=inf,
+        pipelines=(((b"ZDIFFSTORE", b"z", b"1", b"y"),),),
     )
 
-    with instead(RunPlan, "request_schedule", lambda *_: (visit,))():
+    with method_patcher(RunPlan, "request_schedule", lambda *_: (operation,))():
         assert RandomRun(plan).violation() is None
 
 
-def is_on_values(limit: Limit) -> bool:
+def lowers_value_size(limit: Limit) -> bool:
     """Tell whether *limit* lowers the size of values."""
     return limit.value_bytes_max < VALUE_LIMIT_DEFAULT
 
 
 def test_a_finished_run_is_not_kept_in_memory() -> None:
     """A campaign would otherwise grow by megabytes with each run."""
-    run = RandomRun(short("service", 0, seconds=0.1))
+    run = RandomRun(short_plan("service", 0, seconds=0.1))
     run.play()
     cluster = weakref.ref(run.cluster)
 
@@ -365,12 +406,14 @@ def test_a_finished_run_is_not_kept_in_memory() -> None:
 
 def test_a_transcript_shows_the_faults_and_marks_the_wrong_reply() -> None:
     """Calls that use other keys are left out."""
-    planted, focus, seed, _ = MISTAKES["scripts are not cached"]
-    with planted():
-        runs = (RandomRun(short(focus, each)) for each in range(seed, seed + 40))
-        run, violation = next(one for one in ((run, run.violation()) for run in runs) if one[1])
+    inject_bug, profile, seed, _ = INJECTED_BUGS["scripts are not cached"]
+    with inject_bug():
+        runs = (RandomRun(short_plan(profile, run_seed)) for run_seed in range(seed, seed + 40))
+        run, violation = next(
+            result for result in ((run, run.violation()) for run in runs) if result[1]
+        )
     assert run.redis is not None
-    run.nemesis.note("a last one")
+    run.nemesis.log_fault("a last one")
 
     lines = run.redis.transcript(violation)
 
@@ -381,9 +424,9 @@ def test_a_transcript_shows_the_faults_and_marks_the_wrong_reply() -> None:
 
 def test_lost_replies_can_be_switched_off() -> None:
     """So a failing run can be shrunk. A calm run has none."""
-    assert "lost replies" in str(plan_of("proxy", 1).fault_plan().describe())
+    assert "lost replies" in str(plan_with_profile("proxy", 1).fault_plan().describe())
     for change in ({"switched_off": ("lost-replies",)}, {"faults": "calm"}):
-        assert not plan_of("proxy", 1, **change).fault_plan().lost_replies
+        assert not plan_with_profile("proxy", 1, **change).fault_plan().lost_reply_probability
 
 
 def test_campaigns_have_redis_clients_unless_an_option_prevents_it() -> None:
@@ -404,7 +447,7 @@ def test_campaigns_have_redis_clients_unless_an_option_prevents_it() -> None:
 def test_other_machines_and_chains_get_the_usual_clients() -> None:
     """The user may name a register, or a chain of the first release."""
     for change in ({"state": "register"}, {"inherited": True}):
-        run = RandomRun(short("collections", 1, seconds=0.3, **change))
+        run = RandomRun(short_plan("collections", 1, seconds=0.3, **change))
 
         assert run.play().answered
         assert run.redis is None

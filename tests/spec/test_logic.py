@@ -21,7 +21,7 @@ def a_field_changes_for_one_object(_: World, s: Server, t: Server, v: Link) -> b
     return s.known == v and (t.known == before or t == s)
 
 
-def a_set_changes_by_one_row(_: World, s: Server, v: Link, w: Link) -> bool:
+def a_set_changes_by_one_element(_: World, s: Server, v: Link, w: Link) -> bool:
     """Add and discard."""
     assert v != w
     s.rounds = set()
@@ -39,18 +39,18 @@ def an_if_guards_its_effects(_: World, s: Server, v: Link) -> bool:
     return (v in s.proposed) == v.is_decided
 
 
-def a_subset_has_what_passes(_: World, s: Server, v: Link) -> bool:
+def a_comprehension_filters(_: World, s: Server, v: Link) -> bool:
     """Filter with a comprehension."""
     early = {w for w in s.proposed if 0 < w.place <= 2}
     return (v in early) == (v in s.proposed and v.place in (1, 2))
 
 
-def nested_variables_stay_apart(_: World) -> bool:
+def one_link_is_the_parent_of_all(_: World) -> bool:
     """Claim that one link is the parent of all, just because each has a parent."""
     return any(all(v.parent == p for v in every(Link)) for p in every(Link))
 
 
-def one_of_all_is_not_all(_: World, s: Server) -> bool:
+def any_implies_all(_: World, s: Server) -> bool:
     """Claim of all what is known of one."""
     assert any(v.is_decided for v in s.proposed)
     return all(v.is_decided for v in s.proposed)
@@ -59,17 +59,17 @@ def one_of_all_is_not_all(_: World, s: Server) -> bool:
 def is_valid(claim: Callable[..., bool]) -> bool:
     """Tell whether the solver proves *claim*."""
     logic = Logic(rules)
-    said = logic.call_with_any(claim)
-    return solve([*(condition for _, condition in logic.conditions), z3.Not(said)]) is None
+    formula = logic.call_with_any(claim)
+    return solve([*(condition for _, condition in logic.conditions), z3.Not(formula)]) is None
 
 
 @pytest.mark.parametrize(
     "claim",
     [
         a_field_changes_for_one_object,
-        a_set_changes_by_one_row,
+        a_set_changes_by_one_element,
         an_if_guards_its_effects,
-        a_subset_has_what_passes,
+        a_comprehension_filters,
     ],
 )
 def test_what_is_true_in_python_is_proved(claim: Callable[..., bool]) -> None:
@@ -77,8 +77,8 @@ def test_what_is_true_in_python_is_proved(claim: Callable[..., bool]) -> None:
     assert is_valid(claim)
 
 
-@pytest.mark.parametrize("claim", [nested_variables_stay_apart, one_of_all_is_not_all])
-def test_what_may_be_false_has_a_model(claim: Callable[..., bool]) -> None:
+@pytest.mark.parametrize("claim", [one_link_is_the_parent_of_all, any_implies_all])
+def test_a_claim_that_may_be_false_is_not_proved(claim: Callable[..., bool]) -> None:
     """The solver finds a world in which it is."""
     assert not is_valid(claim)
 
@@ -102,7 +102,7 @@ def with_identity(_: World, v: Link) -> bool:
 
 
 @pytest.mark.parametrize("function", [with_a_loop, with_an_early_return, with_identity])
-def test_what_would_be_misread_is_refused(function: Callable[..., Any]) -> None:
+def test_unsupported_python_syntax_is_refused(function: Callable[..., Any]) -> None:
     """Nothing is proved of it."""
     with pytest.raises(SyntaxError):
         Logic(rules).call_with_any(function)

@@ -12,12 +12,12 @@ from spec.counterexample import counterexample
 from multipaxos.instruments.invariants.specification import rules as running_rules
 
 PAGE = (Path(__file__).parents[2] / "docs/why-safe.md").read_text(encoding="utf-8")
-PROVED, WEAKENED = re.findall(r"```text one-value\n(.*?)```", PAGE, re.DOTALL)
+PROOF_OUTPUT, WEAKENED_OUTPUT = re.findall(r"```text one-value\n(.*?)```", PAGE, re.DOTALL)
 
 
-def test_the_argument_is_proved(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_manuals_safety_argument_is_proved(capsys: pytest.CaptureFixture[str]) -> None:
     """The page argues the claims that the solver proves, and names the rules that it uses."""
-    assert (one_value.main([]), capsys.readouterr().out) == (0, PROVED)
+    assert (one_value.main([]), capsys.readouterr().out) == (0, PROOF_OUTPUT)
     assert re.findall(r"\*\*\d\. (.*?)\*\*", PAGE) == list(one_value.CLAIMS)
     assert [rule for rule in one_value.RULES if f"(`{rule}`)" not in PAGE] == []
 
@@ -26,7 +26,7 @@ def test_a_rule_can_be_switched_off(capsys: pytest.CaptureFixture[str]) -> None:
     """As the page shows."""
     code = one_value.main(["--without", "respect-promise"])
 
-    assert (code, capsys.readouterr().out) == (1, WEAKENED)
+    assert (code, capsys.readouterr().out) == (1, WEAKENED_OUTPUT)
 
 
 @pytest.mark.parametrize("rule", one_value.RULES)
@@ -44,16 +44,16 @@ def test_a_change_of_the_rules_file_reaches_the_proof_and_the_run(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The page's exercise: a proposer that takes any reported value fails in the third round."""
-    (words,) = re.findall(r"delete the words\s`(.*?)`", PAGE)
+    (deleted_code,) = re.findall(r"delete the words\s`(.*?)`", PAGE)
     changed = tmp_path / "rules.py"
-    changed.write_text(inspect.getsource(rules).replace(words, ""), encoding="utf-8")
+    changed.write_text(inspect.getsource(rules).replace(deleted_code, ""), encoding="utf-8")
     propose = runpy.run_path(str(changed))["World"].propose
     for module in (rules, running_rules):
         monkeypatch.setattr(module.World, "propose", propose)
 
     code = one_value.main([])
 
-    said = capsys.readouterr().out
+    output = capsys.readouterr().out
     assert code == 1
-    assert "lower number.\n   NOT PROVED: the step propose" in said
-    assert (said.count("begins round"), said.count("counts as chosen")) == (3, 2)
+    assert "lower number.\n   NOT PROVED: the step propose" in output
+    assert (output.count("begins round"), output.count("counts as chosen")) == (3, 2)

@@ -8,7 +8,7 @@ from spec import invariants, proof, rules
 
 from multipaxos.chain.settings import Settings
 
-USES = [(rule, step) for step in proof.STEPS for rule in proof.rules_of(step)]
+RULES_AND_STEPS = [(rule, step) for step in proof.STEPS for rule in proof.rules_of(step)]
 
 
 def test_every_obligation_is_proved() -> None:
@@ -30,7 +30,7 @@ def test_every_claim_is_assumed_or_proved() -> None:
     assert claims == sorted([*proof.ASSUMED, "is_founded", *proof.ARGUMENT, *proof.CLOCKS])
 
 
-def test_a_founding_is_possible() -> None:
+def test_the_initial_state_is_satisfiable() -> None:
     """The assumptions do not contradict each other, with several servers and links."""
     spec = proof.small_world(2, 3, 3)
     spec.logic.reset()
@@ -39,23 +39,25 @@ def test_a_founding_is_possible() -> None:
 
 
 @pytest.mark.parametrize("step", proof.STEPS)
-def test_a_step_is_possible(step: str) -> None:
+def test_each_steps_preconditions_are_satisfiable(step: str) -> None:
     """Its conditions contradict neither each other nor the invariants."""
     assert proof.is_possible(step)
 
 
-@pytest.mark.parametrize("rule, step", [*USES, ("quorums_overlap", "propose")])
-def test_a_rule_is_needed_wherever_it_stands(rule: str, step: str) -> None:
+@pytest.mark.parametrize("rule, step", [*RULES_AND_STEPS, ("quorums_overlap", "propose")])
+def test_each_rule_is_needed_in_every_step_that_uses_it(rule: str, step: str) -> None:
     """Without it, the solver finds a world in which the step breaks a claim."""
     assert proof.broken_without(rule, step) in proof.ARGUMENT
 
 
-def test_each_rule_has_a_sentence() -> None:
+def test_each_rule_has_a_description() -> None:
     """A breach quotes it."""
-    assert {rule for rule, _ in USES} == rules.RULES.keys()
+    assert {rule for rule, _ in RULES_AND_STEPS} == rules.RULES.keys()
 
 
-def test_a_lease_needs_the_whole_margin(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_lease_proof_fails_with_half_the_clock_drift_margin(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The proof reads the service's own formula: with a margin for one clock only, it fails."""
     half = property(lambda settings: settings.lease_seconds * (1 - settings.clock_rate_error))
     monkeypatch.setattr(Settings, "held_lease_seconds", half)
@@ -66,13 +68,13 @@ def test_a_lease_needs_the_whole_margin(monkeypatch: pytest.MonkeyPatch) -> None
     assert proof.solve([*spec.conditions(), z3.Not(claim)]) is not None
 
 
-def test_an_argument_in_a_circle_is_refused() -> None:
+def test_a_circular_argument_is_refused() -> None:
     """After a step, an invariant may rest only on those that are proved before it."""
     with pytest.raises(AssertionError, match="circle"):
         proof.Specification().facts("tenure'", "agreement")
 
 
-def test_a_solver_that_gives_up_has_shown_nothing() -> None:
+def test_a_solver_timeout_raises_an_error() -> None:
     """That is neither a proof nor a model."""
     spec = proof.Specification()
 

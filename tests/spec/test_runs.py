@@ -10,26 +10,26 @@ import pytest
 from spec import invariants, proof
 
 from composable_paxos import ProposalID
-from multipaxos.instruments.invariants.service_steps import ServiceSteps
+from multipaxos.instruments.invariants.service_refinement import ServiceRefinementChecker
 from multipaxos.instruments.invariants.specification import rules
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
 
-WINDOWS = RunPlan(seed=1, master=True, focus="windows", seconds=6, spares=1)
+PIPELINING_PLAN = RunPlan(seed=1, master=True, focus="windows", seconds=6, spares=1)
 
 
-def steps_of(run: RandomRun) -> ServiceSteps:
+def refinement_checker(run: RandomRun) -> ServiceRefinementChecker:
     """Return what has followed the chain of *run*."""
     cluster = run.cluster
     assert cluster.audit is not None
-    return cluster.audit.steps_of("A", cluster.chains.current.name)
+    return cluster.audit.spec_checker("A", cluster.chains.current.name)
 
 
-def test_random_runs_take_every_step(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_random_runs_take_every_step_of_the_specification(monkeypatch: pytest.MonkeyPatch) -> None:
     """So no step is out of reach, and no check is dead code."""
     taken: Counter[str] = Counter()
 
-    def counted(name: str) -> Any:
+    def counting_wrapper(name: str) -> Any:
         step = getattr(rules.World, name)
 
         def take(*arguments: object) -> None:
@@ -39,10 +39,10 @@ def test_random_runs_take_every_step(monkeypatch: pytest.MonkeyPatch) -> None:
         return take
 
     for name in proof.STEPS:
-        monkeypatch.setattr(rules.World, name, counted(name))
+        monkeypatch.setattr(rules.World, name, counting_wrapper(name))
 
     for seed in range(10):
-        RandomRun(replace(WINDOWS, seed=seed)).play()
+        RandomRun(replace(PIPELINING_PLAN, seed=seed)).play()
         if len(taken) == len(proof.STEPS):
             break
 
@@ -51,20 +51,26 @@ def test_random_runs_take_every_step(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_what_is_assumed_and_proved_is_true_after_a_run(monkeypatch: pytest.MonkeyPatch) -> None:
     """Python evaluates the claims here, so this tests both the solver's reading and the labels."""
-    runs = (RandomRun(replace(WINDOWS, seed=seed, seconds=2, founded=True)) for seed in range(10))
-    followed = (steps_of(run) for run in runs if run.play().links)
-    steps = next(each for each in followed if any(v.early for v in each.chain))
-    links, servers = [steps.chain[0], *steps.chain[0].descendants()], [*steps.servers.values()]
+    runs = (
+        RandomRun(replace(PIPELINING_PLAN, seed=seed, seconds=2, founded=True))
+        for seed in range(10)
+    )
+    checkers = (refinement_checker(run) for run in runs if run.play().links)
+    checker = next(candidate for candidate in checkers if any(v.early for v in candidate.chain))
+    links, servers = (
+        [checker.chain[0], *checker.chain[0].descendants()],
+        [*checker.servers.values()],
+    )
     sizes = range(len(servers) + 1)
-    things: dict[object, Iterable[object]] = {
+    domains: dict[object, Iterable[object]] = {
         invariants.Link: links,  # type: ignore[attr-defined]
         invariants.Server: servers,  # type: ignore[attr-defined]
         invariants.Quorum: [frozenset(q) for n in sizes for q in combinations(servers, n)],  # type: ignore[attr-defined]
         invariants.Renewal: {r for s in servers for r in s.asked | s.granted},  # type: ignore[attr-defined]
         ProposalID: {rules.NONE, rules.ONE, *chain.from_iterable(v.requests for v in links)},
     }
-    monkeypatch.setattr(invariants, "every", things.__getitem__)
+    monkeypatch.setattr(invariants, "every", domains.__getitem__)
 
     claims = (*proof.ASSUMED, *proof.INVARIANTS, *proof.LEMMAS)
 
-    assert [name for name in claims if not getattr(invariants, name)(steps)] == []
+    assert [name for name in claims if not getattr(invariants, name)(checker)] == []

@@ -22,16 +22,16 @@ class Favourite(BaseReplicatedValue):
     def __init__(self, **arguments: Any) -> None:
         """Begin with trust in C."""
         super().__init__(**arguments)
-        self.trusts = True
+        self.prefers_c = True
 
     @override
     def whose_turn(self) -> PeerID | None:
-        return "C" if self.trusts and self.takes_part("C") else super().whose_turn()
+        return "C" if self.prefers_c and self.takes_part("C") else super().whose_turn()
 
     @override
     def leader_is_late(self, uid: PeerID) -> None:
         super().leader_is_late(uid)
-        self.trusts = False
+        self.prefers_c = False
         self.propose_next()
 
 
@@ -41,7 +41,7 @@ class Unhurried(BaseReplicatedValue):
     def __init__(self, **arguments: Any) -> None:
         """Begin with nothing waiting."""
         super().__init__(**arguments)
-        self.is_over = False
+        self.has_waited = False
 
     @override
     def take_update(self, update: Update, *, origin: PeerID) -> None:
@@ -50,13 +50,13 @@ class Unhurried(BaseReplicatedValue):
 
     @override
     def next_link(self) -> Link | None:
-        return super().next_link() if self.is_over or self.founding is None else None
+        return super().next_link() if self.has_waited or self.founding is None else None
 
     @override
     def timeout(self, timer: Timer) -> None:
         super().timeout(timer)
         if timer == LATER:
-            self.is_over = True
+            self.has_waited = True
             self.propose_next()
 
 

@@ -57,8 +57,8 @@ class PreVoting(BaseReplicatedValue):
 
     def timeout_pre_vote(self) -> None:
         """Begin the round anyway: the others may lack this strategy."""
-        is_asking, self.willing = self.willing is not None, None
-        if is_asking and self.may_propose():
+        is_pre_voting, self.willing = self.willing is not None, None
+        if is_pre_voting and self.may_propose():
             super().start_round()
 
     @override

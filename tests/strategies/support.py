@@ -10,11 +10,11 @@ from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.machines.state_machine import Result
 from multipaxos.trace import TraceEvent
 
-PLAIN = strategy_names(master=False)
-MASTER = strategy_names(master=True)
+WITHOUT_MASTER = strategy_names(master=False)
+WITH_MASTER = strategy_names(master=True)
 
 
-def traced(
+def trace_events(
     cluster: SimulatedCluster, kind: str, *, server: PeerID | None = None, since: float = 0.0
 ) -> list[TraceEvent]:
     """Return the trace's events of *kind*, of one server if named, from *since* on."""
@@ -25,18 +25,20 @@ def traced(
     ]
 
 
-def kind_of(event: TraceEvent) -> str:
+def message_type(event: TraceEvent) -> str:
     """Return the kind of the message that a traffic event is about."""
     message = event.fields["message"]
     assert isinstance(message, dict)
     return str(message["type"])
 
 
-def messages(
+def message_counts(
     cluster: SimulatedCluster, *, server: PeerID | None = None, since: float = 0.0
 ) -> Counter[str]:
     """Count the messages that left, by kind."""
-    return Counter(kind_of(e) for e in traced(cluster, "sent", server=server, since=since))
+    return Counter(
+        message_type(event) for event in trace_events(cluster, "sent", server=server, since=since)
+    )
 
 
 def link_of_call(call: ClientCall) -> int:
@@ -51,7 +53,7 @@ def result_of(call: ClientCall) -> Result:
     return call.outcome.result
 
 
-def instances(cluster: SimulatedCluster) -> list[int]:
+def current_link_numbers(cluster: SimulatedCluster) -> list[int]:
     """Return the link that each live server is at."""
     return [server.replica.instance for server in cluster.live()]
 
@@ -62,8 +64,8 @@ def master_of(cluster: SimulatedCluster) -> PeerID:
     return master
 
 
-def running_with_master(
-    seed: int = 0, servers: str = "ABC", strategies: tuple[str, ...] = MASTER
+def cluster_with_master(
+    seed: int = 0, servers: str = "ABC", strategies: tuple[str, ...] = WITH_MASTER
 ) -> tuple[SimulatedCluster, PeerID]:
     """Start a cluster that has a chain already, and run it until it has a master."""
     cluster = SimulatedCluster(tuple(servers), seed=seed, strategies=strategies, founded=True)
@@ -72,6 +74,6 @@ def running_with_master(
     return cluster, master_of(cluster)
 
 
-def others(cluster: SimulatedCluster, *uids: PeerID) -> list[PeerID]:
+def other_uids(cluster: SimulatedCluster, *uids: PeerID) -> list[PeerID]:
     """Return all servers but *uids*."""
     return [uid for uid in cluster.uids if uid not in uids]

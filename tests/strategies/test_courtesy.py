@@ -1,30 +1,32 @@
 """Courtesy: quick servers speak to plain ones as the textbook does."""
 
 import pytest
-from tests.chain.support import LOWEST_B, Hand, link_of, sent, write
-from tests.strategies.support import link_of_call, messages
+from tests.chain.support import FIRST_PROPOSAL_OF_B, ManualReplica, link_of, sent, write
+from tests.strategies.support import link_of_call, message_counts
 
 from composable_paxos import Accept, Accepted, ProposalID
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import SHORTCUTS, compose, strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.servers.server import Equipment
+from multipaxos.instruments.simulation.servers.server import ReplicaSpec
 from multipaxos.speed.hooks import SpeedHooks
 
-QUICK = compose(strategy_names(master=True))
-PLAIN = compose(strategy_names(master=False, without=(SHORTCUTS,)))
-PLAIN_MASTER = compose(strategy_names(master=True, without=(SHORTCUTS,)))
+OPTIMIZED_REPLICA = compose(strategy_names(master=True))
+TEXTBOOK_REPLICA = compose(strategy_names(master=False, without=(SHORTCUTS,)))
+TEXTBOOK_MASTER = compose(strategy_names(master=True, without=(SHORTCUTS,)))
 X = link_of(write("x"))
 B2 = ProposalID(2, "B")
 
 
-def tell(hand: Hand, accepted: Accepted, decided_by: ProposalID | None) -> None:
+def receive_accepted(
+    server: ManualReplica, accepted: Accepted, decided_by: ProposalID | None
+) -> None:
     """Deliver *accepted*, in which its acceptor says by what the link before was decided."""
-    hand.value.receive(
+    server.replica.receive(
         Envelope(
             cluster="test",
-            chain_id=hand.value.chain_id,
+            chain_id=server.replica.chain_id,
             instance=1,
             sender=accepted.acceptor,
             receiver="A",
@@ -32,17 +34,17 @@ def tell(hand: Hand, accepted: Accepted, decided_by: ProposalID | None) -> None:
             decided_by=decided_by,
         )
     )
-    hand.value.take_outbox()
+    server.replica.take_outbox()
 
 
-def test_a_peer_that_turns_out_to_be_plain_gets_the_acceptance_that_it_missed() -> None:
+def test_a_newly_detected_textbook_peer_gets_the_acceptance_that_it_missed() -> None:
     """Once. Without it, its clients would wait for the next link."""
-    hand = Hand(compose(("courtesy", "brevity")))
-    hand.start()
-    hand.receive(Accept(proposal_id=B2, value=X))
-    in_full = Accepted(acceptor="C", proposal_id=ProposalID(2, "A"), value=X)
+    server = ManualReplica(compose(("courtesy", "brevity")))
+    server.start()
+    server.receive(Accept(proposal_id=B2, value=X))
+    full_acceptance = Accepted(acceptor="C", proposal_id=ProposalID(2, "A"), value=X)
 
-    first, second = (hand.receive(in_full, sender="C") for _ in range(2))
+    first, second = (server.receive(full_acceptance, sender="C") for _ in range(2))
 
     assert sent(first) == [("C", Accepted(acceptor="A", proposal_id=B2, value=X))]
     assert sent(second) == []
@@ -56,15 +58,17 @@ def test_a_peer_that_turns_out_to_be_plain_gets_the_acceptance_that_it_missed() 
         (["B"], X, B2),  # a quick one, courteous itself
     ],
 )
-def test_a_plain_peer_gets_full_acceptances(
+def test_a_textbook_peer_gets_full_acceptances(
     told: list[str], value: object, decided_by: ProposalID | None
 ) -> None:
     """All others learn from the proposer."""
-    hand = Hand(compose(("courtesy", "brevity")))
-    hand.start()
-    tell(hand, Accepted(acceptor="C", proposal_id=LOWEST_B, value=value), decided_by)
+    server = ManualReplica(compose(("courtesy", "brevity")))
+    server.start()
+    receive_accepted(
+        server, Accepted(acceptor="C", proposal_id=FIRST_PROPOSAL_OF_B, value=value), decided_by
+    )
 
-    outbox = hand.receive(Accept(proposal_id=B2, value=X))
+    outbox = server.receive(Accept(proposal_id=B2, value=X))
 
     assert [uid for uid, _ in sent(outbox)] == told
     if "C" in told:
@@ -74,10 +78,15 @@ def test_a_plain_peer_gets_full_acceptances(
 @pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("plain", ["C", "BC", "A", "AB"])
-def test_plain_and_fast_servers_work_together(plain: str) -> None:
+def test_textbook_and_optimized_servers_work_together(plain: str) -> None:
     """A write takes a few round trips, whoever is asked and whoever leads."""
-    equipment = {uid: Equipment(PLAIN_MASTER if uid == "A" else PLAIN, Settings()) for uid in plain}
-    cluster = SimulatedCluster(replica_class=QUICK, equipment=equipment, founded=True, seed=4)
+    replica_specs = {
+        uid: ReplicaSpec(TEXTBOOK_MASTER if uid == "A" else TEXTBOOK_REPLICA, Settings())
+        for uid in plain
+    }
+    cluster = SimulatedCluster(
+        replica_class=OPTIMIZED_REPLICA, equipment=replica_specs, founded=True, seed=4
+    )
     cluster.start()
     assert cluster.run_until(lambda: bool(cluster.trusting()), limit_seconds=5.0)
     cluster.run_for(1.0)
@@ -89,21 +98,21 @@ def test_plain_and_fast_servers_work_together(plain: str) -> None:
         assert cluster.run_until(lambda: calls[-1].answered, limit_seconds=0.1), number
 
     assert len({link_of_call(call) for call in calls}) == 60
-    assert messages(cluster, since=since)["Prepare"] <= 6
-    assert messages(cluster, since=since)["CatchUp"] <= 6
+    assert message_counts(cluster, since=since)["Prepare"] <= 6
+    assert message_counts(cluster, since=since)["CatchUp"] <= 6
 
 
-def test_fast_servers_count_a_plain_proposers_votes_themselves() -> None:
+def test_optimized_servers_count_a_textbook_proposers_votes_themselves() -> None:
     """
     It announces no decision, and of five votes its own and one more are too few.
 
     They would learn each link from a snapshot, which answers no read that the link held.
     """
-    equipment = {"A": Equipment(PLAIN, Settings())}
+    replica_specs = {"A": ReplicaSpec(TEXTBOOK_REPLICA, Settings())}
     cluster = SimulatedCluster(
         "ABCDE",
         replica_class=compose(("courtesy", "brevity", "sync")),
-        equipment=equipment,
+        equipment=replica_specs,
         founded=True,
     )
     cluster.start()
@@ -117,7 +126,7 @@ def test_fast_servers_count_a_plain_proposers_votes_themselves() -> None:
         cluster.run_for(0.1)
 
     assert [link_of_call(call) for call in calls] == [*range(2, 12)]
-    assert messages(cluster, since=since)["CatchUp"] <= 6
+    assert message_counts(cluster, since=since)["CatchUp"] <= 6
 
 
 @pytest.mark.parametrize(
@@ -128,10 +137,14 @@ def test_fast_servers_count_a_plain_proposers_votes_themselves() -> None:
     ],
     ids=["left out", "not asked for"],
 )
-def test_brevity_always_comes_with_courtesy(strategies: tuple[str, ...]) -> None:
+def test_the_brevity_strategy_always_enables_the_courtesy_strategy(
+    strategies: tuple[str, ...],
+) -> None:
     """Otherwise a proposer without brevity could not count the votes of these servers."""
-    equipment = {"A": Equipment(PLAIN, Settings())}
-    cluster = SimulatedCluster("ABCDE", strategies=strategies, equipment=equipment, founded=True)
+    replica_specs = {"A": ReplicaSpec(TEXTBOOK_REPLICA, Settings())}
+    cluster = SimulatedCluster(
+        "ABCDE", strategies=strategies, equipment=replica_specs, founded=True
+    )
     cluster.start()
     cluster.run_for(1.0)
 
@@ -140,9 +153,9 @@ def test_brevity_always_comes_with_courtesy(strategies: tuple[str, ...]) -> None
     assert cluster.run_until(lambda: call.answered, limit_seconds=2.0)
 
 
-def test_no_peer_counts_as_plain_by_default() -> None:
+def test_no_peer_counts_as_textbook_by_default() -> None:
     """A strategy of your own may ask, also in a server without courtesy."""
-    hand = Hand(SpeedHooks)
+    server = ManualReplica(SpeedHooks)
 
-    assert isinstance(hand.value, SpeedHooks)
-    assert not hand.value.speaks_plainly("B")
+    assert isinstance(server.replica, SpeedHooks)
+    assert not server.replica.speaks_plainly("B")

@@ -5,14 +5,21 @@ from random import Random
 from typing import Any
 
 import pytest
-from tests.chain.support import CHARTER, FOUNDING, MASTER_B, Hand, request, stored
-from tests.strategies.support import MASTER, PLAIN, master_of, others, result_of
+from tests.chain.support import (
+    CLUSTER_CONFIG,
+    LEGACY_LINK_0,
+    MASTER_B,
+    ManualReplica,
+    request,
+    stored_state,
+)
+from tests.strategies.support import WITH_MASTER, WITHOUT_MASTER, master_of, other_uids, result_of
 
-from multipaxos.chain import deadlines
+from multipaxos.chain import expiry_index
 from multipaxos.chain.links import Snapshot, Updates
 from multipaxos.composition import compose
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.nemesis.long_links import SimulatedBackground
+from multipaxos.instruments.simulation.nemesis.slow_apply import SimulatedApplyThread
 from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.machines import find_machine
 from multipaxos.machines.keyspace import page_store
@@ -20,11 +27,11 @@ from multipaxos.machines.state_machine import EXPIRED, Command
 from multipaxos.strategies import expiry
 
 
-def running(*, master: bool = False, seed: int = 1) -> SimulatedCluster:
+def running_cluster(*, master: bool = False, seed: int = 1) -> SimulatedCluster:
     """Return three servers that keep texts by key, and have a master if they are to."""
     cluster = SimulatedCluster(
         seed=seed,
-        strategies=MASTER if master else PLAIN,
+        strategies=WITH_MASTER if master else WITHOUT_MASTER,
         founded=True,
         machine=find_machine("dictionary"),
     )
@@ -33,71 +40,71 @@ def running(*, master: bool = False, seed: int = 1) -> SimulatedCluster:
     return cluster
 
 
-def ask(cluster: SimulatedCluster, uid: str, text: str) -> ClientCall:
-    """Have a client ask *uid* for the command in *text*, and wait for the answer."""
-    call = cluster.submit(uid, tuple(text.split()))
+def execute(cluster: SimulatedCluster, uid: str, command_line: str) -> ClientCall:
+    """Have a client ask *uid* for the command in *command_line*, and wait for the answer."""
+    call = cluster.submit(uid, tuple(command_line.split()))
     assert cluster.run_until(lambda: call.answered, limit_seconds=60)
     return call
 
 
-def removals(cluster: SimulatedCluster) -> list[Command]:
+def expiry_commands(cluster: SimulatedCluster) -> list[Command]:
     """Return the commands in the chain that removed keys."""
     links = (chosen.value for _, chosen in sorted(cluster.invariants.chosen.items()))
-    commands = [u.command for link in links for u in getattr(link, "updates", ())]
+    commands = [update.command for link in links for update in getattr(link, "updates", ())]
     return [command for command in commands if command[0] == EXPIRED]
 
 
 @pytest.mark.parametrize("master", [False, True])
 def test_keys_are_removed_when_they_expire(master: bool) -> None:
     """Once, soon, and together; on all servers, though nobody asks for them."""
-    cluster = running(master=master)
-    ask(cluster, "A", "SET a 1 PX 2000")
-    ask(cluster, "B", "SET b 2 PX 2000")
-    ask(cluster, "C", "SET c 3")
-    assert result_of(ask(cluster, "C", "GET a")) == "1"
+    cluster = running_cluster(master=master)
+    execute(cluster, "A", "SET a 1 PX 2000")
+    execute(cluster, "B", "SET b 2 PX 2000")
+    execute(cluster, "C", "SET c 3")
+    assert result_of(execute(cluster, "C", "GET a")) == "1"
 
     cluster.run_for(1.9)
-    assert removals(cluster) == []
+    assert expiry_commands(cluster) == []
     cluster.run_for(0.3)
 
     states = [server.replica.snapshot.value for server in cluster.live()]
     assert [dict(state) for state in states] == [{"c": "3"}] * 3
-    assert sorted(key for command in removals(cluster) for key in command[1:]) == ["a", "b"]
+    assert sorted(key for command in expiry_commands(cluster) for key in command[1:]) == ["a", "b"]
 
 
 @pytest.mark.parametrize("end", ["PEXPIRE anchor 100", "DEL anchor"])
-def test_tied_keys_are_removed_after_their_anchor(end: str) -> None:
+def test_attached_keys_are_removed_after_their_lease_key(end: str) -> None:
     """Servers find the ties again after a restart. A key that was set since stays."""
-    cluster = running()
+    cluster = running_cluster()
     for command in ("MSET a 1 b 2", "SET anchor x EX 60", "TIE a anchor 1", "TIE b anchor 2"):
-        ask(cluster, "A", command)
+        execute(cluster, "A", command)
     for uid in "ABC":
         cluster.crash(uid)
         cluster.restart(uid)
-    ask(cluster, "A", "SET b 3")
+    execute(cluster, "A", "SET b 3")
     cluster.run_for(2)
-    assert result_of(ask(cluster, "B", "GET a")) == "1"
+    assert result_of(execute(cluster, "B", "GET a")) == "1"
 
-    ask(cluster, "A", end)
+    execute(cluster, "A", end)
     cluster.run_for(0.5)
 
     assert [dict(server.replica.snapshot.value) for server in cluster.live()] == [{"b": "3"}] * 3
 
 
 @pytest.mark.parametrize("master", [False, True])
-def test_a_tied_key_follows_an_anchor_that_came_back_in_time(master: bool) -> None:
+def test_an_attached_key_follows_a_lease_key_that_was_recreated_in_time(master: bool) -> None:
     """The removal that finds it there changes nothing, and is not proposed again."""
-    cluster = running(master=master)
+    cluster = running_cluster(master=master)
     for command in ("SET a 1", "SET anchor x EX 60", "TIE a anchor 1"):
-        ask(cluster, "A", command)
+        execute(cluster, "A", command)
     uid = master_of(cluster) if master else "A"
     cluster.submit(uid, ("DEL", "anchor"))
-    ask(cluster, uid, "SET anchor y")
+    execute(cluster, uid, "SET anchor y")
 
     cluster.run_for(3)
-    assert removals(cluster).count((EXPIRED, "a")) == 1
-    assert result_of(ask(cluster, "B", "GET a")) == "1"
-    ask(cluster, "A", "DEL anchor")
+    assert expiry_commands(cluster).count((EXPIRED, "a")) == 1
+    assert result_of(execute(cluster, "B", "GET a")) == "1"
+    execute(cluster, "A", "DEL anchor")
     cluster.run_for(0.5)
 
     assert [dict(server.replica.snapshot.value) for server in cluster.live()] == [{}] * 3
@@ -106,42 +113,44 @@ def test_a_tied_key_follows_an_anchor_that_came_back_in_time(master: bool) -> No
 @pytest.mark.parametrize("master", [False, True])
 def test_one_removal_follows_another_at_once(master: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """When more keys expire at the same instant than one link removes."""
-    monkeypatch.setattr(expiry, "REMOVED_TOGETHER", 1)
-    cluster = running(master=master)
-    ask(cluster, "A", "SET anchor x EX 60")
+    monkeypatch.setattr(expiry, "REMOVALS_PER_LINK_MAX", 1)
+    cluster = running_cluster(master=master)
+    execute(cluster, "A", "SET anchor x EX 60")
     for key in "abc":
-        ask(cluster, "A", f"SET {key} 1")
-        ask(cluster, "A", f"TIE {key} anchor 1")
+        execute(cluster, "A", f"SET {key} 1")
+        execute(cluster, "A", f"TIE {key} anchor 1")
 
-    ask(cluster, "A", "DEL anchor")
+    execute(cluster, "A", "DEL anchor")
     cluster.run_for(0.2)
 
-    assert removals(cluster) == [(EXPIRED, key) for key in "abc"]
+    assert expiry_commands(cluster) == [(EXPIRED, key) for key in "abc"]
 
 
-def test_a_server_forgets_the_ties_of_its_last_anchor() -> None:
+def test_deleting_a_lease_key_drops_its_attached_keys_from_the_index() -> None:
     """Or each session that ends would leave the names of its keys in memory."""
-    cluster = running()
+    cluster = running_cluster()
     for command in ("MSET a 1 b 2", "SET anchor x EX 60", "TIE a anchor 1"):
-        ask(cluster, "A", command)
+        execute(cluster, "A", command)
     replica = cluster.servers["A"].replica
     assert isinstance(replica, expiry.Expiring)
     assert replica.expiring_keys == {0: 2}
 
-    ask(cluster, "A", "DEL anchor")
+    execute(cluster, "A", "DEL anchor")
     cluster.run_for(0.5)
 
     assert replica.expiring_keys == {}
 
 
-def test_a_server_finds_its_expiries_while_it_loads(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_expiry_index_is_built_before_the_server_starts(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """At the start its ports are open, and its peers expect answers."""
-    cluster, start = running(), expiry.Expiring.start
-    ask(cluster, "A", "SET k v EX 100")
+    cluster, start = running_cluster(), expiry.Expiring.start
+    execute(cluster, "A", "SET k v EX 100")
     cluster.crash("A")
 
     def start_without_a_search(replica: expiry.Expiring) -> None:
-        monkeypatch.delattr(deadlines.Deadlines, "of")
+        monkeypatch.delattr(expiry_index.ExpiryIndex, "from_state")
         start(replica)
 
     monkeypatch.setattr(expiry.Expiring, "start", start_without_a_search)
@@ -150,21 +159,23 @@ def test_a_server_finds_its_expiries_while_it_loads(monkeypatch: pytest.MonkeyPa
     assert cluster.run_until(lambda: cluster.servers["A"].replica.expiring_keys, limit_seconds=5)
 
 
-def make_links_long(cluster: SimulatedCluster, seconds: float, patch: pytest.MonkeyPatch) -> None:
+def make_links_slow(cluster: SimulatedCluster, seconds: float, patch: pytest.MonkeyPatch) -> None:
     """Have each link applied in the background, and its keys tracked there."""
-    patch.setattr(expiry, "FOLLOWED_AT_ONCE", 0)
+    patch.setattr(expiry, "INLINE_INDEX_KEYS_MAX", 0)
     for server in cluster.live():
-        server.replica.background = SimulatedBackground(server, lambda _: seconds)
+        server.replica.background = SimulatedApplyThread(server, lambda _: seconds)
 
 
-def test_the_keys_of_a_long_link_are_tracked_in_a_copy(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_keys_of_a_slow_link_are_tracked_in_a_copy_of_the_index(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The server's loop only switches to it, and the keys expire as usual."""
-    cluster = running(master=True)
-    make_links_long(cluster, 0.2, monkeypatch)
-    before = vars(cluster.servers["A"].replica)["_ends"]
+    cluster = running_cluster(master=True)
+    make_links_slow(cluster, 0.2, monkeypatch)
+    before = vars(cluster.servers["A"].replica)["_expiries"]
 
-    ask(cluster, "A", "SET a 1 PX 2000")
-    assert (before.first, cluster.servers["A"].replica.expiring_keys) == (None, {0: 1})
+    execute(cluster, "A", "SET a 1 PX 2000")
+    assert (before.earliest_time, cluster.servers["A"].replica.expiring_keys) == (None, {0: 1})
     cluster.run_for(3)
 
     assert [dict(server.replica.snapshot.value) for server in cluster.live()] == [{}] * 3
@@ -182,14 +193,14 @@ WRITES = (
 @pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("are_long", [False, True])
-def test_servers_know_all_expiries_although_they_skip_routine_links(
+def test_the_expiry_index_matches_a_full_scan_after_random_writes(
     seed: int, are_long: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Once the due keys are removed, they know what a look at the whole state would find."""
-    cluster, rng = running(master=seed % 2 == 0, seed=seed), Random(seed)
+    cluster, rng = running_cluster(master=seed % 2 == 0, seed=seed), Random(seed)
     uid = "A" if seed % 2 else master_of(cluster)
     if are_long:
-        make_links_long(cluster, 0.001, monkeypatch)
+        make_links_slow(cluster, 0.001, monkeypatch)
     for _ in range(100):
         for write in rng.choice(WRITES).format(*rng.sample("abc", 2)).split("; "):
             cluster.submit(uid, tuple(write.split()))
@@ -197,49 +208,49 @@ def test_servers_know_all_expiries_although_they_skip_routine_links(
 
         for server in cluster.live():
             replica: Any = server.replica
-            found = {key: end for end, key in replica.machine.ends(replica.snapshot.value)}
-            assert replica._ends.databases[0].by_key | replica._ends.tied == found  # noqa: SLF001
+            expected = {key: end for end, key in replica.machine.ends(replica.snapshot.value)}
+            assert replica._expiries.databases[0].by_key | replica._expiries.attached_to == expected  # noqa: SLF001
 
 
 def test_links_record_the_time_while_keys_can_expire() -> None:
     """Though nobody writes: what has passed since the last link ends with its server."""
-    cluster = running()
-    ask(cluster, "A", "SET a 1 EX 60")
+    cluster = running_cluster()
+    execute(cluster, "A", "SET a 1 EX 60")
     cluster.run_for(40.0)
-    assert len(removals(cluster)) == 6  # After 1, 2, 4, 8, 10 and 10 seconds.
+    assert len(expiry_commands(cluster)) == 6  # After 1, 2, 4, 8, 10 and 10 seconds.
     for uid in "ABC":
         cluster.crash(uid)
         cluster.restart(uid)
         cluster.run_for(1.0)
 
     cluster.run_for(5.0)
-    assert result_of(ask(cluster, "B", "GET a")) == "1"
+    assert result_of(execute(cluster, "B", "GET a")) == "1"
     cluster.run_for(30.0)
 
-    assert result_of(ask(cluster, "B", "GET a")) is None
+    assert result_of(execute(cluster, "B", "GET a")) is None
 
 
-def test_a_key_whose_expiry_was_lifted_is_not_removed() -> None:
+def test_a_key_whose_ttl_was_cleared_is_not_removed() -> None:
     """Or that was deleted, or set anew; and the next end is awaited."""
-    cluster = running()
+    cluster = running_cluster()
     for command in (
         *("SET a 1 PX 1000", "PERSIST a"),
         *("SET b 1 PX 1000", "DEL b"),
         *("SET c 1 PX 1000", "SET c 2 PX 9000"),
         *("SET d 1 PX 1000", "FLUSHALL", "SET a 1"),
     ):
-        ask(cluster, "A", command)
+        execute(cluster, "A", command)
 
     cluster.run_for(5.0)
 
-    assert removals(cluster) == []
+    assert expiry_commands(cluster) == []
     assert dict(cluster.servers["B"].replica.snapshot.value) == {"a": "1"}
 
 
-def test_if_the_leader_is_dead_another_server_removes_them() -> None:
+def test_if_the_leader_is_dead_another_server_removes_expired_keys() -> None:
     """The members are in one order; whoever waits long enough does it."""
-    cluster = running()
-    ask(cluster, "B", "SET a 1 PX 1000")
+    cluster = running_cluster()
+    execute(cluster, "B", "SET a 1 PX 1000")
     cluster.crash("A")
 
     cluster.run_for(4.0)
@@ -247,28 +258,28 @@ def test_if_the_leader_is_dead_another_server_removes_them() -> None:
     assert [dict(server.replica.snapshot.value) for server in cluster.live()] == [{}, {}]
 
 
-def test_a_master_removes_what_is_due_before_it_reads(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_master_removes_expired_keys_before_it_reads(monkeypatch: pytest.MonkeyPatch) -> None:
     """Whoever reads after the end does not find the key, though no timer has run."""
-    monkeypatch.setattr(expiry, "MOMENT_SECONDS", 10.0)
-    cluster = running(master=True)
+    monkeypatch.setattr(expiry, "REMOVAL_DELAY_SECONDS", 10.0)
+    cluster = running_cluster(master=True)
     master = master_of(cluster)
-    ask(cluster, master, "SET a 1 PX 500")
-    assert result_of(ask(cluster, master, "GET a")) == "1"
+    execute(cluster, master, "SET a 1 PX 500")
+    assert result_of(execute(cluster, master, "GET a")) == "1"
     cluster.run_for(0.6)
 
     calls = [cluster.submit(master, ("GET", "a")) for _ in range(2)]
     assert cluster.run_until(lambda: all(call.answered for call in calls), limit_seconds=5)
 
     assert [result_of(call) for call in calls] == [None, None]
-    assert removals(cluster) == [(EXPIRED, "a")]
+    assert expiry_commands(cluster) == [(EXPIRED, "a")]
 
 
-def test_a_read_hides_nothing_that_no_link_has_removed() -> None:
+def test_an_expired_key_stays_readable_until_a_link_removes_it() -> None:
     """Another server could still find it: the time of a read stops before the next end."""
-    cluster = running(master=True)
+    cluster = running_cluster(master=True)
     master = master_of(cluster)
-    ask(cluster, master, "SET a 1 PX 500")
-    for uid in others(cluster, master):
+    execute(cluster, master, "SET a 1 PX 500")
+    for uid in other_uids(cluster, master):
         cluster.pause(uid)
     cluster.run_for(0.55)
     replica = cluster.servers[master].replica
@@ -285,25 +296,25 @@ def test_an_idle_chain_frees_the_pages_of_a_collection(
     end: str, master: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise the quota could refuse the very write that would free them. Then it rests."""
-    monkeypatch.setattr(page_store, "FREED_TOGETHER", 2)
-    cluster = running(master=master)
-    ask(cluster, "A", "RPUSH list" + " x" * 1000)
+    monkeypatch.setattr(page_store, "PAGES_FREED_PER_WRITE", 2)
+    cluster = running_cluster(master=master)
+    execute(cluster, "A", "RPUSH list" + " x" * 1000)
 
-    ask(cluster, "B", end)
+    execute(cluster, "B", end)
     cluster.run_for(0.5)
 
     assert [dict(server.replica.snapshot.value) for server in cluster.live()] == [{}] * 3
-    count = len(removals(cluster))
+    count = len(expiry_commands(cluster))
     cluster.run_for(5)
-    assert len(removals(cluster)) == count
+    assert len(expiry_commands(cluster)) == count
 
 
 def test_pages_are_freed_after_a_restart_too(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nothing but the state tells that some are left."""
-    monkeypatch.setattr(page_store, "FREED_TOGETHER", 1)
-    cluster = running()
-    ask(cluster, "A", "RPUSH list" + " x" * 1000)
-    ask(cluster, "A", "DEL list")
+    monkeypatch.setattr(page_store, "PAGES_FREED_PER_WRITE", 1)
+    cluster = running_cluster()
+    execute(cluster, "A", "RPUSH list" + " x" * 1000)
+    execute(cluster, "A", "DEL list")
     assert len(cluster.servers["A"].replica.snapshot.value) > 1
     for uid in "ABC":
         cluster.crash(uid)
@@ -314,33 +325,33 @@ def test_pages_are_freed_after_a_restart_too(monkeypatch: pytest.MonkeyPatch) ->
     assert [dict(server.replica.snapshot.value) for server in cluster.live()] == [{}] * 3
 
 
-def test_many_keys_are_removed_some_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_many_keys_are_removed_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     """One link after the other, without a pause; and former ends are forgotten."""
-    monkeypatch.setattr(expiry, "REMOVED_TOGETHER", 2)
-    monkeypatch.setattr(deadlines, "RUN_MAX", 2)
-    cluster = running()
+    monkeypatch.setattr(expiry, "REMOVALS_PER_LINK_MAX", 2)
+    monkeypatch.setattr(expiry_index, "BUCKET_SIZE_MAX", 2)
+    cluster = running_cluster()
     for number in range(5):
-        ask(cluster, "A", f"SET k{number} 1 PX 1000")
-    known_ends = []
+        execute(cluster, "A", f"SET k{number} 1 PX 1000")
+    index_sizes = []
     for seconds in range(2, 12):
-        ask(cluster, "A", f"EXPIRE k0 {seconds}")
-        known_ends.append(
-            sum(map(len, vars(cluster.servers["A"].replica)["_ends"].databases[0].runs))
+        execute(cluster, "A", f"EXPIRE k0 {seconds}")
+        index_sizes.append(
+            sum(map(len, vars(cluster.servers["A"].replica)["_expiries"].databases[0].buckets))
         )
 
     cluster.run_for(1.2)
 
-    assert max(known_ends) == 5
-    assert [len(command) - 1 for command in removals(cluster)] == [2, 2]
+    assert max(index_sizes) == 5
+    assert [len(command) - 1 for command in expiry_commands(cluster)] == [2, 2]
     assert list(cluster.servers["A"].replica.snapshot.value) == ["k0"]
 
 
 def test_a_restarted_server_knows_all_expiry_times() -> None:
     """From its own disk, or from those who help it."""
-    cluster = running()
-    ask(cluster, "A", "SET a 1 PX 3000")
+    cluster = running_cluster()
+    execute(cluster, "A", "SET a 1 PX 3000")
     cluster.crash("A")
-    ask(cluster, "B", "SET b 1 PX 3000")
+    execute(cluster, "B", "SET b 1 PX 3000")
     cluster.restart("A")
     cluster.run_for(1.0)
     cluster.crash("B")
@@ -353,20 +364,24 @@ def test_a_restarted_server_knows_all_expiry_times() -> None:
 def test_a_catch_up_that_removes_the_master_adds_no_time() -> None:
     """The successor proposes at once, and must count from the catch-up (NeverEarly, I13)."""
     machine = find_machine("dictionary")
-    charter = replace(CHARTER, rules=replace(CHARTER.rules, machine_version=machine.version))
-    before = Snapshot(value=machine.initial(), charter=charter, master=MASTER_B)
-    hand = Hand(
-        compose(("expiry", "lease", "resolution")), machine=machine, state=stored(snapshot=before)
+    config = replace(
+        CLUSTER_CONFIG, rules=replace(CLUSTER_CONFIG.rules, machine_version=machine.version)
     )
-    hand.start()
-    hand.submit(request(), ("SET", "a", "1"))
-    without_b = replace(charter, members=charter.members[::2], since=3)
+    before = Snapshot(value=machine.initial(), charter=config, master=MASTER_B)
+    server = ManualReplica(
+        compose(("expiry", "lease", "resolution")),
+        machine=machine,
+        state=stored_state(snapshot=before),
+    )
+    server.start()
+    server.submit(request(), ("SET", "a", "1"))
+    without_b = replace(config, members=config.members[::2], since=3)
 
-    hand.value.now = 5.0
-    hand.value.install(4, FOUNDING, replace(before, charter=without_b, master=None))
+    server.replica.now = 5.0
+    server.replica.install(4, LEGACY_LINK_0, replace(before, charter=without_b, master=None))
 
-    assert isinstance(hand.value.paxos.wish, Updates)
-    assert hand.value.paxos.wish.passed == 0
+    assert isinstance(server.replica.paxos.wish, Updates)
+    assert server.replica.paxos.wish.passed == 0
 
 
 @pytest.mark.parametrize("master", [False, True])
@@ -377,12 +392,12 @@ def test_time_passes_between_restarts(
     """An orderly stop loses next to nothing, and a crash only the time since the last record."""
     cluster = SimulatedCluster(
         "A",
-        strategies=MASTER if master else PLAIN,
+        strategies=WITH_MASTER if master else WITHOUT_MASTER,
         founded=True,
         machine=find_machine("dictionary"),
     )
     cluster.start()
-    ask(cluster, "A", "SET lease held PX 9000")
+    execute(cluster, "A", "SET lease held PX 9000")
 
     for _ in range(runs):
         cluster.run_for(run_seconds)
@@ -394,14 +409,14 @@ def test_time_passes_between_restarts(
         cluster.crash("A")
         cluster.start("A")
 
-    assert result_of(ask(cluster, "A", "GET lease")) is None
+    assert result_of(execute(cluster, "A", "GET lease")) is None
 
 
 def test_no_time_passes_for_a_server_that_has_not_started() -> None:
     """It serves scripts while it asks whether its disk is old. Its uptime is not the chain's."""
-    state = stored(snapshot=Snapshot(charter=CHARTER, time=5))
-    hand = Hand(compose(("expiry",)), state=state, machine=find_machine("dictionary"))
+    state = stored_state(snapshot=Snapshot(charter=CLUSTER_CONFIG, time=5))
+    server = ManualReplica(compose(("expiry",)), state=state, machine=find_machine("dictionary"))
 
-    hand.value.now = 100_000.0
+    server.replica.now = 100_000.0
 
-    assert hand.value.time_to_read_at() == 5
+    assert server.replica.time_to_read_at() == 5

@@ -1,8 +1,8 @@
 """Fixed order: the first live server proposes, and the others forward to it."""
 
 import pytest
-from tests.chain.support import CHARTER, Hand, request, sent, stored, write
-from tests.strategies.support import link_of_call, messages, traced
+from tests.chain.support import CLUSTER_CONFIG, ManualReplica, request, sent, stored_state, write
+from tests.strategies.support import link_of_call, message_counts, trace_events
 
 from composable_paxos import LOWEST, Prepare, Promise, ProposalID
 from multipaxos.chain.effects import Timer
@@ -10,56 +10,56 @@ from multipaxos.chain.links import NewMaster, Snapshot, Update
 from multipaxos.chain.messages import Forward, Sync
 from multipaxos.composition import compose, strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.machines.charter import name_command
+from multipaxos.machines.charter import admit_command
 
 ORDERED = compose(("fixed-order", "forwarding", "resolution"))
-NAMES = strategy_names(master=False, extra=("fixed-order",))
-MEMBERS = Snapshot(charter=CHARTER)
+STRATEGY_NAMES = strategy_names(master=False, extra=("fixed-order",))
+SNAPSHOT_WITH_MEMBERS = Snapshot(charter=CLUSTER_CONFIG)
 
 
-def server(uid: str, *, snapshot: Snapshot = MEMBERS) -> Hand:
+def started_server(uid: str, *, snapshot: Snapshot = SNAPSHOT_WITH_MEMBERS) -> ManualReplica:
     """Return a member of a chain whose servers take turns."""
-    hand = Hand(ORDERED, uid=uid, state=stored(uid, snapshot=snapshot))
-    hand.start()
-    return hand
+    server = ManualReplica(ORDERED, uid=uid, state=stored_state(uid, snapshot=snapshot))
+    server.start()
+    return server
 
 
 def test_the_first_server_proposes_and_the_others_forward_to_it() -> None:
     """Nobody was elected, and no lease runs."""
-    first, second = server("A"), server("B")
+    first, second = started_server("A"), started_server("B")
 
     assert {uid for uid, _ in sent(first.write("x"), Prepare)} == {"B", "C"}
     assert sent(second.write("y")) == [("A", Forward(updates=(write("y"),)))]
 
 
-def test_a_leader_that_does_nothing_is_passed_over_until_it_votes() -> None:
+def test_a_leader_that_does_nothing_is_skipped_until_it_votes() -> None:
     """A word of it is not enough: it may be there, and sit links out."""
-    second = server("B")
+    second = started_server("B")
     second.write("x")
 
     assert sent(second.timeout(Timer.FORWARD), Prepare)
 
     second.receive(Sync(votes_from=0), sender="A")
-    assert second.value.leader() == "B"
+    assert second.replica.leader() == "B"
     second.receive(
         Promise(
             acceptor="A", proposal_id=ProposalID(2, "B"), accepted_id=LOWEST, accepted_value=None
         ),
         sender="A",
     )
-    assert second.value.leader() == "A"
+    assert second.replica.leader() == "A"
 
 
-def test_a_server_that_asks_to_be_admitted_is_passed_over_at_once() -> None:
+def test_a_server_that_asks_to_be_admitted_is_skipped_at_once() -> None:
     """It has lost its memory. Who would wait for it to propose would wait for ever."""
-    second = server("B")
-    named = Update(
+    second = started_server("B")
+    admission = Update(
         request_id=request(1, "new-life"),
-        command=name_command("A", "new-life", "birth-of-A"),
+        command=admit_command("A", "new-life", "birth-of-A"),
         since=1,
     )
 
-    outbox = second.receive(Forward(updates=(named,)), sender="A")
+    outbox = second.receive(Forward(updates=(admission,)), sender="A")
 
     assert sent(outbox, Prepare)
 
@@ -67,15 +67,15 @@ def test_a_server_that_asks_to_be_admitted_is_passed_over_at_once() -> None:
 def test_a_master_takes_precedence_over_the_fixed_order() -> None:
     """Leases say who proposes then."""
     master = NewMaster(uid="C", lease_seconds=1.0, bid="bid")
-    second = server("B", snapshot=Snapshot(charter=CHARTER, master=master))
+    second = started_server("B", snapshot=Snapshot(charter=CLUSTER_CONFIG, master=master))
 
-    assert second.value.leader() == "C"
-    assert second.value.may_propose()
+    assert second.replica.leader() == "C"
+    assert second.replica.may_propose()
 
 
-def test_founding_works_with_a_fixed_order() -> None:
+def test_bootstrap_works_with_a_fixed_order() -> None:
     """Before link 0 there is nobody whose turn it is."""
-    cluster = SimulatedCluster(strategies=NAMES)
+    cluster = SimulatedCluster(strategies=STRATEGY_NAMES)
     cluster.start()
     call = cluster.submit("C", ("SET", "x"))
 
@@ -84,21 +84,21 @@ def test_founding_works_with_a_fixed_order() -> None:
 
 @pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(5))
-def test_five_clients_at_once_cause_no_duel(seed: int) -> None:
+def test_five_clients_at_once_cause_no_dueling_proposers(seed: int) -> None:
     """Without an order, servers that propose at the same time refuse each other."""
-    cluster = SimulatedCluster("ABC", seed=seed, strategies=NAMES, founded=True)
+    cluster = SimulatedCluster("ABC", seed=seed, strategies=STRATEGY_NAMES, founded=True)
     cluster.start()
     calls = [cluster.submit("ABC"[n % 3], ("SET", f"v{n}")) for n in range(5)]
 
     assert cluster.run_until(lambda: not cluster.unanswered, limit_seconds=5.0)
     assert sorted(map(link_of_call, calls)) == [1, 2, 3, 4, 5]
-    assert not traced(cluster, "round lost")
-    assert messages(cluster, server="B")["Prepare"] == 0
+    assert not trace_events(cluster, "round lost")
+    assert message_counts(cluster, server="B")["Prepare"] == 0
 
 
 def test_the_next_server_takes_over_and_hands_back() -> None:
     """The first crashes, and comes back without its memory: it leads again when it is named."""
-    cluster = SimulatedCluster("ABC", strategies=NAMES, founded=True)
+    cluster = SimulatedCluster("ABC", strategies=STRATEGY_NAMES, founded=True)
     cluster.start()
     cluster.crash("A")
     call = cluster.submit("C", ("SET", "x"))
@@ -113,5 +113,5 @@ def test_the_next_server_takes_over_and_hands_back() -> None:
     call = cluster.submit("C", ("SET", "z"))
     assert cluster.run_until(lambda: call.answered, limit_seconds=5.0)
 
-    assert messages(cluster, server="A", since=before)["Accept"]
-    assert not messages(cluster, server="B", since=before)["Accept"]
+    assert message_counts(cluster, server="A", since=before)["Accept"]
+    assert not message_counts(cluster, server="B", since=before)["Accept"]

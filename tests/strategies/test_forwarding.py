@@ -5,25 +5,25 @@ from functools import partial
 
 import pytest
 from tests.chain.support import (
-    FOUNDERS,
-    FOUNDING,
+    INITIAL_MEMBERS,
+    LEGACY_LINK_0,
     MASTER_B,
-    Hand,
+    ManualReplica,
     events,
     link_of,
     read,
     request,
     sent,
-    stored,
+    stored_state,
     timers,
     write,
 )
 from tests.strategies.support import (
+    cluster_with_master,
     link_of_call,
-    messages,
-    others,
+    message_counts,
+    other_uids,
     result_of,
-    running_with_master,
 )
 
 from multipaxos.chain.effects import Outbox, Timer
@@ -35,50 +35,50 @@ from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.strategies.forwarding import (
     FORWARD_CHARACTERS_MAX,
     FORWARDS_AT_ONCE_MAX,
-    REPEATED_CHARACTERS_MAX,
+    RESENT_CHARACTERS_MAX,
 )
 
 FORWARDING = compose(("detours", "forwarding", "lease"))
-LED_BY_B = stored(snapshot=Snapshot(master=MASTER_B))
-ANSWER = IAmAt(
+LED_BY_B = stored_state(snapshot=Snapshot(master=MASTER_B))
+POSITION_OF_B = IAmAt(
     asked_in="birth-of-A",
     birth="birth-of-B",
     newborn=False,
     may_have_voted_on=1,
-    founders=FOUNDERS,
-    founding=FOUNDING,
+    founders=INITIAL_MEMBERS,
+    founding=LEGACY_LINK_0,
 )
 MASTER_C = NewMaster(uid="C", lease_seconds=2.0, bid="bid-of-C")
 
 
-def follower() -> Hand:
+def follower() -> ManualReplica:
     """Return a server that respects B's lease."""
-    hand = Hand(FORWARDING, state=LED_BY_B)
-    hand.start()
-    return hand
+    server = ManualReplica(FORWARDING, state=LED_BY_B)
+    server.start()
+    return server
 
 
 def test_an_update_goes_to_the_master() -> None:
     """It stays here as well, until it is in the chain."""
-    hand = follower()
+    server = follower()
 
-    outbox = hand.write("x")
+    outbox = server.write("x")
 
     assert sent(outbox) == [("B", Forward(updates=(write("x"),)))]
-    assert list(hand.value.queue) == [request()]
-    assert timers(outbox) == {Timer.FORWARD: hand.settings.retransmit_seconds}
+    assert list(server.replica.queue) == [request()]
+    assert timers(outbox) == {Timer.FORWARD: server.settings.retransmit_seconds}
     (event,) = events(outbox, EventKind.FORWARDED)
     assert event.text == "request client/1 goes to B"
     assert event.details["request_id"] == request()
     assert event.details["master"] == "B"
 
 
-def test_only_the_new_update_goes_at_once() -> None:
+def test_only_the_new_update_is_forwarded_at_once() -> None:
     """The others are on their way already: they have their own time."""
-    hand = follower()
-    hand.write("x", client="one")
+    server = follower()
+    server.write("x", client="one")
 
-    outbox = hand.write("y", client="two")
+    outbox = server.write("y", client="two")
 
     assert sent(outbox) == [("B", Forward(updates=(write("y", client="two"),)))]
     assert timers(outbox) == {}
@@ -86,12 +86,12 @@ def test_only_the_new_update_goes_at_once() -> None:
 
 def test_an_undecided_update_is_forwarded_again() -> None:
     """Every second, and to all: a Forward may be lost, and nobody answers it."""
-    hand = follower()
-    hand.write("x", client="one")
-    hand.write("y", client="two")
+    server = follower()
+    server.write("x", client="one")
+    server.write("y", client="two")
 
     for _ in range(2):
-        outbox = hand.timeout(Timer.FORWARD)
+        outbox = server.timeout(Timer.FORWARD)
         both = Forward(updates=(write("x", client="one"), write("y", client="two")))
         assert sent(outbox, Forward) == [("B", both), ("C", both)]
         assert timers(outbox) == {Timer.FORWARD: 1.0}
@@ -99,88 +99,88 @@ def test_an_undecided_update_is_forwarded_again() -> None:
 
 def test_forwarding_stops_when_the_update_is_in_the_chain() -> None:
     """The next time there is nothing to forward, and no time is set."""
-    hand = follower()
-    hand.write("x")
-    hand.decide(link_of(write("x")))
+    server = follower()
+    server.write("x")
+    server.decide(link_of(write("x")))
 
-    assert hand.timeout(Timer.FORWARD) == Outbox()
+    assert server.timeout(Timer.FORWARD) == Outbox()
 
 
-def test_a_later_update_is_forwarded_in_its_turn() -> None:
+def test_a_later_update_restarts_the_forward_timer() -> None:
     """After a pause without anything to forward, time is set anew."""
-    hand = follower()
-    hand.write("x")
-    hand.decide(link_of(write("x")))
-    hand.timeout(Timer.FORWARD)
+    server = follower()
+    server.write("x")
+    server.decide(link_of(write("x")))
+    server.timeout(Timer.FORWARD)
 
-    assert timers(hand.write("y", 2)) == {Timer.FORWARD: 1.0}
+    assert timers(server.write("y", 2)) == {Timer.FORWARD: 1.0}
 
 
 @pytest.mark.parametrize("links_behind, is_helped", [(1, True), (0, False)])
-def test_a_server_that_forwards_a_decided_update_is_helped_if_behind(
+def test_a_server_that_forwards_a_decided_update_is_caught_up_if_behind(
     links_behind: int, is_helped: bool
 ) -> None:
     """It waits only because it has not learned of it."""
-    hand = Hand(compose(("forwarding", "sync", "lease")), state=LED_BY_B)
-    hand.start()
-    hand.decide(link_of(write("x")))
+    server = ManualReplica(compose(("forwarding", "sync", "lease")), state=LED_BY_B)
+    server.start()
+    server.decide(link_of(write("x")))
 
-    outbox = hand.receive(
-        Forward(updates=(write("x"),)), sender="C", instance=hand.value.instance - links_behind
+    outbox = server.receive(
+        Forward(updates=(write("x"),)), sender="C", instance=server.replica.instance - links_behind
     )
 
     assert bool(sent(outbox)) == is_helped
 
 
 @pytest.mark.parametrize("reason", [Timer.FORWARD, MASTER_C])
-def test_a_forgotten_request_is_answered_instead_of_forwarded(
+def test_a_superseded_request_is_answered_instead_of_forwarded(
     reason: Timer | NewMaster,
 ) -> None:
     """Its client gave up and went on elsewhere: the master has nobody to tell that."""
-    hand = follower()
-    hand.write("x", 1)
-    hand.decide(link_of(write("y", 2)))
+    server = follower()
+    server.write("x", 1)
+    server.decide(link_of(write("y", 2)))
 
-    outbox = hand.timeout(reason) if isinstance(reason, Timer) else hand.decide(reason)
+    outbox = server.timeout(reason) if isinstance(reason, Timer) else server.decide(reason)
 
     assert sent(outbox) == []
     assert [type(answer.outcome) for answer in outbox.answers] == [Unknown]
-    assert hand.value.queue == {}
+    assert server.replica.queue == {}
 
 
 def test_other_timers_forward_nothing() -> None:
     """A repetition has its own time."""
-    hand = follower()
-    hand.write("x")
+    server = follower()
+    server.write("x")
 
-    assert hand.timeout(Timer.RETRANSMIT) == Outbox()
+    assert server.timeout(Timer.RETRANSMIT) == Outbox()
 
 
 def test_a_new_master_gets_the_queued_updates() -> None:
     """Without waiting for the next repetition."""
-    hand = follower()
-    hand.write("x")
+    server = follower()
+    server.write("x")
 
-    outbox = hand.decide(MASTER_C)
+    outbox = server.decide(MASTER_C)
 
     assert sent(outbox) == [("C", Forward(updates=(write("x"),)))]
 
 
 def test_links_of_other_kinds_forward_nothing() -> None:
     """Only a change of masters is a reason to hurry."""
-    hand = follower()
-    hand.write("x", client="one")
+    server = follower()
+    server.write("x", client="one")
 
-    assert sent(hand.decide(link_of(write("y", client="two")))) == []
+    assert sent(server.decide(link_of(write("y", client="two")))) == []
 
 
 def test_forwarding_is_limited_to_a_batch_at_a_time() -> None:
     """A long queue must not become one burst of datagrams."""
-    hand = follower()
+    server = follower()
     for number in range(100):
-        hand.write("x", client=f"client-{number}")
+        server.write("x", client=f"client-{number}")
 
-    outbox = hand.timeout(Timer.FORWARD)
+    outbox = server.timeout(Timer.FORWARD)
 
     (uid, forward), (another, same) = sent(outbox, Forward)
     assert (uid, another) == ("B", "C")
@@ -192,22 +192,22 @@ def test_forwarding_is_limited_to_a_batch_at_a_time() -> None:
 
 def test_an_update_is_not_sent_straight_back_to_where_it_came_from() -> None:
     """The master sent it: it knows it."""
-    hand = follower()
+    server = follower()
 
-    outbox = hand.receive(Forward(updates=(write("x"),)), sender="B")
+    outbox = server.receive(Forward(updates=(write("x"),)), sender="B")
 
     assert sent(outbox) == []
-    assert list(hand.value.queue) == [request()]
+    assert list(server.replica.queue) == [request()]
 
 
-def test_long_updates_are_repeated_one_at_a_time_and_not_at_renewals() -> None:
+def test_large_updates_are_resent_one_at_a_time_and_not_at_renewals() -> None:
     """A server that encoded them all at each renewal would have no time left to send them."""
-    hand, value = follower(), "x" * REPEATED_CHARACTERS_MAX
-    hand.write(value, client="first")
-    hand.write(value, client="second")
+    server, value = follower(), "x" * RESENT_CHARACTERS_MAX
+    server.write(value, client="first")
+    server.write(value, client="second")
 
-    at_renewal = sent(hand.decide(replace(MASTER_B, bid="renewal")))
-    at_timeout = sent(hand.timeout(Timer.FORWARD))
+    at_renewal = sent(server.decide(replace(MASTER_B, bid="renewal")))
+    at_timeout = sent(server.timeout(Timer.FORWARD))
 
     assert not [message for _, message in at_renewal if isinstance(message, Forward)]
     repeated = {message.updates for _, message in at_timeout if isinstance(message, Forward)}
@@ -216,9 +216,9 @@ def test_long_updates_are_repeated_one_at_a_time_and_not_at_renewals() -> None:
 
 def test_an_update_of_a_third_server_goes_on_to_the_master() -> None:
     """Its sender believed in another master; this one knows better."""
-    hand = follower()
+    server = follower()
 
-    outbox = hand.receive(Forward(updates=(write("x"),)), sender="C")
+    outbox = server.receive(Forward(updates=(write("x"),)), sender="C")
 
     assert sent(outbox) == [("B", Forward(updates=(write("x"),)))]
 
@@ -226,44 +226,46 @@ def test_an_update_of_a_third_server_goes_on_to_the_master() -> None:
 @pytest.mark.parametrize("master", [None, "A"])
 def test_nothing_is_forwarded_without_another_master(master: str | None) -> None:
     """Who may propose itself does so."""
-    named = NewMaster(uid="A", lease_seconds=2.0, bid="b") if master else None
-    hand = Hand(FORWARDING, state=stored(snapshot=Snapshot(master=named)))
-    hand.start()
+    master_link = NewMaster(uid="A", lease_seconds=2.0, bid="b") if master else None
+    server = ManualReplica(FORWARDING, state=stored_state(snapshot=Snapshot(master=master_link)))
+    server.start()
 
-    outbox = hand.write("x")
+    outbox = server.write("x")
 
     assert outbox == Outbox()
-    assert hand.value.paxos.wish == link_of(write("x"))
+    assert server.replica.paxos.wish == link_of(write("x"))
 
 
-def test_a_master_below_votes_from_forwards_nothing() -> None:
+def test_a_master_that_may_not_vote_yet_forwards_nothing() -> None:
     """Least of all to itself: its updates wait until it votes again."""
-    named = NewMaster(uid="A", lease_seconds=2.0, bid="b")
-    hand = Hand(FORWARDING, state=stored(votes_from=9, snapshot=Snapshot(master=named)))
-    hand.start()
+    master_link = NewMaster(uid="A", lease_seconds=2.0, bid="b")
+    server = ManualReplica(
+        FORWARDING, state=stored_state(votes_from=9, snapshot=Snapshot(master=master_link))
+    )
+    server.start()
 
-    outbox = hand.receive(Forward(updates=(write("x"),)))
+    outbox = server.receive(Forward(updates=(write("x"),)))
 
     assert outbox == Outbox()
-    assert list(hand.value.queue) == [request()]
+    assert list(server.replica.queue) == [request()]
 
 
 def test_nothing_is_forwarded_when_the_lease_has_ended() -> None:
     """The named master may be dead: this server proposes by itself."""
-    hand = follower()
-    hand.timeout(Timer.FOREIGN_LEASE)
+    server = follower()
+    server.timeout(Timer.FOREIGN_LEASE)
 
-    assert sent(hand.write("x")) == []
-    assert hand.value.paxos.wish == link_of(write("x"))
+    assert sent(server.write("x")) == []
+    assert server.replica.paxos.wish == link_of(write("x"))
 
 
 def test_a_refused_update_is_not_forwarded() -> None:
     """A retry of what is in the chain is answered here."""
-    hand = follower()
-    hand.write("x")
-    hand.decide(link_of(write("x")))
+    server = follower()
+    server.write("x")
+    server.decide(link_of(write("x")))
 
-    outbox = hand.write("x")
+    outbox = server.write("x")
 
     assert sent(outbox) == []
     assert len(outbox.answers) == 1
@@ -271,9 +273,9 @@ def test_a_refused_update_is_not_forwarded() -> None:
 
 def test_a_read_is_forwarded_like_an_update() -> None:
     """The master answers it from its own state."""
-    hand = follower()
+    server = follower()
 
-    outbox = hand.submit(read().request_id, ("GET",))
+    outbox = server.submit(read().request_id, ("GET",))
 
     assert sent(outbox) == [("B", Forward(updates=(read(),)))]
 
@@ -283,14 +285,14 @@ def test_a_read_is_forwarded_like_an_update() -> None:
 
 def test_clients_of_all_servers_are_served_under_a_master() -> None:
     """Whichever server they ask, their updates reach the chain, each once."""
-    cluster, _ = running_with_master()
+    cluster, _ = cluster_with_master()
 
     calls = [cluster.submit(uid, ("SET", f"{uid}{n}")) for n in range(10) for uid in "ABC"]
     cluster.run_for(3.0)
 
-    held = {link_of_call(call) for call in calls}
+    link_numbers = {link_of_call(call) for call in calls}
     requests = []
-    for link in held:
+    for link in link_numbers:
         chosen = cluster.invariants.chosen[link].value
         assert isinstance(chosen, Updates)
         requests += [update.request_id for update in chosen.updates]
@@ -300,8 +302,8 @@ def test_clients_of_all_servers_are_served_under_a_master() -> None:
 
 def test_a_forward_that_was_lost_is_repeated() -> None:
     """A second later the update is on its way again, and its client hears of it."""
-    cluster, master = running_with_master()
-    (other, _) = others(cluster, master)
+    cluster, master = cluster_with_master()
+    (other, _) = other_uids(cluster, master)
     cluster.block(other, master)
     call = cluster.submit(other, ("SET", "x"))
     cluster.run_for(0.5)
@@ -311,13 +313,13 @@ def test_a_forward_that_was_lost_is_repeated() -> None:
     cluster.run_for(1.0)
 
     assert cluster.unanswered == []
-    assert messages(cluster, server=other)["Forward"] >= 2
+    assert message_counts(cluster, server=other)["Forward"] >= 2
 
 
 def test_updates_that_wait_for_a_dead_master_are_proposed_after_its_lease() -> None:
     """The master dies with the update: its server goes on without it."""
-    cluster, master = running_with_master()
-    (other, _) = others(cluster, master)
+    cluster, master = cluster_with_master()
+    (other, _) = other_uids(cluster, master)
     cluster.crash(master)
 
     call = cluster.submit(other, ("SET", "x"))
@@ -332,23 +334,25 @@ def test_updates_that_wait_for_a_dead_master_are_proposed_after_its_lease() -> N
 @pytest.mark.parametrize("excess, sizes", [(0, [2]), (1, [1, 1])])
 def test_a_message_takes_updates_up_to_its_limit(excess: int, sizes: list[int]) -> None:
     """One character more, and the last update goes alone."""
-    hand = follower()
-    hand.write("", client="first")
-    hand.write("x" * (FORWARD_CHARACTERS_MAX - 2 * write("").characters + excess), client="second")
+    server = follower()
+    server.write("", client="first")
+    server.write(
+        "x" * (FORWARD_CHARACTERS_MAX - 2 * write("").characters + excess), client="second"
+    )
 
-    forwards = [each for uid, each in sent(hand.timeout(Timer.FORWARD)) if uid == "B"]
+    forwards = [message for uid, message in sent(server.timeout(Timer.FORWARD)) if uid == "B"]
 
-    assert [len(each.updates) for each in forwards if isinstance(each, Forward)] == sizes
+    assert [len(message.updates) for message in forwards if isinstance(message, Forward)] == sizes
 
 
 def test_large_updates_do_not_share_a_message() -> None:
     """Sixty-four values of a megabyte in one message would fit no transport, ever."""
-    hand = follower()
-    third, whole = FORWARD_CHARACTERS_MAX // 3, FORWARD_CHARACTERS_MAX
-    for number, length in enumerate([third] * 4 + [whole] * 2 + [1] * 3):
-        hand.write("x" * length, client=f"client-{number}")
+    server = follower()
+    third, full_length = FORWARD_CHARACTERS_MAX // 3, FORWARD_CHARACTERS_MAX
+    for number, length in enumerate([third] * 4 + [full_length] * 2 + [1] * 3):
+        server.write("x" * length, client=f"client-{number}")
 
-    outbox = hand.timeout(Timer.FORWARD)
+    outbox = server.timeout(Timer.FORWARD)
 
     forwards = [
         forward.updates
@@ -367,8 +371,8 @@ def test_large_updates_do_not_share_a_message() -> None:
 @pytest.mark.parametrize("cut", ["both", "to the master", "from the master"])
 def test_a_follower_that_is_cut_off_from_the_master_alone_is_served(cut: str) -> None:
     """Its updates and reads go through the third server, which tells it what became of them."""
-    cluster, master = running_with_master()
-    (follower, _) = others(cluster, master)
+    cluster, master = cluster_with_master()
+    (follower, _) = other_uids(cluster, master)
     if cut != "from the master":
         cluster.network.wires.block(follower, master)
     if cut != "to the master":
@@ -386,10 +390,10 @@ def test_a_follower_that_is_cut_off_from_the_master_alone_is_served(cut: str) ->
 
 @pytest.mark.uncounted
 @pytest.mark.parametrize("cut", ["both", "to the master", "from the master"])
-def test_the_detour_is_taken_at_once_until_the_master_answers(cut: str) -> None:
+def test_updates_are_relayed_through_peers_at_once_until_the_master_answers(cut: str) -> None:
     """Only the first update waits to find out, though the master itself may still be heard."""
-    cluster, master = running_with_master()
-    (follower, _) = others(cluster, master)
+    cluster, master = cluster_with_master()
+    (follower, _) = other_uids(cluster, master)
     if cut != "from the master":
         cluster.network.wires.block(follower, master)
     if cut != "to the master":
@@ -403,29 +407,29 @@ def test_the_detour_is_taken_at_once_until_the_master_answers(cut: str) -> None:
         cluster.run_for(0.3)
 
 
-def test_the_detour_ends_when_the_master_answers() -> None:
+def test_relaying_ends_when_the_master_answers() -> None:
     """The straight way costs fewer messages. Another's answer, or mere news, does not end it."""
-    hand = follower()
-    hand.write("x", client="one")
-    first = hand.timeout(Timer.FORWARD)
+    server = follower()
+    server.write("x", client="one")
+    first = server.timeout(Timer.FORWARD)
 
-    hand.receive(Sync(votes_from=0), sender="B")
-    hand.receive(ANSWER, sender="C")
-    second = hand.write("y", client="two")
-    hand.receive(ANSWER, sender="B")
-    straight = hand.write("z", client="three")
+    server.receive(Sync(votes_from=0), sender="B")
+    server.receive(POSITION_OF_B, sender="C")
+    second = server.write("y", client="two")
+    server.receive(POSITION_OF_B, sender="B")
+    direct = server.write("z", client="three")
 
-    for on_a_detour in (first, second):
-        question = WhereAreYou(birth="birth-of-A", release=RELEASE)
-        assert sent(on_a_detour, WhereAreYou) == [("B", question)]
-        assert [uid for uid, _ in sent(on_a_detour, Forward)] == ["B", "C"]
-    assert [uid for uid, _ in sent(straight)] == ["B"]
+    for relayed in (first, second):
+        position_request = WhereAreYou(birth="birth-of-A", release=RELEASE)
+        assert sent(relayed, WhereAreYou) == [("B", position_request)]
+        assert [uid for uid, _ in sent(relayed, Forward)] == ["B", "C"]
+    assert [uid for uid, _ in sent(direct)] == ["B"]
 
 
 def test_a_healed_cluster_uses_the_direct_route_again() -> None:
     """After one more update on the detour."""
-    cluster, master = running_with_master()
-    (follower, third) = others(cluster, master)
+    cluster, master = cluster_with_master()
+    (follower, third) = other_uids(cluster, master)
     cluster.network.wires.block(follower, master)
     cluster.submit(follower, ("SET", "first"))
     cluster.run_for(3.0)
@@ -438,16 +442,16 @@ def test_a_healed_cluster_uses_the_direct_route_again() -> None:
     cluster.run_for(0.5)
 
     assert call.answered
-    assert messages(cluster, server=follower, since=healed_at)["Forward"] == 1
-    assert messages(cluster, server=third, since=healed_at)["Forward"] == 0
+    assert message_counts(cluster, server=follower, since=healed_at)["Forward"] == 1
+    assert message_counts(cluster, server=third, since=healed_at)["Forward"] == 0
 
 
 def test_an_update_is_relayed_once() -> None:
     """Two servers that both take a detour would send it to each other for ever."""
-    hand = follower()
+    server = follower()
 
-    first = hand.receive(Forward(updates=(write("x"),)), sender="C")
-    second = hand.receive(Forward(updates=(write("x"),)), sender="C")
+    first = server.receive(Forward(updates=(write("x"),)), sender="C")
+    second = server.receive(Forward(updates=(write("x"),)), sender="C")
 
     assert sent(first) == [("B", Forward(updates=(write("x"),)))]
     assert sent(second) == []

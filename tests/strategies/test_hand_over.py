@@ -3,35 +3,43 @@
 from dataclasses import replace
 
 import pytest
-from tests.strategies.support import MASTER, others, result_of, running_with_master, traced
+from tests.strategies.support import (
+    WITH_MASTER,
+    cluster_with_master,
+    other_uids,
+    result_of,
+    trace_events,
+)
 
 from composable_paxos import PeerID
 from multipaxos.chain.messages import Envelope, IAmAt
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import SHORTCUTS, compose, strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.servers.server import Equipment
+from multipaxos.instruments.simulation.servers.server import ReplicaSpec
 from multipaxos.machines.charter import MULTIPAXOS
 
-BRIEF_SECONDS = 0.15
+FEW_ROUND_TRIPS_SECONDS = 0.15
 """A few simulated round trips: far less than a lease, or the wait for a retransmission."""
 
 
-def is_master(cluster: SimulatedCluster, uid: PeerID) -> bool:
+def becomes_master(cluster: SimulatedCluster, uid: PeerID) -> bool:
     """Tell whether *uid* holds the lease within a few round trips."""
-    return cluster.run_until(lambda: cluster.trusting() == [uid], limit_seconds=BRIEF_SECONDS)
+    return cluster.run_until(
+        lambda: cluster.trusting() == [uid], limit_seconds=FEW_ROUND_TRIPS_SECONDS
+    )
 
 
 @pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(4))
-def test_the_named_server_is_master_within_a_few_round_trips(seed: int) -> None:
+def test_the_successor_is_master_within_a_few_round_trips(seed: int) -> None:
     """It stays master afterwards."""
-    cluster, master = running_with_master(seed)
-    successor = others(cluster, master)[seed % 2]
+    cluster, master = cluster_with_master(seed)
+    successor = other_uids(cluster, master)[seed % 2]
 
     cluster.hand_over(master, successor)
 
-    assert is_master(cluster, successor)
+    assert becomes_master(cluster, successor)
     cluster.run_for(5.0)
     assert cluster.trusting() == [successor]
     assert not cluster.servers[master].replica.is_handing_over
@@ -39,30 +47,30 @@ def test_the_named_server_is_master_within_a_few_round_trips(seed: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.uncounted
-def test_no_request_waits_for_a_timer() -> None:
+def test_no_request_waits_for_a_timer_during_a_hand_over() -> None:
     """More requests wait at each server than one message forwards."""
-    cluster, master = running_with_master()
+    cluster, master = cluster_with_master()
     cluster.run_for(0.1)
-    successor, _ = others(cluster, master)
+    successor, _ = other_uids(cluster, master)
     cluster.hand_over(master, successor)
-    assert cluster.run_until(lambda: not cluster.trusting(), limit_seconds=BRIEF_SECONDS)
+    assert cluster.run_until(lambda: not cluster.trusting(), limit_seconds=FEW_ROUND_TRIPS_SECONDS)
 
     calls = [
         cluster.submit(uid, ("SET", "x") if count % 4 else ("GET",))
         for count in range(200)
         for uid in cluster.uids
     ]
-    cluster.run_for(2 * BRIEF_SECONDS)
+    cluster.run_for(2 * FEW_ROUND_TRIPS_SECONDS)
 
     assert all(call.answered for call in calls)
 
 
 def test_a_master_that_is_cut_off_in_a_hand_over_answers_no_read() -> None:
     """It cannot know whether the others have learned the link, and gone on without it."""
-    cluster, master = running_with_master()
-    successor, third = others(cluster, master)
+    cluster, master = cluster_with_master()
+    successor, third = other_uids(cluster, master)
     cluster.hand_over(master, successor)
-    assert cluster.run_until(lambda: not cluster.trusting(), limit_seconds=BRIEF_SECONDS)
+    assert cluster.run_until(lambda: not cluster.trusting(), limit_seconds=FEW_ROUND_TRIPS_SECONDS)
 
     cluster.partition([master], [successor, third])
     read, write = cluster.submit(master, ("GET",)), cluster.submit(third, ("SET", "new"))
@@ -76,21 +84,21 @@ def test_a_master_that_is_cut_off_in_a_hand_over_answers_no_read() -> None:
 
 def test_a_successor_that_is_down_changes_nothing() -> None:
     """The master asks a few times, and keeps its lease throughout."""
-    cluster, master = running_with_master()
-    successor, _ = others(cluster, master)
+    cluster, master = cluster_with_master()
+    successor, _ = other_uids(cluster, master)
     cluster.crash(successor)
 
     cluster.hand_over(master, successor)
     cluster.run_for(0.6)
 
     assert not cluster.servers[master].replica.is_handing_over
-    assert not traced(cluster, "lease ended")
+    assert not trace_events(cluster, "lease ended")
 
 
 def test_a_lost_hand_over_message_is_retransmitted() -> None:
     """One lost datagram does not fail the command."""
-    cluster, master = running_with_master()
-    successor, _ = others(cluster, master)
+    cluster, master = cluster_with_master()
+    successor, _ = other_uids(cluster, master)
     cluster.block(master, successor)
     cluster.hand_over(master, successor)
     cluster.run_for(0.09)
@@ -98,15 +106,15 @@ def test_a_lost_hand_over_message_is_retransmitted() -> None:
     cluster.heal()
     cluster.run_for(0.05)
 
-    assert is_master(cluster, successor)
+    assert becomes_master(cluster, successor)
 
 
 @pytest.mark.parametrize("fault", ["behind", "lost its disk", "on another chain"])
-def test_a_server_that_could_not_serve_is_not_named(fault: str) -> None:
+def test_a_server_that_could_not_serve_does_not_become_the_successor(fault: str) -> None:
     """Its answer shows that."""
-    cluster, master = running_with_master()
+    cluster, master = cluster_with_master()
     cluster.run_for(2.0)
-    successor, _ = others(cluster, master)
+    successor, _ = other_uids(cluster, master)
     replica, birth = cluster.servers[master].replica, cluster.servers[successor].replica.birth
     answer = IAmAt(
         asked_in=replica.birth,
@@ -128,65 +136,69 @@ def test_a_server_that_could_not_serve_is_not_named(fault: str) -> None:
 
     replica.receive(envelope)
     assert replica.lease is not None
-    fit = replace(answer, birth=birth)
+    valid_answer = replace(answer, birth=birth)
     replica.receive(
-        replace(envelope, chain_id=replica.chain_id, instance=replica.instance, message=fit)
+        replace(
+            envelope, chain_id=replica.chain_id, instance=replica.instance, message=valid_answer
+        )
     )
     assert replica.lease is None
 
 
 def test_a_change_of_members_ends_the_search_for_a_successor() -> None:
     """The candidate may be the one that left."""
-    cluster, master = running_with_master()
-    successor, _ = others(cluster, master)
+    cluster, master = cluster_with_master()
+    successor, _ = other_uids(cluster, master)
     cluster.crash(successor)
     cluster.hand_over(master, successor)
 
     removal = cluster.submit(master, (MULTIPAXOS, "MEMBERS", "REMOVE", "0", successor))
 
-    assert cluster.run_until(lambda: removal.answered, limit_seconds=BRIEF_SECONDS)
+    assert cluster.run_until(lambda: removal.answered, limit_seconds=FEW_ROUND_TRIPS_SECONDS)
     assert not cluster.servers[master].replica.is_handing_over
 
 
 def test_only_the_master_hands_over() -> None:
     """Another server cannot end the master's lease."""
-    cluster, master = running_with_master()
-    follower, third = others(cluster, master)
+    cluster, master = cluster_with_master()
+    follower, third = other_uids(cluster, master)
 
     cluster.hand_over(follower, third)
     cluster.prepare_to_stop(follower)
 
     assert cluster.servers[follower].replica.is_ready_to_stop
-    assert not is_master(cluster, third)
+    assert not becomes_master(cluster, third)
 
 
 @pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(4))
-def test_a_master_that_stops_leaves_a_successor_in_office(seed: int) -> None:
+def test_a_master_that_stops_leaves_an_elected_successor(seed: int) -> None:
     """It picks a server that answers."""
-    cluster, master = running_with_master(seed, "ABCDE")
-    cluster.crash(others(cluster, master)[0])
+    cluster, master = cluster_with_master(seed, "ABCDE")
+    cluster.crash(other_uids(cluster, master)[0])
     replica = cluster.servers[master].replica
 
     cluster.prepare_to_stop(master)
-    assert cluster.run_until(lambda: replica.is_ready_to_stop, limit_seconds=BRIEF_SECONDS)
+    assert cluster.run_until(
+        lambda: replica.is_ready_to_stop, limit_seconds=FEW_ROUND_TRIPS_SECONDS
+    )
     cluster.stop(master)
 
-    write = cluster.submit(others(cluster, master)[1], ("SET", "x"))
-    assert cluster.run_until(lambda: write.answered, limit_seconds=BRIEF_SECONDS)
+    write = cluster.submit(other_uids(cluster, master)[1], ("SET", "x"))
+    assert cluster.run_until(lambda: write.answered, limit_seconds=FEW_ROUND_TRIPS_SECONDS)
 
 
 @pytest.mark.uncounted
 @pytest.mark.parametrize("elects", [True, False], ids=["with masters", "without"])
-def test_a_plain_server_can_be_named(*, elects: bool) -> None:
+def test_a_textbook_server_can_be_the_successor(*, elects: bool) -> None:
     """One that never bids proposes for the others until they elect a master again."""
-    plain = compose(strategy_names(master=elects, without=[SHORTCUTS]))
+    textbook_class = compose(strategy_names(master=elects, without=[SHORTCUTS]))
     cluster = SimulatedCluster(
         ("A", "B", "C"),
         seed=0,
-        strategies=MASTER,
+        strategies=WITH_MASTER,
         founded=True,
-        equipment={"C": Equipment(plain, Settings())},
+        equipment={"C": ReplicaSpec(textbook_class, Settings())},
     )
     cluster.start("A", "B")
     assert cluster.run_until(lambda: bool(cluster.trusting()), limit_seconds=5.0)
@@ -195,10 +207,10 @@ def test_a_plain_server_can_be_named(*, elects: bool) -> None:
     cluster.run_for(0.2)
 
     cluster.hand_over(master, "C")
-    assert cluster.run_until(lambda: not cluster.trusting(), limit_seconds=BRIEF_SECONDS)
+    assert cluster.run_until(lambda: not cluster.trusting(), limit_seconds=FEW_ROUND_TRIPS_SECONDS)
     write = cluster.submit(master, ("SET", "x"))
 
-    assert cluster.run_until(lambda: write.answered, limit_seconds=BRIEF_SECONDS)
+    assert cluster.run_until(lambda: write.answered, limit_seconds=FEW_ROUND_TRIPS_SECONDS)
     cluster.run_for(2.0)
     assert (cluster.trusting() == ["C"]) == elects
     assert cluster.trusting()
@@ -206,15 +218,15 @@ def test_a_plain_server_can_be_named(*, elects: bool) -> None:
 
 def test_a_master_that_is_deposed_in_a_hand_over_forgets_its_successor() -> None:
     """Only a master knows that no lease runs, so a follower must not name another master."""
-    cluster, master = running_with_master()
-    successor, third = others(cluster, master)
+    cluster, master = cluster_with_master()
+    successor, third = other_uids(cluster, master)
     replica = cluster.servers[master].replica
     # The successor answers, but the link that would name it waits behind a write that is stuck.
     cluster.block(master, third)
     cluster.hand_over(master, successor)
     assert cluster.run_until(
-        lambda: any(type(each.message) is IAmAt for each in cluster.network.under_way()),
-        limit_seconds=BRIEF_SECONDS,
+        lambda: any(type(envelope.message) is IAmAt for envelope in cluster.network.under_way()),
+        limit_seconds=FEW_ROUND_TRIPS_SECONDS,
     )
     cluster.block(master, successor)
     cluster.submit(master, ("SET", "x"))

@@ -3,9 +3,30 @@
 from dataclasses import replace
 
 import pytest
-from tests.chain.support import CHARTER, MASTER_B, Hand, link_of, request, sent, stored, write
-from tests.strategies.support import MASTER, kind_of, master_of, messages, result_of, traced
-from tests.strategies.test_pipelining import ROUND_TRIP, distant, slowest, stream
+from tests.chain.support import (
+    CLUSTER_CONFIG,
+    MASTER_B,
+    ManualReplica,
+    link_of,
+    request,
+    sent,
+    stored_state,
+    write,
+)
+from tests.strategies.support import (
+    WITH_MASTER,
+    master_of,
+    message_counts,
+    message_type,
+    result_of,
+    trace_events,
+)
+from tests.strategies.test_pipelining import (
+    ROUND_TRIP_SECONDS,
+    max_latency,
+    submit_increments,
+    wan_cluster,
+)
 
 from composable_paxos import Accept, Accepted, ProposalID
 from multipaxos.chain.effects import Answer, Outbox, Timer
@@ -14,13 +35,15 @@ from multipaxos.chain.messages import LEARNER_RELEASE, Forward
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import compose, strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.disks.disk import Cut
+from multipaxos.instruments.simulation.disks.disk import CrashPoint
 from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.speed.pipelining import AcceptedEarly
 
 WITH_AND_WITHOUT_FAST_PATH = pytest.mark.parametrize(
-    "strategies", [MASTER, strategy_names(master=True, without=["express"])], ids=["fast", "slow"]
+    "strategies",
+    [WITH_MASTER, strategy_names(master=True, without=["express"])],
+    ids=["fast", "slow"],
 )
 
 # -- a follower ------------------------------------------------------------------------------------
@@ -31,23 +54,23 @@ MASTERS_VOTE = Accepted(acceptor="B", proposal_id=B1, value=None)
 ANSWER = Answer(request_id=request(1), outcome=Chosen(link=1, result=True))
 
 
-def waiting_follower(strategies: tuple[str, ...], servers: str = "ABC") -> Hand:
+def waiting_follower(strategies: tuple[str, ...], servers: str = "ABC") -> ManualReplica:
     """Return server A, which has forwarded a write to its master B."""
-    members = tuple(replace(CHARTER.members[0], uid=uid) for uid in servers[1:])
-    charter = replace(CHARTER, members=(CHARTER.members[0], *members))
-    state = stored(snapshot=Snapshot(master=MASTER_B, charter=charter))
-    hand = Hand(compose(strategies), state=state, servers=servers)
-    hand.start()
-    hand.receive(replace(MASTERS_VOTE, acceptor="C"), sender="C", instance=0)  # It is not alone.
-    hand.write("x")
-    return hand
+    members = tuple(replace(CLUSTER_CONFIG.members[0], uid=uid) for uid in servers[1:])
+    config = replace(CLUSTER_CONFIG, members=(CLUSTER_CONFIG.members[0], *members))
+    state = stored_state(snapshot=Snapshot(master=MASTER_B, charter=config))
+    server = ManualReplica(compose(strategies), state=state, servers=servers)
+    server.start()
+    server.receive(replace(MASTERS_VOTE, acceptor="C"), sender="C", instance=0)  # It is not alone.
+    server.write("x")
+    return server
 
 
-def receive_together(hand: Hand, *batch: Accept | Accepted) -> Outbox:
+def receive_together(server: ManualReplica, *batch: Accept | Accepted) -> Outbox:
     """Deliver these messages of B in one event."""
     for message in batch:
-        hand.value.receive(replace(hand.value.envelope_to("A", message), sender="B"))
-    return hand.value.take_outbox()
+        server.replica.receive(replace(server.replica.envelope_to("A", message), sender="B"))
+    return server.replica.take_outbox()
 
 
 @WITH_AND_WITHOUT_FAST_PATH
@@ -56,9 +79,9 @@ def test_a_follower_answers_once_it_has_the_accept_and_the_masters_vote(
     strategies: tuple[str, ...], first: Accept | Accepted, second: Accept | Accepted
 ) -> None:
     """The Accept is no vote. A large one travels by TCP, so the vote may come first."""
-    hand = waiting_follower(strategies)
+    server = waiting_follower(strategies)
 
-    before, after = hand.receive(first), hand.receive(second)
+    before, after = server.receive(first), server.receive(second)
 
     assert (before.answers, before.learned) == ((), ())
     assert after.answers == (ANSWER,)
@@ -69,32 +92,34 @@ def test_an_answer_waits_for_the_save_of_the_followers_deciding_vote(
     strategies: tuple[str, ...],
 ) -> None:
     """Nobody may read the new state meanwhile, so that save is not one for the background."""
-    hand = waiting_follower(strategies)
+    server = waiting_follower(strategies)
 
-    outbox = receive_together(hand, ACCEPT, MASTERS_VOTE)
+    outbox = receive_together(server, ACCEPT, MASTERS_VOTE)
 
     assert outbox.save is not None
     assert [decided.link for decided in outbox.save.decided] == [ACCEPT.value]
     assert (outbox.before_save, outbox.answers) == (None, (ANSWER,))
     assert sent(outbox) == [("B", replace(MASTERS_VOTE, acceptor="A"))]
-    assert hand.value.save_decides
+    assert server.replica.save_decides
 
 
 @WITH_AND_WITHOUT_FAST_PATH
 def test_two_votes_of_five_decide_nothing(strategies: tuple[str, ...]) -> None:
     """A follower counts by the chain's quorums, whatever it is sent."""
-    hand = waiting_follower(strategies, "ABCDE")
+    server = waiting_follower(strategies, "ABCDE")
 
-    assert receive_together(hand, ACCEPT, MASTERS_VOTE).learned == ()
+    assert receive_together(server, ACCEPT, MASTERS_VOTE).learned == ()
 
 
 # -- the master ------------------------------------------------------------------------------------
 
 
-def votes_of_master(cluster: SimulatedCluster, since: float) -> list[object]:
+def receivers_of_masters_votes(cluster: SimulatedCluster, since: float) -> list[object]:
     """Return the receiver of each vote that the master A has sent."""
-    events = traced(cluster, "sent", server="A", since=since)
-    return [event.fields["receiver"] for event in events if kind_of(event).startswith("Accepted")]
+    events = trace_events(cluster, "sent", server="A", since=since)
+    return [
+        event.fields["receiver"] for event in events if message_type(event).startswith("Accepted")
+    ]
 
 
 @WITH_AND_WITHOUT_FAST_PATH
@@ -102,7 +127,7 @@ def test_the_master_sends_its_accept_before_its_save_and_its_vote_after(
     strategies: tuple[str, ...],
 ) -> None:
     """Only the follower whose client waits gets the vote."""
-    cluster, _ = distant(strategies=strategies)
+    cluster, _ = wan_cluster(strategies=strategies)
     master = cluster.servers["A"].replica
     forward = Forward(updates=(replace(write("x"), command=("SET", "k", "x")),))
 
@@ -121,41 +146,43 @@ def test_the_master_sends_its_accept_before_its_save_and_its_vote_after(
 @pytest.mark.parametrize("round_trip", [0.0004, 0.002, 0.04])
 def test_a_write_at_a_follower_takes_one_round_trip(round_trip: float) -> None:
     """Links stay in flight, renewals need no link, and nobody takes the master for a straggler."""
-    cluster, _ = distant(round_trip)
-    since, bid = cluster.time.now, cluster.servers["A"].replica.snapshot.master
+    cluster, _ = wan_cluster(round_trip)
+    since, master_link = cluster.time.now, cluster.servers["A"].replica.snapshot.master
 
-    calls = stream(cluster, "B", 90)
+    calls = submit_increments(cluster, "B", 90)
 
     assert cluster.run_until(lambda: not cluster.unanswered, limit_seconds=1)
-    counted = messages(cluster, since=since)
-    assert slowest(calls) < 1.05 * round_trip
+    counts = message_counts(cluster, since=since)
+    assert max_latency(calls) < 1.05 * round_trip
     assert [result_of(call) for call in calls] == list(range(1, 91))
-    assert ("AcceptEarly" in counted) == (round_trip == 0.04)
-    assert counted["LeaseRenewed"] > 0
-    assert cluster.servers["A"].replica.snapshot.master == bid
-    assert not counted.keys() & {"Decided", "CatchUp"}
+    assert ("AcceptEarly" in counts) == (round_trip == 0.04)
+    assert counts["LeaseRenewed"] > 0
+    assert cluster.servers["A"].replica.snapshot.master == master_link
+    assert not counts.keys() & {"Decided", "CatchUp"}
 
 
 @pytest.mark.uncounted
 @pytest.mark.parametrize("busy", ["A", "C"])
 def test_a_follower_also_gets_the_votes_on_the_links_before_its_own(busy: str) -> None:
     """It counts in turn. The master sends each of them once, and none for later links."""
-    cluster, _ = distant()
+    cluster, _ = wan_cluster()
     since = cluster.time.now
-    stream(cluster, busy, 10)
+    submit_increments(cluster, busy, 10)
 
-    calls = stream(cluster, "B", 2)
-    stream(cluster, busy, 10)
+    calls = submit_increments(cluster, "B", 2)
+    submit_increments(cluster, busy, 10)
     cluster.run_for(0.1)
 
-    assert slowest(calls) < 1.05 * ROUND_TRIP
+    assert max_latency(calls) < 1.05 * ROUND_TRIP_SECONDS
     # Each of about seven links in flight has an early vote, and one when the master reaches it.
-    assert 7 <= votes_of_master(cluster, since).count("B") <= 2 * 9
+    assert 7 <= receivers_of_masters_votes(cluster, since).count("B") <= 2 * 9
 
 
 def test_writes_that_arrive_together_share_the_masters_vote_on_the_first_link() -> None:
     """The second link is proposed early before the master has cast its vote on the first."""
-    cluster, _ = distant(strategies=strategy_names(master=True, without=["express", "batching"]))
+    cluster, _ = wan_cluster(
+        strategies=strategy_names(master=True, without=["express", "batching"])
+    )
     master = cluster.servers["A"].replica
     vars(master).update(sends_probes=False)  # So it makes no pause between links.
     for uid in "BC":
@@ -177,7 +204,7 @@ def test_five_servers_take_one_round_trip_only_if_two_votes_decide(
     round_trips: int, *, is_flexible: bool
 ) -> None:
     """Otherwise the master's vote would be of no use, and is not sent."""
-    cluster, _ = distant(servers="ABCDE")
+    cluster, _ = wan_cluster(servers="ABCDE")
     if is_flexible:
         for rule in (("promise_size", "4"), ("accept_size", "2")):
             assert cluster.charter is not None
@@ -185,32 +212,34 @@ def test_five_servers_take_one_round_trip_only_if_two_votes_decide(
             cluster.run_for(0.5)
     since = cluster.time.now
 
-    calls = stream(cluster, "B", 10)
+    calls = submit_increments(cluster, "B", 10)
     cluster.run_for(0.1)
 
-    assert slowest(calls) == pytest.approx(round_trips * ROUND_TRIP, rel=0.05)
-    assert bool(votes_of_master(cluster, since)) == is_flexible
+    assert max_latency(calls) == pytest.approx(round_trips * ROUND_TRIP_SECONDS, rel=0.05)
+    assert bool(receivers_of_masters_votes(cluster, since)) == is_flexible
 
 
-def test_a_follower_of_an_older_release_is_told_as_before(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_follower_of_an_older_release_does_not_get_the_masters_vote(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """If it learned first, it would refuse renewals. The others need not wait for its upgrade."""
     monkeypatch.setattr(
         BaseReplicatedValue, "release_for", lambda self, _: LEARNER_RELEASE - (self.uid == "B")
     )
-    cluster, _ = distant()
+    cluster, _ = wan_cluster()
     since = cluster.time.now
 
-    old, new = stream(cluster, "B", 5), stream(cluster, "C", 5)
+    old, new = submit_increments(cluster, "B", 5), submit_increments(cluster, "C", 5)
     cluster.run_for(0.1)
 
-    assert slowest(old) == pytest.approx(2 * ROUND_TRIP, rel=0.05)
-    assert slowest(new) < 1.05 * ROUND_TRIP
-    assert set(votes_of_master(cluster, since)) == {"C"}
+    assert max_latency(old) == pytest.approx(2 * ROUND_TRIP_SECONDS, rel=0.05)
+    assert max_latency(new) < 1.05 * ROUND_TRIP_SECONDS
+    assert set(receivers_of_masters_votes(cluster, since)) == {"C"}
 
 
-def test_the_master_is_the_first_to_know_a_change_of_rules() -> None:
+def test_the_master_is_the_first_to_learn_a_settings_change() -> None:
     """So the operator's next step finds it there."""
-    cluster, _ = distant()
+    cluster, _ = wan_cluster()
 
     call = cluster.submit("B", (MULTIPAXOS, "RULES", "SET", "0", "sessions_max", "7"))
 
@@ -221,18 +250,18 @@ def test_the_master_is_the_first_to_know_a_change_of_rules() -> None:
 # -- what the master does not know yet -------------------------------------------------------------
 
 
-def answered_behind_the_masters_back() -> SimulatedCluster:
+def cluster_with_write_unknown_to_master() -> SimulatedCluster:
     """Return a cluster whose follower B has answered a write that A does not know to be chosen."""
-    cluster, _ = distant()
+    cluster, _ = wan_cluster()
     call = cluster.submit("B", ("SET", "k", "new"))
-    cluster.run_for(0.75 * ROUND_TRIP)
+    cluster.run_for(0.75 * ROUND_TRIP_SECONDS)
     cluster.set_blocked([("B", "A"), ("C", "A")])
     assert cluster.run_until(lambda: call.answered, limit_seconds=0.1)
     assert cluster.servers["A"].replica.instance < cluster.servers["B"].replica.instance
     return cluster
 
 
-def finish(cluster: SimulatedCluster, call: ClientCall) -> object:
+def await_result(cluster: SimulatedCluster, call: ClientCall) -> object:
     """Return the result of *call*."""
     assert cluster.run_until(lambda: call.answered, limit_seconds=10)
     return result_of(call)
@@ -240,7 +269,7 @@ def finish(cluster: SimulatedCluster, call: ClientCall) -> object:
 
 def test_a_read_at_the_master_waits_for_a_write_that_a_follower_has_answered() -> None:
     """A read of another key does not."""
-    cluster = answered_behind_the_masters_back()
+    cluster = cluster_with_write_unknown_to_master()
 
     read, other = cluster.submit("A", ("GET", "k")), cluster.submit("A", ("GET", "other"))
     cluster.run_for(0.1)
@@ -248,13 +277,13 @@ def test_a_read_at_the_master_waits_for_a_write_that_a_follower_has_answered() -
     cluster.heal()
 
     assert answered == (False, True)
-    assert finish(cluster, read) == "new"
+    assert await_result(cluster, read) == "new"
 
 
 @pytest.mark.parametrize("hands_over", [False, True])
 def test_the_next_master_reads_a_write_that_only_a_follower_knew(*, hands_over: bool) -> None:
     """That follower is down. The master has handed over, or has been restarted."""
-    cluster = answered_behind_the_masters_back()
+    cluster = cluster_with_write_unknown_to_master()
     cluster.crash("B")
     cluster.heal()
 
@@ -270,16 +299,16 @@ def test_the_next_master_reads_a_write_that_only_a_follower_knew(*, hands_over: 
     cluster.run_for(2)
 
     assert master_of(cluster) == "C"
-    assert finish(cluster, cluster.submit("C", ("GET", "k"))) == "new"
+    assert await_result(cluster, cluster.submit("C", ("GET", "k"))) == "new"
 
 
 def test_a_follower_gives_no_answer_if_the_master_dies_before_its_save() -> None:
     """Both followers have the Accept, but neither knows of two saved votes."""
-    cluster, _ = distant()
-    cluster.cut_at_save("A", Cut.BEFORE_SAVE)
+    cluster, _ = wan_cluster()
+    cluster.cut_at_save("A", CrashPoint.BEFORE_SAVE)
 
     call = cluster.submit("B", ("SET", "k", "new"))
-    cluster.run_for(5 * ROUND_TRIP)
+    cluster.run_for(5 * ROUND_TRIP_SECONDS)
 
     assert cluster.servers["B"].replica.paxos.state.accepted_value is not None
     assert not call.answered

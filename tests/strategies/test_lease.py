@@ -4,19 +4,25 @@ from dataclasses import replace
 
 import pytest
 from tests.chain.support import (
-    FOUNDING,
+    LEGACY_LINK_0,
     MASTER_B,
-    Hand,
+    ManualReplica,
     events,
     link_of,
     refusals,
     request,
     sent,
-    stored,
+    stored_state,
     timers,
     write,
 )
-from tests.strategies.support import MASTER, PLAIN, others, running_with_master, traced
+from tests.strategies.support import (
+    WITH_MASTER,
+    WITHOUT_MASTER,
+    cluster_with_master,
+    other_uids,
+    trace_events,
+)
 
 from composable_paxos import LOWEST, Accept, Accepted, Prepare, Promise, ProposalID
 from multipaxos.chain.effects import Timer
@@ -27,118 +33,120 @@ from multipaxos.composition import compose
 from multipaxos.strategies.lease import LeaseRespect
 
 C2 = ProposalID(2, "C")
-MASTERS = ProposalID(1, "B")
+MASTERS_PROPOSAL_ID = ProposalID(1, "B")
 RENEWAL = replace(MASTER_B, bid="next-bid-of-B")
 VALUE = link_of(write("x"))
-LED_BY_B = stored(snapshot=Snapshot(master=MASTER_B))
-LED_BY_A = stored(snapshot=Snapshot(master=NewMaster(uid="A", lease_seconds=2.0, bid="b")))
+LED_BY_B = stored_state(snapshot=Snapshot(master=MASTER_B))
+LED_BY_A = stored_state(snapshot=Snapshot(master=NewMaster(uid="A", lease_seconds=2.0, bid="b")))
 
 
-def respectful() -> Hand:
+def follower_of_b() -> ManualReplica:
     """Return a server that has just learned that B is master."""
-    hand = Hand(LeaseRespect)
-    hand.start()
-    hand.decide(MASTER_B)
-    return hand
+    server = ManualReplica(LeaseRespect)
+    server.start()
+    server.decide(MASTER_B)
+    return server
 
 
 @pytest.mark.parametrize(
     "message", [Prepare(proposal_id=C2), Accept(proposal_id=C2, value=VALUE)], ids=type
 )
-def test_a_rival_of_the_master_gets_no_reply(message: Prepare | Accept) -> None:
+def test_a_competitor_of_the_master_gets_no_reply(message: Prepare | Accept) -> None:
     """Neither a vote nor a refusal: a refusal would make it try a higher number."""
-    hand = respectful()
+    server = follower_of_b()
 
-    outbox = hand.receive(message, sender="C")
+    outbox = server.receive(message, sender="C")
 
     assert sent(outbox) == []
     assert outbox.save is None
     assert refusals(outbox) == ["the lease of B still runs"]
 
 
-def test_a_rivals_prepare_is_answered_when_the_lease_ends() -> None:
+def test_a_competing_prepare_is_answered_when_the_lease_ends() -> None:
     """It came a moment too soon, and gets its promise though nobody asks again."""
-    hand = respectful()
-    hand.receive(Prepare(proposal_id=C2), sender="C")
+    server = follower_of_b()
+    server.receive(Prepare(proposal_id=C2), sender="C")
 
-    outbox = hand.timeout(Timer.FOREIGN_LEASE)
+    outbox = server.timeout(Timer.FOREIGN_LEASE)
 
     assert sent(outbox) == [
         ("C", Promise(acceptor="A", proposal_id=C2, accepted_id=LOWEST, accepted_value=None))
     ]
 
 
-def test_a_rivals_prepare_for_a_closed_link_is_dropped() -> None:
+def test_a_competing_prepare_for_a_closed_link_is_dropped() -> None:
     """It says nothing of the next one."""
-    hand = respectful()
-    hand.receive(Prepare(proposal_id=C2), sender="C")
+    server = follower_of_b()
+    server.receive(Prepare(proposal_id=C2), sender="C")
 
-    hand.decide(VALUE)
+    server.decide(VALUE)
 
-    assert sent(hand.timeout(Timer.FOREIGN_LEASE)) == []
+    assert sent(server.timeout(Timer.FOREIGN_LEASE)) == []
 
 
 def test_the_master_gets_votes() -> None:
     """The lease is there to help it."""
-    hand = respectful()
+    server = follower_of_b()
 
-    prepared = hand.receive(Prepare(proposal_id=ProposalID(2, "B")))
-    accepted = hand.receive(Accept(proposal_id=ProposalID(2, "B"), value=VALUE))
+    prepared = server.receive(Prepare(proposal_id=ProposalID(2, "B")))
+    accepted = server.receive(Accept(proposal_id=ProposalID(2, "B"), value=VALUE))
 
     assert [type(message) for _, message in sent(prepared)] == [Promise]
     assert sent(accepted, Accepted) != []
 
 
-def test_number_1_stays_the_masters_when_its_lease_has_ended() -> None:
+def test_proposal_number_1_stays_the_masters_when_its_lease_has_ended() -> None:
     """What belongs to it by the chain does not depend on any clock."""
-    hand = respectful()
-    hand.timeout(Timer.FOREIGN_LEASE)
+    server = follower_of_b()
+    server.timeout(Timer.FOREIGN_LEASE)
 
-    outbox = hand.receive(Accept(proposal_id=ProposalID(1, "C"), value=VALUE), sender="C")
+    outbox = server.receive(Accept(proposal_id=ProposalID(1, "C"), value=VALUE), sender="C")
 
     assert refusals(outbox) == ["number 1 belongs to the master, B"]
 
 
-def test_votes_from_is_the_reason_given_before_the_lease() -> None:
+def test_forgotten_votes_take_precedence_over_the_lease_as_refusal_reason() -> None:
     """The reason that holds longest is the one that is told."""
-    hand = Hand(LeaseRespect, state=stored(votes_from=9, snapshot=Snapshot(master=MASTER_B)))
-    hand.start()
+    server = ManualReplica(
+        LeaseRespect, state=stored_state(votes_from=9, snapshot=Snapshot(master=MASTER_B))
+    )
+    server.start()
 
-    outbox = hand.receive(Prepare(proposal_id=C2), sender="C")
+    outbox = server.receive(Prepare(proposal_id=C2), sender="C")
 
     assert refusals(outbox) == ["no votes below link 9: some may have been forgotten"]
 
 
-def test_a_server_does_not_propose_during_a_foreign_lease() -> None:
+def test_a_server_does_not_propose_during_another_servers_lease() -> None:
     """The own proposals wait as well, and go out when the lease has ended."""
-    hand = respectful()
-    hand.write("x")
-    assert not hand.value.may_propose()
-    assert hand.value.paxos.wish is None
+    server = follower_of_b()
+    server.write("x")
+    assert not server.replica.may_propose()
+    assert server.replica.paxos.wish is None
 
-    hand.timeout(Timer.FOREIGN_LEASE)
+    server.timeout(Timer.FOREIGN_LEASE)
 
-    assert hand.value.may_propose()
-    assert hand.value.paxos.wish is not None
+    assert server.replica.may_propose()
+    assert server.replica.paxos.wish is not None
 
 
 def test_an_expired_lease_is_no_longer_respected() -> None:
     """Rivals are welcome: the master may be dead."""
-    hand = respectful()
+    server = follower_of_b()
 
-    hand.timeout(Timer.FOREIGN_LEASE)
+    server.timeout(Timer.FOREIGN_LEASE)
 
-    outbox = hand.receive(Prepare(proposal_id=C2), sender="C")
+    outbox = server.receive(Prepare(proposal_id=C2), sender="C")
     assert [type(message) for _, message in sent(outbox)] == [Promise]
 
 
-def test_other_timers_do_not_end_a_foreign_lease() -> None:
+def test_other_timers_do_not_end_another_servers_lease() -> None:
     """Only the full time of the lease does."""
-    hand = respectful()
+    server = follower_of_b()
 
-    hand.timeout(Timer.RETRANSMIT)
+    server.timeout(Timer.RETRANSMIT)
 
-    assert not hand.value.may_propose()
+    assert not server.replica.may_propose()
 
 
 # -------------------------------------------------------------------------------- how long it lasts
@@ -146,9 +154,9 @@ def test_other_timers_do_not_end_a_foreign_lease() -> None:
 
 def test_a_full_lease_counts_from_learning() -> None:
     """The link says how long: other servers' settings are no excuse."""
-    hand = Hand(LeaseRespect, settings=Settings(lease_seconds=2.0))
+    server = ManualReplica(LeaseRespect, settings=Settings(lease_seconds=2.0))
 
-    outbox = hand.decide(NewMaster(uid="B", lease_seconds=7.0, bid="b"))
+    outbox = server.decide(NewMaster(uid="B", lease_seconds=7.0, bid="b"))
 
     assert timers(outbox) == {Timer.FOREIGN_LEASE: 7.0}
     (event,) = events(outbox, EventKind.FOREIGN_LEASE)
@@ -158,130 +166,132 @@ def test_a_full_lease_counts_from_learning() -> None:
 
 def test_a_renewal_restarts_the_lease_timer() -> None:
     """Each NewMaster link is a lease of its own."""
-    hand = respectful()
+    server = follower_of_b()
 
-    outbox = hand.decide(NewMaster(uid="B", lease_seconds=2.0, bid="next"))
+    outbox = server.decide(NewMaster(uid="B", lease_seconds=2.0, bid="next"))
 
     assert timers(outbox) == {Timer.FOREIGN_LEASE: 2.0}
 
 
 def test_ordinary_links_do_not_restart_the_lease_timer() -> None:
     """An update is no renewal."""
-    hand = respectful()
+    server = follower_of_b()
 
-    outbox = hand.decide(VALUE)
+    outbox = server.decide(VALUE)
 
     assert timers(outbox) == {}
-    assert not hand.value.may_propose()
+    assert not server.replica.may_propose()
 
 
 def test_a_restart_restarts_the_lease_timer() -> None:
     """How much of it had passed is not known any more."""
-    hand = Hand(LeaseRespect, state=LED_BY_B)
+    server = ManualReplica(LeaseRespect, state=LED_BY_B)
 
-    outbox = hand.start()
+    outbox = server.start()
 
     assert timers(outbox) == {Timer.FOREIGN_LEASE: 2.0}
-    assert sent(hand.receive(Prepare(proposal_id=C2), sender="C")) == []
+    assert sent(server.receive(Prepare(proposal_id=C2), sender="C")) == []
 
 
 def test_a_catch_up_restarts_the_lease_timer() -> None:
     """A renewal may be among the links that were skipped."""
-    hand = Hand(LeaseRespect, state=LED_BY_B)
-    hand.start()
-    hand.timeout(Timer.FOREIGN_LEASE)
+    server = ManualReplica(LeaseRespect, state=LED_BY_B)
+    server.start()
+    server.timeout(Timer.FOREIGN_LEASE)
 
-    hand.value.install(9, FOUNDING, Snapshot(master=RENEWAL))
-    outbox = hand.value.take_outbox()
+    server.replica.install(9, LEGACY_LINK_0, Snapshot(master=RENEWAL))
+    outbox = server.replica.take_outbox()
 
     assert timers(outbox) == {Timer.FOREIGN_LEASE: 2.0}
-    assert not hand.value.may_propose()
+    assert not server.replica.may_propose()
 
 
 def test_a_catch_up_without_a_renewal_keeps_the_lease_timer() -> None:
     """The chain names the bid that was respected already, so its lease is as old as before."""
-    hand = Hand(LeaseRespect, state=LED_BY_B)
-    hand.start()
-    hand.timeout(Timer.FOREIGN_LEASE)
+    server = ManualReplica(LeaseRespect, state=LED_BY_B)
+    server.start()
+    server.timeout(Timer.FOREIGN_LEASE)
 
-    hand.value.install(9, FOUNDING, LED_BY_B.snapshot)
-    outbox = hand.value.take_outbox()
+    server.replica.install(9, LEGACY_LINK_0, LED_BY_B.snapshot)
+    outbox = server.replica.take_outbox()
 
     assert timers(outbox) == {}
-    assert hand.value.may_propose()
+    assert server.replica.may_propose()
 
 
 def test_a_renewal_counts_from_its_acceptance() -> None:
     """The master counts from before it asked for that; to learn of its success adds nothing."""
-    hand = respectful()
+    server = follower_of_b()
 
-    accepted = hand.receive(Accept(proposal_id=MASTERS, value=RENEWAL))
-    learned = hand.decide(RENEWAL, proposal_id=MASTERS)
+    accepted = server.receive(Accept(proposal_id=MASTERS_PROPOSAL_ID, value=RENEWAL))
+    learned = server.decide(RENEWAL, proposal_id=MASTERS_PROPOSAL_ID)
 
     assert timers(accepted) == {Timer.FOREIGN_LEASE: 2.0}
     assert timers(learned) == {}
-    assert not hand.value.may_propose()
+    assert not server.replica.may_propose()
 
 
-def test_a_shorter_bid_does_not_shorten_the_wait() -> None:
+def test_a_shorter_renewal_does_not_shorten_the_wait() -> None:
     """It may be a late one of an earlier run, while the master trusts its present lease."""
-    hand = respectful()
+    server = follower_of_b()
     shorter = replace(RENEWAL, lease_seconds=MASTER_B.lease_seconds / 10)
 
-    outbox = hand.receive(Accept(proposal_id=MASTERS, value=shorter), sender="B")
+    outbox = server.receive(Accept(proposal_id=MASTERS_PROPOSAL_ID, value=shorter), sender="B")
 
     assert Timer.FOREIGN_LEASE not in outbox.timers
 
 
 def test_a_repeated_accept_does_not_restart_the_lease_timer() -> None:
     """Nor does the master restart its timer for it."""
-    hand = respectful()
-    hand.receive(Accept(proposal_id=MASTERS, value=RENEWAL))
+    server = follower_of_b()
+    server.receive(Accept(proposal_id=MASTERS_PROPOSAL_ID, value=RENEWAL))
 
-    repeated = hand.receive(Accept(proposal_id=MASTERS, value=RENEWAL))
+    repeated = server.receive(Accept(proposal_id=MASTERS_PROPOSAL_ID, value=RENEWAL))
 
     assert timers(repeated) == {}
 
 
 def test_a_dead_masters_last_renewal_grants_it_no_further_lease() -> None:
     """The survivors must choose it, for it may be chosen; but its time is over."""
-    hand = respectful()
-    hand.receive(Accept(proposal_id=MASTERS, value=RENEWAL))
-    hand.timeout(Timer.FOREIGN_LEASE)
+    server = follower_of_b()
+    server.receive(Accept(proposal_id=MASTERS_PROPOSAL_ID, value=RENEWAL))
+    server.timeout(Timer.FOREIGN_LEASE)
 
-    outbox = hand.decide(RENEWAL, proposal_id=C2)
+    outbox = server.decide(RENEWAL, proposal_id=C2)
 
     assert timers(outbox) == {}
-    assert hand.value.may_propose()
+    assert server.replica.may_propose()
 
 
-def test_a_server_that_completes_a_dead_masters_renewal_bids_itself() -> None:
+def test_a_server_that_completes_a_dead_masters_renewal_starts_an_election() -> None:
     """Otherwise nobody would, until somebody wants to write."""
-    hand = Hand(compose(MASTER), state=LED_BY_B)
-    hand.start()
-    hand.receive(Accept(proposal_id=MASTERS, value=RENEWAL))
-    hand.timeout(Timer.FOREIGN_LEASE)
+    server = ManualReplica(compose(WITH_MASTER), state=LED_BY_B)
+    server.start()
+    server.receive(Accept(proposal_id=MASTERS_PROPOSAL_ID, value=RENEWAL))
+    server.timeout(Timer.FOREIGN_LEASE)
 
-    outbox = hand.decide(RENEWAL, proposal_id=C2)
+    outbox = server.decide(RENEWAL, proposal_id=C2)
 
     assert timers(outbox)[Timer.ELECTION] is not None
 
 
-def test_a_rivals_bid_counts_from_when_it_is_learned() -> None:
+def test_a_competitors_lease_counts_from_when_it_is_learned() -> None:
     """Only a renewal finds a lease respected; who completes somebody's old bid proves nothing."""
-    hand = respectful()
+    server = follower_of_b()
 
-    accepted = hand.receive(Accept(proposal_id=MASTERS, value=replace(RENEWAL, uid="C")))
+    accepted = server.receive(
+        Accept(proposal_id=MASTERS_PROPOSAL_ID, value=replace(RENEWAL, uid="C"))
+    )
 
     assert timers(accepted) == {}
 
 
 def test_a_restarted_server_waits_out_the_lease_before_it_proposes() -> None:
     """What waited for its start must not slip out first."""
-    hand = Hand(compose(("lease", "resolution")), state=LED_BY_B)
-    hand.value.queue[request()] = write("x")
+    server = ManualReplica(compose(("lease", "resolution")), state=LED_BY_B)
+    server.replica.queue[request()] = write("x")
 
-    outbox = hand.start()
+    outbox = server.start()
 
     assert sent(outbox) == []
 
@@ -289,79 +299,81 @@ def test_a_restarted_server_waits_out_the_lease_before_it_proposes() -> None:
 # ------------------------------------------------------------------------------- whose lease counts
 
 
-@pytest.mark.parametrize("state", [LED_BY_A, stored()], ids=["own", "nobody's"])
-def test_no_lease_is_respected_without_a_foreign_master(state: DurableState) -> None:
+@pytest.mark.parametrize("state", [LED_BY_A, stored_state()], ids=["own", "nobody's"])
+def test_no_lease_is_respected_unless_another_server_is_master(state: DurableState) -> None:
     """There is no rival to hold back from."""
-    hand = Hand(LeaseRespect, state=state)
+    server = ManualReplica(LeaseRespect, state=state)
 
-    outbox = hand.start()
+    outbox = server.start()
 
     assert timers(outbox) == {Timer.FOREIGN_LEASE: None}
-    assert hand.value.may_propose()
-    assert [type(m) for _, m in sent(hand.receive(Prepare(proposal_id=C2), sender="C"))] == [
+    assert server.replica.may_propose()
+    assert [type(m) for _, m in sent(server.receive(Prepare(proposal_id=C2), sender="C"))] == [
         Promise
     ]
 
 
-def test_winning_an_election_ends_the_foreign_lease() -> None:
+def test_winning_an_election_ends_the_old_masters_lease() -> None:
     """The chain names this server now."""
-    hand = respectful()
+    server = follower_of_b()
 
-    outbox = hand.decide(NewMaster(uid="A", lease_seconds=2.0, bid="b"))
+    outbox = server.decide(NewMaster(uid="A", lease_seconds=2.0, bid="b"))
 
     assert timers(outbox) == {Timer.FOREIGN_LEASE: None}
-    assert hand.value.may_propose()
+    assert server.replica.may_propose()
 
 
 def test_the_newest_master_is_respected() -> None:
     """Another election replaces whose rivals are refused."""
-    hand = respectful()
-    hand.decide(NewMaster(uid="C", lease_seconds=2.0, bid="b"))
+    server = follower_of_b()
+    server.decide(NewMaster(uid="C", lease_seconds=2.0, bid="b"))
 
-    of_c = hand.receive(Prepare(proposal_id=C2), sender="C")
-    of_b = hand.receive(Prepare(proposal_id=ProposalID(3, "B")))
+    reply_to_c = server.receive(Prepare(proposal_id=C2), sender="C")
+    reply_to_b = server.receive(Prepare(proposal_id=ProposalID(3, "B")))
 
-    assert [type(message) for _, message in sent(of_c)] == [Promise]
-    assert refusals(of_b) == ["the lease of C still runs"]
+    assert [type(message) for _, message in sent(reply_to_c)] == [Promise]
+    assert refusals(reply_to_b) == ["the lease of C still runs"]
 
 
 def test_a_server_without_the_master_strategy_respects_leases_too() -> None:
     """Mastership may be switched on for some and off for others between runs of one chain."""
-    cluster, master = running_with_master()
-    (plain, *_) = others(cluster, master)
-    cluster.crash(plain)
-    cluster.replica_class = compose([name for name in MASTER if name not in ("master", "reads")])
-    cluster.restart(plain)
+    cluster, master = cluster_with_master()
+    (non_candidate, *_) = other_uids(cluster, master)
+    cluster.crash(non_candidate)
+    cluster.replica_class = compose(
+        [name for name in WITH_MASTER if name not in ("master", "reads")]
+    )
+    cluster.restart(non_candidate)
     started_at = cluster.time.now
 
     cluster.run_for(3.0)
 
-    respected = traced(cluster, "foreign lease", server=plain, since=started_at)
-    assert {event.fields["master"] for event in respected} == {master}
+    lease_events = trace_events(cluster, "foreign lease", server=non_candidate, since=started_at)
+    assert {event.fields["master"] for event in lease_events} == {master}
     assert cluster.trusting() == [master]
 
 
 def test_a_dead_masters_lease_is_waited_out() -> None:
     """Nobody else becomes master while it may still believe in its lease; then somebody does."""
-    cluster, master = running_with_master()
+    cluster, master = cluster_with_master()
     cluster.run_for(5.0)
-    newest = max(event.seconds for event in traced(cluster, "lease began"))
+    last_lease_start = max(event.seconds for event in trace_events(cluster, "lease began"))
     cluster.crash(master)
     crashed_at = cluster.time.now
 
     assert cluster.run_until(lambda: bool(cluster.trusting()), limit_seconds=10.0)
 
     assert cluster.trusting() != [master]
-    assert cluster.time.now >= newest + cluster.settings.lease_seconds
+    assert cluster.time.now >= last_lease_start + cluster.settings.lease_seconds
     assert cluster.time.now <= crashed_at + 5.0
 
 
 def test_the_chain_continues_when_mastership_is_switched_off() -> None:
     """All servers return without the strategy: the old lease ends, and anybody proposes."""
-    cluster, _ = running_with_master()
+    cluster, _ = cluster_with_master()
     for uid in cluster.uids:
         cluster.crash(uid)
-    cluster.replica_class = compose(PLAIN)
+    cluster.replica_class = compose(WITHOUT_MASTER)
     cluster.start()
 
     calls = [cluster.submit(uid, ("SET", uid)) for uid in cluster.uids]

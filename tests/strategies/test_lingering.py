@@ -4,8 +4,15 @@ from itertools import cycle
 from typing import Any
 
 import pytest
-from tests.strategies.support import MASTER, link_of_call, master_of, messages, others, result_of
-from tests.strategies.test_express import TwinDriver
+from tests.strategies.support import (
+    WITH_MASTER,
+    link_of_call,
+    master_of,
+    message_counts,
+    other_uids,
+    result_of,
+)
+from tests.strategies.test_express import DifferentialDriver
 
 from multipaxos.composition import strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
@@ -13,28 +20,28 @@ from multipaxos.instruments.simulation.network import NetworkModel
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.recipes.lock_record import LockRecord
+from multipaxos.recipes.leasing.lock_record import LockRecord
 from multipaxos.runtime.driver import Driver
 from multipaxos.speed.batching import BUSY_SECONDS, LINGER, LINGER_SECONDS
 
 DELAY_SECONDS = 0.0002
-PATIENT = "tests.simulation.machines:PatientBids"
+ALWAYS_LINGERING_MACHINE = "tests.simulation.machines:PatientBids"
 
 
-def held_by(name: str) -> str:
+def lock_value(name: str) -> str:
     """Return the text of a lock that *name* holds."""
     return f'{{"holder": "{name}", "hold": "1"}}'
 
 
-class PromptTwinDriver(TwinDriver):
+class UnbatchedDifferentialDriver(DifferentialDriver):
     """Compares the fast path with a twin, but holds no message back."""
 
     def __init__(self, *arguments: Any, **ports: Any) -> None:
         super().__init__(*arguments, **ports)
-        self.together = cycle([1])
+        self.batch_sizes = cycle([1])
 
 
-class Contest:
+class ContendedLock:
     """Three servers, and a lock that ann holds."""
 
     def __init__(self, strategies: tuple[str, ...], delay_seconds: float = DELAY_SECONDS) -> None:
@@ -43,131 +50,140 @@ class Contest:
             founded=True,
             machine=Dictionary(),
             weather=NetworkModel(delay_seconds_min=delay_seconds, delay_seconds_max=delay_seconds),
-            driver_class=PromptTwinDriver if strategies == MASTER else Driver,
+            driver_class=UnbatchedDifferentialDriver if strategies == WITH_MASTER else Driver,
         )
         self.cluster.start()
         self.cluster.run_for(2.2)  # Between two renewals.
         self.master = master_of(self.cluster)
-        self.follower = others(self.cluster, self.master)[0]
-        self.finish(self.cluster.submit(self.master, ("SET", "k", LockRecord(token=0).text)))
-        self.first = self.finish(self.lock("ann"))
+        self.follower = other_uids(self.cluster, self.master)[0]
+        self.await_call(
+            self.cluster.submit(self.master, ("SET", "k", LockRecord(token=0).serialized))
+        )
+        self.first_acquire = self.await_call(self.lock("ann"))
         self.cluster.run_for(2 * BUSY_SECONDS)
 
     def lock(self, name: str, uid: str | None = None) -> ClientCall:
         """Let *name* ask the master, or *uid*, for the lock."""
-        command = ("LOCK", "k", "k#line", f"k#line/{name}:1", held_by(name), "60000")
+        command = ("LOCK", "k", "k#line", f"k#line/{name}:1", lock_value(name), "60000")
         return self.cluster.submit(uid or self.master, command)
 
     def unlock(self, name: str) -> ClientCall:
         """Let *name* release the lock."""
-        ticket, text = f"k#line/{name}:1", held_by(name)
+        queue_entry, value = f"k#line/{name}:1", lock_value(name)
         return self.cluster.submit(
-            self.master, ("UNLOCK", "k", "k#line", ticket, text, LockRecord(token=1).text)
+            self.master,
+            ("UNLOCK", "k", "k#line", queue_entry, value, LockRecord(token=1).serialized),
         )
 
-    def finish(self, call: ClientCall) -> ClientCall:
+    def await_call(self, call: ClientCall) -> ClientCall:
         """Run until *call* is answered."""
         assert self.cluster.run_until(lambda: call.answered, limit_seconds=10)
         return call
 
-    def seconds_of(self, call: ClientCall) -> float:
+    def latency_seconds(self, call: ClientCall) -> float:
         """Return how long *call* takes."""
-        return (self.finish(call).returned_at or 0) - call.called_at
+        return (self.await_call(call).returned_at or 0) - call.called_at
 
 
 @pytest.fixture(
-    params=[MASTER, strategy_names(master=True, without=["express"])], ids=["express", "slow"]
+    params=[WITH_MASTER, strategy_names(master=True, without=["express"])], ids=["express", "slow"]
 )
-def contest(request: pytest.FixtureRequest) -> Contest:
+def contest(request: pytest.FixtureRequest) -> ContendedLock:
     """Return a contest with the fast path, which is compared with a twin, or without it."""
-    return Contest(request.param)
+    return ContendedLock(request.param)
 
 
-def test_waiters_share_the_link_of_the_release_in_their_order(contest: Contest) -> None:
+def test_waiters_share_the_link_of_the_release_in_their_order(contest: ContendedLock) -> None:
     """Also one that asked a follower. The first of them has the lock after that single link."""
     waiters = [contest.lock("bob", contest.follower)]
     contest.cluster.run_for(LINGER_SECONDS / 2)
     waiters.append(contest.lock("cid"))
 
-    release = contest.finish(contest.unlock("ann"))
+    release = contest.await_call(contest.unlock("ann"))
 
-    assert {link_of_call(contest.finish(call)) for call in waiters} == {link_of_call(release)}
+    assert {link_of_call(contest.await_call(call)) for call in waiters} == {link_of_call(release)}
     assert [result_of(call) for call in waiters] == [0, 1]
     server = contest.cluster.servers[contest.master]
-    assert server.replica.snapshot.value["k"][0] == held_by("bob")
+    assert server.replica.snapshot.value["k"][0] == lock_value("bob")
     assert server.driver is not None
     assert server.driver.seconds_left(LINGER) == 0
 
 
-def test_later_waiters_do_not_prolong_the_wait(contest: Contest) -> None:
+def test_later_waiters_do_not_prolong_the_wait(contest: ContendedLock) -> None:
     """The timer runs from the first of them."""
     first = contest.lock("bob")
     contest.cluster.run_for(LINGER_SECONDS * 0.9)
     second = contest.lock("cid")
 
-    assert LINGER_SECONDS <= contest.seconds_of(first) < LINGER_SECONDS * 1.5
+    assert LINGER_SECONDS <= contest.latency_seconds(first) < LINGER_SECONDS * 1.5
     assert link_of_call(second) == link_of_call(first)
 
 
-def test_a_free_lock_is_taken_at_once(contest: Contest) -> None:
+def test_a_free_lock_is_taken_at_once(contest: ContendedLock) -> None:
     """No other write would follow."""
-    assert contest.seconds_of(contest.first) < LINGER_SECONDS / 2
+    assert contest.latency_seconds(contest.first_acquire) < LINGER_SECONDS / 2
 
 
-def test_a_waiter_behind_a_release_that_frees_the_lock_does_not_linger(contest: Contest) -> None:
+def test_a_waiter_behind_a_release_that_frees_the_lock_does_not_linger(
+    contest: ContendedLock,
+) -> None:
     """When it arrived, the lock was still held."""
     contest.unlock("ann")
     waiter = contest.lock("bob")
 
-    assert contest.seconds_of(waiter) < LINGER_SECONDS / 2
+    assert contest.latency_seconds(waiter) < LINGER_SECONDS / 2
     assert result_of(waiter) is True
 
 
 def test_a_distant_master_proposes_a_waiter_early_behind_a_link_in_flight() -> None:
     """To wait for that link would cost a round trip."""
-    contest = Contest(strategy_names(master=True, without=["express"]), delay_seconds=0.02)
+    contest = ContendedLock(strategy_names(master=True, without=["express"]), delay_seconds=0.02)
     contest.unlock("ann")
 
-    assert contest.seconds_of(contest.lock("bob")) < 0.04 + LINGER_SECONDS
+    assert contest.latency_seconds(contest.lock("bob")) < 0.04 + LINGER_SECONDS
 
 
 @pytest.mark.uncounted
-def test_a_busy_lock_takes_one_link_a_turn_and_no_news_between(contest: Contest) -> None:
+def test_a_busy_lock_takes_one_link_per_handoff_and_no_sync_messages(
+    contest: ContendedLock,
+) -> None:
     """Each link tells the followers of the one before. They hear of the last one, too."""
     cluster, names = contest.cluster, ["ann", "bob", "cid"]
     for name in names[1:]:
         contest.lock(name)
     since, links = cluster.time.now, []
 
-    for turn in range(6):
-        links.append(link_of_call(contest.finish(contest.unlock(names[turn % 3]))))
-        if turn < 5:
-            contest.lock(names[turn % 3])
+    for handoff in range(6):
+        links.append(link_of_call(contest.await_call(contest.unlock(names[handoff % 3]))))
+        if handoff < 5:
+            contest.lock(names[handoff % 3])
         cluster.run_for(LINGER_SECONDS / 2)
 
     assert links == list(range(links[0], links[0] + 6))
-    assert messages(cluster, since=since)["Sync"] == 0
+    assert message_counts(cluster, since=since)["Sync"] == 0
     cluster.run_for(LINGER_SECONDS)
     assert cluster.servers[contest.follower].replica.instance == links[-1] + 1
 
 
-def test_news_is_prompt_again_once_the_lock_is_quiet(contest: Contest) -> None:
+def test_decisions_are_announced_promptly_again_once_the_lock_is_idle(
+    contest: ContendedLock,
+) -> None:
     """Watchers at the followers wait for it."""
-    write = contest.finish(contest.cluster.submit(contest.master, ("SET", "other", "1")))
+    write = contest.await_call(contest.cluster.submit(contest.master, ("SET", "other", "1")))
 
     contest.cluster.run_for(LINGER_SECONDS / 2)
 
     assert contest.cluster.servers[contest.follower].replica.instance > link_of_call(write)
 
 
-def test_a_waiter_outlives_a_master_that_dies_while_it_lingers(contest: Contest) -> None:
+def test_a_waiter_outlives_a_master_that_dies_while_it_lingers(contest: ContendedLock) -> None:
     """Its own server forwards it to the next master."""
     waiter = contest.lock("bob", contest.follower)
     contest.cluster.run_for(LINGER_SECONDS / 2)
 
     contest.cluster.crash(contest.master)
 
-    assert result_of(contest.finish(waiter)) == 0
+    assert result_of(contest.await_call(waiter)) == 0
 
 
 @pytest.mark.slow
@@ -178,9 +194,15 @@ def test_random_runs_in_which_every_write_lingers_keep_all_invariants(
 ) -> None:
     """Progress is one of them. The fast path does as the strategies do."""
     plan = RunPlan(
-        seed=seed, faults=faults, master=True, state=PATIENT, seconds=4, rate=30, traced=True
+        seed=seed,
+        faults=faults,
+        master=True,
+        state=ALWAYS_LINGERING_MACHINE,
+        seconds=4,
+        rate=30,
+        traced=True,
     )
-    run = RandomRun(plan, driver_class=TwinDriver)
+    run = RandomRun(plan, driver_class=DifferentialDriver)
 
     run.play()
 

@@ -3,18 +3,18 @@
 from typing import Any
 
 import pytest
-from tests.chain.support import Hand, request
-from tests.strategies.support import others, result_of, running_with_master
+from tests.chain.support import ManualReplica, request
+from tests.strategies.support import cluster_with_master, other_uids, result_of
 
-from multipaxos.chain.fields import CLIENT_LENGTH_MAX, INTEGER_MAX
 from multipaxos.chain.links import (
     LINK_BYTES_MAX,
-    UPDATE_BYTES_MAX,
+    UPDATE_OVERHEAD_BYTES_MAX,
     Refused,
     RequestID,
     Update,
     Updates,
 )
+from multipaxos.chain.message_fields import CLIENT_LENGTH_MAX, INTEGER_MAX
 from multipaxos.chain.messages import Forward
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import compose
@@ -22,14 +22,14 @@ from multipaxos.machines.texts.sizes import COMMAND_BYTES_MAX
 from multipaxos.runtime.codec import encode_link
 from multipaxos.runtime.peers.frames import MESSAGE_BYTES_MAX
 
-TINY = 2000
-TOO_LARGE = Refused(reason=f"the request is too large: the limit is {TINY} bytes")
+TINY_LINK_BYTES = 2000
+TOO_LARGE = Refused(reason=f"the request is too large: the limit is {TINY_LINK_BYTES} bytes")
 
 
 @pytest.fixture(autouse=True)
 def tiny_links(monkeypatch: pytest.MonkeyPatch) -> None:
     """Give links a small limit."""
-    monkeypatch.setattr(BaseReplicatedValue, "link_bytes_max", TINY)
+    monkeypatch.setattr(BaseReplicatedValue, "link_bytes_max", TINY_LINK_BYTES)
 
 
 def test_the_size_limits_are_consistent() -> None:
@@ -37,21 +37,24 @@ def test_the_size_limits_are_consistent() -> None:
     longest = RequestID("c" * CLIENT_LENGTH_MAX, INTEGER_MAX)
     update = Update(request_id=longest, command=("",), since=INTEGER_MAX)
 
-    assert len(encode_link(Updates(updates=(update,), passed=INTEGER_MAX))) <= UPDATE_BYTES_MAX
+    assert (
+        len(encode_link(Updates(updates=(update,), passed=INTEGER_MAX)))
+        <= UPDATE_OVERHEAD_BYTES_MAX
+    )
     assert COMMAND_BYTES_MAX + 2**20 <= LINK_BYTES_MAX <= MESSAGE_BYTES_MAX - 2**20
 
 
 @pytest.mark.uncounted
 @pytest.mark.parametrize(
     "words",
-    [("x" * TINY,), ("\0" * 400,), ("€" * 700,), ("",) * 700],
+    [("x" * TINY_LINK_BYTES,), ("\0" * 400,), ("€" * 700,), ("",) * 700],
     ids=["long", "escapes", "wide", "many words"],
 )
 @pytest.mark.parametrize("at_master", [True, False])
 def test_a_request_that_fits_no_link_is_refused(words: tuple[str, ...], at_master: bool) -> None:
     """It is measured as it would be sent. The cluster goes on."""
-    cluster, master = running_with_master()
-    uid = master if at_master else others(cluster, master)[0]
+    cluster, master = cluster_with_master()
+    uid = master if at_master else other_uids(cluster, master)[0]
 
     refused, fitting = cluster.submit(uid, ("MSET", "k", *words)), cluster.submit(uid, ("SET", "v"))
     cluster.run_for(1.0)
@@ -62,24 +65,28 @@ def test_a_request_that_fits_no_link_is_refused(words: tuple[str, ...], at_maste
 
 def test_a_forwarded_update_that_fits_no_link_is_not_proposed() -> None:
     """A server of an earlier release does not check it."""
-    hand = Hand(compose(("resolution",)))
-    hand.start()
+    server = ManualReplica(compose(("resolution",)))
+    server.start()
 
-    hand.receive(Forward(updates=(Update(request_id=request(), command=("x" * TINY,), since=1),)))
+    server.receive(
+        Forward(updates=(Update(request_id=request(), command=("x" * TINY_LINK_BYTES,), since=1),))
+    )
 
-    assert hand.value.paxos.wish is None
+    assert server.replica.paxos.wish is None
 
 
 def test_a_batch_fits_a_link() -> None:
     """Each of its updates would fit alone."""
-    hand = Hand(compose(("batching", "resolution")))
-    hand.start()
+    server = ManualReplica(compose(("batching", "resolution")))
+    server.start()
 
-    hand.value.propose_updates([(request(1, f"c{n}"), ("SET", "\0" * 60), None) for n in range(9)])
+    server.replica.propose_updates(
+        [(request(1, f"c{n}"), ("SET", "\0" * 60), None) for n in range(9)]
+    )
 
-    link: Any = hand.value.paxos.wish
+    link: Any = server.replica.paxos.wish
     assert len(link.updates) > 1
-    assert len(encode_link(link)) <= TINY
+    assert len(encode_link(link)) <= TINY_LINK_BYTES
 
 
 @pytest.mark.parametrize("count, is_local", [(1, True), (3, False)])
@@ -87,11 +94,11 @@ def test_a_forwarded_read_whose_result_fits_no_message_takes_a_link(
     count: int, is_local: bool
 ) -> None:
     """The server that was asked then finds the result itself."""
-    cluster, master = running_with_master()
+    cluster, master = cluster_with_master()
     cluster.submit(master, ("SET", "k", "x" * 1000))
     cluster.run_for(0.1)
 
-    call = cluster.submit(others(cluster, master)[0], ("MGET", *"k" * count))
+    call = cluster.submit(other_uids(cluster, master)[0], ("MGET", *"k" * count))
     cluster.run_for(0.3)
 
     assert result_of(call) == ("x" * 1000,) * count

@@ -7,58 +7,58 @@ from pathlib import Path
 from typing import Annotated, Any
 
 import pytest
-from tests.chain.support import FOUNDING, LOWEST_B, Hand, refusals, sent
+from tests.chain.support import FIRST_PROPOSAL_OF_B, LEGACY_LINK_0, ManualReplica, refusals, sent
 from tests.strategies import pre_vote
 from tests.strategies.pre_vote import PreVote, PreVoting, Willing
 
 from composable_paxos import LOWEST, Prepare, ProposalID
-from multipaxos.chain.fields import fault_in_message
 from multipaxos.chain.links import DecidedLink, Link, Nothing, RequestID, Snapshot, Update, Updates
+from multipaxos.chain.message_fields import why_message_unsendable
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import StrategyError
 from multipaxos.composition import (
     UnknownStrategyError,
     check_sendable,
+    check_strategies_start,
     compose,
+    custom_messages,
     find_strategy,
     messages_of,
-    own_messages,
-    try_out,
 )
 from multipaxos.runtime.codec import MalformedDatagramError, envelopes
 from multipaxos.speed.parts import FetchPart
 from multipaxos.trace import parse_message, plain
+from multipaxos.trace.descriptions.messages import describe_message
 from multipaxos.trace.unplain import UsersMessage
-from multipaxos.trace.words.messages import describe_message
 
 PRE_VOTING = "tests.strategies.pre_vote:PreVoting"
 UPDATE = Update(request_id=RequestID("c", 7), command=("SET", "x"), since=1)
 
 
-def carry(message: Any) -> Envelope:
+def in_envelope(message: Any) -> Envelope:
     """Return *message* in an envelope from A to B."""
     return Envelope(cluster="c", chain_id="", instance=1, sender="A", receiver="B", message=message)
 
 
-def holding(hint: object, value: object) -> Any:
+def message_with_field(hint: object, value: object) -> Any:
     """Return a message whose only field has the type *hint*, and holds *value*."""
     return make_dataclass("Note", [("item", hint)], frozen=True)(value)
 
 
 def test_a_message_goes_to_the_method_of_its_name() -> None:
     """A broadcast also reaches the sender, in the same event."""
-    hand = Hand(compose((PRE_VOTING, "resolution")))
-    hand.start()
+    server = ManualReplica(compose((PRE_VOTING, "resolution")))
+    server.start()
 
-    assert [uid for uid, _ in sent(hand.write("x"), PreVote)] == ["B", "C"]
-    assert [uid for uid, _ in sent(hand.receive(Willing(1)), Prepare)] == ["B", "C"]
+    assert [uid for uid, _ in sent(server.write("x"), PreVote)] == ["B", "C"]
+    assert [uid for uid, _ in sent(server.receive(Willing(1)), Prepare)] == ["B", "C"]
 
 
 @pytest.mark.parametrize("message", [Willing(1), FetchPart(at=9, number=1)], ids=type)
 def test_a_server_without_the_strategy_ignores_the_message(message: Any) -> None:
     """The refusal is traced, and so counted."""
-    outbox = Hand().receive(message)
+    outbox = ManualReplica().receive(message)
 
     assert (sent(outbox), outbox.save) == ([], None)
     assert refusals(outbox) == ["no strategy of this server takes it"]
@@ -66,14 +66,16 @@ def test_a_server_without_the_strategy_ignores_the_message(message: Any) -> None
 
 def test_the_wire_format_follows_from_the_fields() -> None:
     """A field that is named like one of the envelope gets an underscore."""
-    text = envelopes.Encoder().encode(carry(Willing(5)))
+    encoded = envelopes.Encoder().encode(in_envelope(Willing(5)))
 
-    assert text == (
+    assert encoded == (
         b'{"type":"willing","cluster":"c","chain":"","link":1,"from":"A","to":"B","link_":5}'
     )
-    assert envelopes.decode_envelope(text, own_messages(Hand(PreVoting).value)) == carry(Willing(5))
+    assert envelopes.decode_envelope(
+        encoded, custom_messages(ManualReplica(PreVoting).replica)
+    ) == in_envelope(Willing(5))
     with pytest.raises(envelopes.UnknownMessageError, match="a message of type willing"):
-        envelopes.decode_envelope(text)
+        envelopes.decode_envelope(encoded)
 
 
 @pytest.mark.parametrize(
@@ -85,7 +87,7 @@ def test_the_wire_format_follows_from_the_fields() -> None:
         (str, "é\n", "é\\n"),
         (Annotated[int, "a remark"], 7, "7"),
         (ProposalID, LOWEST, "0."),
-        (ProposalID | None, LOWEST_B, str(LOWEST_B)),
+        (ProposalID | None, FIRST_PROPOSAL_OF_B, str(FIRST_PROPOSAL_OF_B)),
         (RequestID | None, RequestID("c", 7), "c/7"),
         (int | None, None, "None"),
         (Update, UPDATE, '"x"'),
@@ -94,18 +96,18 @@ def test_the_wire_format_follows_from_the_fields() -> None:
         (Link | None, Nothing(), "nothing"),
         (tuple[tuple[int, Link], ...], ((1, Nothing()),), "[[1, nothing]]"),
         (tuple[int, ...], tuple(range(9)), "[0, 1, 2, 3, 4, 5, ...]"),
-        (DecidedLink, DecidedLink(number=0, link=FOUNDING), "link 0"),
+        (DecidedLink, DecidedLink(number=0, link=LEGACY_LINK_0), "link 0"),
         (Snapshot, Snapshot(value="x"), '"x"'),
     ],
 )
 def test_every_allowed_type_is_sent_traced_and_shown(hint: Any, value: Any, shown: str) -> None:
     """Whoever reads the trace needs neither the strategy nor the class."""
-    message = holding(hint, value)
+    message = message_with_field(hint, value)
 
-    text = envelopes.Encoder().encode(carry(message))
+    encoded = envelopes.Encoder().encode(in_envelope(message))
     traced = json.loads(json.dumps(plain(message)))
 
-    assert envelopes.decode_envelope(text, (type(message),)) == carry(message)
+    assert envelopes.decode_envelope(encoded, (type(message),)) == in_envelope(message)
     assert parse_message(traced) == UsersMessage("Note", {"item": traced["item"]})
     assert describe_message(traced) == f"Note  item {shown}"
 
@@ -120,34 +122,34 @@ class Mutable:
     [
         ("hello", "str is not a frozen dataclass"),
         (Mutable(), "Mutable is not a frozen dataclass"),
-        (holding(set[str], set()), "the type of Note.item must be bool, int"),
-        (holding(tuple, ()), "the type of Note.item must be"),
-        (holding(int | str, 1), "the type of Note.item must be"),
-        (holding("Missing", 1), "unknown type: name 'Missing' is not defined"),
+        (message_with_field(set[str], set()), "the type of Note.item must be bool, int"),
+        (message_with_field(tuple, ()), "the type of Note.item must be"),
+        (message_with_field(int | str, 1), "the type of Note.item must be"),
+        (message_with_field("Missing", 1), "unknown type: name 'Missing' is not defined"),
         (make_dataclass("Note", [("type", int)], frozen=True)(1), "a field named 'type'"),
         (
             make_dataclass("Note", [("item", int, field(default=1, init=False))], frozen=True)(),
             "its constructor does not take",
         ),
-        (holding(int, 2**64), "Note.item cannot hold 18446744073709551616"),
-        (holding(int, True), "cannot hold True"),
-        (holding(float, float("inf")), "cannot hold inf"),
-        (holding(str, "\ud800"), "cannot hold"),
-        (holding(Link, None), "cannot hold None"),
-        (holding(tuple[int, ...], [1]), "cannot hold"),
-        (holding(tuple[int, int], (1,)), "cannot hold"),
-        (holding(ProposalID, ProposalID(2, "no uid")), "cannot hold"),
-        (holding(ProposalID, ProposalID(2**40, "A")), "cannot hold"),
-        (holding(RequestID, RequestID("no client", 1)), "cannot hold"),
+        (message_with_field(int, 2**64), "Note.item cannot hold 18446744073709551616"),
+        (message_with_field(int, True), "cannot hold True"),
+        (message_with_field(float, float("inf")), "cannot hold inf"),
+        (message_with_field(str, "\ud800"), "cannot hold"),
+        (message_with_field(Link, None), "cannot hold None"),
+        (message_with_field(tuple[int, ...], [1]), "cannot hold"),
+        (message_with_field(tuple[int, int], (1,)), "cannot hold"),
+        (message_with_field(ProposalID, ProposalID(2, "no uid")), "cannot hold"),
+        (message_with_field(ProposalID, ProposalID(2**40, "A")), "cannot hold"),
+        (message_with_field(RequestID, RequestID("no client", 1)), "cannot hold"),
     ],
     ids=lambda value: value[:20] if isinstance(value, str) else "",
 )
 def test_the_simulator_refuses_what_the_codec_refuses(message: Any, fault: str) -> None:
     """Both name the cause."""
     with pytest.raises(StrategyError, match=fault):
-        check_sendable(Hand().value, message)
+        check_sendable(ManualReplica().replica, message)
     with pytest.raises(MalformedDatagramError, match=fault):
-        envelopes.Encoder().encode(carry(message))
+        envelopes.Encoder().encode(in_envelope(message))
 
 
 @dataclass(frozen=True)
@@ -167,19 +169,19 @@ class Even:
 )
 def test_an_invalid_message_of_a_known_type_is_malformed(fields: str) -> None:
     """No input from the network raises anything else."""
-    text = f'{{"type":"even","cluster":"c","chain":"","link":1,"from":"A","to":"B",{fields}}}'
+    encoded = f'{{"type":"even","cluster":"c","chain":"","link":1,"from":"A","to":"B",{fields}}}'
 
     with pytest.raises(MalformedDatagramError) as caught:
-        envelopes.decode_envelope(text.encode(), (Even,))
+        envelopes.decode_envelope(encoded.encode(), (Even,))
 
     assert caught.type is MalformedDatagramError
 
 
-def test_a_message_that_no_method_takes_cannot_be_sent() -> None:
+def test_a_message_that_no_method_receives_cannot_be_sent() -> None:
     """A real receiver would not find its class."""
-    assert not fault_in_message(Even(2))
+    assert not why_message_unsendable(Even(2))
     with pytest.raises(StrategyError, match="the strategy needs a method receive_even"):
-        check_sendable(Hand(PreVoting).value, Even(2))
+        check_sendable(ManualReplica(PreVoting).replica, Even(2))
 
 
 @dataclass(frozen=True)
@@ -263,4 +265,4 @@ def test_two_strategies_cannot_have_messages_of_one_name(
     monkeypatch.syspath_prepend(tmp_path)
 
     with pytest.raises(UnknownStrategyError, match="two strategies have a message named"):
-        try_out((PRE_VOTING, "copied_pre_vote:PreVoting"))
+        check_strategies_start((PRE_VOTING, "copied_pre_vote:PreVoting"))

@@ -6,24 +6,24 @@ from typing import Any
 
 import pytest
 from tests.chain.support import (
-    CHARTER,
+    CLUSTER_CONFIG,
     MASTER_B,
-    Hand,
+    ManualReplica,
     link_of,
     refusals,
     request,
     sent,
-    stored,
+    stored_state,
     write,
 )
 from tests.strategies.support import (
-    MASTER,
+    WITH_MASTER,
     link_of_call,
     master_of,
-    messages,
-    others,
+    message_counts,
+    other_uids,
     result_of,
-    traced,
+    trace_events,
 )
 
 from composable_paxos import Accepted, AcceptorState, Nack, PeerID, Prepare, Promise, ProposalID
@@ -35,11 +35,11 @@ from multipaxos.composition import SHORTCUTS, compose, strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.network import ROUGH, NetworkModel
 from multipaxos.instruments.simulation.servers.calls import ClientCall
-from multipaxos.instruments.simulation.servers.server import Equipment
+from multipaxos.instruments.simulation.servers.server import ReplicaSpec
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.speed.pipelining import (
-    PACE,
+    PACING_TIMER,
     SLOW_LINKS_MAX,
     WINDOW_LINKS_MAX,
     AcceptEarly,
@@ -47,43 +47,46 @@ from multipaxos.speed.pipelining import (
     Probed,
 )
 
-ROUND_TRIP = 0.04
+ROUND_TRIP_SECONDS = 0.04
 
 # -- an acceptor -----------------------------------------------------------------------------------
 
 B1, C2 = ProposalID(1, "B"), ProposalID(2, "C")
 X = replace(link_of(write("x", client="x")), tag="x")
 Y = replace(link_of(write("y", client="y")), tag="y")
-UNDER_B = Snapshot(master=MASTER_B, charter=CHARTER)
+LED_BY_B = Snapshot(master=MASTER_B, charter=CLUSTER_CONFIG)
 Y_AFTER_X = AcceptEarly(link=2, after="x", value=Y, members_since=0)
-VOTE = EarlyVote(link=2, after="x", proposal_id=B1, value=Y)
+EARLY_VOTE = EarlyVote(link=2, after="x", proposal_id=B1, value=Y)
 
 
-def follower(*strategies: str, early_votes: tuple[EarlyVote, ...] = ()) -> Hand:
+def follower(*strategies: str, early_votes: tuple[EarlyVote, ...] = ()) -> ManualReplica:
     """Return server A at link 1 under master B, whose lease it has waited out."""
-    state = replace(stored(snapshot=UNDER_B), early_votes=early_votes)
-    hand = Hand(compose(("sync", "resolution", "lease", *strategies)), state=state)
-    hand.start()
-    hand.timeout(Timer.FOREIGN_LEASE)
-    return hand
+    state = replace(stored_state(snapshot=LED_BY_B), early_votes=early_votes)
+    server = ManualReplica(compose(("sync", "resolution", "lease", *strategies)), state=state)
+    server.start()
+    server.timeout(Timer.FOREIGN_LEASE)
+    return server
 
 
-def reported(hand: Hand) -> object:
-    """Return the value that *hand* reports to a rival in the link in progress."""
-    ((_, promise),) = sent(hand.receive(Prepare(proposal_id=C2), sender="C"), Promise)
+def value_reported_in_promise(server: ManualReplica) -> object:
+    """Return the value that *server* reports to a rival in the link in progress."""
+    ((_, promise),) = sent(server.receive(Prepare(proposal_id=C2), sender="C"), Promise)
     assert isinstance(promise, Promise)
     return promise.accepted_value
 
 
 def test_an_early_vote_is_saved_before_it_is_sent_and_promises_nothing_yet() -> None:
     """Asking again changes nothing, and gets the same answer."""
-    hand = follower("pipelining", "group-commit")
+    server = follower("pipelining", "group-commit")
 
-    first, again = hand.receive(Y_AFTER_X), hand.receive(Y_AFTER_X)
+    first, again = server.receive(Y_AFTER_X), server.receive(Y_AFTER_X)
 
     assert first.before_save is None
     assert first.save is not None
-    assert (first.save.state.early_votes, first.save.state.acceptor) == ((VOTE,), AcceptorState())
+    assert (first.save.state.early_votes, first.save.state.acceptor) == (
+        (EARLY_VOTE,),
+        AcceptorState(),
+    )
     assert sent(first) == sent(again) == [("B", AcceptedEarly(link=2, tag="y"))]
     assert again.save is None
 
@@ -91,54 +94,59 @@ def test_an_early_vote_is_saved_before_it_is_sent_and_promises_nothing_yet() -> 
 @pytest.mark.parametrize("decided, kept", [(X, Y), (Nothing(), None), (replace(X, tag="z"), None)])
 def test_an_early_vote_takes_effect_only_if_its_condition_holds(decided: Any, kept: Any) -> None:
     """A server that was restarted without the strategy does the same."""
-    hand = follower(early_votes=(VOTE,))
+    server = follower(early_votes=(EARLY_VOTE,))
 
-    hand.decide(decided, proposal_id=C2)
+    server.decide(decided, proposal_id=C2)
 
-    assert reported(hand) == kept
-    assert hand.state.early_votes == ()
+    assert value_reported_in_promise(server) == kept
+    assert server.state.early_votes == ()
 
 
 @pytest.mark.parametrize("tag, kept", [("x", Y), ("z", None)])
 def test_a_snapshot_tells_whether_the_condition_holds(tag: str, kept: Any) -> None:
     """The server never sees the link that the condition names."""
-    hand = follower(early_votes=(VOTE,))
+    server = follower(early_votes=(EARLY_VOTE,))
 
-    hand.catch_up(2, replace(UNDER_B, tag=tag))
-    hand.timeout(Timer.FOREIGN_LEASE)
+    server.catch_up(2, replace(LED_BY_B, tag=tag))
+    server.timeout(Timer.FOREIGN_LEASE)
 
-    assert reported(hand) == kept
+    assert value_reported_in_promise(server) == kept
 
 
-def test_a_vote_that_took_effect_is_rescued_from_a_silent_master() -> None:
+def test_an_early_vote_that_took_effect_starts_the_takeover_timer() -> None:
     """It may be chosen, so its holder takes the link over like any other."""
-    hand = follower(early_votes=(VOTE,))
-    assert hand.decide(X, proposal_id=B1).timers[Timer.TAKEOVER]
+    server = follower(early_votes=(EARLY_VOTE,))
+    assert server.decide(X, proposal_id=B1).timers[Timer.TAKEOVER]
 
-    assert sent(hand.timeout(Timer.TAKEOVER), Prepare)
+    assert sent(server.timeout(Timer.TAKEOVER), Prepare)
 
 
 def test_a_late_request_is_an_ordinary_accept_if_its_condition_holds() -> None:
     """It is refused if another link was decided, or a higher number is promised."""
-    hands = [follower("pipelining") for _ in range(3)]
+    servers = [follower("pipelining") for _ in range(3)]
     links: tuple[Link, ...] = (X, Nothing(), X)
-    for hand, decided in zip(hands, links, strict=True):
-        hand.decide(decided, proposal_id=C2)
-    reported(hands[2])
+    for server, decided in zip(servers, links, strict=True):
+        server.decide(decided, proposal_id=C2)
+    value_reported_in_promise(servers[2])
 
-    true, false, outbid = (hand.receive(Y_AFTER_X, instance=1) for hand in hands)
+    condition_true, condition_false, preempted = (
+        server.receive(Y_AFTER_X, instance=1) for server in servers
+    )
 
-    assert ("B", Accepted(acceptor="A", proposal_id=B1, value=Y)) in sent(true)
-    assert (sent(false), refusals(false)) == ([], ["link 1 is not the one that it names"])
-    assert sent(outbid) == [("B", Nack(acceptor="A", proposal_id=B1, promised_id=C2))]
+    assert ("B", Accepted(acceptor="A", proposal_id=B1, value=Y)) in sent(condition_true)
+    assert (sent(condition_false), refusals(condition_false)) == (
+        [],
+        ["link 1 is not the one that it names"],
+    )
+    assert sent(preempted) == [("B", Nack(acceptor="A", proposal_id=B1, promised_id=C2))]
 
 
 @pytest.mark.parametrize("beyond, votes", [(0, 1), (1, 0)])
 def test_a_server_votes_early_up_to_two_windows_ahead(beyond: int, votes: int) -> None:
     """That bounds the early votes on its disk."""
-    hand = follower("pipelining")
+    server = follower("pipelining")
 
-    outbox = hand.receive(replace(Y_AFTER_X, link=1 + 2 * WINDOW_LINKS_MAX + beyond))
+    outbox = server.receive(replace(Y_AFTER_X, link=1 + 2 * WINDOW_LINKS_MAX + beyond))
 
     assert len(sent(outbox, AcceptedEarly)) == votes
 
@@ -153,14 +161,14 @@ def test_a_server_votes_early_up_to_two_windows_ahead(beyond: int, votes: int) -
     ],
     ids=["closed", "far ahead", "other members", "not the master"],
 )
-def test_some_early_requests_get_no_vote(request_: AcceptEarly, sender: PeerID) -> None:
+def test_ineligible_early_requests_get_no_vote(request_: AcceptEarly, sender: PeerID) -> None:
     """Only a member that is close behind its master votes early."""
-    hand = follower("pipelining")
+    server = follower("pipelining")
 
-    outbox = hand.receive(request_, sender=sender, instance=2)
+    outbox = server.receive(request_, sender=sender, instance=2)
 
     assert len(refusals(outbox)) == 1
-    assert (sent(outbox, AcceptedEarly), hand.state.early_votes) == ([], ())
+    assert (sent(outbox, AcceptedEarly), server.state.early_votes) == ([], ())
 
 
 @pytest.mark.parametrize("wrong", [{"after": ""}, {"after": "a b"}, {"value": Nothing()}])
@@ -172,22 +180,22 @@ def test_an_early_request_without_tags_is_malformed(wrong: dict[str, Any]) -> No
 
 def test_an_answer_to_a_probe_opens_no_window_at_a_follower() -> None:
     """It may be meant for this server's earlier time as master."""
-    hand = follower("pipelining")
+    server = follower("pipelining")
 
-    hand.receive(Probed(sent_at=-1.0))
+    server.receive(Probed(sent_at=-1.0))
 
-    assert not vars(hand.value)["has_open_window"]
+    assert not vars(server.replica)["has_open_window"]
 
 
 # -- a cluster -------------------------------------------------------------------------------------
 
 
-def distant(
-    round_trip: float = ROUND_TRIP, servers: str = "ABC", **arguments: Any
+def wan_cluster(
+    round_trip: float = ROUND_TRIP_SECONDS, servers: str = "ABC", **arguments: Any
 ) -> tuple[SimulatedCluster, PeerID]:
     """Return a cluster with this *round trip*, and its master A, which has probed the others."""
     delay = round_trip / 2
-    arguments.setdefault("strategies", MASTER)
+    arguments.setdefault("strategies", WITH_MASTER)
     arguments.setdefault("weather", NetworkModel(delay_seconds_min=delay, delay_seconds_max=delay))
     cluster = SimulatedCluster(
         tuple(servers),
@@ -203,18 +211,18 @@ def distant(
     return cluster, master_of(cluster)
 
 
-def stream(
-    cluster: SimulatedCluster, uid: PeerID, count: int, *, every: float = 0.007
+def submit_increments(
+    cluster: SimulatedCluster, uid: PeerID, count: int, *, interval_seconds: float = 0.007
 ) -> list[ClientCall]:
     """Have *count* clients increment one key at *uid*, one after the other."""
     calls = []
     for _ in range(count):
         calls.append(cluster.submit(uid, ("INCR", "n")))
-        cluster.run_for(every)
+        cluster.run_for(interval_seconds)
     return calls
 
 
-def slowest(calls: list[ClientCall]) -> float:
+def max_latency(calls: list[ClientCall]) -> float:
     """Return the longest time that one of *calls* took."""
     return max((call.returned_at or 1e9) - call.called_at for call in calls)
 
@@ -222,27 +230,27 @@ def slowest(calls: list[ClientCall]) -> float:
 @pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("round_trip", [0.004, 0.04, 0.2])
-def test_every_write_takes_one_round_trip_and_a_little(round_trip: float) -> None:
+def test_every_write_takes_about_one_round_trip(round_trip: float) -> None:
     """Neither the link before it nor a renewal holds it up, and the default lease never lapses."""
-    cluster, master = distant(round_trip)
+    cluster, master = wan_cluster(round_trip)
 
-    calls = stream(cluster, master, 80)
+    calls = submit_increments(cluster, master, 80)
     cluster.run_for(1)
 
-    assert slowest(calls) < 1.07 * round_trip + 0.001
+    assert max_latency(calls) < 1.07 * round_trip + 0.001
     assert [result_of(call) for call in calls] == list(range(1, 81))
-    assert not traced(cluster, "lease ended")
+    assert not trace_events(cluster, "lease ended")
 
 
 def test_the_window_stays_closed_between_close_servers() -> None:
     """There, larger batches pay more."""
-    cluster, master = distant(0.0004)
+    cluster, master = wan_cluster(0.0004)
 
-    stream(cluster, master, 20, every=0.0001)
+    submit_increments(cluster, master, 20, interval_seconds=0.0001)
     cluster.run_for(0.1)
 
     assert not cluster.unanswered
-    assert "AcceptEarly" not in messages(cluster)
+    assert "AcceptEarly" not in message_counts(cluster)
 
 
 @pytest.mark.uncounted
@@ -251,26 +259,26 @@ def test_a_longer_route_opens_the_window_but_busy_servers_do_not(
     delay: float, *, opens: bool
 ) -> None:
     """Under lasting load, no probe on loopback comes back within a millisecond."""
-    cluster, master = distant(0.0004)
+    cluster, master = wan_cluster(0.0004)
     cluster.network.weather = NetworkModel(delay_seconds_min=delay, delay_seconds_max=delay)
     cluster.run_for(10)
 
-    stream(cluster, master, 10, every=0.002)
+    submit_increments(cluster, master, 10, interval_seconds=0.002)
 
-    assert ("AcceptEarly" in messages(cluster)) == opens
+    assert ("AcceptEarly" in message_counts(cluster)) == opens
 
 
-def test_a_slow_first_answer_is_checked_at_once() -> None:
+def test_a_slow_first_probe_is_repeated_at_once() -> None:
     """On loopback it takes over a millisecond, while the peer still applies the election."""
-    cluster, master = distant(0.0004)
+    cluster, master = wan_cluster(0.0004)
     driver = cluster.servers[master].driver
     assert driver is not None
     replica = vars(driver.replica)
     replica["_round_trips"].clear()
-    heading: dict[str, Any] = {"cluster": "", "chain_id": driver.replica.chain_id, "sender": "B"}
+    header: dict[str, Any] = {"cluster": "", "chain_id": driver.replica.chain_id, "sender": "B"}
     late = Probed(sent_at=driver.clock.seconds() - 0.002)
 
-    driver.receive(Envelope(**heading, receiver=master, instance=0, message=late))
+    driver.receive(Envelope(**header, receiver=master, instance=0, message=late))
     was_open = replica["has_open_window"]
     cluster.run_for(0.0005)
 
@@ -282,9 +290,9 @@ def test_a_slow_first_answer_is_checked_at_once() -> None:
 )
 def test_only_several_slow_links_in_a_row_end_the_pacing(slow_links: int, is_paced: bool) -> None:
     """The count begins anew after a quick link."""
-    cluster, master = distant()
+    cluster, master = wan_cluster()
     replica: Any = cluster.servers[master].replica
-    for seconds in (0.0, *[3 * ROUND_TRIP] * slow_links):
+    for seconds in (0.0, *[3 * ROUND_TRIP_SECONDS] * slow_links):
         tag = replica.draw_tag()
         replica.now += seconds
         replica.tag_decided(tag)
@@ -292,48 +300,50 @@ def test_only_several_slow_links_in_a_row_end_the_pacing(slow_links: int, is_pac
 
     replica.draw_tag()
 
-    assert (PACE in replica.outbox.timers) is is_paced
+    assert (PACING_TIMER in replica.outbox.timers) is is_paced
 
 
-def test_a_window_is_closed_until_a_distance_was_measured() -> None:
+def test_a_window_is_closed_until_a_round_trip_was_measured() -> None:
     """So a server without this strategy never has one."""
     for strategy in ("pipelining", "batching"):
-        assert vars(follower(strategy).value)["has_open_window"] is False
+        assert vars(follower(strategy).replica)["has_open_window"] is False
 
 
 @pytest.mark.uncounted
-def test_updates_gather_while_the_work_for_a_link_outweighs_the_distance() -> None:
+def test_updates_are_batched_while_links_take_much_longer_than_a_round_trip() -> None:
     """Here the time goes into a network that has become slow. One quick link ends the waiting."""
-    cluster, master = distant()
-    usual = cluster.network.weather
-    cluster.network.weather = replace(usual, delay_seconds_min=0.05, delay_seconds_max=0.05)
-    stream(cluster, master, 40)
+    cluster, master = wan_cluster()
+    usual_network = cluster.network.weather
+    cluster.network.weather = replace(usual_network, delay_seconds_min=0.05, delay_seconds_max=0.05)
+    submit_increments(cluster, master, 40)
 
-    gathered = stream(cluster, master, 30)
-    cluster.network.weather = usual
-    stream(cluster, master, 30)
-    quick = stream(cluster, master, 30)
+    batched = submit_increments(cluster, master, 30)
+    cluster.network.weather = usual_network
+    submit_increments(cluster, master, 30)
+    quick = submit_increments(cluster, master, 30)
     cluster.run_for(1)
 
-    assert len(set(map(link_of_call, gathered))) <= 4
-    assert slowest(quick) < 1.1 * ROUND_TRIP
+    assert len(set(map(link_of_call, batched))) <= 4
+    assert max_latency(quick) < 1.1 * ROUND_TRIP_SECONDS
 
 
-def test_an_accept_does_not_overtake_the_news_of_the_links_before_it() -> None:
+def test_an_accept_does_not_overtake_the_decisions_of_the_links_before_it() -> None:
     """Followers would refuse it, and the master would wait a second before it asked again."""
-    cluster, master = distant()
+    cluster, master = wan_cluster()
     cluster.run_for(0.1)
-    cluster.partition([master], others(cluster, master))
-    stream(cluster, master, 1)
+    cluster.partition([master], other_uids(cluster, master))
+    submit_increments(cluster, master, 1)
     cluster.heal()
-    stream(cluster, master, 2, every=ROUND_TRIP)
+    submit_increments(cluster, master, 2, interval_seconds=ROUND_TRIP_SECONDS)
     behind_window = cluster.submit(master, (MULTIPAXOS, "MEMBERS", "REMOVE", "0", "C"))
 
     cluster.hurry(master, Timer.RETRANSMIT)  # Its answer decides three links at once.
-    cluster.run_for(2.1 * ROUND_TRIP)
+    cluster.run_for(2.1 * ROUND_TRIP_SECONDS)
 
     assert behind_window.returned_at is not None
-    assert not [event for event in traced(cluster, "refused") if event.fields["reason"] == "ahead"]
+    assert not [
+        event for event in trace_events(cluster, "refused") if event.fields["reason"] == "ahead"
+    ]
 
 
 def test_a_chain_of_an_older_version_sees_no_new_message() -> None:
@@ -348,27 +358,30 @@ def test_a_chain_of_an_older_version_sees_no_new_message() -> None:
     cluster.run_for(1)
 
     assert not cluster.unanswered
-    assert not messages(cluster).keys() & {"Probe", "AcceptEarly"}
+    assert not message_counts(cluster).keys() & {"Probe", "AcceptEarly"}
 
 
 @pytest.mark.uncounted
 def test_a_follower_reads_and_writes_in_one_round_trip() -> None:
     """A read waits only for links in flight that name its key."""
-    cluster, master = distant()
-    stream(cluster, master, 10)
+    cluster, master = wan_cluster()
+    submit_increments(cluster, master, 10)
 
-    here, there = cluster.submit(master, ("GET", "k")), cluster.submit("B", ("GET", "k"))
-    contested, written = (
+    master_read, follower_read = (
+        cluster.submit(master, ("GET", "k")),
+        cluster.submit("B", ("GET", "k")),
+    )
+    conflicting_read, written = (
         cluster.submit(master, ("GET", "n")),
         cluster.submit("B", ("SET", "j", "v")),
     )
-    stream(cluster, master, 20)
+    submit_increments(cluster, master, 20)
 
-    assert slowest([here]) == 0
-    assert slowest([there]) == pytest.approx(ROUND_TRIP)
-    assert slowest([written]) < 1.1 * ROUND_TRIP
-    assert slowest([contested]) < ROUND_TRIP
-    assert result_of(contested) == "10"
+    assert max_latency([master_read]) == 0
+    assert max_latency([follower_read]) == pytest.approx(ROUND_TRIP_SECONDS)
+    assert max_latency([written]) < 1.1 * ROUND_TRIP_SECONDS
+    assert max_latency([conflicting_read]) < ROUND_TRIP_SECONDS
+    assert result_of(conflicting_read) == "10"
 
 
 @pytest.mark.parametrize("key, is_immediate", [("ending", False), ("later", False), ("k", True)])
@@ -376,7 +389,7 @@ def test_a_read_waits_for_a_link_in_flight_whose_time_passes_an_expiry(
     key: str, is_immediate: bool
 ) -> None:
     """A follower may have seen that time. Keys without an expiry do not depend on it."""
-    cluster, master = distant()
+    cluster, master = wan_cluster()
     cluster.submit(master, ("SET", "later", "v", "PX", "9000"))
     cluster.submit(master, ("SET", "ending", "v", "PX", "100"))
     cluster.run_for(0.104)
@@ -386,7 +399,7 @@ def test_a_read_waits_for_a_link_in_flight_whose_time_passes_an_expiry(
     in_flight = replica.instance + len(replica.links_in_flight()) - 1
 
     read = cluster.submit(master, ("PTTL", key))
-    cluster.run_for(2 * ROUND_TRIP)
+    cluster.run_for(2 * ROUND_TRIP_SECONDS)
 
     assert isinstance(read.outcome, Chosen)
     assert (read.outcome.link < in_flight) == is_immediate
@@ -395,43 +408,43 @@ def test_a_read_waits_for_a_link_in_flight_whose_time_passes_an_expiry(
 
 def test_a_read_waits_for_the_time_of_all_links_if_one_of_them_may_set_an_expiry() -> None:
     """The first link gives the key its expiry, and the time of the second one ends it."""
-    cluster, master = distant()
+    cluster, master = wan_cluster()
     cluster.submit(master, ("SET", "brief", "v", "PX", "5"))
     cluster.run_for(0.01)
     cluster.submit(master, ("INCR", "n"))
     cluster.run_for(0.001)
 
     read = cluster.submit(master, ("GET", "brief"))
-    cluster.run_for(2 * ROUND_TRIP)
+    cluster.run_for(2 * ROUND_TRIP_SECONDS)
 
     assert result_of(read) is None
 
 
 def test_the_masters_time_never_goes_back_while_links_are_in_flight() -> None:
     """It counts from the proposal of the link that was decided, not from that of a later one."""
-    cluster, master = distant()
+    cluster, master = wan_cluster()
     replica, times = cluster.servers[master].replica, []
 
     for _ in range(20):
         cluster.submit(master, ("INCR", "n"))
-        cluster.run_for(ROUND_TRIP / 4)
+        cluster.run_for(ROUND_TRIP_SECONDS / 4)
         times.append(replica.time_to_read_at())
 
     assert len(replica.links_in_flight()) > 1
     assert times == sorted(times)
-    assert times[-1] - times[0] > 4 * ROUND_TRIP * 10**6
+    assert times[-1] - times[0] > 4 * ROUND_TRIP_SECONDS * 10**6
 
 
 @pytest.mark.uncounted
 def test_a_sort_waits_for_the_keys_that_it_does_not_name() -> None:
     """A follower may already have acknowledged a write to one of them."""
-    cluster, master = distant()
+    cluster, master = wan_cluster()
     cluster.submit(master, ("RPUSH", "names", "n"))
     cluster.run_for(1)
-    stream(cluster, master, 10)
+    submit_increments(cluster, master, 10)
 
     read = cluster.submit(master, ("SORT_RO", "names", "ALPHA", "GET", "*"))
-    stream(cluster, master, 20)
+    submit_increments(cluster, master, 20)
 
     assert result_of(read) == ("10",)
 
@@ -445,38 +458,38 @@ def test_a_sort_waits_for_the_keys_that_it_does_not_name() -> None:
 )
 def test_a_server_without_the_strategy_stays_a_full_member(strategies: tuple[str, ...]) -> None:
     """It gets ordinary requests, and decides with the master when the other follower dies."""
-    equipment = {"C": Equipment(compose(strategies), Settings(election_seconds_max=1000))}
-    cluster, master = distant(equipment=equipment)
-    quick = stream(cluster, master, 30)
+    replica_specs = {"C": ReplicaSpec(compose(strategies), Settings(election_seconds_max=1000))}
+    cluster, master = wan_cluster(equipment=replica_specs)
+    quick = submit_increments(cluster, master, 30)
     cluster.run_for(0.1)
 
     cluster.crash("B")
-    stream(cluster, master, 30, every=0.1)
+    submit_increments(cluster, master, 30, interval_seconds=0.1)
     cluster.run_for(2)
     began = cluster.time.now
-    last = stream(cluster, master, 10)
+    last = submit_increments(cluster, master, 10)
     cluster.run_for(1)
 
-    assert slowest(quick) < 1.1 * ROUND_TRIP
+    assert max_latency(quick) < 1.1 * ROUND_TRIP_SECONDS
     assert result_of(last[-1]) == 70
-    assert "AcceptEarly" not in messages(cluster, since=began)
+    assert "AcceptEarly" not in message_counts(cluster, since=began)
 
 
 def test_a_read_is_made_again_if_its_event_also_renews_the_lease() -> None:
     """The old lease's timer says nothing any more, and may already measure the next bid."""
-    cluster, master = distant(strategies=strategy_names(master=True, without=["heartbeats"]))
+    cluster, master = wan_cluster(strategies=strategy_names(master=True, without=["heartbeats"]))
     cluster.run_for(0.1)
-    cluster.partition([master], others(cluster, master))
+    cluster.partition([master], other_uids(cluster, master))
     cluster.hurry(master, Timer.RENEWAL)
     cluster.run_for(0.001)
     replica = cluster.servers[master].replica
     old = replica.lease
     vote = Accepted(acceptor="B", proposal_id=ProposalID(1, master), value=replica.paxos.wish)
-    heading: dict[str, Any] = {"cluster": "", "sender": "B", "receiver": master}
+    header: dict[str, Any] = {"cluster": "", "sender": "B", "receiver": master}
 
     replica.propose_update(request(), ("GET", "k"))
     replica.receive(
-        Envelope(**heading, chain_id=replica.chain_id, instance=replica.instance, message=vote)
+        Envelope(**header, chain_id=replica.chain_id, instance=replica.instance, message=vote)
     )
 
     assert replica.lease is not old
@@ -486,9 +499,11 @@ def test_a_read_is_made_again_if_its_event_also_renews_the_lease() -> None:
 @pytest.mark.uncounted
 def test_votes_that_overtake_each_other_count_when_their_link_is_reached() -> None:
     """Requests and votes also arrive twice, and long after their link."""
-    cluster, master = distant(weather=replace(ROUGH, loss=0.0, detour_seconds_max=ROUND_TRIP))
+    cluster, master = wan_cluster(
+        weather=replace(ROUGH, loss=0.0, detour_seconds_max=ROUND_TRIP_SECONDS)
+    )
 
-    calls = stream(cluster, master, 60, every=0.001)
+    calls = submit_increments(cluster, master, 60, interval_seconds=0.001)
     cluster.run_for(2)
 
     assert [result_of(call) for call in calls] == list(range(1, 61))
@@ -496,51 +511,51 @@ def test_votes_that_overtake_each_other_count_when_their_link_is_reached() -> No
 
 def test_a_window_without_probes_is_always_open() -> None:
     """That is how the explorer runs it. Its links leave without a pause."""
-    always = type("Always", (compose(MASTER),), {"sends_probes": False})
-    cluster, master = distant(replica_class=always)
+    always_pipelining = type("Always", (compose(WITH_MASTER),), {"sends_probes": False})
+    cluster, master = wan_cluster(replica_class=always_pipelining)
 
-    calls = stream(cluster, master, 5, every=0)
-    cluster.run_for(1.01 * ROUND_TRIP)
+    calls = submit_increments(cluster, master, 5, interval_seconds=0)
+    cluster.run_for(1.01 * ROUND_TRIP_SECONDS)
 
     assert len(set(map(link_of_call, calls))) == 5
 
 
 def test_a_window_that_was_lost_is_sent_again_as_a_whole() -> None:
     """One retransmission is enough, however many links are in flight."""
-    cluster, master = distant()
-    cluster.partition([master], others(cluster, master))
-    calls = stream(cluster, master, 5)
+    cluster, master = wan_cluster()
+    cluster.partition([master], other_uids(cluster, master))
+    calls = submit_increments(cluster, master, 5)
     cluster.heal()
 
     cluster.hurry(master, Timer.RETRANSMIT)
-    cluster.run_for(1.1 * ROUND_TRIP)
+    cluster.run_for(1.1 * ROUND_TRIP_SECONDS)
 
     assert [result_of(call) for call in calls] == [1, 2, 3, 4, 5]
 
 
 def test_an_early_request_is_repeated_only_to_those_that_have_not_voted() -> None:
     """The link in progress is repeated as an ordinary Accept."""
-    cluster, master = distant(servers="ABCDE")
+    cluster, master = wan_cluster(servers="ABCDE")
     cluster.run_for(0.1)
-    calls = stream(cluster, master, 1, every=0.6 * ROUND_TRIP)
+    calls = submit_increments(cluster, master, 1, interval_seconds=0.6 * ROUND_TRIP_SECONDS)
     cluster.set_blocked((master, uid) for uid in "CDE")
-    calls += stream(cluster, master, 2)
-    cluster.run_for(2 * ROUND_TRIP)
+    calls += submit_increments(cluster, master, 2)
+    cluster.run_for(2 * ROUND_TRIP_SECONDS)
     cluster.heal()
     began = cluster.time.now
 
     cluster.hurry(master, Timer.RETRANSMIT)
-    cluster.run_for(1.1 * ROUND_TRIP)
+    cluster.run_for(1.1 * ROUND_TRIP_SECONDS)
 
     assert [result_of(call) for call in calls] == [1, 2, 3]
-    assert messages(cluster, since=began)["AcceptEarly"] == 3
+    assert message_counts(cluster, since=began)["AcceptEarly"] == 3
 
 
 @pytest.mark.parametrize("size", [1, 300_000])
 def test_a_master_that_is_cut_off_stops_filling_its_window(size: int) -> None:
     """The window is limited in links and in size."""
-    cluster, master = distant(traced=False)
-    cluster.partition([master], others(cluster, master))
+    cluster, master = wan_cluster(traced=False)
+    cluster.partition([master], other_uids(cluster, master))
 
     for number in range(50):
         cluster.submit(master, ("SET", str(number), "v" * size))
@@ -556,7 +571,7 @@ def test_links_outgrow_a_datagram_only_if_tcp_gets_up_to_speed_in_time(
     round_trip: float, *, grows: bool
 ) -> None:
     """A renewal waits behind them, and the lease would run out."""
-    cluster, master = distant(round_trip, traced=False)
+    cluster, master = wan_cluster(round_trip, traced=False)
 
     calls = [cluster.submit(master, ("SET", str(number), "v" * 4096)) for number in range(100)]
     cluster.run_for(1.5 * round_trip)
@@ -566,9 +581,9 @@ def test_links_outgrow_a_datagram_only_if_tcp_gets_up_to_speed_in_time(
 
 def test_writes_that_a_dead_master_acknowledged_survive_in_early_votes() -> None:
     """The followers have not even learned the first of them, and are restarted too."""
-    cluster, master = distant()
-    calls = stream(cluster, master, 3, every=0.003)
-    cluster.run_for(ROUND_TRIP - 0.002)
+    cluster, master = wan_cluster()
+    calls = submit_increments(cluster, master, 3, interval_seconds=0.003)
+    cluster.run_for(ROUND_TRIP_SECONDS - 0.002)
     assert [result_of(call) for call in calls] == [1, 2, 3]
 
     for uid in "ABC":
@@ -585,37 +600,37 @@ def test_writes_that_a_dead_master_acknowledged_survive_in_early_votes() -> None
 @pytest.mark.parametrize("servers", ["ABC", "ABCDE"])
 def test_the_survivors_learn_a_whole_window_from_each_other(servers: str) -> None:
     """A round for each link would add seconds to a failover between distant servers."""
-    cluster, master = distant(servers=servers)
-    stream(cluster, master, 30, every=0.002)
+    cluster, master = wan_cluster(servers=servers)
+    submit_increments(cluster, master, 30, interval_seconds=0.002)
     cluster.crash(master)
     began = cluster.time.now
 
-    cluster.run_for(1 + 2 * ROUND_TRIP)
+    cluster.run_for(1 + 2 * ROUND_TRIP_SECONDS)
 
-    assert "Prepare" not in messages(cluster, since=began)
-    for uid in others(cluster, master):
+    assert "Prepare" not in message_counts(cluster, since=began)
+    for uid in other_uids(cluster, master):
         assert cluster.servers[uid].replica.snapshot.value["n"] >= "29"
         assert not cluster.servers[uid].replica.early_votes
 
 
 def test_a_peers_early_vote_counts_only_for_the_same_tag_and_a_true_condition() -> None:
     """Number 1 may stand for another value in a request whose condition is false."""
-    counted = []
+    link_numbers = []
     for tag, decided in (("y", X), ("z", X), ("y", replace(X, tag="w"))):
-        hand = follower("pipelining", early_votes=(VOTE,))
-        hand.receive(AcceptedEarly(link=2, tag=tag), sender="C")
-        hand.decide(decided, proposal_id=B1)
-        hand.receive(AcceptedEarly(link=2, tag=tag), sender="C")
-        counted.append(hand.value.instance)
+        server = follower("pipelining", early_votes=(EARLY_VOTE,))
+        server.receive(AcceptedEarly(link=2, tag=tag), sender="C")
+        server.decide(decided, proposal_id=B1)
+        server.receive(AcceptedEarly(link=2, tag=tag), sender="C")
+        link_numbers.append(server.replica.instance)
 
-    assert counted == [3, 2, 2]
+    assert link_numbers == [3, 2, 2]
 
 
 def test_a_recovery_keeps_the_early_votes() -> None:
     """Of two servers, the survivor has every write that was acknowledged."""
-    cluster, master = distant(servers="AB")
-    calls = stream(cluster, master, 3, every=0.003)
-    cluster.run_for(ROUND_TRIP - 0.002)
+    cluster, master = wan_cluster(servers="AB")
+    calls = submit_increments(cluster, master, 3, interval_seconds=0.003)
+    cluster.run_for(ROUND_TRIP_SECONDS - 0.002)
     assert [result_of(call) for call in calls] == [1, 2, 3]
     cluster.partition(["A"], ["B"])
     cluster.crash("A")
@@ -629,24 +644,24 @@ def test_a_recovery_keeps_the_early_votes() -> None:
 
 def test_a_recovery_drops_early_votes_behind_a_gap() -> None:
     """The link that their condition names is unknown here, so they cannot take effect."""
-    hand = follower("recovery", early_votes=(VOTE,))
+    server = follower("recovery", early_votes=(EARLY_VOTE,))
 
-    hand.value.go_on_alone()
-    hand.value.take_outbox()
+    server.replica.go_on_alone()
+    server.replica.take_outbox()
 
-    assert (hand.state.snapshot.value, hand.state.early_votes) == (None, ())
+    assert (server.state.snapshot.value, server.state.early_votes) == (None, ())
 
 
 @pytest.mark.uncounted
 def test_a_master_hands_over_once_its_window_is_empty() -> None:
     """No write is lost or applied twice, and no lease is waited out."""
-    cluster, master = distant()
-    calls = stream(cluster, master, 10)
+    cluster, master = wan_cluster()
+    calls = submit_increments(cluster, master, 10)
 
     driver = cluster.servers[master].driver
     assert driver is not None
     driver.run(driver.replica.hand_over, "B")
-    calls += stream(cluster, master, 30)
+    calls += submit_increments(cluster, master, 30)
     cluster.run_for(0.5)
 
     assert master_of(cluster) == "B"
@@ -655,28 +670,28 @@ def test_a_master_hands_over_once_its_window_is_empty() -> None:
 
 def test_nothing_is_in_flight_beside_a_change_of_members() -> None:
     """The change waits for the window to drain, and later writes wait for the change."""
-    cluster, master = distant()
-    before = stream(cluster, master, 5)
+    cluster, master = wan_cluster()
+    before = submit_increments(cluster, master, 5)
 
     change = cluster.submit(master, (MULTIPAXOS, "MEMBERS", "REMOVE", "0", "C"))
-    cluster.run_for(ROUND_TRIP)
-    after = stream(cluster, master, 5)
+    cluster.run_for(ROUND_TRIP_SECONDS)
+    after = submit_increments(cluster, master, 5)
     cluster.run_for(1)
 
     assert link_of_call(before[-1]) < link_of_call(change) < link_of_call(after[0])
-    assert slowest(after[:1]) > 1.5 * ROUND_TRIP
+    assert max_latency(after[:1]) > 1.5 * ROUND_TRIP_SECONDS
     assert cluster.servers[master].replica.voters == ("A", "B")
 
 
-def test_a_master_that_hears_nobody_sends_only_one_bid() -> None:
+def test_a_master_that_receives_nothing_proposes_only_one_renewal() -> None:
     """The others would choose a whole window of bids, and then wait out a lease for each."""
-    cluster, master = distant()
+    cluster, master = wan_cluster()
     lease_seconds = cluster.settings.lease_seconds
-    stream(cluster, master, 3)
+    submit_increments(cluster, master, 3)
 
     for uid in "BC":
         cluster.network.wires.block(uid, master)
-    stream(cluster, master, 12, every=lease_seconds / 2)
+    submit_increments(cluster, master, 12, interval_seconds=lease_seconds / 2)
 
     in_flight = cluster.servers[master].replica.links_in_flight()
     assert [type(link) for link in in_flight].count(NewMaster) == 1

@@ -2,30 +2,30 @@
 
 import pytest
 from tests.chain.support import (
-    CHAIN,
-    FOUNDING,
+    CHAIN_ID,
+    LEGACY_LINK_0,
     MASTER_B,
-    Hand,
+    ManualReplica,
     events,
     link_of,
     refusals,
     request,
     sent,
-    stored,
+    stored_state,
     timers,
     write,
 )
 from tests.strategies.support import (
-    MASTER,
-    instances,
-    messages,
-    others,
-    running_with_master,
-    traced,
+    WITH_MASTER,
+    cluster_with_master,
+    current_link_numbers,
+    message_counts,
+    other_uids,
+    trace_events,
 )
 
 from composable_paxos import LOWEST, Accept, AcceptorState, Nack, Prepare, Promise, ProposalID
-from multipaxos.chain.effects import Answer, Applied, Outbox, Timer
+from multipaxos.chain.effects import Answer, AppliedCommands, Outbox, Timer
 from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import (
     Chosen,
@@ -47,21 +47,21 @@ A2, B2 = ProposalID(2, "A"), ProposalID(2, "B")
 X, Y, Z = (link_of(write(value, client=value)) for value in "xyz")
 
 
-def decided(*links: Link, since: int = 1) -> Decided:
+def decided_message(*links: Link, since: int = 1) -> Decided:
     """Make the message that tells *links*, the first of them link *since*."""
     return Decided(
         links=tuple(DecidedLink(number=since + n, link=link) for n, link in enumerate(links))
     )
 
 
-def hand(*, state: DurableState | None = None) -> Hand:
+def new_server(*, state: DurableState | None = None) -> ManualReplica:
     """Make a server that helps link by link, where it can."""
-    return Hand(REPLAYING, state=state)
+    return ManualReplica(REPLAYING, state=state)
 
 
-def promise_to(proposer: Hand) -> Promise:
+def promise_to(proposer: ManualReplica) -> Promise:
     """Make the promise of B in the round that *proposer* has begun."""
-    number = proposer.value.paxos.proposal_id
+    number = proposer.replica.paxos.proposal_id
     return Promise(acceptor="B", proposal_id=number, accepted_id=LOWEST, accepted_value=None)
 
 
@@ -70,97 +70,101 @@ def promise_to(proposer: Hand) -> Promise:
 
 def test_a_server_that_missed_a_few_links_is_sent_them() -> None:
     """From the one that it is at, and no others."""
-    helper = hand()
+    sender = new_server()
     for link in (X, Y, Z):
-        helper.decide(link)
+        sender.decide(link)
 
-    outbox = helper.receive(Sync(votes_from=0), sender="C", instance=2)
+    outbox = sender.receive(Sync(votes_from=0), sender="C", instance=2)
 
-    assert sent(outbox) == [("C", decided(Y, Z, since=2))]
+    assert sent(outbox) == [("C", decided_message(Y, Z, since=2))]
     assert outbox.send[0].instance == 4
 
 
 def test_a_request_about_a_closed_link_is_answered_with_the_link() -> None:
     """Its proposal is in vain, and one message says by what."""
-    helper = hand()
-    helper.decide(X)
+    sender = new_server()
+    sender.decide(X)
 
-    outbox = helper.receive(Prepare(proposal_id=B2), instance=1)
+    outbox = sender.receive(Prepare(proposal_id=B2), instance=1)
 
-    assert sent(outbox) == [("B", decided(X))]
+    assert sent(outbox) == [("B", decided_message(X))]
 
 
 def test_links_from_before_a_restart_are_sent_as_a_snapshot() -> None:
     """The links are gone from its memory; what they amount to is not."""
-    helper = hand(state=stored(instance=5, snapshot=Snapshot(value="x")))
-    helper.decide(Y)
+    sender = new_server(state=stored_state(instance=5, snapshot=Snapshot(value="x")))
+    sender.decide(Y)
 
-    before = helper.receive(Sync(votes_from=0), instance=4)
-    since = helper.receive(Sync(votes_from=0), instance=5)
+    before = sender.receive(Sync(votes_from=0), instance=4)
+    since = sender.receive(Sync(votes_from=0), instance=5)
 
-    assert sent(before) == [("B", CatchUp(founding=FOUNDING, snapshot=helper.value.snapshot))]
-    assert sent(since) == [("B", decided(Y, since=5))]
+    assert sent(before) == [
+        ("B", CatchUp(founding=LEGACY_LINK_0, snapshot=sender.replica.snapshot))
+    ]
+    assert sent(since) == [("B", decided_message(Y, since=5))]
 
 
 def test_link_0_comes_with_a_catch_up() -> None:
     """It decides whether a server may take part at all."""
-    helper = hand(state=stored(instance=0, founding=None))
-    helper.decide(FOUNDING, acceptors="ABC")
+    sender = new_server(state=stored_state(instance=0, founding=None))
+    sender.decide(LEGACY_LINK_0, acceptors="ABC")
 
-    outbox = helper.receive(Sync(votes_from=0), instance=0)
+    outbox = sender.receive(Sync(votes_from=0), instance=0)
 
-    assert sent(outbox) == [("B", CatchUp(founding=FOUNDING, snapshot=Snapshot()))]
+    assert sent(outbox) == [("B", CatchUp(founding=LEGACY_LINK_0, snapshot=Snapshot()))]
 
 
 def test_a_catch_up_clears_the_kept_links() -> None:
     """What was kept before it does not lead to what comes after it."""
-    helper = hand()
-    helper.decide(X)
-    helper.catch_up(9, Snapshot(value="y"))
-    helper.decide(Z)
+    sender = new_server()
+    sender.decide(X)
+    sender.catch_up(9, Snapshot(value="y"))
+    sender.decide(Z)
 
-    outbox = helper.receive(Sync(votes_from=0), instance=1)
-    later = helper.receive(Sync(votes_from=0), instance=9)
+    outbox = sender.receive(Sync(votes_from=0), instance=1)
+    later = sender.receive(Sync(votes_from=0), instance=9)
 
-    assert sent(outbox) == [("B", CatchUp(founding=FOUNDING, snapshot=helper.value.snapshot))]
-    assert sent(later) == [("B", decided(Z, since=9))]
+    assert sent(outbox) == [
+        ("B", CatchUp(founding=LEGACY_LINK_0, snapshot=sender.replica.snapshot))
+    ]
+    assert sent(later) == [("B", decided_message(Z, since=9))]
 
 
 def test_a_message_holds_as_many_links_as_fit_a_datagram() -> None:
     """The rest is asked for when these are learned."""
-    helper = hand()
-    long = [link_of(write(letter * 20_000, client=letter)) for letter in "abcd"]
-    for link in long:
-        helper.decide(link)
+    sender = new_server()
+    large_links = [link_of(write(letter * 20_000, client=letter)) for letter in "abcd"]
+    for link in large_links:
+        sender.decide(link)
 
-    first = helper.receive(Sync(votes_from=0), instance=1)
-    second = helper.receive(Sync(votes_from=0), instance=3)
+    first = sender.receive(Sync(votes_from=0), instance=1)
+    second = sender.receive(Sync(votes_from=0), instance=3)
 
-    assert sent(first) == [("B", decided(*long[:2]))]
-    assert sent(second) == [("B", decided(*long[2:], since=3))]
+    assert sent(first) == [("B", decided_message(*large_links[:2]))]
+    assert sent(second) == [("B", decided_message(*large_links[2:], since=3))]
 
 
 def test_links_longer_than_a_datagram_are_sent_four_at_a_time() -> None:
     """A master decides one link in a round trip, so a server that lags must get several."""
-    helper = hand()
-    long = [link_of(write(letter * 100_000, client=letter)) for letter in "abcde"]
-    for link in long:
-        helper.decide(link)
+    sender = new_server()
+    large_links = [link_of(write(letter * 100_000, client=letter)) for letter in "abcde"]
+    for link in large_links:
+        sender.decide(link)
 
-    outbox = helper.receive(Sync(votes_from=0), instance=1)
+    outbox = sender.receive(Sync(votes_from=0), instance=1)
 
-    assert sent(outbox) == [("B", decided(*long[:4]))]
+    assert sent(outbox) == [("B", decided_message(*large_links[:4]))]
 
 
 @pytest.mark.uncounted
 def test_the_number_of_kept_links_is_limited() -> None:
     """Of an older one, what it amounts to is told."""
-    helper = hand()
+    sender = new_server()
     for _ in range(replay.KEPT_LINKS_MAX + 1):
-        helper.decide(Nothing())
+        sender.decide(Nothing())
 
-    lost = helper.receive(Sync(votes_from=0), instance=1)
-    kept = helper.receive(Sync(votes_from=0), instance=2)
+    lost = sender.receive(Sync(votes_from=0), instance=1)
+    kept = sender.receive(Sync(votes_from=0), instance=2)
 
     assert [type(message) for _, message in sent(lost)] == [CatchUp]
     assert [type(message) for _, message in sent(kept)] == [Decided]
@@ -168,49 +172,49 @@ def test_the_number_of_kept_links_is_limited() -> None:
 
 def test_the_size_of_kept_links_is_limited() -> None:
     """A few links with large values are as much as many with small ones."""
-    helper = hand()
+    sender = new_server()
     large = "x" * (replay.KEPT_CHARACTERS_MAX // 4)
     for n in range(4):
-        helper.decide(link_of(write(large, client=f"client-{n}")))
+        sender.decide(link_of(write(large, client=f"client-{n}")))
 
-    lost = helper.receive(Sync(votes_from=0), instance=1)
-    kept = helper.receive(Sync(votes_from=0), instance=2)
+    lost = sender.receive(Sync(votes_from=0), instance=1)
+    kept = sender.receive(Sync(votes_from=0), instance=2)
 
     assert [type(message) for _, message in sent(lost)] == [CatchUp]
     assert [type(message) for _, message in sent(kept)] == [Decided]
 
 
-def test_a_helped_server_is_also_sent_the_accept_in_flight() -> None:
+def test_a_lagging_server_is_also_sent_the_accept_in_flight() -> None:
     """It has missed the request of the link in progress, too, and its vote may be needed."""
-    helper = hand()
-    helper.decide(X)
-    helper.write("y")
-    (_, accept), *_ = sent(helper.receive(promise_to(helper)), Accept)
+    sender = new_server()
+    sender.decide(X)
+    sender.write("y")
+    (_, accept), *_ = sent(sender.receive(promise_to(sender)), Accept)
 
-    outbox = helper.receive(Sync(votes_from=0), sender="C", instance=1)
+    outbox = sender.receive(Sync(votes_from=0), sender="C", instance=1)
 
-    assert sent(outbox) == [("C", decided(X)), ("C", accept)]
+    assert sent(outbox) == [("C", decided_message(X)), ("C", accept)]
 
 
 def test_a_prepare_in_backoff_is_not_sent_with_the_links() -> None:
     """Not even its own acceptor has promised its number yet."""
-    helper = hand()
-    helper.decide(X)
-    helper.write("y")
+    sender = new_server()
+    sender.decide(X)
+    sender.write("y")
     for uid in ("B", "C"):
-        helper.receive(Nack(acceptor=uid, proposal_id=A2, promised_id=B2), sender=uid)
+        sender.receive(Nack(acceptor=uid, proposal_id=A2, promised_id=B2), sender=uid)
 
-    outbox = helper.receive(Sync(votes_from=0), sender="C", instance=1)
+    outbox = sender.receive(Sync(votes_from=0), sender="C", instance=1)
 
-    assert sent(outbox) == [("C", decided(X))]
+    assert sent(outbox) == [("C", decided_message(X))]
 
 
 def test_with_nothing_in_flight_no_vote_is_asked_for() -> None:
     """Help alone."""
-    helper = hand()
-    helper.decide(X)
+    sender = new_server()
+    sender.decide(X)
 
-    assert len(sent(helper.receive(Sync(votes_from=0), instance=1))) == 1
+    assert len(sent(sender.receive(Sync(votes_from=0), instance=1))) == 1
 
 
 # ------------------------------------------------------------------------------------- being helped
@@ -218,76 +222,76 @@ def test_with_nothing_in_flight_no_vote_is_asked_for() -> None:
 
 def test_replayed_links_are_learned_in_order() -> None:
     """All are applied, saved and in the history; the trace says who told them."""
-    behind = hand()
+    lagging = new_server()
 
-    outbox = behind.receive(decided(X, Y, Z), instance=4)
+    outbox = lagging.receive(decided_message(X, Y, Z), instance=4)
 
-    assert behind.state.instance == 4
-    assert behind.state.snapshot.value == "z"
+    assert lagging.state.instance == 4
+    assert lagging.state.snapshot.value == "z"
     assert outbox.save is not None
-    assert outbox.save.decided == decided(X, Y, Z).links
+    assert outbox.save.decided == decided_message(X, Y, Z).links
     learned = events(outbox, EventKind.LEARNED)
     assert [event.details["link"] for event in learned] == [X, Y, Z]
     assert {event.details["told_by"] for event in learned} == {"B"}
 
 
-def test_replayed_links_give_the_same_state_as_counted_ones() -> None:
+def test_replayed_links_give_the_same_state_as_links_learned_from_votes() -> None:
     """Two servers at the same link have the same state, whichever way they learned it."""
-    one, other = hand(), hand()
+    by_votes, by_replay = new_server(), new_server()
     for link in (X, MASTER_B, Y):
-        one.decide(link)
+        by_votes.decide(link)
 
-    other.receive(decided(X, MASTER_B, Y), instance=4)
+    by_replay.receive(decided_message(X, MASTER_B, Y), instance=4)
 
-    assert one.state == other.state
-    assert one.value.kept == other.value.kept  # type: ignore[attr-defined]
+    assert by_votes.state == by_replay.state
+    assert by_votes.replica.recent_links == by_replay.replica.recent_links  # type: ignore[attr-defined]
 
 
 def test_requests_in_a_replayed_link_are_answered() -> None:
     """Nothing was skipped: each link's results are known, and what each changed."""
-    behind = hand()
-    behind.write("x", client="x")
+    lagging = new_server()
+    lagging.write("x", client="x")
 
-    outbox = behind.receive(decided(X), instance=2)
+    outbox = lagging.receive(decided_message(X), instance=2)
 
     assert outbox.answers == (
         Answer(request_id=request(1, "x"), outcome=Chosen(link=1, result=True)),
     )
-    (news,) = outbox.changes
-    assert isinstance(news, Applied)
-    assert (news.link, news.commands, news.before) == (1, (("SET", "x"),), None)
-    assert behind.value.queue == {}
+    (change,) = outbox.changes
+    assert isinstance(change, AppliedCommands)
+    assert (change.link, change.commands, change.before) == (1, (("SET", "x"),), None)
+    assert lagging.replica.queue == {}
 
 
 def test_links_that_are_already_known_are_skipped() -> None:
     """A message that comes late, or twice, changes nothing; what is new in it does."""
-    behind = hand()
-    behind.decide(X)
+    lagging = new_server()
+    lagging.decide(X)
 
-    new = behind.receive(decided(X, Y), instance=3)
-    again = behind.receive(decided(X, Y), instance=3)
+    new = lagging.receive(decided_message(X, Y), instance=3)
+    again = lagging.receive(decided_message(X, Y), instance=3)
 
     assert new.save is not None
-    assert new.save.decided == decided(Y, since=2).links
+    assert new.save.decided == decided_message(Y, since=2).links
     assert again == Outbox()
 
 
 def test_a_gap_before_the_replayed_links_is_requested() -> None:
     """A link can be applied only after those before it."""
-    behind = hand()
+    lagging = new_server()
 
-    outbox = behind.receive(decided(Z, since=3), instance=4)
+    outbox = lagging.receive(decided_message(Z, since=3), instance=4)
 
-    assert behind.state.instance == 1
+    assert lagging.state.instance == 1
     assert sent(outbox) == [("B", Sync(votes_from=0))]
 
 
 def test_the_remaining_links_are_requested_at_once() -> None:
     """Each answer brings progress, so nobody waits for the time between two questions."""
-    behind = hand()
-    behind.receive(Sync(votes_from=0), instance=4)
+    lagging = new_server()
+    lagging.receive(Sync(votes_from=0), instance=4)
 
-    outbox = behind.receive(decided(X, Y), instance=4)
+    outbox = lagging.receive(decided_message(X, Y), instance=4)
 
     assert sent(outbox) == [("B", Sync(votes_from=0))]
     assert outbox.send[0].instance == 3
@@ -296,10 +300,10 @@ def test_the_remaining_links_are_requested_at_once() -> None:
 
 def test_after_the_last_link_nothing_is_asked() -> None:
     """The server is in step."""
-    behind = hand()
-    behind.receive(Sync(votes_from=0), instance=3)
+    lagging = new_server()
+    lagging.receive(Sync(votes_from=0), instance=3)
 
-    outbox = behind.receive(decided(X, Y), instance=3)
+    outbox = lagging.receive(decided_message(X, Y), instance=3)
 
     assert sent(outbox) == []
     assert timers(outbox)[Timer.CATCH_UP] is None
@@ -307,10 +311,10 @@ def test_after_the_last_link_nothing_is_asked() -> None:
 
 def test_no_round_begins_between_two_replayed_links() -> None:
     """Those instances are closed: a proposal goes into the one after them."""
-    behind = hand()
-    behind.write("own", client="own")
+    lagging = new_server()
+    lagging.write("own", client="own")
 
-    outbox = behind.receive(decided(X, Y), instance=3)
+    outbox = lagging.receive(decided_message(X, Y), instance=3)
 
     assert [envelope.instance for envelope in outbox.send] == [3, 3]
     assert [type(message) for _, message in sent(outbox)] == [Prepare, Prepare]
@@ -319,79 +323,79 @@ def test_no_round_begins_between_two_replayed_links() -> None:
 def test_a_replayed_link_ends_the_voting_on_it() -> None:
     """What this server had promised and accepted there is of no more use."""
     voted = AcceptorState(promised_id=B2, accepted_id=B2, accepted_value=X)
-    behind = hand(state=stored(acceptor=voted))
+    lagging = new_server(state=stored_state(acceptor=voted))
 
-    behind.receive(decided(X), instance=2)
+    lagging.receive(decided_message(X), instance=2)
 
-    assert behind.state.acceptor == AcceptorState()
+    assert lagging.state.acceptor == AcceptorState()
 
 
 def test_a_replayed_link_0_is_refused() -> None:
     """No chain has two, and what tells of another is not believed in the rest either."""
-    behind = hand()
+    lagging = new_server()
     other = Founding(chain_id="chain-2", machine_kind="register", founders=())
 
-    outbox = behind.receive(decided(X, other), instance=3)
+    outbox = lagging.receive(decided_message(X, other), instance=3)
 
     assert refusals(outbox) == ["it tells of another link 0"]
-    assert behind.state == stored()
+    assert lagging.state == stored_state()
 
 
 def test_links_of_another_chain_are_refused() -> None:
     """As every message about one is."""
-    behind = hand()
+    lagging = new_server()
 
-    outbox = behind.receive(decided(X), instance=2, chain_id="chain-2")
+    outbox = lagging.receive(decided_message(X), instance=2, chain_id="chain-2")
 
-    assert refusals(outbox) == [f"it speaks of chain chain-2, this is chain {CHAIN}"]
-    assert behind.state == stored()
+    assert refusals(outbox) == [f"it speaks of chain chain-2, this is chain {CHAIN_ID}"]
+    assert lagging.state == stored_state()
 
 
 def test_a_server_without_link_0_ignores_replayed_links() -> None:
     """Which chain they are of cannot be told."""
-    founder = hand(state=stored(instance=0, founding=None))
+    empty_server = new_server(state=stored_state(instance=0, founding=None))
 
-    assert founder.receive(decided(X), instance=2) == Outbox()
-    assert founder.state.instance == 0
+    assert empty_server.receive(decided_message(X), instance=2) == Outbox()
+    assert empty_server.state.instance == 0
 
 
 # ------------------------------------------------------------------------------------ with a master
 
 
-def bidding() -> tuple[Hand, NewMaster]:
+def candidate_with_pending_lease() -> tuple[ManualReplica, NewMaster]:
     """Make a server whose bid for mastership has left, and return its bid."""
-    bidder = Hand(compose(MASTER))
-    bidder.timeout(Timer.ELECTION)
-    (_, accept), *_ = sent(bidder.receive(promise_to(bidder)), Accept)
+    candidate = ManualReplica(compose(WITH_MASTER))
+    candidate.timeout(Timer.ELECTION)
+    (_, accept), *_ = sent(candidate.receive(promise_to(candidate)), Accept)
     assert isinstance(accept, Accept)
-    return bidder, accept.value
+    return candidate, accept.value
 
 
-def test_a_replayed_bid_counts_from_when_it_was_sent() -> None:
+def test_a_replayed_lease_link_counts_from_when_it_was_sent() -> None:
     """Its timer has run since, and the others respect it from no earlier moment."""
-    bidder, bid = bidding()
+    candidate, lease_link = candidate_with_pending_lease()
 
-    outbox = bidder.receive(decided(bid), instance=2)
+    outbox = candidate.receive(decided_message(lease_link), instance=2)
 
-    assert bidder.value.lease is Timer.LEASE_LEFT
+    assert candidate.replica.lease is Timer.LEASE_LEFT
     assert Timer.LEASE_LEFT not in timers(outbox), "it runs on, and is not set anew"
 
 
-def test_a_replayed_bid_whose_timer_ran_out_gives_no_lease() -> None:
+def test_a_replayed_lease_link_whose_timer_ran_out_gives_no_lease() -> None:
     """The lease would be over already."""
-    bidder, bid = bidding()
-    bidder.timeout(Timer.LEASE_LEFT)
+    candidate, lease_link = candidate_with_pending_lease()
+    candidate.timeout(Timer.LEASE_LEFT)
 
-    bidder.receive(decided(bid), instance=2)
+    candidate.receive(decided_message(lease_link), instance=2)
 
-    assert bidder.value.lease is None
+    assert candidate.replica.lease is None
 
 
-def test_a_replayed_foreign_master_is_respected_for_a_full_lease() -> None:
+def test_a_master_learned_by_replay_is_respected_for_a_full_lease() -> None:
     """From the moment of learning, which is never too early."""
-    voter = Hand(compose(MASTER))
+    voter = ManualReplica(compose(WITH_MASTER))
 
-    outbox = voter.receive(decided(MASTER_B), instance=2)
+    outbox = voter.receive(decided_message(MASTER_B), instance=2)
 
     assert timers(outbox)[Timer.FOREIGN_LEASE] == MASTER_B.lease_seconds
 
@@ -399,11 +403,11 @@ def test_a_replayed_foreign_master_is_respected_for_a_full_lease() -> None:
 # ------------------------------------------------------------------------------------- in a cluster
 
 
-def test_one_lost_request_costs_one_question_and_one_answer() -> None:
+def test_one_lost_request_costs_one_sync_and_one_reply() -> None:
     """The next request shows the loss, and the links that are missing come at once."""
-    cluster, master = running_with_master()
+    cluster, master = cluster_with_master()
     cluster.network.weather = NONE  # It keeps messages in order.
-    lost, other = others(cluster, master)
+    lost, other = other_uids(cluster, master)
     cluster.run_for(0.2)
     began = cluster.time.now
     cluster.block(master, lost)
@@ -413,11 +417,11 @@ def test_one_lost_request_costs_one_question_and_one_answer() -> None:
     cluster.submit(other, ("SET", "y"))
     cluster.run_for(0.1)
 
-    assert len(set(instances(cluster))) == 1
+    assert len(set(current_link_numbers(cluster))) == 1
     assert cluster.servers[lost].replica.snapshot.value == "y"
-    assert messages(cluster, server=lost, since=began)["Sync"] == 1
-    helped = messages(cluster, server=master, since=began)
-    assert (helped["Decided"], helped["CatchUp"]) == (1, 0)
+    assert message_counts(cluster, server=lost, since=began)["Sync"] == 1
+    sent_by_master = message_counts(cluster, server=master, since=began)
+    assert (sent_by_master["Decided"], sent_by_master["CatchUp"]) == (1, 0)
 
 
 @pytest.mark.slow
@@ -425,7 +429,7 @@ def test_one_lost_request_costs_one_question_and_one_answer() -> None:
 @pytest.mark.parametrize("seed", range(5))
 def test_no_server_stays_behind_on_a_lossy_network(seed: int) -> None:
     """One in twenty is lost; whoever misses a link has it soon after, and never a whole state."""
-    cluster, master = running_with_master(seed=seed)
+    cluster, master = cluster_with_master(seed=seed)
     cluster.network.weather = NetworkModel(
         delay_seconds_min=0.0005, delay_seconds_max=0.001, loss=0.05
     )
@@ -438,8 +442,8 @@ def test_no_server_stays_behind_on_a_lossy_network(seed: int) -> None:
     cluster.submit(master, ("SET", "last"))
     cluster.run_for(0.2)
 
-    assert len(set(instances(cluster))) == 1
-    counted = messages(cluster, since=began)
-    assert counted["Decided"] > 0
-    assert counted["CatchUp"] == 0
-    assert len(traced(cluster, "learned", since=began)) > 0
+    assert len(set(current_link_numbers(cluster))) == 1
+    counts = message_counts(cluster, since=began)
+    assert counts["Decided"] > 0
+    assert counts["CatchUp"] == 0
+    assert len(trace_events(cluster, "learned", since=began)) > 0

@@ -1,8 +1,23 @@
 """Resolving: rounds, repetition, backoff, and taking over from the dead."""
 
 import pytest
-from tests.chain.support import Hand, events, link_of, request, sent, stored, timers, write
-from tests.strategies.support import PLAIN, instances, link_of_call, messages, traced
+from tests.chain.support import (
+    ManualReplica,
+    events,
+    link_of,
+    request,
+    sent,
+    stored_state,
+    timers,
+    write,
+)
+from tests.strategies.support import (
+    WITHOUT_MASTER,
+    current_link_numbers,
+    link_of_call,
+    message_counts,
+    trace_events,
+)
 
 from composable_paxos import (
     LOWEST,
@@ -28,34 +43,34 @@ VALUE = link_of(write("x"))
 ACCEPTED_FROM_B = AcceptorState(promised_id=B2, accepted_id=B2, accepted_value=VALUE)
 
 
-def promise(hand: Hand, acceptor: str = "B") -> Promise:
+def promise(server: ManualReplica, acceptor: str = "B") -> Promise:
     """Promise the round in progress, having accepted nothing."""
     return Promise(
         acceptor=acceptor,
-        proposal_id=hand.value.paxos.proposal_id,
+        proposal_id=server.replica.paxos.proposal_id,
         accepted_id=LOWEST,
         accepted_value=None,
     )
 
 
-def lose_round(hand: Hand) -> Outbox:
+def lose_round(server: ManualReplica) -> Outbox:
     """Let B and C refuse the round in progress."""
-    lost = hand.value.paxos.proposal_id
+    lost = server.replica.paxos.proposal_id
     outbox = Outbox()
     for uid in ("B", "C"):
         nack = Nack(acceptor=uid, proposal_id=lost, promised_id=ProposalID(lost.number, "Z"))
-        outbox = hand.receive(nack, sender=uid)
+        outbox = server.receive(nack, sender=uid)
     return outbox
 
 
-def lose_rounds(hand: Hand, count: int) -> list[float]:
+def lose_rounds(server: ManualReplica, count: int) -> list[float]:
     """Let *count* rounds be lost, each after the wait for it; return the waits."""
     waits = []
     for _ in range(count):
-        seconds = timers(lose_round(hand))[Timer.BACKOFF]
+        seconds = timers(lose_round(server))[Timer.BACKOFF]
         assert seconds is not None
         waits.append(seconds)
-        hand.timeout(Timer.BACKOFF)
+        server.timeout(Timer.BACKOFF)
     return waits
 
 
@@ -64,21 +79,21 @@ def lose_rounds(hand: Hand, count: int) -> list[float]:
 
 def test_a_request_begins_a_round() -> None:
     """The own promise is saved, the others are asked, and asked again if they do not answer."""
-    hand = Hand(Resolving)
+    server = ManualReplica(Resolving)
 
-    outbox = hand.write("x")
+    outbox = server.write("x")
 
     assert sent(outbox) == [(uid, Prepare(proposal_id=A2)) for uid in "BC"]
-    assert hand.state.acceptor.promised_id == A2
+    assert server.state.acceptor.promised_id == A2
     assert timers(outbox) == {
         Timer.TAKEOVER: None,
-        Timer.RETRANSMIT: hand.settings.retransmit_seconds,
+        Timer.RETRANSMIT: server.settings.retransmit_seconds,
     }
 
 
 def test_without_faults_a_link_takes_two_round_trips() -> None:
     """Prepare and accept, each sent and answered once: nothing is repeated."""
-    cluster = SimulatedCluster(strategies=PLAIN, founded=True)
+    cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
     cluster.start()
     cluster.run_for(0.5)
 
@@ -86,25 +101,25 @@ def test_without_faults_a_link_takes_two_round_trips() -> None:
     cluster.run_for(0.9)
 
     assert link_of_call(call) == 1
-    counted = messages(cluster, since=0.5)
-    assert (counted["Prepare"], counted["Promise"]) == (2, 2)
-    assert (counted["Accept"], counted["Nack"]) == (2, 0)
-    assert instances(cluster) == [2, 2, 2]
+    counts = message_counts(cluster, since=0.5)
+    assert (counts["Prepare"], counts["Promise"]) == (2, 2)
+    assert (counts["Accept"], counts["Nack"]) == (2, 0)
+    assert current_link_numbers(cluster) == [2, 2, 2]
 
 
 def test_more_requests_do_not_restart_the_round() -> None:
     """A flood of requests is no livelock: what drives the instance goes on undisturbed."""
-    hand = Hand(Resolving)
-    hand.write("1", client="one")
+    server = ManualReplica(Resolving)
+    server.write("1", client="one")
 
-    assert hand.write("2", client="two") == Outbox()
-    assert hand.write("1", client="one") == Outbox()
+    assert server.write("2", client="two") == Outbox()
+    assert server.write("1", client="one") == Outbox()
 
 
 @pytest.mark.uncounted
 def test_a_flood_of_requests_is_answered() -> None:
     """Each of a hundred requests at once gets its link."""
-    cluster = SimulatedCluster(strategies=PLAIN, founded=True)
+    cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
     cluster.start()
 
     calls = [cluster.submit("A", ("SET", str(number))) for number in range(100)]
@@ -115,15 +130,15 @@ def test_a_flood_of_requests_is_answered() -> None:
 
 def test_the_next_request_begins_when_the_link_is_decided() -> None:
     """A queue is worked off without another event."""
-    hand = Hand(Resolving)
-    hand.write("1", client="one")
-    hand.write("2", client="two")
+    server = ManualReplica(Resolving)
+    server.write("1", client="one")
+    server.write("2", client="two")
 
-    outbox = hand.decide(link_of(write("1", client="one")))
+    outbox = server.decide(link_of(write("1", client="one")))
 
     assert outbox.send[0].instance == 2
     assert sent(outbox, Prepare) == [(uid, Prepare(proposal_id=A2)) for uid in "BC"]
-    assert timers(outbox)[Timer.RETRANSMIT] == hand.settings.retransmit_seconds
+    assert timers(outbox)[Timer.RETRANSMIT] == server.settings.retransmit_seconds
 
 
 # --------------------------------------------------------------------------------------- repetition
@@ -131,22 +146,22 @@ def test_the_next_request_begins_when_the_link_is_decided() -> None:
 
 def test_an_unanswered_prepare_is_repeated() -> None:
     """A second after it was sent, and every second from then on; under the same number."""
-    hand = Hand(Resolving)
-    hand.write("x")
+    server = ManualReplica(Resolving)
+    server.write("x")
 
     for _ in range(2):
-        outbox = hand.timeout(Timer.RETRANSMIT)
+        outbox = server.timeout(Timer.RETRANSMIT)
         assert sent(outbox, Prepare) == [(uid, Prepare(proposal_id=A2)) for uid in "BC"]
         assert timers(outbox)[Timer.RETRANSMIT] == 1.0
 
 
 def test_an_unanswered_accept_is_repeated() -> None:
     """The same value under the same number."""
-    hand = Hand(Resolving)
-    hand.write("x")
-    hand.receive(promise(hand))
+    server = ManualReplica(Resolving)
+    server.write("x")
+    server.receive(promise(server))
 
-    outbox = hand.timeout(Timer.RETRANSMIT)
+    outbox = server.timeout(Timer.RETRANSMIT)
 
     assert sent(outbox, Prepare) == []
     assert sent(outbox, Accept) == [(uid, Accept(proposal_id=A2, value=VALUE)) for uid in "BC"]
@@ -155,11 +170,11 @@ def test_an_unanswered_accept_is_repeated() -> None:
 
 def test_a_refused_request_is_retried_with_a_higher_number() -> None:
     """One refuses and the other is silent: only a higher number can have the votes of both."""
-    hand = Hand(Resolving)
-    hand.write("x")
-    refused = hand.receive(Nack(acceptor="B", proposal_id=A2, promised_id=ProposalID(5, "B")))
+    server = ManualReplica(Resolving)
+    server.write("x")
+    refused = server.receive(Nack(acceptor="B", proposal_id=A2, promised_id=ProposalID(5, "B")))
 
-    outbox = hand.timeout(Timer.RETRANSMIT)
+    outbox = server.timeout(Timer.RETRANSMIT)
 
     higher = Prepare(proposal_id=ProposalID(6, "A"))
     assert sent(refused) == []
@@ -169,9 +184,9 @@ def test_a_refused_request_is_retried_with_a_higher_number() -> None:
 
 def test_nothing_is_retransmitted_without_a_round() -> None:
     """A timer that fires at an idle server asks nobody for anything."""
-    hand = Hand(Resolving)
+    server = ManualReplica(Resolving)
 
-    assert sent(hand.timeout(Timer.RETRANSMIT)) == []
+    assert sent(server.timeout(Timer.RETRANSMIT)) == []
 
 
 @pytest.mark.uncounted
@@ -179,7 +194,7 @@ def test_nothing_is_retransmitted_without_a_round() -> None:
 def test_requests_survive_a_lossy_network(seed: int) -> None:
     """Half of all messages are lost: every request is answered all the same."""
     cluster = SimulatedCluster(
-        strategies=PLAIN, founded=True, seed=seed, weather=NetworkModel(loss=0.5)
+        strategies=WITHOUT_MASTER, founded=True, seed=seed, weather=NetworkModel(loss=0.5)
     )
     cluster.start()
     calls = [cluster.submit("A", ("SET", str(number))) for number in range(5)]
@@ -189,13 +204,15 @@ def test_requests_survive_a_lossy_network(seed: int) -> None:
 
 def test_retransmission_happens_after_a_second() -> None:
     """Settings are seconds, not milliseconds: a lost message costs one of them."""
-    cluster = SimulatedCluster(strategies=PLAIN, founded=True, weather=NetworkModel(loss=1.0))
+    cluster = SimulatedCluster(
+        strategies=WITHOUT_MASTER, founded=True, weather=NetworkModel(loss=1.0)
+    )
     cluster.start()
     cluster.submit("A", ("SET", "x"))
 
     cluster.run_for(3.5)
 
-    prepares = [e for e in traced(cluster, "sent") if e.fields["receiver"] == "B"]
+    prepares = [e for e in trace_events(cluster, "sent") if e.fields["receiver"] == "B"]
     times = [e.seconds for e in prepares if "Prepare" in str(e.fields["message"])]
     assert times == pytest.approx([0.0, 1.0, 2.0, 3.0])
 
@@ -205,10 +222,10 @@ def test_retransmission_happens_after_a_second() -> None:
 
 def test_a_lost_round_is_followed_by_a_backoff() -> None:
     """Neither the new round nor a repetition of the old one leaves at once."""
-    hand = Hand(Resolving)
-    hand.write("x")
+    server = ManualReplica(Resolving)
+    server.write("x")
 
-    outbox = lose_round(hand)
+    outbox = lose_round(server)
 
     assert sent(outbox) == []
     waits = timers(outbox)
@@ -216,17 +233,17 @@ def test_a_lost_round_is_followed_by_a_backoff() -> None:
     assert waits[Timer.RETRANSMIT] is None
     wait = waits[Timer.BACKOFF]
     assert wait is not None
-    assert 0 <= wait <= hand.settings.backoff_seconds_min
+    assert 0 <= wait <= server.settings.backoff_seconds_min
 
 
 def test_after_a_backoff_the_next_round_uses_a_higher_number() -> None:
     """It has the highest number seen plus one."""
-    hand = Hand(Resolving)
-    hand.write("x")
-    lose_round(hand)
-    seen = hand.value.paxos.highest_seen
+    server = ManualReplica(Resolving)
+    server.write("x")
+    lose_round(server)
+    seen = server.replica.paxos.highest_seen
 
-    outbox = hand.timeout(Timer.BACKOFF)
+    outbox = server.timeout(Timer.BACKOFF)
 
     (_, prepare), _ = sent(outbox, Prepare)
     assert isinstance(prepare, Prepare)
@@ -236,14 +253,16 @@ def test_after_a_backoff_the_next_round_uses_a_higher_number() -> None:
 
 def test_the_backoff_window_doubles_up_to_a_limit() -> None:
     """Duellists draw from ever larger windows: ever more likely one has the time to finish."""
-    hand = Hand(Resolving, settings=Settings(backoff_seconds_min=0.5, backoff_seconds_max=2.0))
-    assert isinstance(hand.value, Resolving)
-    hand.write("x")
+    server = ManualReplica(
+        Resolving, settings=Settings(backoff_seconds_min=0.5, backoff_seconds_max=2.0)
+    )
+    assert isinstance(server.replica, Resolving)
+    server.write("x")
     windows = []
 
     for _ in range(4):
-        lose_rounds(hand, 1)
-        windows.append(hand.value.backoff_seconds)
+        lose_rounds(server, 1)
+        windows.append(server.replica.backoff_seconds)
 
     assert windows == [1.0, 2.0, 2.0, 2.0]
 
@@ -253,9 +272,9 @@ def test_backoffs_are_drawn_from_the_whole_window() -> None:
     settings = Settings(backoff_seconds_min=1.0, backoff_seconds_max=1.0)
     waits = []
     for seed in range(10):
-        hand = Hand(Resolving, settings=settings, seed=seed)
-        hand.write("x")
-        waits += lose_rounds(hand, 5)
+        server = ManualReplica(Resolving, settings=settings, seed=seed)
+        server.write("x")
+        waits += lose_rounds(server, 5)
 
     assert 0.0 <= min(waits) < 0.2
     assert 0.8 < max(waits) <= 1.0
@@ -263,21 +282,21 @@ def test_backoffs_are_drawn_from_the_whole_window() -> None:
 
 def test_the_backoff_window_resets_with_each_instance() -> None:
     """A hard fight for one link says nothing about the next."""
-    hand = Hand(Resolving)
-    assert isinstance(hand.value, Resolving)
-    hand.write("x")
-    lose_rounds(hand, 3)
+    server = ManualReplica(Resolving)
+    assert isinstance(server.replica, Resolving)
+    server.write("x")
+    lose_rounds(server, 3)
 
-    hand.decide(VALUE)
+    server.decide(VALUE)
 
-    assert hand.value.backoff_seconds == hand.settings.backoff_seconds_min
+    assert server.replica.backoff_seconds == server.settings.backoff_seconds_min
 
 
 @pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(3))
 def test_duelling_servers_all_get_their_values_in(seed: int) -> None:
     """Three servers propose at once, again and again: nobody's value vanishes."""
-    cluster = SimulatedCluster(strategies=PLAIN, founded=True, seed=seed)
+    cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True, seed=seed)
     cluster.start()
     calls = [cluster.submit(uid, ("SET", f"{uid}{n}")) for n in range(10) for uid in "ABC"]
 
@@ -291,10 +310,10 @@ def test_duelling_servers_all_get_their_values_in(seed: int) -> None:
 
 def test_no_timer_outlives_its_instance() -> None:
     """What it would repeat is decided: an old value cannot come back."""
-    hand = Hand(Resolving)
-    hand.write("x")
+    server = ManualReplica(Resolving)
+    server.write("x")
 
-    outbox = hand.decide(VALUE)
+    outbox = server.decide(VALUE)
 
     assert timers(outbox) == {
         Timer.RETRANSMIT: None,
@@ -306,14 +325,14 @@ def test_no_timer_outlives_its_instance() -> None:
 
 def test_an_idle_cluster_is_silent() -> None:
     """After the last link nobody sends anything but an occasional Sync."""
-    cluster = SimulatedCluster(strategies=PLAIN, founded=True)
+    cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
     cluster.start()
     cluster.submit("A", ("SET", "x"))
     cluster.run_for(2.0)
 
     cluster.run_for(100.0)
 
-    assert set(messages(cluster, since=2.0)) == {"Sync"}
+    assert set(message_counts(cluster, since=2.0)) == {"Sync"}
 
 
 # ----------------------------------------------------------------------------------------- takeover
@@ -321,16 +340,16 @@ def test_an_idle_cluster_is_silent() -> None:
 
 def test_an_acceptance_starts_the_takeover_timer() -> None:
     """What was accepted here may be chosen, and its proposer dead."""
-    hand = Hand(Resolving)
+    server = ManualReplica(Resolving)
 
-    outbox = hand.receive(Accept(proposal_id=B2, value=VALUE))
+    outbox = server.receive(Accept(proposal_id=B2, value=VALUE))
 
-    assert timers(outbox) == {Timer.TAKEOVER: hand.settings.takeover_seconds}
+    assert timers(outbox) == {Timer.TAKEOVER: server.settings.takeover_seconds}
 
 
 def test_without_an_acceptance_there_is_nothing_to_take_over() -> None:
     """A promise alone saves nobody's value."""
-    assert timers(Hand(Resolving).receive(Prepare(proposal_id=B2))) == {}
+    assert timers(ManualReplica(Resolving).receive(Prepare(proposal_id=B2))) == {}
 
 
 @pytest.mark.parametrize(
@@ -340,18 +359,18 @@ def test_without_an_acceptance_there_is_nothing_to_take_over() -> None:
 )
 def test_a_message_from_the_proposer_restarts_the_takeover_timer(message: Prepare | Accept) -> None:
     """Somebody works on the link: no need to take over yet."""
-    hand = Hand(Resolving)
-    hand.receive(Accept(proposal_id=B2, value=VALUE))
+    server = ManualReplica(Resolving)
+    server.receive(Accept(proposal_id=B2, value=VALUE))
 
-    assert timers(hand.receive(message)) == {Timer.TAKEOVER: 3.0}
+    assert timers(server.receive(message)) == {Timer.TAKEOVER: 3.0}
 
 
 def test_a_proposing_server_has_no_takeover_timer() -> None:
     """It makes the noise itself."""
-    hand = Hand(Resolving)
-    hand.write("x")
+    server = ManualReplica(Resolving)
+    server.write("x")
 
-    outbox = hand.receive(Accept(proposal_id=B2, value=VALUE))
+    outbox = server.receive(Accept(proposal_id=B2, value=VALUE))
 
     assert sent(outbox, Accepted) != []
     assert timers(outbox) == {}
@@ -359,38 +378,40 @@ def test_a_proposing_server_has_no_takeover_timer() -> None:
 
 def test_a_takeover_proposes_the_accepted_value() -> None:
     """The new round must propose it, for it may be chosen."""
-    hand = Hand(Resolving, state=stored(acceptor=ACCEPTED_FROM_B))
-    hand.start()
+    server = ManualReplica(Resolving, state=stored_state(acceptor=ACCEPTED_FROM_B))
+    server.start()
 
-    outbox = hand.timeout(Timer.TAKEOVER)
-    asked = hand.receive(promise(hand, "C"), sender="C")
+    outbox = server.timeout(Timer.TAKEOVER)
+    after_promise = server.receive(promise(server, "C"), sender="C")
 
     (event,) = events(outbox, EventKind.TAKEOVER)
     assert event.text == "nothing heard of 2.B for a while"
     assert event.details["accepted_id"] == B2
     proposal_id = ProposalID(3, "A")
     assert sent(outbox, Prepare) == [(uid, Prepare(proposal_id=proposal_id)) for uid in "BC"]
-    assert sent(asked, Accept)[0] == ("B", Accept(proposal_id=proposal_id, value=VALUE))
+    assert sent(after_promise, Accept)[0] == ("B", Accept(proposal_id=proposal_id, value=VALUE))
     assert timers(outbox)[Timer.TAKEOVER] is None
 
 
 @pytest.mark.parametrize("waiting", [True, False])
 def test_a_takeover_proposes_a_queued_update_or_a_noop(waiting: bool) -> None:
     """Should the silent proposer's value be lost after all, the link is closed without it."""
-    hand = Hand(Resolving, state=stored(acceptor=ACCEPTED_FROM_B))
+    server = ManualReplica(Resolving, state=stored_state(acceptor=ACCEPTED_FROM_B))
     if waiting:
-        hand.value.queue[request()] = write("mine")
+        server.replica.queue[request()] = write("mine")
 
-    hand.timeout(Timer.TAKEOVER)
+    server.timeout(Timer.TAKEOVER)
 
-    assert hand.value.paxos.wish == (Updates(updates=(write("mine"),)) if waiting else Nothing())
+    assert server.replica.paxos.wish == (
+        Updates(updates=(write("mine"),)) if waiting else Nothing()
+    )
 
 
 def test_a_takeover_waits_while_this_server_may_not_propose() -> None:
     """It must not begin rounds now, but it goes on watching."""
-    hand = Hand(Resolving, state=stored(acceptor=ACCEPTED_FROM_B, votes_from=2))
+    server = ManualReplica(Resolving, state=stored_state(acceptor=ACCEPTED_FROM_B, votes_from=2))
 
-    outbox = hand.timeout(Timer.TAKEOVER)
+    outbox = server.timeout(Timer.TAKEOVER)
 
     assert sent(outbox) == []
     assert timers(outbox) == {Timer.TAKEOVER: 3.0}
@@ -399,18 +420,18 @@ def test_a_takeover_waits_while_this_server_may_not_propose() -> None:
 
 def test_a_takeover_keeps_an_existing_proposal() -> None:
     """The first wish of an instance stays."""
-    hand = Hand(Resolving)
-    hand.write("mine")
+    server = ManualReplica(Resolving)
+    server.write("mine")
 
-    hand.timeout(Timer.TAKEOVER)
+    server.timeout(Timer.TAKEOVER)
 
-    assert hand.value.paxos.wish == link_of(write("mine"))
+    assert server.replica.paxos.wish == link_of(write("mine"))
 
 
 def test_a_restarted_acceptor_starts_the_takeover_timer() -> None:
     """Its proposer may have died with it."""
-    accepted = Hand(Resolving, state=stored(acceptor=ACCEPTED_FROM_B))
-    idle = Hand(Resolving)
+    accepted = ManualReplica(Resolving, state=stored_state(acceptor=ACCEPTED_FROM_B))
+    idle = ManualReplica(Resolving)
 
     assert timers(accepted.start()) == {Timer.TAKEOVER: 3.0}
     assert timers(idle.start()) == {}
@@ -418,11 +439,11 @@ def test_a_restarted_acceptor_starts_the_takeover_timer() -> None:
 
 def test_a_value_whose_proposer_died_is_decided_without_another_request() -> None:
     """Accepted somewhere, then silence: another server finishes the link."""
-    cluster = SimulatedCluster(strategies=PLAIN, founded=True)
+    cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
     cluster.start()
     cluster.submit("A", ("SET", "x"))
     accepted = cluster.run_until(
-        lambda: bool(traced(cluster, "accepted", server="B")), limit_seconds=1.0
+        lambda: bool(trace_events(cluster, "accepted", server="B")), limit_seconds=1.0
     )
     assert accepted
     cluster.crash("A")
@@ -436,10 +457,10 @@ def test_a_value_whose_proposer_died_is_decided_without_another_request() -> Non
 
 def test_a_whole_cluster_that_lost_power_finishes_its_link() -> None:
     """All accepted, all died, all return: the value is decided, and no second one."""
-    cluster = SimulatedCluster(strategies=PLAIN, founded=True)
+    cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
     cluster.start()
     cluster.submit("A", ("SET", "x"))
-    cluster.run_until(lambda: bool(traced(cluster, "accepted")), limit_seconds=1.0)
+    cluster.run_until(lambda: bool(trace_events(cluster, "accepted")), limit_seconds=1.0)
     for uid in cluster.uids:
         cluster.crash(uid)
     cluster.start()
@@ -447,19 +468,19 @@ def test_a_whole_cluster_that_lost_power_finishes_its_link() -> None:
     cluster.run_for(10.0)
 
     assert {server.replica.snapshot.value for server in cluster.live()} == {"x"}
-    assert instances(cluster) == [2, 2, 2]
+    assert current_link_numbers(cluster) == [2, 2, 2]
 
 
 @pytest.mark.parametrize("timer", [Timer.RETRANSMIT, Timer.BACKOFF])
 def test_a_server_that_may_no_longer_propose_abandons_its_round(timer: Timer) -> None:
     """Its own acceptor would not remember the number; it drives again when it may."""
-    hand = Hand(Resolving)
-    hand.write("x")
-    hand.value.votes_from = 2
+    server = ManualReplica(Resolving)
+    server.write("x")
+    server.replica.votes_from = 2
 
-    given_up = hand.timeout(timer)
-    hand.value.votes_from = 0
-    hand.value.propose_next()
+    outbox = server.timeout(timer)
+    server.replica.votes_from = 0
+    server.replica.propose_next()
 
-    assert (sent(given_up), timers(given_up)) == ([], {})
-    assert sent(hand.value.take_outbox(), Prepare) != []
+    assert (sent(outbox), timers(outbox)) == ([], {})
+    assert sent(server.replica.take_outbox(), Prepare) != []

@@ -4,17 +4,23 @@ from typing import Any
 
 import pytest
 from tests.chain.support import (
-    FOUNDING,
+    LEGACY_LINK_0,
     MASTER_B,
-    Hand,
+    ManualReplica,
     link_of,
     refusals,
     sent,
-    stored,
+    stored_state,
     timers,
     write,
 )
-from tests.strategies.support import PLAIN, instances, link_of_call, messages, traced
+from tests.strategies.support import (
+    WITHOUT_MASTER,
+    current_link_numbers,
+    link_of_call,
+    message_counts,
+    trace_events,
+)
 
 from composable_paxos import Accept, Accepted, Nack, Prepare, Promise, ProposalID
 from multipaxos.chain.effects import Outbox, Timer
@@ -23,14 +29,14 @@ from multipaxos.chain.messages import CatchUp, Decided, Sync
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose, strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.servers.server import Equipment
+from multipaxos.instruments.simulation.servers.server import ReplicaSpec
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.strategies.sync import Synchronization
 
-ALONE = ("replay", "parts")
+OPTIONAL_CATCH_UP_STRATEGIES = ("replay", "parts")
 """Strategies that one server may lack, and the others have."""
 
-BY_SNAPSHOT = strategy_names(master=False, without=("replay",))
+WITHOUT_REPLAY = strategy_names(master=False, without=("replay",))
 
 B2 = ProposalID(2, "B")
 SNAPSHOT = Snapshot(value="x")
@@ -38,68 +44,68 @@ SNAPSHOT = Snapshot(value="x")
 
 def test_a_server_that_joins_syncs_with_all() -> None:
     """Everybody hears where it is, and so can help it or ask it."""
-    outbox = Hand(Synchronization).start()
+    outbox = ManualReplica(Synchronization).start()
 
     assert sent(outbox) == [("B", Sync(votes_from=0)), ("C", Sync(votes_from=0))]
     assert timers(outbox) == {Timer.SYNC: 10.0}
 
 
-def test_sync_reports_votes_from() -> None:
+def test_sync_reports_the_first_link_that_the_server_may_vote_on() -> None:
     """Whoever is idle can close them."""
-    outbox = Hand(Synchronization, state=stored(votes_from=9)).start()
+    outbox = ManualReplica(Synchronization, state=stored_state(votes_from=9)).start()
 
     assert sent(outbox)[0] == ("B", Sync(votes_from=9))
 
 
-def test_a_single_server_has_nobody_to_tell() -> None:
+def test_a_single_server_sends_no_sync() -> None:
     """It sends nothing and plans nothing."""
-    assert Hand(Synchronization, servers="A").start() == Outbox()
+    assert ManualReplica(Synchronization, servers="A").start() == Outbox()
 
 
 def test_a_server_syncs_with_one_random_peer_periodically() -> None:
     """Over time all of them, and never the server itself."""
-    hand = Hand(Synchronization, servers="ABCDE")
-    told = set()
+    server = ManualReplica(Synchronization, servers="ABCDE")
+    receivers = set()
 
     for _ in range(50):
-        outbox = hand.timeout(Timer.SYNC)
+        outbox = server.timeout(Timer.SYNC)
         ((receiver, message),) = sent(outbox)
         assert message == Sync(votes_from=0)
         assert timers(outbox) == {Timer.SYNC: 10.0}
-        told.add(receiver)
+        receivers.add(receiver)
 
-    assert told == set("BCDE")
+    assert receivers == set("BCDE")
 
 
-def test_servers_tell_each_other_every_sync_seconds() -> None:
+def test_servers_send_a_sync_every_sync_seconds() -> None:
     """Ten seconds of silence, then one Sync of each server."""
-    cluster = SimulatedCluster(strategies=PLAIN, founded=True)
+    cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
     cluster.start()
 
     cluster.run_for(25.0)
 
-    greetings = [event.seconds for event in traced(cluster, "sent", server="A")]
-    assert greetings == pytest.approx([0.0, 0.0, 10.0, 20.0])
+    sync_times = [event.seconds for event in trace_events(cluster, "sent", server="A")]
+    assert sync_times == pytest.approx([0.0, 0.0, 10.0, 20.0])
 
 
 # ------------------------------------------------------------------------------- helping and asking
 
 
-def test_a_server_behind_is_helped() -> None:
+def test_a_lagging_server_is_sent_a_snapshot() -> None:
     """It gets all that the links below ours amount to."""
-    hand = Hand(Synchronization, state=stored(instance=5, snapshot=SNAPSHOT))
+    server = ManualReplica(Synchronization, state=stored_state(instance=5, snapshot=SNAPSHOT))
 
-    outbox = hand.receive(Sync(votes_from=0), instance=4)
+    outbox = server.receive(Sync(votes_from=0), instance=4)
 
-    assert sent(outbox) == [("B", CatchUp(founding=FOUNDING, snapshot=SNAPSHOT))]
+    assert sent(outbox) == [("B", CatchUp(founding=LEGACY_LINK_0, snapshot=SNAPSHOT))]
     assert outbox.send[0].instance == 5
 
 
-def test_a_server_ahead_is_asked() -> None:
+def test_a_server_ahead_is_asked_for_a_catch_up() -> None:
     """Our own Sync, with our link in its envelope, asks for help."""
-    hand = Hand(Synchronization, state=stored(instance=5))
+    server = ManualReplica(Synchronization, state=stored_state(instance=5))
 
-    outbox = hand.receive(Sync(votes_from=0), instance=6)
+    outbox = server.receive(Sync(votes_from=0), instance=6)
 
     assert sent(outbox) == [("B", Sync(votes_from=0))]
     assert outbox.send[0].instance == 5
@@ -107,19 +113,19 @@ def test_a_server_ahead_is_asked() -> None:
 
 def test_a_server_at_the_same_link_needs_nothing() -> None:
     """Nobody is behind: silence."""
-    assert Hand(Synchronization).receive(Sync(votes_from=0)) == Outbox()
+    assert ManualReplica(Synchronization).receive(Sync(votes_from=0)) == Outbox()
 
 
 @pytest.mark.parametrize("message", [Prepare(proposal_id=B2), Accept(proposal_id=B2, value="x")])
-def test_a_request_about_a_closed_link_triggers_help_at_once(
+def test_a_request_about_a_closed_link_triggers_a_catch_up_at_once(
     message: Prepare | Accept,
 ) -> None:
     """It need not wait for the next Sync to learn that its proposal is in vain."""
-    hand = Hand(Synchronization, state=stored(instance=5, snapshot=SNAPSHOT))
+    server = ManualReplica(Synchronization, state=stored_state(instance=5, snapshot=SNAPSHOT))
 
-    outbox = hand.receive(message, instance=4)
+    outbox = server.receive(message, instance=4)
 
-    assert sent(outbox) == [("B", CatchUp(founding=FOUNDING, snapshot=SNAPSHOT))]
+    assert sent(outbox) == [("B", CatchUp(founding=LEGACY_LINK_0, snapshot=SNAPSHOT))]
 
 
 @pytest.mark.parametrize(
@@ -131,11 +137,11 @@ def test_a_request_about_a_closed_link_triggers_help_at_once(
     ],
     ids=type,
 )
-def test_a_late_reply_does_not_trigger_help(message: Promise | Accepted | Nack) -> None:
+def test_a_late_reply_does_not_trigger_a_catch_up(message: Promise | Accepted | Nack) -> None:
     """It was merely slow: silence."""
-    hand = Hand(Synchronization, state=stored(instance=5))
+    server = ManualReplica(Synchronization, state=stored_state(instance=5))
 
-    assert hand.receive(message, instance=4) == Outbox()
+    assert server.receive(message, instance=4) == Outbox()
 
 
 @pytest.mark.parametrize(
@@ -147,24 +153,24 @@ def test_any_message_about_a_later_link_shows_that_we_are_behind(
     message: Prepare | Accepted,
 ) -> None:
     """Its sender is asked for help."""
-    hand = Hand(Synchronization)
+    server = ManualReplica(Synchronization)
 
-    outbox = hand.receive(message, instance=2)
+    outbox = server.receive(message, instance=2)
 
     assert sent(outbox) == [("B", Sync(votes_from=0))]
     assert timers(outbox) == {Timer.CATCH_UP: 0.5}
 
 
-def test_requests_for_help_are_rate_limited() -> None:
+def test_requests_for_a_catch_up_are_rate_limited() -> None:
     """However many messages show that we are behind, one question is enough for a time."""
-    hand = Hand(Synchronization)
+    server = ManualReplica(Synchronization)
     message = Prepare(proposal_id=B2)
-    hand.receive(message, instance=2)
+    server.receive(message, instance=2)
 
-    again = hand.receive(message, instance=2)
-    by_sync = hand.receive(Sync(votes_from=0), instance=2)
-    hand.timeout(Timer.CATCH_UP)
-    later = hand.receive(message, instance=2)
+    again = server.receive(message, instance=2)
+    by_sync = server.receive(Sync(votes_from=0), instance=2)
+    server.timeout(Timer.CATCH_UP)
+    later = server.receive(message, instance=2)
 
     assert (sent(again), sent(by_sync)) == ([], [])
     assert sent(later) == [("B", Sync(votes_from=0))]
@@ -172,12 +178,12 @@ def test_requests_for_help_are_rate_limited() -> None:
 
 def test_other_timers_do_not_make_a_server_ask_again() -> None:
     """Only the time for an answer ends the wait for it."""
-    hand = Hand(Synchronization)
-    hand.receive(Prepare(proposal_id=B2), instance=2)
+    server = ManualReplica(Synchronization)
+    server.receive(Prepare(proposal_id=B2), instance=2)
 
-    hand.timeout(Timer.RETRANSMIT)
+    server.timeout(Timer.RETRANSMIT)
 
-    assert sent(hand.receive(Prepare(proposal_id=B2), instance=2)) == []
+    assert sent(server.receive(Prepare(proposal_id=B2), instance=2)) == []
 
 
 # -------------------------------------------------------------------------------------- catching up
@@ -185,29 +191,29 @@ def test_other_timers_do_not_make_a_server_ask_again() -> None:
 
 def test_a_catch_up_is_installed() -> None:
     """One message brings a server to where its helper is."""
-    hand = Hand(Synchronization)
+    server = ManualReplica(Synchronization)
 
-    hand.catch_up(9, SNAPSHOT)
+    server.catch_up(9, SNAPSHOT)
 
-    assert hand.state == stored(instance=9, snapshot=SNAPSHOT)
+    assert server.state == stored_state(instance=9, snapshot=SNAPSHOT)
 
 
 @pytest.mark.parametrize("instance", [1, 0])
 def test_a_late_catch_up_is_ignored(instance: int) -> None:
     """Nobody goes back to a link that it has passed, nor starts the present one anew."""
-    hand = Hand(Synchronization)
-    hand.receive(Prepare(proposal_id=B2))
+    server = ManualReplica(Synchronization)
+    server.receive(Prepare(proposal_id=B2))
 
-    assert hand.catch_up(instance, Snapshot()) == Outbox()
-    assert hand.state.acceptor.promised_id == B2
+    assert server.catch_up(instance, Snapshot()) == Outbox()
+    assert server.state.acceptor.promised_id == B2
 
 
 def test_a_jump_that_is_not_plausible_is_refused() -> None:
     """One forged message must not move a server to a link that no chain can have reached."""
-    hand = Hand(Synchronization, settings=Settings(instance_jump_max=100))
+    server = ManualReplica(Synchronization, settings=Settings(instance_jump_max=100))
 
-    refused = hand.catch_up(102, SNAPSHOT)
-    accepted = hand.catch_up(101, SNAPSHOT)
+    refused = server.catch_up(102, SNAPSHOT)
+    accepted = server.catch_up(101, SNAPSHOT)
 
     assert refusals(refused) == ["101 links ahead is not plausible"]
     assert refused.save is None
@@ -216,18 +222,18 @@ def test_a_jump_that_is_not_plausible_is_refused() -> None:
 
 def test_a_catch_up_cannot_change_the_chain() -> None:
     """It names our chain on the envelope and another link 0 inside: it is refused."""
-    hand = Hand(Synchronization)
+    server = ManualReplica(Synchronization)
     other = Founding(chain_id="chain-2", machine_kind="register", founders=())
 
-    outbox = hand.receive(CatchUp(founding=other, snapshot=SNAPSHOT), instance=9)
+    outbox = server.receive(CatchUp(founding=other, snapshot=SNAPSHOT), instance=9)
 
     assert refusals(outbox) == ["it tells of another link 0"]
-    assert hand.state == stored()
+    assert server.state == stored_state()
 
 
 def test_a_server_that_was_away_catches_up_when_it_returns() -> None:
     """It greets the others and is helped within a round trip, not after the next Sync."""
-    cluster = SimulatedCluster(strategies=PLAIN, founded=True)
+    cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
     cluster.start()
     cluster.crash("C")
     for number in range(5):
@@ -237,13 +243,13 @@ def test_a_server_that_was_away_catches_up_when_it_returns() -> None:
     cluster.restart("C")
     cluster.run_for(0.1)
 
-    assert instances(cluster) == [6, 6, 6]
+    assert current_link_numbers(cluster) == [6, 6, 6]
     assert cluster.servers["C"].replica.snapshot.value == "4"
 
 
 def test_an_idle_server_that_missed_a_link_learns_it_by_sync() -> None:
     """Cut off while a link was decided, and nothing happens after: some Sync tells it."""
-    cluster = SimulatedCluster(strategies=PLAIN, founded=True)
+    cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
     cluster.start()
     cluster.run_for(1.0)
     cluster.partition("AB", "C")
@@ -251,13 +257,13 @@ def test_an_idle_server_that_missed_a_link_learns_it_by_sync() -> None:
     cluster.run_for(1.0)
     cluster.heal()
 
-    assert instances(cluster) == [2, 2, 1]
-    assert cluster.run_until(lambda: instances(cluster) == [2, 2, 2], limit_seconds=30.0)
+    assert current_link_numbers(cluster) == [2, 2, 1]
+    assert cluster.run_until(lambda: current_link_numbers(cluster) == [2, 2, 2], limit_seconds=30.0)
 
 
 def test_a_proposer_that_is_behind_learns_and_then_gets_its_value_in() -> None:
     """Its first Prepare brings the catch-up, and its value goes into the next link."""
-    cluster = SimulatedCluster(strategies=BY_SNAPSHOT, founded=True)
+    cluster = SimulatedCluster(strategies=WITHOUT_REPLAY, founded=True)
     cluster.start()
     cluster.run_for(1.0)
     cluster.partition("AB", "C")
@@ -269,19 +275,21 @@ def test_a_proposer_that_is_behind_learns_and_then_gets_its_value_in() -> None:
     cluster.run_for(0.5)
 
     assert link_of_call(call) == 2
-    assert messages(cluster, since=2.0)["CatchUp"] >= 1
+    assert message_counts(cluster, since=2.0)["CatchUp"] >= 1
 
 
 @pytest.mark.uncounted
-@pytest.mark.parametrize("missing", ALONE)
+@pytest.mark.parametrize("missing", OPTIONAL_CATCH_UP_STRATEGIES)
 def test_a_server_that_lacks_one_catch_up_strategy_still_catches_up(missing: str) -> None:
     """Others help in ways that it does not use itself."""
     limits = {"part_characters": 10}
-    all_have = type("Has", (compose(strategy_names(master=True)),), limits)
-    lacks = type("Lacks", (compose(strategy_names(master=True, without=(missing,))),), limits)
+    full_class = type("Has", (compose(strategy_names(master=True)),), limits)
+    reduced_class = type(
+        "Lacks", (compose(strategy_names(master=True, without=(missing,))),), limits
+    )
     cluster = SimulatedCluster(
-        replica_class=all_have,
-        equipment={"C": Equipment(lacks, Settings())},
+        replica_class=full_class,
+        equipment={"C": ReplicaSpec(reduced_class, Settings())},
         machine=Dictionary(),
         founded=True,
     )
@@ -299,10 +307,10 @@ def test_a_server_that_lacks_one_catch_up_strategy_still_catches_up(missing: str
 
     cluster.heal()
 
-    is_there = cluster.run_until(
+    has_caught_up = cluster.run_until(
         lambda: cluster.servers["C"].replica.instance > newest, limit_seconds=30
     )
-    assert is_there
+    assert has_caught_up
 
 
 def test_no_round_begins_within_a_batch_of_decided_links() -> None:
@@ -311,18 +319,20 @@ def test_no_round_begins_within_a_batch_of_decided_links() -> None:
 
     Here the time of a lease is over when the server is told that its last renewal was chosen.
     """
-    hand = Hand(compose(("sync", "lease", "resolution")), state=stored(instance=5))
-    hand.start()
-    hand.write("mine")
-    value: Any = hand.value
-    value.counts_for = MASTER_B
+    server = ManualReplica(compose(("sync", "lease", "resolution")), state=stored_state(instance=5))
+    server.start()
+    server.write("mine")
+    replica: Any = server.replica
+    replica.respected_bid = MASTER_B
     others = [link_of(write(text, client=text)) for text in "xy"]
     links: tuple[Link, ...] = (MASTER_B, *others)
 
     decided = Decided(
-        links=tuple(DecidedLink(number=5 + place, link=link) for place, link in enumerate(links))
+        links=tuple(DecidedLink(number=5 + offset, link=link) for offset, link in enumerate(links))
     )
-    outbox = hand.receive(decided, instance=8)
+    outbox = server.receive(decided, instance=8)
 
-    asked = [each.instance for each in outbox.send if isinstance(each.message, Prepare)]
-    assert set(asked) == {8}
+    prepared_links = [
+        envelope.instance for envelope in outbox.send if isinstance(envelope.message, Prepare)
+    ]
+    assert set(prepared_links) == {8}

@@ -1,7 +1,7 @@
 """Thrift: a proposer asks no more servers to accept than it takes."""
 
-from tests.chain.support import Hand, sent
-from tests.strategies.support import instances, messages
+from tests.chain.support import ManualReplica, sent
+from tests.strategies.support import current_link_numbers, message_counts
 
 from composable_paxos import LOWEST, Accept, Promise, ProposalID
 from multipaxos.chain.effects import Timer
@@ -11,36 +11,36 @@ from multipaxos.instruments.simulation.cluster import SimulatedCluster
 THRIFTY = compose(("resolution", "thrifty"))
 
 
-def promised(hand: Hand, *acceptors: str) -> list[str]:
+def accept_receivers_after_promises(server: ManualReplica, *acceptors: str) -> list[str]:
     """Let *acceptors* promise what the server asked for; return whom it asks to accept then."""
-    asked: list[str] = []
+    receivers: list[str] = []
     for uid in acceptors:
         promise = Promise(
             acceptor=uid, proposal_id=ProposalID(2, "A"), accepted_id=LOWEST, accepted_value=None
         )
-        asked += [receiver for receiver, _ in sent(hand.receive(promise, sender=uid), Accept)]
-    return asked
+        receivers += [receiver for receiver, _ in sent(server.receive(promise, sender=uid), Accept)]
+    return receivers
 
 
 def test_only_servers_that_promised_get_the_accept() -> None:
     """With this server they are a quorum; only if that is in vain, all are asked."""
-    hand = Hand(THRIFTY, servers="ABCDE")
-    hand.start()
-    hand.write("x")
+    server = ManualReplica(THRIFTY, servers="ABCDE")
+    server.start()
+    server.write("x")
 
-    assert promised(hand, "D", "B") == ["B", "D"]
+    assert accept_receivers_after_promises(server, "D", "B") == ["B", "D"]
 
-    repeated = sent(hand.timeout(Timer.RETRANSMIT), Accept)
+    repeated = sent(server.timeout(Timer.RETRANSMIT), Accept)
     assert [uid for uid, _ in repeated] == ["B", "C", "D", "E"]
 
 
 def test_all_get_the_accept_if_too_few_have_promised() -> None:
     """Two promises of five may do, where four acceptances must."""
-    hand = Hand(with_quorums(THRIFTY, promise_size=2, accept_size=4), servers="ABCDE")
-    hand.start()
-    hand.write("x")
+    server = ManualReplica(with_quorums(THRIFTY, promise_size=2, accept_size=4), servers="ABCDE")
+    server.start()
+    server.write("x")
 
-    assert promised(hand, "B") == ["B", "C", "D", "E"]
+    assert accept_receivers_after_promises(server, "B") == ["B", "C", "D", "E"]
 
 
 def test_every_server_still_learns_the_link() -> None:
@@ -53,7 +53,7 @@ def test_every_server_still_learns_the_link() -> None:
         call = cluster.submit("A", ("SET", "x"))
         assert cluster.run_until(lambda: call.answered, limit_seconds=5.0)  # noqa: B023 - runs now
         cluster.run_for(1.0)
-        assert instances(cluster) == [2] * 5
-        counts.append(messages(cluster)["Accept"])
+        assert current_link_numbers(cluster) == [2] * 5
+        counts.append(message_counts(cluster)["Accept"])
 
     assert counts == [4, 2]

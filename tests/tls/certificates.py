@@ -15,11 +15,11 @@ from cryptography.hazmat.primitives.serialization import (
     PrivateFormat,
 )
 
-NAMES = ("localhost", "127.0.0.1")
+DEFAULT_HOST_NAMES = ("localhost", "127.0.0.1")
 DAY = timedelta(days=1)
 
 
-class Authority:
+class CertificateAuthority:
     """A CA, whose certificate is in *file*; what it issues is beside that."""
 
     def __init__(self, directory: Path, name: str = "ca") -> None:
@@ -28,33 +28,37 @@ class Authority:
         self.file = directory / f"{name}.crt"
         self._name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, f"Test {name}")])
         self._key = ec.generate_private_key(ec.SECP256R1())
-        self._public = x509.SubjectKeyIdentifier.from_public_key(self._key.public_key())
+        self._key_identifier = x509.SubjectKeyIdentifier.from_public_key(self._key.public_key())
         now = datetime.now(UTC)
-        own = (
+        ca_certificate = (
             self._builder(self._name, self._key.public_key(), now - DAY, now + 9999 * DAY)
             .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-            .add_extension(_usage(signs=True), critical=True)
+            .add_extension(_key_usage(is_ca=True), critical=True)
             .sign(self._key, SHA256())
         )
-        self.file.write_bytes(own.public_bytes(Encoding.PEM))
+        self.file.write_bytes(ca_certificate.public_bytes(Encoding.PEM))
 
     def issue(
         self,
         name: str,
         *,
-        names: Sequence[str] = NAMES,
+        names: Sequence[str] = DEFAULT_HOST_NAMES,
         days: float = 999,
         passphrase: bytes | None = None,
     ) -> tuple[Path, Path]:
         """Write a certificate for *names*, which ends in so many *days*, and its key."""
         key = ec.generate_private_key(ec.SECP256R1())
         subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
-        ends = datetime.now(UTC) + days * DAY
+        not_after = datetime.now(UTC) + days * DAY
         certificate = (
-            self._builder(subject, key.public_key(), min(ends, datetime.now(UTC)) - 2 * DAY, ends)
+            self._builder(
+                subject, key.public_key(), min(not_after, datetime.now(UTC)) - 2 * DAY, not_after
+            )
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-            .add_extension(_usage(signs=False), critical=True)
-            .add_extension(x509.SubjectAlternativeName([*map(_general, names)]), critical=False)
+            .add_extension(_key_usage(is_ca=False), critical=True)
+            .add_extension(
+                x509.SubjectAlternativeName([*map(_general_name, names)]), critical=False
+            )
             .sign(self._key, SHA256())
         )
         encryption = NoEncryption() if passphrase is None else BestAvailableEncryption(passphrase)
@@ -68,33 +72,35 @@ class Authority:
         self,
         subject: x509.Name,
         key: ec.EllipticCurvePublicKey,
-        begins: datetime,
-        ends: datetime,
+        not_before: datetime,
+        not_after: datetime,
     ) -> x509.CertificateBuilder:
         return (
             x509.CertificateBuilder(self._name, subject, key, x509.random_serial_number())
-            .not_valid_before(begins)
-            .not_valid_after(ends)
+            .not_valid_before(not_before)
+            .not_valid_after(not_after)
             .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
             .add_extension(
-                x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(self._public),
+                x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(
+                    self._key_identifier
+                ),
                 critical=False,
             )
         )
 
 
-def _general(name: str) -> x509.GeneralName:
+def _general_name(name: str) -> x509.GeneralName:
     try:
         return x509.IPAddress(ip_address(name))
     except ValueError:
         return x509.DNSName(name)
 
 
-def _usage(*, signs: bool) -> x509.KeyUsage:
+def _key_usage(*, is_ca: bool) -> x509.KeyUsage:
     return x509.KeyUsage(
-        digital_signature=not signs,
-        key_cert_sign=signs,
-        crl_sign=signs,
+        digital_signature=not is_ca,
+        key_cert_sign=is_ca,
+        crl_sign=is_ca,
         content_commitment=False,
         key_encipherment=False,
         data_encipherment=False,

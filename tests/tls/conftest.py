@@ -1,13 +1,13 @@
 """The certificates of all tests in this directory: made once."""
 
 import pytest
-from tests.tls.certificates import Authority
+from tests.tls.certificates import CertificateAuthority
 
 
 @pytest.fixture(scope="session")
-def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
+def authority(tmp_path_factory: pytest.TempPathFactory) -> CertificateAuthority:
     """Return a CA that has issued ``server`` and ``ann``."""
-    authority = Authority(tmp_path_factory.mktemp("certificates"))
+    authority = CertificateAuthority(tmp_path_factory.mktemp("certificates"))
     authority.issue("server")
     authority.issue("ann")
     return authority

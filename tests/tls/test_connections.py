@@ -8,99 +8,101 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.runtime.test_http_port import Subject
-from tests.servers.clients import Transport, request
-from tests.tls.certificates import Authority
-from tests.tls.memory import TO_OTHERS, Port, TlsClient, files_of
+from tests.runtime.test_http_port import FakeMonitor
+from tests.servers.clients import FakeTransport, request
+from tests.tls.certificates import CertificateAuthority
+from tests.tls.in_memory import PLAINTEXT_REPLY, TlsClient, TlsPort, tls_files_for
 from twisted.internet.task import Clock
 
 from multipaxos.chain.links import Chosen
-from multipaxos.client.shell import reason_of
-from multipaxos.client.tls import RenewedContext, context_of
+from multipaxos.client.transport.backend import describe_error
+from multipaxos.client.transport.tls import ReloadingTlsConnector, load_ssl_context
 from multipaxos.configuration.tls_files import TlsFiles
 from multipaxos.front_end.port.connection import IDLE_SECONDS_MAX, READ_AHEAD_BYTES
-from multipaxos.runtime.monitoring.http_port import WITHOUT_TLS, HttpPort
+from multipaxos.runtime.monitoring.http_port import TLS_REQUIRED_RESPONSE, HttpPort
 from multipaxos.runtime.tls.certificate import CHECK_SECONDS, ServerCertificate
 from multipaxos.runtime.tls.connections import HANDSHAKE_SECONDS_MAX, TlsConnections
 
 
 @pytest.fixture
-def port(authority: Authority) -> Port:
+def port(authority: CertificateAuthority) -> TlsPort:
     """Return a port with a good certificate."""
-    return Port(files_of(authority))
+    return TlsPort(tls_files_for(authority))
 
 
 @pytest.fixture
-def context(authority: Authority) -> ssl.SSLContext:
+def context(authority: CertificateAuthority) -> ssl.SSLContext:
     """Return what a client uses that trusts the CA."""
-    return context_of(TlsFiles(ca_file=authority.file))
+    return load_ssl_context(TlsFiles(ca_file=authority.file))
 
 
-def test_a_client_is_served(port: Port, context: ssl.SSLContext) -> None:
+def test_a_client_is_served(port: TlsPort, context: ssl.SSLContext) -> None:
     """It greets, writes, and gets its answer; the network carries none of it in the clear."""
     client = port.connect(context)
 
-    assert client.ask(request("PING")) == b"+PONG\r\n"
-    assert client.ask(request("SET", "secret")) == b""
+    assert client.exchange(request("PING")) == b"+PONG\r\n"
+    assert client.exchange(request("SET", "secret")) == b""
     port.service.answer(Chosen(link=1, result=True))
-    assert client.ask() == b"+OK\r\n"
+    assert client.exchange() == b"+OK\r\n"
 
 
-def test_a_large_answer_arrives_whole(port: Port, context: ssl.SSLContext) -> None:
+def test_a_large_answer_arrives_whole(port: TlsPort, context: ssl.SSLContext) -> None:
     """It takes many records of TLS."""
     client = port.connect(context)
-    client.ask(request("GET"))
+    client.exchange(request("GET"))
 
     port.service.answer(Chosen(link=1, result="x" * 3_000_000))
 
-    assert client.ask() == b"$3000000\r\n" + b"x" * 3_000_000 + b"\r\n"
+    assert client.exchange() == b"$3000000\r\n" + b"x" * 3_000_000 + b"\r\n"
 
 
-def test_reading_pauses_when_much_input_waits(port: Port, context: ssl.SSLContext) -> None:
+def test_reading_pauses_when_much_input_waits(port: TlsPort, context: ssl.SSLContext) -> None:
     """It resumes once the input is served."""
     client = port.connect(context)
 
-    client.ask(request("GET"))
+    client.exchange(request("GET"))
     size = READ_AHEAD_BYTES
-    client.ask(request("GET", "x" * 1000) * (size // len(request("GET", "x" * 1000)) + 1))
-    assert not client.transport.is_read()
+    client.exchange(request("GET", "x" * 1000) * (size // len(request("GET", "x" * 1000)) + 1))
+    assert not client.transport.is_reading()
     port.service.answer(Chosen(link=1, result=None))
 
-    assert client.transport.is_read()
+    assert client.transport.is_reading()
 
 
-def test_serving_pauses_while_a_client_does_not_read(port: Port, context: ssl.SSLContext) -> None:
+def test_serving_pauses_while_a_client_does_not_read(
+    port: TlsPort, context: ssl.SSLContext
+) -> None:
     """Reading goes on: the client may send its whole pipeline first."""
     client = port.connect(context)
-    client.ask(request("PING"))
+    client.exchange(request("PING"))
     producer = client.transport.producer
 
     producer.pauseProducing()
-    assert client.transport.is_read()
-    assert client.ask(request("PING")) == b""
+    assert client.transport.is_reading()
+    assert client.exchange(request("PING")) == b""
     producer.resumeProducing()
 
-    assert client.transport.is_read()
-    assert client.ask() == b"+PONG\r\n"
+    assert client.transport.is_reading()
+    assert client.exchange() == b"+PONG\r\n"
 
 
 @pytest.mark.parametrize("sent", [request("AUTH", "secret"), b"GET / HTTP/1.1\r\n\r\n"])
-def test_a_client_without_tls_gets_an_error(port: Port, sent: bytes) -> None:
+def test_a_client_without_tls_gets_an_error(port: TlsPort, sent: bytes) -> None:
     """The error is in the port's own protocol, and later input is ignored."""
-    transport = Transport()
+    transport = FakeTransport()
     connection = port.tls.buildProtocol(None)
     connection.makeConnection(transport)
 
     connection.dataReceived(sent)
     connection.dataReceived(b"\x16" + sent)
 
-    assert transport.take() == TO_OTHERS
+    assert transport.take() == PLAINTEXT_REPLY
     assert transport.closed == "after writing"
 
 
-def test_a_silent_client_is_dropped_after_the_handshake_timeout(port: Port) -> None:
+def test_a_silent_client_is_dropped_after_the_handshake_timeout(port: TlsPort) -> None:
     """That timeout is shorter than the idle timeout."""
-    transport = Transport()
+    transport = FakeTransport()
     port.tls.buildProtocol(None).makeConnection(transport)
 
     port.clock.advance(HANDSHAKE_SECONDS_MAX)
@@ -108,10 +110,12 @@ def test_a_silent_client_is_dropped_after_the_handshake_timeout(port: Port) -> N
     assert transport.closed == "at once"
 
 
-def test_the_idle_timeout_applies_after_the_handshake(port: Port, context: ssl.SSLContext) -> None:
+def test_the_idle_timeout_applies_after_the_handshake(
+    port: TlsPort, context: ssl.SSLContext
+) -> None:
     """It is the same as without TLS."""
     client = port.connect(context)
-    client.ask(request("PING") + b"*1\r\n")
+    client.exchange(request("PING") + b"*1\r\n")
 
     port.clock.advance(IDLE_SECONDS_MAX - 1)
     assert client.transport.is_open()
@@ -121,72 +125,82 @@ def test_the_idle_timeout_applies_after_the_handshake(port: Port, context: ssl.S
 
 
 def test_a_connection_beyond_the_limit_gets_an_error(
-    authority: Authority, context: ssl.SSLContext
+    authority: CertificateAuthority, context: ssl.SSLContext
 ) -> None:
     """It comes after the handshake, so that the client can read it."""
-    port = Port(files_of(authority), connections_max=0)
+    port = TlsPort(tls_files_for(authority), connections_max=0)
 
-    assert b"max number of clients" in port.connect(context).ask()
+    assert b"max number of clients" in port.connect(context).exchange()
 
 
-def test_metrics_need_no_client_certificate(authority: Authority, context: ssl.SSLContext) -> None:
+def test_metrics_need_no_client_certificate(
+    authority: CertificateAuthority, context: ssl.SSLContext
+) -> None:
     """Health checks cannot present one. A request without TLS gets an error."""
-    port = Port(files_of(authority, client_ca_file=authority.file))
-    subject: Any = Subject()
+    port = TlsPort(tls_files_for(authority, client_ca_file=authority.file))
+    subject: Any = FakeMonitor()
     http: Any = HttpPort(subject, reactor=port.clock)
     port.tls = TlsConnections(
-        http, port.certificate, clock=port.clock, to_others=WITHOUT_TLS, is_for_anybody=True
+        http,
+        port.certificate,
+        clock=port.clock,
+        plaintext_reply=TLS_REQUIRED_RESPONSE,
+        skips_client_auth=True,
     )
 
-    answer = port.connect(context).ask(b"GET /metrics HTTP/1.1\r\nHost: h\r\n\r\n")
+    answer = port.connect(context).exchange(b"GET /metrics HTTP/1.1\r\nHost: h\r\n\r\n")
 
     assert answer.startswith(b"HTTP/1.1 200 OK\r\n")
     assert answer.endswith(b"metric 1\n")
-    header, _, body = WITHOUT_TLS.partition(b"\r\n\r\n")
+    header, _, body = TLS_REQUIRED_RESPONSE.partition(b"\r\n\r\n")
     assert header.endswith(b"Content-Length: %d" % len(body))
 
 
 # -- who believes whom -----------------------------------------------------------------------------
 
 
-def refusal(port: Port, context: ssl.SSLContext, host: str = "localhost") -> str | None:
+def tls_error_message(
+    port: TlsPort, context: ssl.SSLContext, host: str = "localhost"
+) -> str | None:
     """Return why a client gets no answer, in the words of the client library."""
     with pytest.raises(ssl.SSLError) as raised:
-        port.connect(context, host).ask(request("PING"))
-    return reason_of(raised.value)
+        port.connect(context, host).exchange(request("PING"))
+    return describe_error(raised.value)
 
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1"])
-def test_names_and_addresses_are_checked(port: Port, context: ssl.SSLContext, host: str) -> None:
+def test_names_and_addresses_are_checked(port: TlsPort, context: ssl.SSLContext, host: str) -> None:
     """Those in the certificate are good, others are not."""
-    assert port.connect(context, host).ask(request("PING")) == b"+PONG\r\n"
+    assert port.connect(context, host).exchange(request("PING")) == b"+PONG\r\n"
 
     other = "127.0.0.2" if host == "127.0.0.1" else "example.com"
-    assert "its certificate is for another server" in str(refusal(port, context, other))
-    assert other in str(refusal(port, context, other))
+    assert "its certificate is for another server" in str(tls_error_message(port, context, other))
+    assert other in str(tls_error_message(port, context, other))
 
 
-def test_an_unknown_ca_is_refused(port: Port, tmp_path: Path) -> None:
+def test_an_unknown_ca_is_refused(port: TlsPort, tmp_path: Path) -> None:
     """The sentence says where to name it."""
-    stranger = Authority(tmp_path, "stranger")
+    unknown_ca = CertificateAuthority(tmp_path, "stranger")
 
-    said = str(refusal(port, context_of(TlsFiles(ca_file=stranger.file))))
+    message = str(tls_error_message(port, load_ssl_context(TlsFiles(ca_file=unknown_ca.file))))
 
-    assert said.startswith("its certificate is from an unknown CA")
-    assert "--tls-ca-file" in said
+    assert message.startswith("its certificate is from an unknown CA")
+    assert "--tls-ca-file" in message
 
 
-def test_an_expired_certificate_is_refused(authority: Authority, context: ssl.SSLContext) -> None:
+def test_an_expired_certificate_is_refused(
+    authority: CertificateAuthority, context: ssl.SSLContext
+) -> None:
     """The server has logged a warning too."""
     authority.issue("old", days=-1)
-    port = Port(files_of(authority, "old"))
+    port = TlsPort(tls_files_for(authority, "old"))
     port.certificate.check_files()
 
-    assert refusal(port, context) == "its certificate has expired"
-    assert "they refuse it" in port.told[0]
+    assert tls_error_message(port, context) == "its certificate has expired"
+    assert "they refuse it" in port.warnings[0]
 
 
-def test_old_versions_of_tls_are_refused(port: Port, context: ssl.SSLContext) -> None:
+def test_old_versions_of_tls_are_refused(port: TlsPort, context: ssl.SSLContext) -> None:
     """Whatever a client's system would still allow."""
     context.set_ciphers("ALL:@SECLEVEL=0")
     with pytest.warns(DeprecationWarning, match="deprecated"):
@@ -194,176 +208,186 @@ def test_old_versions_of_tls_are_refused(port: Port, context: ssl.SSLContext) ->
     with pytest.warns(DeprecationWarning, match="deprecated"):
         context.maximum_version = ssl.TLSVersion.TLSv1_1
 
-    assert refusal(port, context) == "it speaks no version of TLS that is accepted here"
+    assert tls_error_message(port, context) == "it speaks no version of TLS that is accepted here"
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
 @pytest.mark.parametrize("keys", ["client_ca_file", "user_ca_file", "client_ca_file user_ca_file"])
 def test_a_client_certificate_can_be_required_or_optional(
-    authority: Authority, tmp_path: Path, version: ssl.TLSVersion, keys: str
+    authority: CertificateAuthority, tmp_path: Path, version: ssl.TLSVersion, keys: str
 ) -> None:
     """In either case, it must be from the configured CA; other clients get an error."""
-    port = Port(files_of(authority, "server", **dict.fromkeys(keys.split(), authority.file)))
-    stranger = Authority(tmp_path, "stranger")
-    stranger.issue("eve")
+    port = TlsPort(
+        tls_files_for(authority, "server", **dict.fromkeys(keys.split(), authority.file))
+    )
+    unknown_ca = CertificateAuthority(tmp_path, "stranger")
+    unknown_ca.issue("eve")
 
     def context(files: TlsFiles) -> ssl.SSLContext:
-        made = context_of(files)
-        made.maximum_version = version
-        return made
+        ssl_context = load_ssl_context(files)
+        ssl_context.maximum_version = version
+        return ssl_context
 
-    ann = files_of(authority, "ann", ca_file=authority.file)
-    assert port.connect(context(ann)).ask(request("PING")) == b"+PONG\r\n"
-    nobody = context(TlsFiles(ca_file=authority.file))
+    ann = tls_files_for(authority, "ann", ca_file=authority.file)
+    assert port.connect(context(ann)).exchange(request("PING")) == b"+PONG\r\n"
+    anonymous = context(TlsFiles(ca_file=authority.file))
     if "client_ca_file" in keys:
-        assert "it asks for a client certificate" in str(refusal(port, nobody))
+        assert "it asks for a client certificate" in str(tls_error_message(port, anonymous))
     else:
-        assert port.connect(nobody).ask(request("PING")) == b"+PONG\r\n"
-    eve = context(files_of(stranger, "eve", ca_file=authority.file))
-    assert "it does not accept this client's certificate" in str(refusal(port, eve))
+        assert port.connect(anonymous).exchange(request("PING")) == b"+PONG\r\n"
+    eve = context(tls_files_for(unknown_ca, "eve", ca_file=authority.file))
+    assert "it does not accept this client's certificate" in str(tls_error_message(port, eve))
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
 def test_session_resumption_cannot_bypass_the_client_certificate(
-    authority: Authority, context: ssl.SSLContext, version: ssl.TLSVersion
+    authority: CertificateAuthority, context: ssl.SSLContext, version: ssl.TLSVersion
 ) -> None:
     """A session from a port that needs no certificate is invalid at one that does."""
-    port = Port(files_of(authority, client_ca_file=authority.file))
+    port = TlsPort(tls_files_for(authority, client_ca_file=authority.file))
     context.maximum_version = version
-    for_anybody = TlsConnections(
+    port_without_client_auth = TlsConnections(
         port.service.port,
         port.certificate,
         clock=port.clock,
-        to_others=TO_OTHERS,
-        is_for_anybody=True,
+        plaintext_reply=PLAINTEXT_REPLY,
+        skips_client_auth=True,
     )
-    before = TlsClient(for_anybody, port.clock, context)
-    assert before.ask(request("PING")) == b"+PONG\r\n"
+    before = TlsClient(port_without_client_auth, port.clock, context)
+    assert before.exchange(request("PING")) == b"+PONG\r\n"
 
     after = TlsClient(port.tls, port.clock, context, session=before.session)
 
     with pytest.raises(ssl.SSLError):
-        after.ask(request("PING"))
+        after.exchange(request("PING"))
 
 
 # -- renewal ---------------------------------------------------------------------------------------
 
 
-def test_a_renewed_certificate_is_reloaded(authority: Authority, context: ssl.SSLContext) -> None:
+def test_a_renewed_certificate_is_reloaded(
+    authority: CertificateAuthority, context: ssl.SSLContext
+) -> None:
     """New connections get it; those that are open go on."""
     authority.issue("renewed")
-    port = Port(files_of(authority, "renewed"))
+    port = TlsPort(tls_files_for(authority, "renewed"))
     before = port.connect(context)
-    before.ask(request("PING"))
+    before.exchange(request("PING"))
 
     authority.issue("renewed", days=2000)
     after = port.connect(context)
-    after.ask(request("PING"))
+    after.exchange(request("PING"))
 
-    assert before.ask(request("PING")) == b"+PONG\r\n"
+    assert before.exchange(request("PING")) == b"+PONG\r\n"
     assert before.certificate["serialNumber"] != after.certificate["serialNumber"]
-    assert port.told == [
-        f"new clients get the new certificate, valid until {port.certificate.ends:%Y-%m-%d}"
+    assert port.warnings == [
+        f"new clients get the new certificate, valid until {port.certificate.expires_at:%Y-%m-%d}"
     ]
 
 
-def test_a_broken_renewal_changes_nothing(authority: Authority, context: ssl.SSLContext) -> None:
+def test_a_broken_renewal_changes_nothing(
+    authority: CertificateAuthority, context: ssl.SSLContext
+) -> None:
     """It is logged once, however many clients connect, and loaded when it is complete."""
     certificate, key = authority.issue("half")
-    port = Port(files_of(authority, "half"))
+    port = TlsPort(tls_files_for(authority, "half"))
     old = certificate.read_bytes()
 
     authority.issue("half")
     new = key.read_bytes()
     certificate.write_bytes(old)
     for _ in range(3):
-        assert port.connect(context).ask(request("PING")) == b"+PONG\r\n"
-    why = f"the key in {key} does not fit the certificate in {certificate}"
-    assert port.told == [f"clients still get the old certificate: {why}"]
-    assert port.certificate.trouble == why
+        assert port.connect(context).exchange(request("PING")) == b"+PONG\r\n"
+    reason = f"the key in {key} does not fit the certificate in {certificate}"
+    assert port.warnings == [f"clients still get the old certificate: {reason}"]
+    assert port.certificate.reload_error == reason
     certificate.write_bytes(old[:100])
     key.write_bytes(new)
     port.certificate.check_files()
-    assert port.told[1:] == [
+    assert port.warnings[1:] == [
         f"clients still get the old certificate: the file {certificate} holds no certificate in PEM"
     ]
     authority.issue("half")
 
-    assert port.connect(context).ask(request("PING")) == b"+PONG\r\n"
-    assert port.told[2].startswith("new clients get the new certificate")
-    assert port.certificate.trouble == ""
+    assert port.connect(context).exchange(request("PING")) == b"+PONG\r\n"
+    assert port.warnings[2].startswith("new clients get the new certificate")
+    assert port.certificate.reload_error == ""
 
 
-def test_an_expiring_certificate_is_reported_daily(authority: Authority) -> None:
+def test_an_expiring_certificate_is_reported_daily(authority: CertificateAuthority) -> None:
     """Starting a month before it expires, even if no client connects."""
     authority.issue("short", days=31.5)
-    told: list[str] = []
+    warnings: list[str] = []
     days = 0.0
     certificate = ServerCertificate(
-        files_of(authority, "short"),
-        tell=told.append,
+        tls_files_for(authority, "short"),
+        warn=warnings.append,
         now=lambda: datetime.now(UTC) + timedelta(days=days),
     )
     clock = Clock()
 
     certificate.start(clock)
-    assert told == []
+    assert warnings == []
     days = 2
     clock.pump([CHECK_SECONDS] * 3)
-    assert told == [f"the certificate for clients ends on {certificate.ends:%Y-%m-%d}: renew it"]
+    assert warnings == [
+        f"the certificate for clients ends on {certificate.expires_at:%Y-%m-%d}: renew it"
+    ]
     days = 3
     clock.advance(CHECK_SECONDS)
     certificate.stop()
 
-    assert len(told) == 2
+    assert len(warnings) == 2
     assert not clock.getDelayedCalls()
 
 
 def test_a_client_uses_its_renewed_certificate(
-    authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    authority: CertificateAuthority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It keeps the old one while the files do not match, and finds them from any directory."""
-    port = Port(files_of(authority, client_ca_file=authority.file))
+    port = TlsPort(tls_files_for(authority, client_ca_file=authority.file))
     certificate, key = authority.issue("expired", days=-1)
     new_certificate, new_key = authority.issue("renewed")
     monkeypatch.chdir(authority.directory)
     files = TlsFiles(ca_file=authority.file, certificate_file=Path(certificate.name), key_file=key)
-    context = RenewedContext(files)
+    context = ReloadingTlsConnector(files)
     monkeypatch.chdir(tmp_path)
 
     new_key.replace(key)
-    assert "it has expired" in str(refusal(port, context.current()))
+    assert "it has expired" in str(tls_error_message(port, context.ssl_context()))
 
     new_certificate.replace(certificate)
-    assert port.connect(context.current()).ask(request("PING")) == b"+PONG\r\n"
+    assert port.connect(context.ssl_context()).exchange(request("PING")) == b"+PONG\r\n"
 
 
-def test_a_client_uses_its_renewed_ca(port: Port, authority: Authority, tmp_path: Path) -> None:
+def test_a_client_uses_its_renewed_ca(
+    port: TlsPort, authority: CertificateAuthority, tmp_path: Path
+) -> None:
     """It needs no restart when the cluster changes its CA."""
-    trusted = Authority(tmp_path, "former").file
-    context = RenewedContext(TlsFiles(ca_file=trusted))
-    assert "unknown CA" in str(refusal(port, context.current()))
+    trusted = CertificateAuthority(tmp_path, "former").file
+    context = ReloadingTlsConnector(TlsFiles(ca_file=trusted))
+    assert "unknown CA" in str(tls_error_message(port, context.ssl_context()))
 
     (tmp_path / "new").write_bytes(authority.file.read_bytes())
     (tmp_path / "new").replace(trusted)
 
-    assert port.connect(context.current()).ask(request("PING")) == b"+PONG\r\n"
+    assert port.connect(context.ssl_context()).exchange(request("PING")) == b"+PONG\r\n"
 
 
 @pytest.mark.parametrize("has_begun_to_close", [False, True])
-@pytest.mark.parametrize("ending", ["evict", "abort", "close", "finish"])
-def test_a_client_may_leave_just_as_it_is_sent_away(
-    ending: str, has_begun_to_close: bool, port: Port, context: ssl.SSLContext
+@pytest.mark.parametrize("ending", ["evict", "abort", "close", "close_gracefully"])
+def test_a_client_may_disconnect_just_as_the_server_closes_its_connection(
+    ending: str, has_begun_to_close: bool, port: TlsPort, context: ssl.SSLContext
 ) -> None:
     """Twisted's TLS transport, unlike its TCP transport, fails if it is shut down after that."""
     client = port.connect(context)
-    client.ask(request("PING"))
+    client.exchange(request("PING"))
     (connection,) = port.service.port.connections
     if has_begun_to_close:
         connection.tcp.loseConnection()
 
     port.clock.callLater(0, getattr(connection, ending))
-    client.leave()
+    client.disconnect()
     port.clock.advance(0)
     port.clock.advance(0)
 
@@ -373,19 +397,19 @@ def test_a_client_may_leave_just_as_it_is_sent_away(
 @pytest.mark.parametrize("last_bytes", [b"", b"this is no record of TLS"])
 @pytest.mark.parametrize("has_shaken_hands", [False, True])
 def test_a_closed_connection_is_freed_without_a_garbage_collection(
-    port: Port, context: ssl.SSLContext, last_bytes: bytes, has_shaken_hands: bool
+    port: TlsPort, context: ssl.SSLContext, last_bytes: bytes, has_shaken_hands: bool
 ) -> None:
     """OpenSSL's buffers are large, and the collector does not know their size."""
     client = port.connect(context)
     (connection,) = port.tls.protocols
     openssl = weakref.ref(connection.getHandle())
     if has_shaken_hands:
-        client.ask(request("PING"))
+        client.exchange(request("PING"))
 
     gc.disable()
     try:
         connection.dataReceived(b"\x16" + last_bytes)
-        client.leave()
+        client.disconnect()
         assert openssl() is None
     finally:
         gc.enable()

@@ -11,10 +11,10 @@ import pytest
 from click.testing import CliRunner
 from tests.docs.documents import blocks_in
 from tests.servers.clients import request
-from tests.tls.memory import Port
+from tests.tls.in_memory import TlsPort
 
 from multipaxos.cli import main
-from multipaxos.client.tls import context_of
+from multipaxos.client.transport.tls import load_ssl_context
 from multipaxos.configuration.config import load_config
 
 
@@ -23,18 +23,20 @@ from multipaxos.configuration.config import load_config
 def test_the_command_in_the_manual_makes_a_client_s_certificate(tmp_path: Path) -> None:
     """With the files of a set-up, also for the strictest clients."""
     CliRunner().invoke(main, ["setup", str(tmp_path), "A=10.0.0.1,a.example.org"])
-    (block,) = (each for each in blocks_in("docs/security.md") if "openssl" in each.text)
+    (block,) = (
+        candidate for candidate in blocks_in("docs/security.md") if "openssl" in candidate.text
+    )
     command = shlex.split(block.text.replace("\\\n", " ").removeprefix("$ "))
     subprocess.run(command, cwd=tmp_path, capture_output=True, check=True)
 
     files = load_config(tmp_path / "A/cluster.toml").tls
     assert files is not None
-    port = Port(replace(files, user_ca_file=files.ca_file))
-    own = replace(
+    port = TlsPort(replace(files, user_ca_file=files.ca_file))
+    client_files = replace(
         files, certificate_file=tmp_path / "billing.crt", key_file=tmp_path / "billing.key"
     )
-    context = context_of(own)
+    context = load_ssl_context(client_files)
     context.verify_flags |= ssl.VERIFY_X509_STRICT
 
     for host in ("a.example.org", "10.0.0.1"):
-        assert port.connect(context, host).ask(request("PING")) == b"+PONG\r\n"
+        assert port.connect(context, host).exchange(request("PING")) == b"+PONG\r\n"

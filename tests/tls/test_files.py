@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from tests.tls.certificates import Authority
+from tests.tls.certificates import CertificateAuthority
 
 from multipaxos.client import BadArgumentError, connect
 from multipaxos.configuration.address import ConfigError
@@ -11,7 +11,7 @@ from multipaxos.configuration.config import load_config
 from multipaxos.configuration.tls_files import TlsFiles
 from multipaxos.runtime.tls.certificate import ServerCertificate
 
-SERVERS = """
+CONFIG_PREFIX = """
 cluster = "main"
 
 [servers.A]
@@ -22,17 +22,19 @@ client = "127.0.0.1:7001"
 """
 
 
-def refusal(**files: Path) -> str:
+def startup_error(**files: Path) -> str:
     """Return why a server does not start with *files*."""
     with pytest.raises(ConfigError) as raised:
-        ServerCertificate(TlsFiles(**files), tell=pytest.fail)  # type: ignore[arg-type]
+        ServerCertificate(TlsFiles(**files), warn=pytest.fail)  # type: ignore[arg-type]
     return str(raised.value)
 
 
 def test_tls_paths_are_relative_to_the_configuration(tmp_path: Path) -> None:
     """Like the password file. They need not exist on a client's machine."""
     path = tmp_path / "cluster.toml"
-    path.write_text(f'{SERVERS}certificate_file = "server.crt"\nca_file = "/ca.crt"\nhttps = true')
+    path.write_text(
+        f'{CONFIG_PREFIX}certificate_file = "server.crt"\nca_file = "/ca.crt"\nhttps = true'
+    )
 
     assert load_config(path).tls == TlsFiles(
         certificate_file=tmp_path / "server.crt", ca_file=Path("/ca.crt"), https=True
@@ -50,7 +52,7 @@ def test_tls_paths_are_relative_to_the_configuration(tmp_path: Path) -> None:
 def test_a_tls_configuration_error_names_the_key(tmp_path: Path, line: str, said: str) -> None:
     """The error is raised when the file is loaded."""
     path = tmp_path / "cluster.toml"
-    path.write_text(SERVERS + line, encoding="utf-8")
+    path.write_text(CONFIG_PREFIX + line, encoding="utf-8")
 
     with pytest.raises(ConfigError) as raised:
         load_config(path)
@@ -61,55 +63,62 @@ def test_a_tls_configuration_error_names_the_key(tmp_path: Path, line: str, said
 @pytest.mark.parametrize(
     "encoding, end, cause", [("utf-16", "\r\n", "saved as UTF-16"), ("utf-8", "\r", "CR alone")]
 )
-def test_a_file_in_a_form_that_openssl_refuses_is_named_with_the_cause(
+def test_a_pem_file_with_a_bad_encoding_is_reported_with_the_cause(
     tmp_path: Path, encoding: str, end: str, cause: str
 ) -> None:
     """Windows PowerShell writes UTF-16."""
-    certificate, key = Authority(tmp_path).issue("server")
+    certificate, key = CertificateAuthority(tmp_path).issue("server")
     for path in (key, certificate):
         path.write_bytes(path.read_text().replace("\n", end).encode(encoding))
 
-        said = refusal(certificate_file=certificate, key_file=key)
+        message = startup_error(certificate_file=certificate, key_file=key)
 
-        assert cause in said
-        assert str(path) in said
+        assert cause in message
+        assert str(path) in message
     with pytest.raises(BadArgumentError, match=cause):
         connect("rediss://127.0.0.1:1", tls_ca_file=certificate)
 
 
 def test_a_server_needs_a_usable_certificate(tmp_path: Path) -> None:
     """Each sentence names the file, and most of them what to do."""
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
     certificate, key = authority.issue("server")
     _, other_key = authority.issue("other")
-    _, locked_key = authority.issue("locked", passphrase=b"secret")
-    open_key = tmp_path / "open.key"
-    open_key.write_bytes(key.read_bytes())
-    open_key.chmod(0o644)
-    nothing = tmp_path / "nothing"
+    _, encrypted_key = authority.issue("locked", passphrase=b"secret")
+    world_readable_key = tmp_path / "open.key"
+    world_readable_key.write_bytes(key.read_bytes())
+    world_readable_key.chmod(0o644)
+    missing_file = tmp_path / "nothing"
 
-    assert "tls.certificate_file is missing" in refusal(ca_file=authority.file)
-    assert refusal(certificate_file=nothing) == f"cannot read {nothing}: No such file or directory"
-    assert refusal(certificate_file=key) == f"the file {key} holds no certificate in PEM"
-    assert "holds no private key" in refusal(certificate_file=certificate, key_file=certificate)
-    assert "does not fit" in refusal(certificate_file=certificate, key_file=other_key)
-    assert "has a passphrase" in refusal(certificate_file=certificate, key_file=locked_key)
-    assert f"chmod o= {open_key}" in refusal(certificate_file=certificate, key_file=open_key)
+    assert "tls.certificate_file is missing" in startup_error(ca_file=authority.file)
+    assert (
+        startup_error(certificate_file=missing_file)
+        == f"cannot read {missing_file}: No such file or directory"
+    )
+    assert startup_error(certificate_file=key) == f"the file {key} holds no certificate in PEM"
+    assert "holds no private key" in startup_error(
+        certificate_file=certificate, key_file=certificate
+    )
+    assert "does not fit" in startup_error(certificate_file=certificate, key_file=other_key)
+    assert "has a passphrase" in startup_error(certificate_file=certificate, key_file=encrypted_key)
+    assert f"chmod o= {world_readable_key}" in startup_error(
+        certificate_file=certificate, key_file=world_readable_key
+    )
 
 
 def test_one_file_may_hold_certificate_and_key(tmp_path: Path) -> None:
     """As some tools write it."""
-    certificate, key = Authority(tmp_path).issue("server")
+    certificate, key = CertificateAuthority(tmp_path).issue("server")
     both = tmp_path / "both.pem"
     both.touch(mode=0o600)
     both.write_bytes(key.read_bytes() + certificate.read_bytes())
 
-    ServerCertificate(TlsFiles(certificate_file=both), tell=pytest.fail)
+    ServerCertificate(TlsFiles(certificate_file=both), warn=pytest.fail)
 
 
 def test_inconsistent_tls_arguments_are_refused(tmp_path: Path) -> None:
     """Nothing is sent first, least of all in clear text."""
-    ca_file = Authority(tmp_path).file
+    ca_file = CertificateAuthority(tmp_path).file
 
     with pytest.raises(BadArgumentError, match="use TLS for all servers or for none"):
         connect("rediss://a:1, redis://b:1")

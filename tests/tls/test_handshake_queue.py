@@ -3,21 +3,21 @@
 import ssl
 
 import pytest
-from tests.servers.clients import Transport, request
-from tests.tls.memory import Port, files_of
+from tests.servers.clients import FakeTransport, request
+from tests.tls.in_memory import TlsPort, tls_files_for
 
-from multipaxos.client.tls import context_of
+from multipaxos.client.transport.tls import load_ssl_context
 from multipaxos.configuration.tls_files import TlsFiles
-from multipaxos.runtime.tls.connections import HANDSHAKE
-from multipaxos.runtime.tls.handshake_queue import TURN_SECONDS
+from multipaxos.runtime.tls.connections import HANDSHAKE_FIRST_BYTE
+from multipaxos.runtime.tls.handshake_queue import TIME_SLICE_SECONDS
 
 
-class SlowPort(Port):
+class SlowPort(TlsPort):
     """A port that needs more than a turn to answer each hello."""
 
     def __init__(self, authority):
-        super().__init__(files_of(authority))
-        self.context = context_of(TlsFiles(ca_file=authority.file))
+        super().__init__(tls_files_for(authority))
+        self.context = load_ssl_context(TlsFiles(ca_file=authority.file))
         self.answered = []
         outgoing = ssl.MemoryBIO()
         client = self.context.wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname="localhost")
@@ -25,16 +25,16 @@ class SlowPort(Port):
             client.do_handshake()
         self.hello = outgoing.read()
 
-    def greet(self, name, length=None):
+    def send_client_hello(self, name, length=None):
         """Return the connection of a client that has sent this much of its hello."""
 
         def write(data):
-            if not data.startswith(HANDSHAKE):
+            if not data.startswith(HANDSHAKE_FIRST_BYTE):
                 return  # A closed connection gets an alert.
             self.answered.append(name)
-            self.clock.rightNow += 2 * TURN_SECONDS
+            self.clock.rightNow += 2 * TIME_SLICE_SECONDS
 
-        transport = Transport()
+        transport = FakeTransport()
         transport.write = write
         connection = self.tls.buildProtocol(None)
         connection.makeConnection(transport)
@@ -46,14 +46,14 @@ class SlowPort(Port):
 def port(authority):
     """Return a port whose present turn is used up."""
     port = SlowPort(authority)
-    port.greet("first")
+    port.send_client_hello("first")
     return port
 
 
 def test_further_handshakes_wait_in_the_order_of_arrival(port):
     """In any other order, clients that keep reconnecting could starve the others."""
-    port.greet("older")
-    port.greet("newer")
+    port.send_client_hello("older")
+    port.send_client_hello("newer")
     assert port.answered == ["first"]
 
     port.clock.advance(0)
@@ -63,8 +63,8 @@ def test_further_handshakes_wait_in_the_order_of_arrival(port):
 
 def test_a_client_that_leaves_the_queue_costs_no_handshake(port):
     """After an overload, most of the queue consists of such clients."""
-    port.greet("staying")
-    port.greet("leaving").connectionLost()
+    port.send_client_hello("staying")
+    port.send_client_hello("leaving").connectionLost()
 
     port.clock.advance(0)
 
@@ -73,7 +73,7 @@ def test_a_client_that_leaves_the_queue_costs_no_handshake(port):
 
 def test_a_hello_in_two_parts_is_answered_once(port):
     """A large hello takes several packets."""
-    port.greet("split", 20).dataReceived(port.hello[20:])
+    port.send_client_hello("split", 20).dataReceived(port.hello[20:])
 
     port.clock.advance(0)
 
@@ -82,4 +82,4 @@ def test_a_hello_in_two_parts_is_answered_once(port):
 
 def test_a_client_that_has_waited_is_served(port):
     """Its handshake goes on as usual."""
-    assert port.connect(port.context).ask(request("PING")) == b"+PONG\r\n"
+    assert port.connect(port.context).exchange(request("PING")) == b"+PONG\r\n"

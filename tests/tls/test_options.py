@@ -7,37 +7,44 @@ import pytest
 from click.testing import CliRunner
 
 from multipaxos.cli import main
-from multipaxos.cli.connections import as_addresses_say, client_config, login_options, read_via
+from multipaxos.cli.cluster_access.connections import (
+    apply_url_settings,
+    client_config,
+    login_options,
+    parse_via,
+)
 from multipaxos.configuration.config import built_in_config
 from multipaxos.configuration.tls_files import TlsFiles
 
-SERVER = '[servers.A]\npeer = "127.0.0.1:7101"\nclient = "127.0.0.1:7001"\n'
-FILES = 'certificate_file = "own.crt"\nkey_file = "own.key"\nca_file = "ca.crt"\n'
+SERVER_TOML = '[servers.A]\npeer = "127.0.0.1:7101"\nclient = "127.0.0.1:7001"\n'
+TLS_FILES_TOML = 'certificate_file = "own.crt"\nkey_file = "own.key"\nca_file = "ca.crt"\n'
 
 
-def used(directory: Path, tls: str, *options: str) -> TlsFiles | None:
+def effective_tls_files(directory: Path, tls: str, *options: str) -> TlsFiles | None:
     """Return what a client command uses with these *options*, and *tls* in its configuration."""
     path = directory / "cluster.toml"
-    path.write_text(f'cluster = "main"\n{SERVER}{tls}', encoding="utf-8")
-    found: list[TlsFiles | None] = []
+    path.write_text(f'cluster = "main"\n{SERVER_TOML}{tls}', encoding="utf-8")
+    tls_files: list[TlsFiles | None] = []
 
     @click.command()
     @login_options
     def command() -> None:
-        found.append(client_config(path).tls)
+        tls_files.append(client_config(path).tls)
 
     CliRunner().invoke(command, options, catch_exceptions=False)
-    return found[0]
+    return tls_files[0]
 
 
 def test_tls_files_come_from_the_configuration(tmp_path: Path) -> None:
     """The servers' certificate need not be on a client's machine, unless clients show one."""
     ca = tmp_path / "ca.crt"
 
-    assert used(tmp_path, "") is None
-    assert used(tmp_path, f"[tls]\n{FILES}") == TlsFiles(ca_file=ca)
-    asking = used(tmp_path, f'[tls]\n{FILES}client_ca_file = "ca.crt"\n')
-    assert asking == TlsFiles(
+    assert effective_tls_files(tmp_path, "") is None
+    assert effective_tls_files(tmp_path, f"[tls]\n{TLS_FILES_TOML}") == TlsFiles(ca_file=ca)
+    with_client_auth = effective_tls_files(
+        tmp_path, f'[tls]\n{TLS_FILES_TOML}client_ca_file = "ca.crt"\n'
+    )
+    assert with_client_auth == TlsFiles(
         ca_file=ca,
         client_ca_file=ca,
         certificate_file=tmp_path / "own.crt",
@@ -45,24 +52,28 @@ def test_tls_files_come_from_the_configuration(tmp_path: Path) -> None:
     )
 
 
-def test_a_client_shows_the_certificate_in_its_own_configuration(tmp_path: Path) -> None:
+def test_a_client_presents_the_certificate_in_its_own_configuration(tmp_path: Path) -> None:
     """That configuration does not say which CA the servers trust."""
-    own = tmp_path / "own.pem"
-    own.touch()
+    certificate = tmp_path / "own.pem"
+    certificate.touch()
 
-    assert used(tmp_path, '[tls]\ncertificate_file = "own.pem"\n') == TlsFiles(certificate_file=own)
+    assert effective_tls_files(tmp_path, '[tls]\ncertificate_file = "own.pem"\n') == TlsFiles(
+        certificate_file=certificate
+    )
 
 
 def test_options_override_the_configuration(tmp_path: Path) -> None:
     """A certificate from the command line is not paired with the configured key."""
-    asking = f'[tls]\n{FILES}client_ca_file = "ca.crt"\n'
+    with_client_auth = f'[tls]\n{TLS_FILES_TOML}client_ca_file = "ca.crt"\n'
 
-    found = used(tmp_path, asking, "--tls-certificate-file", "ann.pem")
+    tls_files = effective_tls_files(tmp_path, with_client_auth, "--tls-certificate-file", "ann.pem")
 
-    assert found is not None
-    assert (found.certificate_file, found.key_file) == (Path("ann.pem"), None)
-    assert found.ca_file == tmp_path / "ca.crt"
-    assert used(tmp_path, "", "--tls-ca-file", "my.crt") == TlsFiles(ca_file=Path("my.crt"))
+    assert tls_files is not None
+    assert (tls_files.certificate_file, tls_files.key_file) == (Path("ann.pem"), None)
+    assert tls_files.ca_file == tmp_path / "ca.crt"
+    assert effective_tls_files(tmp_path, "", "--tls-ca-file", "my.crt") == TlsFiles(
+        ca_file=Path("my.crt")
+    )
 
 
 @pytest.mark.parametrize(
@@ -71,7 +82,7 @@ def test_options_override_the_configuration(tmp_path: Path) -> None:
 )
 def test_an_address_may_ask_for_tls(addresses: str, uses_tls: bool) -> None:
     """If it names no scheme, the configuration decides."""
-    config = as_addresses_say(built_in_config(), read_via(addresses))
+    config = apply_url_settings(built_in_config(), parse_via(addresses))
 
     assert (config.tls is not None) == uses_tls
 
@@ -83,9 +94,9 @@ def test_an_error_does_not_capitalize_a_file_name(
     monkeypatch.chdir(tmp_path)
     Path("junk").touch()
 
-    done = CliRunner().invoke(main, ["get", "x", "--tls-ca-file", "junk"])
+    result = CliRunner().invoke(main, ["get", "x", "--tls-ca-file", "junk"])
 
-    assert (done.exit_code, done.stderr) == (
+    assert (result.exit_code, result.stderr) == (
         2,
         "Error: The file junk holds no certificate in PEM\n",
     )

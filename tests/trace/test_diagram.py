@@ -22,14 +22,14 @@ SCENARIOS = {
     "lease": "13_master_election",
     "lease and pause": "15d_lease_and_pause",
 }
-FORMS = {
+RENDERERS = {
     "txt": lambda events: f"{text_diagram(events)}\n",
     "mmd": mermaid,
     "svg": svg,
 }
 
 
-def events_of(name: str) -> list[TraceEvent]:
+def scenario_trace(name: str) -> list[TraceEvent]:
     """Play the scenario *name* and return its trace."""
     script = (ROOT / f"src/multipaxos/instruments/scenarios/{name}.txt").read_text(encoding="utf-8")
     stage = Stage()
@@ -40,7 +40,7 @@ def events_of(name: str) -> list[TraceEvent]:
     return stage.cluster.trace.events
 
 
-def events_of_values(*values: str) -> list[TraceEvent]:
+def trace_of_writes(*values: str) -> list[TraceEvent]:
     """Return the trace of a calm run in which A is asked to set each of *values* in turn."""
     cluster = SimulatedCluster(seed=1, founded=True)
     cluster.start()
@@ -50,7 +50,7 @@ def events_of_values(*values: str) -> list[TraceEvent]:
     return cluster.trace.events
 
 
-@pytest.mark.parametrize("form", sorted(FORMS))
+@pytest.mark.parametrize("form", sorted(RENDERERS))
 @pytest.mark.parametrize("story", sorted(SCENARIOS))
 def test_a_diagram_matches_its_golden_file(
     story: str, form: str, request: pytest.FixtureRequest
@@ -63,27 +63,27 @@ def test_a_diagram_matches_its_golden_file(
     name = SCENARIOS[story]
     golden = Path(__file__).parent / "diagrams" / f"{name}.{form}"
 
-    drawn = FORMS[form](events_of(name))
+    diagram = RENDERERS[form](scenario_trace(name))
 
     if request.config.getoption("--rewrite-diagrams", default=False):
-        golden.write_text(drawn, encoding="utf-8")
-    assert drawn == golden.read_text(encoding="utf-8")
+        golden.write_text(diagram, encoding="utf-8")
+    assert diagram == golden.read_text(encoding="utf-8")
 
 
 @pytest.mark.parametrize("width", [60, 80, 132])
 @pytest.mark.parametrize("story", sorted(SCENARIOS))
 def test_no_row_is_wider_than_the_terminal(story: str, width: int) -> None:
     """A row that wraps would tear the columns apart."""
-    drawn = str(text_diagram(events_of(SCENARIOS[story]), width=width))
+    diagram = str(text_diagram(scenario_trace(SCENARIOS[story]), width=width))
 
-    assert max(cell_len(row) for row in drawn.splitlines()) <= width
+    assert max(cell_len(row) for row in diagram.splitlines()) <= width
 
 
-def test_a_choice_is_drawn_before_any_server_learns_it() -> None:
+def test_a_chosen_value_is_drawn_before_any_server_learns_it() -> None:
     """The instant of choice is a line of its own, and nobody has resolved the link yet."""
-    rows = str(text_diagram(events_of("01_happy_path"))).splitlines()
+    rows = str(text_diagram(scenario_trace("01_happy_path"))).splitlines()
 
-    (chosen,) = (place for place, row in enumerate(rows) if "is chosen" in row)
+    (chosen,) = (index for index, row in enumerate(rows) if "is chosen" in row)
     assert rows[chosen].startswith("===")
     assert rows[chosen].endswith("===")
     assert all("link 1 =" not in row for row in rows[:chosen])
@@ -92,17 +92,17 @@ def test_a_choice_is_drawn_before_any_server_learns_it() -> None:
 
 def test_a_late_message_is_drawn_where_it_leaves_and_where_it_ends() -> None:
     """A's request, overtaken by B's whole round, is refused for what B's round promised."""
-    rows = str(text_diagram(events_of("08_delayed_accept"))).splitlines()
+    rows = str(text_diagram(scenario_trace("08_delayed_accept"))).splitlines()
 
-    left = next(place for place, row in enumerate(rows) if 'Accept 2.A "x" -----~2' in row)
-    arrived = next(place for place, row in enumerate(rows) if '2~----- Accept 2.A "x"' in row)
-    chosen = next(place for place, row in enumerate(rows) if "is chosen" in row)
-    assert left < chosen < arrived
+    sent = next(index for index, row in enumerate(rows) if 'Accept 2.A "x" -----~2' in row)
+    arrived = next(index for index, row in enumerate(rows) if '2~----- Accept 2.A "x"' in row)
+    chosen = next(index for index, row in enumerate(rows) if "is chosen" in row)
+    assert sent < chosen < arrived
     assert rows[arrived].rstrip(" |").endswith(">!")
     assert "refused: promised 3.B" in rows[arrived + 1]
 
 
-NASTY = (
+VALUES_TO_ESCAPE = (
     "end",
     "a;b#c%%{x}:y",
     "<script>&amp;</script>",
@@ -115,7 +115,7 @@ NASTY = (
 
 def test_the_terminal_diagram_escapes_values() -> None:
     """What a terminal would obey is drawn as an escape; wide characters keep the columns."""
-    rows = str(text_diagram(events_of_values(*NASTY))).splitlines()
+    rows = str(text_diagram(trace_of_writes(*VALUES_TO_ESCAPE))).splitlines()
 
     assert all(row.isprintable() for row in rows)
     assert max(map(cell_len, rows)) <= 80
@@ -126,11 +126,11 @@ def test_the_terminal_diagram_escapes_values() -> None:
 
 def test_mermaid_escapes_values() -> None:
     """Its words, signs and comments come as entities: each line has one of four forms."""
-    for line in mermaid(events_of_values(*NASTY)).splitlines()[1:]:
-        head, colon, words = line.strip().partition(": ")
+    for line in mermaid(trace_of_writes(*VALUES_TO_ESCAPE)).splitlines()[1:]:
+        head, colon, label = line.strip().partition(": ")
         if colon:
             assert head.split()[0] in ("Note", head), line
-            bare = "".join(part.partition(";")[2] for part in f";{words}".split("#"))
+            bare = "".join(part.partition(";")[2] for part in f";{label}".split("#"))
             assert not set(bare) & set("#;:%<>{}[]`\\"), line
         else:
             assert head.startswith(("participant server", "actor client")), line
@@ -138,7 +138,7 @@ def test_mermaid_escapes_values() -> None:
 
 def test_svg_escapes_values() -> None:
     """It is well-formed whatever is in a value, and holds no script."""
-    tree = ET.fromstring(svg(events_of_values(*NASTY)))  # noqa: S314 - our own output
+    tree = ET.fromstring(svg(trace_of_writes(*VALUES_TO_ESCAPE)))  # noqa: S314 - our own output
 
     kinds = {element.tag.rpartition("}")[2] for element in tree.iter()}
     assert kinds <= {"svg", "title", "style", "line", "polygon", "path", "rect", "text"}
@@ -160,16 +160,16 @@ def test_an_idle_minute_collapses_to_one_line() -> None:
 
 def test_one_link_of_a_run_can_be_drawn() -> None:
     """With its call and its answer, and without the messages of any other."""
-    drawn = str(text_diagram(events_of_values("one", "two", "three"), link=2))
+    diagram = str(text_diagram(trace_of_writes("one", "two", "three"), link=2))
 
-    assert 'set "two"' in drawn
-    assert "ok, link 2" in drawn
-    assert "link 2 is chosen" in drawn
-    assert "one" not in drawn
-    assert "three" not in drawn
+    assert 'set "two"' in diagram
+    assert "ok, link 2" in diagram
+    assert "link 2 is chosen" in diagram
+    assert "one" not in diagram
+    assert "three" not in diagram
 
 
-def test_a_stretch_of_time_can_be_drawn() -> None:
+def test_a_time_range_can_be_drawn() -> None:
     """What happened before still shows in the lifelines: a server that is down stays down."""
     cluster = SimulatedCluster(seed=1, founded=True)
     cluster.start()
@@ -186,7 +186,7 @@ def test_a_stretch_of_time_can_be_drawn() -> None:
     assert call.count("|") == 2
 
 
-def chosen(value: str, acceptors: list[str], proposal_id: str) -> TraceEvent:
+def chosen_event(value: str, acceptors: list[str], proposal_id: str) -> TraceEvent:
     """Return the instant at which *value* is chosen for link 1."""
     fields = {
         "instance": 1,
@@ -197,12 +197,12 @@ def chosen(value: str, acceptors: list[str], proposal_id: str) -> TraceEvent:
     return TraceEvent(seconds=0.0, server="A", kind="chosen", fields=fields)
 
 
-def test_a_second_choice_is_highlighted() -> None:
+def test_a_second_chosen_value_is_highlighted() -> None:
     """Another value for a link that has one; the same value again, by more servers, is none."""
     events = [
-        chosen("x", ["A", "B"], "2.A"),
-        chosen("x", ["B", "C"], "3.A"),
-        chosen("y", ["B", "C"], "4.C"),
+        chosen_event("x", ["A", "B"], "2.A"),
+        chosen_event("x", ["B", "C"], "3.A"),
+        chosen_event("y", ["B", "C"], "4.C"),
     ]
 
     rows = [row.strip("=! ") for row in str(text_diagram(events)).splitlines()[1:]]

@@ -30,7 +30,7 @@ def test_messages_with_an_id_are_matched_by_it() -> None:
 
     matched = match_messages(events)
 
-    assert [(t.sent, t.ended, t.fate) for t in matched] == [
+    assert [(match.sent, match.ended, match.fate) for match in matched] == [
         (1, 2, Fate.DELIVERED),
         (0, 3, Fate.DROPPED),
     ]
@@ -43,17 +43,20 @@ def test_equal_messages_without_an_id_are_matched_oldest_first() -> None:
 
     matched = match_messages(events)
 
-    assert [(t.sent, t.ended) for t in matched] == [(1, 3), (0, 4), (2, 5)]
+    assert [(match.sent, match.ended) for match in matched] == [(1, 3), (0, 4), (2, 5)]
 
 
-def test_a_duplicate_comes_again_from_the_same_departure() -> None:
+def test_a_duplicate_is_matched_to_the_same_send() -> None:
     """It was sent once and arrives twice."""
     events = [event("sent", id=1), event("duplicated", id=1)]
     events += [event("delivered", id=1), event("delivered", id=1)]
 
     matched = match_messages(events)
 
-    assert [(t.sent, t.ended, t.again) for t in matched] == [(0, 2, False), (0, 3, True)]
+    assert [(match.sent, match.ended, match.again) for match in matched] == [
+        (0, 2, False),
+        (0, 3, True),
+    ]
 
 
 def test_messages_still_in_flight_come_last() -> None:
@@ -62,20 +65,20 @@ def test_messages_still_in_flight_come_last() -> None:
 
     matched = match_messages(events)
 
-    assert [(t.sent, t.ended, t.fate) for t in matched] == [
+    assert [(match.sent, match.ended, match.fate) for match in matched] == [
         (1, 2, Fate.DELIVERED),
         (0, None, Fate.UNKNOWN),
     ]
 
 
-def test_an_arrival_without_departure_is_kept() -> None:
+def test_a_delivery_without_a_send_is_kept() -> None:
     """The trace of the receiver alone, or one that began later."""
     (matched,) = match_messages([event("delivered")])
 
     assert (matched.sent, matched.ended) == (None, 0)
 
 
-def test_a_departure_may_stand_behind_its_arrival_of_the_same_microsecond() -> None:
+def test_a_send_may_be_listed_after_its_delivery_in_the_same_microsecond() -> None:
     """Two files merged by time cannot say which of two equal times came first."""
     (matched,) = match_messages([event("delivered", 1.5), event("sent", 1.5)])
 

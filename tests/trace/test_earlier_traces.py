@@ -14,13 +14,13 @@ from multipaxos.instruments.invariants.conformance import judge
 from multipaxos.instruments.lab.explain import explain
 from multipaxos.trace import TraceEvent, read_trace
 
-STORED = Path(__file__).parent / "stored" / "founded_by_two.ndjson.gz"
+OLD_TRACE_PATH = Path(__file__).parent / "stored" / "founded_by_two.ndjson.gz"
 
 
 @pytest.fixture(scope="module")
 def events() -> list[TraceEvent]:
     """Return the events of the stored trace, each of which was checked."""
-    return list(read_trace(STORED))
+    return list(read_trace(OLD_TRACE_PATH))
 
 
 def test_an_earlier_trace_is_drawn(events: list[TraceEvent]) -> None:
@@ -37,27 +37,37 @@ def test_an_earlier_trace_is_explained(events: list[TraceEvent]) -> None:
     """A majority founds the chain, and that is no mistake there."""
     explained = explain(events)
 
-    words = [text for text in explained.why if text is not None]
-    assert not any("breaks the rule" in text for _, text in words)
-    (founding, *_) = explained.decisions
-    assert founding.choice.acceptors == ("A", "B")
-    first = next(said for kind, said in _by_kind(events, explained.why) if kind == "chosen")
+    explanations = [text for text in explained.why if text is not None]
+    assert not any("breaks the rule" in text for _, text in explanations)
+    (first_decision, *_) = explained.decisions
+    assert first_decision.choice.acceptors == ("A", "B")
+    first = next(
+        explanation
+        for kind, explanation in _explanations_by_kind(events, explained.why)
+        if kind == "chosen"
+    )
     assert "That is a quorum (2 of 3)" in first
-    told = [
-        said for kind, said in _by_kind(events, explained.why) if kind in ("founded", "rejoined")
+    join_explanations = [
+        explanation
+        for kind, explanation in _explanations_by_kind(events, explained.why)
+        if kind in ("founded", "rejoined")
     ]
-    assert all("Older versions did this before" in said for said in told)
+    assert all("Older versions did this before" in explanation for explanation in join_explanations)
 
 
-def _by_kind(
+def _explanations_by_kind(
     events: list[TraceEvent], why: tuple[tuple[str, str] | None, ...]
 ) -> list[tuple[str, str]]:
-    return [(e.kind, said[1]) for e, said in zip(events, why, strict=True) if said is not None]
+    return [
+        (e.kind, explanation[1])
+        for e, explanation in zip(events, why, strict=True)
+        if explanation is not None
+    ]
 
 
 def test_an_earlier_trace_is_checked() -> None:
     """Its quorums were majorities, of link 0, too."""
-    verdict = judge([STORED])
+    verdict = judge([OLD_TRACE_PATH])
 
     assert verdict.violation is None
     assert len(verdict.judged) > 0

@@ -23,12 +23,12 @@ from multipaxos.trace.schema import DISK_FAULTS
 SCENARIOS = sorted(
     (Path(__file__).parents[2] / "src/multipaxos/instruments/scenarios").glob("*.txt")
 )
-OF_REAL_SERVERS = {"stopped", "datagram refused"}
+REAL_SERVER_KINDS = {"stopped", "datagram refused"}
 """Kinds that only a real server writes: tests/live holds it against the schema."""
 
 
 @cache
-def simulated(seed: int, faults: str, *, master: bool) -> Sequence[TraceEvent]:
+def random_run_trace(seed: int, faults: str, *, master: bool) -> Sequence[TraceEvent]:
     """Return the trace of a whole random run."""
     run = RandomRun(
         RunPlan(seed=seed, faults=faults, master=master, seconds=60.0, founded=False, traced=True)
@@ -38,12 +38,12 @@ def simulated(seed: int, faults: str, *, master: bool) -> Sequence[TraceEvent]:
 
 
 @cache
-def played(path: Path) -> Sequence[TraceEvent]:
+def scenario_trace(path: Path) -> Sequence[TraceEvent]:
     """Return the trace of the scenario at *path*."""
     return read_scenario(path).play().events
 
 
-def kinds_of(traces: Iterable[Sequence[TraceEvent]]) -> set[str]:
+def event_kinds(traces: Iterable[Sequence[TraceEvent]]) -> set[str]:
     """Return the kinds of events in *traces*."""
     return {event.kind for events in traces for event in events}
 
@@ -60,7 +60,7 @@ def test_a_simulated_run_writes_what_the_schema_describes(
     seed: int, faults: str, master: bool, tmp_path: Path
 ) -> None:
     """Each event passes the check, and so does the file that is made of them."""
-    events = simulated(seed, faults, master=master)
+    events = random_run_trace(seed, faults, master=master)
     write_trace(tmp_path / "trace", events)
 
     assert Counter(event.kind for event in check_trace(events)) == Counter(
@@ -72,7 +72,7 @@ def test_a_simulated_run_writes_what_the_schema_describes(
 @pytest.mark.parametrize("path", SCENARIOS, ids=[path.stem for path in SCENARIOS])
 def test_a_scenario_writes_what_the_schema_describes(path: Path) -> None:
     """A script's trace is of the same form as any other."""
-    events = played(path)
+    events = scenario_trace(path)
 
     assert list(check_trace(events)) == events
     assert events[0].fields["engine"] == "scenario"
@@ -83,18 +83,18 @@ def test_an_exploration_writes_what_the_schema_describes(name: str) -> None:
     """The way to a disaster is a trace of the same form, with a choice in it or two."""
     case = role_case({}, find_bug(name))
 
-    events = case.tell(explore(case.model))
+    events = case.build_trace(explore(case.model))
 
     assert list(check_trace(events)) == list(events)
     assert events[0].fields["engine"] == "exploration"
-    assert {"started", "called", "sent", "delivered", "saved", "accepted", "chosen"} <= kinds_of(
+    assert {"started", "called", "sent", "delivered", "saved", "accepted", "chosen"} <= event_kinds(
         [events]
     )
     crashes = sum(event.kind == "crashed" for event in events)
     assert crashes == (1 if name == "forgotten-promise" else 0)
 
 
-def wrong_on_purpose() -> list[TraceEvent]:
+def trace_with_bug() -> list[TraceEvent]:
     """Return the trace of a bug that breaks an invariant at once."""
     stage = Stage()
     stage.perform("bug forgetful-acceptor")
@@ -102,7 +102,7 @@ def wrong_on_purpose() -> list[TraceEvent]:
     return stage.events
 
 
-def with_a_faulty_memory() -> list[TraceEvent]:
+def trace_with_corrupt_state() -> list[TraceEvent]:
     """Return the trace of a cluster in which B holds another state than the links amount to."""
     cluster = SimulatedCluster(founded=True, tolerant=True)
     cluster.start()
@@ -115,18 +115,27 @@ def with_a_faulty_memory() -> list[TraceEvent]:
 
 def test_each_kind_of_the_schema_occurs() -> None:
     """Nothing is described that never happens: neither engine leaves much to the other."""
-    by_chance = kinds_of(simulated(seed, faults, master=master) for seed, faults, master in RUNS)
-    by_hand = kinds_of([*map(played, SCENARIOS), wrong_on_purpose(), with_a_faulty_memory()])
+    random_kinds = event_kinds(
+        random_run_trace(seed, faults, master=master) for seed, faults, master in RUNS
+    )
+    scripted_kinds = event_kinds(
+        [*map(scenario_trace, SCENARIOS), trace_with_bug(), trace_with_corrupt_state()]
+    )
 
-    assert set(KINDS) - (by_chance | by_hand) == OF_REAL_SERVERS
-    assert set(KINDS) - OF_REAL_SERVERS - by_chance <= {
+    assert set(KINDS) - (random_kinds | scripted_kinds) == REAL_SERVER_KINDS
+    assert set(KINDS) - REAL_SERVER_KINDS - random_kinds <= {
         "takeover",
         "violated",
         "forgot",
         "differs",
         "accepted early",
     }
-    assert set(KINDS) - OF_REAL_SERVERS - by_hand <= {"founded", "halted", "disk", "round lost"}
+    assert set(KINDS) - REAL_SERVER_KINDS - scripted_kinds <= {
+        "founded",
+        "halted",
+        "disk",
+        "round lost",
+    }
 
 
 def test_each_fault_of_a_disk_occurs() -> None:
@@ -134,38 +143,40 @@ def test_each_fault_of_a_disk_occurs() -> None:
     faults = {
         event.fields["fault"]
         for seed, faults, master in RUNS
-        for event in simulated(seed, faults, master=master)
+        for event in random_run_trace(seed, faults, master=master)
         if event.kind == "disk"
     }
 
     assert faults == set(DISK_FAULTS)
 
 
-def test_each_reason_for_a_refusal_comes_with_its_words() -> None:
+def test_each_refusal_has_a_matching_reason_and_text() -> None:
     """A refusal says the same as data and in words: what was refused, and why."""
     refused = [
         event.fields
         for seed, faults, master in RUNS
-        for event in simulated(seed, faults, master=master)
+        for event in random_run_trace(seed, faults, master=master)
         if event.kind == "refused"
     ]
     for fields in refused:
         message: Any = fields["message"]
-        words: Any = fields["text"]
+        text: Any = fields["text"]
         name = " ".join(filter(None, [message["type"], message.get("proposal_id")]))
-        assert words.startswith(f"refused {name}: ")
+        assert text.startswith(f"refused {name}: ")
         if fields["reason"] == "promised":
-            assert words == f"refused {name}: promised {fields['promised_id']}"
+            assert text == f"refused {name}: promised {fields['promised_id']}"
 
     assert {fields["reason"] for fields in refused} >= {
-        reason.value for reason in Reason if reason not in FORGED | OF_OTHER_STRATEGIES
+        reason.value
+        for reason in Reason
+        if reason not in FORGED_MESSAGE_REASONS | OTHER_STRATEGY_REASONS
     }
 
 
-OF_OTHER_STRATEGIES = {Reason.NO_STRATEGY, Reason.CONDITION, Reason.UNSURE}
+OTHER_STRATEGY_REASONS = {Reason.NO_STRATEGY, Reason.CONDITION, Reason.UNSURE}
 """Refusals that need a strategy which these runs lack, or an earlier release."""
 
-FORGED = {
+FORGED_MESSAGE_REASONS = {
     Reason.OTHER_CHAIN,
     Reason.OTHER_FOUNDING,
     Reason.TOO_FAR,
@@ -180,52 +191,52 @@ The last two happen only where an earlier program founds a chain, or founded it.
 """
 
 
-def test_messages_have_one_number_from_their_departure_to_each_arrival() -> None:
+def test_a_message_keeps_its_id_from_send_to_each_delivery() -> None:
     """What is delivered, dropped or duplicated was sent before, from and to the same servers."""
-    flying: Counter[object] = Counter()
+    in_flight: Counter[object] = Counter()
     sent: dict[object, object] = {}
-    for event in simulated(5, "cruel", master=True):
+    for event in random_run_trace(5, "cruel", master=True):
         fields = event.fields
         route = (fields.get("sender"), fields.get("receiver"), fields.get("message"))
         number = fields.get("id")
         match event.kind:
             case "sent":
                 assert number not in sent
-                sent[number], flying[number] = route, 1
+                sent[number], in_flight[number] = route, 1
             case "duplicated":
-                flying[number] += 1
+                in_flight[number] += 1
             case "delivered" | "dropped":
                 assert sent[number] == route
-                flying[number] -= 1
-                assert flying[number] >= 0
+                in_flight[number] -= 1
+                assert in_flight[number] >= 0
 
     assert len(sent) > 1000
 
 
-def test_a_lease_is_claimed_in_the_time_of_the_trace() -> None:
+def test_a_lease_is_traced_in_the_traces_time_base() -> None:
     """By its own clock a server counts from the bid on; the trace says when that ends for all."""
-    claims = [e for e in simulated(14, "rough", master=True) if e.kind == "lease began"]
-    for claim in claims:
-        fields: Any = claim.fields
-        assert fields["from"] <= claim.seconds
+    leases = [e for e in random_run_trace(14, "rough", master=True) if e.kind == "lease began"]
+    for lease in leases:
+        fields: Any = lease.fields
+        assert fields["from"] <= lease.seconds
         assert fields["until"] - fields["from"] == pytest.approx(fields["seconds"], rel=0.02)
 
-    assert len(claims) > 10
+    assert len(leases) > 10
 
 
-def test_a_client_is_told_of_each_call_at_most_once() -> None:
+def test_each_call_returns_at_most_once() -> None:
     """A call may be made again; it returns once, with what was asked."""
     for seed, faults, master in RUNS:
         called: dict[object, object] = {}
         returned: Counter[object] = Counter()
-        for event in simulated(seed, faults, master=master):
+        for event in random_run_trace(seed, faults, master=master):
             fields = event.fields
             if event.kind in ("called", "returned"):
-                asked = (fields["operation"], fields["arguments"])
+                command = (fields["operation"], fields["arguments"])
                 if event.kind == "called":
-                    assert called.setdefault(fields["request"], asked) == asked
+                    assert called.setdefault(fields["request"], command) == command
                 else:
-                    assert called[fields["request"]] == asked
+                    assert called[fields["request"]] == command
                     returned[fields["request"]] += 1
         assert max(returned.values()) == 1
         assert len(called) > 10

@@ -8,8 +8,8 @@ from composable_paxos import Quorums
 from multipaxos.instruments.invariants.conformance import judge
 from multipaxos.instruments.simulation.scenario import Stage
 from multipaxos.trace import TraceEvent, write_trace
+from multipaxos.trace.descriptions.values import describe_reconfiguration
 from multipaxos.trace.quorums import QuorumsByLink
-from multipaxos.trace.words.values import describe_change
 
 SCRIPT = """\
 newcomers D
@@ -40,27 +40,27 @@ def test_each_link_has_the_quorums_of_its_members(events: list[TraceEvent]) -> N
         for event in events
         if event.kind == "chosen" and "MEMBERS" in str(event.fields["value"])
     ]
-    named = next(
+    admitted = next(
         event.fields["instance"]
         for event in events
         if event.kind == "chosen" and "NAME" in str(event.fields["value"])
     )
-    assert isinstance(named, int)
+    assert isinstance(admitted, int)
     added, removed = changed
     assert isinstance(removed, int)
 
     quorums = QuorumsByLink(events)
 
     assert added == 1
-    assert quorums.of(0).promise_size == quorums.of(0).accept_size == len("ABC")
-    assert quorums.of(named) == Quorums.majority("ABC")
-    assert quorums.of(named + 1) == quorums.of(removed) == ABCD
-    assert quorums.of(removed + 1) == Quorums.majority("ACD")
+    assert quorums.for_link(0).promise_size == quorums.for_link(0).accept_size == len("ABC")
+    assert quorums.for_link(admitted) == Quorums.majority("ABC")
+    assert quorums.for_link(admitted + 1) == quorums.for_link(removed) == ABCD
+    assert quorums.for_link(removed + 1) == Quorums.majority("ACD")
 
 
 def test_a_trace_without_members_has_the_quorums_of_its_header() -> None:
     """So had all chains once."""
-    assert QuorumsByLink([], "ABCD").of(0) == QuorumsByLink([], "ABCD").of(7) == ABCD
+    assert QuorumsByLink([], "ABCD").for_link(0) == QuorumsByLink([], "ABCD").for_link(7) == ABCD
 
 
 def test_traces_are_checked_by_the_members_of_each_link(
@@ -89,4 +89,4 @@ def test_traces_are_checked_by_the_members_of_each_link(
 )
 def test_a_membership_change_is_described(words: str, said: str | None) -> None:
     """As people would ask for it."""
-    assert describe_change(["MULTIPAXOS", *words.split()]) == said
+    assert describe_reconfiguration(["MULTIPAXOS", *words.split()]) == said

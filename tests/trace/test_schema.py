@@ -49,13 +49,13 @@ def events() -> list[TraceEvent]:
     return cluster.trace.events
 
 
-def one_of_each(events: list[TraceEvent]) -> Iterator[TraceEvent]:
+def first_event_of_each_kind(events: list[TraceEvent]) -> Iterator[TraceEvent]:
     """Yield the first event of each kind."""
-    met: set[str] = set()
-    for each in events:
-        if each.kind not in met:
-            met.add(each.kind)
-            yield each
+    seen_kinds: set[str] = set()
+    for sample in events:
+        if sample.kind not in seen_kinds:
+            seen_kinds.add(sample.kind)
+            yield sample
 
 
 def test_a_trace_from_an_engine_is_valid(events: list[TraceEvent]) -> None:
@@ -66,32 +66,32 @@ def test_a_trace_from_an_engine_is_valid(events: list[TraceEvent]) -> None:
 
 def test_no_field_may_be_missing(events: list[TraceEvent]) -> None:
     """A reader may rely on each field of a kind, except on those that are marked."""
-    for each in one_of_each(events):
-        for name in each.fields:
-            rest = {other: value for other, value in each.fields.items() if other != name}
-            if name in KINDS[each.kind]:
+    for sample in first_event_of_each_kind(events):
+        for name in sample.fields:
+            rest = {other: value for other, value in sample.fields.items() if other != name}
+            if name in KINDS[sample.kind]:
                 with pytest.raises(TraceError, match=f"without its field '{name}'"):
-                    check_event(replace(each, fields=rest))
+                    check_event(replace(sample, fields=rest))
             else:
-                check_event(replace(each, fields=rest))
+                check_event(replace(sample, fields=rest))
 
 
-def test_no_field_may_hold_something_else(events: list[TraceEvent]) -> None:
+def test_no_field_may_have_the_wrong_type(events: list[TraceEvent]) -> None:
     """Where a reader expects a name, a number or a message, there is one."""
-    strange = object()
-    for each in one_of_each(events):
-        for name in each.fields:
-            held = KINDS[each.kind].get(name, KINDS[each.kind].get(f"{name}?"))
-            if held != "plain":
-                with pytest.raises(TraceError, match=f"field '{name}' of '{each.kind}' is not "):
-                    check_event(replace(each, fields={**each.fields, name: strange}))
+    wrong_value = object()
+    for sample in first_event_of_each_kind(events):
+        for name in sample.fields:
+            field_type = KINDS[sample.kind].get(name, KINDS[sample.kind].get(f"{name}?"))
+            if field_type != "plain":
+                with pytest.raises(TraceError, match=f"field '{name}' of '{sample.kind}' is not "):
+                    check_event(replace(sample, fields={**sample.fields, name: wrong_value}))
 
 
-def refused(reason: str, **fields: object) -> TraceEvent:
+def refusal_event(reason: str, **fields: object) -> TraceEvent:
     """Return a refusal for *reason*."""
     message = {"type": "Prepare", "proposal_id": "1.A"}
-    said = {"instance": 1, "text": "", "sender": "A", "message": message, "reason": reason}
-    return event("refused", **{**said, **fields})
+    defaults = {"instance": 1, "text": "", "sender": "A", "message": message, "reason": reason}
+    return event("refused", **{**defaults, **fields})
 
 
 @pytest.mark.parametrize(
@@ -106,10 +106,13 @@ def refused(reason: str, **fields: object) -> TraceEvent:
         (event("disk", fault="wet"), "is not one of full, mended"),
         (event("wires", blocked=[["A", "B", "C"]]), "is not a list of pairs of names"),
         (event("wires", blocked=[["A", 1]]), "is not a list of pairs of names"),
-        (refused("promised"), "'refused' for 'promised' without its field 'promised_id'"),
-        (refused("ahead", promised_id="2.A"), "'refused' for 'ahead' without its field 'asked'"),
+        (refusal_event("promised"), "'refused' for 'promised' without its field 'promised_id'"),
         (
-            refused("promised", promised_id="2.A", message={"type": "OtherChain"}),
+            refusal_event("ahead", promised_id="2.A"),
+            "'refused' for 'ahead' without its field 'asked'",
+        ),
+        (
+            refusal_event("promised", promised_id="2.A", message={"type": "OtherChain"}),
             "'refused' for 'promised' is about a message without a proposal",
         ),
         (replace(TIMER_SET, seconds="now"), "an event's time must be a number of seconds"),  # type: ignore[arg-type]
@@ -173,10 +176,10 @@ def test_events_before_the_damage_can_be_read(tmp_path: Path) -> None:
     """A reader that wants it has it before the error comes."""
     path = tmp_path / "trace"
     path.write_text(f"{format_line(header())}\n{format_line(TIMER_SET)}\n{{", encoding="ascii")
-    found: list[TraceEvent] = []
+    events_read: list[TraceEvent] = []
 
     # A list keeps what was read before the error.
     with pytest.raises(TraceError):
-        found.extend(read_trace(path))
+        events_read.extend(read_trace(path))
 
-    assert found == [header(), TIMER_SET]
+    assert events_read == [header(), TIMER_SET]

@@ -15,7 +15,7 @@ from multipaxos.chain.effects import Answer, Outbox, Save, Timer
 from multipaxos.chain.events import Event, EventKind
 from multipaxos.chain.links import Chosen, DurableState, RequestID, Update, Updates
 from multipaxos.chain.messages import Envelope
-from multipaxos.composition import compose, describe, strategy_names
+from multipaxos.composition import compose, describe_strategies, strategy_names
 from multipaxos.trace import (
     ConsoleSink,
     FileSink,
@@ -27,7 +27,7 @@ from multipaxos.trace import (
     write_trace,
 )
 from multipaxos.trace.colours import STYLES, UID_STYLES
-from multipaxos.trace.console import REMEMBERED_MAX, stack_lines
+from multipaxos.trace.console import REMEMBERED_LINES_MAX, strategy_lines
 from multipaxos.trace.file import format_line, parse_line
 
 TWO_A = ProposalID(2, "A")
@@ -38,7 +38,7 @@ def _link(value: str) -> Updates:
     return Updates(updates=(Update(request_id=REQUEST, command=("SET", value), since=1),))
 
 
-HELLO = Accept(proposal_id=TWO_A, value=_link("hello"))
+ACCEPT_HELLO = Accept(proposal_id=TWO_A, value=_link("hello"))
 CHOSEN = Chosen(link=5, result=None)
 
 
@@ -66,7 +66,7 @@ def _resolved(value: str) -> Event:
     )
 
 
-class _Kept:
+class _RecordingSink:
     """A sink that keeps the events."""
 
     def __init__(self) -> None:
@@ -79,11 +79,11 @@ class _Kept:
         self.events.clear()
 
 
-def _play(observer: TraceObserver) -> None:
+def _emit_every_event_kind(observer: TraceObserver) -> None:
     """Do something of every kind."""
     observer.header("server", cluster="main", servers=["A", "B"], clock="boot", about={})
     observer.started(memory=True)
-    observer.delivered(_envelope("B", "A", HELLO))
+    observer.delivered(_envelope("B", "A", ACCEPT_HELLO))
     observer.sent(
         _envelope("A", "B", Accepted(acceptor="A", proposal_id=TWO_A, value=_link("hello")))
     )
@@ -95,8 +95,8 @@ def _play(observer: TraceObserver) -> None:
     observer.called(REQUEST, ("SET", "hello"))
     observer.answered(Answer(request_id=REQUEST, outcome=CHOSEN))
     observer.returned(REQUEST, ("SET", "hello"), CHOSEN)
-    observer.dropped(_envelope("A", "B", HELLO), "lost")
-    observer.duplicated(_envelope("A", "B", HELLO))
+    observer.dropped(_envelope("A", "B", ACCEPT_HELLO), "lost")
+    observer.duplicated(_envelope("A", "B", ACCEPT_HELLO))
     observer.datagram_refused("malformed datagram: no JSON", "127.0.0.1:9")
     observer.stopped()
     observer.halted("the disk is full")
@@ -104,9 +104,9 @@ def _play(observer: TraceObserver) -> None:
 
 def test_every_event_goes_to_every_sink() -> None:
     """The observer tells all sinks, in order, with the clock's time and the server's name."""
-    first, second = _Kept(), _Kept()
+    first, second = _RecordingSink(), _RecordingSink()
 
-    _play(TraceObserver("A", lambda: 1.5, [first, second]))
+    _emit_every_event_kind(TraceObserver("A", lambda: 1.5, [first, second]))
 
     assert first.events == second.events
     assert {(event.seconds, event.server) for event in first.events} == {(1.5, "A")}
@@ -131,24 +131,24 @@ def test_every_event_goes_to_every_sink() -> None:
     ]
 
 
-def test_silence_records_nothing() -> None:
+def test_the_silent_observer_records_nothing() -> None:
     """Without a sink nothing is made of the events."""
     silence = Silence()
-    kept = _Kept()
-    silence.sinks = (kept,)
+    recorder = _RecordingSink()
+    silence.sinks = (recorder,)
 
-    _play(silence)
+    _emit_every_event_kind(silence)
 
-    assert kept.events == []
+    assert recorder.events == []
 
 
 def test_file_has_one_object_a_line_and_reads_back(tmp_path: Path) -> None:
     """What the file sink writes is plain JSON, line by line, and equal to the events."""
-    kept = _Kept()
+    recorder = _RecordingSink()
     path = tmp_path / "trace"
-    observer = TraceObserver("A", lambda: 1.5, [kept, FileSink(path)])
+    observer = TraceObserver("A", lambda: 1.5, [recorder, FileSink(path)])
 
-    _play(observer)
+    _emit_every_event_kind(observer)
 
     lines = path.read_text(encoding="ascii").splitlines()
     assert json.loads(lines[2]) == {
@@ -176,15 +176,15 @@ def test_file_has_one_object_a_line_and_reads_back(tmp_path: Path) -> None:
             },
         },
     }
-    assert list(read_trace(path)) == kept.events
+    assert list(read_trace(path)) == recorder.events
     observer.close()
 
 
 def _header() -> TraceEvent:
-    kept = _Kept()
-    observer = TraceObserver("A", lambda: 0.5, [kept])
+    recorder = _RecordingSink()
+    observer = TraceObserver("A", lambda: 0.5, [recorder])
     observer.header("server", cluster="main", servers=["A"], clock="boot", about={})
-    return kept.events[0]
+    return recorder.events[0]
 
 
 def test_file_of_an_earlier_run_is_continued(tmp_path: Path) -> None:
@@ -243,10 +243,12 @@ def test_a_file_that_is_no_trace_is_left_alone(tmp_path: Path) -> None:
 
 def test_events_of_a_run_can_be_written_at_once(tmp_path: Path) -> None:
     """A simulator has them all in memory; the file is what the sink would have written."""
-    kept = _Kept()
-    _play(TraceObserver("A", lambda: 1.5, [kept, sink := FileSink(tmp_path / "one")]))
+    recorder = _RecordingSink()
+    _emit_every_event_kind(
+        TraceObserver("A", lambda: 1.5, [recorder, sink := FileSink(tmp_path / "one")])
+    )
 
-    write_trace(tmp_path / "two", kept.events)
+    write_trace(tmp_path / "two", recorder.events)
 
     sink.close()
     assert (tmp_path / "one").read_bytes() == (tmp_path / "two").read_bytes()
@@ -259,7 +261,7 @@ def test_malformed_lines_are_not_events(line: str) -> None:
         parse_line(line)
 
 
-def test_field_may_not_hide_the_time() -> None:
+def test_a_field_may_not_be_named_time() -> None:
     """A field named like the event's own would be taken for it: an error in our own code."""
     event = TraceEvent(seconds=1.0, server="A", kind="x", fields={"time": 2})
     with pytest.raises(AssertionError):
@@ -283,7 +285,9 @@ def test_console_shows_traffic_and_resolutions() -> None:
     """The console has a line for each message, refusal and resolution, and none for the rest."""
     stream = io.StringIO()
 
-    _play(TraceObserver("A", lambda: 1.5, [ConsoleSink(stream, on_closed=lambda _: None)]))
+    _emit_every_event_kind(
+        TraceObserver("A", lambda: 1.5, [ConsoleSink(stream, on_closed=lambda _: None)])
+    )
 
     assert stream.getvalue().splitlines() == [
         'A <- B  link 5  Accept 2.A  "hello"',
@@ -293,17 +297,19 @@ def test_console_shows_traffic_and_resolutions() -> None:
     ]
 
 
-def test_a_terminal_gets_the_lines_of_a_pipe_in_colour(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_terminal_gets_the_same_lines_as_a_pipe_but_in_colour(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """To the last character, but for the colours."""
     monkeypatch.delenv("FORCE_COLOR", raising=False)
     monkeypatch.delenv("NO_COLOR", raising=False)
     plain = io.StringIO()
-    _play(TraceObserver("A", lambda: 1.5, [ConsoleSink(plain)]))
+    _emit_every_event_kind(TraceObserver("A", lambda: 1.5, [ConsoleSink(plain)]))
     monkeypatch.setenv("FORCE_COLOR", "1")
     monkeypatch.setenv("TERM", "xterm-256color")
     coloured = io.StringIO()
 
-    _play(TraceObserver("A", lambda: 1.5, [ConsoleSink(coloured)]))
+    _emit_every_event_kind(TraceObserver("A", lambda: 1.5, [ConsoleSink(coloured)]))
 
     assert "\x1b[" in coloured.getvalue()
     assert "\x1b[" not in plain.getvalue()
@@ -339,7 +345,7 @@ def test_console_shows_the_refused_message_and_why() -> None:
     assert stream.getvalue() == 'A  refuses Accept 2.A  "x" of B: promised 3.C\n'
 
 
-def _say(observer: TraceObserver, *texts: str, kind: EventKind = EventKind.FOUNDED) -> None:
+def _emit_events(observer: TraceObserver, *texts: str, kind: EventKind = EventKind.FOUNDED) -> None:
     for text in texts:
         observer.happened(Event(kind=kind, template=text, details={}))
 
@@ -354,9 +360,9 @@ def test_repeated_traffic_is_counted() -> None:
     for _ in range(3):
         observer.sent(accept)
         observer.sent(other)
-    _say(observer, "waits", kind=EventKind.WAITING)
+    _emit_events(observer, "waits", kind=EventKind.WAITING)
     observer.sent(accept)
-    _say(observer, "founds")
+    _emit_events(observer, "founds")
     observer.sent(accept)
 
     assert stream.getvalue().splitlines() == [
@@ -406,36 +412,36 @@ def test_the_memory_of_repeated_lines_is_bounded() -> None:
     """Ever new lines are all printed, and not all remembered."""
     stream = io.StringIO()
     observer = TraceObserver("A", lambda: 0.0, [ConsoleSink(stream, on_closed=lambda _: None)])
-    for number in range(2 * REMEMBERED_MAX):
+    for number in range(2 * REMEMBERED_LINES_MAX):
         observer.datagram_refused("no JSON", f"127.0.0.1:{number}")
-    observer.datagram_refused("no JSON", f"127.0.0.1:{2 * REMEMBERED_MAX - 1}")
+    observer.datagram_refused("no JSON", f"127.0.0.1:{2 * REMEMBERED_LINES_MAX - 1}")
 
-    assert len(stream.getvalue().splitlines()) == 2 * REMEMBERED_MAX + 1
+    assert len(stream.getvalue().splitlines()) == 2 * REMEMBERED_LINES_MAX + 1
 
 
 @pytest.mark.parametrize("width", [60, 80])
-def test_stack_is_wrapped_on_a_terminal(width: int) -> None:
+def test_the_strategy_list_is_wrapped_on_a_terminal(width: int) -> None:
     """No sentence about a strategy is cut, and none is wider than the screen."""
     console = Console(file=io.StringIO(), width=width, force_terminal=True)
-    description = describe(compose(strategy_names(master=True)))
+    description = describe_strategies(compose(strategy_names(master=True)))
 
-    _, *shown = [line.plain for line in stack_lines(description, console)]
+    _, *lines = [line.plain for line in strategy_lines(description, console)]
 
-    assert all(len(line) <= width for line in shown)
-    assert " ".join(shown).split() == description.split()
+    assert all(len(line) <= width for line in lines)
+    assert " ".join(lines).split() == description.split()
 
 
-def test_stack_in_a_pipe_has_a_line_for_each_strategy() -> None:
+def test_the_strategy_list_is_not_wrapped_in_a_pipe() -> None:
     """A program that reads the output gets whole lines."""
-    description = describe(compose(strategy_names(master=True)))
+    description = describe_strategies(compose(strategy_names(master=True)))
 
-    _, *shown = [line.plain for line in stack_lines(description, Console(file=io.StringIO()))]
+    _, *lines = [line.plain for line in strategy_lines(description, Console(file=io.StringIO()))]
 
-    assert [line.strip() for line in shown] == description.splitlines()
+    assert [line.strip() for line in lines] == description.splitlines()
 
 
 def _luminance(colour: str) -> float:
-    parts = [int(colour[place : place + 2], 16) / 255 for place in (1, 3, 5)]
+    parts = [int(colour[offset : offset + 2], 16) / 255 for offset in (1, 3, 5)]
     linear = [p / 12.92 if p <= 0.03928 else ((p + 0.055) / 1.055) ** 2.4 for p in parts]
     return 0.2126 * linear[0] + 0.7152 * linear[1] + 0.0722 * linear[2]
 
@@ -455,11 +461,11 @@ class _ClosedPipe(io.StringIO):
         raise BrokenPipeError(text)
 
 
-def test_console_without_a_reader_says_so_once() -> None:
+def test_a_broken_pipe_is_reported_once() -> None:
     """When nobody reads any more the owner is told, once, and nothing else happens."""
     closed: list[OSError] = []
     sink = ConsoleSink(_ClosedPipe(), on_closed=closed.append)
 
-    _play(TraceObserver("A", lambda: 0.0, [sink]))
+    _emit_every_event_kind(TraceObserver("A", lambda: 0.0, [sink]))
 
     assert [type(error) for error in closed] == [BrokenPipeError]

@@ -9,24 +9,24 @@ from tests.servers.cluster import Cluster
 
 from multipaxos.configuration.config import load_config
 from multipaxos.configuration.password_hash import hash_password
-from multipaxos.configuration.users import User, Users, written
+from multipaxos.configuration.users import User, Users, format_users_file
 
-SERVER = '\n[servers.A]\npeer = "127.0.0.1:7101"\nclient = "127.0.0.1:7001"\n'
+SERVER_TOML = '\n[servers.A]\npeer = "127.0.0.1:7101"\nclient = "127.0.0.1:7001"\n'
 RELOAD_SECONDS = 2
 
 
 @cache
-def hashed(password: str) -> str:
+def cheap_hash(password: str) -> str:
     """Return a hash of *password* that is quick to check."""
     return hash_password(password, cost=1)
 
 
-def user(*passwords: str, **rights: Any) -> User:
+def make_user(*passwords: str, **rights: Any) -> User:
     """Return a user with these *passwords*; by default ``pw``."""
-    return User(passwords=tuple(map(hashed, passwords or ["pw"])), **rights)
+    return User(passwords=tuple(map(cheap_hash, passwords or ["pw"])), **rights)
 
 
-class Site(Cluster):
+class ServerWithUsers(Cluster):
     """One server that reads its configuration and its users from files."""
 
     def __init__(
@@ -34,24 +34,26 @@ class Site(Cluster):
     ) -> None:
         """Start it in *directory* with *users*, and with further top-level *settings*."""
         self.directory = directory
-        self.save("password", "root")
+        self.write_file("password", "root")
         if users is not None:
-            self.save("users.toml", written(users))
+            self.write_file("users.toml", format_users_file(users))
             settings += '\nusers_file = "users.toml"'
-        config = load_config(self.save("cluster.toml", f'cluster = "main"\n{settings}{SERVER}'))
+        config = load_config(
+            self.write_file("cluster.toml", f'cluster = "main"\n{settings}{SERVER_TOML}')
+        )
         options = {"config": config, "state": state}
         super().__init__(directory, uids="A", has_master=False, options=options)
 
-    def save(self, name: str, text: str) -> Path:
+    def write_file(self, name: str, text: str) -> Path:
         """Write a private file."""
         path = self.directory / name
         path.write_text(text)
         path.chmod(0o600)
         return path
 
-    def change(self, users: Users) -> None:
+    def replace_users(self, users: Users) -> None:
         """Replace the users' file, and wait for as long as the manual says."""
-        self.save("users.toml", written(users))
+        self.write_file("users.toml", format_users_file(users))
         self.run(RELOAD_SECONDS)
 
     def log_in(self, name: str, password: str = "pw") -> Client:  # noqa: S107 - a test's
@@ -61,5 +63,5 @@ class Site(Cluster):
         return client
 
 
-running = Site
+running = ServerWithUsers
 """The name by which the tests of the manual know it."""

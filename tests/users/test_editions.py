@@ -1,6 +1,6 @@
 """A hand edit of the newest users' file wins, even if it restores what an earlier file had."""
 
-from multipaxos.configuration.user_editions import edition_of, stamped
+from multipaxos.configuration.user_editions import edition_of, with_new_stamp
 
 ANN = '[users.ann]\nwrite = ["a"]\n'
 CAROL = '[users.carol]\nwrite = ["c"]\n'
@@ -8,12 +8,14 @@ CAROL = '[users.carol]\nwrite = ["c"]\n'
 
 def test_removing_the_newest_user_by_hand_revokes_that_user() -> None:
     """Neither the file with that user nor the earlier one then replaces the edit."""
-    first = stamped(ANN, before="", now_milliseconds=1)
-    second = stamped(first + CAROL, before=first, now_milliseconds=2)
-    shared = edition_of(second).in_place_of(edition_of(first).file)
+    first = with_new_stamp(ANN, old_text="", now_milliseconds=1)
+    second = with_new_stamp(first + CAROL, old_text=first, now_milliseconds=2)
+    shared = edition_of(second).superseding(edition_of(first).file)
     edited = edition_of(second.replace(CAROL, ""), 3)
 
     assert edited.is_newer_than(shared)
 
-    shared = edited.in_place_of(shared)
-    assert not any(one.is_newer_than(shared) for one in (edited, *map(edition_of, (first, second))))
+    shared = edited.superseding(shared)
+    assert not any(
+        edition.is_newer_than(shared) for edition in (edited, *map(edition_of, (first, second)))
+    )

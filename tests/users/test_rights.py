@@ -5,34 +5,34 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 import pytest
-from tests.users.server import Site, user
+from tests.users.server import ServerWithUsers, make_user
 from typing_extensions import override
 
-from multipaxos.front_end.commands.command_table import Table, ask
-from multipaxos.front_end.commands.interpreter import TABLE
+from multipaxos.front_end.commands.command_table import CommandTable, local_command
+from multipaxos.front_end.commands.interpreter import COMMAND_TABLE
 from multipaxos.front_end.rights import Rights
-from multipaxos.machines.declaring.declarations import Table as Declarations
+from multipaxos.machines.declaring.declarations import DeclarationTable as Declarations
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.state_machine import Command, CommandForm, StateMachine
 
 USERS = {
-    "ann": user(write=("ann/", "é/"), read=("shared/",)),
-    "bob": user(write=("bob/",)),
-    "default": user(write=("default/",)),
-    "operator": user(admin=True),
-    "reader": user(read=("",)),
-    "owner": user(write=("",)),
+    "ann": make_user(write=("ann/", "é/"), read=("shared/",)),
+    "bob": make_user(write=("bob/",)),
+    "default": make_user(write=("default/",)),
+    "operator": make_user(admin=True),
+    "reader": make_user(read=("",)),
+    "owner": make_user(write=("",)),
 }
-LACKS = "-NOPERM user ann lacks the right to"
+NOPERM_PREFIX = "-NOPERM user ann lacks the right to"
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Site:
+def site(tmp_path: Path) -> ServerWithUsers:
     """Return a server with USERS."""
-    return Site(tmp_path, USERS)
+    return ServerWithUsers(tmp_path, USERS)
 
 
-def test_a_listing_must_stay_within_a_prefix(site: Site) -> None:
+def test_a_listing_must_stay_within_a_prefix(site: ServerWithUsers) -> None:
     """What counts is the pattern up to its first wildcard."""
     ann = site.log_in("ann")
     site.log_in("owner").ask("MSET", "ann/1", "a", "anna", "b", "shared/1", "c")
@@ -43,35 +43,37 @@ def test_a_listing_must_stay_within_a_prefix(site: Site) -> None:
         ["shared/1", "c"],
     ]
     assert ann.ask("SCAN", "0", "COUNT", "99", "match", "ann/*") == ["0", ["ann/1"]]
-    assert ann.ask("KEYS", "ann*") == f"{LACKS} read all keys that begin with 'ann'"
-    assert ann.ask("SCAN", "0", "TYPE", "ann/") == f"{LACKS} read all keys"
+    assert ann.ask("KEYS", "ann*") == f"{NOPERM_PREFIX} read all keys that begin with 'ann'"
+    assert ann.ask("SCAN", "0", "TYPE", "ann/") == f"{NOPERM_PREFIX} read all keys"
 
 
-def test_prefixes_and_refusals_work_for_any_bytes(site: Site) -> None:
+def test_prefixes_and_refusals_work_for_any_bytes(site: ServerWithUsers) -> None:
     """A key cannot break out of its error's line."""
     ann = site.log_in("ann")
 
     assert ann.ask("SET", "é/".encode() + b"\xff\0", b"\xfe") == "OK"
-    assert ann.ask("GET", b"\xc3\r\n+OK") == f"{LACKS} read the key '\\xc3\\r\\n+OK'"
+    assert ann.ask("GET", b"\xc3\r\n+OK") == f"{NOPERM_PREFIX} read the key '\\xc3\\r\\n+OK'"
 
 
 @pytest.mark.parametrize("command", [("GET",), ("SET", "ann/x"), ("CAS", "ann/x", "ann/y")])
-def test_the_value_without_a_key_needs_all_keys(site: Site, command: tuple[str, ...]) -> None:
+def test_the_keyless_value_needs_permission_for_all_keys(
+    site: ServerWithUsers, command: tuple[str, ...]
+) -> None:
     """Its value is not mistaken for a key."""
     assert site.log_in("ann").ask(*command).endswith("all keys")
 
 
-def test_the_status_hides_the_value(site: Site) -> None:
+def test_the_status_hides_the_keyless_value_from_a_restricted_user(site: ServerWithUsers) -> None:
     """Everything else in it is for every user."""
     site.log_in("owner").ask("SET", "the only value")
 
     statuses = [json.loads(site.log_in(n).ask("MULTIPAXOS", "STATUS")) for n in ("ann", "reader")]
 
-    assert [each["value"] for each in statuses] == ["(hidden)", "the only value"]
+    assert [status["value"] for status in statuses] == ["(hidden)", "the only value"]
     assert statuses[0]["users"] == site.server.logins.digest
 
 
-def test_a_refused_command_spoils_its_transaction(site: Site) -> None:
+def test_a_refused_command_aborts_its_transaction(site: ServerWithUsers) -> None:
     """As in Redis, none of it runs."""
     ann = site.log_in("ann")
 
@@ -81,7 +83,7 @@ def test_a_refused_command_spoils_its_transaction(site: Site) -> None:
     assert ann.ask("GET", "ann/1") is None
 
 
-def test_scripts_of_two_users_in_one_batch_keep_their_rights(site: Site) -> None:
+def test_scripts_of_two_users_in_one_batch_keep_their_rights(site: ServerWithUsers) -> None:
     """A declared key is checked before the script runs, and any other when it is used."""
     ann, bob = site.log_in("ann"), site.log_in("bob")
     script = ("EVAL", "return redis.call('INCR', 'bob/n')", "0")
@@ -91,13 +93,13 @@ def test_scripts_of_two_users_in_one_batch_keep_their_rights(site: Site) -> None
     site.run(1)
 
     assert bob.read()[1:] == [1, 2]
-    assert ann.read()[1].startswith(f"{LACKS} write the key 'bob/n'")
-    assert ann.ask("EVAL", "return 1", "1", "bob/n") == f"{LACKS} read the key 'bob/n'"
+    assert ann.read()[1].startswith(f"{NOPERM_PREFIX} write the key 'bob/n'")
+    assert ann.ask("EVAL", "return 1", "1", "bob/n") == f"{NOPERM_PREFIX} read the key 'bob/n'"
 
 
 @pytest.mark.parametrize("name, keyless", [("ann", []), ("reader", [[None, '"the only value"']])])
 def test_the_value_without_a_key_reaches_only_watchers_who_read_all(
-    site: Site, name: str, keyless: list[Any]
+    site: ServerWithUsers, name: str, keyless: list[Any]
 ) -> None:
     """A watch of any prefix would report it."""
     watcher, owner = site.log_in(name), site.log_in("owner")
@@ -110,59 +112,63 @@ def test_the_value_without_a_key_reaches_only_watchers_who_read_all(
     assert changes == [*keyless, ["ann/1", '"2"'], ["ann/1", "null"]]
 
 
-def test_a_watch_needs_the_right_to_all_that_it_covers(site: Site) -> None:
+def test_a_watch_needs_the_right_to_all_that_it_covers(site: ServerWithUsers) -> None:
     """Otherwise it would be silent about some keys. The WATCH of a transaction needs it, too."""
     ann, watch = site.log_in("ann"), ("MULTIPAXOS", "WATCH", "0", "0")
 
-    assert ann.ask(*watch, "a") == ann.ask("WATCH", "ann/1", "a") == f"{LACKS} read the key 'a'"
-    assert ann.ask(*watch, "PREFIX", "a") == f"{LACKS} read all keys that begin with 'a'"
-    assert ann.ask(*watch) == ann.ask(*watch, "PREFIX", "") == f"{LACKS} read all keys"
+    assert (
+        ann.ask(*watch, "a")
+        == ann.ask("WATCH", "ann/1", "a")
+        == f"{NOPERM_PREFIX} read the key 'a'"
+    )
+    assert ann.ask(*watch, "PREFIX", "a") == f"{NOPERM_PREFIX} read all keys that begin with 'a'"
+    assert ann.ask(*watch) == ann.ask(*watch, "PREFIX", "") == f"{NOPERM_PREFIX} read all keys"
 
 
-def test_a_user_who_writes_has_a_place_of_its_own_for_anchors(site: Site) -> None:
+def test_a_user_may_write_only_its_own_session_lease_keys(site: ServerWithUsers) -> None:
     """Whoever could delete another's anchor could free its locks."""
     ann = site.log_in("ann")
 
     assert ann.ask("SET", "#session/ann/1", "anchor") == "OK"
     for key in ("#session/bob/1", "#session/anna/1", "#session/1"):
-        assert ann.ask("DEL", key) == f"{LACKS} write the key '{key}'"
+        assert ann.ask("DEL", key) == f"{NOPERM_PREFIX} write the key '{key}'"
     assert site.log_in("reader").ask("SET", "#session/reader/1", "1").startswith("-NOPERM")
 
 
-def test_a_remembered_result_goes_only_to_its_user(site: Site) -> None:
+def test_a_cached_result_is_returned_only_to_its_user(site: ServerWithUsers) -> None:
     """Another user's request with the same id is a new request, and a retry is none."""
     site.log_in("owner").ask("MSET", "ann/1", "ann's", "bob/1", "bob's", "default/1", "default's")
 
-    def take(name: str, client: str = "c") -> Any:
+    def getdel(name: str, client: str = "c") -> Any:
         return site.log_in(name).ask(
             "MULTIPAXOS", "PROPOSE", client, "1", "0", "GETDEL", f"{name}/1"
         )
 
-    first = take("ann")
+    first = getdel("ann")
     history = json.loads(site.log_in("reader").ask("MULTIPAXOS", "HISTORY", "1"))
-    in_chain = "user:" + json.dumps(history).partition("user:")[2][:32]
+    stored_client_id = "user:" + json.dumps(history).partition("user:")[2][:32]
 
-    assert [first[1], take("bob")[1], take("default")[1]] == [
+    assert [first[1], getdel("bob")[1], getdel("default")[1]] == [
         '"ann\'s"',
         '"bob\'s"',
         '"default\'s"',
     ]
-    assert take("ann") == first
-    assert take("bob", in_chain)[1] == "null"
-    assert take("default", in_chain).startswith("-NOPERM")
+    assert getdel("ann") == first
+    assert getdel("bob", stored_client_id)[1] == "null"
+    assert getdel("default", stored_client_id).startswith("-NOPERM")
 
 
-def test_a_retry_is_not_applied_again_after_a_change_of_rights(site: Site) -> None:
+def test_a_retry_is_not_applied_again_after_a_change_of_rights(site: ServerWithUsers) -> None:
     """The chain knows the client under the same name."""
     request = ("MULTIPAXOS", "PROPOSE", "c", "1", "0", "INCR", "ann/n")
     first = site.log_in("ann").ask(*request)
 
-    site.change({"ann": user(write=("",), admin=True)})
+    site.replace_users({"ann": make_user(write=("",), admin=True)})
 
     assert site.log_in("ann").ask(*request) == first
 
 
-ADMINISTRATION = [
+ADMIN_COMMANDS = [
     "MULTIPAXOS RULES SET 0 quota_mib 5",
     "MULTIPAXOS MEMBERS REMOVE 0 B",
     "MULTIPAXOS PROPOSE c 1 0 MULTIPAXOS MEMBERS REMOVE 0 B",
@@ -171,25 +177,27 @@ ADMINISTRATION = [
     "CLIENT LIST",
     "SCRIPT FLUSH",
 ]
-ON_ALL_KEYS = ["MULTIPAXOS HISTORY 1", "MULTIPAXOS BACKUP", "MULTIPAXOS BACKUP STALE"]
+READ_ALL_COMMANDS = ["MULTIPAXOS HISTORY 1", "MULTIPAXOS BACKUP", "MULTIPAXOS BACKUP STALE"]
 
 
-def test_administration_and_backups_are_separate_rights(site: Site) -> None:
+def test_administration_and_backups_are_separate_rights(site: ServerWithUsers) -> None:
     """An administrator reads no key, and a backup job removes no member."""
-    for command in ADMINISTRATION + ON_ALL_KEYS:
+    for command in ADMIN_COMMANDS + READ_ALL_COMMANDS:
         replies = {name: site.log_in(name).ask(*command.split()) for name in USERS}
 
         allowed = {name for name, reply in replies.items() if "NOPERM" not in repr(reply)}
-        assert allowed == ({"reader", "owner"} if command in ON_ALL_KEYS else {"operator"}), command
+        assert allowed == ({"reader", "owner"} if command in READ_ALL_COMMANDS else {"operator"}), (
+            command
+        )
 
 
 def test_a_command_that_declares_no_right_needs_all(
-    site: Site, monkeypatch: pytest.MonkeyPatch
+    site: ServerWithUsers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Whoever forgets to think of rights has opened nothing."""
-    table = Table()
-    table.serves("NOVELTY")(ask)
-    monkeypatch.setitem(TABLE, "NOVELTY", table["NOVELTY"])
+    table = CommandTable()
+    table.register("NOVELTY")(local_command)
+    monkeypatch.setitem(COMMAND_TABLE, "NOVELTY", table["NOVELTY"])
 
     assert all(site.log_in(name).ask("NOVELTY").startswith("-NOPERM") for name in USERS)
 
@@ -211,7 +219,7 @@ def test_a_new_command_gets_its_rights_from_its_usage(
     declarations.writes(usage)(lambda *_: None)
     monkeypatch.setitem(Dictionary.commands, name, declarations[name])
     monkeypatch.setitem(Dictionary.forms, name, declarations[name].form)
-    rights = Rights.of("ann", USERS["ann"])
+    rights = Rights.from_user("ann", USERS["ann"])
 
     assert rights.refusal((name, *allowed.split()), Dictionary()) is None
     assert "bob/" in str(rights.refusal((name, *refused.split()), Dictionary()))
@@ -235,11 +243,11 @@ class Ledger(StateMachine):
         return state, len(command)
 
 
-def test_a_custom_machine_is_checked_by_its_forms(tmp_path: Path) -> None:
+def test_a_custom_machine_is_checked_by_its_declared_key_positions(tmp_path: Path) -> None:
     """A command that names no key needs the right to all."""
-    with Site(tmp_path, USERS, state=f"{__name__}:Ledger") as site:
+    with ServerWithUsers(tmp_path, USERS, state=f"{__name__}:Ledger") as site:
         ann = site.log_in("ann")
 
         assert ann.ask("BALANCE", "shared/1") == 2
-        assert ann.ask("BALANCE", "bob/1") == f"{LACKS} read the key 'bob/1'"
-        assert ann.ask("TRANSACTION", "2", "BALANCE", "ann/1") == f"{LACKS} write all keys"
+        assert ann.ask("BALANCE", "bob/1") == f"{NOPERM_PREFIX} read the key 'bob/1'"
+        assert ann.ask("TRANSACTION", "2", "BALANCE", "ann/1") == f"{NOPERM_PREFIX} write all keys"

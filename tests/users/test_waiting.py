@@ -4,16 +4,16 @@ import json
 from pathlib import Path
 
 import pytest
-from tests.users.server import Site, user
-from tests.users.ways import WAYS
+from tests.users.request_paths import REQUEST_PATHS
+from tests.users.server import ServerWithUsers, make_user
 
-from multipaxos.front_end.commands.interpreter import TABLE
+from multipaxos.front_end.commands.interpreter import COMMAND_TABLE
 from multipaxos.front_end.port.channels import PATTERNS_MAX, SEARCHED_CHARACTERS_MAX
 
-USERS = {"ann": user(write=("ann/",), read=("shared/",)), "owner": user(write=("",))}
-NAMING_CHANNELS = [
+USERS = {"ann": make_user(write=("ann/",), read=("shared/",)), "owner": make_user(write=("",))}
+CHANNEL_COMMANDS = [
     usage.partition(" [")[0].removesuffix(" channel").removesuffix(" pattern")
-    for name, rows in TABLE.items()
+    for name, rows in COMMAND_TABLE.items()
     for usage in (entry.form.usage for entry in rows.values())
     if ("channel" in usage or name == "PSUBSCRIBE") and "UNSUBSCRIBE" not in name
 ]
@@ -21,19 +21,19 @@ NAMING_CHANNELS = [
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Site:
+def site(tmp_path: Path) -> ServerWithUsers:
     """Return a server with an audit log."""
-    return Site(tmp_path, USERS, 'audit_file = "audit.jsonl"')
+    return ServerWithUsers(tmp_path, USERS, 'audit_file = "audit.jsonl"')
 
 
-def audited(site: Site) -> list[tuple[str, str, list[str]]]:
+def read_audit_log(site: ServerWithUsers) -> list[tuple[str, str, list[str]]]:
     """Return who wrote what."""
     lines = map(json.loads, (site.directory / "audit.jsonl").read_text().splitlines())
     return [(line["user"], line["command"], line["keys"]) for line in lines]
 
 
-@pytest.mark.parametrize("command", NAMING_CHANNELS)
-def test_a_channel_needs_the_right_to_read(site: Site, command: str) -> None:
+@pytest.mark.parametrize("command", CHANNEL_COMMANDS)
+def test_a_channel_needs_the_right_to_read(site: ServerWithUsers, command: str) -> None:
     """One name too many refuses the whole command."""
     ann = site.log_in("ann")
 
@@ -44,7 +44,7 @@ def test_a_channel_needs_the_right_to_read(site: Site, command: str) -> None:
     assert "shared/news" in ann.ask(*command.split(), "shared/news")
 
 
-def test_a_wide_subscription_shows_only_what_may_be_read(site: Site) -> None:
+def test_a_wildcard_subscription_delivers_only_readable_channels(site: ServerWithUsers) -> None:
     """Sentinel's clients subscribe to these with any user. The rights of the moment count."""
     ann, demoted, owner = site.log_in("ann"), site.log_in("owner"), site.log_in("owner")
     ann.ask_all(("PSUBSCRIBE", "*"), ("PSUBSCRIBE", "[-+b]*"), ("SUBSCRIBE", "+secret"))
@@ -58,7 +58,7 @@ def test_a_wide_subscription_shows_only_what_may_be_read(site: Site) -> None:
     assert (ann.read(), demoted.read()) == ([["pmessage", "*", "shared/news", "x"]], [])
 
 
-def test_pubsub_shows_only_what_may_be_read(site: Site) -> None:
+def test_pubsub_shows_only_what_may_be_read(site: ServerWithUsers) -> None:
     """The names of channels are as secret as those of keys."""
     site.log_in("owner").send(("SUBSCRIBE", "bob/a", "ann/a"), ("PSUBSCRIBE", "bob/*", "ann/*"))
 
@@ -67,21 +67,21 @@ def test_pubsub_shows_only_what_may_be_read(site: Site) -> None:
     assert replies == [["ann/a"], 1]
 
 
-def test_a_message_needs_the_right_to_write_and_is_audited(site: Site) -> None:
+def test_a_message_needs_the_right_to_write_and_is_audited(site: ServerWithUsers) -> None:
     """By every way. The log has its channel, and not its text."""
-    listener = site.log_in("owner")
-    listener.ask("PSUBSCRIBE", "*")
+    subscriber = site.log_in("owner")
+    subscriber.ask("PSUBSCRIBE", "*")
 
-    for send in WAYS.values():
+    for send in REQUEST_PATHS.values():
         assert "NOPERM" in repr(send(site.log_in("ann"), (b"PUBLISH", b"shared/news", b"x")))
         send(site.log_in("ann"), (b"PUBLISH", b"ann/news", b"x"))
     site.run(0.1)
 
-    assert listener.read()[1:] == [["pmessage", "*", "ann/news", "x"]] * len(WAYS)
-    assert audited(site) == [("ann", "PUBLISH", ["ann/news"])] * len(WAYS)
+    assert subscriber.read()[1:] == [["pmessage", "*", "ann/news", "x"]] * len(REQUEST_PATHS)
+    assert read_audit_log(site) == [("ann", "PUBLISH", ["ann/news"])] * len(REQUEST_PATHS)
 
 
-def test_a_pop_is_audited_and_a_wait_is_not(site: Site) -> None:
+def test_a_pop_is_audited_and_a_wait_is_not(site: ServerWithUsers) -> None:
     """A worker that polls an empty queue would fill the log."""
     ann = site.log_in("ann")
 
@@ -90,16 +90,18 @@ def test_a_pop_is_audited_and_a_wait_is_not(site: Site) -> None:
     site.log_in("owner").ask("RPUSH", "ann/q", "x")
     site.run(0.1)
 
-    assert audited(site) == [("owner", "RPUSH", ["ann/q"]), ("ann", "BLPOP", ["ann/q"])]
+    assert read_audit_log(site) == [("owner", "RPUSH", ["ann/q"]), ("ann", "BLPOP", ["ann/q"])]
 
 
-def test_a_revoked_user_waits_no_longer(site: Site) -> None:
+def test_a_revoked_users_blocked_and_subscribed_connections_are_closed(
+    site: ServerWithUsers,
+) -> None:
     """It gets neither an element nor a message."""
     waiter, subscriber = site.log_in("ann"), site.log_in("ann")
     waiter.send(("BLPOP", "ann/q", "0"))
     subscriber.ask("SUBSCRIBE", "ann/news")
 
-    site.change({"owner": USERS["owner"]})
+    site.replace_users({"owner": USERS["owner"]})
     owner = site.log_in("owner")
     replies = owner.ask_all(("RPUSH", "ann/q", "x"), ("PUBLISH", "ann/news", "x"))
     site.run(0.1)
@@ -109,7 +111,7 @@ def test_a_revoked_user_waits_no_longer(site: Site) -> None:
 
 
 @pytest.mark.slow
-def test_a_user_cannot_use_up_the_patterns_of_others(site: Site) -> None:
+def test_a_user_cannot_use_up_the_patterns_of_others(site: ServerWithUsers) -> None:
     """The limit counts all connections of one user, and frees what they give up."""
     first, second = site.log_in("ann"), site.log_in("ann")
     first.send(*(("PSUBSCRIBE", f"ann/{number}") for number in range(PATTERNS_MAX)))
@@ -121,7 +123,7 @@ def test_a_user_cannot_use_up_the_patterns_of_others(site: Site) -> None:
     assert second.ask("PSUBSCRIBE", "ann/more") == ["psubscribe", "ann/more", 1]
 
 
-def test_a_user_s_patterns_are_limited_by_what_they_cost_to_match(site: Site) -> None:
+def test_a_user_s_patterns_are_limited_by_what_they_cost_to_match(site: ServerWithUsers) -> None:
     """What follows a star is tried at each place of a channel, while all deliveries wait."""
     ann, tail = site.log_in("ann"), "a?" * 100
     fitting = SEARCHED_CHARACTERS_MAX // len(tail)

@@ -5,15 +5,15 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.valkey.world import World
+from tests.valkey.simulation import KeeperSimulation
 
 from multipaxos.valkey import term
 
 
 @pytest.fixture
-def world() -> Iterator[World]:
+def world() -> Iterator[KeeperSimulation]:
     """Yield an empty cluster."""
-    world = World()
+    world = KeeperSimulation()
     yield world
     world.close()
 

@@ -8,12 +8,14 @@ import pytest
 
 from multipaxos.configuration.address import Address, ConfigError
 from multipaxos.valkey.access import check_access, restrict_tls
-from multipaxos.valkey.settings import Settings, read_settings
+from multipaxos.valkey.settings import ValkeySettings, read_settings
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("newline", ["\n", "\r\n"])
-def test_file_is_read_as_people_save_it(tmp_path: Path, encoding: str, newline: str) -> None:
+def test_file_is_read_in_any_common_encoding_and_newline_style(
+    tmp_path: Path, encoding: str, newline: str
+) -> None:
     """Includes and users are read in place, and what the keeper needs is left out."""
     (tmp_path / "1 more.conf").write_text("Port 6379\nloadmodule 'my module.so' a\n")
     (tmp_path / "users.acl").write_text("user ann on >é\n", encoding, newline=newline)
@@ -23,7 +25,11 @@ def test_file_is_read_as_people_save_it(tmp_path: Path, encoding: str, newline: 
     settings = read_settings(tmp_path / "valkey.conf")
 
     module = f'loadmodule "{tmp_path}/my module.so" a'
-    assert [one.text() for one in settings.passed] == ["maxmemory 1gb", module, "user ann on >é"]
+    assert [directive.text() for directive in settings.effective_directives] == [
+        "maxmemory 1gb",
+        module,
+        "user ann on >é",
+    ]
     assert [*settings.ignored] == ["dir", "port"]
 
 
@@ -53,7 +59,7 @@ def test_bad_file_is_refused(
         read_settings(tmp_path / "valkey.conf")
 
 
-def test_path_stays_one_word() -> None:
+def test_path_is_quoted_so_that_it_cannot_inject_a_directive() -> None:
     """A directory's name cannot add a directive."""
     text = read_settings(None).text(socket=Path('/a"\nport 1'), password="secret")
 
@@ -61,7 +67,7 @@ def test_path_stays_one_word() -> None:
     assert "secret" not in text
 
 
-def settings_of(folder: Path, text: str) -> Settings:
+def parse_settings(folder: Path, text: str) -> ValkeySettings:
     """Return the settings in a file with this *text*."""
     (folder / "valkey.conf").write_text(text)
     return read_settings(folder / "valkey.conf")
@@ -71,13 +77,13 @@ def settings_of(folder: Path, text: str) -> Settings:
     "typed, word",
     [(r"a\b#", r"a\b#"), (r'"\x41\t\""', 'A\t"'), (r"'it\'s \n'", r"it's \n"), ("a\xa0", "a\xa0")],
 )
-def test_words_are_split_as_valkey_does(tmp_path: Path, typed: str, word: str) -> None:
+def test_arguments_are_split_as_in_valkey(tmp_path: Path, typed: str, word: str) -> None:
     """And Valkey gets the same word."""
-    (directive,) = settings_of(tmp_path, f"requirepass {typed}").passed
+    (directive,) = parse_settings(tmp_path, f"requirepass {typed}").effective_directives
 
     assert (
         directive.arguments
-        == settings_of(tmp_path, directive.text()).passed[0].arguments
+        == parse_settings(tmp_path, directive.text()).effective_directives[0].arguments
         == (word,)
     )
 
@@ -93,20 +99,20 @@ def test_words_are_split_as_valkey_does(tmp_path: Path, typed: str, word: str) -
         ("port 0\nunixsocket /run/valkey.sock", False, "would need no password"),
     ],
 )
-def test_restriction_that_cannot_hold_is_refused(
+def test_restriction_that_cannot_be_enforced_is_refused(
     tmp_path: Path, text: str, uses_tls: bool, cause: str
 ) -> None:
     """The keeper would let somebody in whom Valkey would keep out."""
     with pytest.raises(ConfigError, match=cause):
         check_access(
-            settings_of(tmp_path, text), Address(host="10.0.0.1", port=1), uses_tls=uses_tls
+            parse_settings(tmp_path, text), Address(host="10.0.0.1", port=1), uses_tls=uses_tls
         )
 
 
 def test_other_restrictions_are_obeyed_or_warned_of(tmp_path: Path) -> None:
     """The file that packages ship binds to the loopback address, and must keep working."""
     text = "bind 127.0.0.1 -::1\ntls-port 1\ntls-auth-clients optional\ntls-protocols TLSv1.3"
-    settings, context = settings_of(tmp_path, text), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    settings, context = parse_settings(tmp_path, text), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
 
     restrict_tls(context, settings)
 
@@ -127,11 +133,14 @@ def test_other_restrictions_are_obeyed_or_warned_of(tmp_path: Path) -> None:
         ("requirepass a\nuser worker on nopass reset on", False),
     ],
 )
-def test_any_user_without_a_password_counts(
+def test_public_listening_is_refused_if_any_user_has_no_password(
     tmp_path: Path, narrow: str, users: str, is_refused: bool
 ) -> None:
     """Protected mode looks only at the default user. Of a user's rules, the last one wins."""
-    settings, listen = settings_of(tmp_path, f"{narrow}\n{users}"), Address(host="0.0.0.0", port=1)  # noqa: S104
+    settings, listen = (
+        parse_settings(tmp_path, f"{narrow}\n{users}"),
+        Address(host="0.0.0.0", port=1),
+    )  # noqa: S104
 
     with (
         pytest.raises(ConfigError, match="no password as the user") if is_refused else nullcontext()

@@ -1,11 +1,11 @@
 """Snapshots keep the stored data bounded, and the quota loses nothing."""
 
 import pytest
-from tests.valkey.world import Host, World, size_of
+from tests.valkey.simulation import KeeperHost, KeeperSimulation, quota_bytes
 
 from multipaxos.valkey import snapshots
-from multipaxos.valkey.replication import Dump
-from multipaxos.valkey.stored_log import SPARE_BYTES
+from multipaxos.valkey.replication import RdbDownload
+from multipaxos.valkey.stored_log import BALLAST_BYTES
 
 MIB = 2**20
 VALUE = "x" * (MIB // 8)
@@ -17,7 +17,7 @@ def _short_log(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshots, "LOG_BYTES_MIN", LOG_BYTES_MIN)
 
 
-def fill(world: World, primary: Host) -> dict[str, str]:
+def write_until_full(world: KeeperSimulation, primary: KeeperHost) -> dict[str, str]:
     """Add keys until Valkey refuses them for good, and return them."""
     keys: dict[str, str] = {}
     while not primary.valkey.is_full:
@@ -26,88 +26,88 @@ def fill(world: World, primary: Host) -> dict[str, str]:
     return keys
 
 
-def test_endless_load_takes_bounded_room(world: World) -> None:
+def test_endless_writes_take_bounded_space(world: KeeperSimulation) -> None:
     """The standby follows across the snapshots without loading one, and a new host has it all."""
-    primary, standby, sizes = world.start(), world.start(), []
+    primary, standby, sizes = world.start_host(), world.start_host(), []
 
     for number in range(60):
         keys = world.write(primary, **{f"key{number % 3}": f"{number}{VALUE}"})
         world.run(0.15)
-        sizes.append(size_of(world.keys))
+        sizes.append(quota_bytes(world.keys))
 
     assert primary.keeper.counts["snapshots"] >= 3
-    assert max(sizes) < 2 * LOG_BYTES_MIN + SPARE_BYTES
+    assert max(sizes) < 2 * LOG_BYTES_MIN + BALLAST_BYTES
     assert standby.keeper.counts["starts"] == 1
-    assert world.load_anew() == keys
+    assert world.reload_on_new_host() == keys
 
 
-def test_snapshot_in_the_middle_of_a_piece_repeats_nothing(world: World) -> None:
+def test_snapshot_in_the_middle_of_a_log_chunk_repeats_no_write(world: KeeperSimulation) -> None:
     """A reader skips the writes at the start of the log that the snapshot has already."""
-    primary = world.start()
-    primary.ask(long="x" * LOG_BYTES_MIN)
-    world.run_until(lambda: world.head.offset)
+    primary = world.start_host()
+    primary.send_request(long="x" * LOG_BYTES_MIN)
+    world.run_until(lambda: world.log_head.offset)
     while not primary.keeper.counts["snapshots"]:
         primary.valkey.write(long="", n=world.loop.now)
         world.run(0.001)
     keys = world.write(primary)
 
-    assert world.head.snapshot.log_start.offset < world.head.snapshot.offset
-    assert world.load_anew() == keys
+    assert world.log_head.snapshot.log_start.offset < world.log_head.snapshot.offset
+    assert world.reload_on_new_host() == keys
 
 
-def test_appends_pass_a_snapshot(world: World) -> None:
+def test_appends_overtake_a_snapshot_upload(world: KeeperSimulation) -> None:
     """A write waits for one part at most. If the primary dies, the parts are deleted."""
-    primary = world.start()
+    primary = world.start_host()
     world.write(primary, long="x" * LOG_BYTES_MIN)
-    while not world.head.parts.incomplete:
+    while not world.log_head.parts.incomplete:
         world.run(0.004)
-    before = world.head.parts.staged
+    before = world.log_head.parts.staged
 
     keys = world.write(primary, a=1)
 
-    assert before < world.head.parts.staged <= before + 3
-    assert world.load_anew() == keys
+    assert before < world.log_head.parts.staged <= before + 3
+    assert world.reload_on_new_host() == keys
     world.run(5)
-    assert size_of(world.keys) < 1.5 * LOG_BYTES_MIN
+    assert quota_bytes(world.keys) < 1.5 * LOG_BYTES_MIN
 
 
-def test_full_store_can_be_emptied(world: World) -> None:
+def test_full_store_can_be_emptied(world: KeeperSimulation) -> None:
     """Growth stops while another snapshot fits, also for the next primary."""
     world.quota_mib = 4
-    keys = fill(world, world.start())
-    assert size_of(world.keys) < 4 * MIB
+    keys = write_until_full(world, world.start_host())
+    assert quota_bytes(world.keys) < 4 * MIB
 
-    assert world.load_anew() == keys
+    assert world.reload_on_new_host() == keys
     (primary,) = world.hosts
     assert primary.valkey.is_full
     world.write(primary, **dict.fromkeys(keys, ""))
     world.run(5)
 
     assert not primary.valkey.is_full
-    assert size_of(world.keys) < MIB // 8 + SPARE_BYTES
+    assert quota_bytes(world.keys) < MIB // 8 + BALLAST_BYTES
 
 
-def test_quota_that_others_have_used_up_loses_nothing(world: World) -> None:
+def test_quota_that_others_have_used_up_loses_nothing(world: KeeperSimulation) -> None:
     """The writes that Valkey has applied go into the reserve. Growth waits for room."""
     world.quota_mib = 4
-    primary = world.start()
+    primary = world.start_host()
     world.keys[b"other"] = bytes(3 * MIB)
 
-    keys = fill(world, primary)
+    keys = write_until_full(world, primary)
     del world.keys[b"other"]
     world.run(3)
 
     assert not primary.valkey.is_full
-    assert world.load_anew() == keys != {}
+    assert world.reload_on_new_host() == keys != {}
 
 
-def test_write_that_never_fits_ends_the_term(world: World) -> None:
+def test_write_that_never_fits_ends_the_term(world: KeeperSimulation) -> None:
     """It expects silence. The write is undone, so that it holds up no others."""
     world.quota_mib = 1
-    primary = world.start()
+    primary = world.start_host()
     world.write(primary, a=1)
 
-    replies = primary.ask(long="x" * 2 * MIB)
+    replies = primary.send_request(long="x" * 2 * MIB)
     world.run(5)
 
     assert replies == []
@@ -115,10 +115,10 @@ def test_write_that_never_fits_ends_the_term(world: World) -> None:
     assert not primary.valkey.is_full
 
 
-def test_snapshot_that_does_not_fit_stops_growth(world: World) -> None:
+def test_snapshot_that_does_not_fit_stops_growth(world: KeeperSimulation) -> None:
     """Commands such as COPY add much data and little log. A higher quota helps."""
     world.quota_mib = 1
-    primary = world.start()
+    primary = world.start_host()
     primary.valkey.keys["copy"] = "x" * 2 * MIB
 
     while not primary.keeper.counts["failed_snapshots"]:
@@ -129,22 +129,22 @@ def test_snapshot_that_does_not_fit_stops_growth(world: World) -> None:
     world.run(5)
 
     assert not primary.valkey.is_full
-    assert "copy" in world.load_anew()
+    assert "copy" in world.reload_on_new_host()
 
 
-def test_file_that_is_older_than_the_log_is_no_snapshot(
-    world: World, monkeypatch: pytest.MonkeyPatch
+def test_rdb_file_older_than_the_log_is_not_used_as_a_snapshot(
+    world: KeeperSimulation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If Valkey is already writing a file for a client's SYNC, it gives the keeper that one too."""
-    primary = world.start()
+    primary = world.start_host()
     files = [world.loop.run_until_complete(primary.valkey.dump())]
     dump = primary.valkey.dump
 
-    async def shared_dump() -> Dump:
+    async def shared_dump() -> RdbDownload:
         return files.pop() if files else await dump()
 
     monkeypatch.setattr(primary.valkey, "dump", shared_dump)
     keys = world.write(primary, long="x" * LOG_BYTES_MIN)
     world.run_until(lambda: primary.keeper.counts["snapshots"])
 
-    assert world.load_anew() == keys
+    assert world.reload_on_new_host() == keys

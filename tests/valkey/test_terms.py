@@ -4,48 +4,50 @@ from collections.abc import Callable
 from contextlib import closing
 
 import pytest
-from tests.valkey.world import KEYS, TIMEOUT_SECONDS, World
+from tests.valkey.simulation import KEYS, TIMEOUT_SECONDS, KeeperSimulation
 from tools.valkey_storm.odd_keeper import BUGS
 
-from multipaxos.valkey.primary import CROWD, GATHER_SECONDS, UNLOGGED_BYTES_MAX
-from multipaxos.valkey.records import CHUNK_BYTES
+from multipaxos.valkey.primary import BATCH_CLIENTS_MIN, BATCH_WAIT_SECONDS, UNLOGGED_BYTES_MAX
+from multipaxos.valkey.stored_format import CHUNK_BYTES
 
-LONG = "x" * 5 * CHUNK_BYTES
+LONG_VALUE = "x" * 5 * CHUNK_BYTES
 
 
-def test_reply_waits_for_the_log(world: World) -> None:
+def test_reply_waits_for_the_log(world: KeeperSimulation) -> None:
     """While the cluster does not answer, nor does a write, or a read that shows it."""
-    primary = world.start()
-    primary.route.is_cut = True
+    primary = world.start_host()
+    primary.cluster_client.is_partitioned = True
 
-    write, read = primary.ask(a=1), primary.ask()
+    write, read = primary.send_request(a=1), primary.send_request()
     world.run(10)
     assert (write, read) == ([], [])
-    primary.route.is_cut = False
+    primary.cluster_client.is_partitioned = False
     world.run_until(lambda: read)
 
-    assert write == read == [world.load_anew()] == [{"a": "1"}]
+    assert write == read == [world.reload_on_new_host()] == [{"a": "1"}]
 
 
-def test_a_crowd_shares_an_append_and_a_lone_client_still_gets_on(world: World) -> None:
+def test_concurrent_writes_share_an_append_and_a_single_write_still_completes(
+    world: KeeperSimulation,
+) -> None:
     """After a crowd was answered, the next append waits for it, but only for a moment."""
-    primary = world.start()
-    crowd = [primary.ask(a=number) for number in range(CROWD)]
-    world.run_until(lambda: all(crowd))
-    before, crowd = world.head.pieces.end, []
+    primary = world.start_host()
+    pending_replies = [primary.send_request(a=number) for number in range(BATCH_CLIENTS_MIN)]
+    world.run_until(lambda: all(pending_replies))
+    before, pending_replies = world.log_head.pieces.end, []
 
-    for number in range(CROWD):
-        crowd.append(primary.ask(b=number))
-        world.run(GATHER_SECONDS / CROWD / 2)
-    world.run_until(lambda: all(crowd))
+    for number in range(BATCH_CLIENTS_MIN):
+        pending_replies.append(primary.send_request(b=number))
+        world.run(BATCH_WAIT_SECONDS / BATCH_CLIENTS_MIN / 2)
+    world.run_until(lambda: all(pending_replies))
 
-    assert world.head.pieces.end == before + 1
+    assert world.log_head.pieces.end == before + 1
     assert world.write(primary, a=0, b=0) == {"a": "0", "b": "0"}
 
 
-def test_standby_takes_over_within_three_seconds(world: World) -> None:
+def test_standby_takes_over_within_three_seconds(world: KeeperSimulation) -> None:
     """It has every acknowledged write."""
-    primary, standby = world.start(), world.start()
+    primary, standby = world.start_host(), world.start_host()
     world.write(primary, a=1)
 
     world.kill(primary)
@@ -54,9 +56,9 @@ def test_standby_takes_over_within_three_seconds(world: World) -> None:
     assert world.write(standby) == {"a": "1"}
 
 
-def test_planned_stop_hands_over_at_once(world: World) -> None:
+def test_planned_stop_hands_over_at_once(world: KeeperSimulation) -> None:
     """The standby does not wait for the silence."""
-    primary, standby = world.start(), world.start()
+    primary, standby = world.start_host(), world.start_host()
 
     primary.task.cancel()
     world.hosts.remove(primary)
@@ -65,55 +67,55 @@ def test_planned_stop_hands_over_at_once(world: World) -> None:
 
 
 @pytest.mark.parametrize("values", [{}, {"b": "late"}], ids=["read", "write"])
-def test_replaced_primary_answers_nothing(world: World, values: dict[str, str]) -> None:
+def test_replaced_primary_answers_nothing(world: KeeperSimulation, values: dict[str, str]) -> None:
     """It expects silence. The old primary throws its Valkey away, and becomes a standby."""
-    old, new = world.start(), world.start()
-    old.route.is_cut = True
+    old, new = world.start_host(), world.start_host()
+    old.cluster_client.is_partitioned = True
     world.run_until(lambda: new.is_primary)
     world.write(new, a=1)
 
-    replies = old.ask(**values)
-    old.route.is_cut = False
+    replies = old.send_request(**values)
+    old.cluster_client.is_partitioned = False
     world.run(10)
 
     assert replies == []
     assert (old.is_primary, old.valkey.keys) == (False, {"a": "1"})
 
 
-def test_transaction_that_is_half_logged_does_not_count(world: World) -> None:
+def test_partly_logged_transaction_is_discarded(world: KeeperSimulation) -> None:
     """The next primary has none of it, and deletes its pieces."""
-    primary, standby = world.start(), world.start()
-    primary.ask(a=1, long=LONG, b=1)
-    world.run_until(lambda: len(world.head.pieces.incomplete) == 3)
+    primary, standby = world.start_host(), world.start_host()
+    primary.send_request(a=1, long=LONG_VALUE, b=1)
+    world.run_until(lambda: len(world.log_head.pieces.incomplete) == 3)
 
     world.kill(primary)
     world.run_until(lambda: standby.is_primary)
 
-    assert world.write(standby, c=1) == world.load_anew() == {"c": "1"}
+    assert world.write(standby, c=1) == world.reload_on_new_host() == {"c": "1"}
     assert max(map(len, world.keys.values())) < CHUNK_BYTES
 
 
-def test_outage_of_the_cluster_deposes_nobody(world: World) -> None:
+def test_outage_of_the_cluster_deposes_nobody(world: KeeperSimulation) -> None:
     """A standby does not count the time in which it gets no answer itself."""
-    primary, standby = world.start(), world.start()
-    term = world.head.term
+    primary, standby = world.start_host(), world.start_host()
+    term = world.log_head.term
 
-    primary.route.is_cut = standby.route.is_cut = True
+    primary.cluster_client.is_partitioned = standby.cluster_client.is_partitioned = True
     world.run(1.9)
-    standby.route.is_cut = False
+    standby.cluster_client.is_partitioned = False
     world.run(0.3)
-    primary.route.is_cut = False
+    primary.cluster_client.is_partitioned = False
     world.run(10)
 
-    assert world.head.term == term
+    assert world.log_head.term == term
 
 
-def test_long_script_deposes_nobody(world: World) -> None:
+def test_long_script_deposes_nobody(world: KeeperSimulation) -> None:
     """Its messages wait for its end, while the primary shows that it lives."""
-    primary, _ = world.start(), world.start()
+    primary, _ = world.start_host(), world.start_host()
     primary.valkey.is_busy = True
 
-    message = primary.ask()
+    message = primary.send_request()
     world.run(20)
     assert message == []
     primary.valkey.is_busy = False
@@ -121,9 +123,9 @@ def test_long_script_deposes_nobody(world: World) -> None:
     assert world.run_until(lambda: message) < 1
 
 
-def test_standby_that_lags_does_not_take_over(world: World) -> None:
+def test_standby_that_lags_does_not_take_over(world: KeeperSimulation) -> None:
     """It first applies the whole log."""
-    primary, standby = world.start(), world.start()
+    primary, standby = world.start_host(), world.start_host()
     standby.valkey.is_busy = True
 
     world.kill(primary)
@@ -133,98 +135,115 @@ def test_standby_that_lags_does_not_take_over(world: World) -> None:
     assert standby.keeper.why_not_ready() == "there is no primary"
 
 
-def test_primary_without_a_cluster_gives_up(world: World) -> None:
+def test_primary_that_cannot_reach_the_cluster_steps_down(world: KeeperSimulation) -> None:
     """After the timeout it ends its connections, so that clients try another address."""
-    primary = world.start()
+    primary = world.start_host()
 
-    primary.route.is_cut = True
+    primary.cluster_client.is_partitioned = True
 
     assert world.run_until(lambda: not primary.is_primary) == pytest.approx(TIMEOUT_SECONDS, abs=1)
     assert str(primary.keeper.why_not_ready()).startswith("it cannot use the cluster")
 
 
-def test_write_without_a_reply_is_logged(world: World) -> None:
+def test_write_without_a_reply_is_logged(world: KeeperSimulation) -> None:
     """As when a key expires."""
-    primary = world.start()
+    primary = world.start_host()
 
     primary.valkey.write(a=1)
     world.run(1)
 
-    assert world.load_anew() == {"a": "1"}
+    assert world.reload_on_new_host() == {"a": "1"}
 
 
-def test_clients_wait_while_the_log_lags(world: World) -> None:
+def test_clients_wait_while_the_log_lags(world: KeeperSimulation) -> None:
     """They are read again when it has caught up."""
-    primary, resumed = world.start(), []
+    primary, resumed = world.start_host(), []
     gate = primary.port.gate
 
     primary.valkey.write(a="x" * 2 * UNLOGGED_BYTES_MAX)
     world.run_until(lambda: gate.is_congested)
-    gate.when_clear(lambda: resumed.append(len(gate.stream)))
+    gate.when_uncongested(lambda: resumed.append(len(gate.stream)))
     world.run_until(lambda: resumed)
 
     assert resumed == [0]
 
 
 @pytest.mark.parametrize("lag", ["none", "until the log has grown again"])
-def test_restore_makes_all_keepers_go_back(world: World, lag: str) -> None:
+def test_restore_rolls_back_all_keepers(world: KeeperSimulation, lag: str) -> None:
     """No Valkey keeps a write that the restored log lacks."""
-    primary, standby = world.start(), world.start()
+    primary, standby = world.start_host(), world.start_host()
     world.write(primary, a=1)
     backup = dict(world.keys)
     world.write(primary, b=1)
     world.run(1)
-    standby.route.is_cut = lag != "none"
+    standby.cluster_client.is_partitioned = lag != "none"
 
     world.keys, world.chain = backup, "restored"
-    stale = primary.ask()
+    stale = primary.send_request()
     world.run(5)
-    (heir,) = (host for host in world.hosts if host.is_primary)
+    (successor,) = (host for host in world.hosts if host.is_primary)
     for number in range(3):
-        world.write(heir, c=number)
-    standby.route.is_cut = False
+        world.write(successor, c=number)
+    standby.cluster_client.is_partitioned = False
     world.run(10)
 
     assert stale == []
     assert primary.valkey.keys == standby.valkey.keys == {"a": "1", "c": "2"}
 
 
-def test_missing_key_is_reported(world: World) -> None:
+def test_missing_key_is_reported(world: KeeperSimulation) -> None:
     """A keeper does not serve what is left of a damaged log."""
-    primary = world.start()
+    primary = world.start_host()
     world.write(primary, a=1)
-    del world.keys[KEYS.piece(world.head.pieces.end - 1)]
+    del world.keys[KEYS.log_chunk(world.log_head.pieces.end - 1)]
 
     with pytest.raises(AssertionError, match="the log that it needs next is gone"):
-        world.load_anew()
+        world.reload_on_new_host()
 
 
 def violations_in_random_run(seed: int) -> list[str]:
     """Count at whoever believes to be the primary, under cuts, kills and unknown outcomes."""
-    with closing(World(seed)) as world:
-        chance, requests, seen = world.chance, [], 0
+    with closing(KeeperSimulation(seed)) as world:
+        rng, requests, highest_seen = world.rng, [], 0
         world.uses_lease = seed % 2 == 1
         for _ in range(3):
-            world.start().route.doubt = 0.1
+            world.start_host().cluster_client.unknown_outcome_probability = 0.1
         for _ in range(120):
-            host = chance.choice(world.hosts)
-            if chance.random() < 0.15:
-                host.route.is_cut = not host.route.is_cut
+            host = rng.choice(world.hosts)
+            if rng.random() < 0.15:
+                host.cluster_client.is_partitioned = not host.cluster_client.is_partitioned
             for host in world.hosts:
-                if host.is_primary and chance.random() < 0.5:
+                if host.is_primary and rng.random() < 0.5:
                     number = int(host.valkey.keys.get("n", 0))
-                    is_write = chance.random() < 0.2
-                    replies = host.ask(n=number + 1) if is_write else host.ask()
-                    requests.append((seen + is_write, replies))
-            world.run(chance.choice([0.001, 0.02, 1]))
-            seen = max((int(one.get("n", 0)) for _, got in requests for one in got), default=0)
-        erased = [host.keeper.rescue.trouble for host in world.hosts if host.keeper.rescue.trouble]
-        return erased or _violations(requests) or _violations([(seen, [world.load_anew()])])
+                    is_write = rng.random() < 0.2
+                    replies = host.send_request(n=number + 1) if is_write else host.send_request()
+                    requests.append((highest_seen + is_write, replies))
+            world.run(rng.choice([0.001, 0.02, 1]))
+            highest_seen = max(
+                (int(reply.get("n", 0)) for _, received in requests for reply in received),
+                default=0,
+            )
+        recovery_problems = [
+            host.keeper.recovery.problem for host in world.hosts if host.keeper.recovery.problem
+        ]
+        return (
+            recovery_problems
+            or _violations(requests)
+            or _violations([(highest_seen, [world.reload_on_new_host()])])
+        )
 
 
 def _violations(requests: list[tuple[int, list[dict[str, str]]]]) -> list[str]:
-    shown = ((least, int(one.get("n", 0))) for least, got in requests for one in got)
-    return [f"{number} after {least}" for least, number in shown if number < least]
+    observed = (
+        (expected_min, int(reply.get("n", 0)))
+        for expected_min, received in requests
+        for reply in received
+    )
+    return [
+        f"{number} after {expected_min}"
+        for expected_min, number in observed
+        if number < expected_min
+    ]
 
 
 @pytest.mark.slow
@@ -236,7 +255,7 @@ def test_random_runs_lose_nothing(seed: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("plant", BUGS.values(), ids=BUGS)
-def test_random_runs_find_a_planted_bug(
+def test_random_runs_find_an_injected_bug(
     plant: Callable[..., None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each step of the safety argument is needed."""

@@ -15,7 +15,7 @@ from tests.servers.cluster import Cluster
         ("USER default SKIPME no", [False, False, False]),
     ],
 )
-def test_those_that_match_all_filters_end(
+def test_client_kill_closes_the_connections_that_match_all_filters(
     cluster: Cluster, filters: str, still_open: list[bool]
 ) -> None:
     """The client that asks is spared unless it says otherwise, and gets its reply in any case."""
@@ -29,19 +29,22 @@ def test_those_that_match_all_filters_end(
     assert clients[-1].read()[-1] == still_open.count(False)
 
 
-def test_a_pop_under_way_is_answered_first(cluster: Cluster) -> None:
+def test_a_pop_in_flight_is_answered_before_its_connection_closes(cluster: Cluster) -> None:
     """Otherwise its element would be lost. The short form names an address."""
     cluster.ask("RPUSH q task")
     uid = cluster.followers[0]
     worker = cluster.connect(uid, "LPOP q")
 
-    assert cluster.ask(f"CLIENT KILL {worker.connection.intake.caller.peer}", uid) == "OK"
+    assert (
+        cluster.ask(f"CLIENT KILL {worker.connection.request_input.client_state.peer_address}", uid)
+        == "OK"
+    )
     cluster.run()
 
     assert (worker.read(), worker.transport.is_open()) == (["task"], False)
 
 
-def test_wrong_filters_end_nothing(cluster: Cluster) -> None:
+def test_invalid_filters_close_no_connection(cluster: Cluster) -> None:
     """Each gets Redis' error."""
     client = cluster.connect("A")
     errors = {

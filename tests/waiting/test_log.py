@@ -8,10 +8,12 @@ import pytest
 from tests.servers.cluster import Cluster
 
 
-def logged(caplog: pytest.LogCaptureFixture, event: str) -> list[tuple[str, str]]:
+def logged_events(caplog: pytest.LogCaptureFixture, event: str) -> list[tuple[str, str]]:
     """Return the server and the text of each such *event*, sorted."""
     records = map(vars, caplog.records)
-    return sorted((one["server"], one["text"]) for one in records if one.get("event") == event)
+    return sorted(
+        (record["server"], record["text"]) for record in records if record.get("event") == event
+    )
 
 
 @pytest.mark.parametrize("idle_seconds", [0, 0.2, 0.45])
@@ -27,7 +29,7 @@ def test_all_servers_log_a_hand_over(
     cluster.run()
 
     text = f"the master is {new}, instead of {old}: {old} handed over"
-    assert logged(caplog, "master")[-3:] == [(uid, text) for uid in "ABC"]
+    assert logged_events(caplog, "master")[-3:] == [(uid, text) for uid in "ABC"]
 
 
 def test_servers_log_a_failover(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
@@ -41,7 +43,7 @@ def test_servers_log_a_failover(cluster: Cluster, caplog: pytest.LogCaptureFixtu
     cluster.cut_off.clear()
     cluster.run(3)
 
-    reasons = {uid: text.partition(": ")[2] for uid, text in logged(caplog, "master")}
+    reasons = {uid: text.partition(": ")[2] for uid, text in logged_events(caplog, "master")}
     assert reasons.pop(old) == "this server missed the change"
     assert [*reasons.values()] == [f"{old} did not renew its lease in time"] * 2
 
@@ -58,7 +60,7 @@ def test_a_master_knows_why_it_was_elected_after_an_outage(
     cluster.cut_off.intersection_update(old)
     cluster.run(5)
 
-    assert dict(logged(caplog, "master"))[cluster.master].endswith("renew its lease in time")
+    assert dict(logged_events(caplog, "master"))[cluster.master].endswith("renew its lease in time")
 
 
 def test_servers_log_the_removal_of_the_master(
@@ -71,11 +73,11 @@ def test_servers_log_the_removal_of_the_master(
     cluster.ask(f"MULTIPAXOS MEMBERS REMOVE 0 {old}")
     cluster.run(2)
 
-    texts = [text for _, text in logged(caplog, "master")]
+    texts = [text for _, text in logged_events(caplog, "master")]
     assert texts.count(f"the master is nobody, instead of {old}: {old} was removed") == 3
 
 
-def test_only_a_start_after_a_crash_says_so(
+def test_only_a_start_after_a_crash_logs_a_crash(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A copy of the files of running servers is what a crash leaves."""
@@ -86,4 +88,4 @@ def test_only_a_start_after_a_crash_says_so(
     for name, crashed in (("stopped", ""), ("crashed", "ABC"), ("crashed", "")):
         caplog.clear()
         with Cluster(tmp_path / name):
-            assert [uid for uid, _ in logged(caplog, "crash")] == [*crashed]
+            assert [uid for uid, _ in logged_events(caplog, "crash")] == [*crashed]

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 from click.testing import CliRunner
-from tests.commands.ways import Store
+from tests.commands.request_paths import SimulatedStore
 from tests.servers.clients import Client
 from tests.servers.cluster import Cluster
 
@@ -15,7 +15,7 @@ from multipaxos.chain.links import updates_in
 from multipaxos.cli import main
 from multipaxos.front_end.port.connection import ANSWER_SECONDS_MAX
 from multipaxos.runtime.serving import waiters
-from multipaxos.runtime.serving.waiters import POPS_TOGETHER
+from multipaxos.runtime.serving.waiters import POPS_IN_FLIGHT_MAX
 
 POPS = {
     "BLPOP none q 0": ("RPUSH q a b c", ["q", "a"]),
@@ -31,7 +31,7 @@ POPS = {
 MOVES = [pop for pop in POPS if " to " in pop]
 
 
-def waiting(cluster: Cluster, uid: str, *commands: str) -> Client:
+def connect_blocked_client(cluster: Cluster, uid: str, *commands: str) -> Client:
     """Return a client of *uid* that has sent *commands*, and waits."""
     client = cluster.connect(uid, *commands)
     cluster.run()
@@ -39,14 +39,16 @@ def waiting(cluster: Cluster, uid: str, *commands: str) -> Client:
     return client
 
 
-def contents(cluster: Cluster, push: str) -> Any:
+def queue_contents(cluster: Cluster, push: str) -> Any:
     """Return what is at the key that *push* has filled."""
     return cluster.ask("LRANGE q 0 -1" if "PUSH" in push else "ZRANGE q 0 -1 WITHSCORES")
 
 
-def is_popping(cluster: Cluster, uid: str) -> bool:
+def has_queued_pop(cluster: Cluster, uid: str) -> bool:
     """Tell whether the protocol at *uid* has a pop."""
-    return any(one.command[0][0] == "B" for one in cluster.servers[uid].replica.queue.values())
+    return any(
+        update.command[0][0] == "B" for update in cluster.servers[uid].replica.queue.values()
+    )
 
 
 # ------------------------------------------------------------------------------------------ waking
@@ -55,7 +57,7 @@ def is_popping(cluster: Cluster, uid: str) -> bool:
 @pytest.mark.parametrize("pop", POPS)
 def test_a_push_at_one_server_ends_the_wait_at_another(cluster: Cluster, pop: str) -> None:
     """Commands that were sent behind the pop wait their turn."""
-    client, (push, expected) = waiting(cluster, "B", pop, "PING"), POPS[pop]
+    client, (push, expected) = connect_blocked_client(cluster, "B", pop, "PING"), POPS[pop]
 
     cluster.ask(push, "C")
     cluster.run()
@@ -77,12 +79,14 @@ def test_a_push_at_one_server_ends_the_wait_at_another(cluster: Cluster, pop: st
     ],
     ids=lambda commands: commands[-1].split()[0] + str(len(commands)),
 )
-def test_however_an_element_arrives(cluster: Cluster, commands: list[str]) -> None:
+def test_any_command_that_adds_an_element_wakes_a_waiter(
+    cluster: Cluster, commands: list[str]
+) -> None:
     """A value of another type that comes and goes does not end the wait."""
-    client = waiting(cluster, "B", "BLPOP q 0")
+    client = connect_blocked_client(cluster, "B", "BLPOP q 0")
 
-    for each in commands:
-        cluster.connect("C", *each.splitlines())
+    for lines in commands:
+        cluster.connect("C", *lines.splitlines())
         cluster.run()
 
     assert client.read() == [["q", "x"]]
@@ -90,9 +94,9 @@ def test_however_an_element_arrives(cluster: Cluster, commands: list[str]) -> No
 
 def test_a_snapshot_wakes_waiters(cluster: Cluster) -> None:
     """Their server never sees the push."""
-    late = cluster.followers[0]
-    client = waiting(cluster, late, "BLPOP q 0")
-    cluster.cut_off.add(late)
+    lagging = cluster.followers[0]
+    client = connect_blocked_client(cluster, lagging, "BLPOP q 0")
+    cluster.cut_off.add(lagging)
     cluster.ask("RPUSH q x")
     cluster.ask("SET k v")
     cluster.forget_links()
@@ -101,24 +105,30 @@ def test_a_snapshot_wakes_waiters(cluster: Cluster) -> None:
     cluster.run(3)
 
     assert client.read() == [["q", "x"]]
-    assert len(cluster.links[late]) < len(cluster.links[cluster.master])
+    assert len(cluster.links[lagging]) < len(cluster.links[cluster.master])
 
 
 def test_the_waiters_of_a_server_are_served_in_order(cluster: Cluster) -> None:
     """One who loses an element to another server keeps its place."""
-    first, second = (waiting(cluster, cluster.followers[0], "BLPOP q 0") for _ in range(2))
-    rival = waiting(cluster, cluster.master, "BLPOP q 0")
+    first, second = (
+        connect_blocked_client(cluster, cluster.followers[0], "BLPOP q 0") for _ in range(2)
+    )
+    competitor = connect_blocked_client(cluster, cluster.master, "BLPOP q 0")
 
     for push in ("RPUSH q a", "RPUSH q b c"):
         cluster.ask(push)
         cluster.run()
 
-    assert [one.read() for one in (rival, first, second)] == [[["q", each]] for each in "abc"]
+    assert [client.read() for client in (competitor, first, second)] == [
+        [["q", element]] for element in "abc"
+    ]
 
 
-def test_a_waiter_that_takes_much_is_not_overtaken(cluster: Cluster) -> None:
+def test_a_waiter_with_a_large_count_is_not_overtaken(cluster: Cluster) -> None:
     """Its pop counts as costly, and that of the next waiter does not."""
-    first, second = (waiting(cluster, "B", f"BZMPOP 0 1 q MAX COUNT {count}") for count in (50, 1))
+    first, second = (
+        connect_blocked_client(cluster, "B", f"BZMPOP 0 1 q MAX COUNT {count}") for count in (50, 1)
+    )
 
     cluster.ask("ZADD q " + " ".join(f"{score} m{score}" for score in range(51)))
     cluster.run()
@@ -126,22 +136,25 @@ def test_a_waiter_that_takes_much_is_not_overtaken(cluster: Cluster) -> None:
     assert (len(first.read()[0][1]), second.read()) == (50, [["q", [["m0", "0"]]]])
 
 
-def test_a_waiter_at_two_keys_leaves_the_second_to_the_next(cluster: Cluster) -> None:
+def test_a_waiter_on_two_keys_leaves_the_second_key_to_the_next_waiter(cluster: Cluster) -> None:
     """It was first in both lines."""
-    both, one = waiting(cluster, "A", "BLPOP a b 0"), waiting(cluster, "A", "BLPOP b 0")
+    both, second_only = (
+        connect_blocked_client(cluster, "A", "BLPOP a b 0"),
+        connect_blocked_client(cluster, "A", "BLPOP b 0"),
+    )
 
     cluster.connect("B", "MULTI", "RPUSH a 1", "RPUSH b 2", "EXEC")
     cluster.run()
 
-    assert (both.read(), one.read()) == ([["a", "1"]], [["b", "2"]])
+    assert (both.read(), second_only.read()) == ([["a", "1"]], [["b", "2"]])
 
 
 def test_an_error_ends_one_wait_and_takes_nothing(cluster: Cluster) -> None:
     """A key of the wrong type is noticed at once, and a wrong destination when an element comes."""
     cluster.ask("SET text x")
     mover, next_one = (
-        waiting(cluster, "B", "BRPOPLPUSH q text 0"),
-        waiting(cluster, "B", "BLPOP q 0"),
+        connect_blocked_client(cluster, "B", "BRPOPLPUSH q text 0"),
+        connect_blocked_client(cluster, "B", "BLPOP q 0"),
     )
 
     assert cluster.ask("BLPOP q text 0", "C").startswith("-WRONGTYPE")
@@ -171,39 +184,39 @@ def test_a_push_costs_one_pop_for_each_server_with_waiters(
     cluster: Cluster, uids: str, pops: int
 ) -> None:
     """However many wait. To begin a wait, and to time out, costs no link."""
-    clients = [cluster.connect(uids[each % len(uids)], "BLPOP q 5") for each in range(1000)]
+    clients = [cluster.connect(uids[index % len(uids)], "BLPOP q 5") for index in range(1000)]
     cluster.run(1)
-    assert cluster.applied() == []
+    assert cluster.applied_commands() == []
 
     cluster.ask("RPUSH q x")
     cluster.run(5)
 
-    assert cluster.applied() == ["RPUSH", *["BLPOP"] * pops]
-    assert Counter(repr(one.read()) for one in clients) == {"[['q', 'x']]": 1, "[None]": 999}
+    assert cluster.applied_commands() == ["RPUSH", *["BLPOP"] * pops]
+    assert Counter(repr(client.read()) for client in clients) == {"[['q', 'x']]": 1, "[None]": 999}
 
 
 def test_many_elements_go_to_many_waiters_in_order(cluster: Cluster) -> None:
     """More wait than may have a pop under way."""
-    numbers = [*map(str, range(2 * POPS_TOGETHER + 1))]
+    numbers = [*map(str, range(2 * POPS_IN_FLIGHT_MAX + 1))]
     clients = [cluster.connect(cluster.followers[0], "BLPOP q 0") for _ in numbers]
 
     cluster.ask(f"RPUSH q {' '.join(numbers)}")
     cluster.run()
 
-    assert [one.read() for one in clients] == [[["q", number]] for number in numbers]
+    assert [client.read() for client in clients] == [[["q", number]] for number in numbers]
 
 
-def test_pops_with_very_many_keys_take_turns(
+def test_pops_with_many_keys_are_spread_over_links(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each server would look at all their keys in one link, and answer nobody meanwhile."""
-    monkeypatch.setattr(waiters, "KEYS_TOGETHER", 6)
-    clients = [waiting(cluster, cluster.master, "BLPOP a b q 0") for _ in range(8)]
+    monkeypatch.setattr(waiters, "KEYS_IN_FLIGHT_MAX", 6)
+    clients = [connect_blocked_client(cluster, cluster.master, "BLPOP a b q 0") for _ in range(8)]
 
     cluster.ask("RPUSH q 0 1 2 3 4 5 6 7")
     cluster.run()
 
-    assert [one.read() for one in clients] == [[["q", number]] for number in "01234567"]
+    assert [client.read() for client in clients] == [[["q", number]] for number in "01234567"]
     assert max(len(list(updates_in(link))) for link in cluster.links[cluster.master]) <= 2
 
 
@@ -225,11 +238,11 @@ def test_the_timeout_gives_a_null_array(cluster: Cluster, version: str, nil: byt
 
 
 @pytest.mark.slow
-def test_waiters_and_subscribers_are_not_idle(tmp_path: Path) -> None:
+def test_waiters_and_subscribers_are_exempt_from_the_request_timeout(tmp_path: Path) -> None:
     """It may wait for longer than any other request. That costs no link without a master either."""
     with Cluster(tmp_path, has_master=False) as cluster:
         links = len(cluster.links["B"])
-        client = waiting(cluster, "B", "BLPOP q 0")
+        client = connect_blocked_client(cluster, "B", "BLPOP q 0")
         subscriber = cluster.connect("B", "SUBSCRIBE news")
 
         cluster.run(ANSWER_SECONDS_MAX + 1)
@@ -245,11 +258,11 @@ def test_waiters_and_subscribers_are_not_idle(tmp_path: Path) -> None:
 def test_a_server_that_lags_does_not_answer_nil(tmp_path: Path, has_master: bool) -> None:
     """The element was there before the wait began."""
     with Cluster(tmp_path, has_master=has_master) as cluster:
-        late = cluster.followers[-1]
-        cluster.cut_off.add(late)
+        lagging = cluster.followers[-1]
+        cluster.cut_off.add(lagging)
         cluster.ask("RPUSH q x")
 
-        client = waiting(cluster, late, "BLPOP q 0.01")
+        client = connect_blocked_client(cluster, lagging, "BLPOP q 0.01")
         cluster.cut_off.clear()
         cluster.run(3)
 
@@ -257,10 +270,12 @@ def test_a_server_that_lags_does_not_answer_nil(tmp_path: Path, has_master: bool
 
 
 @pytest.mark.parametrize("has_master", [True, False])
-def test_a_server_that_is_cut_off_says_so(tmp_path: Path, has_master: bool) -> None:
+def test_a_server_that_is_cut_off_answers_waiters_with_clusterdown(
+    tmp_path: Path, has_master: bool
+) -> None:
     """To those who were waiting, and to those who come."""
     with Cluster(tmp_path, has_master=has_master) as cluster:
-        early = waiting(cluster, "B", "BLPOP q 0")
+        early = connect_blocked_client(cluster, "B", "BLPOP q 0")
 
         cluster.cut_off.add("B")
         cluster.run(15)
@@ -273,7 +288,7 @@ def test_a_server_that_was_removed_ends_all_waits(cluster: Cluster) -> None:
     """It still hears from the others, but learns no more links."""
     removed = cluster.followers[0]
     waiter, subscriber = (
-        waiting(cluster, removed, "BLPOP q 0"),
+        connect_blocked_client(cluster, removed, "BLPOP q 0"),
         cluster.connect(removed, "SUBSCRIBE a"),
     )
 
@@ -284,17 +299,17 @@ def test_a_server_that_was_removed_ends_all_waits(cluster: Cluster) -> None:
     assert not subscriber.transport.is_open()
 
 
-def test_a_pop_whose_outcome_is_open_outlasts_the_timeout(cluster: Cluster) -> None:
+def test_a_pop_whose_outcome_is_unknown_outlasts_its_timeout(cluster: Cluster) -> None:
     """Its server hears nothing and sends it again and again, but it takes one element."""
-    deaf = cluster.followers[0]
+    follower = cluster.followers[0]
     cluster.ask("RPUSH q a b")
     cluster.run()
-    cluster.deaf.add(deaf)
+    cluster.cannot_receive.add(follower)
 
-    client = waiting(cluster, deaf, "BLPOP q 0.01")
+    client = connect_blocked_client(cluster, follower, "BLPOP q 0.01")
     cluster.run(3)
     assert client.read() == []
-    cluster.deaf.clear()
+    cluster.cannot_receive.clear()
     cluster.run(3)
 
     assert client.read() == [["q", "a"]]
@@ -302,22 +317,24 @@ def test_a_pop_whose_outcome_is_open_outlasts_the_timeout(cluster: Cluster) -> N
 
 
 @pytest.mark.parametrize("pop", ["BRPOP q 1", "RPOP q", "MULTI\nGET k\nLMOVE q to LEFT LEFT\nEXEC"])
-def test_a_task_reaches_its_caller_even_through_a_snapshot(cluster: Cluster, pop: str) -> None:
+def test_a_popped_element_reaches_its_client_after_a_snapshot_catch_up(
+    cluster: Cluster, pop: str
+) -> None:
     """The chain remembers a longer result of a pop than of other commands, for each caller."""
-    deaf, task = cluster.followers[0], "x" * 10_000
+    follower, task = cluster.followers[0], "x" * 10_000
     cluster.ask(f"RPUSH q {task} {task}")
     cluster.run()
-    cluster.deaf.add(deaf)
-    clients = [cluster.connect(deaf, *pop.splitlines()) for _ in range(2)]
+    cluster.cannot_receive.add(follower)
+    clients = [cluster.connect(follower, *pop.splitlines()) for _ in range(2)]
     cluster.run()
     cluster.ask("SET k v")
     cluster.forget_links()
 
-    cluster.deaf.clear()
+    cluster.cannot_receive.clear()
     cluster.run(3)
 
-    assert [repr(one.read()).count(task) for one in clients] == [1, 1]
-    assert len(cluster.links[deaf]) < len(cluster.links[cluster.master])
+    assert [repr(client.read()).count(task) for client in clients] == [1, 1]
+    assert len(cluster.links[follower]) < len(cluster.links[cluster.master])
 
 
 @pytest.mark.parametrize(
@@ -334,21 +351,23 @@ def test_a_retry_gets_what_it_has_popped(cluster: Cluster, task: str, is_kept: b
 
 def test_a_wait_survives_a_failover(cluster: Cluster) -> None:
     """At the next master and at the other server."""
-    clients = [waiting(cluster, uid, "BLPOP q 0") for uid in cluster.followers]
+    clients = [connect_blocked_client(cluster, uid, "BLPOP q 0") for uid in cluster.followers]
 
     cluster.cut_off.add(cluster.master)
     cluster.run(20)
     cluster.ask("RPUSH q a b")
     cluster.run()
 
-    assert sorted(one.read() for one in clients) == [[["q", "a"]], [["q", "b"]]]
+    assert sorted(client.read() for client in clients) == [[["q", "a"]], [["q", "b"]]]
 
 
 @pytest.mark.parametrize(
     "push, pop",
     [("RPUSH q x", "LPOP q"), ("RPUSH q x", "BLPOP q 0"), ("SET q x", "GETDEL q")],
 )
-def test_taking_what_came_after_watch_aborts_exec(cluster: Cluster, push: str, pop: str) -> None:
+def test_popping_what_was_pushed_after_watch_aborts_exec(
+    cluster: Cluster, push: str, pop: str
+) -> None:
     """The key is missing again, as at WATCH, but the client has seen it otherwise."""
     client = cluster.connect("B")
     client.ask("WATCH", "q")
@@ -371,93 +390,100 @@ def test_a_pop_that_finds_nothing_keeps_the_watch(cluster: Cluster, pop: str) ->
 # ----------------------------------------------------------------------------------------- leaving
 
 
-def test_a_waiter_that_has_left_takes_nothing(cluster: Cluster) -> None:
+def test_a_waiter_that_has_disconnected_pops_nothing(cluster: Cluster) -> None:
     """Nor does a pop that it had sent behind another request."""
-    gone, stays = waiting(cluster, "B", "BLPOP q 0"), waiting(cluster, "B", "BLPOP q 0")
-    hasty = cluster.connect("B", "RPUSH q a b", "BLPOP q 0")
+    gone, stays = (
+        connect_blocked_client(cluster, "B", "BLPOP q 0"),
+        connect_blocked_client(cluster, "B", "BLPOP q 0"),
+    )
+    pipelining = cluster.connect("B", "RPUSH q a b", "BLPOP q 0")
 
-    gone.leave()
-    hasty.leave()
+    gone.half_close()
+    pipelining.half_close()
     cluster.run()
 
-    assert (gone.read(), hasty.read(), stays.read()) == ([], [2], [["q", "a"]])
-    assert cluster.applied() == ["RPUSH", "BLPOP"]
+    assert (gone.read(), pipelining.read(), stays.read()) == ([], [2], [["q", "a"]])
+    assert cluster.applied_commands() == ["RPUSH", "BLPOP"]
 
 
 @pytest.mark.parametrize("at_master", [False, True])
 def test_a_pop_that_waits_for_a_new_master_is_withdrawn(cluster: Cluster, at_master: bool) -> None:
     """The old master has proposed it, and returns later."""
     old = cluster.master
-    asked = old if at_master else cluster.followers[0]
+    server_uid = old if at_master else cluster.followers[0]
     cluster.ask("RPUSH q x")
     cluster.run()
-    client = cluster.connect(asked, "BLMOVE q to LEFT LEFT 0")
+    client = cluster.connect(server_uid, "BLMOVE q to LEFT LEFT 0")
     if not at_master:
-        cluster.run_until(lambda: is_popping(cluster, asked))
+        cluster.run_until(lambda: has_queued_pop(cluster, server_uid))
     cluster.cut_off.add(old)
     cluster.run()
-    assert is_popping(cluster, old)
+    assert has_queued_pop(cluster, old)
 
-    client.leave()
+    client.half_close()
     cluster.run(10)
     cluster.cut_off.clear()
     cluster.run(10)
 
     assert cluster.ask("LRANGE q 0 -1") == ["x"]
-    assert "BLMOVE" not in cluster.applied()
+    assert "BLMOVE" not in cluster.applied_commands()
 
 
 @pytest.mark.parametrize("move", MOVES)
 def test_a_moved_element_stays_for_the_worker_that_resumes_it(cluster: Cluster, move: str) -> None:
     """If its old server moved it back, a second worker would get it too."""
-    asked = cluster.followers[0]
+    server_uid = cluster.followers[0]
     cluster.ask("RPUSH q x")
     cluster.run()
-    client = cluster.connect(asked, move)
-    cluster.run_until(lambda: is_popping(cluster, asked))
-    cluster.deaf.add(asked)
+    client = cluster.connect(server_uid, move)
+    cluster.run_until(lambda: has_queued_pop(cluster, server_uid))
+    cluster.cannot_receive.add(server_uid)
     cluster.run()
-    client.leave()
+    client.half_close()
     resumed = cluster.ask("LRANGE to 0 -1")
-    second = waiting(cluster, cluster.master, "BLMOVE q other LEFT LEFT 0")
+    second = connect_blocked_client(cluster, cluster.master, "BLMOVE q other LEFT LEFT 0")
 
-    cluster.deaf.clear()
+    cluster.cannot_receive.clear()
     cluster.run(5)
 
     assert (resumed, second.read(), cluster.ask("LRANGE to 0 -1")) == (["x"], [], ["x"])
 
 
 @pytest.mark.parametrize("pop", [pop for pop in POPS if pop not in MOVES])
-def test_what_was_popped_as_its_caller_left_is_put_back(cluster: Cluster, pop: str) -> None:
+def test_an_element_popped_for_a_disconnected_client_is_pushed_back(
+    cluster: Cluster, pop: str
+) -> None:
     """At the same end, or with the same score."""
-    asked, (push, _) = cluster.followers[0], POPS[pop]
+    server_uid, (push, _) = cluster.followers[0], POPS[pop]
     cluster.ask(push)
-    before, client = contents(cluster, push), cluster.connect(asked, pop)
-    cluster.run_until(lambda: is_popping(cluster, asked))
+    before, client = queue_contents(cluster, push), cluster.connect(server_uid, pop)
+    cluster.run_until(lambda: has_queued_pop(cluster, server_uid))
 
-    client.leave()
+    client.half_close()
     cluster.run()
 
-    assert pop.split(maxsplit=1)[0] in cluster.applied()
-    assert (client.read(), contents(cluster, push)) == ([], before)
+    assert pop.split(maxsplit=1)[0] in cluster.applied_commands()
+    assert (client.read(), queue_contents(cluster, push)) == ([], before)
 
 
 @pytest.mark.parametrize("jumps", [False, True])
-def test_an_unknown_pop_is_put_back_when_its_server_returns(cluster: Cluster, jumps: bool) -> None:
+def test_a_pop_with_an_unknown_outcome_is_pushed_back_when_its_server_returns(
+    cluster: Cluster, jumps: bool
+) -> None:
     """Its caller was told to try elsewhere. The others heard that server withdraw it, too late."""
-    asked = cluster.followers[0]
+    server_uid = cluster.followers[0]
     cluster.ask("RPUSH q x")
     cluster.run()
-    client = cluster.connect(asked, "BLPOP q 1")
-    cluster.run_until(lambda: is_popping(cluster, asked))
-    cluster.deaf.add(asked)
+    client = cluster.connect(server_uid, "BLPOP q 1")
+    cluster.run_until(lambda: has_queued_pop(cluster, server_uid))
+    cluster.cannot_receive.add(server_uid)
     cluster.run(15)
     assert client.read()[0].startswith("-UNKNOWN")
     assert cluster.ask("DEL q") == 0
     if jumps:
         cluster.forget_links()
 
-    cluster.deaf.clear()
+    cluster.cannot_receive.clear()
     cluster.run(5)
 
     assert cluster.ask("LRANGE q 0 -1") == ["x"]
@@ -465,16 +491,16 @@ def test_an_unknown_pop_is_put_back_when_its_server_returns(cluster: Cluster, ju
 
 def test_a_server_that_stops_ends_the_waits(cluster: Cluster) -> None:
     """A pop that is under way is answered first."""
-    idle, port = waiting(cluster, "B", "BLPOP other 0"), cluster.servers["B"].port
+    idle, port = connect_blocked_client(cluster, "B", "BLPOP other 0"), cluster.servers["B"].port
     cluster.ask("RPUSH q x")
     served = cluster.connect("B", "BLPOP q 0")
-    cluster.run_until(lambda: is_popping(cluster, "B"))
+    cluster.run_until(lambda: has_queued_pop(cluster, "B"))
     assert "blocked_clients:2" in cluster.ask("INFO clients", "B")
 
-    port.finish()
+    port.close_gracefully()
     cluster.run()
 
-    assert (idle.read(), served.read(), len(port.back_end.waiters)) == ([], [["q", "x"]], 0)
+    assert (idle.read(), served.read(), len(port.back_end.blocked_clients)) == ([], [["q", "x"]], 0)
     assert idle.transport.closed == served.transport.closed == "after writing"
 
 
@@ -482,12 +508,12 @@ def test_a_server_that_stops_gives_no_nil_before_the_timeout(cluster: Cluster) -
     """A pop under way may find nothing. A caller who waits without a limit expects no nil."""
     cluster.ask("RPUSH q x")
     waiter = cluster.connect(cluster.followers[0], "BLPOP q 0")
-    cluster.run_until(lambda: is_popping(cluster, cluster.followers[0]))
+    cluster.run_until(lambda: has_queued_pop(cluster, cluster.followers[0]))
     cluster.blocked = {(cluster.followers[0], cluster.master)}
     cluster.servers[cluster.master].replica.queue.clear()
     assert cluster.ask("DEL q") == 1
 
-    cluster.servers[cluster.followers[0]].port.finish()
+    cluster.servers[cluster.followers[0]].port.close_gracefully()
     cluster.blocked.clear()
     cluster.run_until(lambda: waiter.transport.closed)
 
@@ -498,7 +524,7 @@ def test_a_short_wait_at_a_key_of_another_type_fails(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its time may be up before its turn comes. But Redis would never have let it wait."""
-    monkeypatch.setattr(waiters, "POPS_TOGETHER", 1)
+    monkeypatch.setattr(waiters, "POPS_IN_FLIGHT_MAX", 1)
     cluster.ask("SET q text")
     clients = [
         cluster.connect(uid, f"BLPOP q {milliseconds / 1000}")
@@ -508,7 +534,7 @@ def test_a_short_wait_at_a_key_of_another_type_fails(
 
     cluster.run()
 
-    assert {str(one.read()[0])[:10] for one in clients} == {"-WRONGTYPE"}
+    assert {str(client.read()[0])[:10] for client in clients} == {"-WRONGTYPE"}
 
 
 def check_under_faults(cluster: Cluster, rng: Random, steps: int) -> None:
@@ -521,16 +547,16 @@ def check_under_faults(cluster: Cluster, rng: Random, steps: int) -> None:
         clients.append(cluster.connect(rng.choice("ABC"), f"BLPOP q {rng.choice((0, 0.01, 1))}"))
         cluster.run(rng.choice((0, 0.001, 0.002, 0.003, 0.3)))
         if rng.random() < 0.4:
-            rng.choice(clients[-3:]).leave()
+            rng.choice(clients[-3:]).half_close()
         if rng.random() < 0.1:
-            cluster.cut_off, cluster.deaf = rng.choice([({uid}, set()), (set(), {uid})])
+            cluster.cut_off, cluster.cannot_receive = rng.choice([({uid}, set()), (set(), {uid})])
         elif rng.random() < 0.1:
-            cluster.cut_off, cluster.deaf = set(), set()
-    cluster.cut_off, cluster.deaf = set(), set()
+            cluster.cut_off, cluster.cannot_receive = set(), set()
+    cluster.cut_off, cluster.cannot_receive = set(), set()
     cluster.run(10)
 
-    assert all(isinstance(one.read()[0], list) for one in pushers)
-    taken = [reply[1] for one in clients for reply in one.read() if isinstance(reply, list)]
+    assert all(isinstance(client.read()[0], list) for client in pushers)
+    taken = [reply[1] for client in clients for reply in client.read() if isinstance(reply, list)]
     assert sorted(map(int, taken + cluster.ask("LRANGE q 0 -1"))) == [*range(steps)]
 
 
@@ -550,7 +576,7 @@ def test_under_faults_each_element_is_taken_once_or_stays(tmp_path: Path, seed: 
 
 
 @pytest.mark.slow
-def test_the_traces_of_such_a_run_are_linearizable(tmp_path: Path) -> None:
+def test_the_traces_of_pops_under_faults_are_linearizable(tmp_path: Path) -> None:
     """They have two commands under the id of each pop that was withdrawn."""
     with Cluster(tmp_path, seed=2, is_traced=True) as cluster:
         check_under_faults(cluster, Random(2), 20)
@@ -558,15 +584,15 @@ def test_the_traces_of_such_a_run_are_linearizable(tmp_path: Path) -> None:
 
     verdict = CliRunner().invoke(main, ["conform", *map(str, traces)])
 
-    assert any("withdrawn" in one.read_text() for one in traces)
+    assert any("withdrawn" in trace.read_text() for trace in traces)
     assert verdict.exit_code == 0, verdict.output
 
 
-def test_waits_and_messages_are_refused_until_the_chain_has_switched() -> None:
+def test_blocking_pops_and_publish_are_refused_until_the_version_switch() -> None:
     """A wait too, because nobody could push."""
-    replies = Store(version=5).send([(b"BLPOP", b"q", b"0"), (b"PUBLISH", b"a", b"x")])
+    replies = SimulatedStore(version=5).send([(b"BLPOP", b"q", b"0"), (b"PUBLISH", b"a", b"x")])
 
-    assert all("until the cluster has switched" in one for one in replies)
+    assert all("until the cluster has switched" in reply for reply in replies)
 
 
 def test_info_counts_the_keys_that_expire(cluster: Cluster) -> None:
@@ -577,21 +603,21 @@ def test_info_counts_the_keys_that_expire(cluster: Cluster) -> None:
     assert "db0:keys=3,expires=2,avg_ttl=0" in cluster.ask("INFO keyspace")
 
 
-def test_the_keys_of_a_wait_count_against_the_budget(cluster: Cluster) -> None:
+def test_the_keys_of_a_blocking_pop_count_against_the_memory_budget(cluster: Cluster) -> None:
     """Each has a line, which takes far more memory than its name."""
-    budget = cluster.servers["A"].port.budget
+    budget = cluster.servers["A"].port.memory_budget
     waiter = cluster.connect("A", f"BLPOP {' '.join(map(str, range(1000)))} 0")
     cluster.run()
-    held = budget.used_bytes
+    used_bytes = budget.used_bytes
 
     cluster.ask("RPUSH 999 x")
     cluster.run()
 
-    assert held > 500_000
+    assert used_bytes > 500_000
     assert (waiter.read(), budget.used_bytes) == ([["999", "x"]], 0)
 
 
-def test_the_time_to_read_a_reply_begins_when_the_wait_ends(
+def test_the_idle_timeout_restarts_when_a_wait_ends(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A client that had waited for long was taken for idle, and lost what it had popped."""

@@ -4,21 +4,21 @@ import time
 from typing import Any
 
 import pytest
-from tests.commands.ways import Store
+from tests.commands.request_paths import SimulatedStore
 from tests.servers.cluster import Cluster
-from tests.waiting.test_pops import waiting
+from tests.waiting.test_pops import connect_blocked_client
 
-from multipaxos.machines.commands.waits import SEEN_MILLISECONDS
+from multipaxos.machines.commands.waits import SEEN_TIME_INTERVAL_MS
 
-CREATE = "XGROUP CREATE s g $ MKSTREAM"
+CREATE_GROUP = "XGROUP CREATE s g $ MKSTREAM"
 
 
-def as_consumer(name: object, milliseconds: int = 0) -> str:
+def group_read_command(name: object, milliseconds: int = 0) -> str:
     """Return a blocking read of one new entry."""
     return f"XREADGROUP GROUP g {name} COUNT 1 BLOCK {milliseconds} STREAMS s >"
 
 
-def entry(entry_id: str) -> Any:
+def replies_with_entry(entry_id: str) -> Any:
     """Return the replies of a client that has read one entry."""
     return [[["s", [[entry_id, ["a", "1"]]]]]]
 
@@ -29,72 +29,76 @@ def fail_over(cluster: Cluster) -> None:
     cluster.run_until(lambda: cluster.master)
 
 
-def test_all_readers_get_a_new_entry_and_take_no_link(cluster: Cluster) -> None:
+def test_all_blocked_readers_get_a_new_entry_and_need_no_link(cluster: Cluster) -> None:
     """Neither to begin, nor to wait, read, time out or leave. Others wait for a later id."""
     cluster.ask("XADD s 1 a 1")
     readers = [cluster.connect(uid, "XREAD BLOCK 0 STREAMS s $") for uid in "AB" + "C" * 200]
-    readers.append(waiting(cluster, "B", "XREAD BLOCK 0 STREAMS none s s $ 1 7"))
-    patient = waiting(cluster, "B", "XREAD BLOCK 2000 STREAMS s 7")
-    cluster.connect("C", "XREAD BLOCK 0 STREAMS s $").leave()
+    readers.append(connect_blocked_client(cluster, "B", "XREAD BLOCK 0 STREAMS none s s $ 1 7"))
+    later_id_reader = connect_blocked_client(cluster, "B", "XREAD BLOCK 2000 STREAMS s 7")
+    cluster.connect("C", "XREAD BLOCK 0 STREAMS s $").half_close()
 
     cluster.ask("XADD s 2 a 1")
     cluster.run(3)
 
-    assert all(one.read() == entry("2-0") for one in readers)
-    assert (patient.read(), cluster.applied()) == ([None], ["XADD", "XADD"])
+    assert all(reader.read() == replies_with_entry("2-0") for reader in readers)
+    assert (later_id_reader.read(), cluster.applied_commands()) == ([None], ["XADD", "XADD"])
 
 
 def test_a_reader_waits_in_its_own_database(cluster: Cluster) -> None:
     """There it also finds the last id."""
-    cluster.connect("A", "XADD s 8 a 1", "SELECT 3", "XADD s 1 a 1", CREATE)
+    cluster.connect("A", "XADD s 8 a 1", "SELECT 3", "XADD s 1 a 1", CREATE_GROUP)
     cluster.run()
-    reads = "XREAD BLOCK 0 STREAMS s $", as_consumer("ann")
+    reads = "XREAD BLOCK 0 STREAMS s $", group_read_command("ann")
     readers = [cluster.connect("B", "SELECT 3", read) for read in reads]
     cluster.run()
 
     cluster.connect("C", "XADD s 9 a 1", "SELECT 3", "XADD s 2 a 1")
     cluster.run()
 
-    assert [one.read() for one in readers] == [["OK", *entry("2-0")]] * 2
+    assert [reader.read() for reader in readers] == [["OK", *replies_with_entry("2-0")]] * 2
 
 
 def test_an_entry_wakes_one_consumer_at_each_server(cluster: Cluster) -> None:
     """Only one gets it, also after a failover."""
-    cluster.ask(CREATE)
+    cluster.ask(CREATE_GROUP)
     servers = enumerate(cluster.followers * 5)
-    consumers = [waiting(cluster, uid, as_consumer(name)) for name, uid in servers]
+    consumers = [
+        connect_blocked_client(cluster, uid, group_read_command(name)) for name, uid in servers
+    ]
     fail_over(cluster)
-    before = cluster.applied().count("XREADGROUP")
+    before = cluster.applied_commands().count("XREADGROUP")
 
     cluster.ask("XADD s 1 a 1")
     cluster.run()
 
-    assert [reply for one in consumers if (reply := one.read())] == [entry("1-0")]
-    assert 1 <= cluster.applied().count("XREADGROUP") - before <= 2
+    assert [reply for consumer in consumers if (reply := consumer.read())] == [
+        replies_with_entry("1-0")
+    ]
+    assert 1 <= cluster.applied_commands().count("XREADGROUP") - before <= 2
 
 
-def test_a_consumer_that_finds_nothing_is_seldom_recorded(cluster: Cluster) -> None:
+def test_an_idle_consumers_seen_time_is_updated_only_periodically(cluster: Cluster) -> None:
     """But often enough that nobody takes it for dead."""
-    cluster.ask(CREATE)
+    cluster.ask(CREATE_GROUP)
 
     for _ in range(7):
-        assert cluster.ask(as_consumer("ann", SEEN_MILLISECONDS // 4), "B") is None
+        assert cluster.ask(group_read_command("ann", SEEN_TIME_INTERVAL_MS // 4), "B") is None
 
-    assert cluster.applied().count("XREADGROUP") == 2
-    assert cluster.ask("XINFO CONSUMERS s g")[0][5] < SEEN_MILLISECONDS
+    assert cluster.applied_commands().count("XREADGROUP") == 2
+    assert cluster.ask("XINFO CONSUMERS s g")[0][5] < SEEN_TIME_INTERVAL_MS
 
 
 @pytest.mark.parametrize(
     "command, error",
     [("XGROUP DESTROY s g", "NOGROUP"), ("FLUSHDB", "NOGROUP"), ("SET s 1", "WRONGTYPE")],
 )
-def test_a_consumer_hears_that_its_group_is_gone(
+def test_a_blocked_consumer_gets_an_error_when_its_group_is_deleted(
     cluster: Cluster, command: str, error: str
 ) -> None:
     """A plain reader goes on waiting, as in Redis."""
-    cluster.ask(CREATE)
-    consumer = waiting(cluster, "B", as_consumer("ann"))
-    reader = waiting(cluster, "B", "XREAD BLOCK 0 STREAMS s $")
+    cluster.ask(CREATE_GROUP)
+    consumer = connect_blocked_client(cluster, "B", group_read_command("ann"))
+    reader = connect_blocked_client(cluster, "B", "XREAD BLOCK 0 STREAMS s $")
 
     cluster.ask(command)
     cluster.run()
@@ -120,11 +124,11 @@ def test_ids_grow_although_the_next_master_is_an_hour_behind(
 
 @pytest.mark.parametrize("before", [(), ("XLEN s",)], ids=["alone", "pipeline"])
 @pytest.mark.parametrize("read, place", [("XPENDING s g - + 1", 2), ("XINFO CONSUMERS s g", 5)])
-def test_an_idle_time_that_was_told_is_recorded(
+def test_a_reported_idle_time_is_made_durable_by_a_link(
     cluster: Cluster, before: tuple[str, ...], read: str, place: int
 ) -> None:
     """A server that restarts goes on from the time of the last link, so it cannot tell less."""
-    for command in (CREATE, "XADD s 1 a 1", as_consumer("ann")):
+    for command in (CREATE_GROUP, "XADD s 1 a 1", group_read_command("ann")):
         cluster.ask(command)
     replica = cluster.servers[cluster.followers[0]].replica
     cluster.run(3)
@@ -136,10 +140,15 @@ def test_an_idle_time_that_was_told_is_recorded(
     assert 2000 < client.read()[-1][0][place] <= replica.snapshot.time // 1000 - delivered // 1000
 
 
-def test_streams_wait_for_the_end_of_an_upgrade() -> None:
+def test_stream_commands_are_refused_until_the_upgrade_is_finished() -> None:
     """The error says so at once, also to a reader that would wait for ever."""
-    lines = "XADD s * a 1", "XREAD BLOCK 0 STREAMS s $", as_consumer("ann"), "XINFO STREAM s FULL"
+    lines = (
+        "XADD s * a 1",
+        "XREAD BLOCK 0 STREAMS s $",
+        group_read_command("ann"),
+        "XINFO STREAM s FULL",
+    )
 
-    replies = Store(version=6).send([(*one.encode().split(),) for one in lines])
+    replies = SimulatedStore(version=6).send([(*line.encode().split(),) for line in lines])
 
     assert all("until the cluster has switched to version 7" in reply for reply in replies), replies

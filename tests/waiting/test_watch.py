@@ -7,20 +7,20 @@ from typing import Any
 import pytest
 from tests.servers.clients import Client
 from tests.servers.cluster import Cluster
-from tests.servers.proxy import Front
-from tests.servers.scripts import SLOW
+from tests.servers.proxy import ProxyHarness
+from tests.servers.scripts import SLOW_MARKER
 
 from multipaxos.chain import watches
 from multipaxos.chain.links import updates_in
 from multipaxos.machines import find_machine
-from multipaxos.machines.pipelines import MALFORMED, UNWRITTEN, pack_conditional, watch_in
+from multipaxos.machines.pipelines import MALFORMED, UNWRITTEN, pack_conditional, request_watch
 from multipaxos.machines.state_machine import Command
 
-CLAIM = ("MULTI",), ("SET", "claim", "mine"), ("EXEC",)
-SETTING = "return redis.call('set', ARGV[1], ARGV[2])"
+CLAIM_TRANSACTION = ("MULTI",), ("SET", "claim", "mine"), ("EXEC",)
+SET_SCRIPT = "return redis.call('set', ARGV[1], ARGV[2])"
 
 
-def worker_at(cluster: Cluster, uid: str, database: str = "0") -> Client:
+def connect_watching_worker(cluster: Cluster, uid: str, database: str = "0") -> Client:
     """Return a worker that has found a job, which nobody has claimed."""
     worker = cluster.connect(uid)
     worker.ask_all(("SELECT", database), ("ZADD", "queue", "1", "job"), ("WATCH", "claim"))
@@ -28,9 +28,9 @@ def worker_at(cluster: Cluster, uid: str, database: str = "0") -> Client:
     return worker
 
 
-def claimed_by(worker: Client) -> Any:
+def try_claim(worker: Client) -> Any:
     """Return the reply to its transaction."""
-    return worker.ask_all(*CLAIM)[-1]
+    return worker.ask_all(*CLAIM_TRANSACTION)[-1]
 
 
 @pytest.mark.parametrize("database", ["0", "3"])
@@ -38,17 +38,17 @@ def claimed_by(worker: Client) -> Any:
 def test_a_finished_job_is_not_claimed_again(cluster: Cluster, lag: str, database: str) -> None:
     """Not even if the worker's server hears of the other worker only after EXEC was sent."""
     uid = cluster.followers[0]
-    worker, other = worker_at(cluster, uid, database), cluster.connect(cluster.master)
+    worker, other = connect_watching_worker(cluster, uid, database), cluster.connect(cluster.master)
 
-    cluster.deaf = set() if lag == "none" else {uid}
+    cluster.cannot_receive = set() if lag == "none" else {uid}
     other.ask_all(("SELECT", database), ("SET", "claim", "theirs"))
     other.ask_all(("DEL", "claim"), ("ZREM", "queue", "job"))
     cluster.run()
     if lag == "snapshot":
         cluster.forget_links()
-    cluster.deaf.clear()
+    cluster.cannot_receive.clear()
 
-    assert claimed_by(worker) is None
+    assert try_claim(worker) is None
     assert other.ask("GET", "claim") is None
 
 
@@ -57,12 +57,12 @@ def test_a_server_that_is_cut_off_refuses_the_transaction(
 ) -> None:
     """Before the upgrade is finished, it waits for its peers first, but not for ever."""
     for module in ("machines.pipelines", "runtime.serving.back_end"):
-        monkeypatch.setattr(f"multipaxos.{module}.knows_watches", lambda _: False)
+        monkeypatch.setattr(f"multipaxos.{module}.supports_watches", lambda _: False)
     uid = cluster.followers[0]
-    worker = worker_at(cluster, uid)
+    worker = connect_watching_worker(cluster, uid)
     cluster.cut_off.add(uid)
 
-    assert claimed_by(worker).startswith("-CLUSTERDOWN not done")
+    assert try_claim(worker).startswith("-CLUSTERDOWN not done")
     cluster.cut_off.clear()
     cluster.run(2)
     assert worker.ask("GET", "claim") is None
@@ -70,28 +70,28 @@ def test_a_server_that_is_cut_off_refuses_the_transaction(
 
 def test_an_undone_change_fails_only_earlier_watches(cluster: Cluster) -> None:
     """To watch the key a second time does not help, but to begin again does."""
-    worker = worker_at(cluster, cluster.master)
+    worker = connect_watching_worker(cluster, cluster.master)
     cluster.ask("SET claim theirs")
     cluster.ask("DEL claim")
 
     worker.ask("WATCH", "claim")
-    assert claimed_by(worker) is None
+    assert try_claim(worker) is None
     worker.ask("WATCH", "claim")
-    assert claimed_by(worker) == ["OK"]
+    assert try_claim(worker) == ["OK"]
 
 
 def test_a_key_that_was_only_read_may_change(cluster: Cluster) -> None:
     """As in Redis. Nor does it count to delete a watched key that is missing."""
-    worker = worker_at(cluster, cluster.followers[0])
+    worker = connect_watching_worker(cluster, cluster.followers[0])
 
     cluster.ask("DEL queue claim")
 
-    assert claimed_by(worker) == ["OK"]
+    assert try_claim(worker) == ["OK"]
 
 
 def transaction(key: str, value: str, *, has_script: bool) -> list[tuple[str, ...]]:
     """Return a transaction that sets *key*."""
-    write = ("EVAL", SETTING, "0", key, value) if has_script else ("SET", key, value)
+    write = ("EVAL", SET_SCRIPT, "0", key, value) if has_script else ("SET", key, value)
     return [("MULTI",), write, ("EXEC",)]
 
 
@@ -110,24 +110,24 @@ def transaction(key: str, value: str, *, has_script: bool) -> list[tuple[str, ..
         "PEXPIRE guard 90000; PERSIST guard",
     ],
 )
-def test_the_proposer_notices_what_the_asked_server_has_not_learned(
+def test_the_proposer_detects_a_write_that_the_clients_server_has_not_learned(
     cluster: Cluster, writes: str, has_script: bool
 ) -> None:
     """Also if the writes share a link, and leave the key as it was."""
     cluster.ask("SET guard free")
     uid = cluster.followers[0]
-    mine = cluster.connect(uid)
-    mine.ask("WATCH", "guard")
+    watcher = cluster.connect(uid)
+    watcher.ask("WATCH", "guard")
 
-    cluster.deaf = {uid}
-    cluster.connect(cluster.master).ask_all(*(tuple(one.split()) for one in writes.split(";")))
-    mine.replies = []
-    mine.send(*transaction("balance", "1", has_script=has_script))
+    cluster.cannot_receive = {uid}
+    cluster.connect(cluster.master).ask_all(*(tuple(line.split()) for line in writes.split(";")))
+    watcher.replies = []
+    watcher.send(*transaction("balance", "1", has_script=has_script))
     cluster.run()
-    cluster.deaf.clear()
-    cluster.run_until(lambda: len(mine.read()) == len(CLAIM))
+    cluster.cannot_receive.clear()
+    cluster.run_until(lambda: len(watcher.read()) == len(CLAIM_TRANSACTION))
 
-    assert (mine.replies[-1], cluster.ask("GET balance")) == (None, None)
+    assert (watcher.replies[-1], cluster.ask("GET balance")) == (None, None)
 
 
 @pytest.mark.slow
@@ -155,13 +155,13 @@ def test_a_key_that_vanishes_counts_as_written_and_a_failed_write_does_not(
     cluster.ask("SET string 1")
     cluster.ask(before)
     cluster.run()
-    mine = cluster.connect(cluster.followers[0])
-    mine.ask("WATCH", "a", "b")
+    watcher = cluster.connect(cluster.followers[0])
+    watcher.ask("WATCH", "a", "b")
 
     cluster.ask(between)
     cluster.run(0.5)
 
-    assert claimed_by(mine) == (None if is_aborted else ["OK"])
+    assert try_claim(watcher) == (None if is_aborted else ["OK"])
 
 
 @pytest.fixture(params=["master", "distant master", "no master"])
@@ -176,11 +176,13 @@ def any_cluster(
         yield cluster
 
 
-def race(cluster: Cluster, keys: list[str], scripts: list[bool], gap: float) -> list[Any]:
+def race_transactions(
+    cluster: Cluster, keys: list[str], scripts: list[bool], gap: float
+) -> list[Any]:
     """Let a client watch each of *keys*, and set it after another *gap*; return their verdicts."""
-    front = Front(cluster)
-    places = [cluster.master or "A"] * 3 + ["A", "B", "C", ""]
-    clients = [cluster.connect(uid) if uid else front.connect() for uid in places]
+    proxy = ProxyHarness(cluster)
+    uids = [cluster.master or "A"] * 3 + ["A", "B", "C", ""]
+    clients = [cluster.connect(uid) if uid else proxy.connect() for uid in uids]
     for client, key in zip(clients, keys, strict=True):
         client.ask("WATCH", key)
         client.replies = []
@@ -188,7 +190,7 @@ def race(cluster: Cluster, keys: list[str], scripts: list[bool], gap: float) -> 
         client.send(*transaction(key, "mine", has_script=has_script))
         if gap:
             cluster.run(gap)
-    cluster.run_until(lambda: all(len(one.read()) == len(CLAIM) for one in clients))
+    cluster.run_until(lambda: all(len(one.read()) == len(CLAIM_TRANSACTION) for one in clients))
     return [one.replies[-1] for one in clients]
 
 
@@ -202,8 +204,8 @@ def test_of_transactions_that_race_for_a_key_exactly_one_wins(
     any_cluster.ask("SET shared mine")
     have_scripts = [one == "s" for one in scripts]
 
-    shared = race(any_cluster, ["shared"] * 7, have_scripts, gap)
-    separate = race(any_cluster, [*"abcdefg"], have_scripts, gap)
+    shared = race_transactions(any_cluster, ["shared"] * 7, have_scripts, gap)
+    separate = race_transactions(any_cluster, [*"abcdefg"], have_scripts, gap)
 
     assert (shared.count(["OK"]), shared.count(None)) == (1, 6)
     assert separate == [["OK"]] * 7
@@ -217,20 +219,20 @@ def test_a_watch_without_the_number_of_a_link_is_refused(condition: Command) -> 
     assert find_machine("dictionary").refusal(transaction) == MALFORMED
 
 
-def test_a_proposer_without_a_history_aborts(cluster: Cluster) -> None:
+def test_a_proposer_without_a_write_history_aborts_the_transaction(cluster: Cluster) -> None:
     """It cannot rule out a write."""
-    mine = worker_at(cluster, cluster.followers[0])
+    watcher = connect_watching_worker(cluster, cluster.followers[0])
     cluster.servers[cluster.master].replica.write_history = None
 
-    assert claimed_by(mine) is None
+    assert try_claim(watcher) is None
 
 
 def test_transactions_on_different_keys_share_a_link(cluster: Cluster) -> None:
     """Otherwise each would cost a round trip."""
-    race(cluster, [*"abcdefg"], [False] * 7, gap=0)
+    race_transactions(cluster, [*"abcdefg"], [False] * 7, gap=0)
 
     counts = [
-        sum(bool(watch_in(update.command)) for update in updates_in(link))
+        sum(bool(request_watch(update.command)) for update in updates_in(link))
         for link in cluster.links["A"]
     ]
     assert max(counts) >= 3
@@ -239,66 +241,70 @@ def test_transactions_on_different_keys_share_a_link(cluster: Cluster) -> None:
 @pytest.mark.parametrize(
     "other", [("SETNX", "claim", "x"), ("EVAL", "redis.call('setnx', 'claim', 'x')", "0")]
 )
-def test_a_stream_of_requests_that_only_name_the_key_neither_aborts_nor_starves(
+def test_constant_no_op_writes_to_a_watched_key_neither_abort_nor_starve_exec(
     cluster: Cluster, other: tuple[str, ...]
 ) -> None:
     """The transaction waits until it is the oldest request, which no other precedes."""
     cluster.ask("SET claim 1")
-    mine, others = cluster.connect(cluster.master), [cluster.connect(uid) for uid in "ABCABC"]
-    mine.ask("WATCH", "claim")
+    watcher, others = cluster.connect(cluster.master), [cluster.connect(uid) for uid in "ABCABC"]
+    watcher.ask("WATCH", "claim")
 
     def keep_busy() -> bool:
         for client in others:
             if client.read():
                 client.replies = []
                 client.send(other)
-        return len(mine.read()) == len(CLAIM)
+        return len(watcher.read()) == len(CLAIM_TRANSACTION)
 
     for client in others:
         client.send(other)
-    mine.replies = []
-    mine.send(*CLAIM)
+    watcher.replies = []
+    watcher.send(*CLAIM_TRANSACTION)
     cluster.run_until(keep_busy, seconds_max=0.1)
 
-    assert mine.replies[-1] == ["OK"]
+    assert watcher.replies[-1] == ["OK"]
 
 
 @pytest.mark.parametrize("key", ["guard", "other"])
-def test_a_slow_script_stays_valid_while_renewals_pass_it(cluster: Cluster, key: str) -> None:
+def test_a_slow_script_stays_valid_while_writes_to_unwatched_keys_overtake_it(
+    cluster: Cluster, key: str
+) -> None:
     """A write to its watched key waits until it is done."""
     cluster.connect().ask_all(["SET", "guard", "free", "EX", 99], ["SET", "other", 1, "EX", 99])
-    mine, other = cluster.connect(cluster.master), cluster.connect(cluster.master)
-    mine.ask("WATCH", "guard")
-    mine.replies = []
-    mine.send(("MULTI",), ("EVAL", b"return redis.call('get', 'guard') " + SLOW, "0"), ("EXEC",))
+    watcher, other = cluster.connect(cluster.master), cluster.connect(cluster.master)
+    watcher.ask("WATCH", "guard")
+    watcher.replies = []
+    watcher.send(
+        ("MULTI",), ("EVAL", b"return redis.call('get', 'guard') " + SLOW_MARKER, "0"), ("EXEC",)
+    )
     cluster.run()
 
     other.send(("SET", key, "taken", "EX", 99))
     cluster.run()
 
     assert other.read() == ["OK"] * (key == "other")
-    cluster.run_until(lambda: len(mine.read()) == len(CLAIM))
-    assert mine.replies[-1] == ["free"]
+    cluster.run_until(lambda: len(watcher.read()) == len(CLAIM_TRANSACTION))
+    assert watcher.replies[-1] == ["free"]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_written", [False, True])
 @pytest.mark.parametrize("keys_at_once", [1, 20])
-def test_a_watch_outlasts_the_history_of_all_other_keys(
+def test_a_watch_survives_the_eviction_of_other_keys_from_the_write_history(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, keys_at_once: int, is_written: bool
 ) -> None:
     """The server that was asked follows the watched keys for as long as it takes."""
     monkeypatch.setattr(watches, "RECENT_KEYS_MAX", 4)
-    mine = cluster.connect(cluster.followers[0])
-    mine.ask("WATCH", "guard")
+    watcher = cluster.connect(cluster.followers[0])
+    watcher.ask("WATCH", "guard")
 
     for number in range(30):
-        keys = [f"{number}-{place} 1" for place in range(keys_at_once)]
+        keys = [f"{number}-{index} 1" for index in range(keys_at_once)]
         cluster.ask(f"MSET {' '.join(keys)}{' guard 1' * (is_written and number == 3)}")
         cluster.ask("DEL guard")
     cluster.run()
 
-    assert claimed_by(mine) == (None if is_written else ["OK"])
+    assert try_claim(watcher) == (None if is_written else ["OK"])
 
 
 @pytest.mark.parametrize("keys, reply", [(3, ["OK"]), (4, None)])
@@ -307,42 +313,42 @@ def test_a_link_with_too_many_keys_counts_as_a_write_of_every_key(
 ) -> None:
     """Listing millions of keys would hold up the server."""
     monkeypatch.setattr("multipaxos.chain.ledger.WRITTEN_KEYS_MAX", 3)
-    mine = cluster.connect(cluster.master)
-    mine.ask("WATCH", "guard")
+    watcher = cluster.connect(cluster.master)
+    watcher.ask("WATCH", "guard")
 
     cluster.ask("MSET " + " ".join(f"{number} 1" for number in range(keys)))
 
-    assert claimed_by(mine) == reply
+    assert try_claim(watcher) == reply
 
 
-def test_a_key_that_is_no_longer_followed_counts_as_written_once_it_is_forgotten(
+def test_a_watched_key_evicted_from_the_write_history_counts_as_written(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The history is bounded, and errs on the safe side."""
     monkeypatch.setattr(watches, "RECENT_KEYS_MAX", 1)
-    monkeypatch.setattr(watches, "FOLLOWED_KEYS_MAX", 1)
-    mine = cluster.connect(cluster.master)
-    mine.ask("WATCH", "guard")
+    monkeypatch.setattr(watches, "WATCHED_KEYS_MAX", 1)
+    watcher = cluster.connect(cluster.master)
+    watcher.ask("WATCH", "guard")
 
     for command in ("SET guard 1", "DEL guard", "WATCH other", "SET a 1", "SET b 1", "SET c 1"):
         cluster.ask(command)
 
-    assert claimed_by(mine) is None
+    assert try_claim(watcher) is None
 
 
 @pytest.mark.parametrize("is_written", [False, True])
 def test_a_watch_through_a_proxy_survives_a_failover(cluster: Cluster, is_written: bool) -> None:
     """The next server has the history too."""
-    front = Front(cluster)
+    proxy = ProxyHarness(cluster)
     cluster.ask("SET guard free")
-    mine = front.connect()
-    mine.ask("WATCH", "guard")
+    watcher = proxy.connect()
+    watcher.ask("WATCH", "guard")
     cluster.ask("SET guard free" if is_written else "SET other 1")
 
-    front.kill(cluster.master)
+    proxy.kill(cluster.master)
     cluster.cut_off = {cluster.master}
 
-    assert claimed_by(mine) == (None if is_written else ["OK"])
+    assert try_claim(watcher) == (None if is_written else ["OK"])
 
 
 @pytest.mark.slow
@@ -350,20 +356,20 @@ def test_a_watch_through_a_proxy_survives_a_failover(cluster: Cluster, is_writte
 @pytest.mark.parametrize(
     "writes, verdict", [("SET other 1", ["OK"]), ("SET guard x; SET guard free", None)]
 )
-def test_before_the_upgrade_is_finished_the_asked_server_catches_up_and_checks(
+def test_before_the_upgrade_is_finished_the_clients_server_checks_watched_keys(
     version: int, has_script: bool, writes: str, verdict: object
 ) -> None:
     """An older proposer would refuse the new condition, so the transaction compares values."""
     cluster = Cluster(version=version)
-    mine, other = cluster.connect(cluster.followers[0]), cluster.connect(cluster.master)
-    assert mine.ask_all(("SET", "guard", "free"), ("WATCH", "guard")) == ["OK", "OK"]
+    watcher, other = cluster.connect(cluster.followers[0]), cluster.connect(cluster.master)
+    assert watcher.ask_all(("SET", "guard", "free"), ("WATCH", "guard")) == ["OK", "OK"]
 
     cluster.cut_off = {cluster.followers[0]}
     for write in writes.split(";"):
         other.ask(*write.split())
     cluster.cut_off = set()
 
-    replies = mine.ask_all(*transaction("claim", "mine", has_script=has_script))
+    replies = watcher.ask_all(*transaction("claim", "mine", has_script=has_script))
 
     assert replies[-1] == verdict
     assert cluster.servers["A"].replica.machine.version == version
@@ -377,14 +383,16 @@ def test_the_empty_key_can_be_watched_in_any_database(
     cluster: Cluster, route: str, keys: tuple[str, ...], write: tuple[str, ...]
 ) -> None:
     """Its stored name is just the tag of its database, with which a command may end too."""
-    front = Front(cluster)
+    proxy = ProxyHarness(cluster)
     uid = cluster.master if route == "master" else cluster.followers[0]
-    worker = front.connect() if route == "proxy" else cluster.connect(uid)
-    begun = worker.ask_all(("SELECT", "1"), ("SET", "", "old"), ("WATCH", *keys), ("SELECT", "0"))
+    worker = proxy.connect() if route == "proxy" else cluster.connect(uid)
+    setup_replies = worker.ask_all(
+        ("SELECT", "1"), ("SET", "", "old"), ("WATCH", *keys), ("SELECT", "0")
+    )
 
     cluster.connect(cluster.master).ask_all(("SELECT", "1"), write)
 
-    assert (begun, claimed_by(worker)) == (["OK"] * 4, ["OK"] if write[0] == "GET" else None)
+    assert (setup_replies, try_claim(worker)) == (["OK"] * 4, ["OK"] if write[0] == "GET" else None)
 
 
 @pytest.mark.parametrize("keys", [("",), ("a", "")])
@@ -393,5 +401,8 @@ def test_the_empty_key_can_be_watched_before_the_upgrade_is_finished(keys: tuple
     cluster = Cluster(version=7)
     worker = cluster.connect()
 
-    assert worker.ask_all(("SELECT", "1"), ("WATCH", *keys), *CLAIM)[1::3] == ["OK", ["OK"]]
-    assert worker.ask_all(("WATCH", *keys), ("SET", "", "new"), *CLAIM)[-1] is None
+    assert worker.ask_all(("SELECT", "1"), ("WATCH", *keys), *CLAIM_TRANSACTION)[1::3] == [
+        "OK",
+        ["OK"],
+    ]
+    assert worker.ask_all(("WATCH", *keys), ("SET", "", "new"), *CLAIM_TRANSACTION)[-1] is None

@@ -9,16 +9,16 @@ from functools import partial
 from pathlib import Path
 
 from tools.applications.catalog import PROGRAMS, NotInstalledError, Program
-from tools.applications.trials import QUEUES, FailedError, drain, fail_over, lose_valkey
+from tools.applications.scenarios import QUEUES, FailedError, drain, fail_over, fail_over_valkey
 from tools.celery.servers import Processes
 
-from multipaxos.instruments.cli.processes import interrupt_once
+from multipaxos.instruments.cli.processes import interrupt_on_first_signal
 
 
 def version_and_result(
-    program: Program, trial: Callable[[Program, Processes], str]
+    program: Program, scenario: Callable[[Program, Processes], str]
 ) -> tuple[str, str]:
-    """Install *program*, and run the *trial*. After a failure, its logs stay."""
+    """Install *program*, and run the *scenario*. After a failure, its logs stay."""
     try:
         version = program.install()
     except NotInstalledError as error:
@@ -26,7 +26,7 @@ def version_and_result(
     directory = Path(tempfile.mkdtemp(prefix="application-"))
     try:
         with Processes(directory) as processes:
-            result = trial(program, processes)
+            result = scenario(program, processes)
     except FailedError as error:
         return version, f"failed: {error} (logs: {directory})"
     shutil.rmtree(directory)
@@ -49,18 +49,18 @@ def main() -> int:
     )
     options = parser.parse_args()
     # "make celery" runs Celery through a failover.
-    known = QUEUES if options.full else [name for name in PROGRAMS if name != "celery"]
-    trial = partial(drain, has_proxy=options.full == "proxy") if options.full else fail_over
+    available = QUEUES if options.full else [name for name in PROGRAMS if name != "celery"]
+    scenario = partial(drain, has_proxy=options.full == "proxy") if options.full else fail_over
     if options.valkey:
-        known, trial = [*PROGRAMS], lose_valkey
-    names = options.program or known
-    if unknown := [name for name in names if name not in known]:
-        parser.error(f"there is no program {unknown[0]!r}: choose from {', '.join(known)}")
-    interrupt_once()
+        available, scenario = [*PROGRAMS], fail_over_valkey
+    names = options.program or available
+    if unknown := [name for name in names if name not in available]:
+        parser.error(f"there is no program {unknown[0]!r}: choose from {', '.join(available)}")
+    interrupt_on_first_signal()
     print("| program | version | result |\n|---|---|---|", flush=True)
     results = set()
     for name in names:
-        version, result = version_and_result(PROGRAMS[name], trial)
+        version, result = version_and_result(PROGRAMS[name], scenario)
         print(f"| {PROGRAMS[name].title} | {version} | {result} |", flush=True)
         results.add(result)
     return int(not all(result.startswith("passed") for result in results))

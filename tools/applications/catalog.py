@@ -52,34 +52,34 @@ class Program:
     def install(self) -> str:
         """Install it unless that is done, and return the version of its first package."""
         if self.installer == "apt-get":
-            _need(name := self.instance[0].split()[0], self.packages)
+            _require_command(name := self.instance[0].split()[0], self.packages)
             return _output_of(name, "--version").split()[-1]
-        note, packages = self.home / "installed.txt", self.packages.split()
-        if not (note.exists() and note.read_text() == self.packages):
+        marker_file, packages = self.home / "installed.txt", self.packages.split()
+        if not (marker_file.exists() and marker_file.read_text() == self.packages):
             shutil.rmtree(self.home, ignore_errors=True)
             if self.installer == "npm":
-                _need("npm", "npm")
+                _require_command("npm", "npm")
                 options = "--ignore-scripts", "--no-audit", "--prefix", self.home
                 _output_of("npm", "install", *options, *packages)
             else:
                 _output_of(sys.executable, "-m", "venv", "--without-pip", self.home)
                 pip = sys.executable, "-m", "pip", "--python", self.home
                 _output_of(*pip, "install", "--no-compile", *packages)
-            note.write_text(self.packages)
+            marker_file.write_text(self.packages)
         return packages[0].replace("==", "@").rpartition("@")[2]
 
 
-def _need(command: str, package: str) -> None:
+def _require_command(command: str, package: str) -> None:
     if shutil.which(command) is None:
         raise NotInstalledError(f"{command} is missing: apt-get install {package}")
 
 
 def _output_of(*command: str | Path) -> str:
-    ended = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603 - ours
-    if ended.returncode:
-        print(ended.stderr, file=sys.stderr)
+    completed = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603 - ours
+    if completed.returncode:
+        print(completed.stderr, file=sys.stderr)
         raise NotInstalledError("its installation has failed")
-    return ended.stdout
+    return completed.stdout
 
 
 def _python(title: str, packages: str, module: str, *instance: str) -> Program:

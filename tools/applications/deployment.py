@@ -13,7 +13,7 @@ from multipaxos.instruments.cli.processes import loopback_servers
 SENDER = "sender"
 
 
-class Note(NamedTuple):
+class JobRecord(NamedTuple):
     """The *instance* has sent or run the job with this *number*, at a Unix *time*."""
 
     number: int
@@ -28,29 +28,33 @@ class Deployment:
         """Start nothing yet."""
         self._program, self._processes, self._urls = program, processes, urls
         self._ports = {
-            name: str(one.client.port) for name, one in loopback_servers([*urls]).items()
+            name: str(server.client.port) for name, server in loopback_servers([*urls]).items()
         }
         self._started: set[str] = set()
         self._first_number = 0
-        self._read: dict[str, tuple[list[Note], int]] = {}
+        self._records_and_offsets: dict[str, tuple[list[JobRecord], int]] = {}
 
     def start(self, only: Collection[str] = ()) -> None:
         """Start the instances, or *only* these of their processes."""
         for name, url in self._urls.items():
-            for place, command in enumerate(self._program.instance, 1):
-                own = {"REDIS_URL": url, "INSTANCE": name, "PORT": self._ports[name]}
-                if (process := f"instance-{name}{place}") in only or not only:
-                    self._start(process, command, own)
+            for position, command in enumerate(self._program.instance, 1):
+                environment = {"REDIS_URL": url, "INSTANCE": name, "PORT": self._ports[name]}
+                if (process := f"instance-{name}{position}") in only or not only:
+                    self._start(process, command, environment)
 
     def send(self, url: str, jobs: int, *, pause_seconds: float = 0) -> None:
         """Begin to send so many *jobs* to *url*, in turn. Any earlier sender ends."""
         for flag in ("checked", "enough"):
             (self._processes.directory / flag).unlink(missing_ok=True)
-        own = {"REDIS_URL": url, "INSTANCE": SENDER, "PORTS": " ".join(self._ports.values())}
-        own |= {"JOBS": str(jobs), "PAUSE_SECONDS": str(pause_seconds)}
-        own |= {"FIRST": str(self._first_number)}
+        environment = {
+            "REDIS_URL": url,
+            "INSTANCE": SENDER,
+            "PORTS": " ".join(self._ports.values()),
+        }
+        environment |= {"JOBS": str(jobs), "PAUSE_SECONDS": str(pause_seconds)}
+        environment |= {"FIRST": str(self._first_number)}
         self._first_number += jobs
-        self._start(SENDER, f"{self._program.sender} && touch checked", own)
+        self._start(SENDER, f"{self._program.sender} && touch checked", environment)
 
     def instances(self) -> list[str]:
         """Return the names of the instances' processes."""
@@ -74,35 +78,39 @@ class Deployment:
         ended = filter(self._processes.has_ended, sorted(self._started))
         return [name for name in ended if not (name == SENDER and self.is_checked())]
 
-    def sent(self) -> list[Note]:
+    def sent(self) -> list[JobRecord]:
         """Return the jobs that were acknowledged."""
-        return self._notes("sent.txt")
+        return self._read_records("sent.txt")
 
-    def runs(self) -> list[Note]:
+    def runs(self) -> list[JobRecord]:
         """Return each run of a job."""
-        return self._notes("runs.txt")
+        return self._read_records("runs.txt")
 
     def lost(self) -> int:
         """Return how many acknowledged jobs have not run."""
-        return len({one.number for one in self.sent()} - {one.number for one in self.runs()})
+        return len(
+            {record.number for record in self.sent()} - {record.number for record in self.runs()}
+        )
 
     def repeated(self) -> int:
         """Return how many jobs have run more than once."""
-        return sum(count > 1 for count in Counter(one.number for one in self.runs()).values())
+        return sum(count > 1 for count in Counter(record.number for record in self.runs()).values())
 
-    def _start(self, name: str, command: str, own: Mapping[str, str]) -> None:
+    def _start(self, name: str, command: str, environment: Mapping[str, str]) -> None:
         if name in self._started:
             self._processes.kill(name)
-        self._processes.start(name, ["sh", "-c", command], **self._program.environment(), **own)
+        self._processes.start(
+            name, ["sh", "-c", command], **self._program.environment(), **environment
+        )
         self._started.add(name)
 
-    def _notes(self, name: str) -> list[Note]:
-        notes, read = self._read.get(name, ([], 0))
+    def _read_records(self, name: str) -> list[JobRecord]:
+        records, offset = self._records_and_offsets.get(name, ([], 0))
         with suppress(FileNotFoundError), (self._processes.directory / name).open() as file:
-            file.seek(read)
+            file.seek(offset)
             for line in file.read().split("\n")[:-1]:
-                number, who, time = line.split()
-                notes.append(Note(int(number), who, float(time)))
-                read += len(line) + 1
-        self._read[name] = notes, read
-        return [*notes]
+                number, instance, time = line.split()
+                records.append(JobRecord(int(number), instance, float(time)))
+                offset += len(line) + 1
+        self._records_and_offsets[name] = records, offset
+        return [*records]

@@ -5,10 +5,10 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tools.celery.servers import Multipaxos, Processes, comes_true, wait_for
-from tools.celery.workload import Workload, defaults_at, settings_for
+from tools.celery.servers import Multipaxos, Processes, holds_within, wait_for
+from tools.celery.workload import Workload, default_settings, settings_for
 
-from multipaxos.instruments.cli.processes import interrupt_once, loopback_servers
+from multipaxos.instruments.cli.processes import interrupt_on_first_signal, loopback_servers
 
 LAST_TASKS_SECONDS = 60
 
@@ -21,29 +21,31 @@ def fail_over(
         print("Starting three servers and Celery's workers ...", flush=True)
         servers = Multipaxos(processes, loopback_servers("ABC"))
         servers.start_all()
-        settings = defaults_at(servers.behind_proxy()) if has_proxy else settings_for(servers)
-        work = Workload(servers, settings, workers)
-        work.start()
+        settings = default_settings(servers.start_proxy()) if has_proxy else settings_for(servers)
+        workload = Workload(servers, settings, workers)
+        workload.start()
 
-        work.send(tasks)
-        wait_for("the first tasks", lambda: len(work.acknowledged) >= tasks // 3)
+        workload.send(tasks)
+        wait_for("the first tasks", lambda: len(workload.acknowledged) >= tasks // 3)
         master = servers.wait_for_master()
         servers.kill(master)
-        print(f"Killed the master, {master}, after {len(work.acknowledged)} tasks.", flush=True)
+        print(f"Killed the master, {master}, after {len(workload.acknowledged)} tasks.", flush=True)
 
-        wait_for("the other tasks", lambda: len(work.acknowledged) == tasks)
+        wait_for("the other tasks", lambda: len(workload.acknowledged) == tasks)
         print(f"All {tasks} are sent. Waiting for the workers ...", flush=True)
-        wait_for("the workers to finish", work.is_idle)
+        wait_for("the workers to finish", workload.is_idle)
         # By default, Celery acknowledges a task before it runs.
-        comes_true(lambda: not work.without_result(), seconds=LAST_TASKS_SECONDS)
-        lost, without_result = work.lost(), work.without_result()
-        print(f"{lost} are lost, {work.repeated()} ran twice, and {without_result} lack a result.")
+        holds_within(lambda: not workload.without_result(), seconds=LAST_TASKS_SECONDS)
+        lost, without_result = workload.lost(), workload.without_result()
+        print(
+            f"{lost} are lost, {workload.repeated()} ran twice, and {without_result} lack a result."
+        )
         return lost == without_result == 0
 
 
 def main() -> None:
     """Exit with 1 if a task or a result is lost. After a failure, the logs stay."""
-    interrupt_once()
+    interrupt_on_first_signal()
     directory = Path(tempfile.mkdtemp(prefix="celery-"))
     try:
         if not fail_over(directory):

@@ -20,11 +20,11 @@ from multipaxos.configuration.config import Config, ServerConfig
 from multipaxos.instruments.cli.processes import PROGRAM, free_ports, write_config
 
 CLUSTER = "main"
-SECONDS_MAX = 240
+WAIT_SECONDS_MAX = 240
 """The longest wait for anything."""
 
 
-def comes_true(condition: Callable[[], bool], *, seconds: float) -> bool:
+def holds_within(condition: Callable[[], bool], *, seconds: float) -> bool:
     """Return whether *condition* holds within *seconds*. It is checked ten times a second."""
     deadline = time.monotonic() + seconds
     while not condition():
@@ -36,11 +36,11 @@ def comes_true(condition: Callable[[], bool], *, seconds: float) -> bool:
 
 def wait_for(what: str, condition: Callable[[], bool]) -> None:
     """Wait until *condition* holds; exit if *what* never happens."""
-    if not comes_true(condition, seconds=SECONDS_MAX):
-        sys.exit(f"Waited {SECONDS_MAX} s in vain for {what}.")
+    if not holds_within(condition, seconds=WAIT_SECONDS_MAX):
+        sys.exit(f"Waited {WAIT_SECONDS_MAX} s in vain for {what}.")
 
 
-def ask(host: str, port: int, *command: str) -> Any:
+def try_command(host: str, port: int, *command: str) -> Any:
     """Return the reply to *command*, or None if it fails."""
     options: dict[str, Any] = {"socket_timeout": 1, "socket_connect_timeout": 1, "retry": None}
     with (
@@ -52,9 +52,12 @@ def ask(host: str, port: int, *command: str) -> Any:
 
 
 def _is_ready(metrics_port: int) -> bool:
-    with suppress(OSError), closing(HTTPConnection("127.0.0.1", metrics_port, timeout=5)) as page:
-        page.request("GET", "/readyz")
-        return page.getresponse().status == HTTPStatus.OK
+    with (
+        suppress(OSError),
+        closing(HTTPConnection("127.0.0.1", metrics_port, timeout=5)) as connection,
+    ):
+        connection.request("GET", "/readyz")
+        return connection.getresponse().status == HTTPStatus.OK
     return False
 
 
@@ -122,19 +125,19 @@ class Multipaxos:
         options = ["--config", config.name, "--state-dir", "state", "--elect-master", "--quiet"]
         for name in self.addresses:
             self.processes.start(name, [*self._program, "server", name, *options])
-        wait_for("a master that both others follow", self._is_whole)
+        wait_for("a master that both others follow", self._is_healthy)
 
-    def ask(self, name: str, *command: str) -> Any:
+    def try_command(self, name: str, *command: str) -> Any:
         """Return that server's reply to *command*, or None if it fails."""
         address = self.addresses[name].client
-        return ask(address.host, address.port, *command)
+        return try_command(address.host, address.port, *command)
 
     def master(self) -> str | None:
         """Return the server that most Sentinels name, if there is one."""
-        question = ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", CLUSTER)
-        answers = [ask(host, port, *question) for host, port in self.sentinels()]
+        command = ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", CLUSTER)
+        replies = [try_command(host, port, *command) for host, port in self.sentinels()]
         for name, server in self.addresses.items():
-            if answers.count([server.client.host, str(server.client.port)]) > len(answers) / 2:
+            if replies.count([server.client.host, str(server.client.port)]) > len(replies) / 2:
                 return name
         return None
 
@@ -144,15 +147,15 @@ class Multipaxos:
             wait_for("a master", lambda: self.master() is not None)
         return master
 
-    def behind_proxy(self) -> str:
+    def start_proxy(self) -> str:
         """Start a proxy beside the clients, and return its URL."""
         (port,) = free_ports(1, socket.SOCK_STREAM)
         options = ["--config", "cluster.toml", "--listen", f"127.0.0.1:{port}"]
         self.processes.start("proxy", [*self._program, "proxy", *options])
-        wait_for("the proxy", lambda: bool(ask("127.0.0.1", port, "SET", "probe", "proxy")))
+        wait_for("the proxy", lambda: bool(try_command("127.0.0.1", port, "SET", "probe", "proxy")))
         return f"redis://127.0.0.1:{port}"
 
-    def behind_valkey(self, name: str = "valkey", *options: str) -> str:
+    def start_valkey(self, name: str = "valkey", *options: str) -> str:
         """Start a Valkey's keeper, and return its URL once it is ready. The first one leads."""
         port, metrics = free_ports(2, socket.SOCK_STREAM)
         addresses = ["--listen", f"127.0.0.1:{port}", "--metrics", f"127.0.0.1:{metrics}"]
@@ -169,6 +172,6 @@ class Multipaxos:
         """Kill this server."""
         self.processes.kill(name)
 
-    def _is_whole(self) -> bool:
-        serves = all(self.ask(name, "SET", "probe", name) for name in self.addresses)
+    def _is_healthy(self) -> bool:
+        serves = all(self.try_command(name, "SET", "probe", name) for name in self.addresses)
         return serves and self.master() is not None

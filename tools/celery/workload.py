@@ -39,7 +39,7 @@ class Run(NamedTuple):
     time: float
 
 
-def defaults_at(url: str) -> dict[str, Any]:
+def default_settings(url: str) -> dict[str, Any]:
     """Return Celery's own settings, with the *url* of a proxy."""
     return {"broker_url": url, "result_backend": url, counting.HAS_ADAPTER: False}
 
@@ -48,8 +48,8 @@ def settings_for(servers: Multipaxos) -> dict[str, Any]:
     """Return the settings of celeryconfig.py for *servers*, with the adapter."""
     os.environ["SERVERS"] = ",".join(f"{host}:{port}" for host, port in servers.sentinels())
     os.environ["CLUSTER"] = CLUSTER
-    found = runpy.run_path(str(HERE / "celeryconfig.py"))
-    settings = {name: value for name, value in found.items() if name.startswith(PREFIXES)}
+    variables = runpy.run_path(str(HERE / "celeryconfig.py"))
+    settings = {name: value for name, value in variables.items() if name.startswith(PREFIXES)}
     settings["broker_transport_options"] |= QUICK_RESTORE
     return settings | {counting.HAS_ADAPTER: True}
 
@@ -90,10 +90,10 @@ class Workload:
 
     def send(self, count: int) -> list[threading.Thread]:
         """Begin to send tasks until *count* more are acknowledged; return the sending threads."""
-        turns = iter(range(count))
+        remaining = iter(range(count))
 
         def send_some() -> None:
-            for _ in turns:
+            for _ in remaining:
                 while not self._send_one(number := next(self._numbers)):
                     time.sleep(0.1)
                 self.acknowledged.append(number)
@@ -106,7 +106,7 @@ class Workload:
     def is_idle(self) -> bool:
         """Return whether the servers hold no task, neither queued nor unacknowledged."""
         master, keys = self.servers.master(), ("celery", "taken", "unacked")
-        return master is not None and self.servers.ask(master, "EXISTS", *keys) == 0
+        return master is not None and self.servers.try_command(master, "EXISTS", *keys) == 0
 
     def runs(self) -> list[Run]:
         """Return all executions so far."""
@@ -126,8 +126,8 @@ class Workload:
         """Return how many acknowledged tasks have no result in the backend."""
         backend = self._app.backend
         keys = [backend.get_key_for_task(f"task{number}") for number in self.acknowledged]
-        parts = (keys[start : start + 500] for start in range(0, len(keys), 500))
-        return sum(backend.mget(part).count(None) for part in parts)
+        batches = (keys[start : start + 500] for start in range(0, len(keys), 500))
+        return sum(backend.mget(batch).count(None) for batch in batches)
 
     def _send_one(self, number: int) -> bool:
         try:

@@ -19,15 +19,17 @@ from threading import Event
 from typing import Any
 
 import click
-from tools.containers.acts import HEADER, OUTAGE, Act
-from tools.containers.cache import engines_in, images_in, resolved
-from tools.containers.failure import PlayError
-from tools.containers.parts import PARTS, Part
-from tools.containers.sandbox import Sandbox, sandbox_in, why_no_sandbox
+from tools.containers.cache import build_images, fetch_engines, resolve_commit
+from tools.containers.failure import ScenarioError
+from tools.containers.sandbox import Sandbox, running_sandbox, why_no_sandbox
+from tools.containers.scenarios import HEADER, OUTAGE, Scenario
 from tools.containers.soak import soak
+from tools.containers.suites import SUITES, Suite
 
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "multipaxos/containers")
-LISTING = "\n".join(f"{part.name}: {', '.join(act.name for act in part.acts)}" for part in PARTS)
+LISTING = "\n".join(
+    f"{suite.name}: {', '.join(scenario.name for scenario in suite.scenarios)}" for suite in SUITES
+)
 
 
 @click.command(help=__doc__, epilog=f"\b\n{LISTING}", context_settings={"show_default": True})
@@ -51,59 +53,68 @@ def main(
     keep_logs: bool,
 ) -> None:
     """Play the chosen parts, or all."""
-    parts, began, cache = [*map(_part_named, chosen)], time.monotonic(), cache.resolve()
+    suites, began, cache = [*map(_parse_suite, chosen)], time.monotonic(), cache.resolve()
     if why_not := why_no_sandbox():
         raise click.UsageError(why_not)
     if seconds is not None:
         seed = secrets.randbelow(10**6) if seed is None else seed
         print(f"The seed is {seed}.")
-        parts.append(soak(seconds=seconds, seed=seed))
-    commit = resolved(commit)
-    engines, images = engines_in(cache), images_in(cache, commit)
+        suites.append(soak(seconds=seconds, seed=seed))
+    commit = resolve_commit(commit)
+    engines, images = fetch_engines(cache), build_images(cache, commit)
     run = Path(mkdtemp(prefix="run-", dir=cache))
     print(f"Playing {commit} as process {os.getpid()}, with logs in {run}\n{HEADER}", flush=True)
 
-    def play(part: Part[Any]) -> bool:
-        with sandbox_in(run / part.name, engines=engines, images=images) as sandbox:
-            return _play(part, sandbox, hold=hold)
+    def run_in_sandbox(suite: Suite[Any]) -> bool:
+        with running_sandbox(run / suite.name, engines=engines, images=images) as sandbox:
+            return _run_suite(suite, sandbox, hold=hold)
 
     # These threads are daemons, so Ctrl+C ends the process, and with it the sandboxes.
     with ThreadPool(jobs) as pool:
-        passed = pool.map(play, parts or PARTS, chunksize=1)
+        passed = pool.map(run_in_sandbox, suites or SUITES, chunksize=1)
     print(f"The play took {(time.monotonic() - began) / 60:.0f} minutes.")
     if not all(passed):
-        raise PlayError(f"{passed.count(False)} of {len(passed)} parts failed; see {run}")
+        raise ScenarioError(f"{passed.count(False)} of {len(passed)} parts failed; see {run}")
     print("No acknowledged write was lost or doubled.")
     if not keep_logs:
         shutil.rmtree(run)
 
 
-def _part_named(text: str) -> Part[Any]:
+def _parse_suite(text: str) -> Suite[Any]:
     name, _, wanted = text.partition(":")
     try:
-        part = {part.name: part for part in PARTS}[name]
-        acts = {act.name: act for act in part.acts}
-        return replace(part, acts=[acts[each] for each in wanted.split(",")]) if wanted else part
+        suite = {suite.name: suite for suite in SUITES}[name]
+        scenarios = {scenario.name: scenario for scenario in suite.scenarios}
+        return (
+            replace(
+                suite, scenarios=[scenarios[scenario_name] for scenario_name in wanted.split(",")]
+            )
+            if wanted
+            else suite
+        )
     except KeyError as error:
         raise click.UsageError(f"There is no part or act {error}.") from error
 
 
-def _play(part: Part[Any], sandbox: Sandbox, *, hold: bool) -> bool:
+def _run_suite(suite: Suite[Any], sandbox: Sandbox, *, hold: bool) -> bool:
     """Return whether all acts have passed. A failed call does not stop the later acts."""
-    deployment, act = part.deployment(sandbox), Act("deploy", part.deployment.deploy, OUTAGE)
+    deployment, scenario = (
+        suite.deployment(sandbox),
+        Scenario("deploy", suite.deployment.deploy, OUTAGE),
+    )
     try:
         sandbox.run(deployment.start_engine)
-        has_passed = act.play(deployment, part.name)
-        for act in part.acts:
-            has_passed &= act.play(deployment, part.name)
-    except PlayError as error:
-        print(f"{part.name:19}{act.name:16}FAILED: {error}", flush=True)
+        has_passed = scenario.run(deployment, suite.name)
+        for scenario in suite.scenarios:
+            has_passed &= scenario.run(deployment, suite.name)
+    except ScenarioError as error:
+        print(f"{suite.name:19}{scenario.name:16}FAILED: {error}", flush=True)
         if hold:
             print(f"To look around: {shlex.join(sandbox.enter)} bash", flush=True)
             Event().wait()
         return False
     finally:
-        with suppress(PlayError):
+        with suppress(ScenarioError):
             sandbox.run(f"({deployment.describe}) >/logs/containers.log 2>&1")
     return has_passed
 
@@ -111,5 +122,5 @@ def _play(part: Part[Any], sandbox: Sandbox, *, hold: bool) -> bool:
 if __name__ == "__main__":
     try:
         main()
-    except PlayError as failure:
+    except ScenarioError as failure:
         raise SystemExit(f"Error: {failure}") from failure

@@ -9,9 +9,9 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from tools.containers.failure import PlayError
-from tools.containers.manual import DJANGO, GUIDE, ROOT, files_in
-from tools.containers.sandbox import SCRIPTS, sandbox_in
+from tools.containers.failure import ScenarioError
+from tools.containers.manual import DJANGO, GUIDE, ROOT, python_files_in
+from tools.containers.sandbox import SCRIPTS, running_sandbox
 
 IMAGE_FILES = sorted(filter(Path.is_file, (SCRIPTS.parent / "image").iterdir()))
 PRODUCT = ("src", "example", "spec", "packaging", "requirements", "pyproject.toml")
@@ -19,24 +19,26 @@ PRODUCT = ("src", "example", "spec", "packaging", "requirements", "pyproject.tom
 UNUSED_SECONDS_MAX = 7 * 86400
 
 
-def engines_in(cache: Path) -> Path:
+def fetch_engines(cache: Path) -> Path:
     """Return the folder with the engines."""
 
     def fetch(folder: Path) -> None:
         if missing := [name for name in ("debootstrap", "micromamba") if not shutil.which(name)]:
-            raise PlayError(f"Install {' and '.join(missing)}, to fetch the engines.")
+            raise ScenarioError(f"Install {' and '.join(missing)}, to fetch the engines.")
         _run(SCRIPTS / "fetch-engines.sh", folder)
 
-    return _made_once(cache / "engines", fetch)
+    return _build_once(cache / "engines", fetch)
 
 
-def images_in(cache: Path, commit: str) -> Path:
+def build_images(cache: Path, commit: str) -> Path:
     """Return the folder with the images of *commit*. Delete images that have long been unused."""
-    programs = files_in(GUIDE) | {f"project/{name}": it for name, it in files_in(DJANGO).items()}
+    programs = python_files_in(GUIDE) | {
+        f"project/{name}": source for name, source in python_files_in(DJANGO).items()
+    }
     digest = hashlib.sha256((_run("git", "ls-tree", commit, *PRODUCT) + repr(programs)).encode())
     for path in (*IMAGE_FILES, SCRIPTS / "build-images.sh"):
         digest.update(path.read_bytes())
-    engines = engines_in(cache)
+    engines = fetch_engines(cache)
 
     def build(folder: Path) -> None:
         _run("git", "archive", "--prefix=source/", "--output", folder / "source.tar", commit)
@@ -48,22 +50,22 @@ def images_in(cache: Path, commit: str) -> Path:
         for path in IMAGE_FILES:
             shutil.copy(path, folder / "hall")
         shutil.copy(engines / "base.tar", folder)
-        with sandbox_in(folder / "build", engines=engines, images=folder) as sandbox:
+        with running_sandbox(folder / "build", engines=engines, images=folder) as sandbox:
             sandbox.run("/scripts/start-docker.sh && /scripts/build-images.sh")
 
-    images = _made_once(cache / f"images-{digest.hexdigest()[:12]}", build)
-    for mark in [*cache.glob("images-*/complete")]:
-        if mark.stat().st_mtime < time.time() - UNUSED_SECONDS_MAX:
-            shutil.rmtree(mark.parent)
+    images = _build_once(cache / f"images-{digest.hexdigest()[:12]}", build)
+    for marker_file in [*cache.glob("images-*/complete")]:
+        if marker_file.stat().st_mtime < time.time() - UNUSED_SECONDS_MAX:
+            shutil.rmtree(marker_file.parent)
     return images
 
 
-def resolved(commit: str) -> str:
+def resolve_commit(commit: str) -> str:
     """Return the id of *commit*, which stays the same if the branch moves during the play."""
     return _run("git", "rev-parse", "--short", commit).strip()
 
 
-def _made_once(folder: Path, fill: Callable[[Path], None]) -> Path:
+def _build_once(folder: Path, fill: Callable[[Path], None]) -> Path:
     """Fill *folder* unless it is complete. Another run that needs the folder waits meanwhile."""
     folder.parent.mkdir(parents=True, exist_ok=True)
     with folder.with_suffix(".lock").open("w") as lock:
@@ -77,8 +79,10 @@ def _made_once(folder: Path, fill: Callable[[Path], None]) -> Path:
     return folder
 
 
-def _run(*words: str | Path) -> str:
-    done = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, check=False)  # noqa: S603 - our own commands
-    if done.returncode:
-        raise PlayError(f"{words[0]} has failed:\n{done.stdout[-1000:]}{done.stderr[-1000:]}")
-    return done.stdout
+def _run(*command: str | Path) -> str:
+    completed = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)  # noqa: S603 - our own commands
+    if completed.returncode:
+        raise ScenarioError(
+            f"{command[0]} has failed:\n{completed.stdout[-1000:]}{completed.stderr[-1000:]}"
+        )
+    return completed.stdout

@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from tools.containers.failure import PlayError
+from tools.containers.failure import ScenarioError
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -50,43 +50,43 @@ def check_writes(calls: Iterable[Call], stored: Mapping[str, int], *, read_at: f
 
     The read of the *stored* counters began at *read_at*. The *calls* must reach beyond its end.
     """
-    for key, own in _by_writer(calls).items():
+    for key, writer_calls in _by_writer(calls).items():
         number = count = least = 0
-        for call in own:
+        for call in writer_calls:
             if call.count is not None:
                 _check_count(key, call.count, least=count + 1, most=count + call.number - number)
                 number, count = call.number, call.count
                 least = count if call.at < read_at else least
         # A writer may have been killed during one more call.
-        most = count + own[-1].number - number + 1
+        most = count + writer_calls[-1].number - number + 1
         _check_count(key, stored.get(key, 0), least=least, most=most)
 
 
-def check_kept(calls: Iterable[Call], stored: Mapping[str, int]) -> None:
+def check_none_lost(calls: Iterable[Call], stored: Mapping[str, int]) -> None:
     """Raise PlayError unless the *stored* counters include all acknowledged *calls*."""
     for call in calls:
         if (count := stored.get(call.key, 0)) < (call.count or 0):
-            raise PlayError(f"a write was lost: {call.key} is {count}, and was {call.count}")
+            raise ScenarioError(f"a write was lost: {call.key} is {count}, and was {call.count}")
 
 
 def measure(calls: Iterable[Call], *, since: float) -> Measurement:
     """Sum up the *calls* that ended after *since*."""
-    seen = Measurement()
-    for own in _by_writer(calls).values():
+    measurement = Measurement()
+    for writer_calls in _by_writer(calls).values():
         has_started, waits_since = False, None
-        for call in own:
+        for call in writer_calls:
             waits_since = call.began if waits_since is None else waits_since
             if call.at >= since:
-                seen.acknowledged += call.count is not None
-                seen.failed_at_start += call.count is None and not has_started
+                measurement.acknowledged += call.count is not None
+                measurement.failed_at_start += call.count is None and not has_started
             if call.at >= since and has_started:
-                seen.stall_seconds = max(seen.stall_seconds, call.at - waits_since)
+                measurement.stall_seconds = max(measurement.stall_seconds, call.at - waits_since)
                 if call.count is None:
-                    seen.failed += 1
-                    seen.example = f"{call.replica} at {call.at:.1f}: {call.error}"
+                    measurement.failed += 1
+                    measurement.example = f"{call.replica} at {call.at:.1f}: {call.error}"
             if call.count is not None:
                 has_started, waits_since = True, None
-    return seen
+    return measurement
 
 
 def _by_writer(calls: Iterable[Call]) -> dict[str, list[Call]]:
@@ -98,6 +98,6 @@ def _by_writer(calls: Iterable[Call]) -> dict[str, list[Call]]:
 
 def _check_count(key: str, count: int, *, least: int, most: int) -> None:
     if count < least:
-        raise PlayError(f"a write was lost: {key} is {count}, and must be at least {least}")
+        raise ScenarioError(f"a write was lost: {key} is {count}, and must be at least {least}")
     if count > most:
-        raise PlayError(f"a write was doubled: {key} is {count}, and must be at most {most}")
+        raise ScenarioError(f"a write was doubled: {key} is {count}, and must be at most {most}")

@@ -17,19 +17,19 @@ class Compose(JoinedDeployment):
     @override
     def deploy(self) -> None:
         (self.sandbox.home / "compose.yaml").write_text(self._file(), encoding="utf-8")
-        self.follow("With Compose")
+        self.run_procedure("With Compose")
 
     @override
     def writers(self) -> list[str]:
         return self.run("docker inspect --format '{{.Config.Hostname}}' $(docker ps -aq)").split()
 
     @override
-    def settle(self) -> None:
+    def wait_until_healthy(self) -> None:
         def all_healthy() -> bool:
             return {*self.run("docker compose ps -a --format '{{.Health}}'").split()} == {"healthy"}
 
         wait_until(all_healthy, "all containers are healthy")
-        super().settle()
+        super().wait_until_healthy()
 
     @override
     def run_in(self, replica: str, command: str) -> str:
@@ -62,12 +62,12 @@ class Compose(JoinedDeployment):
         file = yaml.safe_load(self._file().replace("app-0, app-1, app-2", peers))
         for number in range(3, services):
             name, volume = f"app-{number}", f"data-{number}"
-            own = {"hostname": name, "volumes": [f"{volume}:/data"]}
-            file["services"][name], file["volumes"][volume] = file["x-app"] | own, {}
+            overrides = {"hostname": name, "volumes": [f"{volume}:/data"]}
+            file["services"][name], file["volumes"][volume] = file["x-app"] | overrides, {}
         (self.sandbox.home / "compose.yaml").write_text(yaml.safe_dump(file), encoding="utf-8")
 
     @override
-    def name_new_image(self) -> None:
+    def set_new_image_tag(self) -> None:
         self.sandbox.edit("compose.yaml", old="hall:1.0", new="hall:1.1")
 
     @override

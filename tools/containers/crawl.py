@@ -9,7 +9,7 @@ from datetime import datetime
 from itertools import cycle, pairwise
 
 from tools.containers.django_project import TAKEN_TASKS, DjangoProject
-from tools.containers.failure import PlayError, wait_until
+from tools.containers.failure import ScenarioError, wait_until
 
 MEMORY_BYTES = 2**30
 """The guide's limit for a replica, which is four times the limit on its data."""
@@ -44,13 +44,13 @@ def crawl(project: DjangoProject) -> None:
 
     with ThreadPoolExecutor(len(sites)) as crawlers:
         fetches = [crawlers.submit(fetch, *batch) for batch in zip(batches, cycle(sites))]
-        while not all(each.done() for each in fetches):
+        while not all(future.done() for future in fetches):
             seat = f"seat-{len(seats)}"
             _log_in_and_book(project, sites[len(seats) % len(sites)], seat)
             seats.append(seat)
             time.sleep(1)
-    for each in fetches:
-        each.result()
+    for future in fetches:
+        future.result()
     print(f"  {len(batches) * BATCH_PAGES} pages in {time.time() - began:.0f} s")
 
     _check_visits(project, sites[0], seats)
@@ -58,7 +58,7 @@ def crawl(project: DjangoProject) -> None:
     for replica in (*project.voters, "extra"):
         _report_memory(project, replica)
     if project.restarts() != restarts + 1:
-        raise PlayError(f"a replica has ended, apart from the one kill of {victim}")
+        raise ScenarioError(f"a replica has ended, apart from the one kill of {victim}")
 
 
 def _log_in_and_book(project: DjangoProject, site: str, seat: str) -> None:
@@ -71,7 +71,7 @@ def _check_visits(project: DjangoProject, site: str, seats: Sequence[str]) -> No
     sold = project.run(f"{CURL} {site}/export --json '{{}}'")
     for seat in seats:
         if project.run(f"{CURL} --cookie {seat} {site}/user") != "ada" or f'"{seat}"' not in sold:
-            raise PlayError(f"the session or the booking of {seat} is lost")
+            raise ScenarioError(f"the session or the booking of {seat} is lost")
 
     def unsent() -> int:
         return len({*seats} - {*project.run("docker compose logs | grep ticket:").split()})
@@ -86,11 +86,11 @@ def _check_schedule(project: DjangoProject, *, since: float, victim: str) -> Non
     for line in project.run(logs).splitlines():
         is_failure = re.search("the schedule 'report'|raised an exception|may be repeated", line)
         if is_failure and not line.startswith(victim):
-            raise PlayError(f"a scheduled run has failed: {line}")
+            raise ScenarioError(f"a scheduled run has failed: {line}")
 
     def runs() -> list[float]:
         times = re.findall(r"(\S+) report: ", project.run(f"{logs} | grep report:"))
-        return sorted(datetime.fromisoformat(each).timestamp() for each in times)
+        return sorted(datetime.fromisoformat(timestamp).timestamp() for timestamp in times)
 
     now = time.time()
     wait_until(lambda: runs()[-1] > now, "the scheduled job runs again")
@@ -103,9 +103,9 @@ def _report_memory(project: DjangoProject, replica: str) -> None:
     container = project.run(f"docker compose ps --quiet {replica}").strip()
     group = f"/sys/fs/cgroup/memory/docker/{container}"
     if int(project.run(f"cat {group}/memory.limit_in_bytes")) != MEMORY_BYTES:
-        raise PlayError(f"{replica} does not have the guide's limit on memory")
+        raise ScenarioError(f"{replica} does not have the guide's limit on memory")
     if "oom_kill 0" not in project.run(f"cat {group}/memory.oom_control"):
-        raise PlayError(f"a process of {replica} was killed for lack of memory")
+        raise ScenarioError(f"a process of {replica} was killed for lack of memory")
     listing = project.run(
         f"for pid in $(cat {group}/cgroup.procs); do "
         "echo $(grep VmHWM /proc/$pid/status) $(ps -ww -o args= $pid); done"

@@ -34,7 +34,7 @@ class Deployment(ABC):
         """Return the host names of the containers that should be writing."""
 
     @abstractmethod
-    def settle(self) -> None:
+    def wait_until_healthy(self) -> None:
         """Wait until all servers work."""
 
 
@@ -73,14 +73,14 @@ class JoinedDeployment(Deployment):
     def edit_file(self, *, services: int = 3, listed: int = 3) -> None:
         """Make the edits that the guide describes in words. Does nothing by default."""
 
-    def name_new_image(self) -> None:
+    def set_new_image_tag(self) -> None:
         """Make the edit that precedes a new release. Does nothing by default."""
 
     def procedure(self, heading: str) -> list[str]:
         """Return this engine's commands under *heading* in the guide."""
         return commands(DEPLOY if heading.startswith("With ") else OPERATE, heading, self.kind)
 
-    def follow(self, heading: str) -> None:
+    def run_procedure(self, heading: str) -> None:
         """Type the commands under *heading*."""
         for command in self.procedure(heading):
             self.run(command)
@@ -101,10 +101,10 @@ class JoinedDeployment(Deployment):
         return next(voter for voter in self.voters if uid.startswith(voter))
 
     @override
-    def settle(self) -> None:
+    def wait_until_healthy(self) -> None:
         def all_vote() -> bool:
-            serving = [each for each in self.status() if each.get("phase") == "serving"]
-            votes = [sum(member["votes"] for member in each["members"]) for each in serving]
+            serving = [status for status in self.status() if status.get("phase") == "serving"]
+            votes = [sum(member["votes"] for member in status["members"]) for status in serving]
             return votes == [self.voter_count] * self.voter_count
 
         wait_until(all_vote, f"{self.voter_count} voters serve")

@@ -5,7 +5,7 @@ import time
 
 from tools.containers import faults
 from tools.containers.compose import Compose
-from tools.containers.failure import PlayError, wait_until
+from tools.containers.failure import ScenarioError, wait_until
 from tools.containers.manual import DJANGO, commands
 from tools.containers.sandbox import Sandbox
 from typing_extensions import override
@@ -28,7 +28,7 @@ class DjangoProject(Compose):
         """The tasks that killed workers have taken with them."""
 
     @override
-    def name_new_image(self) -> None:
+    def set_new_image_tag(self) -> None:
         self.sandbox.edit("compose.yaml", old="django:1.0", new="django:1.1")
 
     @override
@@ -36,8 +36,8 @@ class DjangoProject(Compose):
         return super()._file().replace("hall:1.0", "django:1.0")
 
     @override
-    def settle(self) -> None:
-        super().settle()
+    def wait_until_healthy(self) -> None:
+        super().wait_until_healthy()
         now, count = time.monotonic(), WRITERS * len(self.writers())
 
         def all_write() -> bool:
@@ -54,23 +54,25 @@ class DjangoProject(Compose):
         wait_until(have_run, "each acknowledged task has run, unless a killed worker had taken it")
         self._lost, self._kills = self._lost | sent, 0
 
-    def use(self) -> None:
+    def smoke_test(self) -> None:
         """Book a seat at two replicas, run the project's tests in a third, and read the logs."""
         self._expect("app-0", "/seats/7F", {"who": "Ada"}, {"who": "Ada"})
         self._expect("app-1", "/seats/7F", {"who": "Bob"}, {"who": "Ada"})
         self.run_in("extra", *commands(DJANGO, "Test it", "join"))
         self._expect("app-2", "/export", {}, ["7F"])
         lines = ("ticket: 7F for Ada", "report: 1 sold, 1 users")
-        wait_until(lambda: all(it in self.run("docker compose logs") for it in lines), "jobs run")
+        wait_until(
+            lambda: all(line in self.run("docker compose logs") for line in lines), "jobs run"
+        )
 
     def kill_each(self) -> None:
         """Kill one replica after the other. No other replica may restart."""
         for victim in (*self.voters, "extra"):
             before = self.restarts()
             self.kill(victim)
-            self.settle()
+            self.wait_until_healthy()
             if self.restarts() != before + 1:
-                raise PlayError(f"another replica has ended while {victim} was killed")
+                raise ScenarioError(f"another replica has ended while {victim} was killed")
         print(f"Tasks that killed workers had taken: {len(self._lost & self._unfinished())}")
 
     def kill(self, victim: str) -> None:
@@ -89,7 +91,7 @@ class DjangoProject(Compose):
     def _expect(self, replica: str, path: str, body: object, expected: object) -> None:
         answer = self._curl(replica, f"8001{path} -H 'Host: localhost' --json '{json.dumps(body)}'")
         if json.loads(answer) != expected:
-            raise PlayError(f"{path} at {replica} gives {answer}")
+            raise ScenarioError(f"{path} at {replica} gives {answer}")
 
     def _curl(self, replica: str, rest: str) -> str:
         return self.run(

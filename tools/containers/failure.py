@@ -6,22 +6,22 @@ from typing import TypeVar
 
 T = TypeVar("T")
 
-PATIENCE_SECONDS = 420
+TIMEOUT_SECONDS = 420
 """This only ends a wait that is stuck. Kubernetes alone may delay a restart by five minutes."""
 
 
-class PlayError(Exception):
+class ScenarioError(Exception):
     """A command has failed, or the product has broken a promise."""
 
 
 def wait_until(condition: Callable[[], T | None], what: str) -> T:
     """Return the first true result of *condition*, which may raise PlayError until then."""
-    deadline, reason = time.monotonic() + PATIENCE_SECONDS, ""
+    deadline, reason = time.monotonic() + TIMEOUT_SECONDS, ""
     while time.monotonic() < deadline:
         try:
             if result := condition():
                 return result
-        except PlayError as error:
+        except ScenarioError as error:
             reason = f": {error}"
         time.sleep(1)
-    raise PlayError(f"waited in vain until {what}{reason}")
+    raise ScenarioError(f"waited in vain until {what}{reason}")

@@ -3,7 +3,7 @@
 import time
 
 from tools.containers.deployment import JoinedDeployment
-from tools.containers.failure import PlayError, wait_until
+from tools.containers.failure import ScenarioError, wait_until
 from tools.containers.kubernetes import Kubernetes
 from tools.containers.manual import DEPLOY, commands
 
@@ -22,7 +22,7 @@ def undo_rollouts(pods: Kubernetes) -> None:
     """Undo a rollout that is stuck at its first pod, and one that is stuck at its second."""
     _roll_out_until(pods, "app-2")
     pods.run("kubectl rollout undo statefulset/app")
-    pods.settle()
+    pods.wait_until_healthy()
 
     _roll_out_until(pods, "app-1")
     for command in commands(DEPLOY, "Undo a rollout", pods.kind):
@@ -37,7 +37,7 @@ def _roll_out_until(pods: Kubernetes, victim: str) -> None:
 def scale(pods: Kubernetes) -> None:
     """Add two replicas that are only clients, let them write, and take them away again."""
     pods.run("kubectl scale statefulset/app --replicas 5")
-    pods.settle()
+    pods.wait_until_healthy()
     pods.run("kubectl scale statefulset/app --replicas 3")
     pods.run("kubectl wait --for=delete --timeout=5m pod/app-3 pod/app-4")
 
@@ -49,11 +49,11 @@ def evict(pods: Kubernetes, victim: str = "") -> None:
     pods.evict(victim)
     try:
         pods.evict(second)
-    except PlayError as error:
+    except ScenarioError as error:
         if "disruption budget" not in str(error):
             raise
     else:
-        raise PlayError(f"Kubernetes has evicted {second} together with {victim}")
+        raise ScenarioError(f"Kubernetes has evicted {second} together with {victim}")
     wait_until(lambda: pods.uid_of(victim) != uid, f"{victim} is replaced")
 
 

@@ -27,7 +27,7 @@ class Kubernetes(JoinedDeployment):
         (pod,) = blocks(DEPLOY, MAINTENANCE, "yaml pod")
         (self.sandbox.home / "maintenance.yaml").write_text(pod, encoding="utf-8")
         self.run("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted")
-        self.follow("With Kubernetes")
+        self.run_procedure("With Kubernetes")
 
     @override
     def writers(self) -> list[str]:
@@ -35,10 +35,10 @@ class Kubernetes(JoinedDeployment):
         return [f"app-{number}" for number in range(replicas)]
 
     @override
-    def settle(self) -> None:
+    def wait_until_healthy(self) -> None:
         self.load.wait_for(self.writers())
         self.run("kubectl rollout status statefulset/app")
-        super().settle()
+        super().wait_until_healthy()
         allowed = "kubectl get pdb hall --template '{{.status.disruptionsAllowed}}'"
         wait_until(lambda: self.run(allowed) == "1", "the budget allows an eviction")
 
@@ -55,7 +55,7 @@ class Kubernetes(JoinedDeployment):
     @override
     def lose_volumes(self, *replicas: str) -> None:
         self.run(f"/scripts/add-volumes.sh {len(replicas)}")
-        self.run("kubectl delete " + " ".join(f"pvc/data-{each} pod/{each}" for each in replicas))
+        self.run("kubectl delete " + " ".join(f"pvc/data-{name} pod/{name}" for name in replicas))
 
     @override
     def destroy(self) -> None:

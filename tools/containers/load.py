@@ -4,7 +4,7 @@ import json
 import time
 from collections.abc import Collection
 
-from tools.containers.checker import Call, check_kept, check_writes
+from tools.containers.checker import Call, check_none_lost, check_writes
 from tools.containers.failure import wait_until
 from tools.containers.sandbox import Sandbox
 
@@ -47,7 +47,7 @@ class Load:
 
         wait_until(lambda: writing() >= {*replicas}, f"all of {', '.join(replicas)} write")
 
-    def audit(self, replicas: Collection[str]) -> None:
+    def verify_writes(self, replicas: Collection[str]) -> None:
         """Check all writes against the counters, which one of the running *replicas* reads."""
         self.wait_for(replicas)
         read_at, stored = time.monotonic(), self._counters(min(replicas))
@@ -59,11 +59,11 @@ class Load:
         """Return the calls that a backup must contain if it begins now."""
         return [call for call in self.calls() if call.began > self._restored_at and call.count]
 
-    def audit_restore(self, replicas: Collection[str], kept: Collection[Call]) -> None:
-        """Check that the calls in *kept* have survived. Other writes up to now may be lost."""
-        assert kept, "without any calls, an empty cluster would pass"
+    def verify_restore(self, replicas: Collection[str], acknowledged: Collection[Call]) -> None:
+        """Check that the calls in *acknowledged* have survived. Other writes up to now may be lost."""
+        assert acknowledged, "without any calls, an empty cluster would pass"
         self.wait_for(replicas)
-        check_kept(kept, self._counters(min(replicas)))
+        check_none_lost(acknowledged, self._counters(min(replicas)))
         self._restored_at = time.monotonic()
 
     def _counters(self, replica: str) -> dict[str, int]:

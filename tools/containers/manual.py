@@ -4,7 +4,7 @@ import re
 from functools import cache
 from pathlib import Path
 
-from tools.containers.failure import PlayError
+from tools.containers.failure import ScenarioError
 
 ROOT = Path(__file__).resolve().parents[2]
 GUIDE, DJANGO = "docs/join.md", "docs/django.md"
@@ -15,9 +15,9 @@ def blocks(page: str, heading: str, kind: str) -> list[str]:
     """Return the code blocks of one *kind* between *heading* and the next heading."""
     sections = (part.lstrip("# ").partition("\n") for part in _read(page).split("\n##"))
     section = next((text for title, _, text in sections if title == heading), "")
-    if found := re.findall(rf"(?ms)^```{kind}\n(.*?)^```$", section):
-        return found
-    raise PlayError(f"{page} has no block of the kind {kind!r} under {heading!r}")
+    if matches := re.findall(rf"(?ms)^```{kind}\n(.*?)^```$", section):
+        return matches
+    raise ScenarioError(f"{page} has no block of the kind {kind!r} under {heading!r}")
 
 
 def commands(page: str, heading: str, kind: str = "shell") -> list[str]:
@@ -26,7 +26,7 @@ def commands(page: str, heading: str, kind: str = "shell") -> list[str]:
     return [command.strip() for command in re.split(r"(?m)^\$ ", session)[1:]]
 
 
-def files_in(page: str) -> dict[str, str]:
+def python_files_in(page: str) -> dict[str, str]:
     """Return the Python files of *page*, by the names in their first lines."""
     return dict(re.findall(r"(?ms)^```python file\n# (\S+)\n(.*?)^```$", _read(page)))
 

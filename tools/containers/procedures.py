@@ -4,7 +4,7 @@ import json
 import uuid
 
 from tools.containers.deployment import JoinedDeployment
-from tools.containers.failure import PlayError, wait_until
+from tools.containers.failure import ScenarioError, wait_until
 from tools.containers.kubernetes import Kubernetes
 from tools.containers.manual import OPERATE, blocks
 
@@ -17,10 +17,10 @@ def serve_pages(replicas: JoinedDeployment) -> None:
         address, booking = replicas.load.address_of(voter), json.dumps({"who": voter})
         holder = json.loads(replicas.run(f"curl -fsS {address}:8000/seats/7F --json '{booking}'"))
         if holder != {"who": "app-0"}:
-            raise PlayError(f"{voter} has sold the seat again, to {holder}")
+            raise ScenarioError(f"{voter} has sold the seat again, to {holder}")
         replicas.run(f"curl -fsS --fail-early {address}:9100/healthz {address}:9100/readyz")
         if replicas.metrics(voter).get("multipaxos_ready") != 1:
-            raise PlayError(f"the metrics of {voter} do not show a ready server")
+            raise ScenarioError(f"the metrics of {voter} do not show a ready server")
 
     def masters() -> float:
         return sum(replicas.metrics(voter)["multipaxos_is_master"] for voter in replicas.voters)
@@ -31,12 +31,12 @@ def serve_pages(replicas: JoinedDeployment) -> None:
 def grow_and_shrink(replicas: JoinedDeployment) -> None:
     """Go from three voters to five, and back."""
     replicas.edit_file(services=5, listed=5)
-    replicas.follow("Add voters")
+    replicas.run_procedure("Add voters")
     replicas.voter_count = 5
-    replicas.settle()
+    replicas.wait_until_healthy()
 
     replicas.edit_file(services=5, listed=3)
-    replicas.follow("Remove voters")
+    replicas.run_procedure("Remove voters")
     replicas.voter_count = 3
     replicas.edit_file(services=3, listed=3)
 
@@ -48,47 +48,47 @@ def change_secret(replicas: JoinedDeployment) -> None:
         return {key for server in replicas.status() for key in server.get("cluster_keys", ())}
 
     old = keys()
-    replicas.follow("Change the secret")
-    replicas.settle()
+    replicas.run_procedure("Change the secret")
+    replicas.wait_until_healthy()
     if keys() & old:
-        raise PlayError("a server still accepts the old secret")
+        raise ScenarioError("a server still accepts the old secret")
 
 
 def change_release(replicas: JoinedDeployment) -> None:
     """Roll out another tag of the same image."""
-    replicas.name_new_image()
-    replicas.follow("Change the release")
+    replicas.set_new_image_tag()
+    replicas.run_procedure("Change the release")
 
 
 def restore(replicas: JoinedDeployment) -> None:
     """Back up, make a mistake, and take the mistake back."""
-    kept, mistake = replicas.load.acknowledged(), uuid.uuid4().hex
-    replicas.follow("Back up")
+    acknowledged, mistake = replicas.load.acknowledged(), uuid.uuid4().hex
+    replicas.run_procedure("Back up")
     replicas.run_in("app-0", f"multipaxos set {mistake} made")
-    replicas.follow("Restore a backup")
-    replicas.load.audit_restore(replicas.writers(), kept)
+    replicas.run_procedure("Restore a backup")
+    replicas.load.verify_restore(replicas.writers(), acknowledged)
     if mistake in replicas.run_in("app-0", f"multipaxos execute KEYS {mistake}"):
-        raise PlayError("a write that came after the backup has survived the restore")
+        raise ScenarioError("a write that came after the backup has survived the restore")
 
 
 def restore_after_crashes(replicas: JoinedDeployment) -> None:
     """Restore for a program that needs its store at import, and crashes on the present data."""
-    kept = replicas.load.acknowledged()
-    replicas.follow("Back up")
+    acknowledged = replicas.load.acknowledged()
+    replicas.run_procedure("Back up")
     replicas.run_in("app-0", "multipaxos set corrupt yes")
     replicas.restart_with("CRASH_KEY", "corrupt")
     logs = f"({replicas.describe}) 2>&1 | grep 'cannot start with this data'"
     wait_until(lambda: replicas.run(logs), "the program crashes")
-    replicas.follow("Restore a backup")
-    replicas.load.audit_restore(replicas.writers(), kept)
+    replicas.run_procedure("Restore a backup")
+    replicas.load.verify_restore(replicas.writers(), acknowledged)
 
 
 def restore_nightly_backup(pods: Kubernetes) -> None:
     """Let the CronJob fail and succeed on a volume with too many backups, and restore its file."""
 
     def in_backups(command: str) -> list[str]:
-        typed = f"with_volume hall-backups sh -c 'cd /data && {command}'"
-        return pods.run(pods.with_function(typed)).split()
+        shell_line = f"with_volume hall-backups sh -c 'cd /data && {command}'"
+        return pods.run(pods.with_function(shell_line)).split()
 
     (manifests,) = blocks(OPERATE, NIGHTLY, "yaml cronjob")
     (pods.sandbox.home / "backup.yaml").write_text(manifests, encoding="utf-8")
@@ -104,45 +104,45 @@ def restore_nightly_backup(pods: Kubernetes) -> None:
     pods.run("kubectl wait --for=jsonpath={.status.failed} --timeout=5m job/damaged")
     pods.run("kubectl logs job/damaged; kubectl delete job damaged --cascade=foreground")
     if in_backups("ls *.backup") != before:
-        raise PlayError("a job with a damaged backup has changed the good backups")
+        raise ScenarioError("a job with a damaged backup has changed the good backups")
 
-    kept = pods.load.acknowledged()
+    acknowledged = pods.load.acknowledged()
     pods.run("kubectl create job second --from cronjob/hall-backup")
     pods.run("kubectl wait --for=condition=Complete --timeout=5m job/second")
     if (after := in_backups("ls *.backup"))[:-1] != before[-6:]:
-        raise PlayError(f"these are not the last seven backups: {after}")
+        raise ScenarioError(f"these are not the last seven backups: {after}")
 
     pods.run_in("app-0", "multipaxos set next-day made")
     pods.run(fetch)
-    pods.follow("Restore a backup")
-    pods.load.audit_restore(pods.writers(), kept)
+    pods.run_procedure("Restore a backup")
+    pods.load.verify_restore(pods.writers(), acknowledged)
     if "next-day" in pods.run_in("app-0", "multipaxos execute KEYS next-day"):
-        raise PlayError("a write that came after the backup has survived the restore")
+        raise ScenarioError("a write that came after the backup has survived the restore")
     pods.run("kubectl delete --filename backup.yaml")
 
 
 def copy_to_staging(replicas: JoinedDeployment) -> None:
     """Restore a copy into a new deployment, which has another secret."""
-    kept = replicas.load.acknowledged()
-    replicas.follow("Back up")
+    acknowledged = replicas.load.acknowledged()
+    replicas.run_procedure("Back up")
     replicas.destroy()
     replicas.deploy()
     for command in replicas.procedure("Restore a backup"):
         replicas.run(command.replace("multipaxos restore", "multipaxos restore --copy"))
-    replicas.load.audit_restore(replicas.writers(), kept)
-    replicas.settle()
+    replicas.load.verify_restore(replicas.writers(), acknowledged)
+    replicas.wait_until_healthy()
     if not replicas.status()[0]["chain"].startswith("copy-"):
-        raise PlayError("staging does not run a copy")
+        raise ScenarioError("staging does not run a copy")
 
 
 def recover(replicas: JoinedDeployment) -> None:
     """Lose two volumes, wait until status says so, and continue with the survivor."""
-    kept = replicas.load.acknowledged()
-    replicas.settle()  # By its end, the survivor has learned of those calls.
+    acknowledged = replicas.load.acknowledged()
+    replicas.wait_until_healthy()  # By its end, the survivor has learned of those calls.
     replicas.lose_volumes("app-1", "app-2")
     wait_until(
         lambda: "waiting cannot help" in replicas.run_in("app-0", "multipaxos status 2>&1"),
         "status reports the loss",
     )
-    replicas.follow("When two of three volumes are lost")
-    replicas.load.audit_restore(replicas.writers(), kept)
+    replicas.run_procedure("When two of three volumes are lost")
+    replicas.load.verify_restore(replicas.writers(), acknowledged)

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tools.containers.failure import PlayError
+from tools.containers.failure import ScenarioError
 
 SCRIPTS = Path(__file__).resolve().parent / "scripts"
 COMMAND_SECONDS_MAX = 900
@@ -34,24 +34,24 @@ class Sandbox:
     def run(self, command: str) -> str:
         """Type *command* into bash, and return its output. Raises PlayError if it fails."""
         self._log(f"[{time.monotonic():.1f}] $ {command}\n")
-        done = subprocess.run(  # noqa: S603 - our own commands
+        completed = subprocess.run(  # noqa: S603 - our own commands
             [*self.enter, "timeout", "--verbose", str(COMMAND_SECONDS_MAX), "bash", "-c", command],
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
             check=False,
         )
-        self._log(done.stdout + done.stderr)
-        if done.returncode:
-            ending = done.stdout[-500:] + done.stderr[-1000:]
-            raise PlayError(f"exit code {done.returncode} from: {command}\n{ending}")
-        return done.stdout
+        self._log(completed.stdout + completed.stderr)
+        if completed.returncode:
+            output_tail = completed.stdout[-500:] + completed.stderr[-1000:]
+            raise ScenarioError(f"exit code {completed.returncode} from: {command}\n{output_tail}")
+        return completed.stdout
 
     def edit(self, name: str, *, old: str, new: str) -> None:
         """Replace text in a file of the home directory, as the manual tells its reader to."""
         text = (self.home / name).read_text(encoding="utf-8")
         if old not in text:
-            raise PlayError(f"{name} does not contain {old!r}")
+            raise ScenarioError(f"{name} does not contain {old!r}")
         (self.home / name).write_text(text.replace(old, new), encoding="utf-8")
 
     def _log(self, text: str) -> None:
@@ -60,7 +60,7 @@ class Sandbox:
 
 
 @contextmanager
-def sandbox_in(folder: Path, *, engines: Path, images: Path) -> Iterator[Sandbox]:
+def running_sandbox(folder: Path, *, engines: Path, images: Path) -> Iterator[Sandbox]:
     """
     Keep a sandbox with the *engines* and *images* in these folders.
 
@@ -74,5 +74,5 @@ def sandbox_in(folder: Path, *, engines: Path, images: Path) -> Iterator[Sandbox
     ) as holder:
         assert holder.stdout is not None
         if holder.stdout.readline() != b"ready\n":
-            raise PlayError("the sandbox did not start; the reason is above")
+            raise ScenarioError("the sandbox did not start; the reason is above")
         yield Sandbox(folder)

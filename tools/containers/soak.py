@@ -6,41 +6,41 @@ from functools import partial
 from random import Random
 
 from tools.containers import faults
-from tools.containers.acts import FAULT, NO_FAILED_CALL, ROLLOUT, Act
 from tools.containers.kubernetes import Kubernetes
-from tools.containers.parts import Part
+from tools.containers.scenarios import FAULT, NO_FAILED_CALL, ROLLOUT, Scenario
+from tools.containers.suites import Suite
 
-ACTS_BETWEEN_REPORTS = 10
+SCENARIOS_BETWEEN_REPORTS = 10
 
 
-def soak(*, seconds: float, seed: int) -> Part[Kubernetes]:
+def soak(*, seconds: float, seed: int) -> Suite[Kubernetes]:
     """Return a part that begins new acts for this many *seconds*."""
-    return Part("soak", Kubernetes, _acts(seconds, Random(seed)))
+    return Suite("soak", Kubernetes, _scenarios(seconds, Random(seed)))
 
 
-def _acts(seconds: float, rng: Random) -> Iterator[Act[Kubernetes]]:
-    memory = Act("memory", _report_memory, NO_FAILED_CALL)
-    deadline, played = time.monotonic() + seconds, 0
+def _scenarios(seconds: float, rng: Random) -> Iterator[Scenario[Kubernetes]]:
+    memory = Scenario("memory", _report_memory, NO_FAILED_CALL)
+    deadline, count = time.monotonic() + seconds, 0
     while time.monotonic() < deadline:
-        if played % ACTS_BETWEEN_REPORTS == 0:
+        if count % SCENARIOS_BETWEEN_REPORTS == 0:
             yield memory
-        yield _random_act(rng)
-        played += 1
+        yield _random_scenario(rng)
+        count += 1
     yield memory
 
 
-def _random_act(rng: Random) -> Act[Kubernetes]:
+def _random_scenario(rng: Random) -> Scenario[Kubernetes]:
     victim = rng.choice(["app-1", "app-2"])
-    acts: list[Act[Kubernetes]] = [
-        Act("rollout", _roll_out_the_others, ROLLOUT),
-        Act("scale", faults.scale, FAULT),
-        Act("pause master", faults.pause, FAULT),
-        Act(f"evict {victim}", partial(faults.evict, victim=victim), FAULT),
-        Act(f"kill {victim}", partial(faults.kill, victim=victim), FAULT),
-        Act(f"volume {victim}", partial(faults.lose_volume, victim=victim), FAULT),
-        Act(f"dns {victim}", partial(faults.stop_dns, victim=victim), NO_FAILED_CALL),
+    scenarios: list[Scenario[Kubernetes]] = [
+        Scenario("rollout", _roll_out_the_others, ROLLOUT),
+        Scenario("scale", faults.scale, FAULT),
+        Scenario("pause master", faults.pause, FAULT),
+        Scenario(f"evict {victim}", partial(faults.evict, victim=victim), FAULT),
+        Scenario(f"kill {victim}", partial(faults.kill, victim=victim), FAULT),
+        Scenario(f"volume {victim}", partial(faults.lose_volume, victim=victim), FAULT),
+        Scenario(f"dns {victim}", partial(faults.stop_dns, victim=victim), NO_FAILED_CALL),
     ]
-    return rng.choice(acts)
+    return rng.choice(scenarios)
 
 
 def _roll_out_the_others(pods: Kubernetes) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from tools.containers.compose import Compose
 from tools.containers.deployment import Deployment
-from tools.containers.failure import PlayError, wait_until
+from tools.containers.failure import ScenarioError, wait_until
 from tools.containers.kubernetes import Kubernetes
 from tools.containers.manual import commands
 from typing_extensions import override
@@ -46,7 +46,7 @@ class ComposeServers(Deployment):
         return ["shop"]
 
     @override
-    def settle(self) -> None:
+    def wait_until_healthy(self) -> None:
         def serving() -> list[str]:
             status = json.loads(self.run("multipaxos status --json"))
             return [uid for uid, server in status.items() if server.get("phase") == "serving"]
@@ -57,7 +57,7 @@ class ComposeServers(Deployment):
         """Replace one container at a time."""
         for service in "abc":
             self.run(f"{COMPOSE} up --wait --force-recreate {service}")
-            self.settle()
+            self.wait_until_healthy()
 
     def replace_all(self) -> None:
         """Remove all containers, and start new ones on the same volumes."""
@@ -92,7 +92,7 @@ class KubernetesServers(Deployment):
         return ["shop"]
 
     @override
-    def settle(self) -> None:
+    def wait_until_healthy(self) -> None:
         self.run("kubectl -n store rollout status statefulset/multipaxos")
         self.run("kubectl rollout status deployment/shop")
 
@@ -104,7 +104,7 @@ class KubernetesServers(Deployment):
             "--tls-ca-file /etc/multipaxos/ca.crt --password-file /etc/multipaxos/app.password"
         )
         if read != str(written):
-            raise PlayError(f"the sidecar wrote {written}, and the Service read {read}")
+            raise ScenarioError(f"the sidecar wrote {written}, and the Service read {read}")
         self._as_admin("multipaxos rules set quota_mib 512")
 
     def change(self) -> None:
@@ -116,30 +116,30 @@ class KubernetesServers(Deployment):
         """Follow docs/upgrading.md, with another tag of the same image."""
         self.sandbox.edit("main/kustomization.yaml", old='newTag: "', new='newTag: "next-')
         self.run("multipaxos install ~/main")
-        self.settle()
+        self.wait_until_healthy()
         images = self.run("kubectl -n store get pods -o jsonpath={..spec.containers[0].image}")
         if {":next-" in image for image in images.split()} != {True}:
-            raise PlayError(f"the pods run {images}")
+            raise ScenarioError(f"the pods run {images}")
         self._as_admin("multipaxos upgrade")
         self._as_admin("multipaxos upgrade finish")
 
     def restore(self) -> None:
         """Back up and restore, while the writer and the sidecar keep running."""
         back_up, restore = commands(PAGE, "Back up and restore")
-        kept, visits = self.load.acknowledged(), self._count_visit()
+        acknowledged, visits = self.load.acknowledged(), self._count_visit()
         self.run(back_up)
         self._count_visit()
         self.sandbox.edit("main/cluster.toml", old="multipaxos/state", new="multipaxos/monday")
         self.run(restore)
-        self.settle()
-        self.load.audit_restore(self.writers(), kept)
+        self.wait_until_healthy()
+        self.load.verify_restore(self.writers(), acknowledged)
         if wait_until(self._count_visit, "the sidecar writes") != visits + 1:
-            raise PlayError("the sidecar does not see the state of the backup")
+            raise ScenarioError("the sidecar does not see the state of the backup")
 
     def _count_visit(self) -> int:
         reply = self._in_shop(f"python3 -c {shlex.quote(COUNT_AT_THE_SIDECAR)}")
         if not reply.startswith(":"):
-            raise PlayError(f"the sidecar has replied {reply}")
+            raise ScenarioError(f"the sidecar has replied {reply}")
         return int(reply[1:])
 
     def _as_admin(self, command: str) -> None:

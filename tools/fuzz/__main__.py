@@ -15,11 +15,11 @@ from types import FunctionType
 import atheris
 import click
 from tools.fuzz import real_redis
-from tools.fuzz.playing import finding_in
 from tools.fuzz.servers import FindingError, Servers
-from tools.fuzz.sessions import Mutator, Session, shrunk
+from tools.fuzz.session_runner import run_session
+from tools.fuzz.sessions import Mutator, Session, shrink
 
-GUIDING = (
+INSTRUMENTED_MODULES = (
     "multipaxos.machines",
     "multipaxos.front_end",
     "multipaxos.runtime.serving",
@@ -42,25 +42,27 @@ class Fuzzer:
         self.kinds: Counter[str] = Counter()
         """How often each kind of finding has come up."""
 
-    def play(self, text: bytes) -> None:
+    def run(self, text: bytes) -> None:
         """Play the session in *text*. Shrink, save and print a new kind of finding."""
         session = Session.parse(text)
         self.counts.update(sessions=1, commands=len(session.steps))
-        finding = finding_in(session, self._servers, self._redis, self.counts)
+        finding = run_session(session, self._servers, self._redis, self.counts)
         if finding is None:
             return
         self.kinds[finding.kind] += 1
         if self.kinds[finding.kind] == 1:
-            session = shrunk(session, lambda one: self._kind_in(one) == finding.kind)
+            session = shrink(
+                session, lambda candidate: self._finding_kind(candidate) == finding.kind
+            )
             path = self._directory / f"{sha256(finding.kind.encode()).hexdigest()[:8]}.jsonl"
             path.write_bytes(session.text())
-            print(f"\nFINDING in {path}: {self._finding_in(session) or finding}\n", flush=True)
+            print(f"\nFINDING in {path}: {self._reproduce(session) or finding}\n", flush=True)
 
-    def _finding_in(self, session: Session) -> FindingError | None:
-        return finding_in(session, self._servers, self._redis, Counter())
+    def _reproduce(self, session: Session) -> FindingError | None:
+        return run_session(session, self._servers, self._redis, Counter())
 
-    def _kind_in(self, session: Session) -> str | None:
-        finding = self._finding_in(session)
+    def _finding_kind(self, session: Session) -> str | None:
+        finding = self._reproduce(session)
         return finding and finding.kind
 
     def report(self) -> int:
@@ -83,29 +85,31 @@ def main(*, seconds: int, redis: str | None, directory: Path, sessions: Sequence
     The exit code is 1 after any finding. A later run goes on with the corpus of this one.
     """
     corpus, findings = directory / "corpus", directory / "findings"
-    for each in (corpus, findings):
-        each.mkdir(parents=True, exist_ok=True)
+    for folder in (corpus, findings):
+        folder.mkdir(parents=True, exist_ok=True)
     with ExitStack() as stack:
         stack.callback((servers := Servers()).close)
         fuzzer = Fuzzer(servers, redis and stack.enter_context(real_redis.running(redis)), findings)
         for path in sessions:
-            fuzzer.play(path.read_bytes())
+            fuzzer.run(path.read_bytes())
         if sessions:
             sys.exit(fuzzer.report())
         _fuzz(fuzzer, corpus, seconds, stack)
 
 
 def _fuzz(fuzzer: Fuzzer, corpus: Path, seconds: int, stack: ExitStack) -> None:
-    def play(text: bytes) -> None:
-        fuzzer.play(text)
+    def run_input(text: bytes) -> None:
+        fuzzer.run(text)
         if time.monotonic() > end:
             # libFuzzer never returns, and would exit without cleaning up.
             stack.close()
             os._exit(fuzzer.report())
 
     def mutate(text: bytes, size_max: int, seed: int) -> bytes:
-        mutator = Mutator(Random(seed), lambda word: atheris.Mutate(word, len(word) + 16))
-        mutated = mutator.mutated(Session.parse(text)).text()
+        mutator = Mutator(
+            Random(seed), lambda argument: atheris.Mutate(argument, len(argument) + 16)
+        )
+        mutated = mutator.mutate(Session.parse(text)).text()
         return mutated if len(mutated) <= size_max else text
 
     _instrument()
@@ -117,14 +121,16 @@ def _fuzz(fuzzer: Fuzzer, corpus: Path, seconds: int, stack: ExitStack) -> None:
         f"-timeout={SESSION_SECONDS_MAX}",
         f"-artifact_prefix={corpus.parent}/findings/",
     ]
-    atheris.Setup(["fuzz", *options, str(corpus)], play, custom_mutator=mutate)
+    atheris.Setup(["fuzz", *options, str(corpus)], run_input, custom_mutator=mutate)
     atheris.Fuzz()
 
 
 def _instrument() -> None:
     """Have each function of the guiding modules report its branches and comparisons."""
     for function in gc.get_objects():
-        if type(function) is FunctionType and (function.__module__ or "").startswith(GUIDING):
+        if type(function) is FunctionType and (function.__module__ or "").startswith(
+            INSTRUMENTED_MODULES
+        ):
             atheris.instrument_func(function)
 
 

@@ -7,18 +7,24 @@ from contextlib import contextmanager
 from itertools import zip_longest
 from typing import Any
 
-from tests.commands.ways import CALL_ALL
+from tests.commands.request_paths import CALL_ALL_SCRIPT
+from tools.fuzz.documented_differences import (
+    NO_REPLY,
+    QUEUED,
+    Difference,
+    cannot_be_compared,
+    explanation_of,
+)
 from tools.fuzz.real_redis import Redis
-from tools.fuzz.servers import FindingError, Heard, Servers
-from tools.fuzz.sessions import CALL_ALL_IN_RESP3, Sending
-from tools.fuzz.stated import QUEUED, SILENCE, Case, cannot_be_compared, explanation_of
+from tools.fuzz.servers import ClientObservation, FindingError, Servers
+from tools.fuzz.sessions import CALL_ALL_IN_RESP3, Transmission
 
-from multipaxos.front_end.commands.interpreter import TABLE
-from multipaxos.instruments.simulation.redis.replies import MalformedError, Typed
-from multipaxos.instruments.simulation.workloads.redis.declared import Words
-from multipaxos.machines.keyed import COMMANDS
+from multipaxos.front_end.commands.interpreter import COMMAND_TABLE
+from multipaxos.instruments.simulation.redis.replies import MalformedReplyError, TypedReply
+from multipaxos.instruments.simulation.workloads.redis.command_generator import RawCommand
+from multipaxos.machines.keyed_machine import COMMANDS
 
-CONTENTS = {
+READ_COMMANDS = {
     b"string": b"GET key",
     b"list": b"LRANGE key 0 -1",
     b"hash": b"HGETALL key",
@@ -32,7 +38,7 @@ _SUBSCRIBING = re.compile(rb"[ps]?(un)?subscribe", re.IGNORECASE)
 _PUSH = re.compile(rb"[ps]?((un)?subscribe|message)")
 
 
-class _PartedError(Exception):
+class _DivergedError(Exception):
     """The two sides have differed as the manual says, and may differ in anything from now on."""
 
 
@@ -40,13 +46,13 @@ class _Client:
     """Finds the request to which each reply of one client belongs."""
 
     def __init__(self) -> None:
-        self.queued: list[Words] = []
+        self.queued: list[RawCommand] = []
         """The commands of its newest transaction."""
-        self.unanswered: deque[Words] = deque()
+        self.unanswered: deque[RawCommand] = deque()
 
-    def request_for(self, reply: Any) -> Words:
+    def request_for(self, reply: Any) -> RawCommand:
         """Return the next request, to which *reply* is the answer."""
-        self.pass_subscriptions(reply)
+        self.skip_subscriptions(reply)
         request = self.unanswered.popleft() if self.unanswered else (b"",)
         if reply == QUEUED:
             self.queued.append(request)
@@ -54,7 +60,7 @@ class _Client:
             self.queued = []
         return request
 
-    def pass_subscriptions(self, next_reply: Any = None) -> None:
+    def skip_subscriptions(self, next_reply: Any = None) -> None:
         """Drop the requests that only pushes have answered, as the *next_reply* shows."""
         error = str(next_reply) if isinstance(next_reply, Exception) else ""
         while self.unanswered and _SUBSCRIBING.fullmatch(name := self.unanswered[0][0]):
@@ -74,35 +80,37 @@ class Comparison:
         self._clients = _Client(), _Client()
         self._sent = self._raw = b""
         self._has_ended = False
-        redis.begin()
+        redis.reset()
 
-    def follow(self, sending: Sending, ours: list[Heard]) -> None:
+    def mirror(self, transmission: Transmission, ours: list[ClientObservation]) -> None:
         """Send to Redis what our servers have answered with *ours*, and compare."""
-        self._has_ended |= sending.way == "later"  # Its clock cannot move.
+        self._has_ended |= transmission.mode == "later"  # Its clock cannot move.
         self._has_ended |= cannot_be_compared(ours)
         if self._has_ended:
             return
-        self._sent += sending.content
-        self._raw += sending.content if self._raw or sending.way == "bytes" else b""
+        self._sent += transmission.content
+        self._raw += transmission.content if self._raw or transmission.mode == "bytes" else b""
         try:
-            theirs = self._redis.send(sending, ours)
-        except MalformedError:  # Redis lets a line break into the error of a script.
+            theirs = self._redis.send(transmission, ours)
+        except MalformedReplyError:  # Redis lets a line break into the error of a script.
             self._has_ended = True
             return
         with self._until_they_differ():
-            for each in zip(self._clients, ours, theirs, strict=True):
-                self._compare_heard(*each)
+            for triple in zip(self._clients, ours, theirs, strict=True):
+                self._compare_observations(*triple)
 
     def finish(self) -> None:
         """Compare the data."""
         if self._has_ended:
             return
-        kinds = self._redis.kinds()
+        kinds = self._redis.key_types()
         with self._until_they_differ():
             self._compare((b"(keys)",), self._servers.keys(), sorted(kinds))
             for (database, key), kind in kinds.items():
-                for usage in (CONTENTS[kind], b"PEXPIRETIME key"):
-                    read = tuple(key if word == b"key" else word for word in usage.split())
+                for usage in (READ_COMMANDS[kind], b"PEXPIRETIME key"):
+                    read = tuple(
+                        key if argument == b"key" else argument for argument in usage.split()
+                    )
                     replies = (side.read(database, *read) for side in (self._servers, self._redis))
                     self._compare(read, *replies)
 
@@ -110,70 +118,75 @@ class Comparison:
     def _until_they_differ(self) -> Iterator[None]:
         try:
             yield
-        except _PartedError:
+        except _DivergedError:
             self._has_ended = True
         except FindingError as finding:
             self._has_ended, self.finding = True, finding
 
-    def _compare_heard(self, client: _Client, *sides: Heard) -> None:
+    def _compare_observations(self, client: _Client, *sides: ClientObservation) -> None:
         client.unanswered += sides[0].requests
-        replies = ([one for one in side.replies if not _is_push(one)] for side in sides)
-        for ours, theirs in zip_longest(*replies, fillvalue=SILENCE):
-            request = client.request_for(ours if theirs is SILENCE else theirs)
+        replies = ([reply for reply in side.replies if not _is_push(reply)] for side in sides)
+        for ours, theirs in zip_longest(*replies, fillvalue=NO_REPLY):
+            request = client.request_for(ours if theirs is NO_REPLY else theirs)
             is_exec = request[0].upper() == b"EXEC"
             self._compare(request, ours, theirs, client.queued if is_exec else ())
         if not sides[0].is_blocked:
-            client.pass_subscriptions()
+            client.skip_subscriptions()
         if any(pushes := [[*filter(_is_push, side.replies)] for side in sides]):
             self._compare((b"(pushes)",), *pushes)
         if _state_of(sides[0]) != _state_of(sides[1]):
             self._compare((b"(connection)",), *map(_state_of, sides))
 
-    def _compare(self, command: Words, ours: Any, theirs: Any, parts: Sequence[Words] = ()) -> None:
-        parts = parts or _called_by(command)
+    def _compare(
+        self, command: RawCommand, ours: Any, theirs: Any, parts: Sequence[RawCommand] = ()
+    ) -> None:
+        parts = parts or _commands_in_script(command)
         if parts and type(ours) is type(theirs) is list and len(ours) == len(theirs) == len(parts):
-            for each in zip(parts, ours, theirs, strict=True):
-                self._compare(*each)
+            for triple in zip(parts, ours, theirs, strict=True):
+                self._compare(*triple)
             return
         self._counts["replies compared with Redis"] += 1
         if repr(ours) == repr(theirs):
             return
-        case = Case(command, ours, theirs, self._sent, self._raw)
-        stated = explanation_of(case)
-        if stated is None:
-            name = case.name if case.name in (*COMMANDS, *TABLE) else "something"
-            kind = f"{name} differs from Redis: {_gist(ours)} for {_gist(theirs)}"
+        case = Difference(command, ours, theirs, self._sent, self._raw)
+        explanation = explanation_of(case)
+        if explanation is None:
+            name = case.name if case.name in (*COMMANDS, *COMMAND_TABLE) else "something"
+            kind = f"{name} differs from Redis: {_reply_kind(ours)} for {_reply_kind(theirs)}"
             lines = f"request: {command!r}", f"ours:    {ours!r}", f"Redis:   {theirs!r}"
             raise FindingError(kind, "\n".join(line[:2000] for line in lines))
-        self._counts[f"stated: {stated}"] += 1
+        self._counts[f"stated: {explanation}"] += 1
         if not case.is_harmless:
-            raise _PartedError
+            raise _DivergedError
 
 
 def _is_push(reply: Any) -> bool:
     match reply:
-        case Typed(b">", _):
+        case TypedReply(b">", _):
             return True
         case [bytes(kind), _, _, *_]:
             return bool(_PUSH.fullmatch(kind))
     return False
 
 
-def _state_of(heard: Heard) -> str:
-    return "closed" if heard.is_closed else "blocked" if heard.is_blocked else "open"
+def _state_of(observation: ClientObservation) -> str:
+    return "closed" if observation.is_closed else "blocked" if observation.is_blocked else "open"
 
 
-def _called_by(command: Words) -> list[Words]:
+def _commands_in_script(command: RawCommand) -> list[RawCommand]:
     """Return the commands in a script that only passes them on."""
-    calls, words = [], command[3:] if command[1:2] in ((CALL_ALL,), (CALL_ALL_IN_RESP3,)) else ()
-    while words and words[0].isdigit():
-        end = 1 + int(words[0][:9])
-        calls.append(words[1:end] or (b"",))
-        words = words[end:]
+    calls, arguments = (
+        [],
+        command[3:] if command[1:2] in ((CALL_ALL_SCRIPT,), (CALL_ALL_IN_RESP3,)) else (),
+    )
+    while arguments and arguments[0].isdigit():
+        end = 1 + int(arguments[0][:9])
+        calls.append(arguments[1:end] or (b"",))
+        arguments = arguments[end:]
     return calls
 
 
-def _gist(reply: Any) -> str:
+def _reply_kind(reply: Any) -> str:
     """Return what kind of reply this is."""
     if isinstance(reply, Exception):
         return " ".join(re.findall(r"[A-Za-z]+", str(reply).partition("'")[0])[:5])

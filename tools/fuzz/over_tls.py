@@ -4,10 +4,10 @@ from pathlib import Path
 from typing import Any
 
 from tests.servers.cluster import Cluster
-from tests.tls.certificates import Authority
-from tests.tls.memory import TO_OTHERS, TlsClient, files_of
+from tests.tls.certificates import CertificateAuthority
+from tests.tls.in_memory import PLAINTEXT_REPLY, TlsClient, tls_files_for
 
-from multipaxos.client.tls import context_of
+from multipaxos.client.transport.tls import load_ssl_context
 from multipaxos.configuration.tls_files import TlsFiles
 from multipaxos.runtime.tls.certificate import ServerCertificate
 from multipaxos.runtime.tls.connections import TlsConnections
@@ -18,10 +18,10 @@ class Certificates:
 
     def __init__(self, directory: Path) -> None:
         """Make a CA and a certificate in *directory*."""
-        authority = Authority(directory)
+        authority = CertificateAuthority(directory)
         authority.issue("server")
-        self.of_server = ServerCertificate(files_of(authority), tell=lambda _: None)
-        self.of_client = context_of(TlsFiles(ca_file=authority.file))
+        self.server_certificate = ServerCertificate(tls_files_for(authority), warn=lambda _: None)
+        self.client_context = load_ssl_context(TlsFiles(ca_file=authority.file))
 
 
 class EncryptedClient:
@@ -30,10 +30,17 @@ class EncryptedClient:
     def __init__(self, cluster: Cluster, uid: str, certificates: Certificates) -> None:
         """Connect to the server *uid*."""
         port, clock = cluster.servers[uid].port, cluster.reactor
-        tls = TlsConnections(port, certificates.of_server, clock=clock, to_others=TO_OTHERS)
-        others, self._client = {*port.connections}, TlsClient(tls, clock, certificates.of_client)
-        self._unread = self._client.ask()
-        self.connection: Any = next(one for one in port.connections if one not in others)
+        tls = TlsConnections(
+            port, certificates.server_certificate, clock=clock, plaintext_reply=PLAINTEXT_REPLY
+        )
+        others, self._client = (
+            {*port.connections},
+            TlsClient(tls, clock, certificates.client_context),
+        )
+        self._unread = self._client.exchange()
+        self.connection: Any = next(
+            connection for connection in port.connections if connection not in others
+        )
         self.transport = self
 
     @property
@@ -53,8 +60,8 @@ class EncryptedClient:
 
     def send_bytes(self, content: bytes) -> None:
         """Encrypt and send *content*."""
-        self._unread += self._client.ask(content)
+        self._unread += self._client.exchange(content)
 
     def disconnect(self) -> None:
         """Close the socket without a word."""
-        self._client.leave()
+        self._client.disconnect()

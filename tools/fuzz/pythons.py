@@ -10,19 +10,19 @@ from pathlib import Path
 from random import Random
 
 import click
+from tools.fuzz.command_generator import LOOKALIKES, NEW_CHARACTERS
 from tools.fuzz.sessions import Mutator
-from tools.fuzz.words import LOOKALIKES, NEW_CHARACTERS
 
-from multipaxos.instruments.simulation.workloads.redis.declared import NOW_MILLISECONDS
+from multipaxos.instruments.simulation.workloads.redis.command_generator import NOW_MILLISECONDS
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution.arguments import command_from, in_database
-from multipaxos.machines.execution.pipelined import Pipelined
-from multipaxos.machines.keyed import COMMANDS
-from multipaxos.machines.keyspace.lock_records import record_text
+from multipaxos.machines.execution.arguments import bind_to_database, decode_command
+from multipaxos.machines.execution.pipelined import PipelinedMachine
+from multipaxos.machines.keyed_machine import COMMANDS
+from multipaxos.machines.keyspace.lock_records import legacy_lock_value
 from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.machines.pipelines import pack, pack_conditional
 from multipaxos.machines.state_machine import Command
-from multipaxos.machines.versions.earlier import NEWEST_VERSION
+from multipaxos.machines.versions.definitions import NEWEST_VERSION
 
 ROOT = Path(__file__).parents[2]
 LINKS_PER_CHAIN = 150
@@ -32,16 +32,16 @@ ENVIRONMENTS = (
     {"PYTHONHASHSEED": "2", "LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONINTMAXSTRDIGITS": "640"},
 )
 """The Pythons get these in turn."""
-_MACHINE = Pipelined(Dictionary())
+_MACHINE = PipelinedMachine(Dictionary())
 
 
-def _classifying(character: str) -> list[list[Command]]:
+def _unicode_sensitive_commands(character: str) -> list[list[Command]]:
     """Return the commands that ask what kind of *character* it is, or put it into a digest."""
     return [
         [("FLUSHALL",), ("SET", character), ("GET",)],
         [("SET", "a", "1"), ("STAMP", "a", character)],
         [("SET", character, "1", "EX", "9"), ("SET", "a", "1"), ("TIE", "a", character, "1")],
-        [("SET", "a", record_text(character)), ("LOCK", "a", "q", "q/x:1", "1", "9000")],
+        [("SET", "a", legacy_lock_value(character)), ("LOCK", "a", "q", "q/x:1", "1", "9000")],
         [("SET", "q", f"x:1{character}y:2 "), ("ACQUIRE", "a", "q", "q/x:1", "1", "9000")],
         [
             ("FLUSHALL",),
@@ -57,13 +57,13 @@ def _requests(rng: Random) -> Iterator[Command]:
     mutator = Mutator(rng)
     while True:
         if rng.random() < 0.1:
-            yield from rng.choice(_classifying(rng.choice(CHARACTERS)))
+            yield from rng.choice(_unicode_sensitive_commands(rng.choice(CHARACTERS)))
         database, commands = rng.choice((0, 0, 0, 1)), []
         for _, (name, *arguments) in mutator.new_steps():
             if name.decode("latin-1") in COMMANDS:
-                command = command_from(_MACHINE, name.decode(), arguments)
+                command = decode_command(_MACHINE, name.decode(), arguments)
                 command = _MACHINE.dated(command, NOW_MILLISECONDS)
-                commands.append(in_database(_MACHINE, command, database))
+                commands.append(bind_to_database(_MACHINE, command, database))
         if commands:
             units = [pack(commands, reads=False)], [pack_conditional([], commands)]
             yield from rng.choice((commands, *units, units[0]))
@@ -81,9 +81,15 @@ def links(seed: int, version: int) -> Iterator[str]:
 
 def _checksums(uv: str, python: str, path: Path, environment: dict[str, str]) -> list[str]:
     needed = [f"--with={name}" for name in ("immutables", "pybase64", "typing_extensions")]
-    words = [uv, "run", "--quiet", "--system-certs", "--no-project", "--isolated", *needed]
+    uv_command = [uv, "run", "--quiet", "--system-certs", "--no-project", "--isolated", *needed]
     return subprocess.check_output(  # noqa: S603 - the programs that were asked for
-        [*words, f"--python={python}", "python", str(ROOT / "tests/commands/replay.py"), str(path)],
+        [
+            *uv_command,
+            f"--python={python}",
+            "python",
+            str(ROOT / "tests/commands/replay.py"),
+            str(path),
+        ],
         env={**os.environ, **environment, "PYTHONPATH": f"{ROOT / 'src'}{os.pathsep}{ROOT}"},
         text=True,
     ).split()
@@ -100,12 +106,12 @@ def main(*, uv: str, lines: int, seed: int, version: int, pythons: Sequence[str]
     path = ROOT / "build/links.jsonl"
     path.parent.mkdir(exist_ok=True)
     path.write_text("".join(f"{line}\n" for line in islice(links(seed, version), lines)))
-    found = [
-        _checksums(uv, python, path, ENVIRONMENTS[place % len(ENVIRONMENTS)])
-        for place, python in enumerate(pythons)
+    checksum_lists = [
+        _checksums(uv, python, path, ENVIRONMENTS[index % len(ENVIRONMENTS)])
+        for index, python in enumerate(pythons)
     ]
     replayed = [line for line in path.read_text().splitlines() if line.startswith("[")]
-    for link, *checksums in zip(replayed, *found, strict=True):
+    for link, *checksums in zip(replayed, *checksum_lists, strict=True):
         if len({*checksums}) > 1:
             sys.exit(f"{dict(zip(pythons, checksums, strict=True))} after {link[:1000]}")
     print(f"{len(replayed)} links lead to the same with {', '.join(pythons)}")

@@ -11,13 +11,16 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from tests.commands.ways import encoded
-from tools.fuzz.servers import Heard
-from tools.fuzz.sessions import Sending
-from tools.fuzz.words import PASSWORD, USER
+from tests.commands.request_paths import encode_commands
+from tools.fuzz.command_generator import PASSWORD, USER
+from tools.fuzz.servers import ClientObservation
+from tools.fuzz.sessions import Transmission
 
-from multipaxos.instruments.simulation.redis.replies import Reader
-from multipaxos.instruments.simulation.workloads.redis.declared import NOW_MILLISECONDS, Words
+from multipaxos.instruments.simulation.redis.replies import ReplyReader
+from multipaxos.instruments.simulation.workloads.redis.command_generator import (
+    NOW_MILLISECONDS,
+    RawCommand,
+)
 
 ALLOWED = "~* &* +@all -@admin -migrate +client|list +client|kill +config|get +role"
 """A fuzzed client can reach no file and no other host."""
@@ -35,7 +38,7 @@ int gettimeofday(struct timeval *now, void *zone) {{
 class _Connection:
     def __init__(self, path: str) -> None:
         self.socket, self.is_closed = socket.socket(socket.AF_UNIX), False
-        self._reader = Reader()
+        self._reader = ReplyReader()
         self.socket.connect(path)
 
     def send(self, content: bytes) -> None:
@@ -76,40 +79,46 @@ class Redis:
             connection.socket.close()
         self._clients, self._observer = {}, None
 
-    def begin(self) -> None:
+    def reset(self) -> None:
         """Empty the server, and connect new clients."""
         self.close()
-        self._ask((b"CLIENT", b"KILL", b"SKIPME", b"yes"), (b"FLUSHALL",), (b"SCRIPT", b"FLUSH"))
+        self._execute(
+            (b"CLIENT", b"KILL", b"SKIPME", b"yes"), (b"FLUSHALL",), (b"SCRIPT", b"FLUSH")
+        )
         clients = _Connection(self._path), _Connection(self._path)
         while len(states := self._states()) < 1 + len(clients):
             pass
         self._clients = dict(zip([*states][1:], clients, strict=True))
 
-    def send(self, sending: Sending, ours: list[Heard]) -> list[Heard]:
+    def send(
+        self, transmission: Transmission, ours: list[ClientObservation]
+    ) -> list[ClientObservation]:
         """Return what each client hears. A wait that has ended for *ours* times out here too."""
-        [*self._clients.values()][sending.client].send(sending.content)
+        [*self._clients.values()][transmission.client].send(transmission.content)
         replies: dict[bytes, list[Any]] = {number: [] for number in self._clients}
         states, before = self._states(), None
         while states != before:
-            for (number, client), heard in zip(self._clients.items(), ours, strict=True):
+            for (number, client), observation in zip(self._clients.items(), ours, strict=True):
                 replies[number] += client.replies()
-                is_behind = len(replies[number]) < len(heard.replies)
-                if _is_blocked(states, number) and is_behind and heard.has_waited:
-                    self._ask((b"CLIENT", b"UNBLOCK", number))
+                is_behind = len(replies[number]) < len(observation.replies)
+                if _is_blocked(states, number) and is_behind and observation.has_waited:
+                    self._execute((b"CLIENT", b"UNBLOCK", number))
                     states = {}
             before, states = states, self._states()
             if any(b"w" in one[b"events"] for one in states.values()):
                 before = None
         return [
-            Heard(replies[number] + one.replies(), _is_blocked(states, number), one.is_closed)
+            ClientObservation(
+                replies[number] + one.replies(), _is_blocked(states, number), one.is_closed
+            )
             for number, one in self._clients.items()
         ]
 
     def read(self, database: int, *command: bytes) -> Any:
         """Return the reply to a read in *database*."""
-        return self._ask((b"SELECT", b"%d" % database), command)[1]
+        return self._execute((b"SELECT", b"%d" % database), command)[1]
 
-    def kinds(self) -> dict[tuple[int, bytes], bytes]:
+    def key_types(self) -> dict[tuple[int, bytes], bytes]:
         """Return the type of each key, by its database and its name."""
         numbers = map(int, re.findall(rb"db(\d+):", self.read(0, b"INFO", b"keyspace")))
         return {
@@ -118,22 +127,22 @@ class Redis:
             for key in self.read(number, b"KEYS", b"*")
         }
 
-    def _ask(self, *commands: Words) -> list[Any]:
+    def _execute(self, *commands: RawCommand) -> list[Any]:
         """Return the replies that the observer gets."""
         while True:
             if self._observer is None or self._observer.is_closed:  # A client may have killed it.
                 self._observer = _Connection(self._path)
-                self._observer.send(encoded([(b"AUTH", *OBSERVER)]))
+                self._observer.send(encode_commands([(b"AUTH", *OBSERVER)]))
                 self._observer.replies(1)
-            self._observer.send(encoded(commands))
+            self._observer.send(encode_commands(commands))
             if len(replies := self._observer.replies(len(commands))) == len(commands):
                 return replies
             self._observer.socket.close()
 
     def _states(self) -> dict[bytes, dict[bytes, bytes]]:
         """Return the fields of each connection by its id, the oldest first."""
-        (lines,) = self._ask((b"CLIENT", b"LIST"))
-        rows = (dict(one.split(b"=", 1) for one in line.split()) for line in lines.splitlines())
+        (lines,) = self._execute((b"CLIENT", b"LIST"))
+        rows = (dict(field.split(b"=", 1) for field in line.split()) for line in lines.splitlines())
         wanted = b"flags", b"events", b"qbuf", b"argv-mem", b"cmd", b"multi"
         return {row[b"id"]: {name: row[name] for name in wanted} for row in rows}
 
@@ -147,8 +156,8 @@ def running(program: str) -> Iterator[Redis]:
     """Start the *program* on a socket of its own. Its clock needs Linux and a C compiler."""
     with TemporaryDirectory() as directory:
         path, clock, config = (Path(directory, name) for name in ("socket", "clock.so", "config"))
-        compiling = ["cc", "-shared", "-fPIC", "-x", "c", "-o", str(clock), "-"]
-        subprocess.run(compiling, input=STOPPED_CLOCK, text=True, check=True)  # noqa: S603
+        compile_command = ["cc", "-shared", "-fPIC", "-x", "c", "-o", str(clock), "-"]
+        subprocess.run(compile_command, input=STOPPED_CLOCK, text=True, check=True)  # noqa: S603
         settings = [
             f'unixsocket "{path}"',
             "port 0",

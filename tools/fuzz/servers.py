@@ -13,36 +13,39 @@ from typing import Any, NamedTuple
 import pytest
 from tests.servers.clients import Client
 from tests.servers.cluster import Cluster
-from tests.servers.proxy import Front
-from tests.users.server import user
+from tests.servers.proxy import ProxyHarness
+from tests.users.server import make_user
+from tools.fuzz.command_generator import PASSWORD, USER
 from tools.fuzz.over_tls import Certificates, EncryptedClient
-from tools.fuzz.sessions import Sending, Session
-from tools.fuzz.words import PASSWORD, USER
+from tools.fuzz.sessions import Session, Transmission
 from typing_extensions import override
 
 from multipaxos.chain.messages import Envelope
-from multipaxos.front_end.commands.actions import CommandRules, NameKind
+from multipaxos.front_end.commands.actions import CommandConfig, SubscriptionKind
 from multipaxos.front_end.commands.request_reader import (
     RequestError,
     RequestReader,
     TooLargeError,
 )
 from multipaxos.front_end.commands.resp import Encoding
-from multipaxos.instruments.simulation.redis.replies import Reader
-from multipaxos.instruments.simulation.workloads.redis.declared import NOW_MILLISECONDS, Words
+from multipaxos.instruments.simulation.redis.replies import ReplyReader
+from multipaxos.instruments.simulation.workloads.redis.command_generator import (
+    NOW_MILLISECONDS,
+    RawCommand,
+)
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.internal_errors import observers
-from multipaxos.machines.keyspace.databases import databases_in, tagged
-from multipaxos.machines.keyspace.lock_records import HELD
-from multipaxos.machines.keyspace.quota import sized_state_of
-from multipaxos.machines.keyspace.revocation import ANCHORS
+from multipaxos.machines.keyspace.databases import append_database, database_numbers
+from multipaxos.machines.keyspace.lock_records import HELD_PREFIX
+from multipaxos.machines.keyspace.lock_revocation import SESSION_KEY_PREFIX
+from multipaxos.machines.keyspace.quota import measure_state
 from multipaxos.machines.texts import text_of
 from multipaxos.machines.texts.sizes import VALUE_LIMIT_DEFAULT
 from multipaxos.runtime.codec import decode_envelope, encode_envelope
-from multipaxos.runtime.serving.census import REPEAT_SECONDS
+from multipaxos.runtime.serving.cluster_subscribers import REPORT_INTERVAL_SECONDS
 from multipaxos.strategies.expiry import Expiring
 
-REST_SECONDS = 0.02
+IDLE_SECONDS = 0.02
 """The servers have come to rest if they send nothing for this long, and owe no reply."""
 HANG_SECONDS = 20
 PAUSE_SECONDS = 2.5
@@ -51,11 +54,11 @@ PREFIXES, DATABASES = ("a", "q"), (0, 1)
 """Where the restricted user may read and write."""
 PRIVATE = b"private", b"for the default user alone"
 """A key that the restricted user may neither read nor change, and its value."""
-ENDINGS = "", "evict", "abort", "close", "finish"
+CLOSE_METHODS = "", "evict", "abort", "close", "close_gracefully"
 """The methods with which a server ends a connection."""
 IN_MEMORY = Path("/dev/shm")  # noqa: S108 - the directory in it is private
 
-_RULES = CommandRules(machine=Dictionary(), value_bytes_max=VALUE_LIMIT_DEFAULT)
+_COMMAND_CONFIG = CommandConfig(machine=Dictionary(), value_bytes_max=VALUE_LIMIT_DEFAULT)
 
 
 class FindingError(Exception):
@@ -67,7 +70,7 @@ class FindingError(Exception):
         self.kind = kind
 
 
-class Heard(NamedTuple):
+class ClientObservation(NamedTuple):
     """What a client has got since the last sending, and what has become of it."""
 
     replies: list[Any]
@@ -75,19 +78,19 @@ class Heard(NamedTuple):
     is_closed: bool
     has_waited: bool = False
     """Whether it was blocked at any time in between."""
-    requests: Sequence[Words] = ()
+    requests: Sequence[RawCommand] = ()
     """What it has sent in between."""
 
 
-class _Listener:
+class _ObservedClient:
     """Follows what a *client* sends and gets."""
 
     def __init__(self, client: Client | EncryptedClient) -> None:
         self.client, self.connection, self.transport = client, client.connection, client.transport
         self.has_waited = False
-        self._request_reader, self._reply_reader = RequestReader(), Reader()
-        self._requests: list[Words] = []
-        self._owed = 0
+        self._request_reader, self._reply_reader = RequestReader(), ReplyReader()
+        self._requests: list[RawCommand] = []
+        self._pending_replies = 0
         """At least this many replies have yet to come."""
 
     @property
@@ -95,8 +98,8 @@ class _Listener:
         return self.connection.dispatcher.waiter is not None
 
     @property
-    def is_at_rest(self) -> bool:
-        return self.connection._is_free or self.is_blocked or not self.transport.is_open()  # noqa: SLF001
+    def is_idle(self) -> bool:
+        return self.connection._can_serve_next or self.is_blocked or not self.transport.is_open()  # noqa: SLF001
 
     def send(self, content: bytes) -> None:
         if self.transport.is_open():
@@ -106,7 +109,7 @@ class _Listener:
                     self._requests.append(tuple(request))
             self.client.send_bytes(content)
 
-    def heard(self) -> Heard:
+    def take_observation(self) -> ClientObservation:
         reader, replies = self._reply_reader, []
         reader.feed(self.transport.take())
         while (reply := reader.gets()) is not False:
@@ -114,14 +117,20 @@ class _Listener:
         if reader.unread:
             raise FindingError("a reply is incomplete", repr(reader.unread[:200]))
         is_closed = not self.transport.is_open()
-        heard = Heard(replies, self.is_blocked, is_closed, self.has_waited, self._requests)
+        observation = ClientObservation(
+            replies, self.is_blocked, is_closed, self.has_waited, self._requests
+        )
         # Some messages of a proxy get no answer.
-        asked = [one for one in self._requests if b"".join(one[:2]).upper() != b"MULTIPAXOSPROXY"]
-        self._owed = max(0, self._owed + len(asked) - len(replies))
-        if self._owed and not (self.is_blocked or is_closed):
+        expecting_reply = [
+            request
+            for request in self._requests
+            if b"".join(request[:2]).upper() != b"MULTIPAXOSPROXY"
+        ]
+        self._pending_replies = max(0, self._pending_replies + len(expecting_reply) - len(replies))
+        if self._pending_replies and not (self.is_blocked or is_closed):
             raise FindingError(UNANSWERED)
         self._requests, self.has_waited = [], self.is_blocked
-        return heard
+        return observation
 
 
 class _Cluster(Cluster):
@@ -137,11 +146,11 @@ class Servers:
     def __init__(self) -> None:
         """Start nothing yet."""
         self._running: ExitStack | None = None
-        self._contained: list[Exception] = []
-        self._clients: list[_Listener] = []
+        self._internal_errors: list[Exception] = []
+        self._clients: list[_ObservedClient] = []
         self._is_restricted = False
         """Whether the session's clients lack the right to the private key."""
-        self._holds_time = True
+        self._is_time_frozen = True
         """The chain's time stands still except in a pause, as the clock of our Redis does."""
 
     def close(self) -> None:
@@ -152,7 +161,7 @@ class Servers:
         self._running, self._clients = None, []
 
     @contextmanager
-    def playing(self, session: Session) -> Iterator[None]:
+    def running_session(self, session: Session) -> Iterator[None]:
         """Connect the clients of *session*. Afterwards, check the servers. Raises FindingError."""
         try:
             self._begin(session)
@@ -160,65 +169,73 @@ class Servers:
             self._end(session)
         except (Exception, pytest.fail.Exception) as error:  # noqa: BLE001 - a halt is the latter
             self.close()
-            raise _finding_of(next(iter(self._contained), error)) from None
+            raise _finding_of(next(iter(self._internal_errors), error)) from None
 
-    def send(self, sending: Sending) -> list[Heard]:
+    def send(self, transmission: Transmission) -> list[ClientObservation]:
         """Send, let the servers come to rest, and return what each client has heard."""
-        if sending.way == "later":
+        if transmission.mode == "later":
             self._pause(PAUSE_SECONDS)
-        self._clients[sending.client].send(sending.content)
-        for _ in range(round(HANG_SECONDS / REST_SECONDS)):
-            before = [len(one.transport.written) for one in self._clients]
+        self._clients[transmission.client].send(transmission.content)
+        for _ in range(round(HANG_SECONDS / IDLE_SECONDS)):
+            before = [len(client.transport.written) for client in self._clients]
             self._run_while_watching()
-            is_silent = before == [len(one.transport.written) for one in self._clients]
-            if self.has_new_charter:
+            is_silent = before == [len(client.transport.written) for client in self._clients]
+            if self.is_reconfigured:
                 return []
-            if is_silent and all(one.is_at_rest for one in self._clients):
-                self._check_secrecy()
-                return [one.heard() for one in self._clients]
+            if is_silent and all(client.is_idle for client in self._clients):
+                self._check_no_unauthorized_read()
+                return [client.take_observation() for client in self._clients]
         raise FindingError(UNANSWERED)
 
     @property
-    def has_new_charter(self) -> bool:
+    def is_reconfigured(self) -> bool:
         """Whether the session has changed the members or rules, so that it cannot go on."""
-        return any(one.charter != self._charter for one in self._snapshots())
+        return any(snapshot.charter != self._charter for snapshot in self._snapshots())
 
     def read(self, database: int, *command: bytes) -> Any:
         """Return the reply to a read in *database*, without the way through a server."""
         replica = max(self._replicas(), key=attrgetter("instance"))
-        machine, reader = replica.machine.at(replica.snapshot.time), Reader()
-        words = tagged(machine.dated(tuple(map(text_of, command)), NOW_MILLISECONDS), database)
-        _, result = machine.apply(replica.snapshot.value, words)
-        reader.feed(_RULES.encoding_of(words, Encoding()).result(result))
+        machine, reader = replica.machine.at(replica.snapshot.time), ReplyReader()
+        arguments = append_database(
+            machine.dated(tuple(map(text_of, command)), NOW_MILLISECONDS), database
+        )
+        _, result = machine.apply(replica.snapshot.value, arguments)
+        reader.feed(_COMMAND_CONFIG.reply_encoding(arguments, Encoding()).result(result))
         return reader.gets()
 
     def keys(self) -> list[tuple[int, bytes]]:
         """Return each key behind its database, in order."""
-        numbers = databases_in(self._snapshots()[0].value)
+        numbers = database_numbers(self._snapshots()[0].value)
         return [(number, key) for number in numbers for key in self.read(number, b"KEYS", b"*")]
 
     # -- before and after a session ----------------------------------------------------------------
 
     def _start(self) -> None:
         self._running = running = ExitStack()
-        self._contained = []
-        observers.append(self._contained.append)
-        running.callback(observers.remove, self._contained.append)
+        self._internal_errors = []
+        observers.append(self._internal_errors.append)
+        running.callback(observers.remove, self._internal_errors.append)
         logging.disable()
         running.callback(logging.disable, logging.NOTSET)
         patch = running.enter_context(pytest.MonkeyPatch.context())
         patch.setattr("time.time_ns", lambda: NOW_MILLISECONDS * 10**6)
-        passed = Expiring._passed  # noqa: SLF001
-        patch.setattr(Expiring, "_passed", lambda *its: 0 if self._holds_time else passed(*its))
+        elapsed = Expiring._elapsed_microseconds  # noqa: SLF001
+        patch.setattr(
+            Expiring,
+            "_elapsed_microseconds",
+            lambda *arguments: 0 if self._is_time_frozen else elapsed(*arguments),
+        )
         directory = TemporaryDirectory(dir=IN_MEMORY if IN_MEMORY.is_dir() else None)
         self._cluster = cluster = running.enter_context(
             _Cluster(Path(running.enter_context(directory)), client_password=PASSWORD)
         )
         for server in cluster.servers.values():
-            server.logins.take({USER: user(PASSWORD, write=PREFIXES, databases=DATABASES)})
-        self._front, self._certificates = Front(cluster), Certificates(cluster.directory)
+            server.logins.set_users(
+                {USER: make_user(PASSWORD, write=PREFIXES, databases=DATABASES)}
+            )
+        self._front, self._certificates = ProxyHarness(cluster), Certificates(cluster.directory)
         since = str(self._snapshots()[0].charter.since)
-        self._administer(("MULTIPAXOS", "RULES", "SET", since, "quota_mib", "1"))
+        self._run_as_admin(("MULTIPAXOS", "RULES", "SET", since, "quota_mib", "1"))
         cluster.run()
         self._charter = self._snapshots()[0].charter
 
@@ -226,56 +243,65 @@ class Servers:
         if self._running is None:
             self._start()
         cluster, self._is_restricted = self._cluster, session.user != "default"
-        self._administer(("FLUSHALL",), *[("SET", *PRIVATE)] * self._is_restricted)
-        for back_end in (*(one.back_end for one in cluster.servers.values()), *self._accounts()):
+        self._run_as_admin(("FLUSHALL",), *[("SET", *PRIVATE)] * self._is_restricted)
+        for back_end in (
+            *(server.back_end for server in cluster.servers.values()),
+            *self._login_contexts(),
+        ):
             back_end.scripts.cache.clear()
         uid = cluster.master if session.route == "master" else cluster.followers[0]
         connect = {
             "proxy": self._front.connect,
             "tls": partial(EncryptedClient, cluster, uid, self._certificates),
         }.get(session.route, partial(cluster.connect, uid))
-        self._clients = [_Listener(connect()), _Listener(connect())]
+        self._clients = [_ObservedClient(connect()), _ObservedClient(connect())]
 
     def _end(self, session: Session) -> None:
         for number, one in enumerate(self._clients, len(session.steps)):
             # The server may be about to send a client away just as that client leaves.
-            if ending := ENDINGS[number % len(ENDINGS)]:
-                self._cluster.reactor.callLater(0, getattr(one.connection, ending))
+            if close_method := CLOSE_METHODS[number % len(CLOSE_METHODS)]:
+                self._cluster.reactor.callLater(0, getattr(one.connection, close_method))
             one.client.disconnect()
-        if self.has_new_charter and not self._contained:
+        if self.is_reconfigured and not self._internal_errors:
             self.close()
             return
-        self._pause(REST_SECONDS)
+        self._pause(IDLE_SECONDS)
         self._cluster.run_until(lambda: len({one.instance for one in self._replicas()}) == 1)
-        if self._counts_subscribers():
-            self._cluster.run(REPEAT_SECONDS + REST_SECONDS)
-        if self._contained:
-            raise self._contained[0]
+        if self._has_subscribers():
+            self._cluster.run(REPORT_INTERVAL_SECONDS + IDLE_SECONDS)
+        if self._internal_errors:
+            raise self._internal_errors[0]
         self._check_state()
         for database, key in self.keys():
-            beginning = self.read(database, b"GETRANGE", key, b"0", b"%d" % (len(HELD) - 1))
-            if beginning == HELD.encode():  # FLUSHALL would spare it.
-                self._administer(("SELECT", str(database)), ("DEL", key))
+            beginning = self.read(database, b"GETRANGE", key, b"0", b"%d" % (len(HELD_PREFIX) - 1))
+            if beginning == HELD_PREFIX.encode():  # FLUSHALL would spare it.
+                self._run_as_admin(("SELECT", str(database)), ("DEL", key))
 
     def _check_state(self) -> None:
-        if self._counts_subscribers():
+        if self._has_subscribers():
             raise FindingError("a subscription has outlived its connection")
         first, *others = snapshots = self._snapshots()
-        if any((one.digest, one.value) != (first.digest, first.value) for one in others):
+        if any(
+            (snapshot.digest, snapshot.value) != (first.digest, first.value) for snapshot in others
+        ):
             raise FindingError("the servers' states differ")
-        if any(one.tally() != sized_state_of(first.value) for one in snapshots):
+        if any(snapshot.tally() != measure_state(first.value) for snapshot in snapshots):
             raise FindingError("a server has miscounted its state")
-        if self._is_restricted and self._has_trespassed():
+        if self._is_restricted and self._has_unauthorized_write():
             raise FindingError("a user has changed a key without the right")
 
-    def _counts_subscribers(self) -> bool:
-        censuses = (one.back_end.census for one in self._cluster.servers.values())
-        return any([*census.names(kind)] for census in censuses for kind in NameKind)
+    def _has_subscribers(self) -> bool:
+        registries = (
+            server.back_end.cluster_subscribers for server in self._cluster.servers.values()
+        )
+        return any([*registry.names(kind)] for registry in registries for kind in SubscriptionKind)
 
-    def _has_trespassed(self) -> bool:
-        own = tuple(map(str.encode, (*PREFIXES, f"{ANCHORS}{USER}/")))
+    def _has_unauthorized_write(self) -> bool:
+        allowed_prefixes = tuple(map(str.encode, (*PREFIXES, f"{SESSION_KEY_PREFIX}{USER}/")))
         others = [
-            (at, key) for at, key in self.keys() if not (at in DATABASES and key.startswith(own))
+            (database, key)
+            for database, key in self.keys()
+            if not (database in DATABASES and key.startswith(allowed_prefixes))
         ]
         key, value = PRIVATE
         return others != [(0, key)] or self.read(0, b"GET", key) != value
@@ -283,15 +309,15 @@ class Servers:
     # -- helpers -----------------------------------------------------------------------------------
 
     def _replicas(self) -> list[Any]:
-        return [one.replica for one in self._cluster.servers.values()]
+        return [server.replica for server in self._cluster.servers.values()]
 
     def _snapshots(self) -> list[Any]:
-        return [one.snapshot for one in self._replicas()]
+        return [replica.snapshot for replica in self._replicas()]
 
-    def _accounts(self) -> Iterable[Any]:
-        return self._front.proxy.accounts.values()
+    def _login_contexts(self) -> Iterable[Any]:
+        return self._front.proxy.login_contexts.values()
 
-    def _administer(self, *commands: tuple[str | bytes, ...]) -> None:
+    def _run_as_admin(self, *commands: tuple[str | bytes, ...]) -> None:
         self._cluster.run_until(lambda: self._cluster.master)  # It may have handed over.
         client = self._cluster.connect(self._cluster.master)
         client.ask_all(("AUTH", PASSWORD), *commands)
@@ -299,7 +325,7 @@ class Servers:
 
     def _run_while_watching(self) -> None:
         """Let a moment pass, and note which clients are blocked in it."""
-        end = self._cluster.reactor.callLater(REST_SECONDS, lambda: None)
+        end = self._cluster.reactor.callLater(IDLE_SECONDS, lambda: None)
 
         def has_ended() -> bool:
             for client in self._clients:
@@ -309,14 +335,17 @@ class Servers:
         self._cluster.run_until(has_ended)
 
     def _pause(self, seconds: float) -> None:
-        self._holds_time = False
+        self._is_time_frozen = False
         self._cluster.run(seconds)
-        self._holds_time = True
+        self._is_time_frozen = True
 
-    def _check_secrecy(self) -> None:
-        if any(one.connection.intake.caller.login.user == "default" for one in self._clients):
+    def _check_no_unauthorized_read(self) -> None:
+        if any(
+            client.connection.request_input.client_state.login.user == "default"
+            for client in self._clients
+        ):
             self._is_restricted = False  # It knows the password.
-        has_read = any(PRIVATE[1] in one.transport.written for one in self._clients)
+        has_read = any(PRIVATE[1] in client.transport.written for client in self._clients)
         if self._is_restricted and has_read:
             raise FindingError("a user has read a key without the right")
 

@@ -13,22 +13,31 @@ from random import Random
 from typing import NamedTuple, Self
 
 from msgspec import msgpack
-from tests.commands.test_every_way import SETTINGS
-from tests.commands.ways import CALL_ALL, encoded, script_of
-from tools.fuzz.words import PASSWORD, SCRIPTS, USER, Vocabulary, equalizing
+from tests.commands.request_paths import CALL_ALL_SCRIPT, encode_commands, wrap_in_script
+from tests.commands.test_request_paths import LOCK_SETUPS
+from tools.fuzz.command_generator import (
+    PASSWORD,
+    SCRIPTS,
+    USER,
+    CommandGenerator,
+    equalize_scores_command,
+)
 
-from multipaxos.front_end.commands import relayed
-from multipaxos.instruments.simulation.workloads.redis.declared import Words, fillings_for
-from multipaxos.machines.keyed import COMMANDS
+from multipaxos.front_end.commands import proxy_protocol
+from multipaxos.instruments.simulation.workloads.redis.command_generator import (
+    RawCommand,
+    setup_commands_for,
+)
+from multipaxos.machines.keyed_machine import COMMANDS
 from multipaxos.machines.texts import text_of
 
 ROUTES = ("master", "follower", "proxy", "tls")
 USERS = ("default",) * 12 + (USER,) * 3 + ("nobody",)
-_PLAINEST = ROUTES[0], USERS[0]
+_DEFAULT_ROUTE_AND_USER = ROUTES[0], USERS[0]
 STEPS_MAX = 64
 VARIATIONS = 16
 """Commands in one link cost little, so a command is often sent this many times, each changed."""
-CALL_ALL_IN_RESP3 = b"redis.setresp(3)" + CALL_ALL.replace(b"last))", b"last)) or false")
+CALL_ALL_IN_RESP3 = b"redis.setresp(3)" + CALL_ALL_SCRIPT.replace(b"last))", b"last)) or false")
 """In RESP3 a command may return nil, which would end the list of replies."""
 
 _SEQUENCES = count(1)
@@ -36,16 +45,16 @@ _SEQUENCES = count(1)
 
 
 class Step(NamedTuple):
-    """A command, and the *way* in which it is sent. Neighbours of one way are sent together."""
+    """A command, and the *mode* in which it is sent. Neighbours of one way are sent together."""
 
-    way: str
-    words: Words
+    mode: str
+    command: RawCommand
 
 
-class Sending(NamedTuple):
-    """The *content* that a client sends at once, in some *way*."""
+class Transmission(NamedTuple):
+    """The *content* that a client sends at once, in some *mode*."""
 
-    way: str
+    mode: str
     content: bytes
     client: int = 0
 
@@ -60,108 +69,124 @@ class Session(NamedTuple):
     @classmethod
     def parse(cls, text: bytes) -> Self:
         """Invert :meth:`text`. An empty text is an empty session."""
-        (route, user), *lines = [*map(json.loads, text.strip().splitlines())] or [_PLAINEST]
-        steps = (Step(way, (*(one.encode("latin-1") for one in words),)) for way, *words in lines)
+        (route, user), *lines = [*map(json.loads, text.strip().splitlines())] or [
+            _DEFAULT_ROUTE_AND_USER
+        ]
+        steps = (
+            Step(mode, (*(argument.encode("latin-1") for argument in arguments),))
+            for mode, *arguments in lines
+        )
         return cls(route, user, tuple(steps))
 
     def text(self) -> bytes:
         """Return the session as it stands in a file."""
-        steps = ([way, *(word.decode("latin-1") for word in words)] for way, words in self.steps)
+        steps = (
+            [mode, *(argument.decode("latin-1") for argument in arguments)]
+            for mode, arguments in self.steps
+        )
         return "".join(f"{json.dumps(line)}\n" for line in (self[:2], *steps)).encode()
 
-    def sendings(self) -> Iterator[Sending]:
+    def transmissions(self) -> Iterator[Transmission]:
         """Yield what the clients send. Each time, the servers have come to rest."""
         if self.user != "nobody":
-            login = encoded([(b"AUTH", self.user.encode(), PASSWORD.encode())])
-            yield from (Sending("alone", login, client) for client in (0, 1))
-        for way, steps in groupby(self.steps, attrgetter("way")):
-            for content in WAYS[way]([step.words for step in steps]):
-                yield Sending(way, content, client=int(way == "other client"))
+            login = encode_commands([(b"AUTH", self.user.encode(), PASSWORD.encode())])
+            yield from (Transmission("alone", login, client) for client in (0, 1))
+        for mode, steps in groupby(self.steps, attrgetter("mode")):
+            for content in SEND_MODES[mode]([step.command for step in steps]):
+                yield Transmission(mode, content, client=int(mode == "other client"))
 
 
 # --------------------------------------------------------------------------------------------- ways
 
 
-def _alone(commands: Sequence[Words]) -> list[bytes]:
-    return [encoded([command]) for command in commands]
+def _one_by_one(commands: Sequence[RawCommand]) -> list[bytes]:
+    return [encode_commands([command]) for command in commands]
 
 
-def _in_transaction(commands: Sequence[Words]) -> list[bytes]:
-    return [encoded([(b"MULTI",), *commands, (b"EXEC",)])]
+def _in_transaction(commands: Sequence[RawCommand]) -> list[bytes]:
+    return [encode_commands([(b"MULTI",), *commands, (b"EXEC",)])]
 
 
-def _after_watch(commands: Sequence[Words]) -> list[bytes]:
+def _after_watch(commands: Sequence[RawCommand]) -> list[bytes]:
     """Watch some words of the last command, send the others, and then it in a transaction."""
     watch = (b"WATCH", b"a", *commands[-1][1:3])
-    return _alone([watch, *commands[:-1]]) + _in_transaction(commands[-1:])
+    return _one_by_one([watch, *commands[:-1]]) + _in_transaction(commands[-1:])
 
 
-def _in_newer_script(commands: Sequence[Words]) -> list[bytes]:
-    return _alone([(b"EVAL", CALL_ALL_IN_RESP3, *script_of(commands)[2:])])
+def _in_resp3_script(commands: Sequence[RawCommand]) -> list[bytes]:
+    return _one_by_one([(b"EVAL", CALL_ALL_IN_RESP3, *wrap_in_script(commands)[2:])])
 
 
-def _inline(commands: Sequence[Words]) -> list[bytes]:
-    def quoted(word: bytes) -> bytes:
-        return word if word.isalnum() else b'"%b"' % b"".join(b"\\x%02x" % one for one in word)
+def _inline(commands: Sequence[RawCommand]) -> list[bytes]:
+    def quoted(argument: bytes) -> bytes:
+        return (
+            argument
+            if argument.isalnum()
+            else b'"%b"' % b"".join(b"\\x%02x" % byte for byte in argument)
+        )
 
     return [b" ".join(map(quoted, command)) + b"\r\n" for command in commands]
 
 
-def _behind(*first: bytes) -> Callable[[Sequence[Words]], list[bytes]]:
+def _with_prefix(*prefix: bytes) -> Callable[[Sequence[RawCommand]], list[bytes]]:
     """Return the way of the Python client that puts the *first* words before each command."""
-    return lambda commands: _alone([(b"MULTIPAXOS", *first, *one) for one in commands])
+    return lambda commands: _one_by_one(
+        [(b"MULTIPAXOS", *prefix, *command) for command in commands]
+    )
 
 
-def _with_id(commands: Sequence[Words]) -> list[bytes]:
+def _with_id(commands: Sequence[RawCommand]) -> list[bytes]:
     ids = ((b"c", b"%d" % next(_SEQUENCES), b"0") for _ in commands)
-    return _behind(b"PROPOSE")([(*next(ids), *command) for command in commands])
+    return _with_prefix(b"PROPOSE")([(*next(ids), *command) for command in commands])
 
 
-def _together(commands: Sequence[Words]) -> list[bytes]:
+def _as_batch(commands: Sequence[RawCommand]) -> list[bytes]:
     text = json.dumps([[*map(text_of, command)] for command in commands]).encode()
-    return _alone([(b"MULTIPAXOS", b"PACKED")]) + _with_id(
+    return _one_by_one([(b"MULTIPAXOS", b"PACKED")]) + _with_id(
         [(b"MULTIPAXOS", b"TOGETHER", text), (b"MULTIPAXOS", b"TOGETHER", text, b"PACKED")]
     )
 
 
-def _as_unit(commands: Sequence[Words]) -> list[bytes]:
-    return _alone([(b"TRANSACTION", *script_of(commands)[3:])])
+def _as_transaction_command(commands: Sequence[RawCommand]) -> list[bytes]:
+    return _one_by_one([(b"TRANSACTION", *wrap_in_script(commands)[3:])])
 
 
-def _relayed(commands: Sequence[Words]) -> list[bytes]:
+def _as_proxy_messages(commands: Sequence[RawCommand]) -> list[bytes]:
     """Speak as a proxy does, whose words are texts with markers in them."""
-    messages: list[relayed.Message] = []
+    messages: list[proxy_protocol.ProxyMessage] = []
     for command in commands:
-        texts = tuple(word.decode(errors="ignore") for word in command)
+        texts = tuple(argument.decode(errors="ignore") for argument in command)
         messages += [
-            relayed.Submit(1, "p", next(_SEQUENCES), 0, texts, is_divisible=False),
-            relayed.Await(2, 1, texts, 0.001),
-            relayed.Question(3, [*command], 2),
+            proxy_protocol.Submit(1, "p", next(_SEQUENCES), 0, texts, is_divisible=False),
+            proxy_protocol.Await(2, 1, texts, 0.001),
+            proxy_protocol.Question(3, [*command], 2),
         ]
-    return _behind(b"PROXY")([(msgpack.encode(messages),)])
+    return _with_prefix(b"PROXY")([(msgpack.encode(messages),)])
 
 
-WAYS: dict[str, Callable[[Sequence[Words]], list[bytes]]] = {
-    "alone": _alone,
-    "other client": _alone,
-    "pipeline": lambda commands: [encoded(commands)],
+SEND_MODES: dict[str, Callable[[Sequence[RawCommand]], list[bytes]]] = {
+    "alone": _one_by_one,
+    "other client": _one_by_one,
+    "pipeline": lambda commands: [encode_commands(commands)],
     "transaction": _in_transaction,
     "after WATCH": _after_watch,
-    "script": lambda commands: _alone([script_of(commands)]),
-    "script in RESP3": _in_newer_script,
-    "beside a script": lambda commands: _in_transaction([script_of(commands[:1]), *commands[1:]]),
+    "script": lambda commands: _one_by_one([wrap_in_script(commands)]),
+    "script in RESP3": _in_resp3_script,
+    "beside a script": lambda commands: _in_transaction(
+        [wrap_in_script(commands[:1]), *commands[1:]]
+    ),
     "inline": _inline,
     "bytes": lambda commands: [piece for command in commands for piece in command],
-    "later": _alone,
+    "later": _one_by_one,
     "with an id": _with_id,
-    "stale": _behind(b"STALE"),
-    "together": _together,
-    "unit": _as_unit,
-    "relayed": _relayed,
+    "stale": _with_prefix(b"STALE"),
+    "together": _as_batch,
+    "unit": _as_transaction_command,
+    "relayed": _as_proxy_messages,
 }
 """Each turns commands into the bytes to send. The first ten can be compared with Redis."""
 _WEIGHTS = {
-    **dict.fromkeys(WAYS, 1),
+    **dict.fromkeys(SEND_MODES, 1),
     **dict.fromkeys(("inline", "with an id", "unit"), 2),
     **dict.fromkeys(("script in RESP3", "beside a script"), 4),
     **dict.fromkeys(("other client", "pipeline"), 6),
@@ -171,8 +196,8 @@ _WEIGHTS = {
 }
 
 
-def _steps(text: str, way: str = "alone") -> list[Step]:
-    return [Step(way, tuple(line.encode().split())) for line in text.split(";")]
+def _steps(text: str, mode: str = "alone") -> list[Step]:
+    return [Step(mode, tuple(line.encode().split())) for line in text.split(";")]
 
 
 _MESSAGES = _steps("PUBLISH a 1;SPUBLISH a 2;PUBLISH al 3")
@@ -186,7 +211,7 @@ _PREPARATIONS = [
     _steps("HELLO 3;SUBSCRIBE a b;PSUBSCRIBE a*;SSUBSCRIBE a") + _MESSAGES,
     *(_steps(wait, "other client") for wait in ("BLPOP al 0", "XREAD BLOCK 0 STREAMS ax $")),
     [Step("pipeline", (b"SCRIPT", b"LOAD", script)) for script in SCRIPTS[:11]],
-    *([Step("alone", command) for command in locking] for locking in SETTINGS),
+    *([Step("alone", command) for command in locking] for locking in LOCK_SETUPS),
 ]
 """They change what later commands meet, and random commands would seldom do the same."""
 
@@ -199,18 +224,18 @@ class Mutator:
 
     def __init__(self, rng: Random, change_bytes: Callable[[bytes], bytes] | None = None) -> None:
         """Draw with *rng*."""
-        self._rng, self._words = rng, Vocabulary(rng)
-        self._change_bytes = change_bytes or self._words.awkward
+        self._rng, self._generator = rng, CommandGenerator(rng)
+        self._change_bytes = change_bytes or self._generator.edge_case
 
     def new(self) -> Session:
         """Return a session of a few commands."""
         rng = self._rng
-        steps = [step for some in rng.sample(_PREPARATIONS, 2) for step in some]
+        steps = [step for preparation in rng.sample(_PREPARATIONS, 2) for step in preparation]
         for _ in range(4):
             steps += self.new_steps()
         return Session(rng.choice(ROUTES), rng.choice(USERS), tuple(steps))
 
-    def mutated(self, session: Session) -> Session:
+    def mutate(self, session: Session) -> Session:
         """Return *session* with several changes, because to play it is slow; or a new one."""
         if not session.steps or self._rng.random() < 0.4:
             return self.new()
@@ -220,77 +245,94 @@ class Mutator:
 
     def _with_change(self, session: Session) -> Session:
         rng, steps = self._rng, [*session.steps]
-        place = rng.randrange(len(steps))
-        way, words = steps[place]
+        index = rng.randrange(len(steps))
+        mode, arguments = steps[index]
         match rng.randrange(12):
             case 0:
                 return session._replace(route=rng.choice(ROUTES), user=rng.choice(USERS))
             case 1:
-                steps[place:place] = rng.choice(_PREPARATIONS)
+                steps[index:index] = rng.choice(_PREPARATIONS)
             case 2 | 3:
-                steps[place] = Step(self._way(), words)
+                steps[index] = Step(self._random_mode(), arguments)
             case 4 if rng.random() < 0.3:
-                steps[place] = Step("bytes", self._in_pieces(steps[place]))
+                steps[index] = Step("bytes", self._split_and_corrupt(steps[index]))
             case 5:
-                steps[place] = Step(way, self._changed(words))
+                steps[index] = Step(mode, self._mutate_command(arguments))
             case 6 | 7:
-                steps[place:] = [Step("pipeline", self._changed(words)) for _ in range(VARIATIONS)]
+                steps[index:] = [
+                    Step("pipeline", self._mutate_command(arguments)) for _ in range(VARIATIONS)
+                ]
             case _:
-                steps[place + 1 : place + 1 + rng.randrange(STEPS_MAX // 2)] = self.new_steps()
+                steps[index + 1 : index + 1 + rng.randrange(STEPS_MAX // 2)] = self.new_steps()
         return session._replace(steps=tuple(steps[:STEPS_MAX]))
 
     def new_steps(self) -> list[Step]:
         """Return a command, perhaps with awkward words, behind those that give it data."""
         rng = self._rng
-        command = self._words.other() if rng.random() < 0.25 else self._words.on_keys()
-        fillings = fillings_for(command[0].decode()) if rng.random() < 0.5 else []
+        command = (
+            self._generator.server_command()
+            if rng.random() < 0.25
+            else self._generator.key_command()
+        )
+        setup_commands = setup_commands_for(command[0].decode()) if rng.random() < 0.5 else []
         if command[0].startswith(b"Z") and b"LEX" in b" ".join(command):
-            fillings = [*fillings, equalizing(command)]  # Only then has it an order by bytes.
-        steps = [Step("pipeline", one) for one in fillings]
+            setup_commands = [
+                *setup_commands,
+                equalize_scores_command(command),
+            ]  # Only then has it an order by bytes.
+        steps = [Step("pipeline", setup) for setup in setup_commands]
         if rng.random() < 0.3:
-            way = rng.choice(("pipeline", "pipeline", "script"))
-            return steps + [Step(way, self._changed(command)) for _ in range(VARIATIONS)]
-        if fillings and rng.random() < 0.3:  # What a command does to a stream shows only in others.
-            way = self._way()
-            return steps + [Step(way, self._words.related_to(command)) for _ in range(VARIATIONS)]
+            mode = rng.choice(("pipeline", "pipeline", "script"))
+            return steps + [Step(mode, self._mutate_command(command)) for _ in range(VARIATIONS)]
+        if (
+            setup_commands and rng.random() < 0.3
+        ):  # What a command does to a stream shows only in others.
+            mode = self._random_mode()
+            return steps + [
+                Step(mode, self._generator.related_command(command)) for _ in range(VARIATIONS)
+            ]
         for _ in range(rng.choice((0, 1, 1, 2))):
-            command = self._changed(command)
-        return [*steps, Step(self._way(), command)]
+            command = self._mutate_command(command)
+        return [*steps, Step(self._random_mode(), command)]
 
-    def _way(self) -> str:
+    def _random_mode(self) -> str:
         return self._rng.choices([*_WEIGHTS], [*_WEIGHTS.values()])[0]
 
-    def _changed(self, command: Words) -> Words:
-        rng, words = self._rng, [*command]
-        place = rng.randrange(len(words) > 1 and rng.random() < 0.97, len(words))
-        some = slice(max(1, place), place + rng.randint(1, 3))
-        name = words[0].decode(errors="ignore")
+    def _mutate_command(self, command: RawCommand) -> RawCommand:
+        rng, arguments = self._rng, [*command]
+        index = rng.randrange(len(arguments) > 1 and rng.random() < 0.97, len(arguments))
+        span = slice(max(1, index), index + rng.randint(1, 3))
+        name = arguments[0].decode(errors="ignore")
         match rng.randrange(12):
             case 0:
-                del words[some]
+                del arguments[span]
             case 1:
-                words.insert(place + 1, self._words.awkward())
+                arguments.insert(index + 1, self._generator.edge_case())
             case 2 | 3:  # Options come in another order.
-                moved, words[some] = words[some], []
-                place = rng.randint(1, len(words))
-                words[place:place] = moved
+                moved, arguments[span] = arguments[span], []
+                index = rng.randint(1, len(arguments))
+                arguments[index:index] = moved
             case 4 if name in COMMANDS:  # It gets further options.
-                words[place + 1 : place + 1] = self._words.on_keys(name)[some]
+                arguments[index + 1 : index + 1] = self._generator.key_command(name)[span]
             case 5 | 6:
-                words[place] = self._change_bytes(words[place])
+                arguments[index] = self._change_bytes(arguments[index])
             case _:
-                words[place] = self._words.awkward(words[place])
-        return tuple(words)
+                arguments[index] = self._generator.edge_case(arguments[index])
+        return tuple(arguments)
 
-    def _in_pieces(self, step: Step) -> Words:
+    def _split_and_corrupt(self, step: Step) -> RawCommand:
         """Return the bytes of *step*, cut in three, of which the middle piece is changed."""
-        whole = b"".join(WAYS[step.way]([step.words]))
-        begin = self._rng.randint(0, len(whole))
+        request_bytes = b"".join(SEND_MODES[step.mode]([step.command]))
+        begin = self._rng.randint(0, len(request_bytes))
         end = begin + self._rng.randrange(4)
-        return whole[:begin], self._change_bytes(whole[begin:end]), whole[end:]
+        return (
+            request_bytes[:begin],
+            self._change_bytes(request_bytes[begin:end]),
+            request_bytes[end:],
+        )
 
 
-def shrunk(session: Session, still_fails: Callable[[Session], bool]) -> Session:
+def shrink(session: Session, still_fails: Callable[[Session], bool]) -> Session:
     """Return a simpler session that *still_fails*."""
     while simpler := next(filter(still_fails, _simpler(session)), None):
         session = simpler
@@ -300,11 +342,11 @@ def shrunk(session: Session, still_fails: Callable[[Session], bool]) -> Session:
 def _simpler(session: Session) -> Iterator[Session]:
     steps = session.steps
     for size in (8, 3, 1):
-        for place in reversed(range(0, len(steps), size)):
-            yield session._replace(steps=steps[:place] + steps[place + size :])
-    if session[:2] != _PLAINEST:
-        yield Session(*_PLAINEST, steps)
-    for place, (way, words) in enumerate(steps):
-        if way != "alone":
-            alone = Step("alone", words)
-            yield session._replace(steps=(*steps[:place], alone, *steps[place + 1 :]))
+        for index in reversed(range(0, len(steps), size)):
+            yield session._replace(steps=steps[:index] + steps[index + size :])
+    if session[:2] != _DEFAULT_ROUTE_AND_USER:
+        yield Session(*_DEFAULT_ROUTE_AND_USER, steps)
+    for index, (mode, arguments) in enumerate(steps):
+        if mode != "alone":
+            alone = Step("alone", arguments)
+            yield session._replace(steps=(*steps[:index], alone, *steps[index + 1 :]))

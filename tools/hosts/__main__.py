@@ -8,18 +8,18 @@ import time
 from pathlib import Path
 
 import click
-from tools.hosts.django_units import play_units
+from tools.hosts.django_units import check_units
 from tools.hosts.machines import CHECKOUT, make_image
-from tools.hosts.operator import Operator, tell
+from tools.hosts.operator import Operator, log
 from tools.hosts.steps import STEPS
 
-NEEDS = {
+REQUIRED_PACKAGES = {
     "debootstrap": "debootstrap",
     "systemd-nspawn": "systemd-container",
     "ip": "iproute2",
     "ssh": "openssh-client",
 }
-NAMES = [*STEPS]
+STEP_NAMES = [*STEPS]
 
 hosts_argument = click.argument("hosts", nargs=-1, type=click.Choice([*"ABCDEFG"]))
 
@@ -29,38 +29,42 @@ hosts_argument = click.argument("hosts", nargs=-1, type=click.Choice([*"ABCDEFG"
 @click.pass_context
 def main(context: click.Context, folder: Path) -> None:
     """Try the manual on the hosts A to G, at 10.0.0.1 to 10.0.0.7 in a network of their own."""
-    if os.geteuid() != 0 or not all(map(shutil.which, NEEDS)):
-        sys.exit(f"This needs root, and: apt-get install {' '.join(NEEDS.values())}")
+    if os.geteuid() != 0 or not all(map(shutil.which, REQUIRED_PACKAGES)):
+        sys.exit(f"This needs root, and: apt-get install {' '.join(REQUIRED_PACKAGES.values())}")
     folder.mkdir(parents=True, exist_ok=True)
     context.obj = Operator(folder.resolve())
 
 
 @main.command()
-@click.option("--from", "first", type=click.Choice(NAMES), default=NAMES[0], help="Resume here.")
-@click.option("--to", "last", type=click.Choice(NAMES), default=NAMES[-1], help="Then pause.")
+@click.option(
+    "--from", "first", type=click.Choice(STEP_NAMES), default=STEP_NAMES[0], help="Resume here."
+)
+@click.option(
+    "--to", "last", type=click.Choice(STEP_NAMES), default=STEP_NAMES[-1], help="Then pause."
+)
 @click.pass_context
 def play(context: click.Context, first: str, last: str) -> None:
     """Play the manual under a load. After a failure or a pause, the machines stay up."""
     you: Operator = context.obj
     journals = you.machine.folder / "journals"
-    if first == NAMES[0]:
+    if first == STEP_NAMES[0]:
         context.invoke(down)
         shutil.rmtree(journals, ignore_errors=True)
         make_image(you.machine.folder)
     elif not you.machine.is_on:
         sys.exit("There is no play to resume.")
-    you.sit_down()
+    you.prepare_machine()
     try:
-        for name in NAMES[NAMES.index(first) : NAMES.index(last) + 1]:
-            tell(f"======== {name}: {STEPS[name].__doc__}")
+        for name in STEP_NAMES[STEP_NAMES.index(first) : STEP_NAMES.index(last) + 1]:
+            log(f"======== {name}: {STEPS[name].__doc__}")
             since = time.time()
             STEPS[name](you)
-            you.count(since)
+            you.check_writes(since)
     finally:
         for host in you.hosts.values():
-            host.keep_journal()
-        tell(f"The servers' journals are in {journals}.")
-    if last == NAMES[-1]:
+            host.save_journal()
+        log(f"The servers' journals are in {journals}.")
+    if last == STEP_NAMES[-1]:
         context.invoke(down)
 
 
@@ -70,7 +74,7 @@ def django(context: click.Context) -> None:
     """Stop the Django project's units while tasks run. After a failure, the machines stay up."""
     context.invoke(down)
     context.invoke(up, hosts=())
-    play_units(context.obj)
+    check_units(context.obj)
     context.invoke(down)
 
 
@@ -81,7 +85,7 @@ def up(you: Operator, hosts: tuple[str, ...]) -> None:
     """Boot the operator's machine and these hosts, or A, B and C. New ones are bare."""
     if not you.machine.is_on:
         make_image(you.machine.folder)
-    you.sit_down()
+    you.prepare_machine()
     you.boot("".join(hosts) or "ABC")
 
 
@@ -92,8 +96,8 @@ def shell(you: Operator, line: str | None) -> None:
     """Open a shell in the checkout on the operator's machine, or run LINE there."""
     if not you.machine.is_on:
         sys.exit("The machines are not up.")
-    words = you.machine.ssh() + ([f"bash --login -c {shlex.quote(line)}"] if line else [])
-    os.execvp(words[0], words)  # noqa: S606
+    command = you.machine.ssh() + ([f"bash --login -c {shlex.quote(line)}"] if line else [])
+    os.execvp(command[0], command)  # noqa: S606
 
 
 @main.command()

@@ -9,9 +9,9 @@ import time
 from itertools import product
 from pathlib import Path
 
-from tools.containers.manual import DEPLOY, DJANGO, blocks, commands, files_in
+from tools.containers.manual import DEPLOY, DJANGO, blocks, commands, python_files_in
 from tools.hosts.machines import CHECKOUT, Machine, run, wait_for
-from tools.hosts.operator import Operator, tell
+from tools.hosts.operator import Operator, log
 
 WEB = "hall-web"
 WORKER = "hall-worker"
@@ -35,24 +35,24 @@ for seat in sys.argv[1:]:
 """
 
 
-def play_units(you: Operator) -> None:
+def check_units(operator: Operator) -> None:
     """Exit if a stop on host A loses a task, or if the default KillMode gets no warning."""
-    hosts = [you.hosts[name] for name in "ABC"]
+    hosts = [operator.hosts[name] for name in "ABC"]
     _deploy(hosts)
-    host, front, _ = hosts
+    host, web_host, _ = hosts
     stops = (f"stop {WORKER}", f"restart {WORKER}", f"stop {WEB}", f"stop {BOTH}", "reboot", CHANGE)
     for owner, stop in product((WORKER, WEB), stops):
-        seats = _stop_during_tasks(host, front, owner=owner, stop=stop)
+        seats = _stop_during_tasks(host, web_host, owner=owner, stop=stop)
         wait_for("all tasks to run", lambda: seats <= _tickets(host))  # noqa: B023 - called at once
-        tell(f"{stop}, with the server in {owner}: all {len(seats)} tasks have run")
+        log(f"{stop}, with the server in {owner}: all {len(seats)} tasks have run")
     if "KillMode" in _journal(host):
         sys.exit("The proxy has warned, although the units are right.")
 
-    _type(host, "sed -i /KillMode/d /etc/systemd/system/hall-*; systemctl daemon-reload")
-    seats = _stop_during_tasks(host, front, owner=WORKER, stop=f"stop {BOTH}")
+    _run_on(host, "sed -i /KillMode/d /etc/systemd/system/hall-*; systemctl daemon-reload")
+    seats = _stop_during_tasks(host, web_host, owner=WORKER, stop=f"stop {BOTH}")
     wait_for("the proxy's warning", lambda: "KillMode=process" in _journal(host))
     time.sleep(DRAIN_SECONDS)
-    tell(f"without KillMode, the proxy warns, and {len(seats - _tickets(host))} tasks have not run")
+    log(f"without KillMode, the proxy warns, and {len(seats - _tickets(host))} tasks have not run")
 
 
 def _deploy(hosts: list[Machine]) -> None:
@@ -71,22 +71,22 @@ def _deploy(hosts: list[Machine]) -> None:
     for host in hosts:
         _install(host, wheels, variables)
     for host in hosts:
-        _type(host, f"systemctl enable --now {BOTH}")
+        _run_on(host, f"systemctl enable --now {BOTH}")
     wait_for("the first booking", lambda: hosts[1].shell(_booking({"first"})).returncode == 0)
     for host in hosts[1:]:
-        _type(host, f"systemctl stop {WORKER}")
+        _run_on(host, f"systemctl stop {WORKER}")
 
 
 def _install(host: Machine, wheels: Path, variables: str) -> None:
     shutil.copytree(wheels, host.root / "srv/wheels")
-    _type(
+    _run_on(
         host,
         "useradd --system --create-home hall; mkdir /opt/hall; cd /opt/hall; python3 -m venv .venv;"
         f".venv/bin/pip install --find-links /srv/wheels multipaxos {' '.join(LIBRARIES)};"
         ".venv/bin/django-admin startproject hall .; .venv/bin/python manage.py migrate;"
         "echo 'from hall.redis_settings import *' >>hall/settings.py",
     )
-    files = {f"/opt/hall/{name}": text for name, text in files_in(DJANGO).items()}
+    files = {f"/opt/hall/{name}": text for name, text in python_files_in(DJANGO).items()}
     files["/opt/hall/hall/tasks.py"] += SLOW_TASKS
     files["/etc/hall.env"] = variables
     for unit in blocks(DEPLOY, "With systemd", "ini service"):
@@ -96,38 +96,38 @@ def _install(host: Machine, wheels: Path, variables: str) -> None:
     (host.root / "etc/hall.env").chmod(0o600)
 
 
-def _stop_during_tasks(host: Machine, front: Machine, *, owner: str, stop: str) -> set[str]:
-    """Book seats at *front*, and *stop* the busy *host*, whose unit *owner* runs the server."""
-    _type(host, f"systemctl stop {BOTH}")
+def _stop_during_tasks(host: Machine, web_host: Machine, *, owner: str, stop: str) -> set[str]:
+    """Book seats at *web_host*, and *stop* the busy *host*, whose unit *owner* runs the server."""
+    _run_on(host, f"systemctl stop {BOTH}")
     seats = {secrets.token_hex(4) for _ in range(TASKS_PER_STOP)}
-    _type(front, _booking(seats))
+    _run_on(web_host, _booking(seats))
     wait_for("the end of the server and the proxy", lambda: not _background_pids(host, BOTH))
-    _type(host, f"systemctl start {owner}")
+    _run_on(host, f"systemctl start {owner}")
     wait_for("a server and a proxy", lambda: len(_background_pids(host, owner)) > 1)
-    _type(host, f"systemctl start {BOTH}")
+    _run_on(host, f"systemctl start {BOTH}")
     wait_for("the first task", lambda: seats & _tickets(host))
     if stop == "reboot":
-        ask = "cat /proc/sys/kernel/random/boot_id"
-        before = _type(host, ask)
+        read_boot_id = "cat /proc/sys/kernel/random/boot_id"
+        before = _run_on(host, read_boot_id)
         host.shell("systemctl reboot")
-        wait_for("the reboot", lambda: host.shell(ask).stdout not in ("", before))
+        wait_for("the reboot", lambda: host.shell(read_boot_id).stdout not in ("", before))
     elif stop == CHANGE:
         _change_settings(host, lease_seconds=2 if owner == WORKER else 1)
     else:
-        _type(host, f"systemctl {stop}; systemctl start {BOTH}")
+        _run_on(host, f"systemctl {stop}; systemctl start {BOTH}")
     return seats
 
 
 def _change_settings(host: Machine, *, lease_seconds: int) -> None:
     old_pids = _background_pids(host, BOTH)
-    _type(host, f"echo MULTIPAXOS_SETTINGS=lease_seconds={lease_seconds} >>/etc/hall.env")
+    _run_on(host, f"echo MULTIPAXOS_SETTINGS=lease_seconds={lease_seconds} >>/etc/hall.env")
     *stopping, start, await_ready = commands(DEPLOY, "With systemd", "systemd")
     for command in stopping:
-        _type(host, command)
+        _run_on(host, command)
     if old_pids & _background_pids(host, BOTH):
         sys.exit("The guide's commands have not waited for the old server and proxy.")
-    _type(host, start)
-    _type(host, await_ready)
+    _run_on(host, start)
+    _run_on(host, await_ready)
 
 
 def _background_pids(host: Machine, units: str) -> set[str]:
@@ -147,8 +147,8 @@ def _journal(host: Machine) -> str:
     return host.shell("journalctl --unit 'hall-*' --output cat").stdout
 
 
-def _type(host: Machine, line: str) -> str:
-    ended = host.shell(f"({line})")
-    if ended.returncode:
-        sys.exit(f"On {host.name}, this has failed: {line}\n{ended.stdout}")
-    return ended.stdout
+def _run_on(host: Machine, line: str) -> str:
+    completed = host.shell(f"({line})")
+    if completed.returncode:
+        sys.exit(f"On {host.name}, this has failed: {line}\n{completed.stdout}")
+    return completed.stdout

@@ -42,8 +42,8 @@ def count() -> None:
     with connect(CLIENTS / "cluster.toml", timeout_seconds=TIMEOUT_SECONDS) as store:
         for first in range(0, len(writes), BATCH):
             batch = writes[first : first + BATCH]
-            found = store.execute("MGET", *(str(began) for began, *_ in batch)).result
-            for line, value in zip(batch, found, strict=True):
+            values = store.execute("MGET", *(str(began) for began, *_ in batch)).result
+            for line, value in zip(batch, values, strict=True):
                 print(json.dumps([*line, int(value or 0)]))
 
 

@@ -36,16 +36,16 @@ OPERATORS_FILES = {
 }
 
 
-def run(*words: object, given: bytes = b"") -> bytes:
-    """Run a command on this machine, with the *given* input; return its output."""
-    command = [*map(str, words)]
-    return subprocess.run(command, input=given, stdout=subprocess.PIPE, check=True).stdout  # noqa: S603
+def run(*arguments: object, stdin: bytes = b"") -> bytes:
+    """Run a command on this machine, with the *stdin* input; return its output."""
+    command = [*map(str, arguments)]
+    return subprocess.run(command, input=stdin, stdout=subprocess.PIPE, check=True).stdout  # noqa: S603
 
 
-def wait_for(what: str, is_so: Callable[[], object]) -> None:
+def wait_for(what: str, condition: Callable[[], object]) -> None:
     """Wait until *what* is so; exit if it never is."""
     deadline = time.monotonic() + WAIT_SECONDS
-    while not is_so():
+    while not condition():
         if time.monotonic() > deadline:
             sys.exit(f"Waited {WAIT_SECONDS} s in vain for {what}.")
         time.sleep(1)
@@ -97,10 +97,10 @@ class Machine:
 
     def ssh(self, *options: str) -> list[str]:
         """Return the words that log in there, from inside its own network namespace."""
-        words = ["ip", "netns", "exec", self.namespace, "ssh", "-q", "-F", "none", *options]
-        words += ["-i", str(self.folder / "image/root/.ssh/id_ed25519")]
-        words += ["-o", f"UserKnownHostsFile={self.folder}/image/root/.ssh/known_hosts"]
-        return [*words, "-o", "StrictHostKeyChecking=accept-new", "root@127.0.0.1"]
+        arguments = ["ip", "netns", "exec", self.namespace, "ssh", "-q", "-F", "none", *options]
+        arguments += ["-i", str(self.folder / "image/root/.ssh/id_ed25519")]
+        arguments += ["-o", f"UserKnownHostsFile={self.folder}/image/root/.ssh/known_hosts"]
+        return [*arguments, "-o", "StrictHostKeyChecking=accept-new", "root@127.0.0.1"]
 
     def shell(self, line: str) -> subprocess.CompletedProcess[str]:
         """Run *line* in root's login shell there."""
@@ -125,7 +125,7 @@ class Machine:
         if self.name == OPERATOR:
             boot += [f"--bind-ro={self.folder}/wheels:/srv/wheels"]
         # Each systemd needs its own control group. Exit code 133 asks for a reboot.
-        lines = [f"mkdir -p {each}; echo $$ >{each}/cgroup.procs" for each in self._cgroups()]
+        lines = [f"mkdir -p {cgroup}; echo $$ >{cgroup}/cgroup.procs" for cgroup in self._cgroups()]
         lines += [f"exec {shlex.join(boot)}"]
         loop = 'exec >"$2" 2>&1; while sh -ec "$1"; [ $? = 133 ]; do :; done'
         run("setsid", "--fork", "sh", "-c", loop, "sh", "\n".join(lines), f"{self.root}.log")
@@ -138,9 +138,9 @@ class Machine:
         for pid in run("ip", "netns", "pids", self.namespace).split():
             with suppress(ProcessLookupError):
                 os.kill(int(pid), signal.SIGKILL)
-        lists = [path for each in self._cgroups() for path in each.rglob("cgroup.procs")]
-        wait_for(f"the end of {self.name}", lambda: not any(path.read_text() for path in lists))
-        for cgroup in sorted((path.parent for path in lists), reverse=True):
+        pid_files = [path for tree in self._cgroups() for path in tree.rglob("cgroup.procs")]
+        wait_for(f"the end of {self.name}", lambda: not any(path.read_text() for path in pid_files))
+        for cgroup in sorted((path.parent for path in pid_files), reverse=True):
             cgroup.rmdir()
         run("ip", "-n", self.namespace, "link", "delete", "eth0")
         run("ip", "netns", "delete", self.namespace)
@@ -151,40 +151,52 @@ class Machine:
         for other in others:
             run("ip", "-n", self.namespace, "route", "add", "blackhole", other.address)
 
-    def keep_journal(self) -> None:
+    def save_journal(self) -> None:
         """Save its units' log, also if it is off, under the time when it was installed."""
         where = f"--directory={self.root}/var/log/journal"
         unit = "--unit=multipaxos*"
         if any(self.root.glob("opt/multipaxos*")):
-            born = time.gmtime((self.root / "etc/hostname").stat().st_mtime)
-            path = self.folder / f"journals/{time.strftime('%Y%m%dT%H%M', born)}-{self.name}.log"
+            installed_at = time.gmtime((self.root / "etc/hostname").stat().st_mtime)
+            path = (
+                self.folder
+                / f"journals/{time.strftime('%Y%m%dT%H%M', installed_at)}-{self.name}.log"
+            )
             path.parent.mkdir(exist_ok=True)
             path.write_bytes(run("journalctl", where, unit, "--utc", "--output=short-iso"))
 
     def destroy(self) -> None:
         """Let it die with its disk. It will be bare when it is switched on again."""
         self.switch_off()
-        self.keep_journal()
+        self.save_journal()
         if self.root.exists():  # Deleting it now would hold up the play.
             self.root.rename(f"{self.root}.destroyed-{time.time_ns()}")
 
     def _install(self) -> None:
         self.root.parent.mkdir(exist_ok=True)
         run("cp", "--archive", "--reflink=auto", self.folder / "image", self.root)
-        own = {"etc/hostname": f"{self.name}\n", "etc/hosts": f"127.0.0.1 localhost {self.name}\n"}
+        host_files = {
+            "etc/hostname": f"{self.name}\n",
+            "etc/hosts": f"127.0.0.1 localhost {self.name}\n",
+        }
         for name, text in (
-            FILES | own | (OPERATORS_FILES if self.name == OPERATOR else {})
+            FILES | host_files | (OPERATORS_FILES if self.name == OPERATOR else {})
         ).items():
             (self.root / name).write_text(text)
 
     def _connect(self) -> None:
         run("ip", "netns", "add", self.namespace)
         here, hub = ("ip", "-n", self.namespace), Machine(self.folder, OPERATOR).namespace
-        card = ["link", "add", "eth0", "address", f"02:00:00:00:00:{NUMBERS[self.name]:02x}"]
+        add_interface = [
+            "link",
+            "add",
+            "eth0",
+            "address",
+            f"02:00:00:00:00:{NUMBERS[self.name]:02x}",
+        ]
         if self.name == OPERATOR:
-            run(*here, *card, "type", "bridge")
+            run(*here, *add_interface, "type", "bridge")
         else:
-            run(*here, *card, "type", "veth", "peer", f"to-{self.name}", "netns", hub)
+            run(*here, *add_interface, "type", "veth", "peer", f"to-{self.name}", "netns", hub)
             run("ip", "-n", hub, "link", "set", f"to-{self.name}", "master", "eth0", "up")
         run(*here, "address", "add", f"{self.address}/24", "dev", "eth0")
         for link in ("lo", "eth0"):

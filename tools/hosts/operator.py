@@ -31,13 +31,13 @@ def blocks(section: str, checkout: Path = CHECKOUT, kind: str = "console shell")
     return re.findall(rf"```{kind}\n(.*?)```", below, re.DOTALL)
 
 
-def manual(section: str, checkout: Path = CHECKOUT) -> list[list[str]]:
+def manual_commands(section: str, checkout: Path = CHECKOUT) -> list[list[str]]:
     """Return the single commands of each block in a *section*."""
-    apart = (block.replace(" && \\\n    ", "\n$ ") for block in blocks(section, checkout))
-    return [re.findall(r"(?m)^\$ (.*)", re.sub(r"\\\n +", "", block)) for block in apart]
+    split_blocks = (block.replace(" && \\\n    ", "\n$ ") for block in blocks(section, checkout))
+    return [re.findall(r"(?m)^\$ (.*)", re.sub(r"\\\n +", "", block)) for block in split_blocks]
 
 
-def tell(text: str) -> None:
+def log(text: str) -> None:
     """Print *text* with the time of day."""
     print(time.strftime("%H:%M:%S", time.gmtime()), text, flush=True)
 
@@ -50,7 +50,7 @@ class Operator:
         self.hosts = {name: Machine(folder, name) for name in NUMBERS if name != OPERATOR}
         self.home = self.machine.root / "root"
 
-    def sit_down(self) -> None:
+    def prepare_machine(self) -> None:
         """Boot the operator's machine, and give it the checkout as it is now."""
         self.machine.switch_on()
         listed = run("git", "-C", CHECKOUT, "ls-files", "-co", "--exclude-standard")
@@ -60,46 +60,46 @@ class Operator:
                 copy.parent.mkdir(parents=True, exist_ok=True)
                 shutil.copy2(CHECKOUT / name, copy)
 
-    def type(self, *lines: str, code: int = 0, says: str = "") -> str:
-        """Type *lines*, and return their output. Exit unless it has the *code*, and *says* that."""
+    def run(self, *lines: str, code: int = 0, expect: str = "") -> str:
+        """Type *lines*, and return their output. Exit unless it has the *code*, and *expect* that."""
         output = ""
         for line in lines:
-            tell(f"$ {line}")
-            ended = self.machine.shell(line)
-            print(ended.stdout, end="", flush=True)
-            output += ended.stdout
-            if ended.returncode != code:
-                sys.exit(f"The exit code is {ended.returncode}, not {code}.")
+            log(f"$ {line}")
+            completed = self.machine.shell(line)
+            print(completed.stdout, end="", flush=True)
+            output += completed.stdout
+            if completed.returncode != code:
+                sys.exit(f"The exit code is {completed.returncode}, not {code}.")
             if line.startswith("export "):
                 with (self.home / ".profile").open("a") as profile:
                     print(line, file=profile)
-        if says not in output:
-            sys.exit(f"The output lacks {says!r}.")
+        if expect not in output:
+            sys.exit(f"The output lacks {expect!r}.")
         return output
 
     def boot(self, names: str) -> None:
         """Switch on the hosts with these *names*."""
         for name in names:
-            tell(f"{name} is switched on")
+            log(f"{name} is switched on")
             self.hosts[name].switch_on()
 
-    def cut(self, names: str) -> None:
+    def power_off(self, names: str) -> None:
         """Cut the power of the hosts with these *names*."""
-        tell(f"{', '.join(names)}: no power")
+        log(f"{', '.join(names)}: no power")
         for name in names:
             self.hosts[name].switch_off()
 
-    def await_output(self, line: str, says: str) -> None:
-        """Repeat *line* until its output *says* that, and show it."""
+    def await_output(self, line: str, expect: str) -> None:
+        """Repeat *line* until its output *expect* that, and show it."""
         wait_for(
-            f"{says!r} from {line}",
-            lambda: says in " ".join(self.machine.shell(line).stdout.split()),
+            f"{expect!r} from {line}",
+            lambda: expect in " ".join(self.machine.shell(line).stdout.split()),
         )
-        tell(f"$ {line}\n{self.machine.shell(line).stdout}")
+        log(f"$ {line}\n{self.machine.shell(line).stdout}")
 
     def destroy(self, names: str) -> None:
         """Let the hosts with these *names* die for good."""
-        tell(f"{', '.join(names)}: gone for good")
+        log(f"{', '.join(names)}: gone for good")
         for action in (Machine.switch_off, Machine.destroy):
             for name in names:
                 action(self.hosts[name])
@@ -120,9 +120,9 @@ class Operator:
         (self.home / "writes").write_text("")
         (self.home / "excused").write_text("")
         limit = f"--property=RuntimeMaxSec={LOAD_SECONDS_MAX}"
-        self.type(f"systemd-run --quiet --collect --same-dir --unit=load {limit} {LOAD} write")
+        self.run(f"systemd-run --quiet --collect --same-dir --unit=load {limit} {LOAD} write")
 
-    def excuse(self, since: float) -> None:
+    def allow_write_loss(self, since: float) -> None:
         """Note that the manual lets writes from *since* until now fail, or get lost."""
         with (self.home / "excused").open("a") as file:
             print(json.dumps([since, time.time()]), file=file)
@@ -133,16 +133,16 @@ class Operator:
         wanted = record.read_text().count('"done"') + 20
         wait_for("the load to go on", lambda: record.read_text().count('"done"') >= wanted)
 
-    def find_writes(self, since: float, backups: list[str]) -> None:
+    def check_writes_in_backups(self, since: float, backups: list[str]) -> None:
         """Exit unless each write that was acknowledged *since* then is in one of the *backups*."""
-        kept = "".join((self.home / "checkout" / name).read_text() for name in backups)
+        backup_text = "".join((self.home / "checkout" / name).read_text() for name in backups)
         writes = map(json.loads, (self.home / "writes").read_text().splitlines())
         done = [began for began, _, outcome in writes if began > since and outcome == "done"]
-        if missing := [began for began in done if f'"{began}"' not in kept]:
+        if missing := [began for began in done if f'"{began}"' not in backup_text]:
             sys.exit(f"{len(missing)} of {len(done)} acknowledged writes are in no backup.")
-        tell(f"all {len(done)} acknowledged writes are in a backup")
+        log(f"all {len(done)} acknowledged writes are in a backup")
 
-    def count(self, since: float) -> None:
+    def check_writes(self, since: float) -> None:
         """Check all writes so far, and print the slowest *since*. Exit if one went wrong."""
         self.await_writes()
         counted = self.machine.shell(f"{LOAD} count")
@@ -150,15 +150,15 @@ class Operator:
             sys.exit(counted.stdout)
         writes = [Write(*json.loads(line)) for line in counted.stdout.splitlines()]
         spans = [json.loads(line) for line in (self.home / "excused").read_text().splitlines()]
-        due = [w for w in writes if not any(a <= w.ended and w.began <= b for a, b in spans)]
+        required = [w for w in writes if not any(a <= w.ended and w.began <= b for a, b in spans)]
         wrong = {
-            "lost": [each for each in due if each.outcome == "done" and not each.applied],
-            "doubled": [each for each in writes if each.applied > 1],
-            "failed": [each for each in due if each.outcome != "done"],
+            "lost": [write for write in required if write.outcome == "done" and not write.applied],
+            "doubled": [write for write in writes if write.applied > 1],
+            "failed": [write for write in required if write.outcome != "done"],
         }
-        figures = ", ".join(f"{len(found)} {what}" for what, found in wrong.items())
-        given_up = sum(not each.applied for each in {*writes} - {*due})
-        slowest = max(each.ended - each.began for each in writes if each.ended > since)
-        tell(f"{len(writes)} writes: {figures}, {given_up} given up; slowest {slowest:.1f} s")
-        for found in filter(None, wrong.values()):
-            sys.exit(f"The first of them: {found[0]}")
+        figures = ", ".join(f"{len(bad_writes)} {what}" for what, bad_writes in wrong.items())
+        given_up = sum(not write.applied for write in {*writes} - {*required})
+        slowest = max(write.ended - write.began for write in writes if write.ended > since)
+        log(f"{len(writes)} writes: {figures}, {given_up} given up; slowest {slowest:.1f} s")
+        for bad_writes in filter(None, wrong.values()):
+            sys.exit(f"The first of them: {bad_writes[0]}")

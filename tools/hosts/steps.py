@@ -9,30 +9,30 @@ from itertools import pairwise
 from pathlib import Path
 
 from tools.hosts.machines import CHECKOUT, WAIT_SECONDS, run, wait_for
-from tools.hosts.operator import Operator, blocks, manual
+from tools.hosts.operator import Operator, blocks, manual_commands
 
 LAST_RELEASE, LAST_VERSION = "418bc40b", "0.9.0"
 """The last release with an older state machine, so that the upgrade has a switch to finish."""
 
 FIRST_DAY = "running.md#Three servers on three hosts"
-SET_UP, DOWNLOAD = manual(FIRST_DAY)
-(INSTALL,) = manual("running.md#Change a host")
-(BACK_UP,) = manual("running.md#Back up")
-(RESTORE,) = manual("disasters.md#Restore")
-DRILL, WIPE = manual("disasters.md#Drill")
-UPGRADE, FINISH, GO_BACK = manual("upgrading.md#The steps")
+SET_UP, DOWNLOAD = manual_commands(FIRST_DAY)
+(INSTALL,) = manual_commands("running.md#Change a host")
+(BACK_UP,) = manual_commands("running.md#Back up")
+(RESTORE,) = manual_commands("disasters.md#Restore")
+DRILL, WIPE = manual_commands("disasters.md#Drill")
+UPGRADE, FINISH, GO_BACK = manual_commands("upgrading.md#The steps")
 GO_BACK = [re.sub(r"\d+\.\d+\.\d+", LAST_VERSION, line) for line in GO_BACK]
-(HAND_OVER,) = manual("running.md#Move the master")
-REPLACE, GROW, RETIRE = manual("running.md#Change the members")
-LOOK, RECOVER, FORGET = manual("disasters.md#When a majority is gone for good")
-(UNDO,) = manual("disasters.md#Undo a recovery")
-(ADD_PROXY,) = manual("proxy.md#Run it as a service")
-(ADD_VALKEY,) = manual("valkey.md#Run it in production")
-(CHANGE_KEY,) = manual("security.md#Change the key")
-ADD_PASSWORD, DROP_PASSWORD = manual("security.md#Change a password")
-(RENEW,) = manual("security.md#Renew a certificate")
-(ADD_USERS,) = manual("users.md#Add users")
-(CHANGE_USERS,) = manual("users.md#Change users")
+(HAND_OVER,) = manual_commands("running.md#Move the master")
+REPLACE, GROW, RETIRE = manual_commands("running.md#Change the members")
+LOOK, RECOVER, FORGET = manual_commands("disasters.md#When a majority is gone for good")
+(UNDO,) = manual_commands("disasters.md#Undo a recovery")
+(ADD_PROXY,) = manual_commands("proxy.md#Run it as a service")
+(ADD_VALKEY,) = manual_commands("valkey.md#Run it in production")
+(CHANGE_KEY,) = manual_commands("security.md#Change the key")
+ADD_PASSWORD, DROP_PASSWORD = manual_commands("security.md#Change a password")
+(RENEW,) = manual_commands("security.md#Renew a certificate")
+(ADD_USERS,) = manual_commands("users.md#Add users")
+(CHANGE_USERS,) = manual_commands("users.md#Change users")
 
 USERS = "multipaxos users ~/main/users.toml"
 STATUS = "multipaxos status"
@@ -40,603 +40,636 @@ ON_PROXY = "ssh 10.0.0.7"
 PROXY_LOG = f"{ON_PROXY} journalctl --unit multipaxos-proxy --output cat"
 AS_APP = "--no-auth-warning --user app --pass $(cat ~/main/clients/app.password)"
 WRITE_BY_PROXY = f"{ON_PROXY} redis-cli {AS_APP} SET by-proxy yes"
-ASK_VALKEY = "redis-cli --no-auth-warning --pass $(sed -n 's/^requirepass //p' ~/main/valkey.conf)"
+VALKEY_CLI = "redis-cli --no-auth-warning --pass $(sed -n 's/^requirepass //p' ~/main/valkey.conf)"
 
 STEPS: dict[str, Callable[[Operator], None]] = {}
 
 
-def step(play: Callable[[Operator], None]) -> Callable[[Operator], None]:
-    """Make *play* the next step."""
-    STEPS[play.__name__.replace("_", "-")] = play
-    return play
+def step(function: Callable[[Operator], None]) -> Callable[[Operator], None]:
+    """Make *function* the next step."""
+    STEPS[function.__name__.replace("_", "-")] = function
+    return function
 
 
 @step
-def set_up(you: Operator) -> None:
+def set_up(operator: Operator) -> None:
     """Set up three hosts that reach no package index."""
-    you.boot("ABC")
+    operator.boot("ABC")
     *prepare, install, status = SET_UP
-    you.type(*prepare)
-    you.type(install, code=1, says="needs a package index")
-    you.type(*DOWNLOAD, install)
-    you.await_serving("ABC")
-    you.type(status, install, says="C: is up to date")
-    _look_for_secrets(you)
-    you.start_load()
+    operator.run(*prepare)
+    operator.run(install, code=1, expect="needs a package index")
+    operator.run(*DOWNLOAD, install)
+    operator.await_serving("ABC")
+    operator.run(status, install, expect="C: is up to date")
+    _look_for_secrets(operator)
+    operator.start_load()
 
 
 @step
-def add_proxy(you: Operator) -> None:
+def add_proxy(operator: Operator) -> None:
     """Give a bare host a proxy, twice."""
-    you.boot("G")
-    you.type(*ADD_PROXY, says="shop: Serving.")
-    you.type(*ADD_PROXY, says="shop: is up to date")
-    _use_proxy(you)
+    operator.boot("G")
+    operator.run(*ADD_PROXY, expect="shop: Serving.")
+    operator.run(*ADD_PROXY, expect="shop: is up to date")
+    _write_through_proxy(operator)
 
 
 @step
-def reboot(you: Operator) -> None:
+def reboot(operator: Operator) -> None:
     """Reboot the master, and then cut its power."""
-    host, ask = you.hosts["B"], "cat /proc/sys/kernel/random/boot_id"
-    before = host.shell(ask).stdout
-    you.type(*HAND_OVER, f"ssh {host.address} systemd-run --quiet --on-active=1 reboot")
-    wait_for("the reboot", lambda: host.shell(ask).stdout not in ("", before))
-    you.await_serving("ABC")
-    you.type(*HAND_OVER)
-    you.cut("B")
-    you.await_writes()
-    you.boot("B")
-    you.await_serving("ABC")
+    host, query = operator.hosts["B"], "cat /proc/sys/kernel/random/boot_id"
+    before = host.shell(query).stdout
+    operator.run(*HAND_OVER, f"ssh {host.address} systemd-run --quiet --on-active=1 reboot")
+    wait_for("the reboot", lambda: host.shell(query).stdout not in ("", before))
+    operator.await_serving("ABC")
+    operator.run(*HAND_OVER)
+    operator.power_off("B")
+    operator.await_writes()
+    operator.boot("B")
+    operator.await_serving("ABC")
 
 
 @step
-def change_password(you: Operator) -> None:
+def change_password(operator: Operator) -> None:
     """Change the password that the load and the proxy use. The proxy keeps running."""
-    run_of_proxy = _run_of_proxy(you)
-    you.type("cp ~/main/clients/app.password ~/old.password")
-    you.type(*ADD_PASSWORD, says="A: changes the user app: passwords")
-    you.await_writes()
-    you.type(*DROP_PASSWORD)
-    _log_in(you, "app", "~/old.password", works=False)
-    you.type(PROXY_LOG, says="has reloaded its own login")
-    you.type(f"{PROXY_LOG} | grep 'wrong password for its own'", code=1)
-    you.type(f"test {_run_of_proxy(you)} = {run_of_proxy}")
-    _use_proxy(you)
+    invocation_id = _proxy_invocation_id(operator)
+    operator.run("cp ~/main/clients/app.password ~/old.password")
+    operator.run(*ADD_PASSWORD, expect="A: changes the user app: passwords")
+    operator.await_writes()
+    operator.run(*DROP_PASSWORD)
+    _log_in(operator, "app", "~/old.password", works=False)
+    operator.run(PROXY_LOG, expect="has reloaded its own login")
+    operator.run(f"{PROXY_LOG} | grep 'wrong password for its own'", code=1)
+    operator.run(f"test {_proxy_invocation_id(operator)} = {invocation_id}")
+    _write_through_proxy(operator)
 
 
 @step
-def add_user(you: Operator) -> None:
+def add_user(operator: Operator) -> None:
     """Add two users and remove one, who stays removed on a host that is installed anew."""
-    you.type(*(f"cd ~/main; {line}" for line in ADD_USERS[1:]), *INSTALL)
-    _log_in(you, "backup", "~/main/backup.password", works=True)
-    you.type(*(f"cd ~/main; {line}" for line in CHANGE_USERS), *INSTALL)
-    you.destroy("C")
-    you.boot("C")
-    you.type(*INSTALL)
-    you.await_serving("ABC")
-    _log_in(you, "billing", "~/main/billing.password", works=True)
-    _log_in(you, "backup", "~/main/backup.password", works=False)
+    operator.run(*(f"cd ~/main; {line}" for line in ADD_USERS[1:]), *INSTALL)
+    _log_in(operator, "backup", "~/main/backup.password", works=True)
+    operator.run(*(f"cd ~/main; {line}" for line in CHANGE_USERS), *INSTALL)
+    operator.destroy("C")
+    operator.boot("C")
+    operator.run(*INSTALL)
+    operator.await_serving("ABC")
+    _log_in(operator, "billing", "~/main/billing.password", works=True)
+    _log_in(operator, "backup", "~/main/backup.password", works=False)
 
 
 @step
-def old_folder(you: Operator) -> None:
+def old_folder(operator: Operator) -> None:
     """Remove a user while a host is down, and then install from a copy that still has that user."""
-    _add_leaver(you)
-    you.type("rm -rf ~/copy; cp -a ~/main ~/copy")
-    you.cut("C")
-    you.type(f"{USERS} remove leaver")
-    you.type(*INSTALL, code=1, says="A: removes the user leaver")
-    you.boot("C")
-    you.await_output(STATUS, "C ignores its users' file")
-    _log_in(you, "leaver", "~/leaver.password", works=False)
+    _add_temporary_user(operator)
+    operator.run("rm -rf ~/copy; cp -a ~/main ~/copy")
+    operator.power_off("C")
+    operator.run(f"{USERS} remove leaver")
+    operator.run(*INSTALL, code=1, expect="A: removes the user leaver")
+    operator.boot("C")
+    operator.await_output(STATUS, "C ignores its users' file")
+    _log_in(operator, "leaver", "~/leaver.password", works=False)
     for line in ("true", "multipaxos setup ~/copy --renew"):
-        you.type(line)
-        you.type("multipaxos install ~/copy C", code=1, says="Nothing was changed")
-    you.type(*INSTALL, says="C: removes the user leaver")
+        operator.run(line)
+        operator.run("multipaxos install ~/copy C", code=1, expect="Nothing was changed")
+    operator.run(*INSTALL, expect="C: removes the user leaver")
 
 
 @step
-def old_users(you: Operator) -> None:
+def old_users(operator: Operator) -> None:
     """Cut off a user of the proxy. Then put the old users' file on all hosts, and restart one."""
-    _add_leaver(you)
+    _add_temporary_user(operator)
     login = "--no-auth-warning --user leaver --pass $(cat ~/leaver.password)"
-    you.type(f"{ON_PROXY} systemd-run --quiet --collect redis-cli {login} SUBSCRIBE news")
-    you.await_output(f"{ON_PROXY} redis-cli {login} PUBLISH news hello", "1")
-    you.type("cp ~/main/users.toml ~/old-users.toml", f"{USERS} remove leaver", f"{INSTALL[0]} A")
-    you.await_output(PROXY_LOG, "ends the connections of user leaver")
+    operator.run(f"{ON_PROXY} systemd-run --quiet --collect redis-cli {login} SUBSCRIBE news")
+    operator.await_output(f"{ON_PROXY} redis-cli {login} PUBLISH news hello", "1")
+    operator.run(
+        "cp ~/main/users.toml ~/old-users.toml", f"{USERS} remove leaver", f"{INSTALL[0]} A"
+    )
+    operator.await_output(PROXY_LOG, "ends the connections of user leaver")
     for name in "ABC":
-        you.type(
-            f"ssh {you.hosts[name].address} 'cat >/etc/multipaxos/users.toml' <~/old-users.toml"
+        operator.run(
+            f"ssh {operator.hosts[name].address} 'cat >/etc/multipaxos/users.toml' <~/old-users.toml"
         )
-    you.type("ssh 10.0.0.2 systemctl restart multipaxos@B")
-    you.await_output(STATUS, "A ignores its users' file")
-    _log_in(you, "leaver", "~/leaver.password", works=False)
-    you.type(f"{ON_PROXY} redis-cli {login} PING || :", says="WRONGPASS")
-    you.type(*INSTALL, f"! {STATUS} | grep ignores")
+    operator.run("ssh 10.0.0.2 systemctl restart multipaxos@B")
+    operator.await_output(STATUS, "A ignores its users' file")
+    _log_in(operator, "leaver", "~/leaver.password", works=False)
+    operator.run(f"{ON_PROXY} redis-cli {login} PING || :", expect="WRONGPASS")
+    operator.run(*INSTALL, f"! {STATUS} | grep ignores")
 
 
 @step
-def two_installs(you: Operator) -> None:
+def two_installs(operator: Operator) -> None:
     """Install from two copies of the folder at once. One gets all hosts, and the other none."""
-    you.type("rm -rf ~/copy; cp -a ~/main ~/copy")
+    operator.run("rm -rf ~/copy; cp -a ~/main ~/copy")
     for folder in ("main", "copy"):
-        you.type(f"echo '# From {folder}.' >>~/{folder}/users.toml")
+        operator.run(f"echo '# From {folder}.' >>~/{folder}/users.toml")
     both = f"{INSTALL[0]} & multipaxos install ~/copy || :; wait"
-    you.type(both, says="Either copy may still have a user")
+    operator.run(both, expect="Either copy may still have a user")
     last_lines = {
-        you.hosts[name].shell("tail -1 /etc/multipaxos/users.toml").stdout for name in "ABC"
+        operator.hosts[name].shell("tail -1 /etc/multipaxos/users.toml").stdout for name in "ABC"
     }
     if len(last_lines) > 1:
         sys.exit(f"The hosts are split: {last_lines}")
-    you.type(f"{INSTALL[0]} --force")
+    operator.run(f"{INSTALL[0]} --force")
 
 
 @step
-def removed_returns(you: Operator) -> None:
+def removed_returns(operator: Operator) -> None:
     """Remove a user and a server while that server is down. It boots again."""
     secret = f"written-at-{time.time_ns()}"
-    _add_leaver(you)
-    you.cut("C")
-    you.type(f"{USERS} remove leaver", RETIRE[0], f"multipaxos set secret {secret}")
-    you.type(*INSTALL)
-    you.boot("C")
-    you.await_output(STATUS, "C is no member, but calls from 10.0.0.3")
+    _add_temporary_user(operator)
+    operator.power_off("C")
+    operator.run(f"{USERS} remove leaver", RETIRE[0], f"multipaxos set secret {secret}")
+    operator.run(*INSTALL)
+    operator.boot("C")
+    operator.await_output(STATUS, "C is no member, but calls from 10.0.0.3")
     login = "--via rediss://10.0.0.3:7001 --user leaver --password-file ~/leaver.password"
     for command in ("get secret --stale", "history", "backup - --stale", "set secret mine"):
-        you.type(f"if multipaxos {command} {login} --timeout 2; then exit 1; fi")
+        operator.run(f"if multipaxos {command} {login} --timeout 2; then exit 1; fi")
     login = "--tls --cacert ~/main/ca.crt --user leaver --pass $(cat ~/leaver.password)"
-    you.type(
-        f"redis-cli -h 10.0.0.3 -p 7001 {login} MULTIPAXOS STALE GET secret", says="not a member"
+    operator.run(
+        f"redis-cli -h 10.0.0.3 -p 7001 {login} MULTIPAXOS STALE GET secret", expect="not a member"
     )
-    you.type(f"ssh 10.0.0.3 grep -rl {secret} /var/lib/multipaxos", code=1)
-    _rejoin(you, "C")
-    you.type(f"{STATUS} | grep -e refuses -e calls", code=1)
+    operator.run(f"ssh 10.0.0.3 grep -rl {secret} /var/lib/multipaxos", code=1)
+    _rejoin(operator, "C")
+    operator.run(f"{STATUS} | grep -e refuses -e calls", code=1)
 
 
 @step
-def renew(you: Operator) -> None:
+def renew(operator: Operator) -> None:
     """Renew the certificates."""
-    you.type(*RENEW, says="C: updated server.crt server.key")
+    operator.run(*RENEW, expect="C: updated server.crt server.key")
     for name in "ABC":
-        ask = f"openssl s_client -connect {you.hosts[name].address}:7001 2>/dev/null"
-        you.type(f"{ask} | openssl x509 | cmp - ~/main/{name}/server.crt")
+        query = f"openssl s_client -connect {operator.hosts[name].address}:7001 2>/dev/null"
+        operator.run(f"{query} | openssl x509 | cmp - ~/main/{name}/server.crt")
 
 
 @step
-def misconfigure(you: Operator) -> None:
+def misconfigure(operator: Operator) -> None:
     """Install a configuration with which no server starts, and take it back."""
-    you.type("""sed -i '1i audit_file = "audit.jsonl"' ~/main/cluster.toml""")
-    you.type(*INSTALL, code=1, says="A: the server does not start")
-    you.await_writes()
-    you.type("sed -i 1d ~/main/cluster.toml", *INSTALL, says="B: is up to date")
-    you.await_serving("ABC")
+    operator.run("""sed -i '1i audit_file = "audit.jsonl"' ~/main/cluster.toml""")
+    operator.run(*INSTALL, code=1, expect="A: the server does not start")
+    operator.await_writes()
+    operator.run("sed -i 1d ~/main/cluster.toml", *INSTALL, expect="B: is up to date")
+    operator.await_serving("ABC")
 
 
 @step
-def interrupt(you: Operator) -> None:
+def interrupt(operator: Operator) -> None:
     """Interrupt an installation while it restarts a server, and repeat it."""
-    you.type("echo '# Interrupted.' >>~/main/cluster.toml")
+    operator.run("echo '# Interrupted.' >>~/main/cluster.toml")
     until_stop = "until grep -qs 'B: stops' ~/said; do sleep 0.1; done; kill -- -$!"
-    you.type(f"rm -f ~/said; setsid {INSTALL[0]} >~/said 2>&1 & {until_stop}; cat ~/said")
-    you.await_serving("ABC")
-    you.type(*INSTALL, says="C: stops the server")
+    operator.run(f"rm -f ~/said; setsid {INSTALL[0]} >~/said 2>&1 & {until_stop}; cat ~/said")
+    operator.await_serving("ABC")
+    operator.run(*INSTALL, expect="C: stops the server")
 
 
 @step
-def restore(you: Operator) -> None:
+def restore(operator: Operator) -> None:
     """Back up, restore, and change the key. That gives up the writes after the backup."""
     since = time.time()
-    you.type("rm -f monday.backup", *BACK_UP, "multipaxos set later yes", *RESTORE)
-    you.excuse(since)
-    you.await_serving("ABC")
-    you.type("multipaxos execute EXISTS later | grep -w 0", *CHANGE_KEY, *CHANGE_KEY)
-    you.type(PROXY_LOG, says="which was restored or recovered from")
-    _use_proxy(you)
+    operator.run("rm -f monday.backup", *BACK_UP, "multipaxos set later yes", *RESTORE)
+    operator.allow_write_loss(since)
+    operator.await_serving("ABC")
+    operator.run("multipaxos execute EXISTS later | grep -w 0", *CHANGE_KEY, *CHANGE_KEY)
+    operator.run(PROXY_LOG, expect="which was restored or recovered from")
+    _write_through_proxy(operator)
 
 
 @step
-def mistype_backup(you: Operator) -> None:
+def mistype_backup(operator: Operator) -> None:
     """Paste the runbook with a wrong name, then type on after a failure. Nothing begins empty."""
-    since, runs = time.time(), _runs(you)
-    you.type("rm -f monday.backup", "multipaxos set before-slip yes", *BACK_UP)
+    since, invocation_ids = time.time(), _invocation_ids(operator)
+    operator.run("rm -f monday.backup", "multipaxos set before-slip yes", *BACK_UP)
     pasted = blocks("disasters.md#Restore")[0].removeprefix("$ ")
-    you.type(f"bash -c {shlex.quote(pasted.replace('monday', 'mondya'))}", code=2)
-    if _runs(you) != runs:
+    operator.run(f"bash -c {shlex.quote(pasted.replace('monday', 'mondya'))}", code=2)
+    if _invocation_ids(operator) != invocation_ids:
         sys.exit("A server has stopped for a backup that does not exist.")
     _, stop, restore, install = RESTORE
-    you.type(stop)
-    you.type(restore.replace("monday", "mondya"), code=1)
-    you.type(install, code=1, says="neither a state nor a backup on A, B, C")
-    you.type("mv ~/main/cluster.origin ~/origin; mv ~/main/cluster.chain ~/chain || :")
-    you.type(install, code=1, says="neither a state nor a backup")  # As with a folder of 0.9.0.
-    you.type("mv ~/origin ~/main/cluster.origin; mv ~/chain ~/main/cluster.chain || :")
-    you.type(f"{STATUS} --check", code=1)
-    you.type(f"{install} A B C", says="No server was started")
+    operator.run(stop)
+    operator.run(restore.replace("monday", "mondya"), code=1)
+    operator.run(install, code=1, expect="neither a state nor a backup on A, B, C")
+    operator.run("mv ~/main/cluster.origin ~/origin; mv ~/main/cluster.chain ~/chain || :")
+    operator.run(
+        install, code=1, expect="neither a state nor a backup"
+    )  # As with a folder of 0.9.0.
+    operator.run("mv ~/origin ~/main/cluster.origin; mv ~/chain ~/main/cluster.chain || :")
+    operator.run(f"{STATUS} --check", code=1)
+    operator.run(f"{install} A B C", expect="No server was started")
     for name in "ABC":  # As a reboot would.
-        you.type(f"ssh {you.hosts[name].address} systemctl start --no-block multipaxos@{name}")
-    you.await_serving("ABC")
-    you.type(install, code=1, says="a new one has begun without data on A, B, C")
-    you.type(f"bash -c {shlex.quote(pasted)}")
-    you.await_serving("ABC")
-    you.type("multipaxos get before-slip", says="yes")
-    you.await_writes()
-    you.excuse(since)
-    _use_proxy(you)
+        operator.run(
+            f"ssh {operator.hosts[name].address} systemctl start --no-block multipaxos@{name}"
+        )
+    operator.await_serving("ABC")
+    operator.run(install, code=1, expect="a new one has begun without data on A, B, C")
+    operator.run(f"bash -c {shlex.quote(pasted)}")
+    operator.await_serving("ABC")
+    operator.run("multipaxos get before-slip", expect="yes")
+    operator.await_writes()
+    operator.allow_write_loss(since)
+    _write_through_proxy(operator)
 
 
 @step
-def rebuild_all(you: Operator) -> None:
+def rebuild_all(operator: Operator) -> None:
     """Lose all hosts, rebuild them at their addresses, and restore. Nothing serves before that."""
     since = time.time()
-    you.type("rm -f monday.backup", "multipaxos set before-loss yes", *BACK_UP)
-    you.destroy("ABC")
-    you.boot("ABC")
-    you.type(*INSTALL, code=1, says="neither a state nor a backup")
-    you.type(f"{INSTALL[0]} A B C", says="No server was started")
-    you.cut("C")
-    you.boot("C")
+    operator.run("rm -f monday.backup", "multipaxos set before-loss yes", *BACK_UP)
+    operator.destroy("ABC")
+    operator.boot("ABC")
+    operator.run(*INSTALL, code=1, expect="neither a state nor a backup")
+    operator.run(f"{INSTALL[0]} A B C", expect="No server was started")
+    operator.power_off("C")
+    operator.boot("C")
     for name in "ABC":
-        ask = f"ssh {you.hosts[name].address} systemctl is-active multipaxos@{name}"
-        you.type(ask, code=3, says="inactive")
-    you.type(*RESTORE)
-    you.await_serving("ABC")
-    you.type("multipaxos get before-loss", says="yes")
-    you.await_writes()
-    you.excuse(since)
-    _use_proxy(you)
+        query = f"ssh {operator.hosts[name].address} systemctl is-active multipaxos@{name}"
+        operator.run(query, code=3, expect="inactive")
+    operator.run(*RESTORE)
+    operator.await_serving("ABC")
+    operator.run("multipaxos get before-loss", expect="yes")
+    operator.await_writes()
+    operator.allow_write_loss(since)
+    _write_through_proxy(operator)
 
 
 @step
-def drill_behind_firewall(you: Operator) -> None:
+def drill_behind_firewall(operator: Operator) -> None:
     """Forget --copy on a spare host that cannot reach production. Then the firewall opens."""
-    runs, (copy, set_up, *start, restore, install, status) = _runs(you), DRILL
-    replacing, spare = restore.replace(" --copy", ""), you.hosts["D"]
-    you.boot("D")
-    spare.block(you.hosts[name] for name in "ABC")
-    you.type("rm -rf monday.backup ~/drill", *BACK_UP, copy)
-    you.type(set_up.partition(" --remove")[0], *start, replacing)
-    you.type(set_up, says="the cluster still serves there")
-    you.type(install, code=1, says="its backup would stop the cluster")
-    you.type(start[-1], *start)
-    you.type(replacing, code=2, says="was last seen serving at 10.0.0.")  # In any order.
-    you.type(restore, install)
+    invocation_ids, (copy, set_up, *start, restore, install, status) = (
+        _invocation_ids(operator),
+        DRILL,
+    )
+    replacing, spare = restore.replace(" --copy", ""), operator.hosts["D"]
+    operator.boot("D")
+    spare.block(operator.hosts[name] for name in "ABC")
+    operator.run("rm -rf monday.backup ~/drill", *BACK_UP, copy)
+    operator.run(set_up.partition(" --remove")[0], *start, replacing)
+    operator.run(set_up, expect="the cluster still serves there")
+    operator.run(install, code=1, expect="its backup would stop the cluster")
+    operator.run(start[-1], *start)
+    operator.run(replacing, code=2, expect="was last seen serving at 10.0.0.")  # In any order.
+    operator.run(restore, install)
     spare.block([])
-    you.type("sleep 5", f"{status} --check", f"{STATUS} --check", *WIPE)
-    you.type("ssh 10.0.0.4 'ls -A /var/lib/multipaxos; ls /etc | grep multipaxos' | grep .", code=1)
-    if _runs(you) != runs:
+    operator.run("sleep 5", f"{status} --check", f"{STATUS} --check", *WIPE)
+    operator.run(
+        "ssh 10.0.0.4 'ls -A /var/lib/multipaxos; ls /etc | grep multipaxos' | grep .", code=1
+    )
+    if _invocation_ids(operator) != invocation_ids:
         sys.exit("A real server or the proxy has stopped.")
-    you.destroy("D")
+    operator.destroy("D")
 
 
 @step
-def other_state_dir(you: Operator) -> None:
+def other_state_dir(operator: Operator) -> None:
     """Run a cluster of one with its state in unusual places, and give its server an option."""
     config, on_host = "~/other/cluster.toml", "ssh 10.0.0.4"
-    you.boot("D")
-    you.type("rm -rf ~/other", "multipaxos setup ~/other D=10.0.0.4 --wheel ~/main/*.whl")
-    you.type("cp -r ~/main/wheels ~/other")
-    places = ("/var/lib/multipaxos", "/srv/a 100%: b", "/home/paxos", "/var/tmp/own")  # noqa: S108
-    for old, new in pairwise(places):
-        you.type(f"""sed -i 's|^"*state_dir.*|"state_dir" = "{new}"|' {config}""")
+    operator.boot("D")
+    operator.run("rm -rf ~/other", "multipaxos setup ~/other D=10.0.0.4 --wheel ~/main/*.whl")
+    operator.run("cp -r ~/main/wheels ~/other")
+    directories = ("/var/lib/multipaxos", "/srv/a 100%: b", "/home/paxos", "/var/tmp/own")  # noqa: S108
+    for old, new in pairwise(directories):
+        operator.run(f"""sed -i 's|^"*state_dir.*|"state_dir" = "{new}"|' {config}""")
         if old != "/var/lib/multipaxos":
             move = f"systemctl stop multipaxos@D; mkdir {new}; mv '{old}'/* {new}"
-            you.type(f"{on_host} {shlex.quote(move)}")
-        you.type("multipaxos install ~/other", f"multipaxos execute INCR moves --config {config}")
-        you.type(f"""{on_host} "test -s '{new}/D.state'" """)
-    you.type(f"multipaxos get moves --config {config}", says="3")
+            operator.run(f"{on_host} {shlex.quote(move)}")
+        operator.run(
+            "multipaxos install ~/other", f"multipaxos execute INCR moves --config {config}"
+        )
+        operator.run(f"""{on_host} "test -s '{new}/D.state'" """)
+    operator.run(f"multipaxos get moves --config {config}", expect="3")
     (override,) = blocks("running.md#As a systemd service", kind="ini")
-    folder = you.hosts["D"].root / "etc/systemd/system/multipaxos@D.service.d"
+    folder = operator.hosts["D"].root / "etc/systemd/system/multipaxos@D.service.d"
     folder.mkdir()
     (folder / "override.conf").write_text(override.replace("--restored", "--without reads"))
-    you.type(f"{on_host} 'systemctl daemon-reload && systemctl restart multipaxos@D'")
-    you.type(f"{on_host} systemctl show -P ExecStart multipaxos@D", says="--without reads")
-    you.destroy("D")
+    operator.run(f"{on_host} 'systemctl daemon-reload && systemctl restart multipaxos@D'")
+    operator.run(f"{on_host} systemctl show -P ExecStart multipaxos@D", expect="--without reads")
+    operator.destroy("D")
 
 
 @step
-def drill(you: Operator) -> None:
+def drill(operator: Operator) -> None:
     """Restore a copy on a spare host, with the usual mistakes. No real server or client notices."""
-    runs, (copy, set_up, *start, restore, install, status) = _runs(you), DRILL
-    you.boot("D")
-    you.type("rm -rf monday.backup ~/drill", *BACK_UP, copy)
-    you.type(set_up, says="the cluster still serves there")
-    you.type(*start)
+    invocation_ids, (copy, set_up, *start, restore, install, status) = (
+        _invocation_ids(operator),
+        DRILL,
+    )
+    operator.boot("D")
+    operator.run("rm -rf monday.backup ~/drill", *BACK_UP, copy)
+    operator.run(set_up, expect="the cluster still serves there")
+    operator.run(*start)
     replacing = restore.replace(" --copy", "")
-    you.type("ssh 10.0.0.4 'echo 10.0.0.1:7101 >/etc/multipaxos/cluster.former'")
-    you.type(replacing, code=2, says="the old cluster still runs at 10.0.0.1:7101, and")
-    you.type(restore, install, status, f"{status} --json", says="copy-")
-    you.type("multipaxos install ~/drill", code=1, says="has none of the proxy's servers")
-    you.type("rm -rf ~/app; cp -a ~/drill/clients ~/app")
-    you.type("multipaxos set drill yes --config ~/app/cluster.toml", "cp ~/main/clients/* ~/app")
-    you.type("multipaxos execute EXISTS drill --config ~/app/cluster.toml | grep -w 0")
-    you.type("echo damaged >~/app/cluster.chains")
-    you.type(f"{STATUS} --config ~/app/cluster.toml", says="Cannot read /root/app/cluster.chains")
-    _use_proxy(you)
-    if _runs(you) != runs:
+    operator.run("ssh 10.0.0.4 'echo 10.0.0.1:7101 >/etc/multipaxos/cluster.former'")
+    operator.run(replacing, code=2, expect="the old cluster still runs at 10.0.0.1:7101, and")
+    operator.run(restore, install, status, f"{status} --json", expect="copy-")
+    operator.run("multipaxos install ~/drill", code=1, expect="has none of the proxy's servers")
+    operator.run("rm -rf ~/app; cp -a ~/drill/clients ~/app")
+    operator.run(
+        "multipaxos set drill yes --config ~/app/cluster.toml", "cp ~/main/clients/* ~/app"
+    )
+    operator.run("multipaxos execute EXISTS drill --config ~/app/cluster.toml | grep -w 0")
+    operator.run("echo damaged >~/app/cluster.chains")
+    operator.run(
+        f"{STATUS} --config ~/app/cluster.toml", expect="Cannot read /root/app/cluster.chains"
+    )
+    _write_through_proxy(operator)
+    if _invocation_ids(operator) != invocation_ids:
         sys.exit("A real server or the proxy has stopped.")
-    you.destroy("D")
+    operator.destroy("D")
 
 
 @step
-def recover_twice(you: Operator) -> None:
+def recover_twice(operator: Operator) -> None:
     """Recover at B, lose it too, and recover at A. Then B returns, and yields."""
     since = time.time() - 1
-    you.cut("AC")
-    you.type(RECOVER[-1], "multipaxos set only-at-b yes")
-    you.type("! ssh 10.0.0.2 journalctl -u multipaxos@B | grep 'refused MULTIPAXOS RECOVER'")
-    you.cut("B")
-    you.boot("A")
-    you.await_output(STATUS, "was given up")
-    you.type(f"{RECOVER[-1]} --force")
-    you.boot("BC")
-    _await_halt(you, "BC")
-    who_said = "ssh 10.0.0.2 journalctl -b -u multipaxos@B | grep 'stops because A at 10.0.0.1'"
-    you.type(who_said, says="To undo that")
-    _rejoin(you, "BC")
-    _use_proxy(you)
-    you.await_writes()
-    you.excuse(since)
+    operator.power_off("AC")
+    operator.run(RECOVER[-1], "multipaxos set only-at-b yes")
+    operator.run("! ssh 10.0.0.2 journalctl -u multipaxos@B | grep 'refused MULTIPAXOS RECOVER'")
+    operator.power_off("B")
+    operator.boot("A")
+    operator.await_output(STATUS, "was given up")
+    operator.run(f"{RECOVER[-1]} --force")
+    operator.boot("BC")
+    _await_halt(operator, "BC")
+    grep_stop_reason = (
+        "ssh 10.0.0.2 journalctl -b -u multipaxos@B | grep 'stops because A at 10.0.0.1'"
+    )
+    operator.run(grep_stop_reason, expect="To undo that")
+    _rejoin(operator, "BC")
+    _write_through_proxy(operator)
+    operator.await_writes()
+    operator.allow_write_loss(since)
 
 
 @step
-def lost_hosts_return(you: Operator) -> None:
+def lost_hosts_return(operator: Operator) -> None:
     """Give up B and C, recover, and change the key. They return together, and boot once more."""
     since = time.time() - 1
-    you.cut("BC")
-    you.type(RECOVER[-1])
-    you.excuse(since)
-    you.type(RECOVER[-1], code=1, says="enough")
-    you.type(*FORGET, *CHANGE_KEY, *CHANGE_KEY)
-    you.boot("BC")
-    _await_halt(you, "BC")
+    operator.power_off("BC")
+    operator.run(RECOVER[-1])
+    operator.allow_write_loss(since)
+    operator.run(RECOVER[-1], code=1, expect="enough")
+    operator.run(*FORGET, *CHANGE_KEY, *CHANGE_KEY)
+    operator.boot("BC")
+    _await_halt(operator, "BC")
     since = time.time()
-    you.cut("ABC")
-    you.boot("BC")
-    _await_halt(you, "BC")
-    you.boot("A")
-    you.await_serving("A")
-    you.excuse(since)
-    _rejoin(you, "BC")
+    operator.power_off("ABC")
+    operator.boot("BC")
+    _await_halt(operator, "BC")
+    operator.boot("A")
+    operator.await_serving("A")
+    operator.allow_write_loss(since)
+    _rejoin(operator, "BC")
 
 
 @step
-def recover_by_mistake(you: Operator) -> None:
+def recover_by_mistake(operator: Operator) -> None:
     """Recover while B and C are only frozen or cut off. The proxy reaches all. Then undo it."""
-    since, (first, second, third) = time.time() - 1, (you.hosts[name] for name in "ABC")
+    since, (first, second, third) = time.time() - 1, (operator.hosts[name] for name in "ABC")
     for signal in ("STOP", "CONT"):
         for name in "BC":
-            you.type(f"ssh {you.hosts[name].address} systemctl kill -s {signal} multipaxos@{name}")
+            operator.run(
+                f"ssh {operator.hosts[name].address} systemctl kill -s {signal} multipaxos@{name}"
+            )
         if signal == "STOP":
-            you.type(RECOVER[-1], code=1, says="a majority may be alive")
-    you.await_serving("ABC")
+            operator.run(RECOVER[-1], code=1, expect="a majority may be alive")
+    operator.await_serving("ABC")
     first.block([second, third])
     for host in (second, third):
-        host.block([first, you.machine])
-    you.type(RECOVER[-1])
-    _use_proxy(you)
+        host.block([first, operator.machine])
+    operator.run(RECOVER[-1])
+    _write_through_proxy(operator)
     for host in (second, third):
         host.block([first])
-    you.type(STATUS, code=1, says="different chains")
+    operator.run(STATUS, code=1, expect="different chains")
     old_write = (
         "multipaxos set only-old yes --via rediss://10.0.0.2:7001 --config ~/copy/cluster.toml"
     )
-    you.type(old_write, "ssh 10.0.0.1 systemctl stop multipaxos@A")
-    if ".chains" not in you.type("multipaxos set only-old no", code=1, says="given up"):
+    operator.run(old_write, "ssh 10.0.0.1 systemctl stop multipaxos@A")
+    if ".chains" not in operator.run("multipaxos set only-old no", code=1, expect="given up"):
         sys.exit("The refusal does not name the client's record.")
-    you.type(f"{ON_PROXY} systemctl restart multipaxos-proxy")
-    you.await_output(f"{ON_PROXY} systemctl status multipaxos-proxy --lines 0", "given up")
-    you.type(f"{PROXY_LOG} --since @{since:.0f} | grep 'restart the proxy'", code=1)
-    you.type("ssh 10.0.0.1 systemctl start multipaxos@A")
+    operator.run(f"{ON_PROXY} systemctl restart multipaxos-proxy")
+    operator.await_output(f"{ON_PROXY} systemctl status multipaxos-proxy --lines 0", "given up")
+    operator.run(f"{PROXY_LOG} --since @{since:.0f} | grep 'restart the proxy'", code=1)
+    operator.run("ssh 10.0.0.1 systemctl start multipaxos@A")
     for host in (first, second, third):
         host.block([])
-    _await_halt(you, "BC")
-    you.await_writes()
-    you.type("rm -f *.backup reader.*", *UNDO)
-    you.find_writes(since, ["recovered.backup", "old.backup"])
-    you.type(*(line.replace("monday", "old") for line in RESTORE))
-    you.await_writes()
-    you.excuse(since)
-    you.type("multipaxos get only-old", says="yes")
-    _use_proxy(you)
+    _await_halt(operator, "BC")
+    operator.await_writes()
+    operator.run("rm -f *.backup reader.*", *UNDO)
+    operator.check_writes_in_backups(since, ["recovered.backup", "old.backup"])
+    operator.run(*(line.replace("monday", "old") for line in RESTORE))
+    operator.await_writes()
+    operator.allow_write_loss(since)
+    operator.run("multipaxos get only-old", expect="yes")
+    _write_through_proxy(operator)
 
 
 @step
-def restore_elsewhere(you: Operator) -> None:
+def restore_elsewhere(operator: Operator) -> None:
     """Restore on a new host while all old ones are down. They know nothing of it, and return."""
     since = time.time()
-    you.type("rm -f monday.backup", *BACK_UP)
-    you.cut("ABC")
-    you.boot("D")
-    you.type("multipaxos setup ~/main D=10.0.0.4 --remove A --remove B --remove C")
-    you.type(f"{INSTALL[0]} D")
+    operator.run("rm -f monday.backup", *BACK_UP)
+    operator.power_off("ABC")
+    operator.boot("D")
+    operator.run("multipaxos setup ~/main D=10.0.0.4 --remove A --remove B --remove C")
+    operator.run(f"{INSTALL[0]} D")
     for line in RESTORE:
         moved = line.replace("10.0.0.1 10.0.0.2 10.0.0.3", "10.0.0.4").replace(" - A ", " - D ")
-        you.type(moved.replace("root@10.0.0.1", "root@10.0.0.4"))
-    you.type(*CHANGE_KEY, *CHANGE_KEY)
-    _use_proxy(you)
-    you.boot("ABC")
-    _await_halt(you, "ABC")
-    _rejoin(you, "ABC")
-    you.type(RETIRE[0].replace(" C", " D"), *INSTALL)
-    you.destroy("D")
-    you.await_writes()
-    you.excuse(since)
+        operator.run(moved.replace("root@10.0.0.1", "root@10.0.0.4"))
+    operator.run(*CHANGE_KEY, *CHANGE_KEY)
+    _write_through_proxy(operator)
+    operator.boot("ABC")
+    _await_halt(operator, "ABC")
+    _rejoin(operator, "ABC")
+    operator.run(RETIRE[0].replace(" C", " D"), *INSTALL)
+    operator.destroy("D")
+    operator.await_writes()
+    operator.allow_write_loss(since)
 
 
 @step
-def replace(you: Operator) -> None:
+def replace(operator: Operator) -> None:
     """Replace a dead host. Until then, no other may restart."""
-    you.destroy("B")
-    you.boot("D")
-    you.type(REPLACE[0])
-    you.type(*INSTALL, code=1, says="without it and B, nothing could be decided")
-    you.type(REPLACE[1], "ssh 10.0.0.4 systemctl stop multipaxos@D")
-    you.type(f"{REPLACE[2]} --wait 1", code=1, says="does not vote yet")
-    you.type(*REPLACE[1:])
-    you.await_serving("ACD")
-    you.type("grep -F 10.0.0.2 ~/main/{.,clients,A,C,D}/cluster.toml", code=1)
+    operator.destroy("B")
+    operator.boot("D")
+    operator.run(REPLACE[0])
+    operator.run(*INSTALL, code=1, expect="without it and B, nothing could be decided")
+    operator.run(REPLACE[1], "ssh 10.0.0.4 systemctl stop multipaxos@D")
+    operator.run(f"{REPLACE[2]} --wait 1", code=1, expect="does not vote yet")
+    operator.run(*REPLACE[1:])
+    operator.await_serving("ACD")
+    operator.run("grep -F 10.0.0.2 ~/main/{.,clients,A,C,D}/cluster.toml", code=1)
 
 
 @step
-def grow(you: Operator) -> None:
+def grow(operator: Operator) -> None:
     """Grow to five, and then retire one."""
-    you.boot("EF")
-    you.type(*GROW)
-    you.await_serving("ACDEF")
-    you.type(*RETIRE)
-    you.await_serving("ADEF")
+    operator.boot("EF")
+    operator.run(*GROW)
+    operator.await_serving("ACDEF")
+    operator.run(*RETIRE)
+    operator.await_serving("ADEF")
 
 
 @step
-def recover(you: Operator) -> None:
+def recover(operator: Operator) -> None:
     """Lose all but A, recover, and grow to three. That gives up what A had not yet seen."""
     since = time.time() - 1
-    you.destroy("DEF")
+    operator.destroy("DEF")
     back_up, look, accept = *LOOK, *RECOVER
-    you.type("rm -f survivor.backup", back_up)
-    you.type(look, code=3)
-    you.type(accept)
-    you.excuse(since)
-    you.type(*(line.replace("B --remove C", "D --remove E --remove F") for line in FORGET))
-    you.boot("EF")
-    you.type(*CHANGE_KEY, *CHANGE_KEY, *GROW)
-    you.await_serving("AEF")
+    operator.run("rm -f survivor.backup", back_up)
+    operator.run(look, code=3)
+    operator.run(accept)
+    operator.allow_write_loss(since)
+    operator.run(*(line.replace("B --remove C", "D --remove E --remove F") for line in FORGET))
+    operator.boot("EF")
+    operator.run(*CHANGE_KEY, *CHANGE_KEY, *GROW)
+    operator.await_serving("AEF")
 
 
 @step
-def last_release(you: Operator) -> None:
+def last_release(operator: Operator) -> None:
     """Begin again on bare hosts, with the last release and its own manual."""
-    you.type("systemctl stop load || :", "rm -rf ~/main ~/old; mkdir ~/old")
-    you.destroy("ABCDEFG")
-    you.boot("ABCG")
-    run("tar", "-xC", you.home / "old", given=run("git", "-C", CHECKOUT, "archive", LAST_RELEASE))
-    (*prepare, install, _), download = manual(FIRST_DAY, you.home / "old")
+    operator.run("systemctl stop load || :", "rm -rf ~/main ~/old; mkdir ~/old")
+    operator.destroy("ABCDEFG")
+    operator.boot("ABCG")
+    run(
+        "tar",
+        "-xC",
+        operator.home / "old",
+        stdin=run("git", "-C", CHECKOUT, "archive", LAST_RELEASE),
+    )
+    (*prepare, install, _), download = manual_commands(FIRST_DAY, operator.home / "old")
     for line in (*prepare, *download, install):
-        you.type(line if line.startswith("export ") else f"cd ~/old; {line}")
-    you.type("cp ~/old/dist/* dist", *ADD_PROXY)
-    _use_proxy(you)
-    you.await_serving("ABC")
-    you.start_load()
+        operator.run(line if line.startswith("export ") else f"cd ~/old; {line}")
+    operator.run("cp ~/old/dist/* dist", *ADD_PROXY)
+    _write_through_proxy(operator)
+    operator.await_serving("ABC")
+    operator.start_load()
 
 
 @step
-def upgrade(you: Operator) -> None:
+def upgrade(operator: Operator) -> None:
     """Upgrade under a hold, with a power cut: first the servers, and then the old proxy."""
-    you.type("make wheels", UPGRADE[0], *DOWNLOAD)
-    _install_until_pip_works(you, "C", you.hosts["C"].root / "opt/multipaxos")
-    you.cut("C")
-    you.type("kill -- -$(cat ~/installing) || :")
-    you.boot("C")
-    you.await_serving("ABC")
-    you.type(f"{INSTALL[0]} A B C")
-    _use_proxy(you)
-    _install_until_pip_works(you, "shop", you.hosts["G"].root / "opt/multipaxos-proxy")
-    you.type(WRITE_BY_PROXY, says="OK")
-    you.type(*UPGRADE, says="upgrade finish")
-    _use_proxy(you)
-    _look_for_secrets(you)
+    operator.run("make wheels", UPGRADE[0], *DOWNLOAD)
+    _install_until_pip_works(operator, "C", operator.hosts["C"].root / "opt/multipaxos")
+    operator.power_off("C")
+    operator.run("kill -- -$(cat ~/installing) || :")
+    operator.boot("C")
+    operator.await_serving("ABC")
+    operator.run(f"{INSTALL[0]} A B C")
+    _write_through_proxy(operator)
+    _install_until_pip_works(operator, "shop", operator.hosts["G"].root / "opt/multipaxos-proxy")
+    operator.run(WRITE_BY_PROXY, expect="OK")
+    operator.run(*UPGRADE, expect="upgrade finish")
+    _write_through_proxy(operator)
+    _look_for_secrets(operator)
 
 
 @step
-def go_back(you: Operator) -> None:
+def go_back(operator: Operator) -> None:
     """Go back to the last release: first the servers beside the new proxy, and then that."""
-    you.type(GO_BACK[0], f"{INSTALL[0]} A B C")
-    _use_proxy(you)
-    you.type(*GO_BACK, UPGRADE[-1], says="nothing to finish")
+    operator.run(GO_BACK[0], f"{INSTALL[0]} A B C")
+    _write_through_proxy(operator)
+    operator.run(*GO_BACK, UPGRADE[-1], expect="nothing to finish")
 
 
 @step
-def finish(you: Operator) -> None:
+def finish(operator: Operator) -> None:
     """Upgrade for good, beside the old proxy. The way back is then refused."""
-    you.type(UPGRADE[0], f"{INSTALL[0]} A B C")
-    you.type(*FINISH, says="done: the chain is at version")
-    _use_proxy(you)
-    you.type(*UPGRADE, GO_BACK[0])
-    you.type(*INSTALL, code=1, says="cannot read the cluster's state")
-    you.type("cp -r ~/main/A ~/by-hand; scp -qr ~/by-hand 10.0.0.1:")
-    you.type("ssh 10.0.0.1 sh by-hand/install.sh", code=2, says="nothing was changed")
-    you.type(*UPGRADE, says="A: is up to date")
-    _use_proxy(you)
+    operator.run(UPGRADE[0], f"{INSTALL[0]} A B C")
+    operator.run(*FINISH, expect="done: the chain is at version")
+    _write_through_proxy(operator)
+    operator.run(*UPGRADE, GO_BACK[0])
+    operator.run(*INSTALL, code=1, expect="cannot read the cluster's state")
+    operator.run("cp -r ~/main/A ~/by-hand; scp -qr ~/by-hand 10.0.0.1:")
+    operator.run("ssh 10.0.0.1 sh by-hand/install.sh", code=2, expect="nothing was changed")
+    operator.run(*UPGRADE, expect="A: is up to date")
+    _write_through_proxy(operator)
 
 
 @step
-def add_valkey(you: Operator) -> None:
+def add_valkey(operator: Operator) -> None:
     """Give two servers' hosts a Valkey, and a bare one a forwarder. Cut each primary's power."""
     set_up, move_in, install = ADD_VALKEY
-    you.boot("D")
-    you.type(set_up.replace("shop=10.0.0.7", "till=10.0.0.4"))
-    you.type("ln -sf redis-check-rdb /usr/bin/redis-server")
-    you.type("redis-server --port 0 --unixsocket ~/old.sock --daemonize yes")
-    you.await_output("redis-cli -s ~/old.sock SET moved in", "OK")
-    you.type("redis-cli -s ~/old.sock SHUTDOWN SAVE", move_in)
-    you.type(install, code=1, says="valkey-server")
+    operator.boot("D")
+    operator.run(set_up.replace("shop=10.0.0.7", "till=10.0.0.4"))
+    operator.run("ln -sf redis-check-rdb /usr/bin/redis-server")
+    operator.run("redis-server --port 0 --unixsocket ~/old.sock --daemonize yes")
+    operator.await_output("redis-cli -s ~/old.sock SET moved in", "OK")
+    operator.run("redis-cli -s ~/old.sock SHUTDOWN SAVE", move_in)
+    operator.run(install, code=1, expect="valkey-server")
     for name in "AB":
         # That is all that Debian's package redis-server adds to the programs of redis-tools.
-        you.type(f"ssh {you.hosts[name].address} ln -s redis-check-rdb /usr/bin/redis-server")
-    you.type(install)
-    ask = f"ssh 10.0.0.4 {ASK_VALKEY}"
-    you.await_output(f"{ask} GET moved | sed s/^/moved=/", "moved=in")
-    for name in "AB":
-        you.type(f"{ask} RPUSH cut {name}")
-        you.cut(name)
-        you.await_output(f"{ask} LINDEX cut -1 | sed s/^/last=/", f"last={name}")
-        you.boot(name)
-        you.await_serving("ABC")
-        you.await_output(
-            f"ssh {you.hosts[name].address} systemctl status multipaxos-valkey", "(running)"
+        operator.run(
+            f"ssh {operator.hosts[name].address} ln -s redis-check-rdb /usr/bin/redis-server"
         )
-    you.type("echo 'maxmemory 100mb' >>~/main/valkey.conf", set_up.partition(" --")[0], install)
-    you.await_output(f"{ask} CONFIG GET maxmemory", str(100 * 2**20))
-    you.await_output(f"{ask} LRANGE cut 0 -1", "A B")
+    operator.run(install)
+    query = f"ssh 10.0.0.4 {VALKEY_CLI}"
+    operator.await_output(f"{query} GET moved | sed s/^/moved=/", "moved=in")
+    for name in "AB":
+        operator.run(f"{query} RPUSH cut {name}")
+        operator.power_off(name)
+        operator.await_output(f"{query} LINDEX cut -1 | sed s/^/last=/", f"last={name}")
+        operator.boot(name)
+        operator.await_serving("ABC")
+        operator.await_output(
+            f"ssh {operator.hosts[name].address} systemctl status multipaxos-valkey", "(running)"
+        )
+    operator.run("echo 'maxmemory 100mb' >>~/main/valkey.conf", set_up.partition(" --")[0], install)
+    operator.await_output(f"{query} CONFIG GET maxmemory", str(100 * 2**20))
+    operator.await_output(f"{query} LRANGE cut 0 -1", "A B")
 
 
 @step
-def mistreat_valkey(you: Operator) -> None:
+def mistreat_valkey(operator: Operator) -> None:
     """Install a bad setting, and a good one while a keeper is down. Delete its head."""
-    ask = f"ssh 10.0.0.4 {ASK_VALKEY}"
-    you.type("echo 'include more.conf' >>~/main/valkey.conf; echo 'hzz 20' >~/main/more.conf")
-    you.type(*INSTALL, code=1, says="more.conf, line 1")
-    you.type("echo 'hz 20' >~/main/more.conf", "ssh 10.0.0.2 systemctl stop multipaxos-valkey")
-    you.await_output("ssh 10.0.0.1 systemctl show -P StatusText multipaxos-valkey", "Serving")
-    you.type(f"{INSTALL[0]} V1", code=1, says="waits for the other keepers")
-    you.type(*INSTALL)
-    you.await_output(STATUS, "0 bytes behind")
-    you.type("multipaxos execute DEL valkey/default/head")
+    query = f"ssh 10.0.0.4 {VALKEY_CLI}"
+    operator.run("echo 'include more.conf' >>~/main/valkey.conf; echo 'hzz 20' >~/main/more.conf")
+    operator.run(*INSTALL, code=1, expect="more.conf, line 1")
+    operator.run("echo 'hz 20' >~/main/more.conf", "ssh 10.0.0.2 systemctl stop multipaxos-valkey")
+    operator.await_output("ssh 10.0.0.1 systemctl show -P StatusText multipaxos-valkey", "Serving")
+    operator.run(f"{INSTALL[0]} V1", code=1, expect="waits for the other keepers")
+    operator.run(*INSTALL)
+    operator.await_output(STATUS, "0 bytes behind")
+    operator.run("multipaxos execute DEL valkey/default/head")
     for address in ("10.0.0.1", "10.0.0.2"):
-        said = f"ssh {address} systemctl show -P StatusText multipaxos-valkey"
-        you.await_output(said, "--import")
-    name, _, command = you.type(said).partition("run on ")[2].partition(": ")
-    you.type(f"ssh {you.hosts[name].address} {command.strip().removesuffix('.')}")
-    you.await_output(f"{ask} LRANGE cut 0 -1", "A B")
+        show_status = f"ssh {address} systemctl show -P StatusText multipaxos-valkey"
+        operator.await_output(show_status, "--import")
+    name, _, command = operator.run(show_status).partition("run on ")[2].partition(": ")
+    operator.run(f"ssh {operator.hosts[name].address} {command.strip().removesuffix('.')}")
+    operator.await_output(f"{query} LRANGE cut 0 -1", "A B")
 
 
 @step
-def drill_with_valkey(you: Operator) -> None:
+def drill_with_valkey(operator: Operator) -> None:
     """Give a drill a keeper and a forwarder, and restore it twice. No real host follows it."""
     copy, set_up, *start, restore, install, _ = (
         line.replace("10.0.0.4", "10.0.0.5").replace("D", "E") for line in DRILL
     )
-    you.boot("EF")
-    you.type("ssh 10.0.0.5 ln -s redis-check-rdb /usr/bin/redis-server")
-    you.type("rm -rf monday.backup ~/drill", *BACK_UP, copy, set_up, *start, restore, install)
-    you.type("multipaxos setup ~/drill --valkey V3=10.0.0.5 --forwarder test=10.0.0.6")
-    you.type("multipaxos install ~/drill V3 test")
-    you.await_output(f"ssh 10.0.0.6 {ASK_VALKEY} LRANGE cut 0 -1", "A B")
-    you.type("rm monday.backup", "multipaxos backup monday.backup --config ~/drill/cluster.toml")
-    you.type(start[-1], restore.replace(" --copy", " --force"), install)
-    said = you.type("multipaxos install ~/drill", code=1, says="another cluster's data")
+    operator.boot("EF")
+    operator.run("ssh 10.0.0.5 ln -s redis-check-rdb /usr/bin/redis-server")
+    operator.run("rm -rf monday.backup ~/drill", *BACK_UP, copy, set_up, *start, restore, install)
+    operator.run("multipaxos setup ~/drill --valkey V3=10.0.0.5 --forwarder test=10.0.0.6")
+    operator.run("multipaxos install ~/drill V3 test")
+    operator.await_output(f"ssh 10.0.0.6 {VALKEY_CLI} LRANGE cut 0 -1", "A B")
+    operator.run(
+        "rm monday.backup", "multipaxos backup monday.backup --config ~/drill/cluster.toml"
+    )
+    operator.run(start[-1], restore.replace(" --copy", " --force"), install)
+    output = operator.run("multipaxos install ~/drill", code=1, expect="another cluster's data")
     for name in ("shop", "till", "V1", "V2"):
-        if f"{name}: this folder" not in said:
+        if f"{name}: this folder" not in output:
             sys.exit(f"{name} has not refused the drill's folder.")
-    you.await_output(f"ssh 10.0.0.6 {ASK_VALKEY} FLUSHALL", "OK")
-    you.await_output(f"ssh 10.0.0.4 {ASK_VALKEY} LRANGE cut 0 -1", "A B")
-    _use_proxy(you)
-    you.destroy("EF")
+    operator.await_output(f"ssh 10.0.0.6 {VALKEY_CLI} FLUSHALL", "OK")
+    operator.await_output(f"ssh 10.0.0.4 {VALKEY_CLI} LRANGE cut 0 -1", "A B")
+    _write_through_proxy(operator)
+    operator.destroy("EF")
 
 
-def _install_until_pip_works(you: Operator, name: str, folder: Path) -> None:
+def _install_until_pip_works(operator: Operator, name: str, folder: Path) -> None:
     """Begin to install *name*, and return once pip has taken the old program away in *folder*."""
-    you.type(f"setsid {INSTALL[0]} {name} >~/said 2>&1 & echo $! >~/installing")
+    operator.run(f"setsid {INSTALL[0]} {name} >~/said 2>&1 & echo $! >~/installing")
     deadline = time.monotonic() + WAIT_SECONDS
     while not any(folder.glob(".venv*/lib/*/site-packages/~ultipaxos*")):
         if time.monotonic() > deadline:
@@ -644,56 +677,61 @@ def _install_until_pip_works(you: Operator, name: str, folder: Path) -> None:
         time.sleep(0.01)
 
 
-def _runs(you: Operator) -> list[str]:
+def _invocation_ids(operator: Operator) -> list[str]:
     """Return systemd's names for the present runs of the servers and the proxy."""
-    ask = "systemctl show -P InvocationID multipaxos@{}"
-    return [_run_of_proxy(you), *(you.hosts[name].shell(ask.format(name)).stdout for name in "ABC")]
+    query = "systemctl show -P InvocationID multipaxos@{}"
+    return [
+        _proxy_invocation_id(operator),
+        *(operator.hosts[name].shell(query.format(name)).stdout for name in "ABC"),
+    ]
 
 
-def _add_leaver(you: Operator) -> None:
+def _add_temporary_user(operator: Operator) -> None:
     add = f"{USERS} add leaver --write '*' --admin --password-file ~/leaver.password"
-    you.type(add, *INSTALL, says="adds the user leaver")
+    operator.run(add, *INSTALL, expect="adds the user leaver")
 
 
-def _use_proxy(you: Operator) -> None:
-    you.await_output(WRITE_BY_PROXY, "OK")
+def _write_through_proxy(operator: Operator) -> None:
+    operator.await_output(WRITE_BY_PROXY, "OK")
 
 
-def _run_of_proxy(you: Operator) -> str:
-    return you.hosts["G"].shell("systemctl show -P InvocationID multipaxos-proxy").stdout.strip()
+def _proxy_invocation_id(operator: Operator) -> str:
+    return (
+        operator.hosts["G"].shell("systemctl show -P InvocationID multipaxos-proxy").stdout.strip()
+    )
 
 
-def _await_halt(you: Operator, names: str) -> None:
+def _await_halt(operator: Operator, names: str) -> None:
     """Wait until these servers have stopped for their successor; they must still have a state."""
     for name in names:
-        ssh = f"ssh {you.hosts[name].address}"
-        you.await_output(f"{ssh} systemctl show -P ExecMainStatus multipaxos@{name}", "5")
-        you.type(f"{ssh} journalctl -b -u multipaxos@{name} -o cat | tail -5 | grep 'given up'")
-        you.type(f"{ssh} test -s /var/lib/multipaxos/{name}.state")
+        ssh = f"ssh {operator.hosts[name].address}"
+        operator.await_output(f"{ssh} systemctl show -P ExecMainStatus multipaxos@{name}", "5")
+        operator.run(f"{ssh} journalctl -b -u multipaxos@{name} -o cat | tail -5 | grep 'given up'")
+        operator.run(f"{ssh} test -s /var/lib/multipaxos/{name}.state")
 
 
-def _rejoin(you: Operator, names: str) -> None:
+def _rejoin(operator: Operator, names: str) -> None:
     """Start these former servers without state, and add them again."""
     for name in names:
-        address = you.hosts[name].address
+        address = operator.hosts[name].address
         move = "cd /var/lib/multipaxos && mv *.* $(mktemp -d old-XXXX)"
-        you.type(f"ssh {address} 'systemctl stop multipaxos@{name} && {move}'")
-        you.type(f"multipaxos setup ~/main {name}={address}", f"{INSTALL[0]} {name}")
-        you.type(f"multipaxos members add {name}")
-    you.type(*INSTALL)
+        operator.run(f"ssh {address} 'systemctl stop multipaxos@{name} && {move}'")
+        operator.run(f"multipaxos setup ~/main {name}={address}", f"{INSTALL[0]} {name}")
+        operator.run(f"multipaxos members add {name}")
+    operator.run(*INSTALL)
 
 
-def _log_in(you: Operator, user: str, file: str, *, works: bool) -> None:
+def _log_in(operator: Operator, user: str, file: str, *, works: bool) -> None:
     for name in "ABC":
         line = f"multipaxos members --via {name} --user {user} --password-file {file} >/dev/null"
-        you.type(line, code=0 if works else 2, says="" if works else "password")
+        operator.run(line, code=0 if works else 2, expect="" if works else "password")
 
 
-def _look_for_secrets(you: Operator) -> None:
+def _look_for_secrets(operator: Operator) -> None:
     """Exit if a host has the administrator's password, or a second copy of the cluster key."""
-    password = (you.home / "main/admin.password").read_text().strip()
-    key = (you.home / "main/cluster.key").read_text().splitlines()[-1].split()[0]
+    password = (operator.home / "main/admin.password").read_text().strip()
+    key = (operator.home / "main/cluster.key").read_text().splitlines()[-1].split()[0]
     search = f"grep -rlsF -e {password} -e {key} /etc /home /opt /root /run /tmp /var"
     for name in "ABC":
-        if (found := you.hosts[name].shell(search).stdout) != "/etc/multipaxos/cluster.key\n":
-            sys.exit(f"The secrets on {name} are in: {found}")
+        if (paths := operator.hosts[name].shell(search).stdout) != "/etc/multipaxos/cluster.key\n":
+            sys.exit(f"The secrets on {name} are in: {paths}")

@@ -11,8 +11,8 @@ from tempfile import mkdtemp
 import click
 from tools.join_storm.faults import FAULTS
 from tools.join_storm.hosts import why_no_hosts
-from tools.join_storm.load import BrokenPromiseError, read_diary
-from tools.join_storm.storm import Storm, storm_in
+from tools.join_storm.load import ViolationError, read_leader_log
+from tools.join_storm.storm import Storm, running_storm
 
 
 @click.command(help=__doc__, context_settings={"show_default": True})
@@ -28,32 +28,32 @@ def main(*, seconds: float, rate: float, seed: int | None, only: tuple[str, ...]
     directory = Path(mkdtemp(prefix="join-storm-"))
     print(f"seed {seed}; unless all goes well, the logs stay in {directory}", flush=True)
     try:
-        with storm_in(directory, rate=rate, seed=seed) as storm:
-            struck = _rage(storm, [*(only or FAULTS)], seconds)
-            storm.audit()
-    except BrokenPromiseError as error:
+        with running_storm(directory, rate=rate, seed=seed) as storm:
+            fault_count = _inject_faults(storm, [*(only or FAULTS)], seconds)
+            storm.verify()
+    except ViolationError as error:
         raise click.ClickException(str(error)) from error
-    outcomes, diary = Counter(storm.load.outcomes.values()), read_diary(storm.diary)
+    outcomes, leader_log = Counter(storm.load.outcomes.values()), read_leader_log(storm.leader_log)
     shutil.rmtree(directory)
     print(
-        f"Nothing was lost, doubled or left behind: {struck} faults, {outcomes[HTTPStatus.OK]} "
+        f"Nothing was lost, doubled or left behind: {fault_count} faults, {outcomes[HTTPStatus.OK]} "
         f"acknowledged writes, {outcomes[HTTPStatus.SERVICE_UNAVAILABLE]} refused, "
-        f"{outcomes[HTTPStatus.GATEWAY_TIMEOUT]} unknown; {len({e['term'] for e in diary})} terms, "
-        f"{len(diary)} fenced writes, {sum(e['number'] is None for e in diary)} of them refused"
+        f"{outcomes[HTTPStatus.GATEWAY_TIMEOUT]} unknown; {len({e['term'] for e in leader_log})} terms, "
+        f"{len(leader_log)} fenced writes, {sum(e['number'] is None for e in leader_log)} of them refused"
     )
 
 
-def _rage(storm: Storm, chosen: list[str], seconds: float) -> int:
+def _inject_faults(storm: Storm, chosen: list[str], seconds: float) -> int:
     """Cause these faults in random rounds, and return how many have struck."""
-    began, struck, faults = time.monotonic(), 0, list[str]()
+    began, fault_count, faults = time.monotonic(), 0, list[str]()
     while time.monotonic() < began + seconds:
-        faults = faults or storm.chance.sample(chosen, len(chosen))
+        faults = faults or storm.rng.sample(chosen, len(chosen))
         fault, victim = faults.pop(), storm.victim()
         print(f"{time.monotonic() - began:6.0f} s  {fault} {victim}", flush=True)
         FAULTS[fault](storm, victim)
-        storm.recover()
-        struck += 1
-    return struck
+        storm.wait_until_healthy()
+        fault_count += 1
+    return fault_count
 
 
 if __name__ == "__main__":

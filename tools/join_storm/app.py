@@ -44,8 +44,8 @@ def lead(term: int, stopping: threading.Event) -> None:
             number = write_fenced(term)
             who = f"{socket.gethostname()} {os.getpid()}"
             line = {"term": term, "number": number, "who": who, "leads": election.term == term}
-            with open(os.environ["DIARY"], "a", encoding="utf-8") as diary:  # noqa: PTH123
-                diary.write(f"{json.dumps(line)}\n")
+            with open(os.environ["DIARY"], "a", encoding="utf-8") as leader_log:  # noqa: PTH123
+                leader_log.write(f"{json.dumps(line)}\n")
 
 
 def application(request: dict[str, Any], respond: Callable[..., object]) -> list[bytes]:

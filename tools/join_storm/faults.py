@@ -19,7 +19,7 @@ def fault(function: Callable[[Storm, str], None]) -> Callable[[Storm, str], None
     return function
 
 
-def _send(number: Signals, pids: Iterable[int]) -> None:
+def _send_signal(number: Signals, pids: Iterable[int]) -> None:
     for pid in pids:
         with suppress(ProcessLookupError):
             os.kill(pid, number)
@@ -28,21 +28,21 @@ def _send(number: Signals, pids: Iterable[int]) -> None:
 @fault
 def kill_workers(storm: Storm, name: str) -> None:
     """Kill all workers, which gunicorn replaces."""
-    _send(SIGKILL, storm.workers_of(name))
+    _send_signal(SIGKILL, storm.worker_pids(name))
 
 
 @fault
 def freeze_workers(storm: Storm, name: str) -> None:
     """Freeze all workers, while their server runs."""
-    _send(SIGSTOP, workers := storm.workers_of(name))
-    storm.work(without=name)
-    _send(SIGCONT, workers)
+    _send_signal(SIGSTOP, workers := storm.worker_pids(name))
+    storm.wait_for_writes(without=name)
+    _send_signal(SIGCONT, workers)
 
 
 @fault
 def reload(storm: Storm, name: str) -> None:
     """Let gunicorn replace its workers in an orderly way."""
-    _send(SIGHUP, [storm.master_of(name)])
+    _send_signal(SIGHUP, [storm.gunicorn_pid(name)])
 
 
 @fault
@@ -55,7 +55,7 @@ def kill_server(storm: Storm, name: str) -> None:
 def freeze_server(storm: Storm, name: str) -> None:
     """Freeze the server. Its workers must use the other servers."""
     storm.hosts.signal(name, SIGSTOP, only=SERVER)
-    storm.work()
+    storm.wait_for_writes()
     storm.hosts.signal(name, SIGCONT)
 
 
@@ -63,7 +63,7 @@ def freeze_server(storm: Storm, name: str) -> None:
 def kill_replica(storm: Storm, name: str) -> None:
     """Kill the whole replica, and start it at another address."""
     storm.kill(name)
-    storm.work()
+    storm.wait_for_writes()
     storm.start(name)
 
 
@@ -71,7 +71,7 @@ def kill_replica(storm: Storm, name: str) -> None:
 def freeze_replica(storm: Storm, name: str) -> None:
     """Freeze the whole replica."""
     storm.hosts.signal(name, SIGSTOP)
-    storm.work(without=name)
+    storm.wait_for_writes(without=name)
     storm.hosts.signal(name, SIGCONT)
 
 
@@ -87,23 +87,23 @@ def kill_all(storm: Storm, _name: str) -> None:
 @fault
 def cut_off(storm: Storm, name: str) -> None:
     """Cut all links of the replica, which still gets requests."""
-    storm.hosts.plug(name, is_in=False)
-    storm.work(without=name)
-    storm.hosts.plug(name, is_in=True)
+    storm.hosts.set_connected(name, is_connected=False)
+    storm.wait_for_writes(without=name)
+    storm.hosts.set_connected(name, is_connected=True)
 
 
 @fault
 def cut_link(storm: Storm, name: str) -> None:
     """Cut the link between the other two voters."""
-    storm.hosts.separate([other for other in VOTERS if other != name])
-    storm.work()
-    storm.hosts.separate([])
+    storm.hosts.partition([other for other in VOTERS if other != name])
+    storm.wait_for_writes()
+    storm.hosts.partition([])
 
 
 @fault
 def change_address(storm: Storm, name: str) -> None:
     """Give a running replica another address."""
-    storm.hosts.move(name)
+    storm.hosts.assign_new_address(name)
 
 
 @fault
@@ -132,4 +132,4 @@ def change_secret(storm: Storm, _name: str) -> None:
     storm.secret = storm.next_secrets.pop(0)
     for name in VOTERS:
         kill_replica(storm, name)
-        storm.recover()
+        storm.wait_until_healthy()

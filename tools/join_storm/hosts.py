@@ -20,9 +20,9 @@ def why_no_hosts() -> str | None:
     """Return why this process cannot make hosts; None if it can."""
     if not all(map(shutil.which, ("ip", "bridge", "unshare"))):
         return "hosts in namespaces need: apt-get install iproute2 util-linux"
-    words = ["unshare", "--net", "--mount", "true"]
-    trial = subprocess.run(words, check=False, capture_output=True)  # noqa: S603
-    return "hosts in namespaces need root" if trial.returncode else None
+    arguments = ["unshare", "--net", "--mount", "true"]
+    probe = subprocess.run(arguments, check=False, capture_output=True)  # noqa: S603
+    return "hosts in namespaces need root" if probe.returncode else None
 
 
 class Hosts:
@@ -35,56 +35,64 @@ class Hosts:
         self._numbers = count(1)
         self.names: list[str] = []
         (directory / "nsswitch.conf").write_text("hosts: files\npasswd: files\ngroup: files\n")
-        self._publish()
+        self._write_hosts_file()
         _run("ip", "netns", "add", self._namespace("switch"))
         self._ip("switch", "link", "add", "switch", "up", "type", "bridge")
 
     def add(self, name: str) -> None:
         """Add the host *name*, without an address."""
-        _run("ip", "netns", "add", own := self._namespace(name))
+        _run("ip", "netns", "add", namespace := self._namespace(name))
         self.names.append(name)
-        self._ip("switch", "link", "add", name, "type", "veth", "peer", "eth0", "netns", own)
+        self._ip("switch", "link", "add", name, "type", "veth", "peer", "eth0", "netns", namespace)
         self._ip("switch", "link", "set", name, "up", "master", "switch")
         for link in ("lo", "eth0"):
             self._ip(name, "link", "set", link, "up")
 
-    def move(self, name: str) -> None:
+    def assign_new_address(self, name: str) -> None:
         """Give the host *name* an address that no host has had before."""
         high, low = divmod(next(self._numbers), 250)
         self._addresses[name] = address = f"10.77.{high}.{low + 1}"
         self._ip(name, "address", "flush", "eth0")
         self._ip(name, "address", "add", f"{address}/16", "dev", "eth0")
-        self._publish()
+        self._write_hosts_file()
 
-    def withdraw(self, name: str) -> None:
+    def unregister_name(self, name: str) -> None:
         """Let *name* stop resolving, as that of a stopped container does."""
         self._addresses.pop(name, None)
-        self._publish()
+        self._write_hosts_file()
 
-    def separate(self, names: Sequence[str]) -> None:
+    def partition(self, names: Sequence[str]) -> None:
         """Silently drop all traffic among the hosts *names*, and none to or from the others."""
         for name in self.names:
             state = "on" if name in names else "off"
             switch = self._namespace("switch")
             _run("bridge", "-netns", switch, "link", "set", "dev", name, "isolated", state)
 
-    def plug(self, name: str, *, is_in: bool) -> None:
+    def set_connected(self, name: str, *, is_connected: bool) -> None:
         """Connect the host *name* to all others, or silently cut it off."""
-        self._ip("switch", "link", "set", name, *(("master", "switch") if is_in else ("nomaster",)))
+        self._ip(
+            "switch",
+            "link",
+            "set",
+            name,
+            *(("master", "switch") if is_connected else ("nomaster",)),
+        )
 
-    def command(self, name: str, words: Sequence[str], *, as_init: bool = False) -> list[str]:
-        """Return a command that runs *words* on the host *name*, if so desired *as init*."""
+    def command(self, name: str, arguments: Sequence[str], *, as_init: bool = False) -> list[str]:
+        """Return a command that runs *arguments* on the host *name*, if so desired *as init*."""
         unshare = ["unshare", "--uts", *["--pid", "--fork", "--mount-proc"] * as_init]
         enter = ["sh", "-c", ENTER, "sh", str(self._directory), name]
-        return ["ip", "netns", "exec", self._namespace(name), *unshare, *enter, *words]
+        return ["ip", "netns", "exec", self._namespace(name), *unshare, *enter, *arguments]
 
     def processes(self, name: str) -> dict[int, str]:
         """Return the command line of each process on the host *name*, by its id."""
-        found = {}
+        command_lines = {}
         for pid in _run("ip", "netns", "pids", self._namespace(name)).split():
             with suppress(OSError):
-                found[int(pid)] = Path("/proc", pid, "cmdline").read_text().replace("\0", " ")
-        return found
+                command_lines[int(pid)] = (
+                    Path("/proc", pid, "cmdline").read_text().replace("\0", " ")
+                )
+        return command_lines
 
     def signal(self, name: str, number: Signals, *, only: str = "") -> None:
         """Send a signal to the processes of the host *name* whose command line has *only* in it."""
@@ -104,17 +112,17 @@ class Hosts:
             self.kill(name)
             _run("ip", "netns", "delete", self._namespace(name))
 
-    def _publish(self) -> None:
+    def _write_hosts_file(self) -> None:
         lines = [f"{address} {name}\n" for name, address in self._addresses.items()]
         # The hosts have mounted this very file, so it is rewritten and not replaced.
         (self._directory / "hosts").write_text("".join(["127.0.0.1 localhost\n", *lines]))
 
-    def _ip(self, name: str, *words: str) -> None:
-        _run("ip", "-netns", self._namespace(name), *words)
+    def _ip(self, name: str, *arguments: str) -> None:
+        _run("ip", "-netns", self._namespace(name), *arguments)
 
     def _namespace(self, name: str) -> str:
         return f"join-{os.getpid()}-{name}"
 
 
-def _run(*words: str) -> str:
-    return subprocess.run(words, check=True, stdout=subprocess.PIPE, text=True).stdout  # noqa: S603
+def _run(*arguments: str) -> str:
+    return subprocess.run(arguments, check=True, stdout=subprocess.PIPE, text=True).stdout  # noqa: S603

@@ -15,7 +15,7 @@ from typing import Any
 TIMEOUT_SECONDS = 20
 
 
-class BrokenPromiseError(Exception):
+class ViolationError(Exception):
     """The storm has found a fault."""
 
 
@@ -40,7 +40,7 @@ class Load:
         """Send nothing yet. Each replica will get up to *rate* requests a second."""
         self.outcomes: dict[str, int | None] = {}
         """The status of the request with each receipt; None if there was no answer."""
-        self.made: Counter[str] = Counter()
+        self.acknowledged: Counter[str] = Counter()
         """How many requests each replica has acknowledged."""
         self._rate = rate
         self._threads: list[threading.Thread] = []
@@ -61,7 +61,7 @@ class Load:
         while not self._is_over.is_set():
             began, receipt = time.monotonic(), uuid.uuid4().hex
             self.outcomes[receipt] = status = request(address, f"/{receipt}")[0]
-            self.made[name] += status == HTTPStatus.OK
+            self.acknowledged[name] += status == HTTPStatus.OK
             self._is_over.wait(began + 1 / self._rate - time.monotonic())
 
 
@@ -70,29 +70,29 @@ def check_receipts(outcomes: dict[str, int | None], stored: dict[str, int]) -> N
     allowed = {HTTPStatus.OK: (1,), HTTPStatus.SERVICE_UNAVAILABLE: (0,)}
     for receipt, status in outcomes.items():
         if status == HTTPStatus.INTERNAL_SERVER_ERROR:
-            raise BrokenPromiseError(f"the request {receipt} raised an unexpected exception")
+            raise ViolationError(f"the request {receipt} raised an unexpected exception")
         if (times := stored.get(receipt, 0)) not in allowed.get(status, (0, 1)):
-            raise BrokenPromiseError(
-                f"the request {receipt} got {status}, and counts {times} times"
-            )
+            raise ViolationError(f"the request {receipt} got {status}, and counts {times} times")
 
 
-def read_diary(path: Path) -> list[dict[str, Any]]:
+def read_leader_log(path: Path) -> list[dict[str, Any]]:
     """Return the fenced writes that the leaders have noted."""
     return [*map(json.loads, path.read_text(encoding="utf-8").split("\n")[:-1])]
 
 
-def check_diary(diary: list[dict[str, Any]]) -> None:
+def check_leader_log(leader_log: list[dict[str, Any]]) -> None:
     """Raise BrokenPromiseError if a term had two leaders, or went on beside a later term."""
     leaders: dict[int, str] = {}
-    for line in diary:
+    for line in leader_log:
         if leaders.setdefault(line["term"], line["who"]) != line["who"]:
-            raise BrokenPromiseError(f"the term {line['term']} had two leaders")
+            raise ViolationError(f"the term {line['term']} had two leaders")
         if line["number"] is None and line["leads"]:
-            raise BrokenPromiseError(f"a process still led after a later term had written: {line}")
-    made = sorted((line["number"], line["term"]) for line in diary if line["number"] is not None)
-    for (number, term), (next_number, next_term) in pairwise(made):
+            raise ViolationError(f"a process still led after a later term had written: {line}")
+    writes = sorted(
+        (line["number"], line["term"]) for line in leader_log if line["number"] is not None
+    )
+    for (number, term), (next_number, next_term) in pairwise(writes):
         if number == next_number:
-            raise BrokenPromiseError(f"the fenced write {number} was lost, and made again")
+            raise ViolationError(f"the fenced write {number} was lost, and made again")
         if next_term < term:
-            raise BrokenPromiseError(f"the term {next_term} has written after the term {term}")
+            raise ViolationError(f"the term {next_term} has written after the term {term}")

@@ -15,11 +15,11 @@ from typing import TypeVar
 
 from tools.join_storm.hosts import Hosts
 from tools.join_storm.load import (
-    BrokenPromiseError,
     Load,
-    check_diary,
+    ViolationError,
+    check_leader_log,
     check_receipts,
-    read_diary,
+    read_leader_log,
     request,
 )
 
@@ -33,7 +33,7 @@ CLIENTS = ("app-3", "app-4")
 PRELOADED, AS_INIT = "app-1", "app-2"
 """One replica preloads the application, and in another gunicorn is process 1."""
 SERVER, GUNICORN = "multipaxos.joining.background", "gunicorn"
-PATIENCE_SECONDS = 120.0
+TIMEOUT_SECONDS = 120.0
 WRITES = 5
 """The number of writes that show that a replica, or a leader, works."""
 
@@ -44,13 +44,13 @@ class Storm:
     def __init__(self, directory: Path, hosts: Hosts, *, rate: float, seed: int) -> None:
         """Start nothing yet."""
         self.directory, self.hosts, self.load = directory, hosts, Load(rate)
-        self.chance = Random(seed)
+        self.rng = Random(seed)
         self.secret = secrets.token_hex(32)
         self.next_secrets: list[str] = []
         """The settings of the deployments that will complete a change of the secret."""
         self.running: dict[str, subprocess.Popen[bytes]] = {}
-        self.diary = directory / "diary"
-        self.diary.touch()
+        self.leader_log = directory / "diary"
+        self.leader_log.touch()
 
     # -- replicas ----------------------------------------------------------------------------------
 
@@ -60,18 +60,18 @@ class Storm:
         if name not in self.hosts.names:
             self.hosts.add(name)
             self.load.add(name, address)
-        words = [sys.executable, "-m", GUNICORN, "tools.join_storm.app", f"--bind=unix:{address}"]
-        words += ["--config=python:tools.join_storm.hooks", *["--preload"] * (name == PRELOADED)]
+        command = [sys.executable, "-m", GUNICORN, "tools.join_storm.app", f"--bind=unix:{address}"]
+        command += ["--config=python:tools.join_storm.hooks", *["--preload"] * (name == PRELOADED)]
         variables = {
             "MULTIPAXOS_PEERS": ",".join(VOTERS),
             "MULTIPAXOS_SECRET": self.secret,
             "MULTIPAXOS_STATE_DIR": str(self.directory / name),
-            "DIARY": str(self.diary),
+            "DIARY": str(self.leader_log),
             "HOME": str(self.directory / f"{name}.home"),
         }
         with (self.directory / f"{name}.log").open("a") as log:
             self.running[name] = subprocess.Popen(  # noqa: S603
-                self.hosts.command(name, words, as_init=name == AS_INIT),
+                self.hosts.command(name, command, as_init=name == AS_INIT),
                 cwd=ROOT,
                 env=os.environ | variables,
                 stdin=subprocess.DEVNULL,
@@ -79,73 +79,75 @@ class Storm:
                 stderr=log,
             )
         self.wait(f"{name} joins", (self.directory / name / "cluster.toml").exists)
-        self.hosts.move(name)
+        self.hosts.assign_new_address(name)
 
     def kill(self, name: str) -> None:
         """End all processes of the replica *name* at once."""
         self.hosts.kill(name)
         self.running.pop(name).wait()
-        self.hosts.withdraw(name)
+        self.hosts.unregister_name(name)
 
     def stop(self, name: str) -> None:
         """Stop only the gunicorn of *name*, and see that its server ends by itself."""
-        os.kill(self.master_of(name), SIGTERM)
+        os.kill(self.gunicorn_pid(name), SIGTERM)
         self.wait(f"no process is left on {name}", lambda: not self.hosts.processes(name))
         self.kill(name)
 
-    def master_of(self, name: str) -> int:
+    def gunicorn_pid(self, name: str) -> int:
         """Return the id of the first process of gunicorn on *name*."""
         pid = self.running[name].pid
         return _children(pid)[0] if name == AS_INIT else pid
 
-    def workers_of(self, name: str) -> list[int]:
+    def worker_pids(self, name: str) -> list[int]:
         """Return the ids of the workers on *name*."""
         lines = self.hosts.processes(name)
-        return [pid for pid in _children(self.master_of(name)) if GUNICORN in lines.get(pid, "")]
+        return [pid for pid in _children(self.gunicorn_pid(name)) if GUNICORN in lines.get(pid, "")]
 
     def victim(self) -> str:
         """Return a voter: every other time, the voter whose worker has last led."""
-        leader = read_diary(self.diary)[-1]["who"].split()[0]
-        is_hit = leader in VOTERS and self.chance.choice((True, False))
-        return leader if is_hit else self.chance.choice(VOTERS)
+        leader = read_leader_log(self.leader_log)[-1]["who"].split()[0]
+        targets_leader = leader in VOTERS and self.rng.choice((True, False))
+        return leader if targets_leader else self.rng.choice(VOTERS)
 
     # -- waiting -----------------------------------------------------------------------------------
 
     def wait(self, what: str, find: Callable[[], T]) -> T:
         """Return the first true result of *find*."""
-        if not (found := wait_until(find, seconds=PATIENCE_SECONDS)):
-            raise BrokenPromiseError(f"waited {PATIENCE_SECONDS:g} s in vain until {what}")
-        return found
+        if not (result := wait_until(find, seconds=TIMEOUT_SECONDS)):
+            raise ViolationError(f"waited {TIMEOUT_SECONDS:g} s in vain until {what}")
+        return result
 
-    def work(self, *, without: str = "") -> None:
+    def wait_for_writes(self, *, without: str = "") -> None:
         """Wait until a leader and each replica, except *without*, have made a few more writes."""
-        made, names = self.load.made.copy(), self.running.keys() - {without}
-        size = self.diary.stat().st_size
+        before, names = self.load.acknowledged.copy(), self.running.keys() - {without}
+        size = self.leader_log.stat().st_size
         for name in sorted(names):
-            self.wait(f"{name} writes", lambda at=name: self.load.made[at] >= made[at] + WRITES)
+            self.wait(
+                f"{name} writes", lambda at=name: self.load.acknowledged[at] >= before[at] + WRITES
+            )
 
         def has_led() -> bool:
-            with self.diary.open("rb") as diary:
-                diary.seek(size)
-                return diary.read().count(b'"leads": true') >= WRITES
+            with self.leader_log.open("rb") as leader_log:
+                leader_log.seek(size)
+                return leader_log.read().count(b'"leads": true') >= WRITES
 
         self.wait("a leader writes", has_led)
 
-    def recover(self) -> None:
+    def wait_until_healthy(self) -> None:
         """Wait until all voters serve, and all replicas work."""
-        self.work()
+        self.wait_for_writes()
         config = self.directory / VOTERS[0] / "cluster.toml"
         status = [sys.executable, "-m", "multipaxos", "status", "--json", f"--config={config}"]
 
         def all_serve() -> bool:
-            words = self.hosts.command(VOTERS[0], status)
-            said = subprocess.run(words, capture_output=True, check=False).stdout  # noqa: S603
-            found = json.loads(said or "{}")
-            return all(found.get(name, {}).get("phase") == "serving" for name in VOTERS)
+            command = self.hosts.command(VOTERS[0], status)
+            output = subprocess.run(command, capture_output=True, check=False).stdout  # noqa: S603
+            statuses = json.loads(output or "{}")
+            return all(statuses.get(name, {}).get("phase") == "serving" for name in VOTERS)
 
         self.wait("all voters serve", all_serve)
 
-    def audit(self) -> None:
+    def verify(self) -> None:
         """Check all writes, stop all replicas, and check their logs."""
         self.load.finish()
 
@@ -154,28 +156,28 @@ class Storm:
             return body if status == HTTPStatus.OK else b""
 
         check_receipts(self.load.outcomes, json.loads(self.wait("the receipts are read", listed)))
-        check_diary(read_diary(self.diary))
+        check_leader_log(read_leader_log(self.leader_log))
         for name in tuple(self.running):
             self.stop(name)
         for log in self.directory.glob("*.log"):
             text = log.read_text(errors="replace")
             if "multipaxos/" in text or any(secret in text for secret in self.secret.split(",")):
-                raise BrokenPromiseError(f"{log} has a traceback of ours, or the secret")
+                raise ViolationError(f"{log} has a traceback of ours, or the secret")
 
 
 def _children(pid: int) -> list[int]:
     lists = Path(f"/proc/{pid}/task").glob("*/children")
-    return [int(child) for each in lists for child in each.read_text().split()]
+    return [int(child) for path in lists for child in path.read_text().split()]
 
 
 @contextmanager
-def storm_in(directory: Path, *, rate: float, seed: int) -> Iterator[Storm]:
+def running_storm(directory: Path, *, rate: float, seed: int) -> Iterator[Storm]:
     """Yield a storm whose replicas work."""
     storm = Storm(directory, Hosts(directory), rate=rate, seed=seed)
     try:
         for name in VOTERS:
             storm.start(name)
-        storm.recover()
+        storm.wait_until_healthy()
         yield storm
     finally:
         storm.hosts.close()

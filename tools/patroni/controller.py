@@ -54,7 +54,7 @@ class Servers:
         self.store.size()
         self._ended = threading.Event()
         threading.Thread(target=self._kill_masters, daemon=True).start()
-        threading.Thread(target=self._stand_in, daemon=True).start()
+        threading.Thread(target=self._replace_exited_hosts, daemon=True).start()
 
     def hand_to(self, uid: str, start_patroni: Any) -> subprocess.Popen[bytes]:
         """Stop the process of server *uid*, and start the Patroni that runs it from now on."""
@@ -86,7 +86,7 @@ class Servers:
         command += ["--state-dir", self.directory, "--elect-master", "--quiet", "--end-with-stdin"]
         return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=self.log, stderr=self.log)  # noqa: S603
 
-    def _stand_in(self) -> None:
+    def _replace_exited_hosts(self) -> None:
         while not self._ended.wait(0.1):
             with self.lock:
                 for uid in [uid for uid, host in self.hosts.items() if host.poll() is not None]:
@@ -98,13 +98,13 @@ class Servers:
         due = time.monotonic() + interval
         while not self._ended.wait(0.5):
             # While another server is down, a kill would take away the majority.
-            if time.monotonic() >= due and (uid := self._master_of_all()):
+            if time.monotonic() >= due and (uid := self._agreed_master()):
                 due = time.monotonic() + interval
                 with self.lock:
                     if not (self.is_suspended or self._ended.is_set()):
                         self._kill(uid)
 
-    def _master_of_all(self) -> str | None:
+    def _agreed_master(self) -> str | None:
         """Return the master, if all servers answer and agree on one."""
         masters = set()
         with suppress(multipaxos.ClientError):

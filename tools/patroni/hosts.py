@@ -73,9 +73,9 @@ class Host:
         path.write_text(yaml.safe_dump(settings | section))
         return old
 
-    def control(self, *words: str, check: bool = False) -> str:
+    def control(self, *arguments: str, check: bool = False) -> str:
         """Run ``patronictl`` here, and return what it prints."""
-        command = [*self.python, "../patronictl.py", "--config-file", "patroni.yml", *words]
+        command = [*self.python, "../patronictl.py", "--config-file", "patroni.yml", *arguments]
         return subprocess.run(  # noqa: S603 - a command of our own
             command, cwd=self.directory, capture_output=True, text=True, check=check
         ).stdout
@@ -86,15 +86,19 @@ class Host:
 
     def processes(self) -> list[psutil.Process]:
         """Return all that runs here. PostgreSQL leaves Patroni's tree, but not the directory."""
-        found = psutil.process_iter(["cwd"])
-        return [one for one in found if Path(one.info["cwd"] or "/").is_relative_to(self.directory)]
+        processes = psutil.process_iter(["cwd"])
+        return [
+            process
+            for process in processes
+            if Path(process.info["cwd"] or "/").is_relative_to(self.directory)
+        ]
 
     def ask(self, statement: str) -> list[Any] | None:
         """Commit *statement*; return the first column of its rows, or None if it fails."""
-        place = {"host": str(self.directory), "port": self.port, "user": "postgres"}
+        options = {"host": str(self.directory), "port": self.port, "user": "postgres"}
         with (
             suppress(psycopg2.Error),
-            closing(psycopg2.connect(**place, connect_timeout=5)) as connection,
+            closing(psycopg2.connect(**options, connect_timeout=5)) as connection,
         ):
             connection.autocommit = True
             cursor = connection.cursor()
@@ -123,11 +127,11 @@ def kill(*hosts: Host) -> None:
 def wait_for(what: str, find: Callable[[], A | None]) -> A:
     """Return what *find* finds as soon as it does; exit if *what* never happens."""
     deadline = time.monotonic() + SECONDS_MAX
-    while not (found := find()):
+    while not (result := find()):
         if time.monotonic() > deadline:
             sys.exit(f"Waited {SECONDS_MAX} s in vain for {what}.")
         time.sleep(0.2)
-    return found
+    return result
 
 
 def primary_of(hosts: Sequence[Host]) -> Host:
@@ -295,19 +299,21 @@ def _python_for(directory: Path) -> list[str]:
         return [*as_user, sys.executable]
     # Python or the packages are in a place that only root can read, such as root's home.
     version = f"python{sys.version_info.major}.{sys.version_info.minor}"
-    system, own = shutil.which(version, path=os.defpath), directory / "venv"
+    system, venv = shutil.which(version, path=os.defpath), directory / "venv"
     if system is not None:
-        subprocess.run([system, "-m", "venv", "--without-pip", own], check=True)  # noqa: S603
-        packages = own / "lib" / version / "site-packages"
-        places = [Path(multipaxos.__file__).parents[1], *map(Path, site.getsitepackages())]
-        lines = [f"import site; site.addsitedir({str(place)!r})\n" for place in places]
+        subprocess.run([system, "-m", "venv", "--without-pip", venv], check=True)  # noqa: S603
+        packages = venv / "lib" / version / "site-packages"
+        package_dirs = [Path(multipaxos.__file__).parents[1], *map(Path, site.getsitepackages())]
+        lines = [
+            f"import site; site.addsitedir({str(package_dir)!r})\n" for package_dir in package_dirs
+        ]
         (packages / "packages.pth").write_text("".join(lines))
-        if not works(own / "bin" / "python"):
+        if not works(venv / "bin" / "python"):
             (packages / "packages.pth").unlink()
-            for place in filter(Path.is_dir, places):
-                shutil.copytree(place, packages, dirs_exist_ok=True)
-        if works(own / "bin" / "python"):
-            return [*as_user, str(own / "bin" / "python")]
+            for package_dir in filter(Path.is_dir, package_dirs):
+                shutil.copytree(package_dir, packages, dirs_exist_ok=True)
+        if works(venv / "bin" / "python"):
+            return [*as_user, str(venv / "bin" / "python")]
     raise lack(
         f"PostgreSQL refuses root, and {USER} can run no {version}: run this as another user"
     )

@@ -24,9 +24,9 @@ def crash() -> None:
     (server,) = [one for one in gc.get_objects() if type(one) is BlockingReplicatedValue]
 
     async def end() -> None:
-        server._value._end("the suite crashed it")  # noqa: SLF001 - nobody else should
+        server._value._shut_down("the suite crashed it")  # noqa: SLF001 - nobody else should
 
-    server._run(end)  # noqa: SLF001
+    server._run_in_loop(end)  # noqa: SLF001
     time.sleep(DOWN_SECONDS)
     server.start()
 

@@ -35,12 +35,18 @@ def raft() -> Iterator[Sections]:
     """Yield the sections of an empty store in Patroni's raft mode."""
     if find_spec("pysyncobj") is None:
         raise lack("This needs: pip install pysyncobj")
-    at = dict(zip(NAMES, addresses(len(NAMES)), strict=True))
+    address_by_name = dict(zip(NAMES, addresses(len(NAMES)), strict=True))
 
     def section(name: str) -> dict[str, Any]:
-        partners = [at[other] for other in NAMES if other != name]
-        folder = f"raft-{at[name].rpartition(':')[2]}"
-        return {"raft": {"self_addr": at[name], "partner_addrs": partners, "data_dir": folder}}
+        partners = [address_by_name[other] for other in NAMES if other != name]
+        folder = f"raft-{address_by_name[name].rpartition(':')[2]}"
+        return {
+            "raft": {
+                "self_addr": address_by_name[name],
+                "partner_addrs": partners,
+                "data_dir": folder,
+            }
+        }
 
     yield section
 
@@ -51,12 +57,12 @@ def etcd() -> Iterator[Sections]:
     if find_spec("etcd") is None or (program := shutil.which("etcd")) is None:
         raise lack("This needs etcd on the PATH, and: pip install python-etcd")
     client, peer = addresses(2)
-    words = [f"--{kind}-client-urls=http://{client}" for kind in ("listen", "advertise")]
-    words += [f"--{kind}-peer-urls=http://{peer}" for kind in ("listen", "initial-advertise")]
-    words += [f"--initial-cluster=default=http://{peer}"]
+    options = [f"--{kind}-client-urls=http://{client}" for kind in ("listen", "advertise")]
+    options += [f"--{kind}-peer-urls=http://{peer}" for kind in ("listen", "initial-advertise")]
+    options += [f"--initial-cluster=default=http://{peer}"]
     with (
         tempfile.TemporaryDirectory() as folder,
-        subprocess.Popen([program, *words], cwd=folder, stderr=subprocess.DEVNULL) as process,  # noqa: S603
+        subprocess.Popen([program, *options], cwd=folder, stderr=subprocess.DEVNULL) as process,  # noqa: S603
     ):
         try:
             yield lambda _: {"etcd3": {"host": client}}
@@ -87,7 +93,7 @@ def move(hosts: Sequence[Host], sections: Sections) -> None:
 def watch_primaries(hosts: Sequence[Host], seen: set[str], ended: threading.Event) -> None:
     """Add each host that is a primary to *seen*."""
     while not ended.wait(0.2):
-        seen |= {one.name for one in hosts if one.ask("SELECT pg_is_in_recovery()") == [False]}
+        seen |= {host.name for host in hosts if host.ask("SELECT pg_is_in_recovery()") == [False]}
 
 
 def main() -> None:
@@ -117,8 +123,8 @@ def main() -> None:
             if seen != {primary.name} or started_at() != before:
                 sys.exit("The primary has changed or restarted.")
             kill(primary)
-            heir = primary_of([host for host in hosts if host is not primary])
-            print(f"Killed {primary.name}, and {heir.name} has taken over.", flush=True)
+            new_primary = primary_of([host for host in hosts if host is not primary])
+            print(f"Killed {primary.name}, and {new_primary.name} has taken over.", flush=True)
             primary.start()
             primary = primary_of(hosts)
         if writer.end_and_count(primary):

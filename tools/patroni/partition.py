@@ -24,9 +24,9 @@ PROBE = "SET synchronous_commit = local; INSERT INTO rows VALUES (-1)"
 """A write that waits for no standby: only a demotion keeps an old primary from taking it."""
 
 
-def ip(words: str) -> None:
-    """Run ``ip`` with these *words*."""
-    subprocess.run(["ip", *words.split()], check=True)  # noqa: S603, S607 - our own words
+def ip(arguments: str) -> None:
+    """Run ``ip`` with these *arguments*."""
+    subprocess.run(["ip", *arguments.split()], check=True)  # noqa: S603, S607 - our own words
 
 
 @contextmanager
@@ -49,19 +49,19 @@ def network() -> Iterator[None]:
 @contextmanager
 def probing(hosts: Sequence[Host]) -> Iterator[list[tuple[float, str]]]:
     """Yield a growing list of when each write that a host took began and ended, with its name."""
-    taken: list[tuple[float, str]] = []
+    writes: list[tuple[float, str]] = []
     ended = threading.Event()
 
     def probe(host: Host) -> None:
         while not ended.wait(0.1):
             began = time.monotonic()
             if host.ask(PROBE) is not None:
-                taken.extend([(began, host.name), (time.monotonic(), host.name)])
+                writes.extend([(began, host.name), (time.monotonic(), host.name)])
 
     for host in hosts:
         threading.Thread(target=probe, args=[host], daemon=True).start()
     try:
-        yield taken
+        yield writes
     finally:
         ended.set()
 
@@ -69,18 +69,18 @@ def probing(hosts: Sequence[Host]) -> Iterator[list[tuple[float, str]]]:
 def cut_off_primary(hosts: Sequence[Host]) -> None:
     """Exit unless the old primary stops taking writes before a new one begins, and rejoins."""
     old = primary_of(hosts)
-    with probing(hosts) as taken:
-        wait_for("a write", lambda: taken)
+    with probing(hosts) as writes:
+        wait_for("a write", lambda: writes)
         ip(f"-n {SWITCH} link set {old.name} nomaster")  # Its packets vanish, without any error.
         began = time.monotonic()
         new = primary_of([host for host in hosts if host is not old])
-        wait_for("a write at the new primary", lambda: new.name in dict(taken).values())
+        wait_for("a write at the new primary", lambda: new.name in dict(writes).values())
         ip(f"-n {SWITCH} link set {old.name} master hub")
         primary_of(hosts)
-    turns = [(name, list(turn)) for name, turn in groupby(sorted(taken), lambda one: one[1])]
-    if [name for name, _ in turns] != [old.name, new.name]:
-        sys.exit(f"Two primaries took writes, in this order: {[name for name, _ in turns]}")
-    last, first = turns[0][1][-1][0] - began, turns[1][1][0][0] - began
+    terms = [(name, list(term)) for name, term in groupby(sorted(writes), lambda write: write[1])]
+    if [name for name, _ in terms] != [old.name, new.name]:
+        sys.exit(f"Two primaries took writes, in this order: {[name for name, _ in terms]}")
+    last, first = terms[0][1][-1][0] - began, terms[1][1][0][0] - began
     print(
         f"Cut off {old.name}: it took its last write after {last:.1f} s, "
         f"and {new.name} its first after {first:.1f} s. {old.name} is a standby now.",

@@ -23,14 +23,14 @@ UNITS = (*TYPES, "keyspace", "scan", "sort", "bitfield", "bitops", "hyperloglog"
 ON_REQUEST = ("scripting",)
 """Many of its tests are about how Redis stops or replicates a script. Select others with --only."""
 OPTIONS = ("--ignore-encoding", "--ignore-digest", "--durable", "--clients", "1")
-NEEDS_MORE = re.compile(r"n (?:sub)?command '(\w+)'")
+UNKNOWN_COMMAND = re.compile(r"n (?:sub)?command '(\w+)'")
 """A command is unknown. Redis' runner cuts off the beginning of such an error."""
 NOT_RUN = "sanitize dump"
 """These need DUMP."""
 OUTCOME = re.compile(r"(?ms)^\[(ok|err|ignore|skip|exception|TIMEOUT)\]: (.*?)(?=^\[|\Z)")
 
 
-def master_in(config: Path) -> str | None:
+def find_master(config: Path) -> str | None:
     """Return the master of a cluster, once it has one and decides."""
     with suppress(multipaxos.ClientError), multipaxos.connect(config) as store:
         store.size()
@@ -58,7 +58,7 @@ def follower(directory: Path, first_port: int) -> Iterator[int]:
         subprocess.Popen(command, stdout=log, stderr=log) as servers,  # noqa: S603 - ourselves
     ):
         try:
-            while (master := master_in(config)) is None:
+            while (master := find_master(config)) is None:
                 if servers.poll() is not None:
                     sys.exit(f"The servers did not start: see {log.name}.")
                 time.sleep(0.5)
@@ -87,19 +87,19 @@ def proxy(directory: Path, port: int) -> Iterator[int]:
             process.terminate()
 
 
-def run(unit: str, directory: Path, port: int, others: list[str]) -> Counter[str]:
+def run(unit: str, directory: Path, port: int, runner_options: list[str]) -> Counter[str]:
     """Run the tests of *unit*, print those that fail, and count all outcomes."""
     name = f"unit/type/{unit}" if unit in TYPES else f"unit/{unit}"
     command = ["tclsh", "tests/test_helper.tcl", "--host", "127.0.0.1", "--port", str(port)]
     command += [*OPTIONS, "--tags", "-needs:debug -needs:pfdebug -needs:repl", "--timeout", "3600"]
-    command += ["--skiptest", f"/{NOT_RUN}", "--single", name, *others]
+    command += ["--skiptest", f"/{NOT_RUN}", "--single", name, *runner_options]
     log = directory / f"{unit}.log"
     with log.open("wb") as file:
         subprocess.run(command, cwd=directory, stdout=file, check=False)  # noqa: S603 - the user's
     counts: Counter[str] = Counter()
     output = re.sub(r"\x1b\[[0-9;]*m", "", log.read_text(encoding="latin-1"))
     for outcome, text in OUTCOME.findall(output.partition("The End")[0]):
-        lacking = NEEDS_MORE.search(text) if outcome == "err" else None
+        lacking = UNKNOWN_COMMAND.search(text) if outcome == "err" else None
         if outcome == "skip" and re.search(NOT_RUN, text):
             counts["not applicable"] += 1
         elif outcome in ("ok", "skip"):
@@ -121,7 +121,7 @@ def main() -> int:
     parser.add_argument("--unit", action="append", choices=UNITS + ON_REQUEST, help="default: all")
     parser.add_argument("--port", type=int, default=26440, help="the first of six (default: 26440)")
     parser.add_argument("--proxy", action="store_true", help="through a proxy, at a seventh port")
-    options, others = parser.parse_known_args()
+    options, runner_options = parser.parse_known_args()
     if not (options.checkout / "tests" / "test_helper.tcl").is_file():
         parser.error(f"{options.checkout} is not a checkout of Redis")
     if shutil.which("tclsh") is None:
@@ -138,7 +138,7 @@ def main() -> int:
         proxy(directory, options.port + 6) if options.proxy else nullcontext(direct) as port,
     ):
         for unit in options.unit or UNITS:
-            counts = run(unit, directory, port, others)
+            counts = run(unit, directory, port, runner_options)
             print(f"{unit}:", ", ".join(f"{n} {what}" for what, n in counts.items()), flush=True)
             failed += counts["failed"] + (not counts)
     return int(failed > 0)

@@ -18,7 +18,7 @@ from typing import Any, Unpack, get_args, get_origin, get_type_hints
 
 from pdoc.doc import Class, Doc, Function, Module, Variable
 
-from multipaxos.recipes.recipe import Options, Source
+from multipaxos.recipes.base.recipe import RecipeOptions, StoreOrSession
 
 LIST = "docs/reference/public-api.md"
 PAGES = {
@@ -43,7 +43,7 @@ def pages(root: Path) -> dict[str, str]:
     # pdoc quotes an annotation that it cannot resolve, which is good enough.
     warnings.filterwarnings("ignore", "Error parsing type annotation")
     listing = (root / LIST).read_text(encoding="utf-8")
-    found, places = {}, dict[int, str]()
+    page_texts, anchors = {}, dict[int, str]()
     for title, page in PAGES.items():
         section = listing.partition(f"\n## {title}\n")[2].partition("\n## ")[0]
         parts = [
@@ -54,40 +54,48 @@ def pages(root: Path) -> dict[str, str]:
             module, names, links = row[1], re.findall(r"`(\w+)`", row[2]), []
             entries = []
             for name in sorted(names, key=lambda name: (*FIRST, name).index(name)):
-                thing = getattr(import_module(module), name)
-                place = f"api-{page}.md#{module}.{name}"
+                public_object = getattr(import_module(module), name)
+                anchor = f"api-{page}.md#{module}.{name}"
                 # A class or function that several modules offer is shown once.
-                is_shared = inspect.isclass(thing) or inspect.isfunction(thing)
-                first = places.setdefault(id(thing), place) if is_shared else place
+                is_shared = inspect.isclass(public_object) or inspect.isfunction(public_object)
+                first = anchors.setdefault(id(public_object), anchor) if is_shared else anchor
                 links.append(f"[`{name}`]({first})")
-                if first == place:
-                    entries += _entry(_described(module, name), module, name)
-            options = ["### `Options`", _markdown(inspect.getdoc(Options))]
+                if first == anchor:
+                    entries += _entry(_describe(module, name), module, name)
+            options = ["### `Options`", _markdown(inspect.getdoc(RecipeOptions))]
             lead = options if module == "multipaxos.recipes" else []
             parts += [f"## `{module}`", *lead, *entries] if entries else []
             listing = listing.replace(row[0], f"| `{module}` | {', '.join(links)} |")
-        found[f"docs/reference/api-{page}.md"] = "\n\n".join(parts) + "\n"
-    return found | {LIST: listing}
+        page_texts[f"docs/reference/api-{page}.md"] = "\n\n".join(parts) + "\n"
+    return page_texts | {LIST: listing}
 
 
-def _described(module: str, name: str) -> Doc[Any]:
-    thing = getattr(import_module(module), name)
-    if inspect.isfunction(thing) or (inspect.isclass(thing) and not hasattr(thing, "__origin__")):
-        kind, home = Class if inspect.isclass(thing) else Function, thing.__module__
-        return kind(home, thing.__qualname__, thing, (home, thing.__qualname__))
+def _describe(module: str, name: str) -> Doc[Any]:
+    public_object = getattr(import_module(module), name)
+    if inspect.isfunction(public_object) or (
+        inspect.isclass(public_object) and not hasattr(public_object, "__origin__")
+    ):
+        kind, home = Class if inspect.isclass(public_object) else Function, public_object.__module__
+        return kind(
+            home, public_object.__qualname__, public_object, (home, public_object.__qualname__)
+        )
     return _variable(module, name)
 
 
 def _variable(module: str, name: str) -> Doc[Any]:
     """Describe a constant or an alias. Its docstring is in the module that assigns it."""
-    thing = getattr(import_module(module), name)
+    public_object = getattr(import_module(module), name)
     homes = [each for key, each in sorted(sys.modules.items()) if key.startswith(OURS)]
     for home in (import_module(module), *homes):
-        if vars(home).get(name) is thing and (text := Module(home)._var_docstrings.get(name)):  # noqa: SLF001
+        if vars(home).get(name) is public_object and (
+            text := Module(home)._var_docstrings.get(name)
+        ):  # noqa: SLF001
             break
     else:
         text = ""
-    return Variable(module, name, taken_from=(module, name), docstring=text, default_value=thing)
+    return Variable(
+        module, name, taken_from=(module, name), docstring=text, default_value=public_object
+    )
 
 
 def _entry(doc: Doc[Any], module: str, name: str) -> Iterator[str]:
@@ -97,8 +105,8 @@ def _entry(doc: Doc[Any], module: str, name: str) -> Iterator[str]:
         return
     if isinstance(doc, Function):
         yield _code(_signature(doc, name, doc.obj))
-    elif isinstance(doc, Variable) and len(shown := doc.default_value_str) <= VALUE_LENGTH_MAX:
-        yield _code(f"{name} = {_short(shown)}" if shown else name)
+    elif isinstance(doc, Variable) and len(value_text := doc.default_value_str) <= VALUE_LENGTH_MAX:
+        yield _code(f"{name} = {_shorten_types(value_text)}" if value_text else name)
     yield _markdown(doc.docstring)
 
 
@@ -121,7 +129,7 @@ def _class(doc: Class, name: str, *, has_members: bool) -> Iterator[str]:
             if isinstance(member, Function):
                 yield _code(_signature(member, key, getattr(doc.obj, key)))
             elif isinstance(member, Variable):
-                yield _code(_short(f"{key}{member.annotation_str}"))
+                yield _code(_shorten_types(f"{key}{member.annotation_str}"))
             yield _markdown(member.docstring)
 
 
@@ -148,14 +156,14 @@ def _signature(doc: Function, name: str, function: object) -> str:
             for key, annotation in get_type_hints(options).items()
         ]
     begin = f"{'async def' if inspect.iscoroutinefunction(function) else 'def'} {name}"
-    return begin + _short(str(signature.replace(parameters=parameters)))
+    return begin + _shorten_types(str(signature.replace(parameters=parameters)))
 
 
-def _short(text: str) -> str:
+def _shorten_types(text: str) -> str:
     """Leave out the modules of types, and call a recipe's first argument what the manual does."""
     text = re.sub(r"<class '([\w.]+)'>", r"\1", text).replace("= Ellipsis", "= ...")
     text = re.sub(r"\b(?:[a-z_]\w*\.)+(?=[A-Z])|~(?=[A-Z])", "", text)
-    return re.sub(f"'?{re.escape(Source)}'?", "Store | Session", text)
+    return re.sub(f"'?{re.escape(StoreOrSession)}'?", "Store | Session", text)
 
 
 def _code(text: str) -> str:

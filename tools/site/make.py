@@ -18,11 +18,11 @@ import api
 ROOT = Path(__file__).resolve().parents[2]
 HERE = Path(__file__).parent
 BUILD = ROOT / "build/manual"
-LOOK = ROOT / "src/multipaxos/instruments/lab/static/look.css"
+STYLESHEET = ROOT / "src/multipaxos/instruments/lab/static/look.css"
 
 OTHERS = ("CONTRIBUTING.md", "CHANGELOG.md", "benchmarks/README.md")
 """Pages that the menu has below its last heading."""
-TO_CODE = re.compile(r"(?<=\]\()[\w./]+\.py(?=\))")
+SOURCE_LINK = re.compile(r"(?<=\]\()[\w./]+\.py(?=\))")
 """The target of a link to a source file. The site shows each such file as a page."""
 
 
@@ -35,18 +35,20 @@ def main() -> int:
     documents += [ROOT / folder / "README.md" for folder in folders]
     for path in documents:
         text = path.read_text(encoding="utf-8")
-        put(source / path.relative_to(ROOT), as_site(text))
-        for link in TO_CODE.findall(text):
+        write_file(source / path.relative_to(ROOT), as_site(text))
+        for link in SOURCE_LINK.findall(text):
             name = (path.parent / link).resolve().relative_to(ROOT)
-            put(source / f"{name}.md", as_page(name))
+            write_file(source / f"{name}.md", as_page(name))
     for name, text in api.pages(ROOT).items():
-        put(source / name, text)
+        write_file(source / name, text)
     shutil.copytree(ROOT / "docs/pictures", source / "docs/pictures")
     for name in ("iframe-worker.js", "site.css"):
-        put(source / "assets" / name, (HERE / name).read_text("utf-8"))
-    put(source / "assets/look.css", type_and_colours())
+        write_file(source / "assets" / name, (HERE / name).read_text("utf-8"))
+    write_file(source / "assets/look.css", css_variables())
     settings = (HERE / "zensical.toml").read_text(encoding="utf-8")
-    put(BUILD / "zensical.toml", settings.replace("[project]\n", f"[project]\nnav = {menu()}\n", 1))
+    write_file(
+        BUILD / "zensical.toml", settings.replace("[project]\n", f"[project]\nnav = {menu()}\n", 1)
+    )
 
     zensical = Path(sys.executable).with_name("zensical")
     built = subprocess.run([zensical, "build", "--strict"], cwd=BUILD, check=False)  # noqa: S603
@@ -56,15 +58,17 @@ def main() -> int:
     return built.returncode
 
 
-def put(path: Path, text: str) -> None:
+def write_file(path: Path, text: str) -> None:
     """Write *text* to *path*, and make the directories on the way."""
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(text, encoding="utf-8")
 
 
-def type_and_colours() -> str:
+def css_variables() -> str:
     """Return the lab's variables for type and colour, without its rules for elements."""
-    found = re.search(r"^:root \{.*?^\}\n", LOOK.read_text("utf-8"), flags=re.MULTILINE | re.DOTALL)
+    found = re.search(
+        r"^:root \{.*?^\}\n", STYLESHEET.read_text("utf-8"), flags=re.MULTILINE | re.DOTALL
+    )
     assert found is not None, "look.css defines its variables in :root"
     return found[0]
 
@@ -77,7 +81,7 @@ def as_page(name: Path) -> str:
 
 def as_site(text: str) -> str:
     """Return a document in the site's Markdown."""
-    text = TO_CODE.sub(r"\g<0>.md", text)
+    text = SOURCE_LINK.sub(r"\g<0>.md", text)
     # What stands behind a fence's language is for the tests.
     text = re.sub(r"^(\s*```+\w+) .*$", r"\1", text, flags=re.MULTILINE)
     # The site's own switch chooses between light and dark, not only the system.

@@ -12,11 +12,11 @@ from random import Random, randrange
 import click
 from tests.live.cluster import UIDS, NotReadyError
 from tools.storm import faults
-from tools.storm.cluster import BrokenPromiseError, StormCluster
+from tools.storm.cluster import StormCluster, ViolationError
 from tools.storm.load import Load
-from tools.storm.needs import Need, has_grown, look_at, most
+from tools.storm.resource_usage import ResourceUsage, has_grown, measure_usage, peak_usage
 
-from multipaxos.instruments.cli.processes import interrupt_at_end
+from multipaxos.instruments.cli.processes import interrupt_on_termination
 
 SETTLING_SECONDS = 600
 """What the servers take in so long a time at first, they may take in so long a time at the end."""
@@ -54,7 +54,7 @@ def main(  # noqa: PLR0913 - one for each option
     After 20 minutes, it is also 1 if the servers take more and more memory, descriptors or disk.
     SERVER_OPTIONS, after --, go to each server.
     """
-    interrupt_at_end()
+    interrupt_on_termination()
     seed = randrange(10**6) if seed is None else seed
     kinds = faults.CRASHES + (faults.OTHERS + faults.WITH_TLS * tls) * all_faults
     click.echo(f"seed {seed}, {clients} clients, {'with' if tls else 'without'} TLS")
@@ -62,7 +62,7 @@ def main(  # noqa: PLR0913 - one for each option
         cluster = StormCluster(Path(directory), {}, tls=tls, round_trip_seconds=round_trip / 1000)
         cluster.options += server_options
         try:
-            _found(cluster)
+            _bootstrap(cluster)
             load = Load(
                 cluster,
                 counters=clients - clients // 4 - 2 * (clients // 8),
@@ -71,29 +71,29 @@ def main(  # noqa: PLR0913 - one for each option
                 connections=clients // 8,
                 calls_a_second=rate,
             )
-            plan = _draw(kinds, fault_seconds, Random(seed))
-            failures = _rage(cluster, load, plan, seconds=seconds, gap=gap)
+            plan = _random_faults(kinds, fault_seconds, Random(seed))
+            failures = _inject_faults(cluster, load, plan, seconds=seconds, gap=gap)
             load.finish()
-        except (BrokenPromiseError, NotReadyError) as error:
+        except (ViolationError, NotReadyError) as error:
             sys.exit(f"FAILED: {error}")
         finally:
-            cluster.end()
+            cluster.close()
     if failures:
         sys.exit(f"FAILED: {'; '.join(failures)}")
     done = ", ".join(f"{count:,} {kind}" for kind, count in sorted(load.acknowledged.items()))
     click.echo(f"Nothing is lost or applied twice: {done}.")
 
 
-def _found(cluster: StormCluster) -> None:
+def _bootstrap(cluster: StormCluster) -> None:
     """Start the servers. Wrong options must not give the exit code of a lost write."""
     try:
         cluster.launch(*UIDS)
     except NotReadyError as error:
         raise click.UsageError(str(error)) from None
-    cluster.recover()
+    cluster.wait_until_healthy()
 
 
-def _draw(
+def _random_faults(
     kinds: Sequence[faults.Fault], seconds_max: float, rng: Random
 ) -> Iterator[tuple[faults.Fault, float]]:
     """Yield faults and how long they last: each kind once in every round."""
@@ -102,7 +102,7 @@ def _draw(
             yield fault, rng.uniform(0, seconds_max)
 
 
-def _rage(
+def _inject_faults(
     cluster: StormCluster,
     load: Load,
     plan: Iterator[tuple[faults.Fault, float]],
@@ -112,27 +112,29 @@ def _rage(
 ) -> list[str]:
     """Inject the faults of the *plan*, and print a line for each; return what was amiss."""
     failures: list[str] = []
-    needs: dict[float, Need] = {}
+    usages: dict[float, ResourceUsage] = {}
     load.wait_for_more()
     load.take_times()
-    began_at, passed = time.monotonic(), 0.0
-    while passed < seconds:
+    began_at, elapsed = time.monotonic(), 0.0
+    while elapsed < seconds:
         fault, length = next(plan)
         fault(cluster, partial(time.sleep, length))
         load.raise_failure()
-        cluster.recover()
+        cluster.wait_until_healthy()
         load.wait_for_more()
-        passed, (silence, longest) = time.monotonic() - began_at, load.take_times()
-        needs[passed], name = look_at(cluster), fault.__name__.replace("_", " ")
+        elapsed, (silence, longest) = time.monotonic() - began_at, load.take_times()
+        usages[elapsed], name = measure_usage(cluster), fault.__name__.replace("_", " ")
         click.echo(
-            f"{passed:5.0f} s  {name:22} {load.acknowledged.total():9,} writes, longest silence "
-            f"{silence:.1f} s, call {longest:.1f} s; {needs[passed]}"
+            f"{elapsed:5.0f} s  {name:22} {load.acknowledged.total():9,} writes, longest silence "
+            f"{silence:.1f} s, call {longest:.1f} s; {usages[elapsed]}"
         )
         if silence > gap and fault not in faults.WITHOUT_MAJORITY:
             failures.append(f"{name}: {silence:.1f} s without an answer")
-    if passed >= 2 * SETTLING_SECONDS:
-        before = most([need for at, need in needs.items() if at <= SETTLING_SECONDS])
-        after = most([need for at, need in needs.items() if at >= passed - SETTLING_SECONDS])
+    if elapsed >= 2 * SETTLING_SECONDS:
+        before = peak_usage([usage for at, usage in usages.items() if at <= SETTLING_SECONDS])
+        after = peak_usage(
+            [usage for at, usage in usages.items() if at >= elapsed - SETTLING_SECONDS]
+        )
         if has_grown(before, after):
             failures.append(f"the servers took {before} at first, and {after} at the end")
     return failures

@@ -6,13 +6,13 @@ from pathlib import Path
 from typing import Any
 
 from click.testing import CliRunner
-from tests.live.cluster import SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster
-from tests.tls.certificates import Authority
+from tests.live.cluster import FAST_SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster
+from tests.tls.certificates import CertificateAuthority
 from typing_extensions import override
 
 from multipaxos import Value, connect
 from multipaxos.cli import main
-from multipaxos.cli.connections import opener
+from multipaxos.cli.cluster_access.connections import socket_opener
 from multipaxos.client import Client
 from multipaxos.configuration.config import load_config
 
@@ -24,7 +24,7 @@ ca_file = "ca.crt"
 """
 
 
-class BrokenPromiseError(Exception):
+class ViolationError(Exception):
     """The cluster has lost a write, repeated one or answered from the past, or it has halted."""
 
 
@@ -38,7 +38,7 @@ class StormCluster(LiveCluster):
     def __init__(
         self,
         directory: Path,
-        settings: Mapping[str, float] = SETTINGS,
+        settings: Mapping[str, float] = FAST_SETTINGS,
         *,
         tls: bool = True,
         round_trip_seconds: float = 0.0,
@@ -48,7 +48,7 @@ class StormCluster(LiveCluster):
         self.round_trip_seconds = round_trip_seconds
         self.options += ["--state-machine", "dictionary", "--faults-from-stdin"]
         self.key_file = directory / "cluster.key"
-        self.authority = Authority(directory)
+        self.authority = CertificateAuthority(directory)
         self.ca_file = self.authority.file if tls else None
         if tls:
             self.authority.issue("server")
@@ -72,40 +72,40 @@ class StormCluster(LiveCluster):
     @override
     def client(self, *uids: str) -> Client:
         servers = [self.config.servers[uid].client for uid in uids]
-        connect = opener(load_config(self.config_path))
-        return Client([(own.host, own.port) for own in servers], connect=connect)
+        connect = socket_opener(load_config(self.config_path))
+        return Client([(address.host, address.port) for address in servers], connect=connect)
 
     @override
-    def wait(self, uid: str, condition: Callable[[dict[str, Any]], bool]) -> None:
-        super().wait(uid, lambda status: self.is_sound() and condition(status))
+    def wait_for_status(self, uid: str, condition: Callable[[dict[str, Any]], bool]) -> None:
+        super().wait_for_status(uid, lambda status: self.check_none_halted() and condition(status))
 
-    def is_sound(self) -> bool:
+    def check_none_halted(self) -> bool:
         """Return True, or raise if a server has halted by itself."""
         for uid, process in self.processes.items():
             if (process.exit_code or 0) > 0:
-                raise BrokenPromiseError(f"server {uid} has halted: {' '.join(process.lines[-2:])}")
+                raise ViolationError(f"server {uid} has halted: {' '.join(process.lines[-2:])}")
         return True
 
-    def launch(self, *uids: str, **how: Any) -> None:
+    def launch(self, *uids: str, **options: Any) -> None:
         """Start servers that can be told of faults, and that do not print their traffic."""
-        self.start(*uids, **{"options": ["--quiet"], "listens": True, **how})
+        self.start(*uids, **{"options": ["--quiet"], "listens": True, **options})
         self.set_network(*uids)
 
     def set_network(self, *uids: str, **faults: object) -> None:
         """Let *uids* delay their messages by half the round trip, and add these *faults*."""
         for uid in uids:
             usual = {"delay_seconds": self.round_trip_seconds / 2}
-            self.processes[uid].tell(json.dumps({**usual, **faults}))
+            self.processes[uid].send_line(json.dumps({**usual, **faults}))
 
     def run(self, *command: str) -> None:
         """Run a command as an operator does; it must succeed."""
-        done = CliRunner().invoke(main, [*command, "--config", str(self.config_path)])
-        assert done.exit_code == 0, (command, done.output)
+        result = CliRunner().invoke(main, [*command, "--config", str(self.config_path)])
+        assert result.exit_code == 0, (command, result.output)
 
     @property
     def master(self) -> str:
         """The master, once there is one."""
-        self.wait("A", lambda status: status.get("master") in UIDS)
+        self.wait_for_status("A", lambda status: status.get("master") in UIDS)
         return str(self.status("A")["master"])
 
     @property
@@ -114,11 +114,11 @@ class StormCluster(LiveCluster):
         master = self.master
         return next(uid for uid in reversed(UIDS) if uid != master)
 
-    def recover(self) -> None:
+    def wait_until_healthy(self) -> None:
         """Wait until all servers serve, and know what any of them knows now."""
-        self.wait_until_all_vote(*UIDS)
+        self.wait_until_serving(*UIDS)
         with self.connect("A") as value:
             value.set("barrier", "")  # Its link follows all that were acknowledged.
         newest = max(self.status(uid).get("link", 0) for uid in UIDS)
         for uid in UIDS:
-            self.wait(uid, lambda status: status.get("link", 0) >= newest)
+            self.wait_for_status(uid, lambda status: status.get("link", 0) >= newest)

@@ -14,182 +14,182 @@ from threading import Event
 from click.testing import CliRunner
 from tests.live.cluster import UIDS, WAIT_SECONDS_MAX
 from tools.storm.cluster import StormCluster
-from tools.storm.odd_machine import RESTLESS_CLOCK, SLOW_DISK
+from tools.storm.odd_machine import JUMPING_CLOCK, SLOW_DISK
 
 from multipaxos.cli import main
-from multipaxos.configuration.cluster_key import names_of, read_keys
+from multipaxos.configuration.cluster_key import fingerprints_of, read_keys
 from multipaxos.instruments.cli.processes import wait_until
 
-Endure = Callable[[], None]
-Fault = Callable[[StormCluster, Endure], None]
+Wait = Callable[[], None]
+Fault = Callable[[StormCluster, Wait], None]
 
-ODD_MACHINE = str(Path(__file__).with_name("odd_machine.py"))
+HOST_FAULT_SCRIPT = str(Path(__file__).with_name("odd_machine.py"))
 
 
-def master_dies(cluster: StormCluster, endure: Endure) -> None:
+def master_dies(cluster: StormCluster, wait: Wait) -> None:
     """End the master with kill -9, and start it again later."""
-    _endure_death(cluster, endure, cluster.master)
+    _kill_and_restart(cluster, wait, cluster.master)
 
 
-def follower_dies(cluster: StormCluster, endure: Endure) -> None:
+def follower_dies(cluster: StormCluster, wait: Wait) -> None:
     """End a follower, which may have forwarded requests."""
-    _endure_death(cluster, endure, cluster.follower)
+    _kill_and_restart(cluster, wait, cluster.follower)
 
 
-def majority_dies(cluster: StormCluster, endure: Endure) -> None:
+def majority_dies(cluster: StormCluster, wait: Wait) -> None:
     """End the master and a follower. Start only the follower, and the old master later."""
     master, follower = cluster.master, cluster.follower
     cluster.kill(master, follower)
     cluster.launch(follower)
-    endure()
+    wait()
     cluster.launch(master)
 
 
-def all_die(cluster: StormCluster, endure: Endure) -> None:
+def all_die(cluster: StormCluster, wait: Wait) -> None:
     """End all servers at once, as a power cut does, and start them again."""
     cluster.kill(*UIDS)
     cluster.launch(*UIDS)
-    endure()
+    wait()
 
 
-def master_sleeps(cluster: StormCluster, endure: Endure) -> None:
+def master_sleeps(cluster: StormCluster, wait: Wait) -> None:
     """Stop the master as it stands, like a virtual machine that is moved."""
-    _endure_pause(cluster, endure, cluster.master)
+    _pause_and_resume(cluster, wait, cluster.master)
 
 
-def follower_sleeps(cluster: StormCluster, endure: Endure) -> None:
+def follower_sleeps(cluster: StormCluster, wait: Wait) -> None:
     """Stop a follower. It wakes up with requests that their clients have sent elsewhere."""
-    _endure_pause(cluster, endure, cluster.follower)
+    _pause_and_resume(cluster, wait, cluster.follower)
 
 
-def master_is_cut_off(cluster: StormCluster, endure: Endure) -> None:
+def master_is_cut_off(cluster: StormCluster, wait: Wait) -> None:
     """Cut the master off from the other servers; clients reach all of them."""
     uid = cluster.master
     others = [other for other in UIDS if other != uid]
     pairs = [[uid, other] for other in others] + [[other, uid] for other in others]
-    _endure_network(cluster, endure, blocked=pairs)
+    _degrade_network(cluster, wait, blocked=pairs)
 
 
-def network_is_poor(cluster: StormCluster, endure: Endure) -> None:
+def network_is_poor(cluster: StormCluster, wait: Wait) -> None:
     """Lose a tenth of all messages between servers, and delay the others."""
     delay_seconds = cluster.round_trip_seconds / 2 + 0.005
-    _endure_network(cluster, endure, loss=0.1, delay_seconds=delay_seconds)
+    _degrade_network(cluster, wait, loss=0.1, delay_seconds=delay_seconds)
 
 
-def disk_is_full(cluster: StormCluster, endure: Endure) -> None:
+def disk_is_full(cluster: StormCluster, wait: Wait) -> None:
     """Leave the master no room to save: it must stop with exit code 1. Start it with room again."""
     uid = cluster.master
     process = cluster.processes.pop(uid)
-    _, most = resource.prlimit(process.pid, resource.RLIMIT_FSIZE)
-    resource.prlimit(process.pid, resource.RLIMIT_FSIZE, (0, most))
+    _, hard_limit = resource.prlimit(process.pid, resource.RLIMIT_FSIZE)
+    resource.prlimit(process.pid, resource.RLIMIT_FSIZE, (0, hard_limit))
     assert wait_until(lambda: process.exit_code is not None, seconds=WAIT_SECONDS_MAX)
     assert process.exit_code == 1, (process.exit_code, process.lines[-5:])
-    endure()
+    wait()
     cluster.launch(uid)
 
 
-def disk_is_lost(cluster: StormCluster, endure: Endure) -> None:
+def disk_is_lost(cluster: StormCluster, wait: Wait) -> None:
     """Give a follower an empty disk: it learns everything from the others."""
     uid = cluster.follower
     cluster.kill(uid)
     for file in cluster.state_directory.glob(f"{uid}[.-]*"):
         file.unlink()
     cluster.launch(uid)
-    endure()
+    wait()
 
 
-def disk_is_slow(cluster: StormCluster, endure: Endure) -> None:
+def disk_is_slow(cluster: StormCluster, wait: Wait) -> None:
     """Let each save of a follower take 50 ms longer."""
-    _endure_odd_machine(cluster, endure, SLOW_DISK)
+    _run_with_host_fault(cluster, wait, SLOW_DISK)
 
 
-def clock_is_set(cluster: StormCluster, endure: Endure) -> None:
+def clock_is_set(cluster: StormCluster, wait: Wait) -> None:
     """Set a server's time of day by an hour, forwards and back, twice a second."""
-    _endure_odd_machine(cluster, endure, RESTLESS_CLOCK)
+    _run_with_host_fault(cluster, wait, JUMPING_CLOCK)
 
 
-def nobody_reads(cluster: StormCluster, endure: Endure) -> None:
+def nobody_reads(cluster: StormCluster, wait: Wait) -> None:
     """Let a server print all its traffic while the program that reads it hangs."""
     uid = cluster.follower
     cluster.processes[uid].terminate()
-    goes_on = Event()
+    may_read = Event()
 
     def read(_: object) -> None:
         # Whoever starts a server reads until it says that it is ready.
         if cluster.processes[uid].is_ready:
-            goes_on.wait()
+            may_read.wait()
 
     try:
         cluster.launch(uid, options=[], on_line=read)
-        endure()
+        wait()
     finally:
-        goes_on.set()
+        may_read.set()
     cluster.processes[uid].terminate()
     cluster.launch(uid)
 
 
-def each_is_restarted(cluster: StormCluster, endure: Endure) -> None:
+def each_is_restarted(cluster: StormCluster, wait: Wait) -> None:
     """Restart one server after the other, as in an upgrade."""
     for uid in UIDS:
         assert cluster.processes[uid].terminate() == 0
         cluster.launch(uid)
-        cluster.recover()
-    endure()
+        cluster.wait_until_healthy()
+    wait()
 
 
-def key_is_changed(cluster: StormCluster, endure: Endure) -> None:
+def key_is_changed(cluster: StormCluster, wait: Wait) -> None:
     """Give the servers another key, and take the old one from them."""
     for _ in range(2):
         cluster.run("keygen", str(cluster.key_file), "--next")
-        _wait_for_keys(cluster, names_of(read_keys(cluster.key_file)))
-        endure()
+        _wait_for_keys(cluster, fingerprints_of(read_keys(cluster.key_file)))
+        wait()
 
 
-def certificate_is_renewed(cluster: StormCluster, endure: Endure) -> None:
+def certificate_is_renewed(cluster: StormCluster, wait: Wait) -> None:
     """Replace the servers' certificate, and let a client that comes now see the new one."""
     cluster.authority.issue("server")
     cluster.run("get", "nothing")
-    endure()
+    wait()
 
 
-def is_backed_up(cluster: StormCluster, endure: Endure) -> None:
+def is_backed_up(cluster: StormCluster, wait: Wait) -> None:
     """Copy the state while clients write, and check that the copy is whole."""
     copy = str(cluster.directory / "backup")
     cluster.run("backup", copy, "--force")
     assert CliRunner().invoke(main, ["inspect", copy]).exit_code == 0
-    endure()
+    wait()
 
 
-def _endure_death(cluster: StormCluster, endure: Endure, uid: str) -> None:
+def _kill_and_restart(cluster: StormCluster, wait: Wait, uid: str) -> None:
     cluster.kill(uid)
-    endure()
+    wait()
     cluster.launch(uid)
 
 
-def _endure_pause(cluster: StormCluster, endure: Endure, uid: str) -> None:
-    cluster.processes[uid].stop()
-    endure()
-    cluster.processes[uid].go_on()
+def _pause_and_resume(cluster: StormCluster, wait: Wait, uid: str) -> None:
+    cluster.processes[uid].pause()
+    wait()
+    cluster.processes[uid].resume()
 
 
-def _endure_network(cluster: StormCluster, endure: Endure, **faults: object) -> None:
+def _degrade_network(cluster: StormCluster, wait: Wait, **faults: object) -> None:
     cluster.set_network(*UIDS, **faults)
-    endure()
+    wait()
     cluster.set_network(*UIDS)
 
 
-def _endure_odd_machine(cluster: StormCluster, endure: Endure, oddity: str) -> None:
+def _run_with_host_fault(cluster: StormCluster, wait: Wait, host_fault: str) -> None:
     uid = cluster.follower
     cluster.processes[uid].terminate()
-    cluster.launch(uid, program=[sys.executable, ODD_MACHINE, oddity])
-    endure()
+    cluster.launch(uid, program=[sys.executable, HOST_FAULT_SCRIPT, host_fault])
+    wait()
     cluster.processes[uid].terminate()
     cluster.launch(uid)
 
 
-def _wait_for_keys(cluster: StormCluster, names: list[str]) -> None:
+def _wait_for_keys(cluster: StormCluster, fingerprints: list[str]) -> None:
     for uid in UIDS:
-        cluster.wait(uid, lambda status: status.get("cluster_keys") == names)
+        cluster.wait_for_status(uid, lambda status: status.get("cluster_keys") == fingerprints)
 
 
 CRASHES = (

@@ -17,34 +17,34 @@ import redis
 from redis.asyncio import Redis
 from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
-from tools.storm.cluster import BrokenPromiseError, StormCluster
+from tools.storm.cluster import StormCluster, ViolationError
 
 from multipaxos import AsyncValue, Value, connect_async
 from multipaxos.instruments.cli.processes import wait_until
 
 COUNTERS = 16
-PATIENCE_SECONDS = 120.0
-PLAIN_PATIENCE_SECONDS = 2.0
+TIMEOUT_SECONDS = 120.0
+REDIS_TIMEOUT_SECONDS = 2.0
 """A plain Redis client goes on to the next server after so long."""
-REST_SECONDS = 0.05
+BACKOFF_SECONDS = 0.05
 """The pause after a failed request of a plain client, or after a pop from the empty list."""
 LIST = "list"
 
 
 @dataclass
-class Count:
+class ClientCounter:
     """One client's counter at *key*: the *last* sum that it got, and the increments *sent*."""
 
     key: str
     last: int = 0
     sent: int = 0
 
-    def check(self, found: object, least: int, what: str) -> int:
-        """Return the number *found*, if it lies between *least* and all that was sent."""
-        number = int(found or 0)  # type: ignore[call-overload]
+    def check(self, actual: object, least: int, what: str) -> int:
+        """Return the number *actual*, if it lies between *least* and all that was sent."""
+        number = int(actual or 0)  # type: ignore[call-overload]
         if not least <= number <= self.sent:
             fault = "a write is lost" if number < least else "a write was applied twice"
-            raise BrokenPromiseError(
+            raise ViolationError(
                 f"{fault}: {what} {number} for {self.key}, instead of {least} to {self.sent}"
             )
         return int(number)
@@ -76,29 +76,29 @@ class Load:
         """Begin. The library's clients share so many *connections*, spread over the servers."""
         self.acknowledged = Counter[str]()
         self._cluster = cluster
-        self._counts = [Count(f"count:{number}") for number in range(counters)]
-        self._plain_counts = [Count(f"plain:{number}") for number in range(plain)]
+        self._counts = [ClientCounter(f"count:{number}") for number in range(counters)]
+        self._plain_counts = [ClientCounter(f"plain:{number}") for number in range(plain)]
         self._pushers, self._connections = pushers, connections
         self._pushed: list[str] = []
         self._popped: list[str] = []
         self._pause = (counters + plain + 2 * pushers) / calls_a_second
-        self._silence = self._longest = 0.0
-        self._heard_at = time.monotonic()
+        self._longest_gap = self._longest_call = 0.0
+        self._acknowledged_at = time.monotonic()
         self._failure: BaseException | None = None
-        self._ends = threading.Event()
+        self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
 
     def wait_for_more(self, increments: int = 2 * COUNTERS) -> None:
         """Wait until so many more increments through the library are acknowledged."""
-        aim = self.acknowledged["increments"] + increments
+        target = self.acknowledged["increments"] + increments
 
-        def has_come() -> bool:
+        def has_reached_target() -> bool:
             self.raise_failure()
-            return self._cluster.is_sound() and self.acknowledged["increments"] >= aim
+            return self._cluster.check_none_halted() and self.acknowledged["increments"] >= target
 
-        if not wait_until(has_come, seconds=PATIENCE_SECONDS):
-            raise BrokenPromiseError(f"no more answers came within {PATIENCE_SECONDS:g} s")
+        if not wait_until(has_reached_target, seconds=TIMEOUT_SECONDS):
+            raise ViolationError(f"no more answers came within {TIMEOUT_SECONDS:g} s")
 
     def raise_failure(self) -> None:
         """Raise what went wrong with a client, if anything did."""
@@ -107,118 +107,122 @@ class Load:
 
     def take_times(self) -> tuple[float, float]:
         """Return the longest time without an acknowledgement, and the longest call, in seconds."""
-        times = max(self._silence, time.monotonic() - self._heard_at), self._longest
-        self._silence = self._longest = 0.0
+        times = max(self._longest_gap, time.monotonic() - self._acknowledged_at), self._longest_call
+        self._longest_gap = self._longest_call = 0.0
         return times
 
     def finish(self) -> None:
         """Wait for the calls that are under way, and check the state of each server."""
-        self._ends.set()
+        self._stopping.set()
         self._thread.join()
         self.raise_failure()
-        self._cluster.recover()
+        self._cluster.wait_until_healthy()
         for uid in self._cluster.config.servers:
-            with self._cluster.connect(uid) as value:
-                self._check_state(uid, value)
+            with self._cluster.connect(uid) as store:
+                self._check_state(uid, store)
 
-    def _check_state(self, uid: str, value: Value) -> None:
-        for each in (*self._counts, *self._plain_counts):
-            each.check(value.stale_get(each.key).value, each.last, f"server {uid} has")
+    def _check_state(self, uid: str, store: Value) -> None:
+        for counter in (*self._counts, *self._plain_counts):
+            counter.check(store.stale_get(counter.key).value, counter.last, f"server {uid} has")
         left: list[str] = []
-        while self._pushers and (part := value.call("LRANGE", LIST, len(left), len(left) + 999)):
+        while self._pushers and (part := store.call("LRANGE", LIST, len(left), len(left) + 999)):
             left += part
-        pushed, found = Counter(self._pushed), Counter(self._popped + left)
-        for fault, items in (("are lost", pushed - found), ("came out twice", found - pushed)):
+        pushed, actual = Counter(self._pushed), Counter(self._popped + left)
+        for fault, items in (("are lost", pushed - actual), ("came out twice", actual - pushed)):
             if items:
-                raise BrokenPromiseError(f"{len(items)} items {fault}, such as {min(items)}")
+                raise ViolationError(f"{len(items)} items {fault}, such as {min(items)}")
 
     def _run(self) -> None:
         try:
-            asyncio.run(self._live())
+            asyncio.run(self._run_clients())
         except* Exception as failures:  # noqa: BLE001 - whoever waits for the load is told
             self._failure = failures.exceptions[0]
 
-    async def _live(self) -> None:
+    async def _run_clients(self) -> None:
         urls, ca_file = self._cluster.addresses.split(","), self._cluster.ca_file
-        connect = partial(connect_async, tls_ca_file=ca_file, timeout_seconds=PATIENCE_SECONDS)
+        connect = partial(connect_async, tls_ca_file=ca_file, timeout_seconds=TIMEOUT_SECONDS)
         async with AsyncExitStack() as stack, asyncio.TaskGroup() as tasks:
-            values = [
+            stores = [
                 await stack.enter_async_context(connect(_rotated(urls, number)))
                 for number in range(self._connections)
             ]
-            value = cycle(values)
-            calls = [partial(self._increment, next(value), each) for each in self._counts]
-            calls += [partial(self._read, each) for each in values[: len(urls)]]
+            store = cycle(stores)
+            calls = [partial(self._increment, next(store), each) for each in self._counts]
+            calls += [partial(self._read, each) for each in stores[: len(urls)]]
             for number, each in enumerate(self._plain_counts):
                 servers = [await stack.enter_async_context(self._redis(url)) for url in urls]
-                calls.append(partial(self._increment_plainly, _rotated(servers, number), each))
+                calls.append(partial(self._increment_with_redis, _rotated(servers, number), each))
             for number in range(self._pushers):
                 calls.append(
-                    partial(self._push, next(value), map(f"{number}:{{}}".format, count()))
+                    partial(self._push, next(store), map(f"{number}:{{}}".format, count()))
                 )
-                calls.append(partial(self._pop, next(value), {}))
+                calls.append(partial(self._pop, next(store), {}))
             for call in calls:
                 tasks.create_task(self._repeat(call))
 
     def _redis(self, url: str) -> Redis:
-        options: dict[str, Any] = {"socket_timeout": PLAIN_PATIENCE_SECONDS}
+        options: dict[str, Any] = {"socket_timeout": REDIS_TIMEOUT_SECONDS}
         # On a busy machine, handshakes that time out and begin again would crowd out all writes.
-        options["socket_connect_timeout"] = PATIENCE_SECONDS
+        options["socket_connect_timeout"] = TIMEOUT_SECONDS
         if self._cluster.ca_file:
             options["ssl_ca_certs"] = str(self._cluster.ca_file)
         return Redis.from_url(url, retry=Retry(NoBackoff(), 0), **options)
 
     async def _repeat(self, call: Callable[[], Awaitable[None]]) -> None:
-        while not self._ends.is_set():
+        while not self._stopping.is_set():
             began_at = time.monotonic()
             await call()
             seconds = time.monotonic() - began_at
-            self._longest = max(self._longest, seconds)
+            self._longest_call = max(self._longest_call, seconds)
             await asyncio.sleep(self._pause - seconds)
 
-    async def _increment(self, value: AsyncValue, own: Count) -> None:
-        own.sent += 1
-        own.last = own.check(await value.increment(own.key), own.last + 1, "INCR gave")
+    async def _increment(self, store: AsyncValue, counter: ClientCounter) -> None:
+        counter.sent += 1
+        counter.last = counter.check(
+            await store.increment(counter.key), counter.last + 1, "INCR gave"
+        )
         self._acknowledge("increments")
 
-    async def _read(self, value: AsyncValue) -> None:
+    async def _read(self, store: AsyncValue) -> None:
         other = random.choice(self._counts)
         least = other.last
-        other.check(await value.get(other.key), least, "GET gave")
+        other.check(await store.get(other.key), least, "GET gave")
 
-    async def _increment_plainly(self, servers: list[Redis], own: Count) -> None:
-        own.sent += 1
+    async def _increment_with_redis(self, servers: list[Redis], counter: ClientCounter) -> None:
+        counter.sent += 1
         try:
-            own.last = own.check(await servers[0].incr(own.key), own.last + 1, "INCR gave")
+            counter.last = counter.check(
+                await servers[0].incr(counter.key), counter.last + 1, "INCR gave"
+            )
         except redis.RedisError as error:
             if isinstance(error, redis.exceptions.ClusterDownError):
-                own.sent -= 1  # The server has promised that it was not done.
+                counter.sent -= 1  # The server has promised that it was not done.
             servers.append(servers.pop(0))
-            await asyncio.sleep(REST_SECONDS)
+            await asyncio.sleep(BACKOFF_SECONDS)
         else:
             self._acknowledge("plain increments")
 
-    async def _push(self, value: AsyncValue, items: Iterator[str]) -> None:
-        await value.call("RPUSH", LIST, item := next(items))
+    async def _push(self, store: AsyncValue, items: Iterator[str]) -> None:
+        await store.call("RPUSH", LIST, item := next(items))
         self._pushed.append(item)
         self._acknowledge("pushes")
 
-    async def _pop(self, value: AsyncValue, newest: dict[str, int]) -> None:
+    async def _pop(self, store: AsyncValue, newest: dict[str, int]) -> None:
         """Pop an item, which must be newer than the *newest* that came here from its pusher."""
-        if (item := await value.call("LPOP", LIST)) is None:
-            await asyncio.sleep(REST_SECONDS)
+        if (item := await store.call("LPOP", LIST)) is None:
+            await asyncio.sleep(BACKOFF_SECONDS)
             return
         pusher, _, number = item.partition(":")
         if int(number) <= newest.get(pusher, -1):
-            raise BrokenPromiseError(f"LPOP gave {item} after {pusher}:{newest[pusher]}")
+            raise ViolationError(f"LPOP gave {item} after {pusher}:{newest[pusher]}")
         newest[pusher] = int(number)
         self._popped.append(item)
         self._acknowledge("pops")
 
     def _acknowledge(self, kind: str) -> None:
         now = time.monotonic()
-        self._silence = max(self._silence, now - self._heard_at)
-        self._heard_at = now
+        self._longest_gap = max(self._longest_gap, now - self._acknowledged_at)
+        self._acknowledged_at = now
         self.acknowledged[kind] += 1
 
 

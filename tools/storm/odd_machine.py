@@ -15,7 +15,7 @@ from multipaxos.runtime.storage.base import FileStorage
 
 SLOW_DISK = "slow-disk"
 SLOW_SAVE_SECONDS = 0.05
-RESTLESS_CLOCK = "restless-clock"
+JUMPING_CLOCK = "restless-clock"
 STEPS_SECONDS = (3600, -3600)
 STEADY_SECONDS = 0.5
 
@@ -31,7 +31,7 @@ def slow_down_disk() -> None:
     FileStorage.save = save_slowly  # type: ignore[assignment, method-assign]
 
 
-def set_clock_again_and_again() -> None:
+def start_clock_jumps() -> None:
     """Let somebody set the time of day, forwards and back, for as long as the program runs."""
     steps = cycle(STEPS_SECONDS)
     shift = 0
@@ -48,8 +48,8 @@ def set_clock_again_and_again() -> None:
     threading.Thread(target=step, daemon=True).start()
 
 
-ODDITIES = {SLOW_DISK: slow_down_disk, RESTLESS_CLOCK: set_clock_again_and_again}
+HOST_FAULTS = {SLOW_DISK: slow_down_disk, JUMPING_CLOCK: start_clock_jumps}
 
 if __name__ == "__main__":
-    ODDITIES[sys.argv.pop(1)]()
+    HOST_FAULTS[sys.argv.pop(1)]()
     main(prog_name="multipaxos")

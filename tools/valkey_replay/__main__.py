@@ -10,8 +10,8 @@ from tempfile import mkdtemp
 
 import click
 import redis
-from tests.live.cluster import LiveCluster, keeping
-from tests.live.keepers import Keeper
+from tests.live.cluster import LiveCluster, running_quiet_cluster
+from tests.live.keepers import KeeperProcess
 from tools.valkey_replay.rounds import Round
 
 from multipaxos import connect
@@ -27,18 +27,18 @@ def main(seconds: float, seed: int, batches: int, late: float, without: str) -> 
     """Use the server on the PATH. The exit code is 1 if any data has differed."""
     directory, end = Path(mkdtemp(prefix="valkey-replay-")), time.monotonic() + seconds
     commands, rounds = Counter[str](), Counter[str]()
-    with keeping(directory, "dictionary") as cluster:
+    with running_quiet_cluster(directory, "dictionary") as cluster:
         for number in itertools.takewhile(lambda _: time.monotonic() < end, itertools.count(seed)):
-            played = Round(number, frozenset(without.lower().split(",")))
-            findings, log = _play(played, cluster, batches, late)
-            commands += played.counts
+            replay_round = Round(number, frozenset(without.lower().split(",")))
+            findings, log = _run_round(replay_round, cluster, batches, late)
+            commands += replay_round.counts
             needed_snapshot = any("has failed to apply it" in line for line in log)
             rounds[
                 "failed" if findings else "mended by a snapshot" if needed_snapshot else "equal"
             ] += 1
             if findings:
                 path = directory / f"seed-{number}.txt"
-                path.write_text("\n".join([*played.history, "".join(log), *findings]))
+                path.write_text("\n".join([*replay_round.history, "".join(log), *findings]))
                 print(f"{path}: {findings[0]:.300}", flush=True)
     print(f"{commands.total():,} commands of {len(commands)} kinds; rounds: {dict(rounds)}")
     if rounds["failed"]:
@@ -46,23 +46,23 @@ def main(seconds: float, seed: int, batches: int, late: float, without: str) -> 
     shutil.rmtree(directory)
 
 
-def _play(
-    played: Round, cluster: LiveCluster, batches: int, late: float
+def _run_round(
+    replay_round: Round, cluster: LiveCluster, batches: int, late: float
 ) -> tuple[list[str], list[str]]:
     """Return the findings of a round on a new Valkey, and the keepers' logs."""
-    primary, heir = (Keeper(["--config", cluster.config_path]) for _ in range(2))
+    primary, standby = (KeeperProcess(["--config", cluster.config_path]) for _ in range(2))
     with ExitStack() as stack:
         primary.start()
         stack.callback(primary.close)
-        stack.callback(lambda: hasattr(heir, "process") and heir.close())
+        stack.callback(lambda: hasattr(standby, "process") and standby.close())
         try:
             primary.wait_until_ready()
-            findings = played.play(primary, heir, batches=batches, late_seconds=late)
+            findings = replay_round.run(primary, standby, batches=batches, late_seconds=late)
         except (AssertionError, redis.RedisError) as error:
             findings = [f"not served: {error!r}"]
     with connect(cluster.addresses, timeout_seconds=60) as store:
         store.delete_prefix("valkey/")
-    return findings, primary.lines + heir.lines
+    return findings, primary.lines + standby.lines
 
 
 if __name__ == "__main__":

@@ -7,8 +7,8 @@ from random import Random
 from typing import Any
 
 import redis
-from tests.live.keepers import Keeper
-from tools.valkey_replay.writes import SHORT_SECONDS, Writes
+from tests.live.keepers import KeeperProcess
+from tools.valkey_replay.writes import SHORT_SECONDS, WriteGenerator
 
 DATABASES = range(3)
 READS = {
@@ -27,28 +27,33 @@ class Round:
     """The writes of one *seed*, without some commands."""
 
     def __init__(self, seed: int, without: frozenset[str] = frozenset()) -> None:
-        self._chance, self._without = Random(seed), without
+        self._rng, self._without = Random(seed), without
         self.history: list[str] = []
         self.counts = Counter[str]()
         """How often each command has succeeded."""
 
-    def play(
-        self, primary: Keeper, heir: Keeper, *, batches: int, late_seconds: float = 0
+    def run(
+        self,
+        primary: KeeperProcess,
+        standby: KeeperProcess,
+        *,
+        batches: int,
+        late_seconds: float = 0,
     ) -> list[str]:
-        """Start *heir* late, kill *primary*, and return the keys that differ."""
+        """Start *standby* late, kill *primary*, and return the keys that differ."""
         with _client(primary) as client:
             client.execute_command("FLUSHALL")
-            writes = Writes(client, self._chance, self._without)
+            writes = WriteGenerator(client, self._rng, self._without)
             for _ in range(batches):
                 self._send(client, writes.batch(time.time()))
         all_expired = time.time() + SHORT_SECONDS + late_seconds
         primary.wait(lambda: time.time() > all_expired)
-        before = data_at(primary)
-        heir.start()
-        heir.wait_until_ready()
-        primary.end()
-        heir.wait(lambda: heir.metric("primary") == 1)
-        after = data_at(heir)
+        before = dump_keys(primary)
+        standby.start()
+        standby.wait_until_ready()
+        primary.stop()
+        standby.wait(lambda: standby.metric("primary") == 1)
+        after = dump_keys(standby)
         keys = sorted(key for key in before | after if before.get(key) != after.get(key))
         return [f"{key}: {before.get(key)} has become {after.get(key)}" for key in keys]
 
@@ -62,35 +67,36 @@ class Round:
                 self.history.append(f"{time.time():.3f} {' '.join(command)} -> {reply!r}")
 
 
-def data_at(keeper: Keeper) -> dict[tuple[int, str], Any]:
+def dump_keys(keeper: KeeperProcess) -> dict[tuple[int, str], Any]:
     """Return all keys with their values and expiries."""
-    found = {}
+    entries = {}
     with _client(keeper) as client:
-        ask = client.execute_command
+        execute = client.execute_command
         for database in DATABASES:
-            ask("SELECT", database)
-            for key in ask("KEYS", "*"):
-                name, *options = READS.get(kind := ask("TYPE", key), ["DUMP"])
+            execute("SELECT", database)
+            for key in execute("KEYS", "*"):
+                name, *options = READS.get(kind := execute("TYPE", key), ["DUMP"])
                 # A hash whose fields have all expired may linger.
-                if (value := ask(name, key, *options)) not in ({}, None):
-                    found[database, key] = (
+                if (value := execute(name, key, *options)) not in ({}, None):
+                    entries[database, key] = (
                         value,
-                        ask("PEXPIRETIME", key),
-                        _more(ask, kind, key, value),
+                        execute("PEXPIRETIME", key),
+                        _read_metadata(execute, kind, key, value),
                     )
-    return found
+    return entries
 
 
-def _more(ask: Any, kind: str, key: str, value: Any) -> Any:
-    if kind == "hash" and ask("COMMAND INFO", "HPEXPIRETIME")[0]:
-        return ask("HPEXPIRETIME", key, "FIELDS", len(value), *sorted(value))
-    groups = ask("XINFO", "GROUPS", key) if kind == "stream" else ()
+def _read_metadata(execute: Any, kind: str, key: str, value: Any) -> Any:
+    if kind == "hash" and execute("COMMAND INFO", "HPEXPIRETIME")[0]:
+        return execute("HPEXPIRETIME", key, "FIELDS", len(value), *sorted(value))
+    groups = execute("XINFO", "GROUPS", key) if kind == "stream" else ()
     return [
-        (one["name"], one["last-delivered-id"], ask("XPENDING", key, one["name"])) for one in groups
+        (group["name"], group["last-delivered-id"], execute("XPENDING", key, group["name"]))
+        for group in groups
     ]
 
 
-def _client(keeper: Keeper) -> redis.Redis:
+def _client(keeper: KeeperProcess) -> redis.Redis:
     client = keeper.client(protocol=3, decode_responses=True, encoding="latin-1")
     client.response_callbacks.clear()
     return client

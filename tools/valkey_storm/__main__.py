@@ -8,9 +8,9 @@ from pathlib import Path
 from tempfile import mkdtemp
 
 import click
-from tools.valkey_storm.network import CUTS, enter_namespace
+from tools.valkey_storm.network import PARTITIONS, enter_namespace
 from tools.valkey_storm.odd_keeper import ALL_BUGS
-from tools.valkey_storm.storm import FAULTS, MOMENTS, BrokenPromiseError, Storm, storm_in
+from tools.valkey_storm.storm import FAULTS, TRIGGERS, Storm, ViolationError, running_storm
 
 
 @click.command(help=__doc__, context_settings={"show_default": True})
@@ -32,34 +32,34 @@ def main(
     bug: str | None,
 ) -> None:
     """Run the storm. The exit code is 1 if a promise was broken."""
-    chosen = [fault for fault in only or FAULTS if not (no_cuts and fault in CUTS)]
+    chosen = [fault for fault in only or FAULTS if not (no_cuts and fault in PARTITIONS)]
     if not chosen:
         raise click.UsageError("--no-cuts leaves none of these faults.")
-    if CUTS.keys() & chosen:
+    if PARTITIONS.keys() & chosen:
         enter_namespace()
     seed = secrets.randbelow(10**6) if seed is None else seed
     directory = Path(mkdtemp(prefix="valkey-storm-"))
     print(f"seed {seed}; unless all goes well, the logs stay in {directory}", flush=True)
     try:
-        with storm_in(directory, rate=rate, seed=seed, bug=bug or "none") as storm:
-            moments = _rage(storm, chosen, seconds, gap)
-            storm.audit()
-    except BrokenPromiseError as error:
+        with running_storm(directory, rate=rate, seed=seed, bug=bug or "none") as storm:
+            triggers = _inject_faults(storm, chosen, seconds, gap)
+            storm.verify()
+    except ViolationError as error:
         raise click.ClickException(str(error)) from error
     shutil.rmtree(directory)
-    print(f"Nothing was lost, stale or torn: {dict(storm.load.counts)}, faults {dict(moments)}")
+    print(f"Nothing was lost, stale or torn: {dict(storm.load.counts)}, faults {dict(triggers)}")
 
 
-def _rage(storm: Storm, chosen: list[str], seconds: float, gap: float) -> Counter[str]:
+def _inject_faults(storm: Storm, chosen: list[str], seconds: float, gap: float) -> Counter[str]:
     """Cause these faults in random rounds, and return how many have struck at each moment."""
-    began, moments, faults = time.monotonic(), Counter[str](), list[str]()
+    began, triggers, faults = time.monotonic(), Counter[str](), list[str]()
     while time.monotonic() < began + seconds:
-        faults = faults or storm.chance.sample(chosen, len(chosen))
-        fault, moment = faults.pop(), storm.chance.choice([*MOMENTS])
-        print(f"{time.monotonic() - began:6.0f} s  {fault} {moment}", flush=True)
-        moments[moment if storm.strike(fault, moment) else "at any time"] += 1
+        faults = faults or storm.rng.sample(chosen, len(chosen))
+        fault, trigger = faults.pop(), storm.rng.choice([*TRIGGERS])
+        print(f"{time.monotonic() - began:6.0f} s  {fault} {trigger}", flush=True)
+        triggers[trigger if storm.inject(fault, trigger) else "at any time"] += 1
         time.sleep(gap)
-    return moments
+    return triggers
 
 
 if __name__ == "__main__":

@@ -14,12 +14,12 @@ from dataclasses import dataclass
 from random import Random
 
 import redis
-from tests.live.keepers import Keeper
+from tests.live.keepers import KeeperProcess
 
 WRITERS = 6
-LONG_BYTES = 3 * 2**20
+LARGE_BYTES = 3 * 2**20
 """The filler of a long transaction, which the log takes in many pieces."""
-LONG_SHARE = 0.15
+LARGE_FRACTION = 0.15
 """This share of the first writer's transactions is long."""
 TIMEOUT_SECONDS = 10
 SCRIPT = """
@@ -51,14 +51,14 @@ class Account:
 class Load:
     """Writers at any of the *keepers*, and a reader and a subscriber at each."""
 
-    def __init__(self, keepers: Sequence[Keeper], *, rate: float, seed: int) -> None:
+    def __init__(self, keepers: Sequence[KeeperProcess], *, rate: float, seed: int) -> None:
         """Prepare for *rate* writes a second, and as many reads; nothing runs yet."""
         self.accounts = [Account(f"writer-{number}") for number in range(WRITERS)]
         self.violations: list[str] = []
         self.counts = Counter[str]()
-        self.heard = Counter[Keeper]()
+        self.messages_received = Counter[KeeperProcess]()
         """How many messages the subscriber at each keeper has got."""
-        self.avoided: Keeper | None = None
+        self.avoided: KeeperProcess | None = None
         """Writers do not connect to this keeper."""
         self.may_be_full = False
         """Whether a write may be refused for lack of room."""
@@ -87,29 +87,31 @@ class Load:
         """Read *account*, and judge the reply."""
         first_key, _, second_key = account.keys
         floor = account.seen
-        first, second = (int(each or 0) for each in client.mget(first_key, second_key))
+        first, second = (int(value or 0) for value in client.mget(first_key, second_key))
         if first != second:
             self.violations.append(f"torn transaction: {account.name} has {first} and {second}")
-        self._judge("read", account, first, floor)
+        self._check_number("read", account, first, floor)
 
-    def _judge(self, what: str, account: Account, number: int, floor: int) -> None:
+    def _check_number(self, what: str, account: Account, number: int, floor: int) -> None:
         with self._lock:
             if number < floor:
-                said = f"a {what} of {account.name} gave {number}, where {floor} was the least"
-                self.violations.append(f"lost write or stale read: {said}")
+                description = (
+                    f"a {what} of {account.name} gave {number}, where {floor} was the least"
+                )
+                self.violations.append(f"lost write or stale read: {description}")
             if number > account.at_most:
                 self.violations.append(f"repeated write: {account.name} has reached {number}")
             account.seen = max(account.seen, number)
             self.counts[f"{what}s"] += 1
 
     def _repeat(self, session: Callable[..., None], subject: object) -> None:
-        chance = Random(f"{self._seed} {len(self._threads)}")
+        rng = Random(f"{self._seed} {len(self._threads)}")
 
         def run() -> None:
             while not self._has_ended.wait(0.05):
                 try:
                     with suppress(redis.ConnectionError, redis.TimeoutError):
-                        session(subject, chance)
+                        session(subject, rng)
                 except Exception as error:  # noqa: BLE001 - whatever else is a finding
                     is_full = isinstance(error, redis.OutOfMemoryError) or "OOM" in str(error)
                     is_full |= "NOREPLICAS" in str(error)
@@ -119,37 +121,39 @@ class Load:
         self._threads.append(threading.Thread(target=run, daemon=True))
         self._threads[-1].start()
 
-    def _write(self, account: Account, chance: Random) -> None:
-        keeper = chance.choice(self._keepers)
+    def _write(self, account: Account, rng: Random) -> None:
+        keeper = rng.choice(self._keepers)
         with keeper.client(socket_timeout=TIMEOUT_SECONDS) as client:
-            while not self._has_ended.wait(chance.expovariate(self._rate / WRITERS)):
+            while not self._has_ended.wait(rng.expovariate(self._rate / WRITERS)):
                 self.may_write.wait()
                 if keeper is self.avoided:
                     return
-                is_long = account is self.accounts[0] and chance.random() < LONG_SHARE
-                filler = chance.randbytes(LONG_BYTES if is_long else chance.randrange(2000))
+                is_large = account is self.accounts[0] and rng.random() < LARGE_FRACTION
+                filler = rng.randbytes(LARGE_BYTES if is_large else rng.randrange(2000))
                 floor = account.seen + 1
                 account.at_most += 1
                 account.is_writing = True
                 try:
-                    number = chance.choice([_transaction, _script])(client, account, filler)
+                    number = rng.choice([_transaction, _script])(client, account, filler)
                 finally:
                     account.is_writing = False
-                self._judge("write", account, number, floor)
+                self._check_number("write", account, number, floor)
 
-    def _read(self, keeper: Keeper, chance: Random) -> None:
+    def _read(self, keeper: KeeperProcess, rng: Random) -> None:
         with keeper.client(socket_timeout=TIMEOUT_SECONDS) as client:
-            while not self._has_ended.wait(chance.expovariate(self._rate / len(self._keepers))):
-                self.check(client, chance.choice(self.accounts))
+            while not self._has_ended.wait(rng.expovariate(self._rate / len(self._keepers))):
+                self.check(client, rng.choice(self.accounts))
 
-    def _listen(self, keeper: Keeper, _: Random) -> None:
+    def _listen(self, keeper: KeeperProcess, _: Random) -> None:
         accounts = {account.keys[0].encode(): account for account in self.accounts}
         with keeper.client(socket_timeout=TIMEOUT_SECONDS) as client, client.pubsub() as messages:
             messages.subscribe(*accounts)
             while not self._has_ended.is_set():
-                if got := messages.get_message(ignore_subscribe_messages=True, timeout=0.5):
-                    self._judge("message", accounts[got["channel"]], int(got["data"]), 0)
-                    self.heard[keeper] += 1
+                if message := messages.get_message(ignore_subscribe_messages=True, timeout=0.5):
+                    self._check_number(
+                        "message", accounts[message["channel"]], int(message["data"]), 0
+                    )
+                    self.messages_received[keeper] += 1
 
 
 def _script(client: redis.Redis, account: Account, filler: bytes) -> int:

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 PROGRAMS = ("unshare", "ip", "nft")
-INSIDE = "VALKEY_STORM_NAMESPACE"
+NAMESPACE_VARIABLE = "VALKEY_STORM_NAMESPACE"
 """This variable has the id of the process that has entered the new namespace."""
 RETRANSMISSIONS = 4
 """With so few, Linux gives up a connection after seconds, as it usually does after minutes."""
@@ -23,65 +23,70 @@ SECONDS = (1, 3, 10)
 
 def enter_namespace() -> None:
     """Run this program again in a new network namespace, unless that has happened."""
-    if os.environ.get(INSIDE) != str(os.getpid()):
+    if os.environ.get(NAMESPACE_VARIABLE) != str(os.getpid()):
         if not all(map(shutil.which, PROGRAMS)):
             sys.exit(f"Cuts need {', '.join(PROGRAMS)}. Install them, or give --no-cuts.")
-        words = ["unshare", "--map-root-user", "--net", *sys.orig_argv]
-        os.execvpe(words[0], words, {**os.environ, INSIDE: str(os.getpid())})  # noqa: S606
+        command = ["unshare", "--map-root-user", "--net", *sys.orig_argv]
+        os.execvpe(command[0], command, {**os.environ, NAMESPACE_VARIABLE: str(os.getpid())})  # noqa: S606
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)  # noqa: S607
     Path("/proc/sys/net/ipv4/tcp_retries2").write_text(str(RETRANSMISSIONS))
 
 
-def source_of(number: int) -> str:
+def source_address(number: int) -> str:
     """Return the address from which the keeper with this *number* connects."""
     return f"127.0.1.{number + 1}"
 
 
 def cut_forwarding(storm: Any) -> None:
     """Cut a standby off from the primary, until the primary has dropped its connections."""
-    _cut(storm, _between(storm, storm.chance.choice(storm.others), [storm.primary.port]), (10, 15))
+    _drop_packets(
+        storm, _rules_between(storm, storm.rng.choice(storm.others), [storm.primary.port]), (10, 15)
+    )
 
 
 def isolate_keeper(storm: Any) -> None:
     """Cut any keeper off from the servers and the other keepers. Its own clients still reach it."""
-    keeper = storm.chance.choice([storm.primary, *storm.keepers])
-    others = [one for one in storm.keepers if one is not keeper]
+    keeper = storm.rng.choice([storm.primary, *storm.keepers])
+    others = [other for other in storm.keepers if other is not keeper]
     ports = [server.client.port for server in storm.cluster.config.servers.values()]
-    rules = _between(storm, keeper, [*ports, *(one.port for one in others)])
-    _cut(storm, rules + [rule for one in others for rule in _between(storm, one, [keeper.port])])
+    rules = _rules_between(storm, keeper, [*ports, *(other.port for other in others)])
+    _drop_packets(
+        storm,
+        rules + [rule for other in others for rule in _rules_between(storm, other, [keeper.port])],
+    )
 
 
 def cut_one_way(storm: Any) -> None:
     """Lose all that the primary sends to the servers, or all that they send to it."""
     ports = [server.client.port for server in storm.cluster.config.servers.values()]
-    _cut(storm, [storm.chance.choice(_between(storm, storm.primary, ports))])
+    _drop_packets(storm, [storm.rng.choice(_rules_between(storm, storm.primary, ports))])
 
 
 def isolate_server(storm: Any) -> None:
     """Cut a server off from its peers, while the keepers still reach it."""
-    port = storm.chance.choice([*storm.cluster.config.servers.values()]).peer.port
-    _cut(storm, [f"th dport {port}", f"th sport {port}"])
+    port = storm.rng.choice([*storm.cluster.config.servers.values()]).peer.port
+    _drop_packets(storm, [f"th dport {port}", f"th sport {port}"])
 
 
-CUTS = {
+PARTITIONS = {
     cut.__name__.replace("_", "-"): cut
     for cut in (cut_forwarding, isolate_keeper, cut_one_way, isolate_server)
 }
 
 
-def _between(storm: Any, keeper: object, ports: Iterable[int]) -> list[str]:
+def _rules_between(storm: Any, keeper: object, ports: Iterable[int]) -> list[str]:
     """Return the rules for the packets from *keeper* to these *ports*, and for the replies."""
-    source, listed = source_of(storm.keepers.index(keeper)), ", ".join(map(str, ports))
+    source, listed = source_address(storm.keepers.index(keeper)), ", ".join(map(str, ports))
     return [f"ip saddr {source} th dport {{{listed}}}", f"ip daddr {source} th sport {{{listed}}}"]
 
 
-def _cut(storm: Any, rules: Iterable[str], seconds: tuple[int, ...] = SECONDS) -> None:
+def _drop_packets(storm: Any, rules: Iterable[str], seconds: tuple[int, ...] = SECONDS) -> None:
     drops = "".join(f"{rule} drop;" for rule in rules)
     _nft(f"table ip storm {{ chain in {{ type filter hook input priority 0; {drops} }}; }}")
-    time.sleep(storm.chance.choice(seconds))
+    time.sleep(storm.rng.choice(seconds))
     _nft("delete table ip storm")
 
 
 def _nft(text: str) -> None:
-    assert os.environ.get(INSIDE) == str(os.getpid()), "cuts need the namespace"
+    assert os.environ.get(NAMESPACE_VARIABLE) == str(os.getpid()), "cuts need the namespace"
     subprocess.run(["nft", "--file", "-"], input=f"{text}\n", text=True, check=True)  # noqa: S607

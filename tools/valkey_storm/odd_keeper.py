@@ -15,22 +15,22 @@ from threading import Event
 from typing import Any
 
 from multipaxos.cli import main
-from multipaxos.client.asynchronous import AsyncShell
+from multipaxos.client.transport.asyncio_backend import AsyncioBackend
 from multipaxos.valkey import term
-from multipaxos.valkey.port import Port
-from multipaxos.valkey.primary import Gate
+from multipaxos.valkey.client_port import KeeperPort
+from multipaxos.valkey.primary import OutputGate
 from multipaxos.valkey.stored_log import StoredLog
 from multipaxos.valkey.term import Term
 
 
 def _early_reply(patch: Callable[..., None]) -> None:
-    hold = Gate.hold
+    hold = OutputGate.hold
 
-    def pass_at_once(gate: Gate, deliver: Callable[[bytes], None], output: bytes) -> None:
+    def pass_at_once(gate: OutputGate, deliver: Callable[[bytes], None], output: bytes) -> None:
         deliver(output)
         hold(gate, lambda _: None, output)
 
-    patch(Gate, "hold", pass_at_once)
+    patch(OutputGate, "hold", pass_at_once)
 
 
 def _unchecked_read(patch: Callable[..., None]) -> None:
@@ -50,14 +50,14 @@ def _long_lease(patch: Callable[..., None]) -> None:
 
 
 def _no_keepalive(patch: Callable[..., None]) -> None:
-    dial = Port._dial_keeper
+    dial = KeeperPort._dial_keeper
 
-    async def unwatched(port: Port, *arguments: Any) -> Any:
+    async def dial_without_keepalive(port: KeeperPort, *arguments: Any) -> Any:
         end = await dial(port, *arguments)
         end.transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 0)
         return end
 
-    patch(Port, "_dial_keeper", unwatched)
+    patch(KeeperPort, "_dial_keeper", dial_without_keepalive)
 
 
 BUGS = {
@@ -71,22 +71,22 @@ ALL_BUGS = BUGS | {"no-keepalive": _no_keepalive}
 """Those, and the one that shows only on real sockets."""
 
 
-def _allow_cuts() -> None:
-    cut, read, write = Event(), AsyncShell._read, AsyncShell._write
+def _install_partition_signals() -> None:
+    partitioned, read, write = Event(), AsyncioBackend._read, AsyncioBackend._write
 
-    async def lossy_write(shell: AsyncShell, *arguments: Any) -> None:
-        if not cut.is_set():
-            await write(shell, *arguments)
+    async def lossy_write(backend: AsyncioBackend, *arguments: Any) -> None:
+        if not partitioned.is_set():
+            await write(backend, *arguments)
 
-    async def lossy_read(shell: AsyncShell, *arguments: Any) -> bytes:
-        received = await read(shell, *arguments)
-        if cut.is_set():
+    async def lossy_read(backend: AsyncioBackend, *arguments: Any) -> bytes:
+        received = await read(backend, *arguments)
+        if partitioned.is_set():
             raise TimeoutError
         return received
 
-    AsyncShell._write, AsyncShell._read = lossy_write, lossy_read
-    signal.signal(signal.SIGUSR1, lambda *_: cut.set())
-    signal.signal(signal.SIGUSR2, lambda *_: cut.clear())
+    AsyncioBackend._write, AsyncioBackend._read = lossy_write, lossy_read
+    signal.signal(signal.SIGUSR1, lambda *_: partitioned.set())
+    signal.signal(signal.SIGUSR2, lambda *_: partitioned.clear())
 
 
 def _connect_from(source: str) -> None:
@@ -104,5 +104,5 @@ if __name__ == "__main__":
     if (bug := sys.argv.pop(1)) != "none":
         ALL_BUGS[bug](setattr)
     _connect_from(sys.argv.pop(1))
-    _allow_cuts()
+    _install_partition_signals()
     main(prog_name="multipaxos")

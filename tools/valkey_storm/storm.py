@@ -8,22 +8,22 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from random import Random
 
-from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, keeping
-from tests.live.keepers import Keeper, primary_among
-from tools.valkey_storm import fullness, network
-from tools.valkey_storm.fullness import SERVER_OPTIONS
+from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_quiet_cluster
+from tests.live.keepers import KeeperProcess, wait_for_primary
+from tools.valkey_storm import exhaustion, network
+from tools.valkey_storm.exhaustion import SERVER_OPTIONS
 from tools.valkey_storm.load import Load
 
 from multipaxos import ClientError, connect
 from multipaxos.instruments.cli.processes import wait_until
-from multipaxos.valkey.records import Head, Keys, decode_head
+from multipaxos.valkey.stored_format import LogHead, StorageKeys, decode_head
 
 KEEPERS = 3
 REPLIES_AFTER = 30
 """So many writes, and so many reads, show that the clients are served again."""
-DEAF_SECONDS_MAX = 90.0
-MOMENT_SECONDS_MAX = 10.0
-MOMENTS: dict[str, Callable[[Head], object]] = {
+MESSAGE_WAIT_SECONDS_MAX = 90.0
+TRIGGER_WAIT_SECONDS_MAX = 10.0
+TRIGGERS: dict[str, Callable[[LogHead], object]] = {
     "at any time": lambda _: True,
     "within a long transaction": lambda head: head.pieces.incomplete,
     "during a snapshot": lambda head: head.parts.incomplete,
@@ -31,29 +31,31 @@ MOMENTS: dict[str, Callable[[Head], object]] = {
 """When a fault may strike, each with what the head then shows."""
 
 
-class BrokenPromiseError(Exception):
+class ViolationError(Exception):
     """A client has seen something that it must not."""
 
 
 class Storm:
     """Each method in FAULTS causes a fault, waits until it has had its effect, and repairs it."""
 
-    def __init__(self, cluster: LiveCluster, keepers: list[Keeper], load: Load, seed: int) -> None:
+    def __init__(
+        self, cluster: LiveCluster, keepers: list[KeeperProcess], load: Load, seed: int
+    ) -> None:
         self.cluster, self.keepers, self.load = cluster, keepers, load
-        self.chance = Random(seed)
+        self.rng = Random(seed)
 
-    def strike(self, fault: str, moment: str = "at any time") -> bool:
-        """Cause *fault*, and tell whether the *moment* came for it. Raises BrokenPromiseError."""
+    def inject(self, fault: str, trigger: str = "at any time") -> bool:
+        """Cause *fault*, and tell whether the *trigger* came for it. Raises BrokenPromiseError."""
         for keeper in self.keepers:
             keeper.wait_until_ready()
-        self.primary = primary_among(self.keepers)
-        self.others = [one for one in self.keepers if one is not self.primary]
-        has_come = self._await(MOMENTS[moment])
+        self.primary = wait_for_primary(self.keepers)
+        self.others = [other for other in self.keepers if other is not self.primary]
+        was_triggered = self._await_trigger(TRIGGERS[trigger])
         FAULTS[fault](self)
         self.load.avoided = None
         self.await_replies()
         self._await_messages()
-        return has_come
+        return was_triggered
 
     def await_replies(self) -> None:
         """Wait until writers and readers are served."""
@@ -68,20 +70,20 @@ class Storm:
             seconds=2 * WAIT_SECONDS_MAX,
         )
         if load.violations or not is_served:
-            raise BrokenPromiseError(load.violations[0] if is_served else "nobody is served")
+            raise ViolationError(load.violations[0] if is_served else "nobody is served")
 
-    def audit(self) -> None:
+    def verify(self) -> None:
         """Kill all keepers, and check what a new one loads from the cluster."""
         self.load.end()
         for keeper in self.keepers:
-            keeper.end()
+            keeper.stop()
         self.keepers[0].start()
         self.keepers[0].wait_until_ready()
         with self.keepers[0].client() as client:
             for account in self.load.accounts:
                 self.load.check(client, account)
         if self.load.violations:
-            raise BrokenPromiseError(self.load.violations[0])
+            raise ViolationError(self.load.violations[0])
 
     def kill_primary(self) -> None:
         """Kill the primary's keeper."""
@@ -93,7 +95,7 @@ class Storm:
 
     def kill_standby(self) -> None:
         """Kill a standby's keeper."""
-        self._restart([self.chance.choice(self.others)], signal.SIGKILL)
+        self._restart([self.rng.choice(self.others)], signal.SIGKILL)
 
     def kill_all_keepers(self) -> None:
         """Leave nothing but the cluster."""
@@ -101,14 +103,14 @@ class Storm:
 
     def kill_valkey(self) -> None:
         """Kill the Valkey of the primary or of a standby."""
-        self.chance.choice([self.primary, self.others[0]]).signal_valkey(signal.SIGKILL)
+        self.rng.choice([self.primary, self.others[0]]).signal_valkey(signal.SIGKILL)
         time.sleep(1)
 
     def freeze_valkey(self) -> None:
         """Freeze any Valkey, sometimes for longer than its keeper waits."""
-        keeper = self.chance.choice([self.primary, self.others[0]])
+        keeper = self.rng.choice([self.primary, self.others[0]])
         keeper.signal_valkey(signal.SIGSTOP)
-        time.sleep(self.chance.choice([1, 3, 5, 35]))
+        time.sleep(self.rng.choice([1, 3, 5, 35]))
         keeper.signal_valkey(signal.SIGCONT)
 
     def freeze_primary(self) -> None:
@@ -128,57 +130,58 @@ class Storm:
 
     def disturb_keeper(self) -> None:
         """Freeze any keeper or cut it off, for about as long as a standby waits."""
-        process = self.chance.choice(self.keepers).process
+        process = self.rng.choice(self.keepers).process
         signals = [(signal.SIGSTOP, signal.SIGCONT), (signal.SIGUSR1, signal.SIGUSR2)]
-        begin, end = self.chance.choice(signals)
+        begin, end = self.rng.choice(signals)
         process.send_signal(begin)
-        time.sleep(self.chance.uniform(1, 3))
+        time.sleep(self.rng.uniform(1, 3))
         process.send_signal(end)
 
     def kill_servers(self) -> None:
         """Kill one of our servers, or all."""
-        uids = self.chance.sample(UIDS, self.chance.choice([1, 1, 3]))
+        uids = self.rng.sample(UIDS, self.rng.choice([1, 1, 3]))
         self.cluster.kill(*uids)
         self.cluster.start(*uids, options=SERVER_OPTIONS)
-        self.cluster.wait_until_all_vote(*UIDS)
+        self.cluster.wait_until_serving(*UIDS)
 
     def freeze_servers(self) -> None:
         """Freeze one of our servers, or a majority."""
-        uids = self.chance.sample(UIDS, self.chance.choice([1, 1, 2]))
+        uids = self.rng.sample(UIDS, self.rng.choice([1, 1, 2]))
         for uid in uids:
-            self.cluster.processes[uid].stop()
-        time.sleep(self.chance.uniform(1, 6))
+            self.cluster.processes[uid].pause()
+        time.sleep(self.rng.uniform(1, 6))
         for uid in uids:
-            self.cluster.processes[uid].go_on()
+            self.cluster.processes[uid].resume()
 
     def _await_messages(self) -> None:
         """Wait until each subscriber gets a message, on its old connection or a new one."""
-        heard, before = self.load.heard, self.load.heard.copy()
+        received, before = self.load.messages_received, self.load.messages_received.copy()
         if not wait_until(
-            lambda: all(heard[one] > before[one] for one in self.keepers), seconds=DEAF_SECONDS_MAX
+            lambda: all(received[keeper] > before[keeper] for keeper in self.keepers),
+            seconds=MESSAGE_WAIT_SECONDS_MAX,
         ):
-            raise BrokenPromiseError("a subscriber is connected, but deaf")
+            raise ViolationError("a subscriber is connected, but deaf")
 
-    def _restart(self, keepers: list[Keeper], number: int) -> None:
+    def _restart(self, keepers: list[KeeperProcess], number: int) -> None:
         for keeper in keepers:
-            keeper.end(number)
+            keeper.stop(number)
         for keeper in keepers:
             keeper.start()
 
     def _replace_primary(self, begin: int, end: int) -> None:
         self.primary.process.send_signal(begin)
-        primary_among(self.others)
+        wait_for_primary(self.others)
         self.load.may_write.set()
         before = self.load.counts["writes"]
         wait_until(lambda: self.load.counts["writes"] > before + REPLIES_AFTER, seconds=30)
         self.primary.process.send_signal(end)
 
-    def _await(self, moment: Callable[[Head], object]) -> bool:
-        key, deadline = Keys("default").head, time.monotonic() + MOMENT_SECONDS_MAX
+    def _await_trigger(self, trigger: Callable[[LogHead], object]) -> bool:
+        key, deadline = StorageKeys("default").head, time.monotonic() + TRIGGER_WAIT_SECONDS_MAX
         try:
             with connect(self.cluster.addresses) as store:
                 while time.monotonic() < deadline:
-                    if (head := decode_head(store.get(key), key)) and moment(head):
+                    if (head := decode_head(store.get(key), key)) and trigger(head):
                         return True
                     time.sleep(0.02)
         except ClientError:
@@ -201,25 +204,28 @@ FAULTS: dict[str, Callable[[Storm], None]] = {
         Storm.freeze_valkey,
         Storm.kill_servers,
         Storm.freeze_servers,
-        fullness.fill_quota,
-        fullness.fill_reserve,
-        fullness.fill_memory,
-        fullness.fill_clients,
+        exhaustion.fill_quota,
+        exhaustion.fill_reserve,
+        exhaustion.fill_memory,
+        exhaustion.fill_clients,
     )
-} | network.CUTS
+} | network.PARTITIONS
 
 
 @contextmanager
-def storm_in(directory: Path, *, rate: float, seed: int, bug: str = "none") -> Iterator[Storm]:
+def running_storm(directory: Path, *, rate: float, seed: int, bug: str = "none") -> Iterator[Storm]:
     """Start all processes and clients, and end them in any case."""
     program = [sys.executable, str(Path(__file__).with_name("odd_keeper.py")), bug]
-    with keeping(directory, "dictionary") as cluster, ExitStack() as stack:
+    with running_quiet_cluster(directory, "dictionary") as cluster, ExitStack() as stack:
         # One keeper confirms its reads at the cluster, unless the bug is in the lease.
         leases = [
             ["--lease-reads"] * bool(number or bug == "long-lease") for number in range(KEEPERS)
         ]
         keepers = [
-            Keeper(["--config", cluster.config_path, *lease], [*program, network.source_of(number)])
+            KeeperProcess(
+                ["--config", cluster.config_path, *lease],
+                [*program, network.source_address(number)],
+            )
             for number, lease in enumerate(leases)
         ]
         load = Load(keepers, rate=rate, seed=seed)
@@ -234,5 +240,5 @@ def storm_in(directory: Path, *, rate: float, seed: int, bug: str = "none") -> I
         yield storm
 
 
-def _save_log(keeper: Keeper, path: Path) -> None:
+def _save_log(keeper: KeeperProcess, path: Path) -> None:
     path.write_text("".join(keeper.lines))

@@ -24,9 +24,11 @@ class CatchUpHooks(ChainPosition):
             self._refuse_instance(envelope, Reason.AHEAD, "to come")
         self.ask_for_help(envelope.sender)
 
-    def _refuse_instance(self, envelope: Envelope, reason: Reason, words: str) -> None:
-        asked = envelope.instance
-        refusal = Refusal(reason, f"link {asked} is {words} here", {"asked": asked})
+    def _refuse_instance(self, envelope: Envelope, reason: Reason, link_status: str) -> None:
+        requested_link = envelope.instance
+        refusal = Refusal(
+            reason, f"link {requested_link} is {link_status} here", {"asked": requested_link}
+        )
         self.note_refusal(envelope.message, refusal, sender=envelope.sender)
 
     def receive_sync(self, envelope: Envelope, message: Sync) -> None:  # noqa: ARG002 - for strategies

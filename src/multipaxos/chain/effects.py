@@ -13,9 +13,9 @@ from typing_extensions import override
 
 from composable_paxos import PeerID
 from multipaxos.chain.events import Event
+from multipaxos.chain.fast_dataclass import fast_dataclass
 from multipaxos.chain.links import DecidedLink, DurableState, Link, Outcome, RequestID, Update
 from multipaxos.chain.messages import Envelope
-from multipaxos.chain.record import record
 from multipaxos.machines.charter import Charter
 from multipaxos.machines.state_machine import Change, Command, State, StateMachine
 
@@ -78,7 +78,7 @@ def timer_method(timer: Timer) -> str:
     return f"timeout_{timer.replace(' ', '_').replace('-', '_')}"
 
 
-@record
+@fast_dataclass
 class Save:
     """
     Make *state* durable, and with it append the links *decided* since the last save to the history.
@@ -90,7 +90,7 @@ class Save:
     decided: tuple[DecidedLink, ...] = ()
 
 
-@record
+@fast_dataclass
 class Answer:
     """Tell this server's client of *request_id* the outcome."""
 
@@ -98,7 +98,7 @@ class Answer:
     outcome: Outcome
 
 
-@record
+@fast_dataclass
 class LocalRead:
     """
     A master's read without a round. It is good if *lease* still runs after the value was read.
@@ -115,7 +115,7 @@ class LocalRead:
     lease: Timer
 
 
-@record
+@fast_dataclass
 class Changes:
     """
     What *link* changed in the state, in order.
@@ -129,15 +129,15 @@ class Changes:
     keys: ClassVar = None
 
 
-class Applied(NamedTuple):
+class AppliedCommands(NamedTuple):
     """
     The *commands* that *link* applied to the state *before*, with *machine* at *time*.
 
     :func:`multipaxos.machines.state_machine.changes_of` computes their changes on demand. That is
     quicker with the state *after* them. They change no other *keys*. Either is None if not at hand.
-    With *is_routine*, they have replaced only short values. Beside the entries of their keys, they
-    have replaced *page_bytes* of collections. The changes of a long link may be *found* already.
-    *cleared* has the numbers of the databases that they have flushed.
+    With *has_only_small_overwrites*, they have replaced only short values. Beside the entries of their keys, they
+    have replaced *replaced_page_bytes* of collections. The changes of a long link may be *precomputed_changes* already.
+    *flushed_databases* has the numbers of the databases that they have flushed.
     """
 
     link: int
@@ -147,10 +147,10 @@ class Applied(NamedTuple):
     time: int
     after: State = None
     keys: tuple[str, ...] | None = None
-    is_routine: bool = False
-    page_bytes: int = 0
-    found: tuple[Change, ...] | None = None
-    cleared: frozenset[int] = frozenset()
+    has_only_small_overwrites: bool = False
+    replaced_page_bytes: int = 0
+    precomputed_changes: tuple[Change, ...] | None = None
+    flushed_databases: frozenset[int] = frozenset()
 
 
 @dataclass(init=False)
@@ -159,7 +159,7 @@ class Outbox:
     The effects of one event, gathered while it lasts.
 
     - *before_save*: the effects that overtake the save.
-    - *is_save_long*: true if the save has a large snapshot that another server has sent.
+    - *is_save_large*: true if the save has a large snapshot that another server has sent.
     - *timers*: the seconds of each, from the start of the event; None cancels it.
     - *learned*: the links that were applied, even if they changed nothing.
     - *charter*: set when the members or the rules change.
@@ -168,14 +168,14 @@ class Outbox:
 
     before_save: "Outbox | None" = None
     save: Save | None = None
-    is_save_long: bool = False
+    is_save_large: bool = False
     events: tuple[Event, ...] = ()
     send: tuple[Envelope, ...] = ()
     timers: dict[Timer, float | None] = field(default_factory=dict)
     learned: tuple[Link, ...] = ()
     answers: tuple[Answer, ...] = ()
     reads: tuple[LocalRead, ...] = ()
-    changes: tuple[Changes | Applied, ...] = ()
+    changes: tuple[Changes | AppliedCommands, ...] = ()
     charter: Charter | None = None
     warning: str | None = None
     halt: str | None = None

@@ -5,8 +5,8 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from composable_paxos import Message
+from multipaxos.chain.fast_dataclass import fast_dataclass
 from multipaxos.chain.messages import ChainMessage
-from multipaxos.chain.record import record
 
 
 class EventKind(StrEnum):
@@ -33,7 +33,7 @@ class EventKind(StrEnum):
     DIFFERS = "differs"
 
 
-@record
+@fast_dataclass
 class Event:
     """
     One trace event, with the *details* that docs/reference/trace.md lists for its *kind*.
@@ -51,7 +51,7 @@ class Event:
         return self.template.format_map(self.details)
 
 
-def literally(text: str) -> str:
+def escape_template(text: str) -> str:
     """Escape *text* for use as a template."""
     return text.replace("{", "{{").replace("}", "}}")
 
@@ -85,7 +85,7 @@ class Refusal:
     details: Mapping[str, object] = field(default_factory=dict)
 
 
-def name_of(message: Message | ChainMessage) -> str:
+def message_label(message: Message | ChainMessage) -> str:
     """Return the name of *message*, with its proposal if it has one: ``Accept 1.A``."""
     proposal_id = getattr(message, "proposal_id", None)
     name = type(message).__name__

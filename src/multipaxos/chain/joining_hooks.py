@@ -16,9 +16,9 @@ from multipaxos.chain.messages import (
     WhereAreYou,
 )
 from multipaxos.chain.request_queue import RequestQueue
-from multipaxos.chain.succession import Successor, origin_of_copy, successor_of
+from multipaxos.chain.successor_chains import SuccessorChain, as_successor, origin_of_copy
 from multipaxos.machines.charter import QUOTA_MIB_DEFAULT, Rules, version_of_machine
-from multipaxos.machines.version_gates import Since
+from multipaxos.machines.version_gates import SinceVersion
 
 
 class JoiningHooks(RequestQueue):
@@ -36,7 +36,7 @@ class JoiningHooks(RequestQueue):
         self.backup: Backup | None = None
         self.wall_microseconds = 0
         self.holds_version = False
-        self.superseded_by: Successor | None = None
+        self.superseded_by: SuccessorChain | None = None
         """The chain that this server has halted for."""
         self.told_by = ""
         """The name or the address of the server that has told it of that chain."""
@@ -59,7 +59,7 @@ class JoiningHooks(RequestQueue):
         """Record a peer's position, unless it answers an earlier life of this server."""
         if message.asked_in == self.birth:
             self.whereabouts[envelope.sender] = message
-        if successor := successor_of(message.founding, message.may_have_voted_on):
+        if successor := as_successor(message.founding, message.may_have_voted_on):
             self.hear_of_successor(successor, told_by=envelope.sender)
 
     def release_for(self, chain_id: str) -> int:
@@ -87,8 +87,10 @@ class JoiningHooks(RequestQueue):
 
     def newborn(self) -> Founders:
         """Return the voters that answered, and this one, each with its present life."""
-        born = {uid: at.birth for uid, at in self.whereabouts.items() if uid in self.voters}
-        return tuple(sorted({**born, self.uid: self.birth}.items()))
+        incarnations = {
+            uid: position.birth for uid, position in self.whereabouts.items() if uid in self.voters
+        }
+        return tuple(sorted({**incarnations, self.uid: self.birth}.items()))
 
     def may_found_yet(self) -> bool:
         """Tell whether to found a chain once no configured server knows one. True by default."""
@@ -103,7 +105,7 @@ class JoiningHooks(RequestQueue):
     def first_rules(self) -> Rules:
         """Return the initial rules of a new or upgraded chain: the newest that all servers know."""
         machine, sessions_max = self.newest_machine, self.settings.sessions_max
-        releases = [at.release for at in self.whereabouts.values()]
+        releases = [position.release for position in self.whereabouts.values()]
         release = min(releases, default=RELEASE) if self.founding is None else CHARTER_RELEASE
         if machine.is_built_in:
             version = self.version_known_in(release)
@@ -115,7 +117,7 @@ class JoiningHooks(RequestQueue):
 
     def version_known_in(self, release: int) -> int:
         """Return the newest version of a built-in machine that servers of *release* have."""
-        return min(self.newest_machine.version, max(release, Since.TRANSACTIONS))
+        return min(self.newest_machine.version, max(release, SinceVersion.TRANSACTIONS))
 
     def begin_life(self) -> None:
         """Stop being memoryless: this server votes, or knows the chain."""
@@ -153,21 +155,21 @@ class JoiningHooks(RequestQueue):
             return None
         if isinstance(message, WhereAreYou | IAmAt):
             return None
-        if self.memoryless and not _is_for_newcomers(envelope):
+        if self.memoryless and not _is_for_empty_server(envelope):
             return Refusal(Reason.NO_MEMORY, "this server has no memory yet")
         if isinstance(message, Accept) and envelope.instance == self.instance == 0:
-            why_not = self._objection_to(message.value)
+            why_not = self._why_invalid_first_link(message.value)
             if why_not:
-                words = f"{envelope.sender} founds a chain {why_not}"
-                return Refusal(Reason.FOUNDERS, words)
+                explanation = f"{envelope.sender} founds a chain {why_not}"
+                return Refusal(Reason.FOUNDERS, explanation)
         is_same = theirs in ("", self.chain_id) or not self.chain_id
         if is_same or isinstance(message, OtherChain):
             return None
         self.send(envelope.sender, OtherChain())
-        words = f"it speaks of chain {theirs}, this is chain {self.chain_id}"
-        return Refusal(Reason.OTHER_CHAIN, words, {"chain": theirs})
+        explanation = f"it speaks of chain {theirs}, this is chain {self.chain_id}"
+        return Refusal(Reason.OTHER_CHAIN, explanation, {"chain": theirs})
 
-    def _objection_to(self, link: Link) -> str:
+    def _why_invalid_first_link(self, link: Link) -> str:
         """Return what is wrong with *link* as link 0; empty if nothing is."""
         if not isinstance(link, Founding) or link.rules is None:
             return "as older versions do"
@@ -180,7 +182,7 @@ class JoiningHooks(RequestQueue):
         if envelope.chain_id != self.chain_id:
             self.ask_where(envelope.sender)
 
-    def hear_of_successor(self, successor: Successor, *, told_by: str) -> None:
+    def hear_of_successor(self, successor: SuccessorChain, *, told_by: str) -> None:
         """
         Halt if *successor* came after this server's chain, even if a quorum is left (OneChain).
 
@@ -194,7 +196,7 @@ class JoiningHooks(RequestQueue):
                 f"Chain {self.chain_id} was given up: an operator has recovered or restored the "
                 f"cluster as chain {successor.chain_id}. This server keeps its state, at link "
                 f"{self.instance}, but what only that has is not in the new chain. "
-                f"{how_to_join(self.uid)}. If the recovery was a mistake, see 'Undo a recovery' in "
+                f"{rejoin_instructions(self.uid)}. If the recovery was a mistake, see 'Undo a recovery' in "
                 "the manual"
             )
 
@@ -202,7 +204,7 @@ class JoiningHooks(RequestQueue):
         """Begin another chain with this server's state, alone. It must know a chain."""
 
 
-def how_to_join(uid: PeerID) -> str:
+def rejoin_instructions(uid: PeerID) -> str:
     """Say how the server *uid* gets from its own chain to that of the others."""
     return (
         "To let it join the others, move its state file to a safe place, keep it, and start the "
@@ -211,7 +213,7 @@ def how_to_join(uid: PeerID) -> str:
     )
 
 
-def _is_for_newcomers(envelope: Envelope) -> bool:
+def _is_for_empty_server(envelope: Envelope) -> bool:
     """Tell whether *envelope* founds a chain, or carries its whole state."""
     if isinstance(envelope.message, Prepare | Accept):
         return envelope.instance == 0

@@ -9,7 +9,7 @@ from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import Chosen, Link
 from multipaxos.chain.messages import Answered, Envelope, Forward
 from multipaxos.chain.request_queue import RequestQueue
-from multipaxos.machines.charter import named_by
+from multipaxos.machines.charter import admitted_by
 from multipaxos.machines.state_machine import Command, Result
 
 K = TypeVar("K")
@@ -48,8 +48,10 @@ class LeaderHooks(RequestQueue):
         """
         if uid == self.uid:
             return not self.memoryless and self.is_member and self.instance >= self.votes_from
-        asks = (update.command for update in self.queue.values())
-        return uid in self.voters and not any(named_by(command) == uid for command in asks)
+        queued_commands = (update.command for update in self.queue.values())
+        return uid in self.voters and not any(
+            admitted_by(command) == uid for command in queued_commands
+        )
 
     # -- handing over ------------------------------------------------------------------------------
 
@@ -88,7 +90,7 @@ class LeaderHooks(RequestQueue):
 
     # -- leases and local reads --------------------------------------------------------------------
 
-    def _time_next_lease(self) -> Timer:
+    def _start_next_lease_timer(self) -> Timer:
         """Start the spare one of the two lease timers, before the request leaves; return it."""
         timer = Timer.LEASE_RIGHT if self.lease is Timer.LEASE_LEFT else Timer.LEASE_LEFT
         held_seconds = self.settings.held_lease_seconds

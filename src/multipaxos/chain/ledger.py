@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from typing import NamedTuple
 
-from multipaxos.chain.effects import Applied
+from multipaxos.chain.effects import AppliedCommands
 from multipaxos.chain.links import (
     FORGOTTEN,
     Chosen,
@@ -22,7 +22,7 @@ from multipaxos.chain.links import (
 )
 from multipaxos.chain.proxy_sessions import (
     NO_SESSIONS,
-    OF_PROXY,
+    PROXY_CLIENT_PREFIX,
     ProxySession,
     ProxySessions,
 )
@@ -31,18 +31,18 @@ from multipaxos.machines.charter import (
     Charter,
     Member,
     Rules,
-    amend,
+    apply_charter_command,
     version_of_machine,
 )
-from multipaxos.machines.execution.applying import Application, apply_within
-from multipaxos.machines.execution.flushes import cleared_by, flushed_by
-from multipaxos.machines.execution.pipelined import for_brief_reads
-from multipaxos.machines.keyspace.flat import flat
+from multipaxos.machines.execution.applying import ApplyOutcome, apply_within_quota
+from multipaxos.machines.execution.flushes import flush_changes, flushed_databases
+from multipaxos.machines.execution.pipelined import for_quick_reads
+from multipaxos.machines.keyspace.flat_view import flatten_databases
 from multipaxos.machines.requests import (
     RESULT_CHARACTERS_MAX,
     has_separate_results,
-    kept_of,
     needs_link,
+    result_to_remember,
 )
 from multipaxos.machines.state_machine import (
     Command,
@@ -52,8 +52,12 @@ from multipaxos.machines.state_machine import (
     apply_safely,
     digest_after,
 )
-from multipaxos.machines.texts.sizes import characters_of
-from multipaxos.machines.versions.conversions import SWITCHED, is_too_late, needs_no_conversion
+from multipaxos.machines.texts.sizes import result_characters
+from multipaxos.machines.versions.conversions import (
+    VERSION_SWITCHED,
+    has_outdated_encoding,
+    needs_no_conversion,
+)
 
 WRITTEN_KEYS_MAX = 256 * 1024
 """
@@ -64,13 +68,13 @@ lease.
 """
 
 
-class Effect(NamedTuple):
+class LinkEffect(NamedTuple):
     """What a link does: the *snapshot* after it, its requests' *outcomes*, and any *changes*."""
 
     snapshot: Snapshot
     outcomes: tuple[tuple[RequestID, Outcome], ...] = ()
-    changes: tuple[Applied, ...] = ()
-    written: AbstractSet[str] | None = frozenset()
+    changes: tuple[AppliedCommands, ...] = ()
+    written_keys: AbstractSet[str] | None = frozenset()
     """The stored names of the keys that it has given a value; None beyond WRITTEN_KEYS_MAX."""
 
 
@@ -81,8 +85,8 @@ def apply_link(
     *,
     machine: StateMachine,
     sessions_max: int,
-    known: Sequence[Application] = (),
-) -> Effect:
+    precomputed: Sequence[ApplyOutcome] = (),
+) -> LinkEffect:
     """
     Return what *link*, the chain's *number*-th, does to *snapshot*.
 
@@ -92,18 +96,18 @@ def apply_link(
     *machine* applies; *sessions_max* counts only while it has no rules. Raises UnknownVersionError
     if *machine* lacks that version.
 
-    The proposer of scripts has applied the first updates already, with the *known* outcome.
+    The proposer of scripts has applied the first updates already, with the *precomputed* outcome.
     """
     if isinstance(link, Updates):
-        return _apply_updates(snapshot, number, link, machine, sessions_max, known)
+        return _apply_updates(snapshot, number, link, machine, sessions_max, precomputed)
     if isinstance(link, Founding):
-        charter = charter_of(link)
+        charter = initial_charter(link)
         machine.of_version(version_of_machine(charter))  # Another founder may have newer code.
-        return Effect(snapshot.replaced(charter=charter))
-    return Effect(snapshot.replaced(master=link) if isinstance(link, NewMaster) else snapshot)
+        return LinkEffect(snapshot.replaced(charter=charter))
+    return LinkEffect(snapshot.replaced(master=link) if isinstance(link, NewMaster) else snapshot)
 
 
-def charter_of(founding: Founding) -> Charter | None:
+def initial_charter(founding: Founding) -> Charter | None:
     """Return the charter that a chain begins with; None if an older version founded it."""
     if founding.rules is None:
         return None
@@ -111,7 +115,7 @@ def charter_of(founding: Founding) -> Charter | None:
     return Charter(members=members, rules=founding.rules, since=0)
 
 
-def outcome_so_far(
+def recorded_outcome(
     update: Update,
     sessions: Mapping[str, Session | ProxySession],
     forgotten_before: int,
@@ -124,7 +128,7 @@ def outcome_so_far(
     """
     client, sequence = update.request_id
     session = sessions.get(client)
-    if session is None and client[:1] == OF_PROXY:
+    if session is None and client[:1] == PROXY_CLIENT_PREFIX:
         proxies = proxies or NO_SESSIONS
         session, forgotten_before = proxies.sessions.get(client), proxies.forgotten_before
     if session is None:
@@ -142,75 +146,92 @@ def _apply_updates(  # noqa: C901, PLR0912, PLR0915 - a call would slow down eve
     snapshot: Snapshot,
     number: int,
     link: Updates,
-    newest: StateMachine,
+    newest_machine: StateMachine,
     sessions_max: int,
-    known: Sequence[Application],
-) -> Effect:
-    tally, charter, forgotten_before = snapshot.tally(), snapshot.charter, snapshot.forgotten_before
-    first, foreseen = tally, iter(known)
-    kept, proxies = snapshot.sessions, snapshot.proxies
+    precomputed: Sequence[ApplyOutcome],
+) -> LinkEffect:
+    sized_state, charter, forgotten_before = (
+        snapshot.tally(),
+        snapshot.charter,
+        snapshot.forgotten_before,
+    )
+    initial, applications = sized_state, iter(precomputed)
+    old_sessions, proxies = snapshot.sessions, snapshot.proxies
     # dict() would insert each of a thousand sessions anew, because some were taken out before.
-    sessions = kept.copy() if type(kept) is dict else dict(kept)
+    sessions = old_sessions.copy() if type(old_sessions) is dict else dict(old_sessions)
     time = snapshot.time + link.passed
     # Only a request that was under way at the last change of the rules can have missed a switch.
     if charter is None:
-        rules, changed_at = Rules(sessions_max=sessions_max), -1
+        rules, rules_changed_at = Rules(sessions_max=sessions_max), -1
     else:
-        rules, changed_at = charter.rules, charter.since or -1
-    machine, quota_mib = newest.of_version(rules.machine_version), rules.quota_mib
+        rules, rules_changed_at = charter.rules, charter.since or -1
+    machine, quota_mib = newest_machine.of_version(rules.machine_version), rules.quota_mib
     outcomes: list[tuple[RequestID, Outcome]] = []
     applied: list[Command] = []
-    done: list[Command] = []
+    executed: list[Command] = []
     written: list[str] = []
     for update in link.updates:
         request_id, command = update.request_id, update.command
         is_read = machine.is_read(command)
-        outcome = None if is_read else outcome_so_far(update, sessions, forgotten_before, proxies)
+        outcome = None if is_read else recorded_outcome(update, sessions, forgotten_before, proxies)
         result: Result
-        if outcome is None and request_id.client[:1] == OF_PROXY and not is_read:
-            tried = next(foreseen, None) or apply_within(quota_mib, machine, tally, command, time)
-            proxies, refusal = (proxies or NO_SESSIONS).after(
+        if outcome is None and request_id.client[:1] == PROXY_CLIENT_PREFIX and not is_read:
+            application = next(applications, None) or apply_within_quota(
+                quota_mib, machine, sized_state, command, time
+            )
+            proxies, refusal = (proxies or NO_SESSIONS).with_request(
                 *request_id,
-                tried[1],
+                application[1],
                 link=number,
                 time=time,
                 is_pipeline=has_separate_results(command),
             )
-            tally, result, changing, names = (tally, refusal, (), ()) if refusal else tried
-            applied += changing
+            sized_state, result, effective, names = (
+                (sized_state, refusal, (), ()) if refusal else application
+            )
+            applied += effective
             written += names
-            done += () if refusal else (command,)
+            executed += () if refusal else (command,)
             outcome = Chosen(link=number, result=result)
         elif outcome is None:
             if command[0] == MULTIPAXOS:
-                charter, result = amend(charter, number, command)
-            elif update.since <= changed_at and is_too_late(machine, command):
-                result = SWITCHED
+                charter, result = apply_charter_command(charter, number, command)
+            elif update.since <= rules_changed_at and has_outdated_encoding(machine, command):
+                result = VERSION_SWITCHED
             elif is_read:
-                result = _read_in_link(machine, tally.state, command, time)
+                result = _read_in_link(machine, sized_state.state, command, time)
             else:
-                tally, result, changing, names = next(foreseen, None) or apply_within(
-                    quota_mib, machine, tally, command, time
-                )
-                applied += changing
+                sized_state, result, effective, names = next(
+                    applications, None
+                ) or apply_within_quota(quota_mib, machine, sized_state, command, time)
+                applied += effective
                 written += names
             outcome = Chosen(link=number, result=result)
             # A read needs no session: repeating it is harmless, and its result may be large.
             if not is_read:
-                done.append(command)
+                executed.append(command)
                 sessions.pop(request_id.client, None)
-                if result is not True and characters_of(result) > RESULT_CHARACTERS_MAX:
-                    result = kept_of(result, command, machine, charter, quota_mib)
+                if result is not True and result_characters(result) > RESULT_CHARACTERS_MAX:
+                    result = result_to_remember(result, command, machine, charter, quota_mib)
                 sessions[request_id.client] = Session(request_id.sequence, number, result)
                 while len(sessions) > rules.sessions_max:
                     oldest = sessions.pop(next(iter(sessions)))
                     forgotten_before = max(forgotten_before, oldest.link + 1)
         outcomes.append((request_id, outcome))
-    value, named, is_routine = tally.state, machine.keys_of_all(done), tally.era is first.era
-    flushed = flushed_by(machine, done, tally) if named is None else None
+    value, touched_keys, only_overwrites = (
+        sized_state.state,
+        machine.keys_of_all(executed),
+        sized_state.change_marker is initial.change_marker,
+    )
+    flushed = flush_changes(machine, executed, sized_state) if touched_keys is None else None
     digest = snapshot.digest
-    if done:
-        digest = digest_after(digest, flat(value), flushed.names if flushed else named, machine)
+    if executed:
+        digest = digest_after(
+            digest,
+            flatten_databases(value),
+            flushed.qualified_keys if flushed else touched_keys,
+            machine,
+        )
     after = snapshot.replaced(
         value=value,
         sessions=sessions,
@@ -219,25 +240,25 @@ def _apply_updates(  # noqa: C901, PLR0912, PLR0915 - a call would slow down eve
         time=time,
         tag=link.tag,
         proxies=proxies,
-        known=tally,
-        retimed=() if is_routine else flushed or named,
+        known=sized_state,
+        retimed=() if only_overwrites else flushed or touched_keys,
     )
     if charter is not snapshot.charter and charter is not None:
-        after = _amended(after, charter, machine, newest)
-    changes = Applied(
+        after = _with_new_charter(after, charter, machine, newest_machine)
+    changes = AppliedCommands(
         link=number,
         commands=tuple(applied),
         before=snapshot.value,
         machine=machine,
         time=time,
         after=value,
-        keys=named,
-        is_routine=is_routine,
-        page_bytes=max(0, tally.replaced - first.replaced),
+        keys=touched_keys,
+        has_only_small_overwrites=only_overwrites,
+        replaced_page_bytes=max(0, sized_state.replaced_bytes - initial.replaced_bytes),
     )
     if flushed:
-        changes = changes._replace(cleared=cleared_by(machine, applied))
-    return Effect(
+        changes = changes._replace(flushed_databases=flushed_databases(machine, applied))
+    return LinkEffect(
         after,
         tuple(outcomes),
         (changes,) if applied else (),
@@ -247,17 +268,17 @@ def _apply_updates(  # noqa: C901, PLR0912, PLR0915 - a call would slow down eve
 
 def _read_in_link(machine: StateMachine, state: State, read: Command, time: int) -> Result:
     """Answer *read*. It may take as long as a write only if no server may answer it alone."""
-    there = machine.at(time) if needs_link(read) else for_brief_reads(machine, time)
-    return apply_safely(there, state, read)[1]
+    read_machine = machine.at(time) if needs_link(read) else for_quick_reads(machine, time)
+    return apply_safely(read_machine, state, read)[1]
 
 
-def _amended(
-    after: Snapshot, charter: Charter, old: StateMachine, newest: StateMachine
+def _with_new_charter(
+    after: Snapshot, charter: Charter, old_machine: StateMachine, newest_machine: StateMachine
 ) -> Snapshot:
-    """Adapt the snapshot *after* a link to its new *charter*; its state is that of *old*."""
-    value, new = after.value, newest.of_version(charter.rules.machine_version)
-    if not needs_no_conversion(old, after.tally()):
-        value = new.upgraded_from(old.version, value)
+    """Adapt the snapshot *after* a link to its new *charter*; its state is that of *old_machine*."""
+    value, new_machine = after.value, newest_machine.of_version(charter.rules.machine_version)
+    if not needs_no_conversion(old_machine, after.tally()):
+        value = new_machine.upgraded_from(old_machine.version, value)
     master = after.master if after.master and charter.member(after.master.uid) else None
     retimed = after.retimed if value is after.value else None
     return after.replaced(value=value, retimed=retimed, charter=charter, master=master)

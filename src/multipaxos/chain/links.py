@@ -8,6 +8,7 @@ from operator import attrgetter, itemgetter
 from typing import Any, Self, TypeAlias
 
 from composable_paxos import LOWEST, AcceptorState, PeerID, ProposalID
+from multipaxos.chain.fast_dataclass import fast_dataclass
 from multipaxos.chain.outcomes import DERIVED
 from multipaxos.chain.outcomes import Chosen as Chosen
 from multipaxos.chain.outcomes import Code as Code
@@ -18,18 +19,17 @@ from multipaxos.chain.outcomes import Unknown as Unknown
 from multipaxos.chain.proxy_sessions import (
     ProxySessions,
 )
-from multipaxos.chain.record import record
 from multipaxos.machines.charter import MULTIPAXOS, Charter, Rules
-from multipaxos.machines.keyspace.databases import Flushed
-from multipaxos.machines.keyspace.quota import SizedState, sized_state_of
-from multipaxos.machines.pieces import Measured, characters_in
+from multipaxos.machines.chunking import MeasuredRequest, count_characters
+from multipaxos.machines.keyspace.databases import FlushChanges
+from multipaxos.machines.keyspace.quota import SizedState, measure_state
 from multipaxos.machines.state_machine import Command, Result, State
 
 LINK_BYTES_MAX = 79 * 2**20
 """The limit on a link as JSON. A message holds that, and an envelope."""
-UPDATE_BYTES_MAX = 200
+UPDATE_OVERHEAD_BYTES_MAX = 200
 """The most that a link with one update takes beside its command."""
-SHORTHAND = "renewals:"
+MERGED_RENEWALS_PREFIX = "renewals:"
 """The prefix of a bid in the history that stands for many. No server draws a name like it."""
 NO_VOTES = AcceptorState()
 _command_of, _name_of = attrgetter("command"), itemgetter(0)
@@ -56,7 +56,7 @@ class Update:
     @property
     def characters(self) -> int:
         """About how many characters it takes in a message."""
-        return 80 + characters_in(self.command) + 3 * len(self.command)
+        return 80 + count_characters(self.command) + 3 * len(self.command)
 
 
 FORGOTTEN = Unknown(
@@ -67,7 +67,7 @@ NOT_PROPOSED = Unknown(
 )
 
 
-def busy(why: str) -> Refused:
+def busy_refusal(why: str) -> Refused:
     """Return the refusal of an overloaded server."""
     return Refused(reason=f"busy: {why}", code=Code.BUSY)
 
@@ -86,7 +86,7 @@ class Founding:
     *founders* are all configured servers, each with its birth at that time. *machine_kind* is the
     kind of state machine. *rules* is None if an older version founded the chain. *succeeds* is
     the chain that this one continues after a disaster, alone or from a :class:`Backup`. For a copy,
-    it is a name that no chain has; see :mod:`multipaxos.chain.succession`.
+    it is a name that no chain has; see :mod:`multipaxos.chain.successor_chains`.
     """
 
     chain_id: str
@@ -132,11 +132,11 @@ class Nothing:
 Link: TypeAlias = Founding | Updates | NewMaster | Nothing
 
 
-def renewals_in(bid: object) -> int:
+def merged_renewal_count(bid: object) -> int:
     """Return how many renewals were merged into the link with this *bid*."""
-    if not isinstance(bid, str) or not bid.startswith(SHORTHAND):
+    if not isinstance(bid, str) or not bid.startswith(MERGED_RENEWALS_PREFIX):
         return 0
-    count = bid.removeprefix(SHORTHAND)
+    count = bid.removeprefix(MERGED_RENEWALS_PREFIX)
     return int(count) if count.isascii() and count.isdecimal() else 0
 
 
@@ -145,14 +145,14 @@ def updates_in(link: Link) -> tuple[Update, ...]:
     return link.updates if isinstance(link, Updates) else ()
 
 
-def has_long_request(link: Link | None) -> bool:
+def has_large_request(link: Link | None) -> bool:
     """Tell whether *link* holds a long request."""
     return type(link) is Updates and any(
-        map(isinstance, map(_command_of, link.updates), repeat(Measured))
+        map(isinstance, map(_command_of, link.updates), repeat(MeasuredRequest))
     )
 
 
-def keep_charter(updates: Iterable[Update]) -> bool:
+def has_no_reconfiguration(updates: Iterable[Update]) -> bool:
     """Tell whether *updates* leave the chain's members and rules as they are."""
     return MULTIPAXOS not in map(_name_of, map(_command_of, updates))
 
@@ -167,7 +167,7 @@ def tag_of(link: Link) -> str:
 # -- what the links lead to, and what a server must remember ---------------------------------------
 
 
-@record
+@fast_dataclass
 class Session:
     """The newest request of one client that is in the chain: *sequence*, its *link*, *result*."""
 
@@ -201,7 +201,7 @@ class Snapshot:
     """The sessions of proxies, once one has written."""
     known: SizedState | None = field(default=None, compare=False, repr=False, metadata=DERIVED)
     """*value*, or an older state, together with its size; None until one has been measured."""
-    retimed: tuple[str, ...] | Flushed | None = field(
+    retimed: tuple[str, ...] | FlushChanges | None = field(
         default=None, compare=False, repr=False, metadata=DERIVED
     )
     """The keys whose expiry the newest updates may have changed; None for any."""
@@ -212,10 +212,10 @@ class Snapshot:
 
     def tally(self) -> SizedState:
         """Return the size of *value*, and more. Only the first call for a state may take long."""
-        known = self.known
-        if known is None or known.state is not self.value:
-            object.__setattr__(self, "known", known := sized_state_of(self.value))
-        return known
+        sized_state = self.known
+        if sized_state is None or sized_state.state is not self.value:
+            object.__setattr__(self, "known", sized_state := measure_state(self.value))
+        return sized_state
 
     def follows(self, tag: str) -> bool:
         """Tell whether the newest updates, or the newest bid, have this *tag*."""
@@ -243,13 +243,13 @@ class EarlyVote:
         return AcceptorState(promised_id=number, accepted_id=number, accepted_value=self.value)
 
 
-def votes_beyond(known: Sequence[EarlyVote], votes: Iterable[EarlyVote]) -> list[EarlyVote]:
-    """Return those *votes* that are not *known*. Most are the very same, which is quick to see."""
-    same = set(map(id, known))
-    return [vote for vote in votes if id(vote) not in same and vote not in known]
+def new_votes(old_votes: Sequence[EarlyVote], votes: Iterable[EarlyVote]) -> list[EarlyVote]:
+    """Return those *votes* that are not *old_votes*. Most are the very same, which is quick to see."""
+    old_ids = set(map(id, old_votes))
+    return [vote for vote in votes if id(vote) not in old_ids and vote not in old_votes]
 
 
-def acceptor_on_entering(
+def initial_acceptor_state(
     instance: int, snapshot: Snapshot, early_votes: Iterable[EarlyVote]
 ) -> AcceptorState:
     """Return the votes with which a server begins *instance*: an early one that holds, or none."""
@@ -267,7 +267,7 @@ class Backup:
     The new chain continues at *instance*, far above the old links, so clients never see a link
     number twice. It remembers *sessions_max* clients, and none of the old ones. *quota_mib* is 0
     if the old chain had no quota. The state is in the newest version of its machine, unless the
-    chain is *held at* an earlier one. For the log, *taken* says when the backup was made.
+    chain is *held at* an earlier one. For the log, *taken_at* says when the backup was made.
     The new chain replaces the old one, unless it *is_copy*.
     """
 
@@ -276,12 +276,12 @@ class Backup:
     sessions_max: int
     snapshot: Snapshot
     quota_mib: int = 0
-    held_at: int | None = None
-    taken: str = ""
+    pinned_version: int | None = None
+    taken_at: str = ""
     is_copy: bool = False
 
 
-@record
+@fast_dataclass
 class DurableState:
     """
     What a server must remember across a crash; saved as one.
@@ -313,7 +313,7 @@ class DurableState:
         return "" if self.founding is None else self.founding.chain_id
 
 
-@record
+@fast_dataclass
 class DecidedLink:
     """A link for the history: its number and what it holds."""
 

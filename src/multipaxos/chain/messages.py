@@ -2,7 +2,7 @@
 The messages that several strategies share, and the envelope that carries every message.
 
 A message that only one strategy uses is declared in that strategy's file. Either way it is a frozen
-dataclass, whose fields have the types that :mod:`multipaxos.chain.fields` allows.
+dataclass, whose fields have the types that :mod:`multipaxos.chain.message_fields` allows.
 
 As in :mod:`composable_paxos.paxos`, a verb asks or tells, a participle answers.
 """
@@ -13,11 +13,11 @@ from functools import lru_cache
 from typing import Annotated, Any, ClassVar, Protocol, get_args
 
 from composable_paxos import Message, PeerID, ProposalID
-from multipaxos.chain.fields import Limits, Natural
+from multipaxos.chain.fast_dataclass import fast_dataclass
 from multipaxos.chain.links import DecidedLink, Founders, Founding, RequestID, Snapshot, Update
-from multipaxos.chain.record import record
+from multipaxos.chain.message_fields import Limits, Natural
 from multipaxos.machines.state_machine import Result
-from multipaxos.machines.versions.earlier import NEWEST_VERSION
+from multipaxos.machines.versions.definitions import NEWEST_VERSION
 
 RELEASE = NEWEST_VERSION
 """
@@ -146,12 +146,12 @@ class IAmAt:
     stamps: tuple[tuple[str, str, int], ...] = ()
     asked_at: float | None = field(default=None, compare=False, metadata={"derived": True})
 
-    def turns_away(self, uid: PeerID) -> bool:
+    def excludes(self, uid: PeerID) -> bool:
         """Tell whether this answer names the voters, and the asking server *uid* is not one."""
         return bool(self.voters) and uid not in self.voters
 
 
-SHARED: tuple[type, ...] = (
+SHARED_MESSAGES: tuple[type, ...] = (
     *get_args(Message),
     *(Sync, CatchUp, Decided, OtherChain, Forward, Answered, WhereAreYou, IAmAt),
 )
@@ -159,25 +159,25 @@ SHARED: tuple[type, ...] = (
 
 
 @lru_cache
-def snake_name(kind: type) -> str:
+def snake_name(message_class: type) -> str:
     """Return ``catch_up`` for CatchUp: its type on the wire."""
-    return re.sub(r"(?<=.)(?=[A-Z])", "_", kind.__name__).lower()
+    return re.sub(r"(?<=.)(?=[A-Z])", "_", message_class.__name__).lower()
 
 
 @lru_cache
-def message_method(kind: type) -> str:
-    """Return the name of the method that receives this *kind* of message."""
-    return f"receive_{snake_name(kind)}"
+def message_method(message_class: type) -> str:
+    """Return the name of the method that receives this *message_class* of message."""
+    return f"receive_{snake_name(message_class)}"
 
 
-@record
+@fast_dataclass
 class Envelope:
     """
     A message from *sender* to *receiver*, about link *instance* of one chain.
 
     *cluster* is the configured name; *chain_id* is empty until the sender knows link 0.
     *decided_by* is the proposal that decided the link before *instance*; None if the sender does
-    not say. Only drivers use the *save_count*: see :mod:`multipaxos.runtime.old_copies`.
+    not say. Only drivers use the *save_count*: see :mod:`multipaxos.runtime.rollback_detection`.
     """
 
     cluster: str

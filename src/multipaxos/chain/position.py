@@ -26,7 +26,14 @@ from composable_paxos import (
     Resolution,
 )
 from multipaxos.chain.effects import Answer, LocalRead, Outbox, Save, Timer
-from multipaxos.chain.events import Event, EventKind, Reason, Refusal, literally, name_of
+from multipaxos.chain.events import (
+    Event,
+    EventKind,
+    Reason,
+    Refusal,
+    escape_template,
+    message_label,
+)
 from multipaxos.chain.links import (
     NO_VOTES,
     DecidedLink,
@@ -64,7 +71,7 @@ class ChainPosition:
 
     roles: type[PaxosInstance] = PaxosInstance
     """The class that runs one instance: single-decree Paxos, or a variant."""
-    _is_broken_on_purpose = False
+    _has_injected_bug = False
     """Whether a bug is switched on, whose harm the assertions in :attr:`durable` would prevent."""
     chain_id = ""
     """The chain's name; empty until link 0 is known."""
@@ -135,7 +142,7 @@ class ChainPosition:
         """The result of applying all links before the one in progress. Durable."""
         self.early_votes = state.early_votes
         """This server's votes on links after the one in progress. Durable."""
-        self._take_place()
+        self._derive_membership()
         self.paxos = self._new_paxos(state.acceptor)
         """The proposer, acceptor and learner for the link in progress."""
         self.is_watched = True
@@ -145,9 +152,9 @@ class ChainPosition:
         self.unsaved_links: list[DecidedLink] = []
         """The links that were decided since the last save."""
         self.outbox = Outbox()
-        self._waiting: set[RequestID] = set()
+        self._awaiting_answer: set[RequestID] = set()
         """The ids of the requests whose clients wait for an answer at this server."""
-        self._to_self: deque[tuple[int, Message | Envelope]] = deque()
+        self._messages_to_self: deque[tuple[int, Message | Envelope]] = deque()
         """The messages that this server has sent to itself, each with its instance."""
 
     @property
@@ -162,7 +169,7 @@ class ChainPosition:
             or self.early_votes != last.early_votes
             or (self.founding, self.founders) != (last.founding, last.founders)
         ):
-            if self.instance <= last.instance and not self._is_broken_on_purpose:
+            if self.instance <= last.instance and not self._has_injected_bug:
                 assert self.instance == last.instance, "AppliedOnce: the instance has gone back"
                 # Only a new incarnation gives up its votes.
                 assert (
@@ -229,7 +236,7 @@ class ChainPosition:
         self.votes_from = 0
         self.founders = ()
         self.early_votes = ()
-        self._take_place()
+        self._derive_membership()
         self.paxos = self._new_paxos(NO_VOTES)
 
     def _begin_incarnation(self, *, votes_from: int) -> None:
@@ -252,7 +259,7 @@ class ChainPosition:
         """Keep *vote*, on a later link, until that link begins. No early vote is ever replaced."""
         self.early_votes += (vote,)
 
-    def _carry_over(self, votes: AcceptorState) -> None:
+    def _carry_over_votes(self, votes: AcceptorState) -> None:
         """
         Begin a recovered chain with the *votes* on the old chain's last link.
 
@@ -269,18 +276,18 @@ class ChainPosition:
         self.instance, self.snapshot = self.instance + 1, snapshot
         self.paxos = self._new_paxos(NO_VOTES)
 
-    def _take_place(self) -> None:
+    def _derive_membership(self) -> None:
         """Derive the voters, quorums and limits from the durable state."""
         charter = self.snapshot.charter
         if self.founding is not None:
             self.machine = self.newest_machine.of_version(version_of_machine(charter))
         if charter is not None:
-            self._name_voters(charter.voters)
-            self.is_member = charter.names(self.uid, self.birth)
+            self._set_voters(charter.voters)
+            self.is_member = charter.has_voter(self.uid, self.birth)
             self.is_outsider = charter.member(self.uid) is None or self.instance < self.unlisted_at
             self.sessions_max = charter.rules.sessions_max
         else:
-            self._name_voters(self.membership.servers)
+            self._set_voters(self.membership.servers)
             self.is_member = self.founding is None or self.was_member
             self.is_outsider = False
             self.sessions_max = self.settings.sessions_max
@@ -296,7 +303,7 @@ class ChainPosition:
                 acceptors=frozenset(self.voters), promise_size=everybody, accept_size=everybody
             )
 
-    def _name_voters(self, voters: tuple[PeerID, ...]) -> None:
+    def _set_voters(self, voters: tuple[PeerID, ...]) -> None:
         self.voters = voters
         self.peers = tuple(uid for uid in voters if uid != self.uid)
 
@@ -310,9 +317,9 @@ class ChainPosition:
         if receiver != self.uid:
             self.outbox.send += (self.envelope_to(receiver, message),)
         elif isinstance(message, Message):
-            self._to_self.append((self.instance, message))
+            self._messages_to_self.append((self.instance, message))
         else:
-            self._to_self.append((self.instance, self.envelope_to(receiver, message)))
+            self._messages_to_self.append((self.instance, self.envelope_to(receiver, message)))
 
     def envelope_to(self, receiver: PeerID, message: Message | ChainMessage) -> Envelope:
         """Return *message* in an envelope that says where this server is."""
@@ -340,8 +347,8 @@ class ChainPosition:
 
     def answer(self, request_id: RequestID, outcome: Outcome) -> None:
         """Send *outcome* to the client of *request_id*, if that client waits at this server."""
-        if request_id in self._waiting:
-            self._waiting.remove(request_id)
+        if request_id in self._awaiting_answer:
+            self._awaiting_answer.remove(request_id)
             self.outbox.answers += (Answer(request_id, outcome),)
 
     def read_locally(self, read: LocalRead) -> None:
@@ -352,7 +359,9 @@ class ChainPosition:
         """Report the members and their addresses to the driver and the trace."""
         charter = self.outbox.charter = self.snapshot.charter
         if charter is not None:
-            self.note(EventKind.MEMBERS, literally(charter.in_words()), charter=charter)
+            self.note(
+                EventKind.MEMBERS, escape_template(charter.describe_members()), charter=charter
+            )
 
     def warn(self, sentence: str) -> None:
         """Warn the operator with a *sentence* that says what to do."""
@@ -384,26 +393,33 @@ class ChainPosition:
         """Record that *message* from *sender* was refused, and why."""
         self.note(
             EventKind.REFUSED,
-            literally(f"refused {name_of(message)}: {refusal.words}"),
+            escape_template(f"refused {message_label(message)}: {refusal.words}"),
             message=message,
             sender=sender,
             reason=refusal.reason,
             **refusal.details,
         )
 
-    def _note_vote(self, message: Prepare | Accept, reply: Promise | Accepted | Nack) -> None:
-        number = reply.proposal_id
+    def _trace_vote(self, message: Prepare | Accept, reply: Promise | Accepted | Nack) -> None:
+        proposal_id = reply.proposal_id
         if isinstance(reply, Promise):
-            last = reply.accepted_id
-            self.note(_PROMISED, "promised {proposal_id}", proposal_id=number, accepted_id=last)
+            accepted_id = reply.accepted_id
+            self.note(
+                _PROMISED,
+                "promised {proposal_id}",
+                proposal_id=proposal_id,
+                accepted_id=accepted_id,
+            )
         elif isinstance(reply, Accepted):
-            self.note(_ACCEPTED, "accepted {proposal_id}", proposal_id=number, value=reply.value)
+            self.note(
+                _ACCEPTED, "accepted {proposal_id}", proposal_id=proposal_id, value=reply.value
+            )
         else:
             promised = reply.promised_id
             refusal = Refusal(Reason.PROMISED, f"promised {promised}", {"promised_id": promised})
-            self.note_refusal(message, refusal, sender=number.uid)
+            self.note_refusal(message, refusal, sender=proposal_id.uid)
 
-    def _note_resolution(self, resolution: Resolution) -> None:
+    def _trace_resolution(self, resolution: Resolution) -> None:
         self.note(
             EventKind.RESOLVED,
             "link {instance} is decided",

@@ -11,35 +11,37 @@ in memory. The others know only its size, which is all that later links depend o
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
-from multipaxos.chain.record import record
+from multipaxos.chain.fast_dataclass import fast_dataclass
 from multipaxos.machines.state_machine import Failure, Result
 from multipaxos.machines.texts.sizes import (
     REPLY_CHARACTERS_MAX,
-    TOO_LARGE,
-    bytes_of_content,
-    characters_of,
+    RESULT_TOO_LARGE,
     fits_message,
+    json_size,
+    result_characters,
 )
 
-OF_PROXY = "/"
+PROXY_CLIENT_PREFIX = "/"
 """Begins the name of a proxy's session. No other client can spell it."""
 SESSIONS_MAX = 4096
-KEPT_SECONDS = 300
+SESSION_TTL_SECONDS = 300
 """A session is dropped this long after its last request, by the chain's time."""
-HELD_SECONDS = 20
+EVICTABLE_AFTER_SECONDS = 20
 """After this long, a long result gives way if there is no room: its proxy is probably dead."""
-FREE_BYTES = 4096
+SMALL_RESULT_BYTES = 4096
 """A result of up to this size as JSON is always kept."""
-BYTES_MAX = 32 * 2**20
+LARGE_RESULTS_BYTES_MAX = 32 * 2**20
 """The limit on the total size of the longer results, because all sessions must fit one message."""
 
-NO_ROOM = Failure("REFUSED busy: the servers keep too many long replies; nothing was written")
+NO_SPACE_FOR_RESULT = Failure(
+    "REFUSED busy: the servers keep too many long replies; nothing was written"
+)
 TOO_LONG_TO_KEEP = Failure(
     f"REFUSED the reply would have more than {REPLY_CHARACTERS_MAX} characters; nothing was written"
 )
 
 
-@record
+@fast_dataclass
 class ProxySession:
     """The newest request: its *sequence*, *link*, *result*, *time*, and the *size* that counts."""
 
@@ -52,19 +54,23 @@ class ProxySession:
     @property
     def stored_result(self) -> Result:
         """What a snapshot has of the result, on a disk or in a message."""
-        return self.result if self.size <= BYTES_MAX else TOO_LARGE
+        return self.result if self.size <= LARGE_RESULTS_BYTES_MAX else RESULT_TOO_LARGE
 
 
-def size_of(result: Result) -> int:
+def charged_size(result: Result) -> int:
     """Return what *result* counts against BYTES_MAX; beyond that, only its characters."""
     if isinstance(result, int):
         return 0
-    if result == TOO_LARGE:
+    if result == RESULT_TOO_LARGE:
         return REPLY_CHARACTERS_MAX + 1
-    if fits_message(result, FREE_BYTES):
+    if fits_message(result, SMALL_RESULT_BYTES):
         return 0
-    characters = characters_of(result)
-    return characters if characters > BYTES_MAX else min(bytes_of_content(result), BYTES_MAX + 1)
+    characters = result_characters(result)
+    return (
+        characters
+        if characters > LARGE_RESULTS_BYTES_MAX
+        else min(json_size(result), LARGE_RESULTS_BYTES_MAX + 1)
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,16 +80,20 @@ class ProxySessions:
     sessions: Mapping[str, ProxySession]
     forgotten_before: int
 
-    def room(self) -> int:
+    def free_bytes(self) -> int:
         """Return how much of BYTES_MAX is free."""
-        return BYTES_MAX - sum(one.size for one in self.sessions.values() if one.size <= BYTES_MAX)
+        return LARGE_RESULTS_BYTES_MAX - sum(
+            session.size
+            for session in self.sessions.values()
+            if session.size <= LARGE_RESULTS_BYTES_MAX
+        )
 
-    def _has_room(self, size: int) -> bool:
-        if size <= BYTES_MAX:
-            return size <= self.room()
-        return all(one.size <= BYTES_MAX for one in self.sessions.values())
+    def _has_space(self, size: int) -> bool:
+        if size <= LARGE_RESULTS_BYTES_MAX:
+            return size <= self.free_bytes()
+        return all(session.size <= LARGE_RESULTS_BYTES_MAX for session in self.sessions.values())
 
-    def after(
+    def with_request(
         self,
         client: str,
         sequence: int,
@@ -97,24 +107,28 @@ class ProxySessions:
         sessions, forgotten_before = dict(self.sessions), self.forgotten_before
         sessions.pop(client, None)
         for name, oldest in self.sessions.items():
-            if len(sessions) < SESSIONS_MAX and time - oldest.time < KEPT_SECONDS * 10**6:
+            if len(sessions) < SESSIONS_MAX and time - oldest.time < SESSION_TTL_SECONDS * 10**6:
                 break
             if sessions.pop(name, None):
                 forgotten_before = oldest.link + 1
-        after, size, refusal = ProxySessions(sessions, forgotten_before), size_of(result), None
+        updated, size, refusal = (
+            ProxySessions(sessions, forgotten_before),
+            charged_size(result),
+            None,
+        )
         # A proxy sends the commands of a pipeline again one by one, so that snapshots have them.
-        if size > (BYTES_MAX if is_pipeline else REPLY_CHARACTERS_MAX):
+        if size > (LARGE_RESULTS_BYTES_MAX if is_pipeline else REPLY_CHARACTERS_MAX):
             size, refusal = 0, TOO_LONG_TO_KEEP
-        elif size and not after._has_room(size):
-            for name, old in sessions.items():
-                if old.size and time - old.time >= HELD_SECONDS * 10**6:
-                    sessions[name] = replace(old, result=TOO_LARGE, size=0)
-            if not after._has_room(size):
-                size, refusal = 0, NO_ROOM
+        elif size and not updated._has_space(size):
+            for name, session in sessions.items():
+                if session.size and time - session.time >= EVICTABLE_AFTER_SECONDS * 10**6:
+                    sessions[name] = replace(session, result=RESULT_TOO_LARGE, size=0)
+            if not updated._has_space(size):
+                size, refusal = 0, NO_SPACE_FOR_RESULT
         sessions[client] = ProxySession(
             sequence=sequence, link=link, result=refusal or result, time=time, size=size
         )
-        return after, refusal
+        return updated, refusal
 
 
 NO_SESSIONS = ProxySessions({}, 0)

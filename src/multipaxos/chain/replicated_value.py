@@ -27,10 +27,10 @@ from composable_paxos import (
 )
 from multipaxos.chain.catch_up_hooks import CatchUpHooks
 from multipaxos.chain.effects import Changes, Outbox, Timer, timer_method
-from multipaxos.chain.events import EventKind, Reason, Refusal, literally
+from multipaxos.chain.events import EventKind, Reason, Refusal, escape_template
 from multipaxos.chain.joining_hooks import JoiningHooks
 from multipaxos.chain.leader_hooks import LeaderHooks
-from multipaxos.chain.ledger import Effect
+from multipaxos.chain.ledger import LinkEffect
 from multipaxos.chain.links import (
     FORGOTTEN,
     NO_VOTES,
@@ -39,9 +39,8 @@ from multipaxos.chain.links import (
     Link,
     Snapshot,
     Updates,
-    acceptor_on_entering,
+    initial_acceptor_state,
 )
-from multipaxos.chain.long_links import LongLinks
 from multipaxos.chain.messages import (
     Answered,
     ChainMessage,
@@ -51,6 +50,7 @@ from multipaxos.chain.messages import (
     message_method,
 )
 from multipaxos.chain.position import LOWEST_ORDINARY_NUMBER
+from multipaxos.chain.slow_links import SlowLinks
 from multipaxos.chain.strategy import Strategy, StrategyError
 from multipaxos.machines.charter import version_of_machine
 from multipaxos.machines.state_machine import UnknownVersionError
@@ -58,10 +58,10 @@ from multipaxos.machines.state_machine import UnknownVersionError
 MASTERS_NUMBER = 1
 """The proposal number that only the master named by the chain may use, in every instance."""
 
-_OF_LINK = Message | Sync
+_PER_LINK_MESSAGES = Message | Sync
 
 
-class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, LongLinks):
+class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
     """
     One server's part in keeping the chain: proposes, votes, learns and applies.
 
@@ -97,7 +97,11 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, LongLinks):
             return
         self.take_hint(envelope)
         self.note_progress(envelope)
-        if self._applying and envelope.instance > self.instance and isinstance(message, _OF_LINK):
+        if (
+            self._applying
+            and envelope.instance > self.instance
+            and isinstance(message, _PER_LINK_MESSAGES)
+        ):
             self.keep_for_later(envelope)
         elif not isinstance(message, Message):
             self.receive_of_chain(envelope, message)
@@ -127,7 +131,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, LongLinks):
         handle = getattr(self, timer_method(timer), None)
         if handle is not None:
             handle()
-        elif timer not in tuple(Timer) and not _has_own_timeout(type(self)):
+        elif timer not in tuple(Timer) and not _user_overrides_timeout(type(self)):
             raise StrategyError(f"the timer '{timer}' has no method {timer_method(timer)}")
 
     def take_outbox(self) -> Outbox:
@@ -137,8 +141,8 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, LongLinks):
         Messages to oneself are delivered first, so that their effects are saved together with what
         leaves (SavedBeforeSent).
         """
-        while self._to_self:
-            instance, message = self._to_self.popleft()
+        while self._messages_to_self:
+            instance, message = self._messages_to_self.popleft()
             if isinstance(message, Envelope):
                 self.receive(message)
             elif instance == self.instance:
@@ -157,9 +161,9 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, LongLinks):
         This server must vote, on a chain that names its members. A strategy that handles such a
         link differently in some state returns False in that state, to close the fast path.
         """
-        votes = self.is_member and self.instance >= self.votes_from
-        is_named = self.snapshot.charter is not None and not self.is_outsider
-        return votes and is_named and not self.is_patient_at(self.now)
+        can_vote = self.is_member and self.instance >= self.votes_from
+        is_listed = self.snapshot.charter is not None and not self.is_outsider
+        return can_vote and is_listed and not self.is_patient_at(self.now)
 
     @property
     def awaits_own_link(self) -> bool:
@@ -185,11 +189,11 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, LongLinks):
     def may_propose(self) -> bool:
         """Tell whether this server may begin rounds now: nobody else leads, and it votes itself."""
         if self.founding is None:
-            is_turn = self.paxos.wish is not None  # Only a founder has one.
+            is_our_turn = self.paxos.wish is not None  # Only a founder has one.
         else:
-            is_turn = self.master is not None or self.whose_turn() in (None, self.uid)
-        own = ProposalID(LOWEST_ORDINARY_NUMBER, self.uid)
-        return is_turn and self.vote_refusal(own) is None
+            is_our_turn = self.master is not None or self.whose_turn() in (None, self.uid)
+        own_proposal_id = ProposalID(LOWEST_ORDINARY_NUMBER, self.uid)
+        return is_our_turn and self.vote_refusal(own_proposal_id) is None
 
     def next_link(self) -> Link | None:
         """Return the link to propose: the oldest update, None if none waits."""
@@ -292,7 +296,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, LongLinks):
             else self.paxos.receive_accept(message)
         )
         if self.is_watched:
-            self._note_vote(message, reply)
+            self._trace_vote(message, reply)
         return reply
 
     def vote_refusal(self, proposal_id: ProposalID) -> Refusal | None:
@@ -327,7 +331,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, LongLinks):
     def resolve(self, resolution: Resolution) -> None:
         """Learn the link that this instance has chosen."""
         if self.is_watched:
-            self._note_resolution(resolution)
+            self._trace_resolution(resolution)
         self.learn_link(resolution.value)
         self.propose_next()
 
@@ -345,15 +349,15 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, LongLinks):
         self._report_link(link, effect)
         self.advance_instance(number + 1, effect.snapshot, learned=link)
 
-    def _report_link(self, link: Link, effect: Effect) -> None:
+    def _report_link(self, link: Link, effect: LinkEffect) -> None:
         """Pass the decided *link* on to the disk, and its *effect* to watchers and clients."""
         self.unsaved_links.append(DecidedLink(self.instance, link))
         self.outbox.learned += (link,)
         self.outbox.changes += effect.changes
         if self.write_history is not None:
-            self.write_history.record(self.instance, effect.written)
+            self.write_history.record(self.instance, effect.written_keys)
         # Most links that a follower learns hold only the requests of other servers' clients.
-        if self.queue or self._waiting:
+        if self.queue or self._awaiting_answer:
             for request_id, outcome in effect.outcomes:
                 if outcome is not FORGOTTEN or request_id not in self.queue:
                     self.queue.pop(request_id, None)
@@ -371,7 +375,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, LongLinks):
             self.halt(f"At link {last}, {error}")
             return
         links = f"link {first}" if first == last else f"links {first} to {last}"
-        text = literally(f"caught up with {links}")
+        text = escape_template(f"caught up with {links}")
         self.note(EventKind.CAUGHT_UP, text, instance=instance, value=snapshot.value)
         self.founding, self.chain_id = founding, founding.chain_id
         self.outbox.changes += (Changes(link=last, changes=None),)
@@ -390,12 +394,15 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, LongLinks):
         *learned* is the link just before it; None after a catch-up, which may have skipped many.
         Change the snapshot in no other way: unless links were skipped, only the links are saved.
         """
-        is_first, is_amended = self.instance == 0, snapshot.charter is not self.snapshot.charter
+        is_first, is_reconfigured = (
+            self.instance == 0,
+            snapshot.charter is not self.snapshot.charter,
+        )
         self.instance, self.snapshot = instance, snapshot
-        if is_first or is_amended:
-            self._take_place()
+        if is_first or is_reconfigured:
+            self._derive_membership()
         self.paxos = self._new_paxos(self.promote_early_vote(learned=learned))
-        if is_amended:
+        if is_reconfigured:
             self.charter_changed()
         self.instance_began(learned=learned)
 
@@ -407,7 +414,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, LongLinks):
         """
         if not self.early_votes:
             return NO_VOTES
-        acceptor = acceptor_on_entering(self.instance, self.snapshot, self.early_votes)
+        acceptor = initial_acceptor_state(self.instance, self.snapshot, self.early_votes)
         self.early_votes = tuple(vote for vote in self.early_votes if vote.link > self.instance)
         if acceptor.accepted_value is not None:
             number, value = acceptor.accepted_id, acceptor.accepted_value
@@ -429,7 +436,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, LongLinks):
         """Handle the beginning of an instance. Does nothing by default."""
 
 
-def _has_own_timeout(server: type) -> bool:
+def _user_overrides_timeout(server: type) -> bool:
     """Tell whether a user's strategy overrides ``timeout``, and so may take any timer."""
     layers = (layer for layer in server.__mro__ if "timeout" in vars(layer))
     return any(not layer.__module__.startswith("multipaxos.") for layer in layers)

@@ -7,24 +7,24 @@ from operator import attrgetter
 from typing import Any, ClassVar, TypeAlias
 
 from composable_paxos import PeerID
-from multipaxos.chain.ledger import Effect, outcome_so_far
+from multipaxos.chain.ledger import LinkEffect, recorded_outcome
 from multipaxos.chain.links import (
     FORGOTTEN,
     LINK_BYTES_MAX,
     NOT_PROPOSED,
-    UPDATE_BYTES_MAX,
+    UPDATE_OVERHEAD_BYTES_MAX,
     Code,
     Link,
     Refused,
     RequestID,
     Snapshot,
     Update,
-    busy,
+    busy_refusal,
     updates_in,
 )
 from multipaxos.chain.position import ChainPosition
 from multipaxos.chain.proxy_sessions import NO_SESSIONS
-from multipaxos.machines.pieces import Measured
+from multipaxos.machines.chunking import MeasuredRequest
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts.sizes import ESCAPE_BYTES_MAX, fits_message
 
@@ -64,22 +64,22 @@ class RequestQueue(ChainPosition):
 
     def propose_updates(self, requests: Iterable[Request]) -> None:
         """Take requests that came in together, each as :meth:`propose_update` takes one."""
-        for update in self._updates_of(requests):
+        for update in self._register_requests(requests):
             self.take_update(update, origin=self.uid)
         self.propose_next()
 
-    def _updates_of(self, requests: Iterable[Request]) -> list[Update]:
+    def _register_requests(self, requests: Iterable[Request]) -> list[Update]:
         """Return the updates for *requests*, whose clients wait from now on."""
         updates = []
         for request_id, command, since in requests:
-            self._waiting.add(request_id)
+            self._awaiting_answer.add(request_id)
             first_asked = self.instance if since is None else since
             updates.append(Update(request_id=request_id, command=command, since=first_asked))
         return updates
 
     def withdraw_update(self, request_id: RequestID) -> None:
         """Stop proposing an update whose client is gone, unless it is proposed already."""
-        self._waiting.discard(request_id)
+        self._awaiting_answer.discard(request_id)
         proposed = (update for link in self.links_in_flight() for update in updates_in(link))
         if all(update.request_id != request_id for update in proposed):
             self.queue.pop(request_id, None)
@@ -115,30 +115,34 @@ class RequestQueue(ChainPosition):
             reason = f"the request is too large: the limit is {self.link_bytes_max} bytes"
             self.answer(request_id, Refused(reason=reason))
         elif request_id not in self.queue and not self.has_room():
-            self.answer(request_id, busy(f"{len(self.queue)} updates wait already"))
+            self.answer(request_id, busy_refusal(f"{len(self.queue)} updates wait already"))
         else:
             self.queue[request_id] = update
 
     def has_room(self, ahead: int = 0) -> bool:
         """Tell whether the queue can take another update, after *ahead* others."""
-        room = self.queue_max - ahead
-        return len(self.queue) < room or bool(
-            self.held and len(self.queue.keys() - self.held) < room
+        capacity = self.queue_max - ahead
+        return len(self.queue) < capacity or bool(
+            self.held and len(self.queue.keys() - self.held) < capacity
         )
 
     def mark_held(self, request_ids: Iterable[RequestID]) -> None:
         """Let these updates leave their room to those that may pass them."""
         held = self.held & self.queue.keys()
-        new = [one for one in request_ids if one in self.queue and one not in held]
-        del new[HELD_MAX - len(held) :]
-        self.held = frozenset(held).union(new)
-        if new:
-            self.updates_held(new)
+        newly_held = [
+            request_id
+            for request_id in request_ids
+            if request_id in self.queue and request_id not in held
+        ]
+        del newly_held[HELD_MAX - len(held) :]
+        self.held = frozenset(held).union(newly_held)
+        if newly_held:
+            self.updates_held(newly_held)
 
     def updates_held(self, request_ids: Sequence[RequestID]) -> None:
         """Handle updates that have just been marked as held."""
 
-    def renew_updates(self, effect: Effect) -> None:
+    def renew_updates(self, effect: LinkEffect) -> None:
         """
         Keep the queued updates from being forgotten because of the link that has this *effect*.
 
@@ -147,17 +151,25 @@ class RequestQueue(ChainPosition):
         this link (AppliedOnce). So an update can wait for any number of other clients.
         """
         before, after = self.snapshot, effect.snapshot
-        horizon = max(after.forgotten_before, (after.proxies or NO_SESSIONS).forgotten_before)
-        if min(map(_since_of, self.queue.values())) >= horizon:
+        forgotten_before = max(
+            after.forgotten_before, (after.proxies or NO_SESSIONS).forgotten_before
+        )
+        if min(map(_since_of, self.queue.values())) >= forgotten_before:
             return
-        served = {one.client for one, outcome in effect.outcomes if outcome is not FORGOTTEN}
+        served_clients = {
+            request.client for request, outcome in effect.outcomes if outcome is not FORGOTTEN
+        }
         # The ledger also reads *since* to find the updates that have missed a change of the rules.
-        changed_at = (after.charter and after.charter.since) or -1
-        for update in [one for one in self.queue.values() if one.since < horizon]:
+        rules_changed_at = (after.charter and after.charter.since) or -1
+        for update in [
+            request for request in self.queue.values() if request.since < forgotten_before
+        ]:
             if (
-                update.client in served
-                or update.since <= changed_at
-                or outcome_so_far(update, before.sessions, before.forgotten_before, before.proxies)
+                update.client in served_clients
+                or update.since <= rules_changed_at
+                or recorded_outcome(
+                    update, before.sessions, before.forgotten_before, before.proxies
+                )
             ):
                 self.settle(update, after)
             else:
@@ -172,14 +184,16 @@ class RequestQueue(ChainPosition):
         """
         if ESCAPE_BYTES_MAX * update.characters <= self.link_bytes_max:
             return True
-        command, room = update.command, self.link_bytes_max - UPDATE_BYTES_MAX
+        command, command_bytes_max = update.command, self.link_bytes_max - UPDATE_OVERHEAD_BYTES_MAX
         return (
-            command.size <= room if isinstance(command, Measured) else fits_message(command, room)
+            command.json_bytes <= command_bytes_max
+            if isinstance(command, MeasuredRequest)
+            else fits_message(command, command_bytes_max)
         )
 
     def settle(self, update: Update, snapshot: Snapshot) -> bool:
         """Answer *update*, and drop it, if the links of *snapshot* tell its outcome."""
-        outcome = outcome_so_far(
+        outcome = recorded_outcome(
             update, snapshot.sessions, snapshot.forgotten_before, snapshot.proxies
         )
         if outcome is None or self.machine.is_read(update.command):

@@ -18,12 +18,12 @@ from dataclasses import dataclass, field, replace
 from typing import TypeAlias
 
 from multipaxos.chain.links import Update
-from multipaxos.machines.requests import aborted, watched_by
+from multipaxos.machines.requests import aborted_transaction, watch_condition
 from multipaxos.machines.state_machine import StateMachine
 
 RECENT_KEYS_MAX = 32 * 1024
 """The history reaches back over at least this many different keys that were written."""
-FOLLOWED_KEYS_MAX = 64 * 1024
+WATCHED_KEYS_MAX = 64 * 1024
 """It reaches back without limit for this many keys, which were watched most recently."""
 
 IsUnwritten: TypeAlias = Callable[[int, Sequence[str]], bool]
@@ -39,14 +39,14 @@ class WriteHistory:
     64 bits, a transaction could be aborted needlessly, but none could pass wrongly.
     """
 
-    forgotten: int
+    forgotten_until: int
     """Any key that is in none of the tables may have been written up to this link."""
     _newer: dict[int, int] = field(default_factory=dict)
     """The last link that wrote each key. Once this table is full, it replaces the older one."""
     _older: dict[int, int] = field(default_factory=dict)
     _older_until: int = 0
     """The last link that the older table covers."""
-    _followed: OrderedDict[int, int] = field(default_factory=OrderedDict)
+    _watched: OrderedDict[int, int] = field(default_factory=OrderedDict)
     """For each watched key, what the tables said of it before they dropped it."""
 
     def record(self, link: int, names: Collection[str] | None) -> None:
@@ -57,35 +57,35 @@ class WriteHistory:
         hashes: Iterable[int] = map(hash, names)
         if len(names) > RECENT_KEYS_MAX:
             # The table would grow too large. Forget all but those that are followed.
-            hashes, self.forgotten = self._followed.keys() & hashes, link
+            hashes, self.forgotten_until = self._watched.keys() & hashes, link
         self._newer.update(dict.fromkeys(hashes, link))
         if len(self._newer) >= RECENT_KEYS_MAX:
-            for key in self._followed.keys() & self._older.keys():
-                self._followed[key] = max(self._followed[key], self._older[key])
-            self.forgotten = max(self.forgotten, self._older_until)
+            for key in self._watched.keys() & self._older.keys():
+                self._watched[key] = max(self._watched[key], self._older[key])
+            self.forgotten_until = max(self.forgotten_until, self._older_until)
             self._newer, self._older, self._older_until = {}, self._newer, link
 
     def skip_to(self, link: int) -> None:
         """Note that any key may have been written up to *link*, as after a snapshot."""
-        self._newer, self._older, self.forgotten = {}, {}, link
-        self._followed = OrderedDict.fromkeys(self._followed, link)
+        self._newer, self._older, self.forgotten_until = {}, {}, link
+        self._watched = OrderedDict.fromkeys(self._watched, link)
 
-    def follow(self, names: Iterable[str]) -> None:
+    def watch(self, names: Iterable[str]) -> None:
         """Never forget when these keys were written, however long a client watches them."""
         for name in names:
-            self._followed[hash(name)] = self.last_written(name)
-            self._followed.move_to_end(hash(name))
-        while len(self._followed) > FOLLOWED_KEYS_MAX:
-            self._followed.popitem(last=False)
+            self._watched[hash(name)] = self.last_written(name)
+            self._watched.move_to_end(hash(name))
+        while len(self._watched) > WATCHED_KEYS_MAX:
+            self._watched.popitem(last=False)
 
     def last_written(self, name: str) -> int:
         """Return the last link that wrote the key *name*, or a later one if that is forgotten."""
         key = hash(name)
         recent = self._newer.get(key, self._older.get(key, -1))
-        return max(recent, self._followed.get(key, self.forgotten))
+        return max(recent, self._watched.get(key, self.forgotten_until))
 
 
-def with_verdicts(
+def abort_watch_conflicts(
     updates: Iterable[Update], is_unwritten: IsUnwritten, machine: StateMachine
 ) -> list[Update]:
     """
@@ -94,21 +94,21 @@ def with_verdicts(
     A transaction is left out if an earlier update of the link names one of its watched keys, since
     only the next link will know whether that was a write. The oldest update is never left out.
     """
-    taken: list[Update] = []
-    named: set[str] = set()
-    examined = 0
+    selected: list[Update] = []
+    touched_keys: set[str] = set()
+    examined_count = 0
     for update in updates:
-        watch = watched_by(machine, update.command)
+        watch = watch_condition(machine, update.command)
         if watch is None:
-            taken.append(update)
+            selected.append(update)
         elif not is_unwritten(*watch):
-            taken.append(replace(update, command=aborted()))
+            selected.append(replace(update, command=aborted_transaction()))
         else:
-            keys = machine.keys_of_all([one.command for one in taken[examined:]])
+            keys = machine.keys_of_all([earlier.command for earlier in selected[examined_count:]])
             if keys is None:
                 continue  # An earlier update may change any key.
-            named.update(keys)
-            examined = len(taken)
-            if named.isdisjoint(watch.names):
-                taken.append(update)
-    return taken
+            touched_keys.update(keys)
+            examined_count = len(selected)
+            if touched_keys.isdisjoint(watch.keys):
+                selected.append(update)
+    return selected

@@ -2,7 +2,7 @@
 
 import click
 
-from multipaxos.cli.entry import Commands
+from multipaxos.cli.framework.entry_point import LazyCommandGroup
 
 __all__ = ["main"]
 
@@ -67,7 +67,9 @@ SECTIONS = {
 
 
 @click.group(
-    cls=Commands, sections=SECTIONS, context_settings={"help_option_names": ["-h", "--help"]}
+    cls=LazyCommandGroup,
+    sections=SECTIONS,
+    context_settings={"help_option_names": ["-h", "--help"]},
 )
 @click.version_option(package_name="multipaxos")
 def main() -> None:

@@ -9,24 +9,35 @@ from typing import Any, BinaryIO
 
 import click
 
-from multipaxos.cli.alarms import after_lost_majority, names, turnout_of
-from multipaxos.cli.failures import NoResultError, failure_of
-from multipaxos.cli.parameters import FILE
-from multipaxos.cli.printing import tell
-from multipaxos.cli.statuses import Found, answered, ask_all, ask_everybody, survey
-from multipaxos.cli.targets import ClientCommand, Server, Targets, client_options
-from multipaxos.cli.whole_file import whole_file
+from multipaxos.cli.cluster_access.alarms import format_names, lost_majority_advice, quorum_health
+from multipaxos.cli.cluster_access.failures import NoResultError, to_cli_error
+from multipaxos.cli.cluster_access.printing import print_result
+from multipaxos.cli.cluster_access.statuses import (
+    StatusResponses,
+    fetch_cluster_status,
+    fetch_member_statuses,
+    fetch_target_statuses,
+    successful_statuses,
+)
+from multipaxos.cli.cluster_access.targets import (
+    ClientCommand,
+    Targets,
+    TargetServer,
+    client_options,
+)
+from multipaxos.cli.framework.atomic_files import write_atomically
+from multipaxos.cli.framework.parameters import FILE
 from multipaxos.client import Client, ClientError
-from multipaxos.client.fixed_texts import ErrorKind, kind_of
+from multipaxos.client.protocol.error_messages import ErrorKind, classify_error
 from multipaxos.runtime.storage.backup_file import (
-    NOTES,
+    OPTIONAL_FIELDS,
     POSSIBLY_BEHIND,
-    Header,
-    end_line,
+    BackupHeader,
     read_header,
+    trailer_line,
 )
 
-PIPE = Path("-")
+STDIO_PATH = Path("-")
 """Stands for standard output, or input."""
 
 
@@ -53,43 +64,50 @@ def backup(targets: Targets, path: Path, force: bool, quiet: bool, stale: bool) 
     Exit code 0: the copy is complete. Exit code 1: there is none. Exit code 2: FILE exists, or the
     command is invalid.
     """
-    if path == PIPE:
+    if path == STDIO_PATH:
         header, size = _fetch(targets, sys.stdout.buffer, stale=stale)
         sys.stdout.buffer.flush()
     else:
-        with whole_file(path, may_replace=force) as file:
+        with write_atomically(path, may_replace=force) as file:
             header, size = _fetch(targets, file, stale=stale)
     if quiet:
         return
-    line = f"done: {in_words(header)}, {size:,} bytes"
-    if path == PIPE:
+    line = f"done: {describe_backup(header)}, {size:,} bytes"
+    if path == STDIO_PATH:
         click.echo(line, err=True)
     else:
-        tell(targets, line, done=f"{path} is complete", file=str(path), bytes=size, **plain(header))
+        print_result(
+            targets,
+            line,
+            done=f"{path} is complete",
+            file=str(path),
+            bytes=size,
+            **header_as_dict(header),
+        )
 
 
-def in_words(header: Header) -> str:
+def describe_backup(header: BackupHeader) -> str:
     """Summarize the backup with this *header*."""
     count = f"{header.key_count:,} {'entry' if header.key_count == 1 else 'entries'}"
     link = f"link {header.link}{' (possibly behind)' * header.is_possibly_behind}"
     return f"{link} of cluster {header.cluster}, the {header.machine} with {count}"
 
 
-def plain(header: Header) -> Mapping[str, Any]:
+def header_as_dict(header: BackupHeader) -> Mapping[str, Any]:
     """Return *header* as JSON-compatible data."""
-    facts = {name: getattr(header, name) for name in header.__struct_fields__}
-    del facts["multipaxos_backup"]
-    rules = {name: value for name, value in header.rules.items() if name not in NOTES}
-    facts |= {"entries": header.key_count, "rules": rules}
-    return {**facts, POSSIBLY_BEHIND: header.is_possibly_behind}
+    fields = {name: getattr(header, name) for name in header.__struct_fields__}
+    del fields["multipaxos_backup"]
+    rules = {name: value for name, value in header.rules.items() if name not in OPTIONAL_FIELDS}
+    fields |= {"entries": header.key_count, "rules": rules}
+    return {**fields, POSSIBLY_BEHIND: header.is_possibly_behind}
 
 
-class _Copy:
+class _BackupDownload:
     """A backup being written to *file*."""
 
     def __init__(self, file: BinaryIO) -> None:
         """Start at the file's current position."""
-        self.header: Header | None = None
+        self.header: BackupHeader | None = None
         self.size = 0
         """The number of bytes written so far."""
         self._file = file
@@ -97,11 +115,11 @@ class _Copy:
 
     def fetch(self, client: Client, timeout_seconds: float, *, stale: bool) -> None:
         """Download the backup through *client*, and append the checksum line."""
-        for part in client.backup(stale=stale, timeout_seconds=timeout_seconds):
-            self.header = self.header or read_header(part)
-            self._checksum.update(part)
-            self._write(part)
-        self._write(end_line(self._checksum.hexdigest()))
+        for chunk in client.backup(stale=stale, timeout_seconds=timeout_seconds):
+            self.header = self.header or read_header(chunk)
+            self._checksum.update(chunk)
+            self._write(chunk)
+        self._write(trailer_line(self._checksum.hexdigest()))
 
     def undo(self) -> bool:
         """Remove what was written, if possible; return whether nothing is left."""
@@ -111,69 +129,77 @@ class _Copy:
             self.size = 0
         return not self.size
 
-    def _write(self, part: bytes) -> None:
-        self.size += self._file.write(part)
+    def _write(self, chunk: bytes) -> None:
+        self.size += self._file.write(chunk)
 
 
-def _fetch(targets: Targets, file: BinaryIO, *, stale: bool) -> tuple[Header, int]:
+def _fetch(targets: Targets, file: BinaryIO, *, stale: bool) -> tuple[BackupHeader, int]:
     """Write a backup to *file*, trying each server in turn; return its header and size."""
     errors: dict[str, ClientError] = {}
-    for uid, server in (_best_survivor if stale else _masters_last)(targets).items():
-        copy = _Copy(file)
+    for uid, server in (_most_recent_server if stale else _masters_last)(targets).items():
+        download = _BackupDownload(file)
         try:
             with targets.client(server) as client:
-                copy.fetch(client, targets.timeout_seconds, stale=stale)
+                download.fetch(client, targets.timeout_seconds, stale=stale)
         except ClientError as error:
             errors[uid] = error
-            if not copy.undo():
+            if not download.undo():
                 break
         else:
-            assert copy.header is not None, "a backup has a first line"
-            return copy.header, copy.size
-    first = next(iter(errors.values()))
-    if stale and kind_of(first) is ErrorKind.SYNTAX:
-        said = "is too old for --stale: start it with this release, and try again"
-        raise NoResultError("refused", f"No backup was made: {next(iter(errors))} {said}.")
-    found = {} if stale else survey(targets)[1]
-    turnout = turnout_of(found)
-    if turnout is not None and turnout.spare < 0:
-        said = f"No backup was made, because the majority is lost: {turnout.in_words()}"
-        raise NoResultError("unreachable", f"{said}. {after_lost_majority(found)}") from first
-    first.args = ("; ".join(f"{uid}: {error}" for uid, error in errors.items()),)
-    raise failure_of(first, is_read=True) from first
+            assert download.header is not None, "a backup has a first line"
+            return download.header, download.size
+    first_error = next(iter(errors.values()))
+    if stale and classify_error(first_error) is ErrorKind.SYNTAX:
+        message = "is too old for --stale: start it with this release, and try again"
+        raise NoResultError("refused", f"No backup was made: {next(iter(errors))} {message}.")
+    responses = {} if stale else fetch_cluster_status(targets)[1]
+    quorum = quorum_health(responses)
+    if quorum is not None and quorum.failures_tolerated < 0:
+        message = f"No backup was made, because the majority is lost: {quorum.describe()}"
+        raise NoResultError(
+            "unreachable", f"{message}. {lost_majority_advice(responses)}"
+        ) from first_error
+    first_error.args = ("; ".join(f"{uid}: {error}" for uid, error in errors.items()),)
+    raise to_cli_error(first_error, is_read=True) from first_error
 
 
-def _best_survivor(targets: Targets) -> Mapping[str, Server]:
+def _most_recent_server(targets: Targets) -> Mapping[str, TargetServer]:
     """Return the server with the newest state; all *targets* if none has told of a state."""
-    everybody, found = ask_everybody(targets)
-    found = _without_abandoned(targets, found)
-    links = {uid: status["link"] for uid, status in answered(found).items() if status["chain"]}
+    all_targets, responses = fetch_member_statuses(targets)
+    responses = _without_obsolete_chains(targets, responses)
+    links = {
+        uid: status["link"]
+        for uid, status in successful_statuses(responses).items()
+        if status["chain"]
+    }
     if not links:
         return targets.servers
     best = max(links, key=links.__getitem__)
-    return {best: everybody.servers[best]}
+    return {best: all_targets.servers[best]}
 
 
-def _masters_last(targets: Targets) -> Mapping[str, Server]:
+def _masters_last(targets: Targets) -> Mapping[str, TargetServer]:
     """Return the servers in the order to try them: the master, which is busiest, comes last."""
-    if len(targets.servers) == 1 and targets.is_chosen:
+    if len(targets.servers) == 1 and targets.is_explicit:
         return targets.servers
-    found = _without_abandoned(targets, ask_all(targets))
-    masters = {status["master"] for status in answered(found).values()}
-    return {uid: targets.servers[uid] for uid in sorted(found, key=masters.__contains__)}
+    responses = _without_obsolete_chains(targets, fetch_target_statuses(targets))
+    masters = {status["master"] for status in successful_statuses(responses).values()}
+    return {uid: targets.servers[uid] for uid in sorted(responses, key=masters.__contains__)}
 
 
-def _without_abandoned(targets: Targets, found: Found) -> Found:
+def _without_obsolete_chains(targets: Targets, responses: StatusResponses) -> StatusResponses:
     """Leave out the servers whose chain was given up, unless the user has chosen only such."""
-    abandoned = [uid for uid, status in answered(found).items() if "given_up_for" in status]
-    others = {uid: answer for uid, answer in found.items() if uid not in abandoned}
-    if not abandoned or any(status["chain"] for status in answered(others).values()):
+    obsolete = [
+        uid for uid, status in successful_statuses(responses).items() if "given_up_for" in status
+    ]
+    others = {uid: answer for uid, answer in responses.items() if uid not in obsolete}
+    if not obsolete or any(status["chain"] for status in successful_statuses(others).values()):
         return others
-    if targets.is_chosen:
-        return found
+    if targets.is_explicit:
+        return responses
     raise NoResultError(
         "refused",
-        f"No backup was made: the chain of {names(abandoned)} was given up in a recovery or "
+        f"No backup was made: the chain of {format_names(obsolete)} was given up in a recovery or "
         "restore, and no server of the new chain answers. To copy the old chain, name its servers "
-        f"with --via{answered(found)[abandoned[0]]['advice']}.",
+        f"with --via{successful_statuses(responses)[obsolete[0]]['advice']}.",
     )

@@ -4,14 +4,14 @@ from pathlib import Path
 
 import click
 
-from multipaxos.cli.connections import client_config, login_options
-from multipaxos.cli.entry import BadInputError, FailedError
-from multipaxos.cli.failures import errors_told, interruption_told
-from multipaxos.cli.hints import wait_explained
-from multipaxos.cli.parameters import config_option, server_of, timeout_option
-from multipaxos.cli.printing import tell
-from multipaxos.cli.requests import check_texts
-from multipaxos.cli.targets import Targets
+from multipaxos.cli.cluster_access.connections import client_config, login_options
+from multipaxos.cli.cluster_access.failures import report_errors, warn_on_interrupt
+from multipaxos.cli.cluster_access.hints import explain_long_wait
+from multipaxos.cli.cluster_access.printing import print_result
+from multipaxos.cli.cluster_access.requests import check_arguments
+from multipaxos.cli.cluster_access.targets import Targets
+from multipaxos.cli.framework.entry_point import BadInputError, CommandFailedError
+from multipaxos.cli.framework.parameters import config_option, require_server, timeout_option
 from multipaxos.client import (
     ClientError,
     CommandError,
@@ -19,7 +19,7 @@ from multipaxos.client import (
     OtherServerError,
     Refused,
 )
-from multipaxos.client.calls import error_of
+from multipaxos.client.calls import refusal_to_error
 from multipaxos.trace import printable
 
 
@@ -30,7 +30,7 @@ from multipaxos.trace import printable
 @timeout_option(default=5.0)
 @login_options
 @config_option
-@errors_told(as_json=False)
+@report_errors(as_json=False)
 def client(
     uid: str,
     value: str,
@@ -45,38 +45,42 @@ def client(
     value, or did not answer in time; in the last case the value may or may not be chosen.
     """
     config = client_config(config_path)
-    server_of(config, uid)
-    targets = Targets.of(config, timeout_seconds, uid)
+    require_server(config, uid)
+    targets = Targets.from_config(config, timeout_seconds, uid)
     if "\0" in value:
         raise BadInputError("The value contains a NUL character.")
-    check_texts(targets, value)
+    check_arguments(targets, value)
     try:
         with targets.client() as connection:
             if no_wait:
                 connection.propose_without_waiting(value, timeout_seconds=timeout_seconds)
-                tell(targets, "sent, without waiting for the outcome", done="The value was sent")
+                print_result(
+                    targets, "sent, without waiting for the outcome", done="The value was sent"
+                )
                 return
-            with wait_explained(targets), interruption_told():
+            with explain_long_wait(targets), warn_on_interrupt():
                 outcome = connection.propose(value, timeout_seconds=timeout_seconds)
     except NotReachableError as error:
-        raise FailedError(f"Server {uid} cannot be reached: {error}. Nothing was sent.") from error
+        raise CommandFailedError(
+            f"Server {uid} cannot be reached: {error}. Nothing was sent."
+        ) from error
     except OtherServerError as error:
         raise BadInputError(f"{error}. Nothing was written.") from error
     except ClientError as error:
-        raise FailedError(f"Server {uid}: {error}.") from error
+        raise CommandFailedError(f"Server {uid}: {error}.") from error
     match outcome:
-        case Refused() if isinstance(refusal := error_of(outcome), CommandError):
-            raise FailedError(
+        case Refused() if isinstance(refusal := refusal_to_error(outcome), CommandError):
+            raise CommandFailedError(
                 f"refused: {refusal}. These servers do not hold a single "
                 "value: use 'multipaxos set KEY VALUE', or 'multipaxos execute COMMAND'."
             )
         case Refused(reason=reason):
-            raise FailedError(f"refused: {reason}")
+            raise CommandFailedError(f"refused: {reason}")
         case _ if not hasattr(outcome, "link"):
-            raise FailedError(
+            raise CommandFailedError(
                 f"unknown: {outcome.reason}. The value may be chosen already, may be chosen "
                 "later, or never; 'multipaxos get' reads the current one."
             )
         case _:
             line = f"chosen: link {outcome.link} = {printable(value)}"
-            tell(targets, line, done=f"The value was chosen, in link {outcome.link}")
+            print_result(targets, line, done=f"The value was chosen, in link {outcome.link}")

@@ -5,11 +5,16 @@ from collections.abc import Mapping
 
 import click
 
-from multipaxos.cli.entry import FailedError
-from multipaxos.cli.failures import failure_of
-from multipaxos.cli.printing import tell
-from multipaxos.cli.statuses import Found, answered, ask_everybody, require_an_answer
-from multipaxos.cli.targets import Targets, client_options
+from multipaxos.cli.cluster_access.failures import to_cli_error
+from multipaxos.cli.cluster_access.printing import print_result
+from multipaxos.cli.cluster_access.statuses import (
+    StatusResponses,
+    fetch_member_statuses,
+    require_an_answer,
+    successful_statuses,
+)
+from multipaxos.cli.cluster_access.targets import Targets, client_options
+from multipaxos.cli.framework.entry_point import CommandFailedError
 from multipaxos.client import ClientError
 from multipaxos.trace import printable
 
@@ -29,38 +34,40 @@ def handover(targets: Targets, uid: str) -> None:
     Exit code 0: SERVER is the master. Exit code 1: there is no master, or SERVER did not take over.
     Exit code 2: the command is invalid.
     """
-    targets, answers = ask_everybody(targets)
+    targets, answers = fetch_member_statuses(targets)
     require_an_answer(answers)
-    master = _master_in(answers)
+    master = _current_master(answers)
     successor = answers.get(uid)
     if successor is None:
-        raise FailedError(
+        raise CommandFailedError(
             f"Not done: there is no server {printable(uid)}, only {', '.join(answers)}."
         )
     if isinstance(successor, ClientError):
-        raise FailedError(f"Not done: {uid} does not answer: {successor}.")
+        raise CommandFailedError(f"Not done: {uid} does not answer: {successor}.")
     try:
         if master != uid:
             with targets.client(targets.servers[master]) as client:
                 client.hand_over(uid, timeout_seconds=targets.timeout_seconds)
         _await_lease(targets, uid)
     except ClientError as error:
-        raise failure_of(error) from error
-    said = f"{uid} is the master"
-    tell(targets, f"done: {said}", done=said, master=uid, before=master)
+        raise to_cli_error(error) from error
+    message = f"{uid} is the master"
+    print_result(targets, f"done: {message}", done=message, master=uid, before=master)
 
 
-def _master_in(answers: Found) -> str:
+def _current_master(answers: StatusResponses) -> str:
     """Return the master that the most advanced server names; it must have answered too."""
-    statuses = answered(answers).values()
+    statuses = successful_statuses(answers).values()
     master: str | None = max(statuses, key=lambda status: status["link"])["master"]
     if master is None:
-        raise FailedError(
+        raise CommandFailedError(
             "Not done: the cluster has no master. Servers elect one if they run with "
             "--elect-master."
         )
     if not isinstance(answers.get(master), Mapping):
-        raise FailedError(f"Not done: the master, {master}, does not answer. Try again shortly.")
+        raise CommandFailedError(
+            f"Not done: the master, {master}, does not answer. Try again shortly."
+        )
     return master
 
 
@@ -72,7 +79,7 @@ def _await_lease(targets: Targets, uid: str) -> None:
             if status["lease"] is not None and status["lease"]["kind"] == "held":
                 return
             if time.monotonic() > deadline:
-                raise FailedError(
+                raise CommandFailedError(
                     f"{uid} did not take over within {targets.timeout_seconds:g} s; it knows "
                     f"{status['master'] or 'nobody'} as the master. It must be up to date, run "
                     "with --elect-master, and be reachable from the master."

@@ -11,28 +11,28 @@ from typing import Any
 
 import click
 
-from multipaxos.cli.backup import PIPE, plain
-from multipaxos.cli.entry import BadInputError, FailedError
-from multipaxos.cli.failures import errors_told
-from multipaxos.cli.parameters import FILE, json_option
-from multipaxos.cli.valkey_status import in_words, sizes_of
+from multipaxos.cli.backup import STDIO_PATH, header_as_dict
+from multipaxos.cli.cluster_access.failures import report_errors
+from multipaxos.cli.cluster_access.valkey_status import describe_valkey, quota_usage
+from multipaxos.cli.framework.entry_point import BadInputError, CommandFailedError
+from multipaxos.cli.framework.parameters import FILE, json_option
 from multipaxos.machines import MACHINES
-from multipaxos.machines.keyspace.databases import split_name, stored_name
-from multipaxos.machines.keyspace.pages import HIDDEN
+from multipaxos.machines.keyspace.databases import qualify_key, split_qualified_key
+from multipaxos.machines.keyspace.pages import HIDDEN_EXPIRY
 from multipaxos.machines.keyspace.quota import ENTRY_BYTES
-from multipaxos.machines.keyspace.valkeys import owner_of
+from multipaxos.machines.keyspace.valkey_index import valkey_name_of
 from multipaxos.machines.texts import bytes_of
 from multipaxos.runtime.codec import MalformedDatagramError
 from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.storage.backup_file import BackupError, BackupReader, open_backup
-from multipaxos.runtime.storage.base import DamagedError, reason
+from multipaxos.runtime.storage.base import CorruptStateError, describe_error
 from multipaxos.runtime.storage.log_format import read_header
 from multipaxos.runtime.storage.records import SEPARATOR, read_records
 from multipaxos.valkey.errors import FormatError
-from multipaxos.valkey.records import Head, Keys, Space, decode_head
+from multipaxos.valkey.stored_format import ClusterSpace, LogHead, StorageKeys, decode_head
 
-SQLITE = b"SQLite format 3\0"
-JSON_STATE = b'{"checksum":'
+SQLITE_MAGIC = b"SQLite format 3\0"
+JSON_STATE_PREFIX = b'{"checksum":'
 
 
 @click.command()
@@ -46,99 +46,109 @@ def inspect(path: Path, as_json: bool) -> None:
 
     Exit code 0: the backup is intact. Exit code 1: it is damaged, or not a backup.
     """
-    with errors_told(as_json=as_json), reading(path) as reader:
+    with report_errors(as_json=as_json), read_backup(path) as reader:
         is_built_in = reader.header.machine in MACHINES
-        ending, keys = 0, Counter[int]()
-        stored, used_bytes = dict[str, str](), 0
+        expiring, keys = 0, Counter[int]()
+        valkey_entries, used_bytes = dict[str, str](), 0
         for entries in reader.entries():
             for name, item in entries if is_built_in else ():
                 text = item[0] if isinstance(item, list) and item else item
                 used_bytes += ENTRY_BYTES + len(name or "") + len(str(text))
-                if name and owner_of(split_name(name)[1], str(text)):
-                    stored[name] = str(text) if name.endswith("/head") else ""
+                if name and valkey_name_of(split_qualified_key(name)[1], str(text)):
+                    valkey_entries[name] = str(text) if name.endswith("/head") else ""
                 is_list = isinstance(item, list)
-                if item is not None and not (is_list and item[1:2] == [HIDDEN]):
-                    ending += is_list
-                    keys[split_name(name or "")[0]] += 1
-        facts = {**plain(reader.header), "bytes": reader.bytes_read}
+                if item is not None and not (is_list and item[1:2] == [HIDDEN_EXPIRY]):
+                    expiring += is_list
+                    keys[split_qualified_key(name or "")[0]] += 1
+        summary = {**header_as_dict(reader.header), "bytes": reader.bytes_read}
         if is_built_in:
-            facts |= {"ending": ending, "databases": dict(sorted(keys.items()))}
-        if valkeys := [*_valkeys(stored, Space.of(facts | {"quota_used_bytes": used_bytes}))]:
-            facts["valkeys"] = valkeys
-    if as_json:
-        click.echo(json.dumps(facts))
-        return
-    for name, words in _lines(facts):
-        click.echo(f"{name:<8}{words}")
-
-
-def _valkeys(stored: dict[str, str], space: Space) -> Iterator[dict[str, Any]]:
-    """Describe the Valkeys that have these *stored* keys, of which only heads need a value."""
-    for name in sorted(filter(stored.get, stored)):
-        database, key = split_name(name)
-        keys = Keys(owner := owner_of(key, "") or "")
-        with suppress(FormatError):
-            head = decode_head(bytes_of(stored[name]), keys.head) or Head()
-            needed = chain(map(keys.part, head.parts.live), map(keys.piece, head.pieces.live))
-            gone = (
-                one for one in map(bytes.decode, needed) if stored_name(database, one) not in stored
+            summary |= {"ending": expiring, "databases": dict(sorted(keys.items()))}
+        if valkeys := [
+            *_describe_valkeys(
+                valkey_entries, ClusterSpace.from_status(summary | {"quota_used_bytes": used_bytes})
             )
-            missing = next(gone, None)
+        ]:
+            summary["valkeys"] = valkeys
+    if as_json:
+        click.echo(json.dumps(summary))
+        return
+    for name, description in _summary_rows(summary):
+        click.echo(f"{name:<8}{description}")
+
+
+def _describe_valkeys(
+    valkey_entries: dict[str, str], space: ClusterSpace
+) -> Iterator[dict[str, Any]]:
+    """Describe the Valkeys that have these *valkey_entries* keys, of which only heads need a value."""
+    for name in sorted(filter(valkey_entries.get, valkey_entries)):
+        database, key = split_qualified_key(name)
+        keys = StorageKeys(owner := valkey_name_of(key, "") or "")
+        with suppress(FormatError):
+            head = decode_head(bytes_of(valkey_entries[name]), keys.head) or LogHead()
+            needed = chain(
+                map(keys.snapshot_chunk, head.parts.live), map(keys.log_chunk, head.pieces.live)
+            )
+            missing_keys = (
+                needed_key
+                for needed_key in map(bytes.decode, needed)
+                if qualify_key(database, needed_key) not in valkey_entries
+            )
+            missing = next(missing_keys, None)
             damage = {"damage": f"cannot be loaded: {missing} is missing"} if missing else {}
-            yield {"name": owner, "database": database, **sizes_of(head, space), **damage}
+            yield {"name": owner, "database": database, **quota_usage(head, space), **damage}
 
 
-def _lines(facts: dict[str, Any]) -> Iterator[tuple[str, str]]:
-    ending = f", {facts['ending']:,} of them expiring" if facts.get("ending") else ""
-    yield "whole", f"{facts['bytes']:,} bytes"
-    yield "taken", facts["taken_at"]
-    yield "from", f"cluster {facts['cluster']}, chain {facts['chain']}, link {facts['link']}"
-    if facts["possibly_behind"]:
+def _summary_rows(summary: dict[str, Any]) -> Iterator[tuple[str, str]]:
+    expiring = f", {summary['ending']:,} of them expiring" if summary.get("ending") else ""
+    yield "whole", f"{summary['bytes']:,} bytes"
+    yield "taken", summary["taken_at"]
+    yield "from", f"cluster {summary['cluster']}, chain {summary['chain']}, link {summary['link']}"
+    if summary["possibly_behind"]:
         yield (
             "caution",
             "possibly behind: taken without a majority, so it may lack writes",
         )
-    yield "state", f"{facts['machine']}, version {facts['version']}"
-    yield "entries", f"{facts['entries']:,}{ending}"
-    if any(keys := facts.get("databases", {})):
+    yield "state", f"{summary['machine']}, version {summary['version']}"
+    yield "entries", f"{summary['entries']:,}{expiring}"
+    if any(keys := summary.get("databases", {})):
         yield "", ", ".join(f"{count:,} in database {number}" for number, count in keys.items())
-    for valkey in facts.get("valkeys", ()):
-        yield "valkey", next(in_words(valkey))
-    yield "rules", ", ".join(f"{name} {value}" for name, value in facts["rules"].items())
+    for valkey in summary.get("valkeys", ()):
+        yield "valkey", next(describe_valkey(valkey))
+    yield "rules", ", ".join(f"{name} {value}" for name, value in summary["rules"].items())
 
 
 @contextmanager
-def reading(path: Path, *, given: Path | None = None) -> Iterator[BackupReader]:
-    """Open the backup at *path*; error messages call it *given*, if set."""
-    given = given or path
-    name = "Standard input" if given == PIPE else given
+def read_backup(path: Path, *, display_path: Path | None = None) -> Iterator[BackupReader]:
+    """Open the backup at *path*; error messages call it *display_path*, if set."""
+    display_path = display_path or path
+    name = "Standard input" if display_path == STDIO_PATH else display_path
     try:
-        if path != PIPE:
+        if path != STDIO_PATH:
             _refuse_state_file(path, name)
-        with open_backup(None if path == PIPE else path) as reader:
+        with open_backup(None if path == STDIO_PATH else path) as reader:
             yield reader
     except OSError as error:
-        raise BadInputError(f"{name} cannot be read: {reason(error)}.") from error
+        raise BadInputError(f"{name} cannot be read: {describe_error(error)}.") from error
     except BackupError as error:
-        raise FailedError(f"{name} cannot be used: {error}.") from error
+        raise CommandFailedError(f"{name} cannot be used: {error}.") from error
 
 
 def _refuse_state_file(path: Path, name: object) -> None:
     """If *path* is a server's state file, explain that it is not a backup."""
     with path.open("rb") as file:
-        beginning = file.read(len(SQLITE))
-    whose: tuple[str, str] | None = None
-    if beginning == SQLITE:
-        whose = _owner_of_database(path)
+        beginning = file.read(len(SQLITE_MAGIC))
+    owner: tuple[str, str] | None = None
+    if beginning == SQLITE_MAGIC:
+        owner = _owner_of_database(path)
     elif beginning.startswith(SEPARATOR):
-        whose = _owner_of_log(path)
-    elif beginning.startswith(JSON_STATE):
+        owner = _owner_of_log(path)
+    elif beginning.startswith(JSON_STATE_PREFIX):
         with suppress(ValueError, KeyError, TypeError):
             content = json.loads(path.read_bytes())["content"]
-            whose = content["uid"], content["cluster"]
-    if whose is not None:
-        uid, cluster = whose
-        raise FailedError(
+            owner = content["uid"], content["cluster"]
+    if owner is not None:
+        uid, cluster = owner
+        raise CommandFailedError(
             f"{name} is not a backup but the state of server {uid} of cluster {cluster}. Do not "
             f"put an old copy of it back: {uid} would forget its later votes. If its state is "
             f"lost, start {uid} without: it learns from the others. To copy the data of the "
@@ -147,7 +157,7 @@ def _refuse_state_file(path: Path, name: object) -> None:
 
 
 def _owner_of_log(path: Path) -> tuple[str, str] | None:
-    with suppress(DamagedError, MalformedDatagramError, StorageError), path.open("rb") as file:
+    with suppress(CorruptStateError, MalformedDatagramError, StorageError), path.open("rb") as file:
         header = read_header(read_records(file), path)
         return header.uid, header.cluster
     return None

@@ -5,20 +5,20 @@ from pathlib import Path
 
 import click
 
-from multipaxos.cli.connections import client_config, login_options
-from multipaxos.cli.deployment.folder import how_to_spread
-from multipaxos.cli.entry import BadInputError, FailedError
-from multipaxos.cli.parameters import FILE, config_option, timeout_option
-from multipaxos.cli.statuses import answered, ask_everybody
-from multipaxos.cli.targets import Targets
-from multipaxos.cli.whole_file import write_secret
+from multipaxos.cli.cluster_access.connections import client_config, login_options
+from multipaxos.cli.cluster_access.statuses import fetch_member_statuses, successful_statuses
+from multipaxos.cli.cluster_access.targets import Targets
+from multipaxos.cli.deployment.folder import distribution_advice
+from multipaxos.cli.framework.atomic_files import write_secret
+from multipaxos.cli.framework.entry_point import BadInputError, CommandFailedError
+from multipaxos.cli.framework.parameters import FILE, config_option, timeout_option
 from multipaxos.configuration.cluster_key import (
-    Keys,
+    ClusterKeys,
+    fingerprints_of,
+    format_key_file,
     make_key,
-    names_of,
     read_keys,
     read_retired,
-    written,
 )
 from multipaxos.configuration.config import Config
 
@@ -74,48 +74,52 @@ def keygen(
             raise BadInputError(
                 f"{path} already exists: name a new file, or change its key with --next."
             )
-        write_secret(path, written(keys), replaces=False)
-        holds = f"{path} holds key {names_of(keys)[-1]}"
-        click.echo(f"{holds}. {how_to_spread(path)}.{_what_follows(keys)}")
+        write_secret(path, format_key_file(keys), replaces=False)
+        summary = f"{path} holds key {fingerprints_of(keys)[-1]}"
+        click.echo(f"{summary}. {distribution_advice(path)}.{_next_step_advice(keys)}")
         return
     before = read_keys(path, "FILE")
     if not force:
         _check_servers(path, before, client_config(config_path), timeout_seconds)
     after = before[-1:] if len(before) > 1 else (*before, make_key())
-    dropped = [key.for_bulletins for key in before if key is not None and key not in after]
+    dropped = [key.removal_notice_secret for key in before if key is not None and key not in after]
     retired = [*read_retired(path, "FILE"), *dropped]
-    write_secret(path.resolve(), written(after, retired), replaces=True)
-    did = "is no longer" if len(before) > 1 else "is now also"
-    changed = " and ".join(sorted(set(names_of(before)) ^ set(names_of(after))))
-    click.echo(f"{changed} {did} in {path}. {how_to_spread(path)}.{_what_follows(after)}")
+    write_secret(path.resolve(), format_key_file(after, retired), replaces=True)
+    change_description = "is no longer" if len(before) > 1 else "is now also"
+    changed = " and ".join(sorted(set(fingerprints_of(before)) ^ set(fingerprints_of(after))))
+    click.echo(
+        f"{changed} {change_description} in {path}. {distribution_advice(path)}.{_next_step_advice(after)}"
+    )
 
 
-def _what_follows(keys: Keys) -> str:
+def _next_step_advice(keys: ClusterKeys) -> str:
     if len(keys) == 1:
         return ""
-    ends = (
+    consequence = (
         "unencrypted messages are refused"
         if keys[0] is None
-        else f"key {names_of(keys)[0]} is no longer accepted"
+        else f"key {fingerprints_of(keys)[0]} is no longer accepted"
     )
     option = "--next in place of --running" if keys[0] is None else "--next"
-    return f" Then run this command with {option}, after which {ends}."
+    return f" Then run this command with {option}, after which {consequence}."
 
 
-def _check_servers(path: Path, keys: Keys, config: Config, timeout_seconds: float) -> None:
+def _check_servers(path: Path, keys: ClusterKeys, config: Config, timeout_seconds: float) -> None:
     """Fail unless all servers have the newest of *keys*; any others would be locked out."""
-    _, found = ask_everybody(Targets.of(config, timeout_seconds))
-    newest, statuses = names_of(keys)[-1], answered(found)
-    silent = [uid for uid in found if uid not in statuses]
-    behind = [uid for uid, each in statuses.items() if newest not in each.get("cluster_keys", ())]
-    if behind:
-        raise FailedError(
-            f"Nothing was done: {', '.join(behind)} would be locked out, without key {newest} yet. "
+    _, responses = fetch_member_statuses(Targets.from_config(config, timeout_seconds))
+    newest, statuses = fingerprints_of(keys)[-1], successful_statuses(responses)
+    unreachable = [uid for uid in responses if uid not in statuses]
+    lacking_key = [
+        uid for uid, status in statuses.items() if newest not in status.get("cluster_keys", ())
+    ]
+    if lacking_key:
+        raise CommandFailedError(
+            f"Nothing was done: {', '.join(lacking_key)} would be locked out, without key {newest} yet. "
             f"Copy {path} there first, and check that the configuration there names it."
         )
-    if silent:
-        raise FailedError(
-            f"Nothing was done: no answer from {', '.join(silent)}, which would be locked out "
+    if unreachable:
+        raise CommandFailedError(
+            f"Nothing was done: no answer from {', '.join(unreachable)}, which would be locked out "
             f"without key {newest}. Name the cluster with --config, start the server, or use "
             "--force if it has the key or is gone for good."
         )

@@ -14,23 +14,38 @@ from pathlib import Path
 import click
 from typing_extensions import override
 
-from multipaxos.cli.entry import EXIT_FAILED, EXIT_NOT_DONE, BadInputError, FailedError, refusing
-from multipaxos.cli.failures import NOTHING_CHANGED, NoResultError
-from multipaxos.cli.lock_job import EXIT_NOT_EXECUTABLE, EXIT_NOT_FOUND, EXIT_SIGNAL, Job
-from multipaxos.cli.parameters import (
-    Parsed,
-    must_be,
+from multipaxos.cli.cluster_access.failures import NOTHING_CHANGED, NoResultError
+from multipaxos.cli.cluster_access.requests import connect_for_request
+from multipaxos.cli.cluster_access.targets import Targets, cluster_options
+from multipaxos.cli.framework.entry_point import (
+    EXIT_FAILED,
+    EXIT_NOT_DONE,
+    BadInputError,
+    CommandFailedError,
+    as_bad_input,
+)
+from multipaxos.cli.framework.parameters import (
+    ParsedType,
+    invalid_value_error,
     number_option,
     option,
+    quote_truncated,
     seconds_option,
-    shortened,
     timeout_option,
 )
-from multipaxos.cli.requests import asking
-from multipaxos.cli.targets import Targets, cluster_options
-from multipaxos.cli.watchdog import FIRST_LINE_BYTES
+from multipaxos.cli.lock_supervision.supervised_command import (
+    EXIT_NOT_EXECUTABLE,
+    EXIT_NOT_FOUND,
+    EXIT_SIGNAL,
+    SupervisedCommand,
+)
+from multipaxos.cli.lock_supervision.watchdog import FIRST_LINE_BYTES
 from multipaxos.recipes import Lock, LockLostError
-from multipaxos.recipes.periods import NotBegunError, Period, bounds
+from multipaxos.recipes.locking.once_per_period import (
+    JobNotStartedError,
+    PeriodReservation,
+    period_bounds,
+)
 
 LEASE_SECONDS_MIN = 1.0
 USAGE = "multipaxos lock KEY -- COMMAND"
@@ -39,20 +54,20 @@ UNITS = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400}
 _ENV_LINE = re.compile(rb"#![ \t]*(?:/usr)?/bin/env[ \t]+(?:-S[ \t]*)?(\w[\w.+-]*\r?)[ \t\n]")
 
 
-def _time_type(*, may_be_zero: bool) -> Parsed[float]:
+def _time_type(*, may_be_zero: bool) -> ParsedType[float]:
     """Return the type of a number of seconds, minutes, hours or days."""
     wanted = "a time" if may_be_zero else "a time above 0"
 
     def seconds(text: str, name: str) -> float:
-        found = re.fullmatch(r"([0-9]{1,9}(?:\.[0-9]+)?)([smhd]?)", text)
-        if found is None or not (may_be_zero or float(found[1])):
-            raise must_be(name, f"{wanted}, such as 90s, 15m, 1h or 7d", text)
-        return float(found[1]) * UNITS[found[2]]
+        match = re.fullmatch(r"([0-9]{1,9}(?:\.[0-9]+)?)([smhd]?)", text)
+        if match is None or not (may_be_zero or float(match[1])):
+            raise invalid_value_error(name, f"{wanted}, such as 90s, 15m, 1h or 7d", text)
+        return float(match[1]) * UNITS[match[2]]
 
-    return Parsed(seconds)
+    return ParsedType(seconds)
 
 
-duration, patience = _time_type(may_be_zero=False), _time_type(may_be_zero=True)
+duration, wait_duration = _time_type(may_be_zero=False), _time_type(may_be_zero=True)
 
 
 class _LockCommand(click.Command):
@@ -60,9 +75,11 @@ class _LockCommand(click.Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         # Otherwise an option that is meant for the command could be taken for one of ours.
         end = [*args, "--"].index("--")
-        ours, command = args[:end], tuple(args[end + 1 :])
-        has_help = bool(set(ours) & set(ctx.help_option_names))
-        is_commands_help = has_help and self._names_a_command(ctx, ours)  # As in: KEY df -h
+        lock_arguments, command = args[:end], tuple(args[end + 1 :])
+        has_help = bool(set(lock_arguments) & set(ctx.help_option_names))
+        is_commands_help = has_help and self._names_a_command(
+            ctx, lock_arguments
+        )  # As in: KEY df -h
         if "--" not in args and (is_commands_help or not has_help):
             raise BadInputError(f"Put -- before the command: {USAGE}")
         if not is_commands_help:
@@ -71,17 +88,19 @@ class _LockCommand(click.Command):
                 return rest
         raise BadInputError(f"Put one KEY before --: {USAGE}")
 
-    def _names_a_command(self, ctx: click.Context, words: list[str]) -> bool:
-        trial = click.Context(self, ctx.parent, resilient_parsing=True)
-        super().parse_args(trial, list(words))
-        return bool(trial.params["command"])
+    def _names_a_command(self, ctx: click.Context, arguments: list[str]) -> bool:
+        dry_run = click.Context(self, ctx.parent, resilient_parsing=True)
+        super().parse_args(dry_run, list(arguments))
+        return bool(dry_run.params["command"])
 
 
 @click.command(cls=_LockCommand)
 @click.argument("key")
 @click.argument("command", metavar="-- COMMAND...", nargs=-1, required=True)
 @click.option("--no-wait", is_flag=True, help="Try once: do nothing if somebody holds the lock.")
-@option("--wait", metavar="TIME", type=patience, help="Give up after this long, such as 90s or 1h.")
+@option(
+    "--wait", metavar="TIME", type=wait_duration, help="Give up after this long, such as 90s or 1h."
+)
 @option(
     "--period",
     metavar="TIME",
@@ -134,32 +153,40 @@ def lock(
     if no_wait and wait:
         raise BadInputError("--no-wait and --wait exclude each other: use one of them.")
     if lease < LEASE_SECONDS_MIN:
-        raise must_be("--lease", "at least 1 second, to end the command in time", f"{lease:g}")
+        raise invalid_value_error(
+            "--lease", "at least 1 second, to end the command in time", f"{lease:g}"
+        )
     if not key:
         raise BadInputError("KEY is empty: name the lock.")
     if zone is not None and not period:
         raise BadInputError("--zone needs --period.")
     # Before a server is asked: a start that is held up must not use up the next period.
-    with refusing(ValueError):
-        times = bounds(time.time(), period, zone) if period else None
+    with as_bad_input(ValueError):
+        period_range = period_bounds(time.time(), period, zone) if period else None
     if wait is None:
         wait = 0 if no_wait or period else inf
-    with Job(_find_program(command[0]), command, leaves_running=leave_running) as job:
+    with SupervisedCommand(_find_program(command[0]), command, leaves_running=leave_running) as job:
         end = time.monotonic() + wait
         with (
-            _explained(job, key),
-            asking(targets, key, name or "", key=key, is_read=True, wait_seconds=wait) as value,
-            refusing(ValueError),
+            _explain_errors(job, key),
+            connect_for_request(
+                targets, key, name or "", key=key, is_read=True, wait_seconds=wait
+            ) as store,
+            as_bad_input(ValueError),
         ):
-            value.timeout_seconds = targets.timeout_seconds  # However long the start has taken.
-            held = Lock(value, key=key, name=name, lease_seconds=lease)
-            its_period = Period(held.leases, key, times) if times else None
-            left = max(0.0, end - time.monotonic())
-            has_run = held._run(partial(job.run, held), its_period, left)  # noqa: SLF001
-            if has_run and job.code is None:
+            store.timeout_seconds = targets.timeout_seconds  # However long the start has taken.
+            cluster_lock = Lock(store, key=key, name=name, lease_seconds=lease)
+            current_period = (
+                PeriodReservation(cluster_lock.leases, key, period_range) if period_range else None
+            )
+            seconds_left = max(0.0, end - time.monotonic())
+            has_run = cluster_lock._run_locked(
+                partial(job.run, cluster_lock), current_period, seconds_left
+            )  # noqa: SLF001
+            if has_run and job.exit_code is None:
                 raise LockLostError
-        if job.code is not None:
-            sys.exit(job.code if job.code >= 0 else EXIT_SIGNAL - job.code)
+        if job.exit_code is not None:
+            sys.exit(job.exit_code if job.exit_code >= 0 else EXIT_SIGNAL - job.exit_code)
     if sys.stderr.isatty():
         what = "the lock or this period" if period else "the lock"
         click.echo(f"not done: somebody else has {what}", err=True)
@@ -167,23 +194,25 @@ def lock(
 
 
 @contextmanager
-def _explained(job: Job, key: str) -> Iterator[None]:
+def _explain_errors(job: SupervisedCommand, key: str) -> Iterator[None]:
     """Let errors say what has become of the command."""
     try:
         yield
     except LockLostError as error:
-        fate = "was ended" if job.code is None else f"has exited with code {job.code}"
-        raise FailedError(f"The lock {shortened(key)} was lost, and the command {fate}.") from error
-    except NotBegunError as error:
+        outcome = "was ended" if job.exit_code is None else f"has exited with code {job.exit_code}"
+        raise CommandFailedError(
+            f"The lock {quote_truncated(key)} was lost, and the command {outcome}."
+        ) from error
+    except JobNotStartedError as error:
         is_missing = isinstance(error.__cause__, FileNotFoundError)
         code = EXIT_NOT_FOUND if is_missing else EXIT_NOT_EXECUTABLE
         code = code if error.__cause__ else EXIT_FAILED
-        raise FailedError(f"The command was not run: {error}.", code) from error
+        raise CommandFailedError(f"The command was not run: {error}.", code) from error
     except NoResultError as error:
-        if job.code is None:
+        if job.exit_code is None:
             # A request without an answer may still take the lock, for one lease.
-            said = error.message.replace(NOTHING_CHANGED, "")
-            error.message = f"The command was not run. {said}"  # type: ignore[misc]
+            message = error.message.replace(NOTHING_CHANGED, "")
+            error.message = f"The command was not run. {message}"  # type: ignore[misc]
         raise
 
 
@@ -191,18 +220,22 @@ def _find_program(name: str) -> str:
     """Return the path of the program *name*, or fail before this host keeps others out."""
     if path := shutil.which(name):
         # To the system, env is the interpreter, so such a script would seem to have begun.
-        if (interpreter := _named_after_env(path)) and not shutil.which(interpreter):
-            said = f"{shortened(name)} needs {shortened(interpreter)}, which is not found."
-            raise FailedError(said, EXIT_NOT_FOUND)
+        if (interpreter := _env_interpreter(path)) and not shutil.which(interpreter):
+            message = (
+                f"{quote_truncated(name)} needs {quote_truncated(interpreter)}, which is not found."
+            )
+            raise CommandFailedError(message, EXIT_NOT_FOUND)
         return path
     if os.sep in name and Path(name).exists():
-        raise FailedError(f"{shortened(name)} cannot be executed.", EXIT_NOT_EXECUTABLE)
-    raise FailedError(f"{shortened(name)} is not found.", EXIT_NOT_FOUND)
+        raise CommandFailedError(
+            f"{quote_truncated(name)} cannot be executed.", EXIT_NOT_EXECUTABLE
+        )
+    raise CommandFailedError(f"{quote_truncated(name)} is not found.", EXIT_NOT_FOUND)
 
 
-def _named_after_env(path: str) -> str | None:
+def _env_interpreter(path: str) -> str | None:
     """Return NAME if the file at *path* begins with ``#!/usr/bin/env NAME``."""
     with suppress(OSError), Path(path).open("rb") as file:
-        found = _ENV_LINE.match(file.readline(FIRST_LINE_BYTES))
-        return os.fsdecode(found[1]) if found else None
+        match = _ENV_LINE.match(file.readline(FIRST_LINE_BYTES))
+        return os.fsdecode(match[1]) if match else None
     return None

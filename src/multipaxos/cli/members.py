@@ -9,18 +9,18 @@ from typing import Any
 
 import click
 
-from multipaxos.cli.entry import BadInputError
-from multipaxos.cli.failures import NoResultError
-from multipaxos.cli.output import table_lines
-from multipaxos.cli.parameters import T, host_and_port, refuse_options, seconds_option
-from multipaxos.cli.printing import tell
-from multipaxos.cli.requests import asking
-from multipaxos.cli.targets import Targets, client_options
+from multipaxos.cli.cluster_access.failures import NoResultError
+from multipaxos.cli.cluster_access.printing import print_result
+from multipaxos.cli.cluster_access.requests import connect_for_request
+from multipaxos.cli.cluster_access.targets import Targets, client_options
+from multipaxos.cli.framework.entry_point import BadInputError
+from multipaxos.cli.framework.output import table_lines
+from multipaxos.cli.framework.parameters import T, host_and_port, refuse_options, seconds_option
 from multipaxos.client import ClientError, Member, Value
 from multipaxos.client.member_list import NoMembersError
-from multipaxos.client.reconfiguration import NoQuorumError, QuorumAtRiskError
+from multipaxos.client.sessions.reconfiguration import NoQuorumError, QuorumAtRiskError
 from multipaxos.configuration.address import Address, ConfigError
-from multipaxos.configuration.advice import JOINED, quoted
+from multipaxos.configuration.advice import JOIN_CLUSTER_NAME, shell_quote
 from multipaxos.runtime.codec import is_uid
 from multipaxos.trace import printable
 
@@ -94,50 +94,58 @@ def members(
         refuse_options(("peer", "client"), why)
     match change, uids:
         case None, ():
-            found = ask_chain(targets, Value.members, is_read=True)
-            table, plain = "\n".join(lines_of(found)), list(map(asdict, found))
-            tell(targets, table, done="The members were read", members=plain)
+            member_list = run_admin_request(targets, Value.members, is_read=True)
+            table, member_dicts = (
+                "\n".join(format_members(member_list)),
+                list(map(asdict, member_list)),
+            )
+            print_result(targets, table, done="The members were read", members=member_dicts)
         case "add", (uid,):
-            where = _addresses(targets, uid, peer, client)
-            ask_chain(targets, lambda value: value.add_member(uid, **where, force=force))
-            _await_vote(targets, uid, wait_seconds)
+            addresses = _addresses(targets, uid, peer, client)
+            run_admin_request(
+                targets, lambda store: store.add_member(uid, **addresses, force=force)
+            )
+            _wait_until_voter(targets, uid, wait_seconds)
         case "replace", (old, uid):
-            where = _addresses(targets, uid, peer, client)
+            addresses = _addresses(targets, uid, peer, client)
             if not _was_replaced(targets, old, by=uid):
-                ask_chain(
-                    targets, lambda value: value.replace_member(old, uid, **where, force=force)
+                run_admin_request(
+                    targets, lambda store: store.replace_member(old, uid, **addresses, force=force)
                 )
-            _await_vote(targets, uid, wait_seconds)
+            _wait_until_voter(targets, uid, wait_seconds)
             if old != uid:
-                _strike_from_set_up(targets, old)
-        case "remove", (uid,) if _is_only_in_set_up(targets, uid):
-            said = f"{uid} is no member"
-            tell(targets, f"done: {said}", done=said, uid=uid, votes=False)
-            _strike_from_set_up(targets, uid)
+                _remove_from_deployment(targets, old)
+        case "remove", (uid,) if _is_only_in_deployment(targets, uid):
+            message = f"{uid} is no member"
+            print_result(targets, f"done: {message}", done=message, uid=uid, votes=False)
+            _remove_from_deployment(targets, uid)
         case "remove", (uid,):
-            link = ask_chain(targets, lambda value: value.remove_member(uid, force=force))
+            link = run_admin_request(targets, lambda store: store.remove_member(uid, force=force))
             _await_next_link(targets, uid, link, wait_seconds)
-            _strike_from_set_up(targets, uid)
+            _remove_from_deployment(targets, uid)
         case _:
-            typed = printable(" ".join([change or "", *uids]))
+            command_line = printable(" ".join([change or "", *uids]))
             raise BadInputError(
                 "Use 'members', 'members add SERVER --peer HOST:PORT --client HOST:PORT', "
                 "'members replace OLD NEW --peer HOST:PORT --client HOST:PORT' or 'members remove "
-                f"SERVER', not 'members {typed}'."
+                f"SERVER', not 'members {command_line}'."
             )
 
 
 # ------------------------------------------------------------------------------------------ to show
 
 
-def lines_of(found: Sequence[Member]) -> list[str]:
-    """Return a table of the members *found*."""
+def format_members(member_list: Sequence[Member]) -> list[str]:
+    """Return a table of the members *member_list*."""
     rows = [("server", "is", "for servers", "for clients")]
-    rows += [(m.uid, part_of(m), m.peer or "-", m.client or "-") for m in found]
+    rows += [
+        (member.uid, describe_role(member), member.peer or "-", member.client or "-")
+        for member in member_list
+    ]
     return table_lines(rows)
 
 
-def part_of(member: Member) -> str:
+def describe_role(member: Member) -> str:
     """Return the role of *member* in words."""
     if member.votes:
         return "a member"
@@ -160,7 +168,7 @@ def _addresses(
         listed = targets.config.server(uid)
         peer, client = peer or listed.peer, client or listed.client
     if peer is None or client is None:
-        if targets.config.cluster == JOINED:
+        if targets.config.cluster == JOIN_CLUSTER_NAME:
             raise BadInputError(
                 f"{uid} is not on this replica's list, whose servers are "
                 f"{', '.join(targets.config.servers)}: deploy a list with the new voter first."
@@ -174,133 +182,148 @@ def _addresses(
     return {"peer": str(peer), "client": str(client)}
 
 
-def _set_up_with(targets: Targets, uid: str) -> Path | None:
+def _deployment_that_lists(targets: Targets, uid: str) -> Path | None:
     """Return the folder of the configuration, if it is a set-up that lists *uid*."""
-    from multipaxos.cli.deployment.folder import is_set_up
+    from multipaxos.cli.deployment.folder import is_deployment_folder
 
     path = targets.config.path
     # Behind an address in --via, there may be another cluster.
-    if path and is_set_up(path.parent) and uid in targets.config.servers and targets.identities:
+    if (
+        path
+        and is_deployment_folder(path.parent)
+        and uid in targets.config.servers
+        and targets.identities
+    ):
         return path.parent
     return None
 
 
-def _is_only_in_set_up(targets: Targets, uid: str) -> bool:
+def _is_only_in_deployment(targets: Targets, uid: str) -> bool:
     """Tell whether the set-up lists *uid* although it is no member, as after an interruption."""
-    return _set_up_with(targets, uid) is not None and all(
-        member.uid != uid for member in ask_chain(targets, Value.members, is_read=True)
+    return _deployment_that_lists(targets, uid) is not None and all(
+        member.uid != uid for member in run_admin_request(targets, Value.members, is_read=True)
     )
 
 
 def _was_replaced(targets: Targets, old: str, *, by: str) -> bool:
     """Tell whether an interrupted command has begun this change, and left *old* in the set-up."""
-    if old == by or _set_up_with(targets, old) is None:
+    if old == by or _deployment_that_lists(targets, old) is None:
         return False
-    found = {member.uid: member for member in ask_chain(targets, Value.members, is_read=True)}
-    return by in found and (old not in found or found[by].replaces == old)
+    members_by_uid = {
+        member.uid: member for member in run_admin_request(targets, Value.members, is_read=True)
+    }
+    return by in members_by_uid and (
+        old not in members_by_uid or members_by_uid[by].replaces == old
+    )
 
 
-def _strike_from_set_up(targets: Targets, uid: str) -> None:
+def _remove_from_deployment(targets: Targets, uid: str) -> None:
     """If the configuration is that of a set-up, remove the former member *uid* there too."""
-    from multipaxos.cli.deployment.folder import SetUp
+    from multipaxos.cli.deployment.folder import Deployment
 
-    if folder := _set_up_with(targets, uid):
+    if folder := _deployment_that_lists(targets, uid):
         try:
-            set_up = SetUp.open(folder)
-            set_up.remove(uid)
-            set_up.save()
-            said = f"no longer lists {uid}: run 'multipaxos install {quoted(folder)}'."
+            deployment = Deployment.open(folder)
+            deployment.remove(uid)
+            deployment.save()
+            message = f"no longer lists {uid}: run 'multipaxos install {shell_quote(folder)}'."
         except (BadInputError, ConfigError) as error:
-            said = f"still lists {uid}: {error}"
-        click.echo(f"The set-up {said}", err=True)
+            message = f"still lists {uid}: {error}"
+        click.echo(f"The set-up {message}", err=True)
 
 
-def ask_chain(targets: Targets, ask: Callable[[Value], T], *, is_read: bool = False) -> T:
+def run_admin_request(
+    targets: Targets, request: Callable[[Value], T], *, is_read: bool = False
+) -> T:
     """
-    *ask* about members or rules; if a change is refused, explain --force and what it risks.
+    *request* about members or rules; if a change is refused, explain --force and what it risks.
 
     Prefers a server that serves: one that is cut off has old news, and takes the others for dead.
     """
     deadline = time.monotonic() + targets.timeout_seconds
-    turns_left = len(targets.servers)
+    servers_left = len(targets.servers)
     while True:
-        with asking(targets, is_read=is_read) as value:
+        with connect_for_request(targets, is_read=is_read) as store:
             try:
-                if turns_left <= 0 or _serves(value):
-                    return ask(value)
+                if servers_left <= 0 or _is_serving(store):
+                    return request(store)
             except (NoQuorumError, QuorumAtRiskError) as error:
-                said = f"refused, and certainly not done: {error}. {HINTS[type(error)]}"
-                raise NoResultError("refused", said) from error
+                message = f"refused, and certainly not done: {error}. {HINTS[type(error)]}"
+                raise NoResultError("refused", message) from error
             except NoMembersError as error:
                 if time.monotonic() > deadline:
-                    if value.status()["chain"]:
+                    if store.status()["chain"]:
                         raise
                     raise NoResultError("unreachable", "No server with a state answers.") from error
         # This server does not serve, or has no state yet, like one that is about to be added.
-        turns_left -= 1
+        servers_left -= 1
         first, *others = targets.servers.items()
         targets = replace(targets, servers=dict([*others, first]))
         time.sleep(POLL_SECONDS)
 
 
-def _serves(value: Value) -> bool:
-    return value.status().get("phase") == "serving"
+def _is_serving(store: Value) -> bool:
+    return store.status().get("phase") == "serving"
 
 
-def _await_vote(targets: Targets, uid: str, wait_seconds: float) -> None:
+def _wait_until_voter(targets: Targets, uid: str, wait_seconds: float) -> None:
     """Wait until *uid* votes."""
     if not targets.as_json:
         click.echo(f"{uid} is added: waiting until it runs, has caught up, and votes", err=True)
 
-    def look(value: Value) -> Member | None:
-        found = next((each for each in value.members() if each.uid == uid), None)
-        if found is None:
+    def poll(store: Value) -> Member | None:
+        new_member = next((member for member in store.members() if member.uid == uid), None)
+        if new_member is None:
             raise NoResultError("refused", f"{uid} is no longer expected: somebody removed it.")
-        return found if found.votes else None
+        return new_member if new_member.votes else None
 
-    if _wait_for(targets, look, wait_seconds) is None:
+    if _poll_members(targets, poll, wait_seconds) is None:
         raise NoResultError(
             "pending",
             f"{uid} does not vote yet, after {wait_seconds:g} seconds. It will vote as soon as it "
             f"runs and has caught up. Is it running, and does its configuration list {uid} and "
             f"the members? To give up, use 'multipaxos members remove {uid}'.",
         )
-    tell(targets, f"done: {uid} votes", done=f"{uid} votes", uid=uid, votes=True)
+    print_result(targets, f"done: {uid} votes", done=f"{uid} votes", uid=uid, votes=True)
 
 
 def _await_next_link(targets: Targets, uid: str, link: int, wait_seconds: float) -> None:
     """Wait until a link after *link* is decided: until then the cluster may need *uid*."""
 
-    def look(value: Value) -> int | None:
-        newest: int = value.status()["link"]
+    def poll(store: Value) -> int | None:
+        newest: int = store.status()["link"]
         return newest if newest > link else None
 
-    if _wait_for(targets, look, wait_seconds, without=uid) is None:
+    if _poll_members(targets, poll, wait_seconds, without=uid) is None:
         raise NoResultError(
             "pending",
             f"{uid} is removed as of link {link}, but no later link was decided within "
             f"{wait_seconds:g} seconds: keep {uid} running until 'multipaxos status' shows one.",
         )
-    said = f"{uid} is no longer a member: you can stop it"
-    tell(targets, f"done: {said}", done=said, uid=uid, votes=False, link=link)
+    message = f"{uid} is no longer a member: you can stop it"
+    print_result(targets, f"done: {message}", done=message, uid=uid, votes=False, link=link)
 
 
-def _wait_for(
+def _poll_members(
     targets: Targets,
-    look: Callable[[Value], Any],
+    poll: Callable[[Value], Any],
     wait_seconds: float,
     *,
     without: str | None = None,
 ) -> Any:
-    """Call *look* on members other than *without* until it finds something; None if time is up."""
+    """Call *poll* on members other than *without* until it finds something; None if time is up."""
     deadline = time.monotonic() + wait_seconds
-    voters = [one for one in ask_chain(targets, Value.members) if one.votes and one.uid != without]
+    voters = [
+        candidate
+        for candidate in run_admin_request(targets, Value.members)
+        if candidate.votes and candidate.uid != without
+    ]
     addresses = [member.client for member in voters if member.client is not None]
     while addresses and time.monotonic() < deadline:
-        with suppress(ClientError), targets.only(",".join(addresses)).connect() as value:
-            while _serves(value) and time.monotonic() < deadline:
-                if (found := look(value)) is not None:
-                    return found
+        with suppress(ClientError), targets.with_servers(",".join(addresses)).connect() as store:
+            while _is_serving(store) and time.monotonic() < deadline:
+                if (result := poll(store)) is not None:
+                    return result
                 time.sleep(POLL_SECONDS)
         addresses.append(addresses.pop(0))
         time.sleep(POLL_SECONDS)

@@ -8,42 +8,42 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from multipaxos.cli.connections import given_login
-from multipaxos.cli.entry import BadInputError
-from multipaxos.cli.parameters import Parsed, option, real_number
-from multipaxos.cli.targets import Targets, cluster_options, read_targets
+from multipaxos.cli.cluster_access.connections import login_option_values
+from multipaxos.cli.cluster_access.targets import Targets, cluster_options, read_targets
+from multipaxos.cli.framework.entry_point import BadInputError
+from multipaxos.cli.framework.parameters import ParsedType, float_type, option
 from multipaxos.client.servers import Servers
 from multipaxos.configuration.address import Address, ConfigError, parse_address
 from multipaxos.configuration.server_defaults import LOG_FORMATS
 from multipaxos.configuration.users import DEFAULT_USER
 
 if TYPE_CHECKING:
-    from multipaxos.proxy.access import Access
+    from multipaxos.proxy.connection_settings import ConnectionSettings
 
 TIMEOUT_SECONDS_MAX = 120
 """Well below the time for which the servers keep a reply."""
 
 
-def _own_address(text: str, what: str) -> Address:
-    return parse_address(text, what, may_be_all=True)
+def _own_address(text: str, option_name: str) -> Address:
+    return parse_address(text, option_name, allows_wildcard=True)
 
 
-def _address_or_path(text: str, what: str) -> Address | Path:
-    return Path(text) if "/" in text and "://" not in text else _own_address(text, what)
+def _address_or_path(text: str, option_name: str) -> Address | Path:
+    return Path(text) if "/" in text and "://" not in text else _own_address(text, option_name)
 
 
 @click.command()
 @option(
     "--listen",
     metavar="ADDRESS",
-    type=Parsed(_address_or_path),
+    type=ParsedType(_address_or_path),
     default="127.0.0.1:6379",
     help="Where clients connect: HOST:PORT, or the path of a Unix socket, with a slash.",
 )
 @option(
     "--metrics",
     metavar="HOST:PORT",
-    type=Parsed(_own_address),
+    type=ParsedType(_own_address),
     help="Serve metrics and health checks over HTTP.",
 )
 @option(
@@ -63,7 +63,7 @@ def _address_or_path(text: str, what: str) -> Address | Path:
         "--timeout",
         "timeout_seconds",
         metavar="SECONDS",
-        type=real_number(
+        type=float_type(
             f"a number of seconds above 0 and at most {TIMEOUT_SECONDS_MAX}",
             lambda seconds: 0 < seconds <= TIMEOUT_SECONDS_MAX,
         ),
@@ -89,10 +89,10 @@ def proxy(
 
     if targets.database:
         raise BadInputError("The proxy takes no database in --via: each client selects its own.")
-    access = _access_of(targets)
+    settings = _connection_settings(targets)
     options = ProxyOptions(
-        access=access,
-        reread=partial(_reread, access, click.get_current_context().params),
+        settings=settings,
+        reread=partial(_reread, settings, click.get_current_context().params),
         listen=listen,
         metrics=metrics,
         timeout_seconds=targets.timeout_seconds,
@@ -107,31 +107,33 @@ def proxy(
     click.get_current_context().exit(process.exit_code)
 
 
-def _access_of(targets: Targets) -> "Access":
-    from multipaxos.proxy.access import Access
+def _connection_settings(targets: Targets) -> "ConnectionSettings":
+    from multipaxos.proxy.connection_settings import ConnectionSettings
 
-    config, endpoints = targets.config, [one.endpoint for one in targets.servers.values()]
+    config, endpoints = targets.config, [server.endpoint for server in targets.servers.values()]
     user, password = config.client_user or DEFAULT_USER, config.client_password
-    return Access(
+    return ConnectionSettings(
         servers=Servers(endpoints, targets.identities, targets.chain_record()),
         tls=config.tls,
-        own=() if password is None else (user, password.encode()),
+        own_credentials=() if password is None else (user, password.encode()),
     )
 
 
-def can_reread(given: Mapping[str, Any]) -> bool:
-    """Tell whether the files of the *given* options can be read twice, unlike a pipe."""
-    paths = (given["config_path"], given_login().get("password_file"))
+def can_reread(parameters: Mapping[str, Any]) -> bool:
+    """Tell whether the files of the *parameters* options can be read twice, unlike a pipe."""
+    paths = (parameters["config_path"], login_option_values().get("password_file"))
     return not any(path and os.path.exists(path) and not os.path.isfile(path) for path in paths)  # noqa: PTH110, PTH113 - these never raise
 
 
-def _reread(first: "Access", given: Mapping[str, Any]) -> "Access":
-    """Return what the *given* options lead to now; the *first* access if they name a pipe."""
-    if not can_reread(given):
-        return first
+def _reread(initial: "ConnectionSettings", parameters: Mapping[str, Any]) -> "ConnectionSettings":
+    """Return what the *parameters* options lead to now; the *initial* access if they name a pipe."""
+    if not can_reread(parameters):
+        return initial
     try:
-        return _access_of(
-            read_targets(given["config_path"], given["via"], given["timeout_seconds"])
+        return _connection_settings(
+            read_targets(
+                parameters["config_path"], parameters["via"], parameters["timeout_seconds"]
+            )
         )
     except click.ClickException as error:
         raise ConfigError(error.message) from error

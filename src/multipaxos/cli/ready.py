@@ -4,11 +4,16 @@ import os
 
 import click
 
-from multipaxos.cli.entry import BadInputError, FailedError, bad_config_refused, sentence
-from multipaxos.cli.parameters import timeout_option
+from multipaxos.cli.framework.entry_point import (
+    BadInputError,
+    CommandFailedError,
+    as_sentence,
+    config_errors_as_bad_input,
+)
+from multipaxos.cli.framework.parameters import timeout_option
 from multipaxos.configuration.address import ConfigError
 from multipaxos.joining.readiness import check_ready
-from multipaxos.joining.settings import VARIABLES, read_settings
+from multipaxos.joining.settings import ENVIRONMENT_VARIABLES, read_settings
 from multipaxos.trace import printable
 
 
@@ -24,15 +29,15 @@ def ready(timeout_seconds: float) -> None:
     Exit code 0: this replica is no voter, or it has caught up and every voter that answers hears
     it. Exit code 1: something is missing, which is printed. Exit code 2: a variable is invalid.
     """
-    if not os.environ.get(VARIABLES["peers"]):
+    if not os.environ.get(ENVIRONMENT_VARIABLES["peers"]):
         raise BadInputError(
-            f"{VARIABLES['peers']} is not set. This command cannot see the arguments of join, so "
-            f"set that variable, {VARIABLES['secret']} and {VARIABLES['directory']}."
+            f"{ENVIRONMENT_VARIABLES['peers']} is not set. This command cannot see the arguments of join, so "
+            f"set that variable, {ENVIRONMENT_VARIABLES['secret']} and {ENVIRONMENT_VARIABLES['directory']}."
         )
     try:
-        with bad_config_refused():
+        with config_errors_as_bad_input():
             settings = read_settings()
         why = check_ready(settings, timeout_seconds)
     except (ConfigError, OSError) as error:
-        raise FailedError(sentence(f"not ready: {printable(str(error))}")) from error
+        raise CommandFailedError(as_sentence(f"not ready: {printable(str(error))}")) from error
     click.echo(f"Ready: {why}.")

@@ -9,30 +9,30 @@ import click
 
 from composable_paxos import LOWEST, ProposalID
 from multipaxos.chain.links import Code
-from multipaxos.chain.succession import Successor
-from multipaxos.cli.alarms import names
-from multipaxos.cli.entry import EXIT_NOT_DONE, BadInputError, FailedError
-from multipaxos.cli.failures import completed, failure_of
-from multipaxos.cli.old_servers import is_open
-from multipaxos.cli.printing import tell
-from multipaxos.cli.statuses import (
-    Found,
-    answered,
-    ask_all,
+from multipaxos.chain.successor_chains import SuccessorChain
+from multipaxos.cli.cluster_access.alarms import format_names
+from multipaxos.cli.cluster_access.failures import add_cluster_options, to_cli_error
+from multipaxos.cli.cluster_access.liveness_probes import accepts_connections
+from multipaxos.cli.cluster_access.printing import print_result
+from multipaxos.cli.cluster_access.statuses import (
+    StatusResponses,
+    fetch_cluster_status,
+    fetch_target_statuses,
     has_vote,
     require_an_answer,
-    survey,
-    voters_of,
+    successful_statuses,
+    voters_and_quorums,
 )
-from multipaxos.cli.targets import Targets, client_options
+from multipaxos.cli.cluster_access.targets import Targets, client_options
+from multipaxos.cli.framework.entry_point import EXIT_NOT_DONE, BadInputError, CommandFailedError
 from multipaxos.client import ClientError, OtherServerError, RefusedError
-from multipaxos.client.fixed_texts import with_phase_fields
+from multipaxos.client.protocol.error_messages import with_phase_fields
 from multipaxos.configuration.address import ConfigError, address_or_none
-from multipaxos.configuration.advice import JOINED
-from multipaxos.runtime.node.majority import enough_answer
+from multipaxos.configuration.advice import JOIN_CLUSTER_NAME
+from multipaxos.runtime.node.quorum_loss import describe_live_quorum
 from multipaxos.trace.unplain import parse_proposal
 
-ASKING_SECONDS_MAX = 30.0
+RETRY_SECONDS_MAX = 30.0
 PAUSE_SECONDS = 0.5
 
 
@@ -62,33 +62,35 @@ def recover(targets: Targets, accept_loss: bool, force: bool) -> None:
     Exit code 0: the server continues. Exit code 1: the servers refused, or none answered. Exit code
     3: nothing was done, because --accept-loss is missing.
     """
-    targets, answers = survey(targets)
+    targets, answers = fetch_cluster_status(targets)
     require_an_answer(answers)
-    statuses = answered(answers)
-    best = survivor_of(statuses)
+    statuses = successful_statuses(answers)
+    best = choose_survivor(statuses)
     if not force:
-        _refuse_if_given_up(best, statuses[best])
+        _refuse_if_chain_obsolete(best, statuses[best])
         _refuse_if_removed(best, statuses[best])
-        _refuse_if_enough_run(statuses[best], targets, answers)
+        _refuse_if_quorum_may_run(statuses[best], targets, answers)
     missing_from = statuses[best]["link"] + 1
     missing = (
         f"{best} has the newest state, and every link from {missing_from} on may be missing there"
     )
     if not accept_loss:
-        raise FailedError(
+        raise CommandFailedError(
             f"Nothing was done. {missing}. With --accept-loss, {best} continues alone from "
-            f"there, and any later acknowledged write is lost for good. {_silences(statuses[best])}"
+            f"there, and any later acknowledged write is lost for good. {_describe_last_contact(statuses[best])}"
             "If they are only cut off from here, they may still serve clients. If one of them may "
             "come back, wait for it instead; otherwise switch their hosts off first.",
             EXIT_NOT_DONE,
         )
-    chain = _go_on_alone(targets, best, statuses[best]["chain"])
-    write_down(targets, Successor(chain, statuses[best]["chain"], _link_at(targets, best)))
-    said = f"{best} continues alone, as chain {chain}"
+    chain = _force_new_cluster(targets, best, statuses[best]["chain"])
+    record_successor(
+        targets, SuccessorChain(chain, statuses[best]["chain"], _link_at(targets, best))
+    )
+    message = f"{best} continues alone, as chain {chain}"
     other = next((uid for uid in targets.servers if uid != best), "SERVER")
     advice = _next_steps(targets.config.cluster, other)
-    line = completed(f"done: {said}. {missing}. {advice}")
-    tell(targets, line, done=said, uid=best, chain=chain, missing_from=missing_from)
+    line = add_cluster_options(f"done: {message}. {missing}. {advice}")
+    print_result(targets, line, done=message, uid=best, chain=chain, missing_from=missing_from)
 
 
 def _next_steps(cluster: str, other: str) -> str:
@@ -96,7 +98,7 @@ def _next_steps(cluster: str, other: str) -> str:
     adding = (
         f"Start other servers without state, and add each, as in 'multipaxos members add {other}'."
     )
-    if cluster == JOINED:
+    if cluster == JOIN_CLUSTER_NAME:
         return f"{adding} Then change the secret, which the lost replicas know."
     return (
         "If there is a cluster key, change it with keygen's --next, which needs --force while the "
@@ -104,25 +106,29 @@ def _next_steps(cluster: str, other: str) -> str:
     )
 
 
-def survivor_of(found: Mapping[str, Mapping[str, Any]]) -> str:
+def choose_survivor(responses: Mapping[str, Mapping[str, Any]]) -> str:
     """
-    Return the server with the newest state, given the statuses *found* of all that answer.
+    Return the server with the newest state, given the statuses *responses* of all that answer.
 
     Raises FailedError if none of them has a chain, if their chains differ, or if enough members
     answer to decide links as they are. A member also counts if only another server hears it.
     """
-    keeping = {uid: status for uid, status in found.items() if status["chain"]}
-    if not keeping:
-        raise FailedError("No server that answers has a chain: there is nothing to continue.")
-    chains = {status["chain"] for status in keeping.values()}
+    with_chain = {uid: status for uid, status in responses.items() if status["chain"]}
+    if not with_chain:
+        raise CommandFailedError(
+            "No server that answers has a chain: there is nothing to continue."
+        )
+    chains = {status["chain"] for status in with_chain.values()}
     if len(chains) > 1:
-        kept = "; ".join(f"{uid} has {status['chain']}" for uid, status in keeping.items())
-        raise FailedError(
-            f"The servers have different chains: {kept}. Stop those whose chain you want to give "
+        description = "; ".join(
+            f"{uid} has {status['chain']}" for uid, status in with_chain.items()
+        )
+        raise CommandFailedError(
+            f"The servers have different chains: {description}. Stop those whose chain you want to give "
             "up."
         )
-    _refuse_if_enough(keeping, found)
-    return max(keeping, key=lambda uid: _progress(keeping[uid]))
+    _refuse_if_quorum_answers(with_chain, responses)
+    return max(with_chain, key=lambda uid: _progress(with_chain[uid]))
 
 
 def _progress(status: Mapping[str, Any]) -> tuple[int, ProposalID, bool]:
@@ -131,24 +137,26 @@ def _progress(status: Mapping[str, Any]) -> tuple[int, ProposalID, bool]:
     return status["link"], proposal, has_vote(status)  # At a tie, the original before its copies.
 
 
-def _refuse_if_enough(
-    keeping: Mapping[str, Mapping[str, Any]], found: Mapping[str, Mapping[str, Any]]
+def _refuse_if_quorum_answers(
+    with_chain: Mapping[str, Mapping[str, Any]], responses: Mapping[str, Mapping[str, Any]]
 ) -> None:
-    voters, quorums = voters_of(keeping.values())
-    asked = {
-        uid for uid, each in found.items() if has_vote(each) or with_phase_fields(each)["sits_out"]
+    voters, quorums = voters_and_quorums(with_chain.values())
+    responding = {
+        uid
+        for uid, response in responses.items()
+        if has_vote(response) or with_phase_fields(response)["sits_out"]
     }
-    heard = {uid for status in keeping.values() for uid in status.get("hears", ())}
-    there = [uid for uid in voters if uid in asked | heard]
-    if quorums.can_decide(there):
-        said = f"Not done: {enough_answer(there, voters=voters)}."
+    reached_by_peers = {uid for status in with_chain.values() for uid in status.get("hears", ())}
+    alive = [uid for uid in voters if uid in responding | reached_by_peers]
+    if quorums.can_decide(alive):
+        message = f"Not done: {describe_live_quorum(alive, voters=voters)}."
         advice = " Replace the missing members with 'multipaxos members replace OLD NEW'."
-        raise FailedError(said if there == voters else said + advice)
+        raise CommandFailedError(message if alive == voters else message + advice)
 
 
-def _refuse_if_given_up(uid: str, status: Mapping[str, Any]) -> None:
+def _refuse_if_chain_obsolete(uid: str, status: Mapping[str, Any]) -> None:
     if "given_up_for" in status:
-        raise FailedError(
+        raise CommandFailedError(
             f"Not done: the chain of {uid} was given up when the cluster was recovered or restored "
             f"as chain {status['given_up_for']}. Start the servers of that one, which would "
             "otherwise be given up in turn. If they are gone for good too, use --force"
@@ -158,65 +166,77 @@ def _refuse_if_given_up(uid: str, status: Mapping[str, Any]) -> None:
 
 def _refuse_if_removed(uid: str, status: Mapping[str, Any]) -> None:
     if status["phase"] == "removed":
-        raise FailedError(
+        raise CommandFailedError(
             f"Not done: {uid} was removed from the cluster, and lacks every write since then. "
             "Start a member, or restore a backup. If nothing newer is left, use --force."
         )
 
 
-def _refuse_if_enough_run(survivor: Mapping[str, Any], targets: Targets, found: Found) -> None:
+def _refuse_if_quorum_may_run(
+    survivor: Mapping[str, Any], targets: Targets, responses: StatusResponses
+) -> None:
     """Refuse if members that cannot be asked may be a majority: frozen, or with other passwords."""
-    voters, quorums = voters_of([survivor])
+    voters, quorums = voters_and_quorums([survivor])
     peers = {member["uid"]: member["peer"] for member in survivor.get("members") or ()}
     running = []
     for uid in voters:
-        answer = found.get(uid)
+        answer = responses.get(uid)
         if isinstance(answer, ClientError) and not isinstance(answer, OtherServerError):
             peer = address_or_none(peers.get(uid) or "")
-            ports = [each.endpoint for each in (targets.servers.get(uid), peer) if each is not None]
-            running += [uid] * any(map(is_open, ports))
-    voting = [uid for uid, status in answered(found).items() if uid in voters and has_vote(status)]
+            ports = [
+                address.endpoint
+                for address in (targets.servers.get(uid), peer)
+                if address is not None
+            ]
+            running += [uid] * any(map(accepts_connections, ports))
+    voting = [
+        uid
+        for uid, status in successful_statuses(responses).items()
+        if uid in voters and has_vote(status)
+    ]
     if running and quorums.can_decide([*running, *voting]):
-        raise FailedError(
-            f"Not done: something still takes connections at {names(running)}, so a majority may "
+        raise CommandFailedError(
+            f"Not done: something still takes connections at {format_names(running)}, so a majority may "
             "be alive. 'multipaxos status' says why they cannot be asked. Repair that, or switch "
             "the hosts off. If another program listens at those addresses, use --force."
         )
 
 
-def _silences(survivor: Mapping[str, Any]) -> str:
+def _describe_last_contact(survivor: Mapping[str, Any]) -> str:
     """Say for how long the *survivor* has not heard from each peer."""
-    said = [
+    descriptions = [
         f"{uid} since its start" if seconds is None else f"{uid} for {seconds:.0f} s"
         for uid, seconds in survivor.get("peers", {}).items()
     ]
-    return f"It has not heard from {', or '.join(said)}. " if said else ""
+    return f"It has not heard from {', or '.join(descriptions)}. " if descriptions else ""
 
 
 def _link_at(targets: Targets, uid: str) -> int:
     """Return the link of *uid*; 0 if it does not answer."""
-    statuses = answered(ask_all(replace(targets, servers={uid: targets.servers[uid]})))
+    statuses = successful_statuses(
+        fetch_target_statuses(replace(targets, servers={uid: targets.servers[uid]}))
+    )
     return statuses[uid]["link"] if statuses else 0
 
 
-def write_down(targets: Targets, successor: Successor) -> None:
+def record_successor(targets: Targets, successor: SuccessorChain) -> None:
     """Keep later commands, and the clients of a set-up, from going back to an earlier chain."""
-    from multipaxos.cli.deployment.folder import SetUp, is_set_up
+    from multipaxos.cli.deployment.folder import Deployment, is_deployment_folder
 
-    targets.chain_record().note(successor)
-    if targets.is_listed and (path := targets.config.path) and is_set_up(path.parent):
+    targets.chain_record().save(successor)
+    if targets.is_in_config and (path := targets.config.path) and is_deployment_folder(path.parent):
         try:
-            set_up = SetUp.open(path.parent)
-            set_up.follow(successor)
-            set_up.save()
+            deployment = Deployment.open(path.parent)
+            deployment.record_successor(successor)
+            deployment.save()
         except (BadInputError, ConfigError) as error:
             click.echo(f"The set-up does not name the new chain yet: {error}", err=True)
 
 
-def _go_on_alone(targets: Targets, best: str, chain: str) -> str:
+def _force_new_cluster(targets: Targets, best: str, chain: str) -> str:
     """Let the *best* survivor continue, once it has confirmed that the others are silent."""
     server = targets.servers[best]
-    deadline = time.monotonic() + ASKING_SECONDS_MAX
+    deadline = time.monotonic() + RETRY_SECONDS_MAX
     try:
         with targets.client(server) as client:
             while True:
@@ -227,4 +247,4 @@ def _go_on_alone(targets: Targets, best: str, chain: str) -> str:
                         raise
                 time.sleep(PAUSE_SECONDS)
     except ClientError as error:
-        raise failure_of(error) from error
+        raise to_cli_error(error) from error

@@ -8,39 +8,44 @@ from typing import IO
 
 import click
 
-from multipaxos.chain.succession import origin_of
-from multipaxos.cli.backup import PIPE, in_words
-from multipaxos.cli.connections import client_config, login_options
-from multipaxos.cli.entry import BadInputError, refusing
-from multipaxos.cli.inspect import reading
-from multipaxos.cli.old_servers import still_deciding
-from multipaxos.cli.parameters import (
+from multipaxos.chain.successor_chains import origin_of
+from multipaxos.cli.backup import STDIO_PATH, describe_backup
+from multipaxos.cli.cluster_access.connections import client_config, login_options
+from multipaxos.cli.cluster_access.liveness_probes import possibly_active_peers
+from multipaxos.cli.cluster_access.statuses import fetch_target_statuses, successful_statuses
+from multipaxos.cli.cluster_access.targets import Targets
+from multipaxos.cli.framework.atomic_files import write_atomically
+from multipaxos.cli.framework.entry_point import BadInputError, as_bad_input
+from multipaxos.cli.framework.parameters import (
     FILE,
     config_option,
-    data_option,
     machine_option,
-    server_of,
+    require_server,
+    state_dir_option,
     state_directory,
 )
-from multipaxos.cli.statuses import answered, ask_all
-from multipaxos.cli.targets import Targets
-from multipaxos.cli.whole_file import whole_file
+from multipaxos.cli.inspect import read_backup
 from multipaxos.client import AuthenticationError
-from multipaxos.configuration.advice import JOINED, directory_setting
+from multipaxos.configuration.advice import JOIN_CLUSTER_NAME, directory_setting
 from multipaxos.configuration.config import Config
-from multipaxos.configuration.former_servers import UNKNOWN, read_former_servers
+from multipaxos.configuration.former_servers import UNKNOWN_ORIGIN, read_former_servers
 from multipaxos.configuration.user_editions import edition_of
 from multipaxos.configuration.users import read_text_and_users
 from multipaxos.machines import MACHINES, UnknownMachineError, find_machine
-from multipaxos.runtime.operations.restore import COPYING, REPLACING, beginning_path, check_machine
+from multipaxos.runtime.operations.restore import (
+    COPY_SUFFIX,
+    REPLACE_SUFFIX,
+    backup_path,
+    check_machine,
+)
 from multipaxos.runtime.ports import StorageError
-from multipaxos.runtime.storage.backup_file import USERS_DIGEST, USERS_NUMBER, Header
+from multipaxos.runtime.storage.backup_file import USERS_DIGEST, USERS_NUMBER, BackupHeader
 from multipaxos.runtime.storage.base import SUFFIXES
 from multipaxos.runtime.storage.file_system import REAL_FILES
 
-ASKING_SECONDS = 2.0
-AS_COPY = "The new cluster is a copy: it leaves the original and its clients alone."
-AS_SUCCESSOR = (
+STATUS_TIMEOUT_SECONDS = 2.0
+COPY_MESSAGE = "The new cluster is a copy: it leaves the original and its clients alone."
+REPLACEMENT_MESSAGE = (
     "The new cluster replaces chain {chain}, whose servers stop when they hear of it. For a "
     "drill, repeat this with --copy."
 )
@@ -66,7 +71,7 @@ AS_SUCCESSOR = (
     help="Your own package.module:Class, to check that it can run the backup. A built-in machine "
     "is always checked."
 )
-@data_option
+@state_dir_option
 @login_options
 @config_option
 def restore(
@@ -93,41 +98,43 @@ def restore(
     run it. Exit code 2: the servers already have a state, the old ones still serve, or the command
     is invalid.
     """
-    config = client_config(config_path, may_be_joined=True)
-    server_of(config, uid)
+    config = client_config(config_path, allows_join_variables=True)
+    require_server(config, uid)
     directory = state_directory(config, directory)
     _refuse_if_there_is_data(config, directory, uid)
     try:
         # Root may restore for the directory's owner, whose server checks it when it starts.
         if os.geteuid() != 0 or not directory.is_dir() or directory.stat().st_uid == 0:
-            REAL_FILES.prepare(directory)
+            REAL_FILES.prepare_directory(directory)
     except (OSError, StorageError) as error:
         raise BadInputError(f"{directory} cannot be used: {error}.") from error
-    earlier = beginning_path(directory, uid)
-    target = earlier.with_suffix(COPYING if is_copy else REPLACING)
-    with whole_file(target, may_replace=True) as file:
+    previous_backup = backup_path(directory, uid)
+    target = previous_backup.with_suffix(COPY_SUFFIX if is_copy else REPLACE_SUFFIX)
+    with write_atomically(target, may_replace=True) as file:
         _copy(path, file)
-        with reading(Path(file.name), given=path) as reader:
-            _check_runs(reader.header, state or config.options.state_machine)
+        with read_backup(Path(file.name), display_path=path) as reader:
+            _check_machine_compatible(reader.header, state or config.options.state_machine)
             for _ in reader.entries():
                 pass
         if not (is_copy or force):
-            _refuse_if_old_servers_decide(config, reader.header)
+            _refuse_if_old_cluster_active(config, reader.header)
             _refuse_older_users(config, reader.header)
         if os.geteuid() == 0:
             owner = directory.stat()
             os.fchown(file.fileno(), owner.st_uid, owner.st_gid)
-    if earlier != target:
-        earlier.unlink(missing_ok=True)
+    if previous_backup != target:
+        previous_backup.unlink(missing_ok=True)
     if not quiet:
-        click.echo(f"done: {uid} has {in_words(reader.header)}")
-        click.echo(AS_COPY if is_copy else AS_SUCCESSOR.format(chain=reader.header.chain))
+        click.echo(f"done: {uid} has {describe_backup(reader.header)}")
+        click.echo(
+            COPY_MESSAGE if is_copy else REPLACEMENT_MESSAGE.format(chain=reader.header.chain)
+        )
         click.echo(_how_to_start(config, uid, directory, reader.header))
 
 
-def _how_to_start(config: Config, uid: str, directory: Path, header: Header) -> str:
+def _how_to_start(config: Config, uid: str, directory: Path, header: BackupHeader) -> str:
     servers = ", ".join(config.servers)
-    if config.cluster == JOINED:
+    if config.cluster == JOIN_CLUSTER_NAME:
         return (
             f"Now start all voters ({servers}): {uid} with the directory {directory}, "
             "the others without state."
@@ -138,26 +145,28 @@ def _how_to_start(config: Config, uid: str, directory: Path, header: Header) -> 
     )
 
 
-def _check_runs(header: Header, state: str | None) -> None:
+def _check_machine_compatible(header: BackupHeader, state: str | None) -> None:
     """Raise BackupError if the machine named *state*, or the built-in one, cannot run a backup."""
     if state is not None or header.machine in MACHINES:
-        with refusing(UnknownMachineError):
+        with as_bad_input(UnknownMachineError):
             check_machine(header, find_machine(state or header.machine))
 
 
-def _refuse_if_old_servers_decide(config: Config, header: Header) -> None:
+def _refuse_if_old_cluster_active(config: Config, header: BackupHeader) -> None:
     """Refuse to stop a working cluster. The new servers would call their former ones at once."""
     former = {} if config.path is None else read_former_servers(config.path)
     listed = {server.peer for server in config.servers.values()}
     peers = [peer for peer in former if peer not in listed]
     # Their silence would prove nothing: a firewall usually keeps a drill's host from the peer port.
-    if seen := [peer for peer in peers if former[peer] in (origin_of(header.chain), UNKNOWN)]:
+    if seen := [
+        peer for peer in peers if former[peer] in (origin_of(header.chain), UNKNOWN_ORIGIN)
+    ]:
         raise BadInputError(
             f"Not done: the old cluster was last seen serving at {', '.join(map(str, seen))}, and "
             "this restore would stop it as soon as it can be reached. For a drill, use --copy. To "
             "replace it, stop or fence its servers, and use --force."
         )
-    if running := still_deciding(config, peers, header.chain):
+    if running := possibly_active_peers(config, peers, header.chain):
         raise BadInputError(
             f"Not done: the old cluster still runs at {', '.join(map(str, running))}, and this "
             "restore would stop it. For a drill, use --copy. To replace it, stop its servers "
@@ -165,13 +174,13 @@ def _refuse_if_old_servers_decide(config: Config, header: Header) -> None:
         )
 
 
-def _refuse_older_users(config: Config, header: Header) -> None:
+def _refuse_older_users(config: Config, header: BackupHeader) -> None:
     """Refuse to bring back a revoked user: the new chain gets its users from the files."""
     if config.users_file is None or USERS_NUMBER not in header.rules:
         return
-    own = edition_of(read_text_and_users(config.users_file, "users_file")[0]).file
+    local_file = edition_of(read_text_and_users(config.users_file, "users_file")[0]).file
     digest = f"{header.rules.get(USERS_DIGEST, 0):08x}"
-    if own.digest != digest and own.number < header.rules[USERS_NUMBER]:
+    if local_file.digest != digest and local_file.number < header.rules[USERS_NUMBER]:
         raise BadInputError(
             f"Not done: {config.users_file} is older than the users' file {digest}, which the "
             "cluster had at the time of the backup, so a removed user could return. Put the newest "
@@ -180,7 +189,7 @@ def _refuse_older_users(config: Config, header: Header) -> None:
 
 
 def _copy(path: Path, file: IO[bytes]) -> None:
-    if path == PIPE:
+    if path == STDIO_PATH:
         shutil.copyfileobj(sys.stdin.buffer, file)
     else:
         try:
@@ -202,20 +211,20 @@ def _refuse_if_there_is_data(config: Config, directory: Path, uid: str) -> None:
                 "backup: start it without state, and it learns from the others."
             )
     for other in config.servers:
-        given = beginning_path(directory, other)
-        if other != uid and given.exists():
+        other_backup = backup_path(directory, other)
+        if other != uid and other_backup.exists():
             raise BadInputError(
-                f"Server {other} was already given a backup: {given}. Only one server may have "
+                f"Server {other} was already given a backup: {other_backup}. Only one server may have "
                 "one: remove that file first."
             )
-    found = ask_all(Targets.of(config, ASKING_SECONDS))
-    for other, answer in found.items():
+    responses = fetch_target_statuses(Targets.from_config(config, STATUS_TIMEOUT_SECONDS))
+    for other, answer in responses.items():
         if isinstance(answer, AuthenticationError):
             raise BadInputError(
                 f"Server {other} is running, and tells only a user whether it has data. Stop all "
                 "servers first, or log in with --user and --password-file."
             )
-    for other, status in answered(found).items():
+    for other, status in successful_statuses(responses).items():
         if status["chain"]:
             raise BadInputError(
                 f"Cluster {config.cluster} already has data, says server {other}. To go back to "

@@ -2,12 +2,12 @@
 
 import click
 
-from multipaxos.cli.entry import BadInputError
-from multipaxos.cli.members import ask_chain, force_option
-from multipaxos.cli.output import table_lines
-from multipaxos.cli.printing import tell
-from multipaxos.cli.statuses import answered, ask_everybody
-from multipaxos.cli.targets import Targets, client_options
+from multipaxos.cli.cluster_access.printing import print_result
+from multipaxos.cli.cluster_access.statuses import fetch_member_statuses, successful_statuses
+from multipaxos.cli.cluster_access.targets import Targets, client_options
+from multipaxos.cli.framework.entry_point import BadInputError
+from multipaxos.cli.framework.output import table_lines
+from multipaxos.cli.members import force_option, run_admin_request
 from multipaxos.trace import printable
 
 DIGITS_MAX = 9
@@ -30,29 +30,35 @@ def rules(targets: Targets, change: str | None, words: tuple[str, ...], force: b
     """
     match change, words:
         case None, ():
-            found = ask_chain(targets, lambda value: value.rules(), is_read=True)
-            lines = table_lines(list(found.items()))
-            tell(targets, "\n".join(lines), done="The rules were read", **found)
+            settings = run_admin_request(targets, lambda store: store.rules(), is_read=True)
+            lines = table_lines(list(settings.items()))
+            print_result(targets, "\n".join(lines), done="The rules were read", **settings)
         case "set", (name, text):
             if not (text.isascii() and text.isdigit() and len(text) <= DIGITS_MAX):
                 raise BadInputError(f'A rule is a whole number, not "{printable(text)}".')
             number = int(text)
             if name == "machine_version" and not force:
                 _check_versions(targets, number)
-            link = ask_chain(targets, lambda value: value.set_rule(name, number, force=force))
-            said = f"{name} is {number} after link {link}"
-            tell(targets, f"done: {said}", done=said, link=link, name=name, value=number)
+            link = run_admin_request(
+                targets, lambda store: store.set_rule(name, number, force=force)
+            )
+            message = f"{name} is {number} after link {link}"
+            print_result(
+                targets, f"done: {message}", done=message, link=link, name=name, value=number
+            )
         case _:
-            typed = printable(" ".join([change or "", *words]))
-            raise BadInputError(f"Use 'rules' or 'rules set NAME VALUE', not 'rules {typed}'.")
+            command_line = printable(" ".join([change or "", *words]))
+            raise BadInputError(
+                f"Use 'rules' or 'rules set NAME VALUE', not 'rules {command_line}'."
+            )
 
 
 def _check_versions(targets: Targets, version: int) -> None:
     """Refuse a *version* of the state machine that some server's program does not have."""
-    _, found = ask_everybody(targets)
+    _, responses = fetch_member_statuses(targets)
     lacking = [
         f"{uid} has only up to {status['machine_version']}"
-        for uid, status in answered(found).items()
+        for uid, status in successful_statuses(responses).items()
         if status["machine_version"] < version
     ]
     if lacking:

@@ -5,23 +5,23 @@ from dataclasses import asdict, dataclass
 
 import click
 
-from multipaxos.cli.entry import EXIT_FAILED
-from multipaxos.cli.output import local_time, table_lines
-from multipaxos.cli.printing import tell
-from multipaxos.cli.requests import asking
-from multipaxos.cli.targets import ClientCommand, Targets, client_options
+from multipaxos.cli.cluster_access.printing import print_result
+from multipaxos.cli.cluster_access.requests import connect_for_request
+from multipaxos.cli.cluster_access.targets import ClientCommand, Targets, client_options
+from multipaxos.cli.framework.entry_point import EXIT_FAILED
+from multipaxos.cli.framework.output import format_local_time, table_lines
 from multipaxos.client import Value
-from multipaxos.client.shell import finish
-from multipaxos.machines.keyspace.lock_records import SCHEDULE_RECORD
-from multipaxos.machines.texts.patterns import literal
-from multipaxos.recipes.schedule_record import (
+from multipaxos.client.transport.backend import run_blocking
+from multipaxos.machines.keyspace.lock_records import LAST_RUN_SUFFIX
+from multipaxos.machines.texts.patterns import escape_pattern
+from multipaxos.recipes.execution.thread_runner import ThreadRunner
+from multipaxos.recipes.scheduling.schedule_record import (
     LOCK_SUFFIX,
-    Outcome,
+    RunOutcome,
     ScheduleRecord,
     Timetable,
     parse_schedule_record,
 )
-from multipaxos.recipes.thread_runner import ThreadRunner
 
 OVERDUE_SECONDS = 60
 SCHEDULES_PER_REQUEST = 200
@@ -38,7 +38,7 @@ class RunStatus:
     name: str
     attempt: int
     seconds: float | None
-    outcome: Outcome
+    outcome: RunOutcome
     error: str | None
 
 
@@ -79,24 +79,24 @@ def schedules(targets: Targets, prefix: str, check: bool) -> None:
     To remove a schedule that no program uses any more, delete its record:
       multipaxos delete 'KEY#last'
     """  # noqa: D301 - click does not rewrap a paragraph that follows a backspace
-    with asking(targets, prefix, key=prefix, is_read=True) as value:
-        now = finish(ThreadRunner(value).servers_time())
-        found = list(read_schedules(value, prefix, now))
-    lines = "\n".join(lines_of(found))
-    tell(targets, lines, done="The schedules were read", schedules=[*map(asdict, found)])
-    if check and any(each.has_failed or each.overdue for each in found):
+    with connect_for_request(targets, prefix, key=prefix, is_read=True) as store:
+        now = run_blocking(ThreadRunner(store).servers_time())
+        statuses = list(read_schedules(store, prefix, now))
+    lines = "\n".join(format_schedules(statuses))
+    print_result(targets, lines, done="The schedules were read", schedules=[*map(asdict, statuses)])
+    if check and any(schedule.has_failed or schedule.overdue for schedule in statuses):
         raise click.exceptions.Exit(EXIT_FAILED)
 
 
-def read_schedules(value: Value, prefix: str, now: float) -> Iterator[ScheduleStatus]:
+def read_schedules(store: Value, prefix: str, now: float) -> Iterator[ScheduleStatus]:
     """Yield the schedules under *prefix*, by key."""
-    record_keys = value.keys(f"{literal(prefix)}*{SCHEDULE_RECORD}")
-    keys = sorted(key.removesuffix(SCHEDULE_RECORD) for key in record_keys)
+    record_keys = store.keys(f"{escape_pattern(prefix)}*{LAST_RUN_SUFFIX}")
+    keys = sorted(key.removesuffix(LAST_RUN_SUFFIX) for key in record_keys)
     for first in range(0, len(keys), SCHEDULES_PER_REQUEST):
         batch = keys[first : first + SCHEDULES_PER_REQUEST]
         # A record and its lock are read together, or a run that has just ended would look dead.
-        names = [key + suffix for key in batch for suffix in (SCHEDULE_RECORD, LOCK_SUFFIX)]
-        texts = value.call("MGET", *names)
+        names = [key + suffix for key in batch for suffix in (LAST_RUN_SUFFIX, LOCK_SUFFIX)]
+        texts = store.call("MGET", *names)
         for key, text, lock in zip(batch, texts[::2], texts[1::2], strict=True):
             try:
                 record = parse_schedule_record(key, text or "")
@@ -143,11 +143,11 @@ def _seconds(milliseconds: int | None) -> float | None:
     return None if milliseconds is None else milliseconds / 1000
 
 
-def lines_of(found: Sequence[ScheduleStatus]) -> list[str]:
+def format_schedules(statuses: Sequence[ScheduleStatus]) -> list[str]:
     """Return a table of the schedules."""
-    if not found:
+    if not statuses:
         return ["there are no schedules"]
-    rows = [(*_timetable_cells(each), *_run_cells(each.last_run)) for each in found]
+    rows = [(*_timetable_cells(schedule), *_run_cells(schedule.last_run)) for schedule in statuses]
     return table_lines([COLUMNS, *rows])
 
 
@@ -155,7 +155,7 @@ def _timetable_cells(schedule: ScheduleStatus) -> tuple[str, ...]:
     expression = schedule.cron or UNKNOWN
     if schedule.every_seconds is not None:
         expression = f"every {schedule.every_seconds:.15g} s"
-    next_due = local_time(schedule.next_due) or UNKNOWN
+    next_due = format_local_time(schedule.next_due) or UNKNOWN
     if schedule.overdue:
         next_due += " (overdue)"
     return schedule.key or "-", expression, schedule.zone or UNKNOWN, next_due
@@ -164,7 +164,7 @@ def _timetable_cells(schedule: ScheduleStatus) -> tuple[str, ...]:
 def _run_cells(run: RunStatus | None) -> tuple[str, ...]:
     if run is None:
         return "never", "-", "-", "-"
-    when = local_time(run.began) or f"due {local_time(run.due) or UNKNOWN}"
+    when = format_local_time(run.began) or f"due {format_local_time(run.due) or UNKNOWN}"
     took = UNKNOWN if run.seconds is None else f"{run.seconds:.1f} s"
     outcome: str = run.outcome
     if run.attempt > 1:

@@ -6,10 +6,9 @@ from typing import Any
 
 import click
 
-from multipaxos.cli.parameters import (
+from multipaxos.cli.framework.parameters import (
     RenamedOption,
     config_option,
-    data_option,
     elect_master_option,
     file_option,
     host_and_port,
@@ -18,7 +17,8 @@ from multipaxos.cli.parameters import (
     own_address,
     quiet_option,
     read_config,
-    server_of,
+    require_server,
+    state_dir_option,
     state_directory,
     state_kind,
     state_option,
@@ -26,7 +26,7 @@ from multipaxos.cli.parameters import (
     transport_option,
     verbose_option,
 )
-from multipaxos.cli.strategies import check_strategies, strategy_options
+from multipaxos.cli.framework.strategy_options import check_strategies, strategy_options
 from multipaxos.configuration.server_defaults import LOG_FORMATS, ServerDefaults
 
 
@@ -36,7 +36,7 @@ from multipaxos.configuration.server_defaults import LOG_FORMATS, ServerDefaults
     help="Take part in electing a master, with which a write takes one round trip."
 )
 @config_option
-@data_option
+@state_dir_option
 @storage_option
 @state_option
 @transport_option
@@ -106,14 +106,14 @@ def server(
 
     The table [options] of the configuration can replace the options that a service needs.
     """
-    _speak(options["log_format"], uid)  # Before the configuration, which may be refused.
+    _set_log_format(options["log_format"], uid)  # Before the configuration, which may be refused.
     config = read_config(config_path)
-    configured = _configured(config.options)
-    _speak(configured.get("log_format"), uid)
+    configured = _options_from_config(config.options)
+    _set_log_format(configured.get("log_format"), uid)
     options |= configured
     options["is_quiet"] |= config.options.quiet and not options["is_verbose"]
     master |= config.options.elect_master
-    server_of(config, uid)
+    require_server(config, uid)
     check_strategies(master=master, without=options["without"], extra=options["extra"])
 
     from multipaxos.runtime.options import ServerOptions
@@ -127,22 +127,24 @@ def server(
     sys.exit(run_server(ServerOptions(config=config, uid=uid, is_master=master, **options)))
 
 
-def _configured(defaults: ServerDefaults) -> dict[str, str]:
+def _options_from_config(defaults: ServerDefaults) -> dict[str, str]:
     """Return the options with a text that *defaults* sets, and the command line does not."""
-    named = {
+    configured = {
         "state": defaults.state_machine,
         "log_format": defaults.log_format,
         "transport": defaults.transport,
         "listen": defaults.listen,
     }
-    found = {name: text for name, text in named.items() if not (text is None or is_given(name))}
-    if "state" in found:
-        state_kind.parse(found["state"], "options.state_machine")
-    return found
+    applicable = {
+        name: text for name, text in configured.items() if not (text is None or is_given(name))
+    }
+    if "state" in applicable:
+        state_kind.parse(applicable["state"], "options.state_machine")
+    return applicable
 
 
-def _speak(log_format: str | None, uid: str) -> None:
+def _set_log_format(log_format: str | None, uid: str) -> None:
     if log_format == "json":
-        from multipaxos.runtime.operations.json_log import speak_json
+        from multipaxos.runtime.operations.json_log import switch_output_to_json
 
-        speak_json(uid)
+        switch_output_to_json(uid)

@@ -5,10 +5,10 @@ from collections.abc import Iterable
 
 import click
 
-from multipaxos.cli.entry import EXIT_FAILED, BadInputError, error_as_json
-from multipaxos.cli.shell_lines import Interpreter
-from multipaxos.cli.targets import ClientCommand, Targets, client_options
-from multipaxos.text_file import decoded, standard_input
+from multipaxos.cli.cluster_access.targets import ClientCommand, Targets, client_options
+from multipaxos.cli.framework.entry_point import EXIT_FAILED, BadInputError, error_as_json
+from multipaxos.cli.repl.interpreter import Interpreter
+from multipaxos.text_file import standard_input, text_reader
 
 
 @click.command(cls=ClientCommand)
@@ -30,12 +30,12 @@ def shell(targets: Targets) -> None:
     condition did not hold; 2, it was invalid; 1, no server answered, the servers refused, or the
     outcome is unknown.
     """
-    with targets.value() as value:
-        interpreter = Interpreter(targets, value)
+    with targets.open_store() as store:
+        interpreter = Interpreter(targets, store)
         if sys.stdin is not None and sys.stdin.isatty() and sys.stdout.isatty():
-            from multipaxos.cli.shell_prompt import converse
+            from multipaxos.cli.repl.prompt import run_prompt
 
-            converse(interpreter)
+            run_prompt(interpreter)
             return
         code = _run(interpreter, _input_lines())
     if code:
@@ -46,27 +46,27 @@ def _input_lines() -> Iterable[str]:
     if sys.stdin is None:
         raise BadInputError("Standard input is closed: there are no commands to read.")
     # Invalid UTF-8 is refused later, with the number of its line.
-    return decoded(standard_input())
+    return text_reader(standard_input())
 
 
 def _run(interpreter: Interpreter, lines: Iterable[str]) -> int:
     """Execute *lines*; return the exit code of the first that fails."""
-    first = 0
+    first_exit_code = 0
     for number, line in enumerate(lines, start=1):
         try:
-            code = interpreter.do(line)
+            code = interpreter.run_line(line)
         except EOFError:
             break
         except click.ClickException as error:
             code = error.exit_code
-            _tell(error, number, as_json=interpreter.targets.as_json)
-        first = first or code
+            _print_error(error, number, as_json=interpreter.targets.as_json)
+        first_exit_code = first_exit_code or code
         if code == EXIT_FAILED:
             # Later lines may depend on this one, and would time out, too.
             break
-    return first
+    return first_exit_code
 
 
-def _tell(error: click.ClickException, number: int, *, as_json: bool) -> None:
-    said = error_as_json(error, line=number) if as_json else f"line {number}: {error.message}"
-    click.echo(said, err=True)
+def _print_error(error: click.ClickException, number: int, *, as_json: bool) -> None:
+    message = error_as_json(error, line=number) if as_json else f"line {number}: {error.message}"
+    click.echo(message, err=True)

@@ -9,31 +9,38 @@ from typing import Any
 import click
 from rich.text import Text
 
-from multipaxos.cli.alarms import (
-    after_lost_majority,
+from multipaxos.cli.cluster_access.alarms import (
     alarm_lines,
-    alarms_of_cluster,
-    can_decide,
+    cluster_alarms,
+    describe_by_value,
+    describe_split_brain,
+    format_names,
+    has_quorum,
     is_refusal,
-    names,
-    split_of,
-    turnout_of,
-    who_has,
-    witnesses_of,
-    wrapped,
+    lost_majority_advice,
+    peers_in_contact_with,
+    quorum_health,
+    wrap_lines,
 )
-from multipaxos.cli.entry import EXIT_FAILED, EXIT_NOT_DONE
-from multipaxos.cli.failures import completed
-from multipaxos.cli.output import GAP, open_console, table
-from multipaxos.cli.parameters import timeout_option
-from multipaxos.cli.statuses import Found, answered, ask_all, newest_of, release_of, survey
-from multipaxos.cli.targets import Targets, cluster_options
-from multipaxos.cli.valkey_status import in_words, with_keepers
+from multipaxos.cli.cluster_access.failures import add_cluster_options
+from multipaxos.cli.cluster_access.statuses import (
+    StatusResponses,
+    fetch_cluster_status,
+    fetch_target_statuses,
+    newest_status,
+    release_of,
+    successful_statuses,
+)
+from multipaxos.cli.cluster_access.targets import Targets, cluster_options
+from multipaxos.cli.cluster_access.valkey_status import add_valkey_details, describe_valkey
+from multipaxos.cli.framework.entry_point import EXIT_FAILED, EXIT_NOT_DONE
+from multipaxos.cli.framework.output import COLUMN_GAP, open_console, table
+from multipaxos.cli.framework.parameters import timeout_option
 from multipaxos.client import ClientError, OtherServerError
 from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.machines.register import Register
 from multipaxos.trace import printable
-from multipaxos.trace.colours import ERROR_STYLE, SERVES_STYLE, WAITS_STYLE, uid_style
+from multipaxos.trace.colours import ERROR_STYLE, SERVING_STYLE, WAITING_STYLE, uid_style
 
 COLUMNS = ("server", "state", "link", "value", "master", "lease", "promised", "accepted")
 VALUE_WIDTH_MIN = 10
@@ -57,123 +64,151 @@ def status(targets: Targets, uids: tuple[str, ...], check: bool) -> None:
     with --check: too few servers take part for a write to succeed.
     """
     if uids:
-        targets = targets.only(",".join(uids))
-    found = ask_all(targets) if uids else survey(targets)[1]
-    print_statuses(with_keepers(found, targets), as_json=targets.as_json)
-    if not answered(found) or split_of(found):
+        targets = targets.with_servers(",".join(uids))
+    responses = fetch_target_statuses(targets) if uids else fetch_cluster_status(targets)[1]
+    print_statuses(add_valkey_details(responses, targets), as_json=targets.as_json)
+    if not successful_statuses(responses) or describe_split_brain(responses):
         sys.exit(EXIT_FAILED)
-    if check and not (verdict := can_decide(survey(targets)[1] if uids else found)):
+    if check and not (
+        verdict := has_quorum(fetch_cluster_status(targets)[1] if uids else responses)
+    ):
         sys.exit(EXIT_FAILED if verdict is None else EXIT_NOT_DONE)
 
 
-def print_statuses(found: Found, *, as_json: bool) -> None:
-    """Print the statuses *found*, for people or for programs."""
+def print_statuses(responses: StatusResponses, *, as_json: bool) -> None:
+    """Print the statuses *responses*, for people or for programs."""
     if as_json:
-        click.echo(json.dumps(json_of(found)))
+        click.echo(json.dumps(statuses_as_json(responses)))
         return
     console = open_console()
-    for line in lines_of(found, console.width):
+    for line in format_statuses(responses, console.width):
         console.print(line)
-    turnout = turnout_of(found)
-    if turnout is not None and turnout.spare < 0:
-        click.echo(completed(after_lost_majority(found)))
+    quorum = quorum_health(responses)
+    if quorum is not None and quorum.failures_tolerated < 0:
+        click.echo(add_cluster_options(lost_majority_advice(responses)))
 
 
-def json_of(found: Found) -> dict[str, dict[str, Any]]:
-    """Return the statuses *found* as JSON objects."""
-    return {uid: _for_programs(uid, found) for uid in found}
+def statuses_as_json(responses: StatusResponses) -> dict[str, dict[str, Any]]:
+    """Return the statuses *responses* as JSON objects."""
+    return {uid: _server_as_json(uid, responses) for uid in responses}
 
 
-def _for_programs(uid: str, found: Found) -> dict[str, Any]:
-    answer = found[uid]
+def _server_as_json(uid: str, responses: StatusResponses) -> dict[str, Any]:
+    answer = responses[uid]
     if isinstance(answer, ClientError):
-        return {"reachable": False, "reason": str(answer), "heard_by": witnesses_of(uid, found)}
-    alarms = {**alarms_of_cluster(found), **(answer.get("alarms") or {})}
+        return {
+            "reachable": False,
+            "reason": str(answer),
+            "heard_by": peers_in_contact_with(uid, responses),
+        }
+    alarms = {**cluster_alarms(responses), **(answer.get("alarms") or {})}
     return {"reachable": True, **answer, "release": release_of(answer), "alarms": alarms}
 
 
-def lines_of(found: Found, width: int) -> list[Text]:
-    """Return the statuses *found* as a table, or as paragraphs if *width* is too narrow for one."""
-    lines = _table(found, width, shows_release=True) or [
-        *(_table(found, width, shows_release=False) or _paragraphs(found, width)),
-        *wrapped(releases_in_words(found), "", width),
+def format_statuses(responses: StatusResponses, width: int) -> list[Text]:
+    """Return the statuses *responses* as a table, or as paragraphs if *width* is too narrow for one."""
+    lines = _table(responses, width, shows_release=True) or [
+        *(_table(responses, width, shows_release=False) or _paragraphs(responses, width)),
+        *wrap_lines(describe_releases(responses), "", width),
     ]
-    upgrade = wrapped(unfinished_upgrade(found), WAITS_STYLE, width)
-    sizes = wrapped(_database_sizes(found), "", width)
-    return [*lines, *upgrade, *sizes, *_valkey_lines(found), *alarm_lines(found, width)]
+    upgrade = wrap_lines(describe_unfinished_upgrade(responses), WAITING_STYLE, width)
+    sizes = wrap_lines(_database_sizes(responses), "", width)
+    return [*lines, *upgrade, *sizes, *_valkey_lines(responses), *alarm_lines(responses, width)]
 
 
-def _database_sizes(found: Found) -> str:
-    statuses = [each for each in answered(found).values() if "database_bytes" in each]
+def _database_sizes(responses: StatusResponses) -> str:
+    statuses = [
+        response
+        for response in successful_statuses(responses).values()
+        if "database_bytes" in response
+    ]
     if not statuses:
         return ""
-    sizes = newest_of(statuses)["database_bytes"]
-    listed = ", ".join(f"database {number} has {_size(size)}" for number, size in sizes.items())
+    sizes = newest_status(statuses)["database_bytes"]
+    listed = ", ".join(
+        f"database {number} has {_format_size(size)}" for number, size in sizes.items()
+    )
     return listed and f"Size: {listed}."
 
 
-def _size(size_bytes: int) -> str:
+def _format_size(size_bytes: int) -> str:
     if size_bytes < MIB:
         return f"{size_bytes:,} bytes"
     return f"{size_bytes / MIB:,.1f} MiB"
 
 
-def _valkey_lines(found: Found) -> Iterator[Text]:
-    statuses = answered(found).values()
-    for valkey in newest_of(statuses).get("valkeys", ()) if statuses else ():
-        first, *keepers = in_words(valkey)
+def _valkey_lines(responses: StatusResponses) -> Iterator[Text]:
+    statuses = successful_statuses(responses).values()
+    for valkey in newest_status(statuses).get("valkeys", ()) if statuses else ():
+        first, *keepers = describe_valkey(valkey)
         yield from (Text(printable(line)) for line in (f"Valkey {first}", *keepers))
 
 
-def releases_in_words(found: Found) -> str:
+def describe_releases(responses: StatusResponses) -> str:
     """Say which server runs which release."""
-    releases = {uid: release_of(each) for uid, each in answered(found).items()}
-    said = "; ".join(who_has({uid: release for uid, release in releases.items() if release}))
-    return said and f"Release {said}."
+    releases = {
+        uid: release_of(response) for uid, response in successful_statuses(responses).items()
+    }
+    summary = "; ".join(
+        describe_by_value({uid: release for uid, release in releases.items() if release})
+    )
+    return summary and f"Release {summary}."
 
 
-def unfinished_upgrade(found: Found) -> str:
+def describe_unfinished_upgrade(responses: StatusResponses) -> str:
     """Say so if a server has a newer state machine than the chain uses."""
-    statuses = {uid: each for uid, each in answered(found).items() if each.get("rules")}
+    statuses = {
+        uid: response
+        for uid, response in successful_statuses(responses).items()
+        if response.get("rules")
+    }
     if not statuses:
         return ""
-    version = newest_of(statuses.values())["rules"].get("machine_version", 1)
-    if all(each.get("machine_version", 1) <= version for each in statuses.values()):
+    version = newest_status(statuses.values())["rules"].get("machine_version", 1)
+    if all(response.get("machine_version", 1) <= version for response in statuses.values()):
         return ""
     holders = [uid for uid, answer in statuses.items() if answer.get("holds_version")]
-    how = f"held at version {version} by {names(holders)}" if holders else f"at version {version}"
+    how = (
+        f"held at version {version} by {format_names(holders)}"
+        if holders
+        else f"at version {version}"
+    )
     return f"The chain is {how}: the upgrade is not finished."
 
 
 # -- as a table, where there is room ---------------------------------------------------------------
 
 
-def _table(found: Found, width: int, *, shows_release: bool) -> list[Text]:
+def _table(responses: StatusResponses, width: int, *, shows_release: bool) -> list[Text]:
     """Return the lines of a table; none if it does not fit into *width* columns."""
-    rows = {uid: [_name(uid), *_cells(answer)] for uid, answer in answered(found).items()}
+    rows = {
+        uid: [_name(uid), *_cells(answer)] for uid, answer in successful_statuses(responses).items()
+    }
     titles = [Text(title, style="bold") for title in COLUMNS]
-    titles[COLUMNS.index("value")] = Text(_kind(found), style="bold")
-    if shows_release and releases_in_words(found):
+    titles[COLUMNS.index("value")] = Text(_state_machine_name(responses), style="bold")
+    if shows_release and describe_releases(responses):
         titles.append(Text("release", style="bold"))
-        for uid, each in answered(found).items():
-            rows[uid].append(Text(printable(release_of(each) or "-")))
-    value = COLUMNS.index("value")
+        for uid, item in successful_statuses(responses).items():
+            rows[uid].append(Text(printable(release_of(item) or "-")))
+    value_column = COLUMNS.index("value")
     widths = [
-        max(each.cell_len for each in column) for column in zip(titles, *rows.values(), strict=True)
+        max(item.cell_len for item in column) for column in zip(titles, *rows.values(), strict=True)
     ]
-    room = width - len(GAP) * (len(widths) - 1) - sum(widths) + widths[value]
-    if room < min(widths[value], VALUE_WIDTH_MIN):
+    value_width = width - len(COLUMN_GAP) * (len(widths) - 1) - sum(widths) + widths[value_column]
+    if value_width < min(widths[value_column], VALUE_WIDTH_MIN):
         return []
     for row in (titles, *rows.values()):
-        row[value].truncate(room, overflow="ellipsis")
-    head, *others = table([titles, *rows.values()])
+        row[value_column].truncate(value_width, overflow="ellipsis")
+    header, *others = table([titles, *rows.values()])
     lines = dict(zip(rows, others, strict=True))
-    for uid, answer in found.items():
+    for uid, answer in responses.items():
         if isinstance(answer, ClientError):
             name = _name(uid) + " " * (len(COLUMNS[0]) - len(uid))
-            lines[uid] = Text.assemble(name, GAP, _absence(uid, answer, found))
+            lines[uid] = Text.assemble(
+                name, COLUMN_GAP, _describe_missing_status(uid, answer, responses)
+            )
             lines[uid].truncate(width, overflow="ellipsis")
-    return [head] * bool(rows) + [lines[uid] for uid in found]
+    return [header] * bool(rows) + [lines[uid] for uid in responses]
 
 
 def _cells(answer: Mapping[str, Any]) -> list[Text]:
@@ -191,23 +226,25 @@ def _cells(answer: Mapping[str, Any]) -> list[Text]:
 # -- as paragraphs, on a narrow screen -------------------------------------------------------------
 
 
-def _paragraphs(found: Found, width: int) -> Iterator[Text]:
+def _paragraphs(responses: StatusResponses, width: int) -> Iterator[Text]:
     """Yield a few lines for each server, at most *width* wide."""
-    for uid, answer in found.items():
-        indent = " " * len(uid + GAP)
-        head = Text.assemble(_name(uid), GAP)
+    for uid, answer in responses.items():
+        indent = " " * len(uid + COLUMN_GAP)
+        head = Text.assemble(_name(uid), COLUMN_GAP)
         if isinstance(answer, ClientError):
-            why, style = _absence(uid, answer, found)
-            said = textwrap.wrap(why, max(20, width - len(indent)))
-            yield Text.assemble(head, (said[0], style))
-            yield from (Text(indent + line, style=style) for line in said[1:])
+            why, style = _describe_missing_status(uid, answer, responses)
+            wrapped_lines = textwrap.wrap(why, max(20, width - len(indent)))
+            yield Text.assemble(head, (wrapped_lines[0], style))
+            yield from (Text(indent + line, style=style) for line in wrapped_lines[1:])
             continue
         yield Text.assemble(head, _phase(answer))
-        is_lease = f", lease {_lease(answer)}" if answer["lease"] else ""
-        value = Text(f"{indent}link {answer['link']}, {_kind(found)}: {_value(answer)}")
+        lease_suffix = f", lease {_lease(answer)}" if answer["lease"] else ""
+        value = Text(
+            f"{indent}link {answer['link']}, {_state_machine_name(responses)}: {_value(answer)}"
+        )
         value.truncate(width, overflow="ellipsis")
         yield value
-        yield Text(f"{indent}master {printable(answer['master'] or '-')}{is_lease}")
+        yield Text(f"{indent}master {printable(answer['master'] or '-')}{lease_suffix}")
         yield Text(
             f"{indent}promised {answer['promised'] or '-'}, accepted {answer['accepted'] or '-'}"
         )
@@ -221,7 +258,7 @@ def _name(uid: str) -> Text:
 
 
 def _phase(answer: Mapping[str, Any]) -> Text:
-    style = SERVES_STYLE if answer["phase"] == "serving" else WAITS_STYLE
+    style = SERVING_STYLE if answer["phase"] == "serving" else WAITING_STYLE
     return Text(printable(answer["phase"]), style=style)
 
 
@@ -230,9 +267,9 @@ def _lease(answer: Mapping[str, Any]) -> str:
     return f"{lease['kind']} {lease['seconds_left']:.1f} s" if lease else ""
 
 
-def _kind(found: Found) -> str:
+def _state_machine_name(responses: StatusResponses) -> str:
     """Return the kind of value that the servers hold, if they agree on it."""
-    kinds = {each.get("state") for each in answered(found).values()}
+    kinds = {response.get("state") for response in successful_statuses(responses).values()}
     kind = kinds.pop() if len(kinds) == 1 else None
     return printable(kind) if isinstance(kind, str) else "value"
 
@@ -246,17 +283,27 @@ def _value(answer: Mapping[str, Any]) -> str:
     return f'"{shown}"' if is_text else shown
 
 
-def _absence(uid: str, error: ClientError, found: Found) -> tuple[str, str]:
+def _describe_missing_status(
+    uid: str, error: ClientError, responses: StatusResponses
+) -> tuple[str, str]:
     """Return why *uid* has no status, and the style; a missing non-member is not an error."""
-    members = {one["uid"] for each in answered(found).values() for one in each.get("members") or ()}
-    if witnesses := witnesses_of(uid, found):
+    members = {
+        member["uid"]
+        for response in successful_statuses(responses).values()
+        for member in response.get("members") or ()
+    }
+    if peers_in_contact := peers_in_contact_with(uid, responses):
         why = f"cannot be asked: {printable(str(error))}"
-        return f"takes part (heard by {names(witnesses)}), but {why}", WAITS_STYLE
+        return f"takes part (heard by {format_names(peers_in_contact)}), but {why}", WAITING_STYLE
     if members and uid not in members:
-        return f"not a member, and {_why_not(error)}", WAITS_STYLE
-    return _why_not(error), ERROR_STYLE
+        return f"not a member, and {_describe_error(error)}", WAITING_STYLE
+    return _describe_error(error), ERROR_STYLE
 
 
-def _why_not(error: ClientError) -> str:
-    said = "belongs to another cluster" if isinstance(error, OtherServerError) else "not reachable"
-    return f"{'runs, but cannot be asked' if is_refusal(error) else said}: {printable(str(error))}"
+def _describe_error(error: ClientError) -> str:
+    problem = (
+        "belongs to another cluster" if isinstance(error, OtherServerError) else "not reachable"
+    )
+    return (
+        f"{'runs, but cannot be asked' if is_refusal(error) else problem}: {printable(str(error))}"
+    )

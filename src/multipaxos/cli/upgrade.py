@@ -5,14 +5,20 @@ from typing import Any
 
 import click
 
-from multipaxos.cli.alarms import names
-from multipaxos.cli.failures import NoResultError, completed
-from multipaxos.cli.members import ask_chain
-from multipaxos.cli.printing import tell
-from multipaxos.cli.status import releases_in_words, unfinished_upgrade
-from multipaxos.cli.statuses import Found, answered, ask_everybody, newest_of, require_an_answer
-from multipaxos.cli.targets import Targets, client_options
-from multipaxos.client.member_list import NO_MEMBERS
+from multipaxos.cli.cluster_access.alarms import format_names
+from multipaxos.cli.cluster_access.failures import NoResultError, add_cluster_options
+from multipaxos.cli.cluster_access.printing import print_result
+from multipaxos.cli.cluster_access.statuses import (
+    StatusResponses,
+    fetch_member_statuses,
+    newest_status,
+    require_an_answer,
+    successful_statuses,
+)
+from multipaxos.cli.cluster_access.targets import Targets, client_options
+from multipaxos.cli.members import run_admin_request
+from multipaxos.cli.status import describe_releases, describe_unfinished_upgrade
+from multipaxos.client.member_list import NO_MEMBERS_MESSAGE
 
 
 @click.command()
@@ -34,44 +40,52 @@ def upgrade(targets: Targets, step: str | None, force: bool) -> None:
     Exit code 0: done, or there is nothing to finish. Exit code 1: a member is not upgraded, or does
     not answer. Exit code 2: the command is invalid.
     """
-    _, found = ask_everybody(targets)
-    require_an_answer(found)
-    chain = _chain_in(found)
+    _, responses = fetch_member_statuses(targets)
+    require_an_answer(responses)
+    chain = _newest_member_status(responses)
     members = [member["uid"] for member in chain["members"]]
-    statuses = {uid: status for uid, status in answered(found).items() if uid in members}
+    statuses = {
+        uid: status for uid, status in successful_statuses(responses).items() if uid in members
+    }
     version = chain["rules"]["machine_version"]
     newest = max(status["machine_version"] for status in (chain, *statuses.values()))
     obstacles = list(_obstacles(statuses, [] if force else members, newest))
     if step is None or newest <= version:
         advice = "; ".join(obstacles) or "run 'multipaxos upgrade finish', or go back"
         progress = (
-            f"{unfinished_upgrade(found)} Next, {advice}."
+            f"{describe_unfinished_upgrade(responses)} Next, {advice}."
             if newest > version
             else f"The chain is at version {version}: there is nothing to finish."
         )
-        line = f"{releases_in_words(found)}\n{completed(progress)}".lstrip()
-        tell(targets, line, done="The versions were read", version=version, newest=newest)
+        line = f"{describe_releases(responses)}\n{add_cluster_options(progress)}".lstrip()
+        print_result(targets, line, done="The versions were read", version=version, newest=newest)
         return
     if obstacles:
         raise NoResultError("refused", f"Not done: first {'; '.join(obstacles)}.")
-    link = ask_chain(targets, lambda value: value.set_rule("machine_version", newest, force=force))
-    said = f"the chain is at version {newest} after link {link}"
-    tell(targets, f"done: {said}", done=said, version=newest, newest=newest, link=link)
+    link = run_admin_request(
+        targets, lambda store: store.set_rule("machine_version", newest, force=force)
+    )
+    message = f"the chain is at version {newest} after link {link}"
+    print_result(
+        targets, f"done: {message}", done=message, version=newest, newest=newest, link=link
+    )
 
 
-def _chain_in(found: Found) -> Mapping[str, Any]:
+def _newest_member_status(responses: StatusResponses) -> Mapping[str, Any]:
     """Return the status that knows the newest members and rules."""
-    told = [status for status in answered(found).values() if status.get("members")]
-    if not told:
-        raise NoResultError("failed", f"Not done: {NO_MEMBERS}.")
-    return newest_of(told)
+    statuses = [
+        status for status in successful_statuses(responses).values() if status.get("members")
+    ]
+    if not statuses:
+        raise NoResultError("failed", f"Not done: {NO_MEMBERS_MESSAGE}.")
+    return newest_status(statuses)
 
 
 def _obstacles(
     statuses: Mapping[str, Mapping[str, Any]], must_answer: list[str], version: int
 ) -> Iterator[str]:
     """Yield what the operator must do before the chain can switch to *version*."""
-    if older := [uid for uid, each in statuses.items() if each["machine_version"] < version]:
-        yield f"upgrade {names(older)}"
-    if silent := [uid for uid in must_answer if uid not in statuses]:
-        yield f"start or remove {names(silent)}, whose release is unknown"
+    if older := [uid for uid, status in statuses.items() if status["machine_version"] < version]:
+        yield f"upgrade {format_names(older)}"
+    if unreachable := [uid for uid in must_answer if uid not in statuses]:
+        yield f"start or remove {format_names(unreachable)}, whose release is unknown"

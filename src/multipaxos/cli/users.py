@@ -8,16 +8,16 @@ from typing import TypeVar
 
 import click
 
-from multipaxos.cli.deployment.folder import how_to_spread
-from multipaxos.cli.entry import BadInputError
-from multipaxos.cli.output import table_lines
-from multipaxos.cli.parameters import FILE, file_option, refuse_options
-from multipaxos.cli.toml_edits import with_user
-from multipaxos.cli.whole_file import taking_turns, write_secret
+from multipaxos.cli.deployment.folder import distribution_advice
+from multipaxos.cli.framework.atomic_files import lock_folder, write_secret
+from multipaxos.cli.framework.entry_point import BadInputError
+from multipaxos.cli.framework.output import table_lines
+from multipaxos.cli.framework.parameters import FILE, file_option, refuse_options
+from multipaxos.cli.framework.toml_edits import with_user
 from multipaxos.configuration import users as users_file
 from multipaxos.configuration.password import read_password
-from multipaxos.configuration.password_hash import hash_password, make_password, matches
-from multipaxos.configuration.user_editions import stamped
+from multipaxos.configuration.password_hash import hash_password, make_password, verify_password
+from multipaxos.configuration.user_editions import with_new_stamp
 from multipaxos.configuration.users import User, Users
 from multipaxos.machines.keyspace.databases import DATABASES
 from multipaxos.system.clock import wall_milliseconds
@@ -25,7 +25,7 @@ from multipaxos.system.clock import wall_milliseconds
 T = TypeVar("T")
 
 GRANTS = ("read", "write", "databases", "admin", "certificates")
-OPTIONS_OF = {
+OPTIONS_BY_ACTION = {
     "list": (),
     "add": (*GRANTS, "password_path"),
     "remove": (),
@@ -40,7 +40,9 @@ OPTIONS_OF = {
 
 @click.command()
 @click.argument("path", metavar="FILE", type=FILE)
-@click.argument("action", metavar="[ACTION]", type=click.Choice([*OPTIONS_OF]), default="list")
+@click.argument(
+    "action", metavar="[ACTION]", type=click.Choice([*OPTIONS_BY_ACTION]), default="list"
+)
 @click.argument("name", required=False)
 @click.option("--read", metavar="PREFIX", multiple=True, help="Keys to read; '*' means all.")
 @click.option("--write", metavar="PREFIX", multiple=True, help="Keys to read and to change.")
@@ -91,101 +93,111 @@ def users(
     install", or copy it to each host. The servers load it within two seconds, and ignore it if
     the cluster has newer users. "touch" makes FILE the newest as it is.
     """
-    unfit = [each for each in OPTIONS_OF["add"] if each not in OPTIONS_OF[action]]
-    refuse_options(unfit, f"{{option}} does not go with {action}.")
+    inapplicable = [
+        item for item in OPTIONS_BY_ACTION["add"] if item not in OPTIONS_BY_ACTION[action]
+    ]
+    refuse_options(inapplicable, f"{{option}} does not go with {action}.")
     if (name is None) != (action in ("list", "touch")):
         raise BadInputError("Use 'users FILE', 'users FILE touch', or 'users FILE ACTION NAME'.")
     if action == "touch":
-        with taking_turns(path.resolve().parent):
+        with lock_folder(path.resolve().parent):
             text, _ = users_file.read_text_and_users(path, "FILE")
             _save(path, text, before=text)
         return
     if name is None:
-        click.echo("\n".join(_lines_of(users_file.read_users(path, "FILE"))))
+        click.echo("\n".join(_format_users(users_file.read_users(path, "FILE"))))
         return
-    given = User(
-        certificates=tuple(map(_text, certificates)),
-        read=tuple(users_file.prefix_of(_text(each), "--read") for each in read),
-        write=tuple(users_file.prefix_of(_text(each), "--write") for each in write),
+    requested = User(
+        certificates=tuple(map(_require_printable, certificates)),
+        read=tuple(users_file.parse_prefix(_require_printable(item), "--read") for item in read),
+        write=tuple(users_file.parse_prefix(_require_printable(item), "--write") for item in write),
         databases=tuple(DATABASES if "*" in databases else map(int, databases)),
         admin=admin,
     )
-    if action in ("grant", "revoke") and given == User(databases=()):
+    if action in ("grant", "revoke") and requested == User(databases=()):
         raise BadInputError(
             f"Say what to {action}: --read, --write, --database, --admin or --certificate."
         )
     if password_path is not None and password_path.resolve() == path.resolve():
         raise BadInputError(f"--password-file names {path}, the users' file: name another.")
-    with taking_turns(path.resolve().parent):
-        _edit(path, action, users_file.check_name(name, "NAME"), given, password_path)
+    with lock_folder(path.resolve().parent):
+        _edit(path, action, users_file.check_user_name(name, "NAME"), requested, password_path)
 
 
-def _text(typed: str) -> str:
-    if not typed.isprintable():
-        raise BadInputError(f"A prefix or a name must be printable UTF-8 text, not {typed!r}.")
-    return typed
+def _require_printable(argument: str) -> str:
+    if not argument.isprintable():
+        raise BadInputError(f"A prefix or a name must be printable UTF-8 text, not {argument!r}.")
+    return argument
 
 
-def _edit(path: Path, action: str, name: str, given: User, password_path: Path | None) -> None:
+def _edit(path: Path, action: str, name: str, requested: User, password_path: Path | None) -> None:
     """Perform *action* on the user *name* in the file *path*."""
     is_new = action == "add" and not os.path.lexists(path)
-    text, found = ("", {}) if is_new else users_file.read_text_and_users(path, "FILE")
-    if action == "add" and name in found:
+    text, existing_users = ("", {}) if is_new else users_file.read_text_and_users(path, "FILE")
+    if action == "add" and name in existing_users:
         raise BadInputError(f"{path} has a user {name} already: change it with grant or revoke.")
-    if action != "add" and name not in found:
-        raise BadInputError(f"{path} has no user {name}, only {', '.join(found) or 'none'}.")
-    user = _changed(found.get(name, User(databases=given.databases or (0,))), action, given)
-    after = {**found, name: user}
-    users_file.parse_users(users_file.written(after))  # Refuse what the servers would refuse.
-    shown = None
-    if "password_path" in OPTIONS_OF[action] and (password_path or not given.certificates):
+    if action != "add" and name not in existing_users:
+        raise BadInputError(
+            f"{path} has no user {name}, only {', '.join(existing_users) or 'none'}."
+        )
+    user = _apply_action(
+        existing_users.get(name, User(databases=requested.databases or (0,))), action, requested
+    )
+    after = {**existing_users, name: user}
+    users_file.parse_users(
+        users_file.format_users_file(after)
+    )  # Refuse what the servers would refuse.
+    password_to_show = None
+    if "password_path" in OPTIONS_BY_ACTION[action] and (
+        password_path or not requested.certificates
+    ):
         password = _new_password(password_path, user)
         after[name] = replace(user, passwords=(*user.passwords, hash_password(password)))
-        shown = None if password_path else password
+        password_to_show = None if password_path else password
     if action == "remove":
         del after[name]
     _save(path, with_user(text, name, after.get(name)), before=text)
-    if shown is not None:
+    if password_to_show is not None:
         click.echo(f"The new password of {name}, which is shown only once:", err=True)
-        click.echo(shown)
+        click.echo(password_to_show)
 
 
 def _save(path: Path, text: str, *, before: str) -> None:
     """Write *text* as the newest edition of the file *path*, whose text was *before*."""
-    text = stamped(text, before=before, now_milliseconds=wall_milliseconds())
+    text = with_new_stamp(text, old_text=before, now_milliseconds=wall_milliseconds())
     write_secret(path.resolve(), text, replaces=bool(before))
-    digest = users_file.digest_of(users_file.parse_users(text))
-    click.echo(f"{path} has the digest {digest} now. {how_to_spread(path)}.", err=True)
+    digest = users_file.users_digest(users_file.parse_users(text))
+    click.echo(f"{path} has the digest {digest} now. {distribution_advice(path)}.", err=True)
 
 
-def _changed(user: User, action: str, given: User) -> User:
-    """Return *user* after *action*, whose options are *given*; a new password is added later."""
+def _apply_action(user: User, action: str, requested: User) -> User:
+    """Return *user* after *action*, whose options are *requested*; a new password is added later."""
     if action == "drop-old-passwords":
         return replace(user, passwords=user.passwords[-1:])
     is_revoked = action == "revoke"
-    combine = _without if is_revoked else _with
+    combine = _revoke if is_revoked else _grant
     return replace(
         user,
-        certificates=combine(user.certificates, given.certificates),
-        read=combine(user.read, given.read),
-        write=combine(user.write, given.write),
-        databases=tuple(sorted(combine(user.databases, given.databases))),
-        admin=not is_revoked if given.admin else user.admin,
+        certificates=combine(user.certificates, requested.certificates),
+        read=combine(user.read, requested.read),
+        write=combine(user.write, requested.write),
+        databases=tuple(sorted(combine(user.databases, requested.databases))),
+        admin=not is_revoked if requested.admin else user.admin,
     )
 
 
-def _with(held: Sequence[T], given: Sequence[T]) -> tuple[T, ...]:
-    return tuple(dict.fromkeys([*held, *given]))
+def _grant(granted: Sequence[T], requested: Sequence[T]) -> tuple[T, ...]:
+    return tuple(dict.fromkeys([*granted, *requested]))
 
 
-def _without(held: Sequence[T], given: Sequence[T]) -> tuple[T, ...]:
-    for each in given:
-        if each not in held:
+def _revoke(granted: Sequence[T], requested: Sequence[T]) -> tuple[T, ...]:
+    for item in requested:
+        if item not in granted:
             raise BadInputError(
-                f"Nothing was revoked: {str(each) or '*'!r} was not granted with that option. Name "
+                f"Nothing was revoked: {str(item) or '*'!r} was not granted with that option. Name "
                 "it as 'multipaxos users FILE' lists it."
             )
-    return tuple(each for each in held if each not in given)
+    return tuple(item for item in granted if item not in requested)
 
 
 def _new_password(path: Path | None, user: User) -> str:
@@ -196,12 +208,12 @@ def _new_password(path: Path | None, user: User) -> str:
         write_secret(path, f"{make_password()}\n", replaces=False)
         click.echo(f"{path} holds a new random password.", err=True)
     password = read_password(path, "--password-file")
-    if any(matches(password.encode(), hashed) for hashed in user.passwords):
+    if any(verify_password(password.encode(), hashed) for hashed in user.passwords):
         raise BadInputError(f"The user has the password in {path} already: name a new file.")
     return password
 
 
-def _lines_of(found: Users) -> list[str]:
+def _format_users(existing_users: Users) -> list[str]:
     rows = [
         (
             name,
@@ -214,7 +226,7 @@ def _lines_of(found: Users) -> list[str]:
             if user.databases == tuple(DATABASES)
             else " ".join(map(str, user.databases)) or "-",
         )
-        for name, user in found.items()
+        for name, user in existing_users.items()
     ]
     heading = "user", "passwords", "certificates", "read", "write", "admin", "databases"
-    return [*table_lines([heading, *rows]), f"digest {users_file.digest_of(found)}"]
+    return [*table_lines([heading, *rows]), f"digest {users_file.users_digest(existing_users)}"]

@@ -10,29 +10,29 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from multipaxos.cli.connections import given_login
-from multipaxos.cli.entry import BadInputError, FailedError, sentence
-from multipaxos.cli.join_variables import uses_join_variables
-from multipaxos.cli.parameters import (
+from multipaxos.cli.cluster_access.connections import login_option_values
+from multipaxos.cli.cluster_access.join_variables import uses_join_variables
+from multipaxos.cli.cluster_access.targets import Targets, cluster_options, read_targets
+from multipaxos.cli.framework.entry_point import BadInputError, CommandFailedError, as_sentence
+from multipaxos.cli.framework.parameters import (
     FilePath,
-    Parsed,
+    ParsedType,
     option,
     refuse_options,
     seconds_option,
 )
 from multipaxos.cli.proxy import can_reread
-from multipaxos.cli.targets import Targets, cluster_options, read_targets
 from multipaxos.client import (
     AsyncValue,
     connect_async,
 )
-from multipaxos.client.servers import shown
+from multipaxos.client.servers import format_endpoint
 from multipaxos.configuration.address import Address, ConfigError, parse_address
 from multipaxos.configuration.server_defaults import LOG_FORMATS
 from multipaxos.configuration.tls_files import TlsFiles
 
 if TYPE_CHECKING:
-    from multipaxos.valkey.child import Launch
+    from multipaxos.valkey.child_process import LaunchOptions
     from multipaxos.valkey.process import KeeperOptions, PrintedLog
 
 FILE = FilePath(what="file", dir_okay=False)
@@ -40,13 +40,15 @@ CHECK_SECONDS = 3.0
 """How long the start waits for the cluster to say whether the login is good."""
 
 
-def _own_address(text: str, what: str) -> Address:
-    return parse_address(text, what, may_be_all=True)
+def _own_address(text: str, option_name: str) -> Address:
+    return parse_address(text, option_name, allows_wildcard=True)
 
 
-def _name(text: str, what: str) -> str:
+def _name(text: str, option_name: str) -> str:
     if not re.fullmatch(r"[A-Za-z0-9_-]{1,32}", text):
-        raise ConfigError(f"{what} must be 1 to 32 letters, digits, '_' or '-', not {text!r}")
+        raise ConfigError(
+            f"{option_name} must be 1 to 32 letters, digits, '_' or '-', not {text!r}"
+        )
     return text
 
 
@@ -54,20 +56,20 @@ def _name(text: str, what: str) -> str:
 @option(
     "--listen",
     metavar="HOST:PORT",
-    type=Parsed(_own_address),
+    type=ParsedType(_own_address),
     default="127.0.0.1:6379",
     help="Where clients connect.",
 )
 @option(
     "--advertise",
     metavar="HOST:PORT",
-    type=Parsed(parse_address),
+    type=ParsedType(parse_address),
     help="Where the other hosts reach that port. Default: the address of --listen.",
 )
 @option(
     "--name",
     metavar="NAME",
-    type=Parsed(_name),
+    type=ParsedType(_name),
     default="default",
     help="Which Valkey this is. Its keys in the cluster begin with valkey/NAME/.",
 )
@@ -107,7 +109,7 @@ def _name(text: str, what: str) -> str:
 @option(
     "--metrics",
     metavar="HOST:PORT",
-    type=Parsed(_own_address),
+    type=ParsedType(_own_address),
     help="Serve metrics and health checks over HTTP.",
 )
 @option(
@@ -159,22 +161,29 @@ def valkey(
 
     If --export has to skip writes, it lists them, writes the file, and exits with code 1.
     """
-    from multipaxos.cli import valkey_files
+    from multipaxos.cli import valkey_import_export
     from multipaxos.valkey.process import KeeperOptions, PrintedLog
 
-    tasks = sum(map(bool, (rdb_path, export_path, repair, check)))
-    if tasks > 1:
+    action_count = sum(map(bool, (rdb_path, export_path, repair, check)))
+    if action_count > 1:
         raise BadInputError("Give only one of --import, --export, --repair and --check.")
     if export_path is None:
         refuse_options(["backup"], "{option} goes with --export.")
     if forward_only:
-        own = ["valkey_config", "rdb_path", "export_path", "repair", "check", "lease_reads"]
-        refuse_options(own, "{option} needs a Valkey on this host.")
-    elif advertise is None and not tasks and listen.host in ("0.0.0.0", "::"):  # noqa: S104
+        valkey_options = [
+            "valkey_config",
+            "rdb_path",
+            "export_path",
+            "repair",
+            "check",
+            "lease_reads",
+        ]
+        refuse_options(valkey_options, "{option} needs a Valkey on this host.")
+    elif advertise is None and not action_count and listen.host in ("0.0.0.0", "::"):  # noqa: S104
         raise BadInputError(f"Say with --advertise where the other hosts reach {listen}.")
     if certificate is None:
         refuse_options(["certificate_key"], "{option} needs --certificate.")
-    own_files = TlsFiles(certificate_file=certificate, key_file=certificate_key)
+    tls_files = TlsFiles(certificate_file=certificate, key_file=certificate_key)
     connector, log = _Connector(targets), PrintedLog(name, log_format)
     options = KeeperOptions(
         name=name,
@@ -182,30 +191,30 @@ def valkey(
         has_new_servers=connector.has_new_servers,
         command=_command_line(targets),
         uses_lease=lease_reads,
-        launch=None if forward_only else _launch(valkey_config),
+        launch=None if forward_only else _launch_settings(valkey_config),
         listen=listen,
         advertised=advertise or listen,
-        certificate=own_files if certificate else None,
+        certificate=tls_files if certificate else None,
         trusted=TlsFiles(ca_file=(targets.config.tls or TlsFiles()).ca_file),
         metrics=metrics,
         timeout_seconds=targets.timeout_seconds,
         ends_with_input=end_with_stdin,
     )
     if rdb_path is not None:
-        _run(valkey_files.import_from(rdb_path, options, log))
+        _run(valkey_import_export.import_from(rdb_path, options, log))
     elif export_path is not None:
-        _run(valkey_files.export_to(export_path, backup, targets.database, options, log))
+        _run(valkey_import_export.export_to(export_path, backup, targets.database, options, log))
     elif repair:
-        _run(valkey_files.repair_log(options, log))
+        _run(valkey_import_export.repair_log(options, log))
     else:
-        _run(_keep(options, log, only_checks=check))
+        _run(_run_keeper(options, log, only_checks=check))
 
 
-def _launch(valkey_config: Path | None) -> "Launch":
-    from multipaxos.valkey.child import Launch, find_program
+def _launch_settings(valkey_config: Path | None) -> "LaunchOptions":
+    from multipaxos.valkey.child_process import LaunchOptions, find_program
     from multipaxos.valkey.settings import read_settings
 
-    return Launch(settings=read_settings(valkey_config), program=find_program())
+    return LaunchOptions(settings=read_settings(valkey_config), program=find_program())
 
 
 def _run(work: Coroutine[Any, Any, None]) -> None:
@@ -217,23 +226,25 @@ def _run(work: Coroutine[Any, Any, None]) -> None:
     except NotStartedError as error:
         raise BadInputError(f"The keeper {error}.") from error
     except FormatError as error:
-        raise FailedError(sentence(str(error))) from error
+        raise CommandFailedError(as_sentence(str(error))) from error
 
 
-async def _keep(options: "KeeperOptions", log: "PrintedLog", *, only_checks: bool) -> None:
-    from multipaxos.cli.valkey_files import check_login
+async def _run_keeper(options: "KeeperOptions", log: "PrintedLog", *, only_checks: bool) -> None:
+    from multipaxos.cli.valkey_import_export import check_login
     from multipaxos.valkey.access import check_access
-    from multipaxos.valkey.child import check_settings
+    from multipaxos.valkey.child_process import check_settings
     from multipaxos.valkey.process import KeeperProcess
 
     launch, uses_tls = options.launch, options.certificate is not None
     if launch and (warning := check_access(launch.settings, options.listen, uses_tls=uses_tls)):
-        log.alert("exposed", warning)
+        log.warning_event("exposed", warning)
     process = KeeperProcess(options, log)
     if launch and only_checks:
         await check_settings(launch)
         process.log_settings()
-        log.note("checked", f"can start version {launch.program.version} of {launch.program.path}")
+        log.info_event(
+            "checked", f"can start version {launch.program.version} of {launch.program.path}"
+        )
     else:
         await check_login(options, writes=launch is not None, may_wait=True)
         await process.run()
@@ -241,46 +252,50 @@ async def _keep(options: "KeeperOptions", log: "PrintedLog", *, only_checks: boo
 
 def _command_line(targets: Targets) -> str:
     """Return this command, with the options that lead to the same Valkey in any directory."""
-    given, login = click.get_current_context().params, given_login()
+    parameters, login = click.get_current_context().params, login_option_values()
     values = {
         "config": None if uses_join_variables() else targets.config.path,
-        "via": given["via"] and re.sub(r"//[^,]*@", "//", given["via"]),
+        "via": parameters["via"] and re.sub(r"//[^,]*@", "//", parameters["via"]),
         **login,
-        "name": given["name"] != "default" and given["name"],
-        "valkey_config": given["valkey_config"],
+        "name": parameters["name"] != "default" and parameters["name"],
+        "valkey_config": parameters["valkey_config"],
     }
-    words = ["multipaxos", "valkey"]
+    arguments = ["multipaxos", "valkey"]
     for name, value in values.items():
         if value:
             shown_value = value.absolute() if isinstance(value, Path) else value
-            words += [f"--{name.replace('_', '-')}", str(shown_value)]
-    return shlex.join(words)
+            arguments += [f"--{name.replace('_', '-')}", str(shown_value)]
+    return shlex.join(arguments)
 
 
 class _Connector:
     """Connects to the cluster as its files now say, or else as they last did."""
 
-    def __init__(self, first: Targets) -> None:
-        self._targets, self._given = first, click.get_current_context().params
+    def __init__(self, initial: Targets) -> None:
+        self._targets, self._parameters = initial, click.get_current_context().params
 
     async def connect(self) -> AsyncValue:
         self.has_new_servers()
         return await _connect(self._targets)
 
     def has_new_servers(self) -> bool:
-        before, given = self._targets.servers, self._given
-        if can_reread(given):
+        before, parameters = self._targets.servers, self._parameters
+        if can_reread(parameters):
             with suppress(click.ClickException, ConfigError):
-                self._targets = read_targets(given["config_path"], given["via"], CHECK_SECONDS)
+                self._targets = read_targets(
+                    parameters["config_path"], parameters["via"], CHECK_SECONDS
+                )
         return self._targets.servers != before
 
 
 async def _connect(targets: Targets) -> AsyncValue:
     config, tls = targets.config, targets.config.tls or TlsFiles()
     scheme = "redis" if config.tls is None else "rediss"
-    addresses = [f"{scheme}://{shown(server.endpoint)}" for server in targets.servers.values()]
+    addresses = [
+        f"{scheme}://{format_endpoint(server.endpoint)}" for server in targets.servers.values()
+    ]
     return await connect_async(
-        addresses if targets.is_chosen else config,
+        addresses if targets.is_explicit else config,
         timeout_seconds=CHECK_SECONDS,
         name="valkey",
         user=config.client_user,

@@ -8,16 +8,20 @@ from typing import Any
 
 import click
 
-from multipaxos.cli.entry import BadInputError
-from multipaxos.cli.hints import refuse_count
-from multipaxos.cli.parameters import shortened
-from multipaxos.cli.printing import refuse_as_not_done, tell, tell_done
-from multipaxos.cli.requests import ask, asking, execute_any
-from multipaxos.cli.results import plain_lines, result_lines
-from multipaxos.cli.targets import ClientCommand, Targets, client_options
+from multipaxos.cli.cluster_access.hints import argument_count_error
+from multipaxos.cli.cluster_access.printing import (
+    exit_as_not_done,
+    print_result,
+    print_write_result,
+)
+from multipaxos.cli.cluster_access.requests import connect_for_request, execute_any, execute_for_key
+from multipaxos.cli.cluster_access.targets import ClientCommand, Targets, client_options
+from multipaxos.cli.framework.entry_point import BadInputError
+from multipaxos.cli.framework.parameters import quote_truncated
+from multipaxos.cli.framework.result_formatting import result_lines, value_lines
 from multipaxos.client.calls import compare_and_set_command
-from multipaxos.client.wire import in_bytes
-from multipaxos.machines.json_values import result_to_plain
+from multipaxos.client.wire import strings_to_bytes
+from multipaxos.machines.json_values import result_to_json
 
 
 @click.command(cls=ClientCommand)
@@ -43,9 +47,11 @@ def set(targets: Targets, arguments: tuple[str, ...], nx: bool, xx: bool) -> Non
         case [_] | [_, _]:
             key = arguments[0] if len(arguments) > 1 else None
         case _:
-            raise refuse_count("set", "VALUE, or KEY and VALUE", arguments)
-    chosen = ask(targets, key, "SET", *arguments, *["NX"] * nx, *["XX"] * xx)
-    tell_done(targets, chosen, key, why_not="the key exists" if nx else "the key does not exist")
+            raise argument_count_error("set", "VALUE, or KEY and VALUE", arguments)
+    chosen = execute_for_key(targets, key, "SET", *arguments, *["NX"] * nx, *["XX"] * xx)
+    print_write_result(
+        targets, chosen, key, why_not="the key exists" if nx else "the key does not exist"
+    )
 
 
 @click.command(cls=ClientCommand)
@@ -72,26 +78,36 @@ def get(targets: Targets, key: str | None, stale: bool, raw: bool) -> None:
         raise BadInputError("--raw and --json exclude each other: use one of them.")
     keys = () if key is None else (key,)
     if not stale:
-        chosen = ask(targets, key, "GET", *keys, is_read=True)
+        chosen = execute_for_key(targets, key, "GET", *keys, is_read=True)
         _print(targets, raw, link=chosen.link, key=key, value=chosen.result)
         return
-    with asking(targets, *keys, key=key, is_read=True) as value:
-        found = value.stale_get(*keys)
-    server = targets.name_of(found.server)
-    _print(targets, raw, link=found.link, key=key, value=found.value, stale=True, server=server)
+    with connect_for_request(targets, *keys, key=key, is_read=True) as store:
+        stale_read = store.stale_get(*keys)
+    server = targets.name_of(stale_read.server)
+    _print(
+        targets,
+        raw,
+        link=stale_read.link,
+        key=key,
+        value=stale_read.value,
+        stale=True,
+        server=server,
+    )
     if not targets.as_json:
-        what = f"read from server {server}, as of link {found.link}"
-        click.echo(f"stale: {what}; a newer value may exist", err=True)
+        source = f"read from server {server}, as of link {stale_read.link}"
+        click.echo(f"stale: {source}; a newer value may exist", err=True)
 
 
 def _print(targets: Targets, raw: bool, **fields: Any) -> None:
     value = fields["value"]
     if value is None and not targets.as_json:
         absent = "no value has been set yet" if fields["key"] is None else None
-        click.echo(absent or f"there is no key {shortened(fields['key'])}", err=True)
+        click.echo(absent or f"there is no key {quote_truncated(fields['key'])}", err=True)
         return
-    shown = in_bytes(value) if raw and isinstance(value, str) else "\n".join(plain_lines(value))
-    tell(targets, shown, done="The value was read", **fields)
+    output = (
+        strings_to_bytes(value) if raw and isinstance(value, str) else "\n".join(value_lines(value))
+    )
+    print_result(targets, output, done="The value was read", **fields)
 
 
 @click.command(cls=ClientCommand)
@@ -110,15 +126,15 @@ def cas(targets: Targets, arguments: tuple[str, ...], absent: bool) -> None:
     is unknown; the message says which.
     """
     if absent:
-        what, takes, count = "cas --absent", "NEW, or KEY and NEW", 1
+        command_name, expected_usage, count = "cas --absent", "NEW, or KEY and NEW", 1
     else:
-        what, takes, count = "cas", "EXPECTED and NEW, or KEY, EXPECTED and NEW", 2
+        command_name, expected_usage, count = "cas", "EXPECTED and NEW, or KEY, EXPECTED and NEW", 2
     if not count <= len(arguments) <= count + 1:
-        raise refuse_count(what, takes, arguments)
+        raise argument_count_error(command_name, expected_usage, arguments)
     key = arguments[0] if len(arguments) > count else None
     texts = (*arguments[:-1], None, arguments[-1]) if absent else arguments
-    chosen = ask(targets, key, *compare_and_set_command(*texts))
-    tell_done(
+    chosen = execute_for_key(targets, key, *compare_and_set_command(*texts))
+    print_write_result(
         targets,
         chosen,
         key,
@@ -136,12 +152,12 @@ def delete(targets: Targets, keys: tuple[str, ...]) -> None:
     Exit code 0: none of the keys exists any more; the output says how many existed. Exit code 1: no
     server answered, the servers refused, or the outcome is unknown; the message says which.
     """
-    chosen = ask(targets, keys[0], "DEL", *keys)
+    chosen = execute_for_key(targets, keys[0], "DEL", *keys)
     count = len(dict.fromkeys(keys))
-    said = f"deleted {chosen.result} of {count} {'key' if count == 1 else 'keys'}"
-    tell(
+    message = f"deleted {chosen.result} of {count} {'key' if count == 1 else 'keys'}"
+    print_result(
         targets,
-        f"{said}: link {chosen.link}",
+        f"{message}: link {chosen.link}",
         done=f"The keys were deleted, in link {chosen.link}",
         link=chosen.link,
         keys=list(keys),
@@ -165,15 +181,15 @@ def execute(targets: Targets, command: str, arguments: tuple[str, ...]) -> None:
     value. Exit code 1: no server answered, the servers refused, or the outcome is unknown; the
     message says which.
     """
-    with asking(targets, command, *arguments) as value:
-        chosen = execute_any(targets, value, (command, *arguments))
+    with connect_for_request(targets, command, *arguments) as store:
+        chosen = execute_any(targets, store, (command, *arguments))
     if chosen.result is not False or targets.as_json:
-        tell(
+        print_result(
             targets,
             "\n".join(result_lines(chosen.result)),
             done=f"It was done, in link {chosen.link}",
             link=chosen.link,
-            result=result_to_plain(chosen.result),
+            result=result_to_json(chosen.result),
         )
     if chosen.result is False:
-        refuse_as_not_done(targets, "its condition did not hold")
+        exit_as_not_done(targets, "its condition did not hold")

@@ -6,12 +6,12 @@ from itertools import count
 
 import click
 
-from multipaxos.cli.entry import BadInputError
-from multipaxos.cli.parameters import number_option
-from multipaxos.cli.printing import tell
-from multipaxos.cli.requests import asking
-from multipaxos.cli.results import in_quotes
-from multipaxos.cli.targets import ClientCommand, Targets, client_options
+from multipaxos.cli.cluster_access.printing import print_result
+from multipaxos.cli.cluster_access.requests import connect_for_request
+from multipaxos.cli.cluster_access.targets import ClientCommand, Targets, client_options
+from multipaxos.cli.framework.entry_point import BadInputError
+from multipaxos.cli.framework.parameters import number_option
+from multipaxos.cli.framework.result_formatting import quote_string
 from multipaxos.client import Change, Value
 
 COUNT_MAX = 999_999_999
@@ -41,24 +41,26 @@ def watch(targets: Targets, key: str | None, prefix: str | None, count_max: int 
     """
     if key is not None and prefix is not None:
         raise BadInputError("KEY and --prefix exclude each other: use one of them.")
-    named = prefix if key is None else key
-    with asking(targets, named or "", key=named, is_read=True) as value:
-        print_changes(value, key, prefix=prefix, targets=targets, count_max=count_max)
+    key_or_prefix = prefix if key is None else key
+    with connect_for_request(
+        targets, key_or_prefix or "", key=key_or_prefix, is_read=True
+    ) as store:
+        print_changes(store, key, prefix=prefix, targets=targets, count_max=count_max)
 
 
 def print_changes(
-    value: Value,
+    store: Value,
     key: str | None,
     *,
     prefix: str | None = None,
     targets: Targets,
     count_max: int | None = None,
 ) -> None:
-    """Print the changes of *value* from now on, at most *count_max* if given."""
-    with value.watch(key, prefix=prefix) as changes:
+    """Print the changes of *store* from now on, at most *count_max* if given."""
+    with store.watch(key, prefix=prefix) as changes:
         if not targets.as_json:
-            what = "all changes" if key is None else f"changes of {in_quotes(key)}"
-            what += f" of keys that start with {in_quotes(prefix)}" if prefix else ""
+            what = "all changes" if key is None else f"changes of {quote_string(key)}"
+            what += f" of keys that start with {quote_string(prefix)}" if prefix else ""
             end = "until Ctrl+C" if count_max is None else f"at most {count_max}"
             click.echo(f"watching {what}, {end}", err=True)
         for number, change in zip(count(1), changes, strict=False):
@@ -69,13 +71,15 @@ def print_changes(
 
 def _print(change: Change, targets: Targets) -> None:
     if change.missed and not targets.as_json:
-        goes_on = (
+        advice = (
             "the current value follows" if _has_value(change) else ("read again what you rely on")
         )
-        click.echo(f"changes were missed: no server still has all of them; {goes_on}", err=True)
+        click.echo(f"changes were missed: no server still has all of them; {advice}", err=True)
         if not _has_value(change):
             return
-    tell(targets, _line_of(change), done=f"Link {change.link} has a change", **asdict(change))
+    print_result(
+        targets, _format_change(change), done=f"Link {change.link} has a change", **asdict(change)
+    )
 
 
 def _has_value(change: Change) -> bool:
@@ -83,17 +87,17 @@ def _has_value(change: Change) -> bool:
     return change.key is not None or change.value is not None
 
 
-def _line_of(change: Change) -> str:
+def _format_change(change: Change) -> str:
     match change:
         case Change(key=None, value=value):
-            said = _shown(value)
+            message = _format_value(value)
         case Change(key=str(key), value=None):
-            said = f"{in_quotes(key)} {'is not there' if change.missed else 'deleted'}"
+            message = f"{quote_string(key)} {'is not there' if change.missed else 'deleted'}"
         case _:
-            said = f"{in_quotes(change.key or '')} = {_shown(change.value)}"
-    return f"link {change.link}  {said}"
+            message = f"{quote_string(change.key or '')} = {_format_value(change.value)}"
+    return f"link {change.link}  {message}"
 
 
-def _shown(value: object) -> str:
+def _format_value(value: object) -> str:
     # A user's state machine may hold more than texts.
-    return in_quotes(value) if isinstance(value, str) else json.dumps(value)
+    return quote_string(value) if isinstance(value, str) else json.dumps(value)

@@ -16,10 +16,10 @@ Reading order:
 
 1. The API: ``value`` and ``async_value``. Their methods are in ``methods`` and
    ``base_value``, and ``calls`` converts their arguments.
-2. The core, which makes the decisions but does no I/O: ``session``, ``request_state``,
-   ``servers``, ``watching`` and ``reconfiguration``.
-3. The I/O layer, ``shell``, and its two implementations: ``blocking`` and ``asynchronous``.
-4. Support for many concurrent callers: ``pool``, ``coalescing`` and ``streams``.
+2. The core, which makes the decisions but does no I/O: ``sessions.session``, ``sessions.request_state``,
+   ``servers``, ``watching`` and ``sessions.reconfiguration``.
+3. The I/O layer, ``transport.backend``, and its two implementations: ``transport.blocking_backend`` and ``transport.asyncio_backend``.
+4. Support for many concurrent callers: ``sessions.pool``, ``multiplexing.coalescing`` and ``multiplexing.watch_streams``.
 5. Typed dicts and atomic functions: ``mapping``, ``codecs`` and ``atomic``.
 
 The module ``client`` has a simpler client without retries, which the command line uses.

@@ -6,22 +6,26 @@ from typing import Any, Self
 
 from typing_extensions import override
 
-from multipaxos.client.async_coalescing import AsyncCoalescer
-from multipaxos.client.asynchronous import AsyncShell, ConnectStreams, connect_streams
 from multipaxos.client.base_value import TIMEOUT_SECONDS, BaseValue
-from multipaxos.client.calls import Text, as_words
-from multipaxos.client.cluster import File, Where, pool_for
-from multipaxos.client.coalescing import Coalescer
+from multipaxos.client.calls import StrOrBytes, normalize_command
 from multipaxos.client.errors import ClosedError
 from multipaxos.client.methods import AsyncMethods
-from multipaxos.client.pool import Pool
+from multipaxos.client.multiplexing.async_coalescing import AsyncCoalescer
+from multipaxos.client.multiplexing.coalescing import CallCoalescer
+from multipaxos.client.multiplexing.watch_streams import Subscription
 from multipaxos.client.servers import Endpoint, Identity, check_timeout
-from multipaxos.client.streams import Subscription
+from multipaxos.client.sessions.pool import SessionPool
+from multipaxos.client.sessions.pool_builder import AddressesOrConfig, OptionalPath, build_pool
+from multipaxos.client.transport.asyncio_backend import (
+    AsyncioBackend,
+    ConnectStreams,
+    connect_streams,
+)
 from multipaxos.client.watching import Change, link_before, newest_link
 
 
 def connect_async(  # noqa: PLR0913 - the same arguments as connect
-    addresses: Where,
+    addresses: AddressesOrConfig,
     *,
     timeout_seconds: float = TIMEOUT_SECONDS,
     user: str | None = None,
@@ -29,9 +33,9 @@ def connect_async(  # noqa: PLR0913 - the same arguments as connect
     database: int | None = None,
     name: str = "client",
     identities: Mapping[Endpoint, Identity] | None = None,
-    tls_ca_file: File = None,
-    tls_certificate_file: File = None,
-    tls_key_file: File = None,
+    tls_ca_file: OptionalPath = None,
+    tls_certificate_file: OptionalPath = None,
+    tls_key_file: OptionalPath = None,
     open_streams: ConnectStreams = connect_streams,
 ) -> "Connecting":
     """
@@ -47,17 +51,17 @@ def connect_async(  # noqa: PLR0913 - the same arguments as connect
     >>> asyncio.run(main())
     'hello'
     """
-    pool = pool_for(
+    pool = build_pool(
         addresses,
-        lambda tls: AsyncShell(tls.open_streams if tls else open_streams),
+        lambda tls: AsyncioBackend(tls.open_streams if tls else open_streams),
         name=name,
         user=user,
         password=password,
         database=database,
         identities=identities,
         tls_files=(tls_ca_file, tls_certificate_file, tls_key_file),
-        opens_itself=open_streams is not connect_streams,
-        seeks_master=True,
+        has_custom_connect=open_streams is not connect_streams,
+        routes_to_master=True,
     )
     return Connecting(AsyncValue(pool, timeout_seconds=check_timeout(timeout_seconds)))
 
@@ -89,14 +93,18 @@ class AsyncValue(BaseValue, AsyncMethods):
 
     _coalescer_type = AsyncCoalescer
 
-    execute = BaseValue._outcome_of
+    execute = BaseValue._execute_command
     stale_get = BaseValue._stale_get
     status = BaseValue._status
-    meet = BaseValue._meet
+    meet = BaseValue._check_reachable
     close = BaseValue._close
 
     def watch(
-        self, key: Text | None = None, *, prefix: Text | None = None, from_link: int | None = None
+        self,
+        key: StrOrBytes | None = None,
+        *,
+        prefix: StrOrBytes | None = None,
+        from_link: int | None = None,
     ) -> "AsyncWatch":
         """
         Return an iterator over the changes of *key*, of the keys with *prefix*, or of everything.
@@ -140,13 +148,13 @@ class AsyncWatch(AsyncIterator[Change]):
 
     def __init__(
         self,
-        lanes: Pool,
+        lanes: SessionPool,
         *,
-        key: Text | None,
-        prefix: Text | None = None,
+        key: StrOrBytes | None,
+        prefix: StrOrBytes | None = None,
         from_link: int | None = None,
         timeout_seconds: float,
-        coalescer: Coalescer[Any] | None = None,
+        coalescer: CallCoalescer[Any] | None = None,
     ) -> None:
         """Set up the watch without connecting. Applications call :meth:`AsyncValue.watch`."""
         self._pool = lanes
@@ -164,7 +172,7 @@ class AsyncWatch(AsyncIterator[Change]):
     async def __anext__(self) -> Change:
         """Wait for the next change; the iteration ends when the watch, or its client, is closed."""
         try:
-            change = await (await self._begin()).next_change()
+            change = await (await self._ensure_subscribed()).next_change()
         except ClosedError:
             raise StopAsyncIteration from None
         assert change is not None, "there is no timeout"
@@ -177,19 +185,21 @@ class AsyncWatch(AsyncIterator[Change]):
             self._subscription.close()
 
     async def __aenter__(self) -> Self:
-        await self._begin()
+        await self._ensure_subscribed()
         return self
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    async def _begin(self) -> Subscription:
+    async def _ensure_subscribed(self) -> Subscription:
         if self._subscription is None and not self._is_closed:
             link = await newest_link(
                 self._pool.servers,
                 self._key,
                 self._prefix,
-                lambda read: self._coalescer.execute(as_words(read), self._timeout_seconds),
+                lambda read: self._coalescer.execute(
+                    normalize_command(read), self._timeout_seconds
+                ),
             )
             if not self._is_closed:
                 self._subscription = Subscription(self._pool, link, self._key, self._prefix)

@@ -9,23 +9,27 @@ from multipaxos.chain.outcomes import Outcome
 from multipaxos.client.calls import (
     Argument,
     StaleValue,
-    Text,
+    StrOrBytes,
     Timeout,
-    as_words,
-    checked_text,
-    chosen_in,
+    chosen_or_raise,
+    expect_string,
     get_command,
-    told,
+    match_result_type,
+    normalize_command,
 )
-from multipaxos.client.coalescing import Coalescer
 from multipaxos.client.errors import ProtocolError
 from multipaxos.client.member_list import MemberList
-from multipaxos.client.pool import Pool
-from multipaxos.client.reconfiguration import Reconfiguration, member_list, reconfigure_through
-from multipaxos.client.servers import Endpoint, check_timeout, shown
-from multipaxos.client.servers_clock import ServersClock
-from multipaxos.client.session import ClientSession
-from multipaxos.client.wire import has_bytes, outcome_of, pack, text_or_none
+from multipaxos.client.multiplexing.coalescing import CallCoalescer
+from multipaxos.client.servers import Endpoint, check_timeout, format_endpoint
+from multipaxos.client.sessions.pool import SessionPool
+from multipaxos.client.sessions.reconfiguration import (
+    Reconfiguration,
+    fetch_member_list,
+    reconfigure_via_session,
+)
+from multipaxos.client.sessions.servers_clock import ServersClock
+from multipaxos.client.sessions.session import ClientSession
+from multipaxos.client.wire import decode_optional_string, encode_resp, has_bytes, parse_outcome
 
 A = TypeVar("A")
 
@@ -35,11 +39,11 @@ TIMEOUT_SECONDS = 5.0
 class BaseValue:
     """The base class of :class:`Value` and :class:`AsyncValue`."""
 
-    _coalescer_type: ClassVar[type[Coalescer[Any]]]
-    _make_pool: Callable[[], Pool] | None = None
+    _coalescer_type: ClassVar[type[CallCoalescer[Any]]]
+    _make_pool: Callable[[], SessionPool] | None = None
     """If ``join`` made this store: returns a pool that shares no connection with the store."""
 
-    def __init__(self, lanes: Pool, *, timeout_seconds: float) -> None:
+    def __init__(self, lanes: SessionPool, *, timeout_seconds: float) -> None:
         """
         Set up the client without connecting.
 
@@ -48,14 +52,16 @@ class BaseValue:
         self.timeout_seconds = timeout_seconds
         self._pool = lanes
         """The sessions, each with its own connection, through which requests are sent."""
-        self._home = lanes.without_route()
+        self._unrouted_pool = lanes.without_master_routing()
         """The sessions that still ask the first server, once the others have gone to the master."""
         self._coalescer = self._coalescer_type(lanes)
         """Batches concurrent calls into shared requests."""
-        self._servers_clock = ServersClock(self._home)
+        self._servers_clock = ServersClock(self._unrouted_pool)
 
     # The subclasses offer this method under the name "execute", which its docstring describes.
-    async def _outcome_of(self, *command: Argument, timeout_seconds: Timeout = None) -> Outcome:
+    async def _execute_command(
+        self, *command: Argument, timeout_seconds: Timeout = None
+    ) -> Outcome:
         """
         Run any *command*, and return an object that describes its outcome, even if it failed.
 
@@ -77,12 +83,17 @@ class BaseValue:
         Raises NotReachableError, AuthenticationError or ClosedError only when it is certain that
         nothing was sent.
         """
-        words = as_words(command)
+        arguments = normalize_command(command)
         if timeout_seconds is None:
-            return told(await self._coalescer.execute(words, self.timeout_seconds), command)
-        return told(await self._run(ClientSession.execute, words, seconds=timeout_seconds), command)
+            return match_result_type(
+                await self._coalescer.execute(arguments, self.timeout_seconds), command
+            )
+        return match_result_type(
+            await self._run_in_session(ClientSession.execute, arguments, seconds=timeout_seconds),
+            command,
+        )
 
-    async def _stale_get(self, *key: Text, timeout_seconds: Timeout = None) -> StaleValue:
+    async def _stale_get(self, *key: StrOrBytes, timeout_seconds: Timeout = None) -> StaleValue:
         """
         Read a value from one server's local copy of the data, which may be out of date.
 
@@ -93,29 +104,37 @@ class BaseValue:
         >>> value.stale_get()
         StaleValue(value='hello', link=1, server='127.0.0.1:7001')
         """
-        packed = pack("MULTIPAXOS", "STALE", *as_words(get_command("stale_get", key)))
+        request = encode_resp(
+            "MULTIPAXOS", "STALE", *normalize_command(get_command("stale_get", key))
+        )
 
-        def ask(session: ClientSession, *, deadline: float) -> Awaitable[tuple[Endpoint, Any]]:
+        def send_query(
+            session: ClientSession, *, deadline: float
+        ) -> Awaitable[tuple[Endpoint, Any]]:
             session.uses_bytes |= has_bytes(key)
-            return session.question(packed, deadline=deadline)
+            return session.query(request, deadline=deadline)
 
-        server, reply = await self._run(ask, seconds=timeout_seconds, is_local=True)
-        chosen = chosen_in(outcome_of(reply, is_in_bytes=has_bytes(key)))
-        return StaleValue(value=checked_text(chosen.result), link=chosen.link, server=shown(server))
+        server, reply = await self._run_in_session(
+            send_query, seconds=timeout_seconds, avoids_routing=True
+        )
+        chosen = chosen_or_raise(parse_outcome(reply, wants_bytes=has_bytes(key)))
+        return StaleValue(
+            value=expect_string(chosen.result), link=chosen.link, server=format_endpoint(server)
+        )
 
     async def _status(self, *, timeout_seconds: Timeout = None) -> dict[str, Any]:
         """Return the status of the server in use, as ``multipaxos status`` shows it."""
-        packed = pack("MULTIPAXOS", "STATUS")
-        _, reply = await self._run(
-            ClientSession.question, packed, seconds=timeout_seconds, is_local=True
+        request = encode_resp("MULTIPAXOS", "STATUS")
+        _, reply = await self._run_in_session(
+            ClientSession.query, request, seconds=timeout_seconds, avoids_routing=True
         )
-        if (text := text_or_none(reply)) is None:
+        if (status_json := decode_optional_string(reply)) is None:
             raise ProtocolError("the server's answer is empty")
-        return dict(json.loads(text))
+        return dict(json.loads(status_json))
 
-    async def _meet(self) -> None:
+    async def _check_reachable(self) -> None:
         """Check that some server answers. Raises NotReachableError or another ClientError."""
-        await self._run(ClientSession.meet)
+        await self._run_in_session(ClientSession.connect_any)
 
     async def _close(self) -> None:
         """
@@ -124,29 +143,29 @@ class BaseValue:
         A request that was already sent may still take effect.
         """
         self._pool.close()
-        self._home.close()
+        self._unrouted_pool.close()
 
     async def _connect(self) -> Self:
         try:
-            await self._meet()
+            await self._check_reachable()
         except BaseException:
             self._pool.close()
             raise
         return self
 
     async def _member_list(self) -> MemberList:
-        return await self._run(member_list)
+        return await self._run_in_session(fetch_member_list)
 
     async def _reconfigure(self, change: Reconfiguration, *, force: bool) -> int:
-        return await self._run(partial(reconfigure_through, force=force), change)
+        return await self._run_in_session(partial(reconfigure_via_session, force=force), change)
 
-    async def _run(
+    async def _run_in_session(
         self,
-        work: Callable[..., Awaitable[A]],
+        operation: Callable[..., Awaitable[A]],
         *arguments: object,
         seconds: Timeout = None,
-        is_local: bool = False,
+        avoids_routing: bool = False,
     ) -> A:
         seconds = self.timeout_seconds if seconds is None else check_timeout(seconds)
-        pool = self._home if is_local and self._pool.route.was_used else self._pool
-        return await pool.run(work, *arguments, deadline=pool.seconds() + seconds)
+        pool = self._unrouted_pool if avoids_routing and self._pool.route.was_used else self._pool
+        return await pool.run(operation, *arguments, deadline=pool.clock() + seconds)

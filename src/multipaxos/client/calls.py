@@ -9,7 +9,7 @@ from typing import Any, AnyStr, TypeAlias
 
 from multipaxos.chain.outcomes import Chosen, Outcome, Refused
 from multipaxos.client.errors import (
-    REVOKED,
+    CREDENTIALS_REVOKED_MESSAGE,
     AuthenticationError,
     CommandError,
     OutcomeError,
@@ -18,25 +18,25 @@ from multipaxos.client.errors import (
     UnknownOutcomeError,
 )
 from multipaxos.client.servers import check_timeout
-from multipaxos.client.wire import Words, has_bytes, in_bytes
+from multipaxos.client.wire import RawCommand, has_bytes, strings_to_bytes
 from multipaxos.machines.pipelines import expect, expect_value
 from multipaxos.machines.state_machine import Command, Failure, Result
-from multipaxos.machines.texts.sizes import RESULT_LOST, TOO_LARGE
+from multipaxos.machines.texts.sizes import RESULT_LOST, RESULT_TOO_LARGE
 from multipaxos.system.clock import boot_seconds
 
-Text: TypeAlias = str | bytes
+StrOrBytes: TypeAlias = str | bytes
 """
 A string in a command's arguments or result. If any argument of a call is bytes, the strings in its
 result are bytes too.
 """
 
-Argument: TypeAlias = Text | int | float
+Argument: TypeAlias = StrOrBytes | int | float
 """A command's argument. A number is sent as decimal text, so reading it back gives a string."""
 
 Timeout: TypeAlias = float | None
 """The seconds that one call may take; None for the client's default timeout."""
 
-SECONDS_MIN = 0.001
+TIMEOUT_SECONDS_MIN = 0.001
 """The shortest timeout for a request, in seconds. It is used when a call has no time left."""
 
 
@@ -77,22 +77,33 @@ class Snapshot(dict[AnyStr, AnyStr]):
     link: int
 
 
-def as_texts(command: Sequence[Argument]) -> Command:
+def to_strings(command: Sequence[Argument]) -> Command:
     """
     Return *command* with its bytes and numbers converted to strings.
 
     Bytes that are not valid UTF-8 are decoded with ``surrogateescape`` (PEP 383).
     """
-    return tuple([one if isinstance(one, str) else _as_text(one) for one in command])
+    return tuple(
+        [argument if isinstance(argument, str) else _to_string(argument) for argument in command]
+    )
 
 
-def as_words(command: Sequence[Argument]) -> Words:
+def normalize_command(command: Sequence[Argument]) -> RawCommand:
     """Prepare *command* for sending: convert its name and any numeric arguments to strings."""
-    words = tuple([one if isinstance(one, (str, bytes)) else _as_text(one) for one in command])
-    return (_as_text(words[0]), *words[1:]) if words and type(words[0]) is not str else words
+    arguments = tuple(
+        [
+            argument if isinstance(argument, (str, bytes)) else _to_string(argument)
+            for argument in command
+        ]
+    )
+    return (
+        (_to_string(arguments[0]), *arguments[1:])
+        if arguments and type(arguments[0]) is not str
+        else arguments
+    )
 
 
-def _as_text(argument: object) -> Any:
+def _to_string(argument: object) -> Any:
     match argument:
         case bytes():
             return argument.decode(errors="surrogateescape")
@@ -102,42 +113,42 @@ def _as_text(argument: object) -> Any:
             return int.__repr__(argument)
         case _:
             # There is no obvious way to store a value such as True or None. Return the argument
-            # unchanged, so that the check in ``wire.refusal_of`` rejects it later.
+            # unchanged, so that the check in ``wire.refusal_if_invalid`` rejects it later.
             return argument
 
 
-def told(outcome: Outcome, command: Sequence[Argument]) -> Outcome:
+def match_result_type(outcome: Outcome, command: Sequence[Argument]) -> Outcome:
     """Return *outcome*. If *command* has a bytes argument, first convert the result to bytes."""
     if isinstance(outcome, Chosen) and has_bytes(command):
-        return Chosen(link=outcome.link, result=in_bytes(outcome.result))
+        return Chosen(link=outcome.link, result=strings_to_bytes(outcome.result))
     return outcome
 
 
-def chosen_in(outcome: Outcome) -> Chosen:
+def chosen_or_raise(outcome: Outcome) -> Chosen:
     """Return *outcome* if the command succeeded; otherwise raise the matching error."""
     match outcome:
-        case Chosen(result=result) if result == TOO_LARGE:
+        case Chosen(result=result) if result == RESULT_TOO_LARGE:
             raise UnknownOutcomeError(RESULT_LOST)
         case Chosen(result=Failure(text=text)):
             raise CommandError(text.removeprefix("ERR "))
         case Chosen():
             return outcome
         case Refused():
-            raise error_of(outcome)
+            raise refusal_to_error(outcome)
         case _:
             raise UnknownOutcomeError(outcome.reason)
 
 
-def result_of(outcome: Outcome) -> Result:
+def result_or_raise(outcome: Outcome) -> Result:
     """
     Return the result in *outcome* if the command succeeded; otherwise raise the matching error.
 
-    :func:`chosen_in` chooses the error.
+    :func:`chosen_or_raise` chooses the error.
     """
-    return chosen_in(outcome).result
+    return chosen_or_raise(outcome).result
 
 
-def get_command(method: str, key: Sequence[Text]) -> tuple[Text, ...]:
+def get_command(method: str, key: Sequence[StrOrBytes]) -> tuple[StrOrBytes, ...]:
     """
     Return a GET command for *key*, a sequence that holds one key or none.
 
@@ -165,7 +176,7 @@ def compare_and_set_command(*arguments: Argument | None) -> tuple[Any, ...]:
     )
 
 
-def stamping(key: Any) -> Command:
+def version_stamp_command(key: Any) -> Command:
     """
     Return the command that reads the *stamp* of *key*: a random id for the key's current version.
 
@@ -174,7 +185,7 @@ def stamping(key: Any) -> Command:
     return ("STAMP", key, secrets.token_hex(12))
 
 
-def condition(key: Any, expected: Any) -> Command:
+def transaction_condition(key: Any, expected: Any) -> Command:
     """Return a condition for a transaction: *key* must have the *expected* value or version."""
     if not isinstance(expected, Version):
         return expect_value(key, expected)
@@ -192,52 +203,52 @@ def countdown(timeout: Timeout) -> Callable[[], Timeout]:
     if timeout is None:
         return lambda: None
     deadline = boot_seconds() + check_timeout(timeout)
-    return lambda: max(deadline - boot_seconds(), SECONDS_MIN)
+    return lambda: max(deadline - boot_seconds(), TIMEOUT_SECONDS_MIN)
 
 
-def milliseconds(seconds: float) -> str:
+def to_ttl_ms(seconds: float) -> str:
     """Convert a time to live to milliseconds, rounded up so that a key never expires early."""
     if not 0 < seconds < inf:
         raise ValueError(f"a time to live must be above 0 seconds, not {seconds!r}")
     return str(ceil(seconds * 1000))
 
 
-def checked(result: object, *kinds: type) -> Any:
+def expect_type(result: object, *types: type) -> Any:
     """Return *result*; raise ProtocolError unless it is of one of these *kinds*."""
-    if type(result) not in kinds:
-        raise _unexpected(result)
+    if type(result) not in types:
+        raise _unexpected_result_error(result)
     return result
 
 
-def checked_text(result: object) -> Any:
+def expect_string(result: object) -> Any:
     """Return *result*; raise ProtocolError unless it is a string, bytes or None."""
-    return checked(result, str, bytes, NoneType)
+    return expect_type(result, str, bytes, NoneType)
 
 
-def checked_texts(result: object) -> list[Any]:
+def expect_strings(result: object) -> list[Any]:
     """Return the strings and bytes in *result*; raise ProtocolError unless it is a tuple."""
-    return [item for item in checked(result, tuple) if isinstance(item, str | bytes)]
+    return [item for item in expect_type(result, tuple) if isinstance(item, str | bytes)]
 
 
-def checked_scan(result: object) -> tuple[str, list[Any]]:
+def parse_scan_result(result: object) -> tuple[str, list[Any]]:
     """Return the next cursor and the keys in the *result* of a SCAN."""
     match result:
-        case (str() | bytes() | int() as cursor, found):
-            return as_texts([cursor])[0], checked_texts(found)
-    raise _unexpected(result)
+        case (str() | bytes() | int() as cursor, keys):
+            return to_strings([cursor])[0], expect_strings(keys)
+    raise _unexpected_result_error(result)
 
 
-def _unexpected(result: object) -> ProtocolError:
+def _unexpected_result_error(result: object) -> ProtocolError:
     return ProtocolError(
         f"the server answered {result!r}, which is not a valid result of this command"
     )
 
 
-def error_of(refusal: Refused) -> OutcomeError | AuthenticationError:
+def refusal_to_error(refusal: Refused) -> OutcomeError | AuthenticationError:
     """Return the exception that stands for *refusal*."""
     match refusal.reason.partition(" "):
-        case "ERR", _, why:
-            return CommandError(why)
+        case "ERR", _, reason:
+            return CommandError(reason)
         case "NOAUTH", _, _:
-            return AuthenticationError(REVOKED)
+            return AuthenticationError(CREDENTIALS_REVOKED_MESSAGE)
     return RefusedError(refusal.reason, code=refusal.code)

@@ -11,9 +11,7 @@ from typing import Any, Self
 import hiredis
 
 from multipaxos.chain.outcomes import Chosen, Code, Outcome, Refused
-from multipaxos.client.addresses import check_database
 from multipaxos.client.base_value import TIMEOUT_SECONDS
-from multipaxos.client.blocking import BlockingShell, Connect
 from multipaxos.client.errors import (
     NoReplyError,
     NotReachableError,
@@ -21,19 +19,21 @@ from multipaxos.client.errors import (
     RefusedError,
     UnknownOutcomeError,
 )
-from multipaxos.client.fixed_texts import ErrorKind, kind_of
-from multipaxos.client.member_list import read_member_list, with_members
-from multipaxos.client.reconfiguration import FIRST_PAUSE_SECONDS, absent_voters
+from multipaxos.client.member_list import parse_member_list, require_members
+from multipaxos.client.protocol.error_messages import ErrorKind, classify_error
 from multipaxos.client.servers import ID_LENGTH_MAX, Endpoint, Identity, Servers, check_name
-from multipaxos.client.session import ClientSession, new_name
-from multipaxos.client.shell import finish
-from multipaxos.client.wire import Request, outcome_of, pack, refusal_of
+from multipaxos.client.sessions.addresses import check_database
+from multipaxos.client.sessions.reconfiguration import FIRST_PAUSE_SECONDS, unavailable_voters
+from multipaxos.client.sessions.session import ClientSession, new_client_id
+from multipaxos.client.transport.backend import run_blocking
+from multipaxos.client.transport.blocking_backend import BlockingBackend, Connect
+from multipaxos.client.wire import Request, encode_resp, parse_outcome, refusal_if_invalid
 from multipaxos.system.clock import boot_seconds
-from multipaxos.system.forking import notice_fork
+from multipaxos.system.forking import check_for_fork
 
-HEARING_SECONDS = 1.0
+PROBE_TIMEOUT_SECONDS = 1.0
 """How long a voting member may take to answer a probe before it counts as absent."""
-NOT_YET_SECONDS = 0.01
+POLL_SECONDS = 0.01
 """The pause before asking again when a server is not ready yet."""
 
 
@@ -81,12 +81,12 @@ class Client:
         *identities* says which server is expected at each endpoint. If a different server answers
         there, the client raises OtherServerError instead of sending its request.
         """
-        client_id = new_name("client") if client_id is None else client_id
+        client_id = new_client_id("client") if client_id is None else client_id
         self._connect = connect
         self._session = ClientSession(
             check_name(client_id, "client_id", ID_LENGTH_MAX),
             Servers(servers, identities, uses_dns=connect is socket.create_connection),
-            BlockingShell(connect),
+            BlockingBackend(connect),
             rng=Random(),
             sequence=sequence,
             user=user,
@@ -97,13 +97,13 @@ class Client:
     @property
     def client_id(self) -> str:
         """The name of this client in its requests."""
-        notice_fork()
+        check_for_fork()
         return self._session.name
 
     @property
     def sequence(self) -> int:
         """The sequence number of this client's newest request."""
-        notice_fork()
+        check_for_fork()
         return self._session.sequence
 
     def propose(self, value: str, *, timeout_seconds: float = TIMEOUT_SECONDS) -> Outcome:
@@ -125,11 +125,11 @@ class Client:
 
     def execute(self, *command: str, timeout_seconds: float = TIMEOUT_SECONDS) -> Outcome:
         """Run *command* and wait for its outcome. Raises NotReachableError if nothing was sent."""
-        return refusal_of(command) or finish(self._propose(command, timeout_seconds))
+        return refusal_if_invalid(command) or run_blocking(self._propose(command, timeout_seconds))
 
     def repeat(self, request: Request, *, timeout_seconds: float = TIMEOUT_SECONDS) -> Outcome:
         """Send an earlier *request* of this client again; it is still applied only once."""
-        return finish(self._propose(request, timeout_seconds))
+        return run_blocking(self._propose(request, timeout_seconds))
 
     def propose_without_waiting(
         self, value: str, *, timeout_seconds: float = TIMEOUT_SECONDS
@@ -140,7 +140,7 @@ class Client:
         To learn the outcome, pass the returned request to :meth:`repeat`.
         """
         command = ("SET", value)
-        return refusal_of(command) or finish(self._send(command, timeout_seconds))
+        return refusal_if_invalid(command) or run_blocking(self._send(command, timeout_seconds))
 
     def status(self, *, timeout_seconds: float = TIMEOUT_SECONDS) -> dict[str, Any]:
         """
@@ -148,9 +148,9 @@ class Client:
 
         The fields are described in :mod:`multipaxos.runtime.node.status`.
         """
-        found = json.loads(self._ask("STATUS", timeout_seconds=timeout_seconds))
-        assert isinstance(found, dict), "a status is an object"
-        return found
+        status = json.loads(self._query("STATUS", timeout_seconds=timeout_seconds))
+        assert isinstance(status, dict), "a status is an object"
+        return status
 
     def voters_heard(self, *, timeout_seconds: float = TIMEOUT_SECONDS) -> list[str]:
         """
@@ -158,20 +158,26 @@ class Client:
 
         The server itself is included.
         """
-        began = boot_seconds()
+        started_at = boot_seconds()
         while True:
-            told = read_member_list(self._ask("MEMBERS", "CHECK", timeout_seconds=timeout_seconds))
-            waited = boot_seconds() - began
-            absent = dict(absent_voters(told, heard_seconds=waited))
-            if not absent or waited >= HEARING_SECONDS:
-                members = with_members(told).members
-                return [one.uid for one in members if one.votes and one.uid not in absent]
-            time.sleep(max(FIRST_PAUSE_SECONDS, waited / 2))
+            member_list = parse_member_list(
+                self._query("MEMBERS", "CHECK", timeout_seconds=timeout_seconds)
+            )
+            waited_seconds = boot_seconds() - started_at
+            absent = dict(unavailable_voters(member_list, silence_seconds_max=waited_seconds))
+            if not absent or waited_seconds >= PROBE_TIMEOUT_SECONDS:
+                members = require_members(member_list).members
+                return [
+                    member.uid for member in members if member.votes and member.uid not in absent
+                ]
+            time.sleep(max(FIRST_PAUSE_SECONDS, waited_seconds / 2))
 
     def history(self, count: int, *, timeout_seconds: float = TIMEOUT_SECONDS) -> list[HistoryLink]:
         """Return the newest *count* links that the server keeps, oldest first."""
-        text = self._ask("HISTORY", count, timeout_seconds=timeout_seconds)
-        return [HistoryLink(number=each["link"], holds=each["holds"]) for each in json.loads(text)]
+        text = self._query("HISTORY", count, timeout_seconds=timeout_seconds)
+        return [
+            HistoryLink(number=entry["link"], holds=entry["holds"]) for entry in json.loads(text)
+        ]
 
     def backup(
         self, *, stale: bool = False, timeout_seconds: float = TIMEOUT_SECONDS
@@ -188,10 +194,12 @@ class Client:
         *timeout_seconds* applies to each part. Raises RefusedError if the server cannot make a
         backup now.
         """
-        self._answer_to(pack("MULTIPAXOS", "BACKUP", *["STALE"] * stale), timeout_seconds)
-        next_part = pack("MULTIPAXOS", "BACKUP", "NEXT")
-        while (part := self._answer_to(next_part, timeout_seconds)) != b"":
-            yield part
+        self._poll_for_reply(
+            encode_resp("MULTIPAXOS", "BACKUP", *["STALE"] * stale), timeout_seconds
+        )
+        next_chunk_request = encode_resp("MULTIPAXOS", "BACKUP", "NEXT")
+        while (chunk := self._poll_for_reply(next_chunk_request, timeout_seconds)) != b"":
+            yield chunk
 
     def go_on_alone(self, chain: str, *, timeout_seconds: float = TIMEOUT_SECONDS) -> str:
         """
@@ -205,10 +213,10 @@ class Client:
         Raises UnknownOutcomeError if the request was sent, but not answered.
         """
         request = ("MULTIPAXOS", "RECOVER", chain)
-        reply = self._reply_to(pack(*request, "CODES"), timeout_seconds, is_query=False)
-        if kind_of(reply) is ErrorKind.ARGUMENT_COUNT:  # A server up to release 0.8.
-            reply = self._reply_to(pack(*request), timeout_seconds, is_query=False)
-        return _bytes_in(reply).decode()
+        reply = self._round_trip(encode_resp(*request, "CODES"), timeout_seconds, is_query=False)
+        if classify_error(reply) is ErrorKind.ARGUMENT_COUNT:  # A server up to release 0.8.
+            reply = self._round_trip(encode_resp(*request), timeout_seconds, is_query=False)
+        return _expect_bytes(reply).decode()
 
     def hand_over(self, uid: str, *, timeout_seconds: float = TIMEOUT_SECONDS) -> None:
         """
@@ -218,25 +226,27 @@ class Client:
         Raises RefusedError if the server will not hand over, and UnknownOutcomeError if the request
         was sent, but not answered.
         """
-        reply = self._reply_to(pack("MULTIPAXOS", "HANDOVER", uid), timeout_seconds, is_query=False)
-        if kind_of(reply) is ErrorKind.UNKNOWN_SUBCOMMAND:
+        reply = self._round_trip(
+            encode_resp("MULTIPAXOS", "HANDOVER", uid), timeout_seconds, is_query=False
+        )
+        if classify_error(reply) is ErrorKind.UNKNOWN_SUBCOMMAND:
             raise RefusedError("the master's version cannot hand over: upgrade it first")
         if isinstance(reply, hiredis.ReplyError):
             raise ProtocolError(f"the server answered: {reply}")
 
     def usages(self, *, timeout_seconds: float = TIMEOUT_SECONDS) -> dict[str, str]:
         """Return a dict that maps each data command's upper-case name to that command's syntax."""
-        reply = self._reply_to(pack("COMMAND", "DOCS"), timeout_seconds)
+        reply = self._round_trip(encode_resp("COMMAND", "DOCS"), timeout_seconds)
         try:
-            return dict(_usages(reply))
+            return dict(_parse_command_docs(reply))
         except (TypeError, ValueError) as error:
             raise ProtocolError(f"the server answers {reply!r} to COMMAND DOCS") from error
 
     def close(self) -> None:
         """Close the connection. The next request opens a new one."""
-        notice_fork()
-        self._session.shell.close()
-        self._session.shell = BlockingShell(self._connect)
+        check_for_fork()
+        self._session.backend.close()
+        self._session.backend = BlockingBackend(self._connect)
 
     def __enter__(self) -> Self:
         return self
@@ -250,65 +260,71 @@ class Client:
         self, command_or_request: tuple[str, ...] | Request, timeout_seconds: float
     ) -> Outcome:
         deadline = boot_seconds() + timeout_seconds
-        await self._session.meet_first(deadline=deadline)
+        await self._session.connect_without_retry(deadline=deadline)
         if isinstance(command_or_request, Request):
             return await self._session.propose(command_or_request, deadline=deadline)
         request = self._session.make_request(command_or_request)
         outcome = await self._session.propose(request, deadline=deadline)
         if isinstance(outcome, Chosen) or outcome.code is not Code.NOT_PROPOSED:
             return outcome
-        request = await self._session.make_request_anew(command_or_request, deadline=deadline)
+        request = await self._session.make_replacement_request(
+            command_or_request, deadline=deadline
+        )
         return await self._session.propose(request, deadline=deadline)
 
     async def _send(self, command: tuple[str, ...], timeout_seconds: float) -> Request:
         deadline = boot_seconds() + timeout_seconds
-        await self._session.meet_first(deadline=deadline)
+        await self._session.connect_without_retry(deadline=deadline)
         request = self._session.make_request(command)
         # Do not reuse this connection: the reply to this request would be mistaken for the reply to
         # the next request.
         self._session.server = None
-        await self._session.shell.send(request.packed(), deadline)
+        await self._session.backend.send(request.packed(), deadline)
         return request
 
-    def _ask(self, *arguments: str | int, timeout_seconds: float) -> bytes:
-        return _bytes_in(self._reply_to(pack("MULTIPAXOS", *arguments), timeout_seconds))
+    def _query(self, *arguments: str | int, timeout_seconds: float) -> bytes:
+        return _expect_bytes(
+            self._round_trip(encode_resp("MULTIPAXOS", *arguments), timeout_seconds)
+        )
 
-    def _answer_to(self, packed: bytes, timeout_seconds: float) -> Any:
+    def _poll_for_reply(self, request_bytes: bytes, timeout_seconds: float) -> Any:
         """Repeat a query until its reply is not nil. An error reply raises RefusedError."""
         deadline = boot_seconds() + timeout_seconds
-        while (reply := self._reply_to(packed, deadline - boot_seconds())) is None:
-            time.sleep(NOT_YET_SECONDS)
+        while (reply := self._round_trip(request_bytes, deadline - boot_seconds())) is None:
+            time.sleep(POLL_SECONDS)
         if isinstance(reply, hiredis.ReplyError):
             raise RefusedError(str(reply))
         return reply
 
-    def _reply_to(self, packed: bytes, timeout_seconds: float, *, is_query: bool = True) -> Any:
+    def _round_trip(
+        self, request_bytes: bytes, timeout_seconds: float, *, is_query: bool = True
+    ) -> Any:
         deadline = boot_seconds() + timeout_seconds
-        finish(self._session.meet_first(deadline=deadline))
+        run_blocking(self._session.connect_without_retry(deadline=deadline))
         try:
-            reply = finish(self._session.ask(packed, deadline=deadline))
+            reply = run_blocking(self._session.round_trip(request_bytes, deadline=deadline))
         except NoReplyError as error:
             if not is_query:
                 raise UnknownOutcomeError(str(error)) from error
             # A query changes nothing, so it does not matter whether the server received it.
             raise NotReachableError(str(error)) from error
         if isinstance(reply, hiredis.ReplyError) and str(reply).startswith(("REFUSED", "NOPERM ")):
-            refusal = outcome_of(reply)
+            refusal = parse_outcome(reply)
             assert isinstance(refusal, Refused), "its first word says so"
             raise RefusedError(refusal.reason, code=refusal.code)
         return reply
 
 
-def _bytes_in(reply: object) -> bytes:
+def _expect_bytes(reply: object) -> bytes:
     if isinstance(reply, bytes):
         return reply
     raise ProtocolError(f"the server answers: {reply}")
 
 
-def _usages(reply: Any) -> Iterator[tuple[str, str]]:
-    for name, described in zip(reply[::2], reply[1::2], strict=True):
-        told = dict(zip(described[::2], described[1::2], strict=True))
+def _parse_command_docs(reply: Any) -> Iterator[tuple[str, str]]:
+    for name, description in zip(reply[::2], reply[1::2], strict=True):
+        fields = dict(zip(description[::2], description[1::2], strict=True))
         # Keep only the commands that work on the stored data, which are all in the group "generic".
         # Commands about the connection or the server are in other groups.
-        if told.get(b"group") == b"generic":
-            yield name.decode().upper(), told.get(b"summary", name).decode()
+        if fields.get(b"group") == b"generic":
+            yield name.decode().upper(), fields.get(b"summary", name).decode()

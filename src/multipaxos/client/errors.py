@@ -21,7 +21,9 @@ The errors of clients, as one tree: catch the branch that you can handle.
 from multipaxos.chain.outcomes import Code
 from multipaxos.errors import MultipaxosError
 
-REVOKED = "the server refuses the password or certificate: it has just been revoked"
+CREDENTIALS_REVOKED_MESSAGE = (
+    "the server refuses the password or certificate: it has just been revoked"
+)
 """What NOAUTH means on a connection that has logged in."""
 
 

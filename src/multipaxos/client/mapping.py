@@ -14,15 +14,15 @@ from typing import Any, Generic, overload
 
 from typing_extensions import TypeVar, override
 
-from multipaxos.client.atomic.requests import CLAIM_SUFFIX
-from multipaxos.client.atomic.run import Run, current_run
-from multipaxos.client.calls import milliseconds
-from multipaxos.client.codecs.memory import MEMORY
-from multipaxos.client.codecs.objects import reachable
-from multipaxos.client.codecs.plain import Codec
+from multipaxos.client.atomic.attempt import Attempt, current_attempt
+from multipaxos.client.atomic.requests import RESERVATION_SUFFIX
+from multipaxos.client.calls import to_ttl_ms
+from multipaxos.client.codecs.introspection import reachable_objects
+from multipaxos.client.codecs.origin_registry import ORIGIN_REGISTRY
 from multipaxos.client.codecs.typed import TypedCodec
+from multipaxos.client.codecs.untyped import Codec
 from multipaxos.client.methods import AsyncMethods, BlockingMethods
-from multipaxos.machines.texts.patterns import literal
+from multipaxos.machines.texts.patterns import escape_pattern
 
 V = TypeVar("V", default=Any)
 D = TypeVar("D")
@@ -72,8 +72,8 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         type: object = None,  # noqa: A002 - as in msgspec
     ) -> None:
         """Wrap *store*; nothing is read yet. An asyncio store needs a *type*."""
-        is_awaited = type is not None and isinstance(store, AsyncMethods)
-        if not (isinstance(store, BlockingMethods) or is_awaited):
+        is_typed_async = type is not None and isinstance(store, AsyncMethods)
+        if not (isinstance(store, BlockingMethods) or is_typed_async):
             raise TypeError(
                 "a ReplicatedDict needs connect() or a BlockingReplicatedValue; with type=, it "
                 "also takes await connect_async() or a ReplicatedValue"
@@ -84,42 +84,50 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
 
     @override
     def __getitem__(self, key: str) -> V:
-        stored = self._stored(key)
-        if (run := self._run()) is None:
-            return self._decode(key, self.store.get(stored))
-        if not run.has(stored):
+        full_key = self._full_key(key)
+        if (attempt := self._current_attempt()) is None:
+            return self._decode(key, self.store.get(full_key))
+        if not attempt.has(full_key):
             raise KeyError(key)
-        value: V = run.get(stored, self._codec)
+        value: V = attempt.get(full_key, self._codec)
         return value
 
     @override
     def __setitem__(self, key: str, value: V) -> None:
-        stored = self._writable(key)
-        if run := self._run():
-            run.assign(stored, value, self._codec)
-        elif self._needs_function():
+        full_key = self._writable_full_key(key)
+        if attempt := self._current_attempt():
+            attempt.assign(full_key, value, self._codec)
+        elif self._needs_atomic_function():
             self.update({key: value})
         else:
-            self.store.set(stored, self._codec.encode(stored, value))
+            self.store.set(full_key, self._codec.encode(full_key, value))
 
     @override
     def __delitem__(self, key: str) -> None:
-        stored, run = self._stored(key), self._run()
-        if run and run.has(stored):
-            run.delete(stored)
-        elif run or not self.store.delete(stored):
+        full_key, attempt = self._full_key(key), self._current_attempt()
+        if attempt and attempt.has(full_key):
+            attempt.delete(full_key)
+        elif attempt or not self.store.delete(full_key):
             raise KeyError(key)
 
     @override
     def __contains__(self, key: object) -> bool:
-        exists = run.has if (run := self._run()) else self.store.exists
-        return isinstance(key, str) and bool(exists(self._stored(key)))
+        exists = attempt.has if (attempt := self._current_attempt()) else self.store.exists
+        return isinstance(key, str) and bool(exists(self._full_key(key)))
 
     @override
     def __iter__(self) -> Iterator[str]:
-        run = self._run()
-        stored = run.listing(self.prefix) if run else self.store.keys(literal(self.prefix) + "*")
-        return (key.removeprefix(self.prefix) for key in stored if not key.endswith(CLAIM_SUFFIX))
+        attempt = self._current_attempt()
+        full_keys = (
+            attempt.list_keys(self.prefix)
+            if attempt
+            else self.store.keys(escape_pattern(self.prefix) + "*")
+        )
+        return (
+            key.removeprefix(self.prefix)
+            for key in full_keys
+            if not key.endswith(RESERVATION_SUFFIX)
+        )
 
     @override
     def __len__(self) -> int:
@@ -131,9 +139,9 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
 
     def get_many(self, *keys: str) -> list[V | None]:
         """Return the values of *keys* with one read; None for each key that does not exist."""
-        if (run := self._run()) is None:
+        if (attempt := self._current_attempt()) is None:
             return [*self.store.atomic(self.get_many)(*keys)]
-        run.need(map(self._stored, keys))
+        attempt.require_keys(map(self._full_key, keys))
         return [*map(self.get, keys)]
 
     def expire(self, key: str, seconds: float | None) -> bool:
@@ -148,27 +156,29 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         >>> replies.expire("request 17", 3600), replies.expire("request 18", 3600)
         (True, False)
         """
-        stored, span = self._stored(key), None if seconds is None else milliseconds(seconds)
+        full_key, ttl_ms = self._full_key(key), None if seconds is None else to_ttl_ms(seconds)
         if seconds is not None and seconds > EXPIRY_SECONDS_MAX:
             raise ValueError(f"a time to live of {seconds!r} seconds is too long: pass None")
-        if (run := self._run()) is None:
-            return self.store.expire(stored, seconds) or (seconds is None and key in self)
-        if exists := run.has(stored):
-            run.expire(stored, span)
+        if (attempt := self._current_attempt()) is None:
+            return self.store.expire(full_key, seconds) or (seconds is None and key in self)
+        if exists := attempt.has(full_key):
+            attempt.expire(full_key, ttl_ms)
         return exists
 
     def copy(self) -> dict[str, V]:
         """Return an ordinary dict of all items, as they were at one moment."""
-        if self._run():
+        if self._current_attempt():
             return {key: self[key] for key in self}
-        found = self.store.get_prefix(self.prefix)
-        texts = {key.removeprefix(self.prefix): text for key, text in found.items()}
-        return {key: self._decode(key, text) for key, text in texts.items()}
+        snapshot = self.store.get_prefix(self.prefix)
+        json_by_key = {
+            key.removeprefix(self.prefix): json_value for key, json_value in snapshot.items()
+        }
+        return {key: self._decode(key, json_value) for key, json_value in json_by_key.items()}
 
     @override
     def keys(self) -> KeysView[str]:
         """Return a view of the keys. An atomic function may return it."""
-        return dict.fromkeys(self).keys() if self._run() else super().keys()
+        return dict.fromkeys(self).keys() if self._current_attempt() else super().keys()
 
     @override
     def items(self) -> ItemsView[str, V]:
@@ -186,25 +196,29 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
     ) -> None:
         """Set all these items in one step."""
         items = dict(other, **more)
-        if self._needs_function():
+        if self._needs_atomic_function():
             # Not as an argument, which would be copied for each run.
             self.store.atomic(lambda: MutableMapping.update(self, items))()
         else:
             encode = self._codec.encode
-            self.store.set_many({self._writable(key): encode(key, items[key]) for key in items})
+            self.store.set_many(
+                {self._writable_full_key(key): encode(key, items[key]) for key in items}
+            )
 
     @override
     def setdefault(self, key: str, default: V = None, /) -> V:  # type: ignore[assignment]
         """Set *key* unless it exists, in one step; return its value."""
-        if self._run():
+        if self._current_attempt():
             return super().setdefault(key, default)
-        if self._needs_function() and any(one in MEMORY.entries for one in reachable(default)[0]):
+        if self._needs_atomic_function() and any(
+            object_id in ORIGIN_REGISTRY.entries for object_id in reachable_objects(default)[0]
+        ):
             # The default was read from a value with unknown fields.
             value: V = self.store.atomic(self.setdefault)(key, default)
             return value
-        text = self._codec.encode(self._writable(key), default)
-        old = self.store.call("SET", self._stored(key), text, "NX", "GET")
-        return self._decode(key, text if old is None else old)
+        json_value = self._codec.encode(self._writable_full_key(key), default)
+        old = self.store.call("SET", self._full_key(key), json_value, "NX", "GET")
+        return self._decode(key, json_value if old is None else old)
 
     @overload
     def pop(self, key: str, /) -> V: ...
@@ -216,9 +230,9 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
     def pop(self, key: str, default: Any = _MISSING, /) -> Any:
         """Remove *key* and return its value, in one step: only one caller gets it."""
         try:
-            if self._needs_function():
+            if self._needs_atomic_function():
                 return self.store.atomic(super().pop)(key)
-            return self._decode(key, self.store.call("GETDEL", self._stored(key)))
+            return self._decode(key, self.store.call("GETDEL", self._full_key(key)))
         except KeyError:
             if default is _MISSING:
                 raise
@@ -235,33 +249,35 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
     @override
     def clear(self) -> None:
         """Remove all items; one that is added meanwhile may stay."""
-        if self._run():
+        if self._current_attempt():
             raise TypeError("an atomic function cannot clear a dict: use store.delete_prefix")
         self.store.delete_prefix(self.prefix)
 
-    def _run(self) -> Run | None:
+    def _current_attempt(self) -> Attempt | None:
         """Return the run of the atomic function that the caller is in, if any."""
-        run = current_run(self.store)
-        if run is None and isinstance(self.store, AsyncMethods):
+        attempt = current_attempt(self.store)
+        if attempt is None and isinstance(self.store, AsyncMethods):
             raise TypeError("with an asyncio store, use a dict in a function under @store.atomic")
-        return run
+        return attempt
 
-    def _needs_function(self) -> bool:
+    def _needs_atomic_function(self) -> bool:
         """Tell whether to write in an atomic function. A typed dict checks what it replaces."""
-        return self._run() is not None or self._codec.type is not None
+        return self._current_attempt() is not None or self._codec.type is not None
 
-    def _stored(self, key: object) -> str:
+    def _full_key(self, key: object) -> str:
         if not isinstance(key, str):
             raise TypeError(f"the keys of a ReplicatedDict are texts, not {type(key).__name__}")
         return self.prefix + key
 
-    def _writable(self, key: object) -> str:
-        if (stored := self._stored(key)).endswith(CLAIM_SUFFIX):
-            raise ValueError(f"the key {key!r} is reserved, since it ends with {CLAIM_SUFFIX!r}")
-        return stored
+    def _writable_full_key(self, key: object) -> str:
+        if (full_key := self._full_key(key)).endswith(RESERVATION_SUFFIX):
+            raise ValueError(
+                f"the key {key!r} is reserved, since it ends with {RESERVATION_SUFFIX!r}"
+            )
+        return full_key
 
-    def _decode(self, key: str, text: str | None) -> V:
-        if text is None:
+    def _decode(self, key: str, json_value: str | None) -> V:
+        if json_value is None:
             raise KeyError(key)
-        value: V = self._codec.lend(self._stored(key), text)
+        value: V = self._codec.decode_and_track(self._full_key(key), json_value)
         return value

@@ -13,7 +13,7 @@ from multipaxos.client.errors import CommandError, ProtocolError
 from multipaxos.client.servers import Endpoint, Identity
 from multipaxos.configuration.address import address_or_none
 
-NO_MEMBERS = (
+NO_MEMBERS_MESSAGE = (
     "this chain does not know its members yet: wait until the servers have their state, or start "
     "all of them with this version"
 )
@@ -68,38 +68,38 @@ class MemberList:
 
     def endpoints(self) -> dict[Endpoint, Identity]:
         """Return the client endpoints of the members that vote."""
-        found = {}
+        identities = {}
         for member in self.members:
             if member.votes and (address := address_or_none(member.client or "")):
-                found[address.endpoint] = Identity(self.cluster, member.uid)
-        return found
+                identities[address.endpoint] = Identity(self.cluster, member.uid)
+        return identities
 
 
-def with_members(member_list: MemberList) -> MemberList:
+def require_members(member_list: MemberList) -> MemberList:
     """
     Return *member_list*, or raise CommandError if it has no members.
 
     It has no members if an older release created the cluster and the upgrade is not complete.
     """
     if not member_list.members:
-        raise NoMembersError(NO_MEMBERS)
+        raise NoMembersError(NO_MEMBERS_MESSAGE)
     return member_list
 
 
-def read_member_list(reply: Any) -> MemberList:
+def parse_member_list(reply: Any) -> MemberList:
     """Return the member list in the *reply* to ``MULTIPAXOS MEMBERS``, or raise ProtocolError."""
     try:
-        told = json.loads(reply)
+        fields = json.loads(reply)
         return MemberList(
-            uid=told["uid"],
-            cluster=told["cluster"],
-            chain=told["chain"],
-            succeeds=told["succeeds"],
-            link=told["link"],
-            since=told["charter_since"] or 0,
-            members=tuple(Member(**member) for member in told["members"] or ()),
-            rules={**(told["rules"] or {}), **told.get("later_rules", {})},
-            master=told.get("master"),
+            uid=fields["uid"],
+            cluster=fields["cluster"],
+            chain=fields["chain"],
+            succeeds=fields["succeeds"],
+            link=fields["link"],
+            since=fields["charter_since"] or 0,
+            members=tuple(Member(**member) for member in fields["members"] or ()),
+            rules={**(fields["rules"] or {}), **fields.get("later_rules", {})},
+            master=fields.get("master"),
         )
     except (KeyError, TypeError, ValueError) as error:
         raise ProtocolError(f"the server answered {reply!r} to MULTIPAXOS MEMBERS") from error

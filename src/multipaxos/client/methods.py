@@ -18,35 +18,35 @@ from typing import Any, AnyStr, ParamSpec, TypeVar
 from typing_extensions import override
 
 from multipaxos.chain.outcomes import Outcome
-from multipaxos.client.atomic.run import NotAtomic
-from multipaxos.client.atomic.runner import Runner
-from multipaxos.client.atomic.threads import ThreadRunner
+from multipaxos.client.atomic.attempt import NonAtomicMethod
+from multipaxos.client.atomic.runner import AtomicRunner
+from multipaxos.client.atomic.thread_runner import ThreadAtomicRunner
 from multipaxos.client.calls import (
     Argument,
     Snapshot,
-    Text,
+    StrOrBytes,
     Timeout,
     Version,
-    as_texts,
-    checked,
-    checked_scan,
-    checked_text,
-    checked_texts,
-    chosen_in,
+    chosen_or_raise,
     compare_and_set_command,
-    condition,
     countdown,
+    expect_string,
+    expect_strings,
+    expect_type,
     get_command,
-    milliseconds,
-    result_of,
-    stamping,
+    parse_scan_result,
+    result_or_raise,
+    to_strings,
+    to_ttl_ms,
+    transaction_condition,
+    version_stamp_command,
 )
-from multipaxos.client.member_list import Member, MemberList, with_members
-from multipaxos.client.reconfiguration import Reconfiguration
-from multipaxos.client.shell import blocking, finish
-from multipaxos.machines.keyspace.entries import NO_END, NO_KEY
+from multipaxos.client.member_list import Member, MemberList, require_members
+from multipaxos.client.sessions.reconfiguration import Reconfiguration
+from multipaxos.client.transport.backend import blocking, run_blocking
+from multipaxos.machines.keyspace.entries import TTL_NO_EXPIRY, TTL_NO_KEY
 from multipaxos.machines.pipelines import pack_conditional
-from multipaxos.machines.texts.patterns import literal
+from multipaxos.machines.texts.patterns import escape_pattern
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -62,7 +62,7 @@ SCAN_COUNT = 100
 SCAN_END = "0"
 
 
-class Store(ABC):
+class BaseStore(ABC):
     """
     The base class of all stores, with the private coroutines that the public methods call.
 
@@ -82,26 +82,28 @@ class Store(ABC):
         """Run *command* through the public ``execute``, and return its outcome, even a failure."""
 
     @abstractmethod
-    def _new_runner(self) -> Runner:
+    def _new_atomic_runner(self) -> AtomicRunner:
         """Return a runner of atomic functions that suits this kind of store."""
 
     @cached_property
-    def _runner(self) -> Runner:
+    def _atomic_runner(self) -> AtomicRunner:
         # Only a store that has atomic functions pays for the check in its other methods.
         for name, method in getmembers(type(self), isfunction):
             if not name.startswith("_") and name != "atomic":
-                vars(self).setdefault(name, NotAtomic(method, self))
-        return self._new_runner()
+                vars(self).setdefault(name, NonAtomicMethod(method, self))
+        return self._new_atomic_runner()
 
-    async def _result(self, command: Sequence[Argument], seconds: Timeout, *kinds: type) -> Any:
+    async def _execute_typed(
+        self, command: Sequence[Argument], seconds: Timeout, *types: type
+    ) -> Any:
         """Return the result of *command*, which must be of one of these *kinds*."""
-        return checked(result_of(await self._execute(command, seconds)), *kinds)
+        return expect_type(result_or_raise(await self._execute(command, seconds)), *types)
 
-    async def _count(self, command: Sequence[Argument], seconds: Timeout) -> int:
-        return int(await self._result(command, seconds, int))
+    async def _execute_int(self, command: Sequence[Argument], seconds: Timeout) -> int:
+        return int(await self._execute_typed(command, seconds, int))
 
 
-class AsyncMethods(Store):
+class AsyncMethods(BaseStore):
     """
     The methods of an asyncio store.
 
@@ -122,10 +124,10 @@ class AsyncMethods(Store):
         return await self.execute(*command, timeout_seconds=seconds)
 
     @override
-    def _new_runner(self) -> Runner:
-        from multipaxos.client.atomic.tasks import TaskRunner  # noqa: PLC0415 - it imports asyncio
+    def _new_atomic_runner(self) -> AtomicRunner:
+        from multipaxos.client.atomic.async_runner import AsyncAtomicRunner  # noqa: PLC0415 - it imports asyncio
 
-        return TaskRunner(self)
+        return AsyncAtomicRunner(self)
 
     def atomic(self, function: Callable[P, R]) -> Callable[P, Coroutine[Any, Any, R]]:
         """
@@ -133,7 +135,7 @@ class AsyncMethods(Store):
 
         Concurrent calls run one after the other on the event loop, and share a commit.
         """
-        return self._runner.wrap(function)
+        return self._atomic_runner.wrap(function)
 
     # -- one value, or one key ---------------------------------------------------------------------
 
@@ -161,13 +163,13 @@ class AsyncMethods(Store):
         >>> dictionary.set("colour", "red", nx=True)
         False
         """
-        end = () if expires_seconds is None else ("PX", milliseconds(expires_seconds))
-        options = (*(["NX"] * nx), *(["XX"] * xx), *end)
+        expiry = () if expires_seconds is None else ("PX", to_ttl_ms(expires_seconds))
+        options = (*(["NX"] * nx), *(["XX"] * xx), *expiry)
         if len(arguments) != 2 and (len(arguments) != 1 or options):  # noqa: PLR2004 - key and value
             raise TypeError(
                 "set takes a value, or a key and a value; nx, xx and expires_seconds need a key"
             )
-        return bool(await self._result(("SET", *arguments, *options), timeout_seconds, bool))
+        return bool(await self._execute_typed(("SET", *arguments, *options), timeout_seconds, bool))
 
     async def get(self, *key: AnyStr, timeout_seconds: Timeout = None) -> AnyStr | None:
         """
@@ -179,8 +181,10 @@ class AsyncMethods(Store):
         True
         """
         command = get_command("get", key)
-        found: AnyStr | None = await self._result(command, timeout_seconds, str, bytes, NoneType)
-        return found
+        value: AnyStr | None = await self._execute_typed(
+            command, timeout_seconds, str, bytes, NoneType
+        )
+        return value
 
     async def compare_and_set(
         self, *arguments: Argument | None, timeout_seconds: Timeout = None
@@ -196,11 +200,13 @@ class AsyncMethods(Store):
         >>> dictionary.compare_and_set("turn", "bob", "ann")
         False
         """
-        return bool(await self._result(compare_and_set_command(*arguments), timeout_seconds, bool))
+        return bool(
+            await self._execute_typed(compare_and_set_command(*arguments), timeout_seconds, bool)
+        )
 
     # -- many keys --------------------------------------------------------------------------------
 
-    async def delete(self, *keys: Text, timeout_seconds: Timeout = None) -> int:
+    async def delete(self, *keys: StrOrBytes, timeout_seconds: Timeout = None) -> int:
         """
         Delete *keys*; return how many existed.
 
@@ -208,14 +214,14 @@ class AsyncMethods(Store):
         >>> dictionary.delete("a", "b", "c")
         2
         """
-        return await self._count(("DEL", *keys), timeout_seconds) if keys else 0
+        return await self._execute_int(("DEL", *keys), timeout_seconds) if keys else 0
 
-    async def exists(self, *keys: Text, timeout_seconds: Timeout = None) -> int:
+    async def exists(self, *keys: StrOrBytes, timeout_seconds: Timeout = None) -> int:
         """Return how many of *keys* exist; a repeated key counts each time."""
-        return await self._count(("EXISTS", *keys), timeout_seconds) if keys else 0
+        return await self._execute_int(("EXISTS", *keys), timeout_seconds) if keys else 0
 
     async def expire(
-        self, key: Text, seconds: float | None, *, timeout_seconds: Timeout = None
+        self, key: StrOrBytes, seconds: float | None, *, timeout_seconds: Timeout = None
     ) -> bool:
         """
         Expire *key* in *seconds*, or never if that is None; tell whether that changed anything.
@@ -227,16 +233,18 @@ class AsyncMethods(Store):
         >>> dictionary.seconds_left("session")
         inf
         """
-        command = ("PERSIST", key) if seconds is None else ("PEXPIRE", key, milliseconds(seconds))
-        return await self._count(command, timeout_seconds) > 0
+        command = ("PERSIST", key) if seconds is None else ("PEXPIRE", key, to_ttl_ms(seconds))
+        return await self._execute_int(command, timeout_seconds) > 0
 
-    async def seconds_left(self, key: Text, *, timeout_seconds: Timeout = None) -> float | None:
+    async def seconds_left(
+        self, key: StrOrBytes, *, timeout_seconds: Timeout = None
+    ) -> float | None:
         """Return the time to live of *key*: inf without an expiry, None if it does not exist."""
-        left = await self._count(("PTTL", key), timeout_seconds)
-        return {NO_KEY: None, NO_END: inf}.get(left, left / 1000)
+        ttl_ms = await self._execute_int(("PTTL", key), timeout_seconds)
+        return {TTL_NO_KEY: None, TTL_NO_EXPIRY: inf}.get(ttl_ms, ttl_ms / 1000)
 
     async def increment(
-        self, key: Text, amount: int = 1, *, timeout_seconds: Timeout = None
+        self, key: StrOrBytes, amount: int = 1, *, timeout_seconds: Timeout = None
     ) -> int:
         """
         Add *amount* to the whole number at *key*, or to 0 if there is none; return the sum.
@@ -253,24 +261,30 @@ class AsyncMethods(Store):
         """
         if type(amount) is not int:
             raise TypeError(f"amount must be a whole number, not {amount!r}")
-        return await self._count(("INCRBY", key, str(amount)), timeout_seconds)
+        return await self._execute_int(("INCRBY", key, str(amount)), timeout_seconds)
 
-    async def append(self, key: Text, text: Text, *, timeout_seconds: Timeout = None) -> int:
+    async def append(
+        self, key: StrOrBytes, text: StrOrBytes, *, timeout_seconds: Timeout = None
+    ) -> int:
         """Append *text* to the value of *key*; return the new length in bytes."""
-        return await self._count(("APPEND", key, text), timeout_seconds)
+        return await self._execute_int(("APPEND", key, text), timeout_seconds)
 
     async def set_many(
         self, texts: Mapping[AnyStr, Argument], *, timeout_seconds: Timeout = None
     ) -> None:
         """Set all these keys in one step: no reader sees only some of them set."""
         if texts:
-            await self._result(("MSET", *chain.from_iterable(texts.items())), timeout_seconds, bool)
+            await self._execute_typed(
+                ("MSET", *chain.from_iterable(texts.items())), timeout_seconds, bool
+            )
 
     async def get_many(self, *keys: AnyStr, timeout_seconds: Timeout = None) -> list[AnyStr | None]:
         """Return the values of *keys* at one moment; None for each key that does not exist."""
         if not keys:
             return []
-        return [*map(checked_text, await self._result(("MGET", *keys), timeout_seconds, tuple))]
+        return [
+            *map(expect_string, await self._execute_typed(("MGET", *keys), timeout_seconds, tuple))
+        ]
 
     async def get_versions(
         self, *keys: AnyStr, timeout_seconds: Timeout = None
@@ -284,9 +298,11 @@ class AsyncMethods(Store):
         """
         if not keys:
             return {}
-        commands: list[Any] = [("MGET", *keys), *map(stamping, keys)]
-        values, *stamps = await self._result(pack_conditional((), commands), timeout_seconds, tuple)
-        return dict(zip(keys, map(Version, values, as_texts(stamps)), strict=True))
+        commands: list[Any] = [("MGET", *keys), *map(version_stamp_command, keys)]
+        values, *stamps = await self._execute_typed(
+            pack_conditional((), commands), timeout_seconds, tuple
+        )
+        return dict(zip(keys, map(Version, values, to_strings(stamps)), strict=True))
 
     async def get_prefix(
         self, prefix: AnyStr, *, timeout_seconds: Timeout = None
@@ -301,13 +317,13 @@ class AsyncMethods(Store):
         >>> dictionary.get_prefix("db/")
         {'db/host': 'alpha', 'db/port': '5432'}
         """
-        chosen = chosen_in(await self._execute(("GETPREFIX", prefix), timeout_seconds))
-        texts = checked_texts(chosen.result)
-        snapshot = Snapshot(zip(texts[::2], texts[1::2], strict=True))
+        chosen = chosen_or_raise(await self._execute(("GETPREFIX", prefix), timeout_seconds))
+        keys_and_values = expect_strings(chosen.result)
+        snapshot = Snapshot(zip(keys_and_values[::2], keys_and_values[1::2], strict=True))
         snapshot.link = chosen.link
         return snapshot
 
-    async def delete_prefix(self, prefix: Text, *, timeout_seconds: Timeout = None) -> int:
+    async def delete_prefix(self, prefix: StrOrBytes, *, timeout_seconds: Timeout = None) -> int:
         """
         Delete the keys that begin with *prefix*; return how many were deleted.
 
@@ -317,11 +333,15 @@ class AsyncMethods(Store):
         >>> dictionary.delete_prefix("job[1]/")
         2
         """
-        left = countdown(timeout_seconds)
-        keys = await self._result(("KEYS", literal(*as_texts([prefix])) + "*"), left(), tuple)
+        time_left = countdown(timeout_seconds)
+        keys = await self._execute_typed(
+            ("KEYS", escape_pattern(*to_strings([prefix])) + "*"), time_left(), tuple
+        )
         deleted = 0
-        for first in range(0, len(keys), KEYS_PER_DELETE):
-            deleted += await self._count(("DEL", *keys[first : first + KEYS_PER_DELETE]), left())
+        for start in range(0, len(keys), KEYS_PER_DELETE):
+            deleted += await self._execute_int(
+                ("DEL", *keys[start : start + KEYS_PER_DELETE]), time_left()
+            )
         return deleted
 
     async def transaction(
@@ -344,16 +364,18 @@ class AsyncMethods(Store):
         >>> dictionary.transaction({"stock": "3"}, ("DECR", "stock")) is None
         True
         """
-        command = pack_conditional(starmap(condition, watched.items()), commands)  # type: ignore[arg-type]
-        results = await self._result(command, timeout_seconds, tuple, NoneType)
+        command = pack_conditional(starmap(transaction_condition, watched.items()), commands)  # type: ignore[arg-type]
+        results = await self._execute_typed(command, timeout_seconds, tuple, NoneType)
         return None if results is None else list(results)
 
-    async def keys(self, pattern: Text = "*", *, timeout_seconds: Timeout = None) -> list[Any]:
+    async def keys(
+        self, pattern: StrOrBytes = "*", *, timeout_seconds: Timeout = None
+    ) -> list[Any]:
         """Return the keys that match *pattern*: ``*``, ``?``, ``[abc]``, as in Redis."""
-        return checked_texts(await self._result(("KEYS", pattern), timeout_seconds, tuple))
+        return expect_strings(await self._execute_typed(("KEYS", pattern), timeout_seconds, tuple))
 
     async def scan(
-        self, pattern: Text = "*", *, timeout_seconds: Timeout = None
+        self, pattern: StrOrBytes = "*", *, timeout_seconds: Timeout = None
     ) -> AsyncIterator[Any]:
         """
         Yield the keys that match *pattern*, fetched in batches.
@@ -368,13 +390,15 @@ class AsyncMethods(Store):
         cursor = ""
         while cursor != SCAN_END:
             command = ("SCAN", cursor or SCAN_END, "MATCH", pattern, "COUNT", str(SCAN_COUNT))
-            cursor, found = checked_scan(await self._result(command, timeout_seconds, tuple))
-            for key in found:
+            cursor, keys = parse_scan_result(
+                await self._execute_typed(command, timeout_seconds, tuple)
+            )
+            for key in keys:
                 yield key
 
     async def size(self, *, timeout_seconds: Timeout = None) -> int:
         """Return the number of keys."""
-        return await self._count(("DBSIZE",), timeout_seconds)
+        return await self._execute_int(("DBSIZE",), timeout_seconds)
 
     # -- any command -------------------------------------------------------------------------------
 
@@ -390,7 +414,7 @@ class AsyncMethods(Store):
         Traceback (most recent call last):
         multipaxos.client.errors.CommandError: value is not an integer or out of range
         """
-        return result_of(await self._execute(command, timeout_seconds))
+        return result_or_raise(await self._execute(command, timeout_seconds))
 
     # -- members and rules -------------------------------------------------------------------------
 
@@ -400,7 +424,7 @@ class AsyncMethods(Store):
 
         Raises CommandError if an older version created the cluster and some servers still run it.
         """
-        return with_members(await self._member_list()).members
+        return require_members(await self._member_list()).members
 
     async def add_member(self, uid: str, *, peer: str, client: str, force: bool = False) -> int:
         """
@@ -438,7 +462,7 @@ class AsyncMethods(Store):
 
     async def rules(self) -> dict[str, int]:
         """Return the settings that all servers share (the *rules*), by name."""
-        return dict(with_members(await self._member_list()).rules)
+        return dict(require_members(await self._member_list()).rules)
 
     async def set_rule(self, name: str, value: int, *, force: bool = False) -> int:
         """
@@ -450,7 +474,7 @@ class AsyncMethods(Store):
         return await self._reconfigure(("RULES", "SET", name, str(value)), force=force)
 
 
-class BlockingMethods(Store):
+class BlockingMethods(BaseStore):
     """
     The methods of a blocking store, such as ``get`` and ``set``.
 
@@ -466,8 +490,8 @@ class BlockingMethods(Store):
         return self.execute(*command, timeout_seconds=seconds)
 
     @override
-    def _new_runner(self) -> Runner:
-        return ThreadRunner(self)
+    def _new_atomic_runner(self) -> AtomicRunner:
+        return ThreadAtomicRunner(self)
 
     def atomic(self, function: Callable[P, R]) -> Callable[P, R]:
         """
@@ -486,12 +510,12 @@ class BlockingMethods(Store):
         >>> deliver("nails", 3), deliver("nails", 4)
         (3, 7)
         """
-        return self._runner.wrap(function)
+        return self._atomic_runner.wrap(function)
 
-    def scan(self, pattern: Text = "*", *, timeout_seconds: Timeout = None) -> Iterator[Any]:
+    def scan(self, pattern: StrOrBytes = "*", *, timeout_seconds: Timeout = None) -> Iterator[Any]:
         """Yield the keys that match *pattern*, fetched in batches."""
         keys = AsyncMethods.scan(self, pattern, timeout_seconds=timeout_seconds)  # type: ignore[arg-type]
-        while (key := finish(anext(keys, None))) is not None:
+        while (key := run_blocking(anext(keys, None))) is not None:
             yield key
 
     set = blocking(AsyncMethods.set)

@@ -11,19 +11,19 @@ from math import inf, isfinite
 from random import Random
 from typing import NamedTuple, TypeAlias
 
-from multipaxos.chain.succession import Successor, origin_of
-from multipaxos.client.chain_record import ChainRecord
+from multipaxos.chain.successor_chains import SuccessorChain, origin_of
+from multipaxos.client.discovery.chain_record import ChainRecord
 from multipaxos.client.errors import BadArgumentError
 from multipaxos.configuration.address import Address
 
 Endpoint: TypeAlias = tuple[str, int]
 """A host and a port."""
 
-REST_SECONDS = 0.02
+BACKOFF_SECONDS = 0.02
 """The first pause between rounds of attempts. It doubles each time, up to REST_SECONDS_MAX."""
 REST_SECONDS_MAX = 0.5
 
-PATIENCE_SECONDS = 2.0
+ATTEMPT_TIMEOUT_SECONDS = 2.0
 """
 How long to wait for each server in the first round of attempts. The wait doubles with each round.
 
@@ -37,9 +37,9 @@ If a round of attempts fails and has taken this long, the servers count as slow.
 
 A call with less time than this, such as the renewal of a short lease, still tries each server.
 """
-SLOW_PATIENCE_SECONDS = 5.0
+SLOW_ATTEMPT_TIMEOUT_SECONDS = 5.0
 """How long to wait for each server while the servers count as slow."""
-SLOW_SHARE_MAX = 0.8
+SLOW_ATTEMPT_FRACTION_MAX = 0.8
 """The most of a call's time that one slow server gets. It may be silent, and the next one quick."""
 QUICK_ANSWER_SECONDS = 0.3
 """After an answer within this time, the servers no longer count as slow."""
@@ -56,7 +56,7 @@ class Identity(NamedTuple):
 
 
 @dataclass(slots=True)
-class Progress:
+class ChainProgress:
     """
     The highest log position (entry number) that any server has reported to this client.
 
@@ -68,7 +68,7 @@ class Progress:
     """The number of the newest log entry that any server is known to be working on."""
     server: Endpoint | None = None
     """The server that reported the log position in the ``link`` field."""
-    setbacks: int = 0
+    rewind_count: int = 0
     """
     The number of times that the log position has jumped backwards.
 
@@ -77,14 +77,14 @@ class Progress:
     log's last one.
     """
 
-    def hear(self, link: int, server: Endpoint) -> None:
+    def observe(self, link: int, server: Endpoint) -> None:
         """Record that *server* is working on log entry number *link*."""
         if link > self.link:
             self.link, self.server = link, server
 
     def change_chain(self, link: int, server: Endpoint) -> None:
         """Record that *server* is at position *link* of a new log, after a recovery or restore."""
-        self.setbacks += link < self.link
+        self.rewind_count += link < self.link
         self.link, self.server = link, server
 
 
@@ -111,20 +111,20 @@ class Servers:
         self._identities = dict(identities or {})
         self.uses_dns = uses_dns
         """Whether the client looks up the hosts, and not a connection function of the program."""
-        self.record = record
+        self.chain_record = record
         """
         The file in which the client notes each recovery or restore of the cluster, so that it still
         knows of them after a restart. None if the client has no such file.
         """
-        self.successor: Successor | None = None
+        self.successor: SuccessorChain | None = None
         """
         The replicated log that the client uses, if that log replaced an earlier one when the
         cluster was recovered or restored. Otherwise None.
         """
-        self.progress = Progress()
-        self.given = tuple(dict.fromkeys(endpoints))
+        self.progress = ChainProgress()
+        self.configured = tuple(dict.fromkeys(endpoints))
         """The endpoints that the program or its configuration named."""
-        self.learned: Mapping[Endpoint, Identity] = {}
+        self.discovered: Mapping[Endpoint, Identity] = {}
         """The members that a server has reported, except those whose endpoints are in *given*."""
         self.chain = ""
         """The name of the cluster's replicated log; empty until a server has reported the name."""
@@ -135,9 +135,9 @@ class Servers:
         The origins of the current replicated log and of the logs that it replaced. An *origin* is
         the part of a log's name that stays the same when a recovery or restore starts a new log.
         """
-        self.learn_at = inf
+        self.next_discovery_at = inf
         """When to ask a server for the members again."""
-        self.preferred = self.given[0] if self.given else None
+        self.preferred = self.configured[0] if self.configured else None
         """The server to try first. It stays the same until it fails."""
         self.are_slow = False
         """
@@ -145,90 +145,98 @@ class Servers:
 
         A call then stays longer with its server, because each change adds a handshake to the load.
         """
-        self.explain: Callable[[], str] = str
+        self.explain_outage: Callable[[], str] = str
         """Returns what else is known about an outage, for the error of a call; often nothing."""
 
     @property
     def endpoints(self) -> tuple[Endpoint, ...]:
         """All endpoints: first the configured ones, then those learned from a server."""
-        return (*self.given, *self.learned)
+        return (*self.configured, *self.discovered)
 
-    def identity_of(self, server: Endpoint) -> Identity | None:
+    def expected_identity(self, server: Endpoint) -> Identity | None:
         """Return who should answer at *server*, if that is known."""
-        return self._identities.get(server) or self.learned.get(server)
+        return self._identities.get(server) or self.discovered.get(server)
 
-    def follow(self, chain: str, *, succeeds: str, link: int) -> bool:
+    def adopt_chain(self, chain: str, *, predecessor: str, link: int) -> bool:
         """
         Switch to the replicated log that a server reports; return False if it must not be used.
 
         *chain* is the log's name, and *link* is the server's position in it. Recovering or
-        restoring a cluster starts a new log; *succeeds* then names the previous log.
+        restoring a cluster starts a new log; *predecessor* then names the previous log.
 
         The client moves on to a newer log, even if it has missed some logs in between. It never
         switches to an earlier log, or to an unrelated one.
         """
-        origins = {origin_of(name) for name in (chain, succeeds) if name}
-        is_later = bool(succeeds and origins & self._origins) and link > self._link
-        is_over = self.why_over(chain, succeeds=succeeds, link=link)
-        if is_over or not (is_later or self.chain in ("", chain, succeeds)):
+        origins = {origin_of(name) for name in (chain, predecessor) if name}
+        is_later = bool(predecessor and origins & self._origins) and link > self._link
+        is_obsolete = self.obsolete_chain_reason(chain, predecessor=predecessor, link=link)
+        if is_obsolete or not (is_later or self.chain in ("", chain, predecessor)):
             return False
-        if succeeds:
-            self.successor = Successor(chain, succeeds, link)
-            if self.record is not None:
-                self.record.note(self.successor)
+        if predecessor:
+            self.successor = SuccessorChain(chain, predecessor, link)
+            if self.chain_record is not None:
+                self.chain_record.save(self.successor)
         self.chain, self._link = chain, link
         self._origins |= origins
         return True
 
-    def why_over(self, chain: str, *, succeeds: str, link: int) -> str | None:
+    def obsolete_chain_reason(self, chain: str, *, predecessor: str, link: int) -> str | None:
         """
         Return an error message if a server's log is known to be obsolete, or else None.
 
         A log becomes obsolete when a recovery or restore of the cluster starts a new one. *chain*
-        is the name of the server's log, and *link* is the server's position in it. *succeeds* names
+        is the name of the server's log, and *link* is the server's position in it. *predecessor* names
         the log that came before it, if any.
         """
-        known = (self.successor, *(self.record.successors if self.record else ()))
-        later = [one for one in known if one and one.supersedes(chain, link, succeeds=succeeds)]
-        if not later:
+        successors = (self.successor, *(self.chain_record.successors if self.chain_record else ()))
+        superseding = [
+            successor
+            for successor in successors
+            if successor and successor.supersedes(chain, link, succeeds=predecessor)
+        ]
+        if not superseding:
             return None
-        advice = self.record.advice(later[0].chain_id) if self.record else ""
+        advice = (
+            self.chain_record.deletion_hint(superseding[0].chain_id) if self.chain_record else ""
+        )
         return (
             f"keeps chain {chain}, which was given up when the cluster was recovered or restored "
-            f"as chain {later[0].chain_id}: stop that server{advice}"
+            f"as chain {superseding[0].chain_id}: stop that server{advice}"
         )
 
-    def replace_given(self, other: "Servers") -> None:
+    def replace_configured(self, other: "Servers") -> None:
         """Replace the configured endpoints with those of *other*, after a configuration change."""
-        self.given, self._identities = other.given, other._identities  # noqa: SLF001 - the same class
-        self.learn(self.learned)
-        if self.record is not None and other.record is not None:
-            self.record.addresses |= other.record.addresses
+        self.configured, self._identities = other.configured, other._identities  # noqa: SLF001 - the same class
+        self.set_discovered(self.discovered)
+        if self.chain_record is not None and other.chain_record is not None:
+            self.chain_record.addresses |= other.chain_record.addresses
 
-    def learn_chain_soon(self) -> None:
+    def request_chain_discovery(self) -> None:
         """
         Make the next request look up the name of the replicated log, if that name is unknown.
 
         The request does so by first asking a server for the member list, which includes the name.
         """
         if not self.chain:
-            self.learn_at = -inf
+            self.next_discovery_at = -inf
 
-    def learn(self, members: Mapping[Endpoint, Identity]) -> None:
+    def set_discovered(self, members: Mapping[Endpoint, Identity]) -> None:
         """Store the *members* that a server has reported, replacing those reported earlier."""
-        self.learned = {
-            endpoint: who for endpoint, who in members.items() if endpoint not in self.given
+        self.discovered = {
+            endpoint: identity
+            for endpoint, identity in members.items()
+            if endpoint not in self.configured
         }
         if self.preferred not in self.endpoints:
             self.preferred = self.endpoints[0]
 
-    def after(self, server: Endpoint | None) -> Endpoint:
+    def next_after(self, server: Endpoint | None) -> Endpoint:
         """Return the endpoint after *server*, wrapping around at the end of the list."""
         endpoints = self.endpoints
-        place = endpoints.index(server) + 1 if server in endpoints else 0
-        return endpoints[place % len(endpoints)]
+        index = endpoints.index(server) + 1 if server in endpoints else 0
+        return endpoints[index % len(endpoints)]
 
-    def from_preferred(self) -> tuple[Endpoint, ...]:
+    def in_preferred_order(self) -> tuple[Endpoint, ...]:
         """
         Return all endpoints, beginning with the preferred one.
 
@@ -236,15 +244,17 @@ class Servers:
         The whole group of the preferred endpoint comes first, because the other group's addresses
         may be unreachable from this client.
         """
-        given, learned = self.given, tuple(self.learned)
-        first, second = (learned, given) if self.preferred in learned else (given, learned)
-        place = first.index(self.preferred) if self.preferred in first else 0
-        return first[place:] + first[:place] + second
+        configured, discovered = self.configured, tuple(self.discovered)
+        first, second = (
+            (discovered, configured) if self.preferred in discovered else (configured, discovered)
+        )
+        index = first.index(self.preferred) if self.preferred in first else 0
+        return first[index:] + first[:index] + second
 
-    def failed(self, server: Endpoint) -> None:
+    def record_failure(self, server: Endpoint) -> None:
         """Stop preferring *server*."""
         if server == self.preferred:
-            self.preferred = self.after(server)
+            self.preferred = self.next_after(server)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -253,15 +263,15 @@ class Attempts:
 
     servers: Servers
     deadline: float
-    seconds: Callable[[], float]
+    clock: Callable[[], float]
     """The clock."""
     pause: Callable[[float], Awaitable[None]]
     rng: Random
     tried: set[Endpoint] = field(default_factory=set)
     """The servers that have failed in this round."""
-    patience: float = PATIENCE_SECONDS
+    attempt_timeout_seconds: float = ATTEMPT_TIMEOUT_SECONDS
     """How many seconds to wait for each server in this round."""
-    rests: int = 0
+    backoff_count: int = 0
     """The number of pauses so far."""
     gave_up: bool = False
     """Whether the attempts were stopped because the next pause would end after the deadline."""
@@ -269,12 +279,12 @@ class Attempts:
     _round_began_at: float = field(init=False)
 
     def __post_init__(self) -> None:
-        self._began_at = self._round_began_at = self.seconds()
+        self._began_at = self._round_began_at = self.clock()
 
     @property
-    def is_over(self) -> bool:
+    def is_out_of_time(self) -> bool:
         """Whether there is no time left for another attempt."""
-        return self.gave_up or self.seconds() >= self.deadline
+        return self.gave_up or self.clock() >= self.deadline
 
     def next(self, connected: Endpoint | None) -> tuple[Endpoint, float]:
         """
@@ -289,44 +299,50 @@ class Attempts:
             if self.tried.issuperset(untried):
                 # The list of endpoints has shrunk, and no untried one is left. Begin a new round.
                 self.tried.clear()
-            untried = tuple(s for s in self.servers.from_preferred() if s not in self.tried)
+            untried = tuple(
+                endpoint
+                for endpoint in self.servers.in_preferred_order()
+                if endpoint not in self.tried
+            )
         server = connected if connected in untried else untried[0]
         assert server is not None, "an untried server exists"
-        now = self.seconds()
+        now = self.clock()
         total_seconds = self.deadline - self._began_at
         if self.servers.are_slow and total_seconds >= SLOW_ROUND_SECONDS:
-            patience = max(self.patience, SLOW_PATIENCE_SECONDS)
-            seconds = min(patience, SLOW_SHARE_MAX * total_seconds)
+            timeout_seconds = max(self.attempt_timeout_seconds, SLOW_ATTEMPT_TIMEOUT_SECONDS)
+            seconds = min(timeout_seconds, SLOW_ATTEMPT_FRACTION_MAX * total_seconds)
         else:
-            share = (self.deadline - now) / len(untried)
+            seconds_per_server = (self.deadline - now) / len(untried)
             # Ever shorter attempts would each cost a slow server a handshake, and all fail.
-            first_share = total_seconds / len(self.servers.endpoints)
-            seconds = min(self.patience, max(share, first_share))
+            initial_seconds_per_server = total_seconds / len(self.servers.endpoints)
+            seconds = min(
+                self.attempt_timeout_seconds, max(seconds_per_server, initial_seconds_per_server)
+            )
         return server, min(now + seconds, self.deadline)
 
-    def succeeded(self) -> None:
+    def record_success(self) -> None:
         """Record that the request was answered."""
-        if self.servers.are_slow and self.seconds() - self._began_at < QUICK_ANSWER_SECONDS:
+        if self.servers.are_slow and self.clock() - self._began_at < QUICK_ANSWER_SECONDS:
             self.servers.are_slow = False
 
-    async def failed(self, server: Endpoint) -> None:
+    async def record_failure(self, server: Endpoint) -> None:
         """Do not try *server* again in this round; pause when all have failed."""
-        self.servers.failed(server)
+        self.servers.record_failure(server)
         self.tried.add(server)
         if self.tried.issuperset(self.servers.endpoints):
             self.tried.clear()
-            self.patience *= 2
-            if self.seconds() - self._round_began_at >= SLOW_ROUND_SECONDS:
+            self.attempt_timeout_seconds *= 2
+            if self.clock() - self._round_began_at >= SLOW_ROUND_SECONDS:
                 self.servers.are_slow = True
-            await self.rest()
-            self._round_began_at = self.seconds()
+            await self.back_off()
+            self._round_began_at = self.clock()
 
-    async def rest(self) -> None:
+    async def back_off(self) -> None:
         """Wait a random time, longer each time, so that clients do not retry in step."""
-        longest = min(REST_SECONDS_MAX, REST_SECONDS * 2**self.rests)
-        seconds = longest * self.rng.uniform(0.5, 1.0)
-        self.rests += 1
-        if self.seconds() + seconds >= self.deadline:
+        seconds_max = min(REST_SECONDS_MAX, BACKOFF_SECONDS * 2**self.backoff_count)
+        seconds = seconds_max * self.rng.uniform(0.5, 1.0)
+        self.backoff_count += 1
+        if self.clock() + seconds >= self.deadline:
             self.gave_up = True
         else:
             await self.pause(seconds)
@@ -342,20 +358,20 @@ def check_timeout(timeout_seconds: float) -> float:
     return float(timeout_seconds)
 
 
-def check_name(name: str, what: str = "name", length_max: int = NAME_LENGTH_MAX) -> str:
+def check_name(name: str, description: str = "name", length_max: int = NAME_LENGTH_MAX) -> str:
     """
     Return *name* if it is a valid client name; otherwise raise BadArgumentError.
 
-    *what* is the word that the error message uses for the name.
+    *description* is the word that the error message uses for the name.
     """
     if not re.fullmatch(rf"[A-Za-z0-9_.:-]{{1,{length_max}}}", name):
         raise BadArgumentError(
-            f"{what} must be 1 to {length_max} letters, digits or '_', '-', '.', ':', not {name!r}"
+            f"{description} must be 1 to {length_max} letters, digits or '_', '-', '.', ':', not {name!r}"
         )
     return name
 
 
-def shown(server: Endpoint) -> str:
+def format_endpoint(server: Endpoint) -> str:
     """Return *server* as ``host:port``."""
     host, port = server
     return str(Address(host=host, port=port))

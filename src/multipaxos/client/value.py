@@ -11,21 +11,21 @@ from typing import Self
 from typing_extensions import override
 
 from multipaxos.client.base_value import TIMEOUT_SECONDS, BaseValue
-from multipaxos.client.blocking import BlockingShell, Connect
-from multipaxos.client.calls import Text
-from multipaxos.client.cluster import File, Where, pool_for
+from multipaxos.client.calls import StrOrBytes
 from multipaxos.client.errors import ClosedError
 from multipaxos.client.methods import BlockingMethods
-from multipaxos.client.pool import Pool
-from multipaxos.client.servers import Endpoint, Identity, check_timeout, shown
-from multipaxos.client.shell import blocking, finish
-from multipaxos.client.streams import Subscription
-from multipaxos.client.thread_coalescing import ThreadCoalescer
+from multipaxos.client.multiplexing.thread_coalescing import ThreadCoalescer
+from multipaxos.client.multiplexing.watch_streams import Subscription
+from multipaxos.client.servers import Endpoint, Identity, check_timeout, format_endpoint
+from multipaxos.client.sessions.pool import SessionPool
+from multipaxos.client.sessions.pool_builder import AddressesOrConfig, OptionalPath, build_pool
+from multipaxos.client.transport.backend import blocking, run_blocking
+from multipaxos.client.transport.blocking_backend import BlockingBackend, Connect
 from multipaxos.client.watching import Change, link_before, newest_link
 
 
 def connect(  # noqa: PLR0913 - all but the first have names and defaults
-    addresses: Where,
+    addresses: AddressesOrConfig,
     *,
     timeout_seconds: float = TIMEOUT_SECONDS,
     user: str | None = None,
@@ -33,9 +33,9 @@ def connect(  # noqa: PLR0913 - all but the first have names and defaults
     database: int | None = None,
     name: str = "client",
     identities: Mapping[Endpoint, Identity] | None = None,
-    tls_ca_file: File = None,
-    tls_certificate_file: File = None,
-    tls_key_file: File = None,
+    tls_ca_file: OptionalPath = None,
+    tls_certificate_file: OptionalPath = None,
+    tls_key_file: OptionalPath = None,
     open_socket: Connect = socket.create_connection,
 ) -> "Value":
     """
@@ -66,24 +66,24 @@ def connect(  # noqa: PLR0913 - all but the first have names and defaults
     'hello'
     >>> value.close()
     """
-    pool = pool_for(
+    pool = build_pool(
         addresses,
-        lambda tls: BlockingShell(tls.open_socket if tls else open_socket),
+        lambda tls: BlockingBackend(tls.open_socket if tls else open_socket),
         name=name,
         user=user,
         password=password,
         database=database,
         identities=identities,
         tls_files=(tls_ca_file, tls_certificate_file, tls_key_file),
-        opens_itself=open_socket is not socket.create_connection,
-        seeks_master=True,
+        has_custom_connect=open_socket is not socket.create_connection,
+        routes_to_master=True,
     )
     return connect_pool(pool, check_timeout(timeout_seconds))
 
 
-def connect_pool(pool: Pool, timeout_seconds: float) -> "Value":
+def connect_pool(pool: SessionPool, timeout_seconds: float) -> "Value":
     """Connect through *pool*, whose sessions must use blocking sockets."""
-    return finish(Value(pool, timeout_seconds=timeout_seconds)._connect())
+    return run_blocking(Value(pool, timeout_seconds=timeout_seconds)._connect())
 
 
 class Value(BaseValue, BlockingMethods):
@@ -114,19 +114,23 @@ class Value(BaseValue, BlockingMethods):
 
     _coalescer_type = ThreadCoalescer
 
-    execute = blocking(BaseValue._outcome_of)
+    execute = blocking(BaseValue._execute_command)
     stale_get = blocking(BaseValue._stale_get)
     status = blocking(BaseValue._status)
-    meet = blocking(BaseValue._meet)
+    meet = blocking(BaseValue._check_reachable)
     close = blocking(BaseValue._close)
 
     @property
     def addresses(self) -> list[str]:
         """The servers that this client knows, each as ``host:port``."""
-        return [*map(shown, self._pool.servers.endpoints)]
+        return [*map(format_endpoint, self._pool.servers.endpoints)]
 
     def watch(
-        self, key: Text | None = None, *, prefix: Text | None = None, from_link: int | None = None
+        self,
+        key: StrOrBytes | None = None,
+        *,
+        prefix: StrOrBytes | None = None,
+        from_link: int | None = None,
     ) -> "Watch":
         """
         Return an iterator over the changes to the data from now on.
@@ -156,7 +160,7 @@ class Value(BaseValue, BlockingMethods):
         """
         if from_link is None:
             execute = partial(self._execute, seconds=None)
-            link = finish(newest_link(self._pool.servers, key, prefix, execute))
+            link = run_blocking(newest_link(self._pool.servers, key, prefix, execute))
         else:
             link = link_before(from_link)
         return Watch(self._pool, link=link, key=key, prefix=prefix)
@@ -203,16 +207,21 @@ class Watch(BaseWatch):
     """
 
     def __init__(
-        self, lanes: Pool, *, link: int, key: Text | None, prefix: Text | None = None
+        self,
+        lanes: SessionPool,
+        *,
+        link: int,
+        key: StrOrBytes | None,
+        prefix: StrOrBytes | None = None,
     ) -> None:
         """Start after log entry number *link*. Applications should use :meth:`Value.watch`."""
-        self._seconds = lanes.seconds
+        self._clock = lanes.clock
         self._subscription = Subscription(lanes, link, key, prefix)
 
     @override
     def next(self, timeout_seconds: float | None = None) -> Change | None:
         seconds = inf if timeout_seconds is None else check_timeout(timeout_seconds)
-        return finish(self._subscription.next_change(self._seconds() + seconds))
+        return run_blocking(self._subscription.next_change(self._clock() + seconds))
 
     @override
     def close(self) -> None:

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 import hiredis
 
 from multipaxos.chain.outcomes import Chosen, Outcome
-from multipaxos.client.calls import Text, chosen_in
+from multipaxos.client.calls import StrOrBytes, chosen_or_raise
 from multipaxos.client.errors import (
     BadArgumentError,
     ClientError,
@@ -24,21 +24,21 @@ from multipaxos.client.errors import (
     OtherServerError,
     ProtocolError,
 )
-from multipaxos.client.fixed_texts import needs_built_in
+from multipaxos.client.protocol.error_messages import needs_built_in_machine
 from multipaxos.client.servers import REST_SECONDS_MAX, Endpoint, Servers
-from multipaxos.client.session import ClientSession
+from multipaxos.client.sessions.session import ClientSession
 from multipaxos.client.wire import (
-    Words,
-    check_final,
+    RawCommand,
+    decode_optional_string,
+    decode_stored_value,
+    encode_resp,
     from_json,
-    given,
-    in_bytes,
-    outcome_of,
-    pack,
-    text_or_none,
+    parse_outcome,
+    raise_if_permanent,
+    strings_to_bytes,
 )
 from multipaxos.configuration.limits import END_OF_LINK
-from multipaxos.machines.keyspace.lock_records import BELL
+from multipaxos.machines.keyspace.lock_records import WAKEUP_INFIX
 from multipaxos.machines.state_machine import Failure
 
 SUBSCRIBE_SECONDS_MAX = 2.0
@@ -50,9 +50,9 @@ BEHIND_SECONDS_MAX = 3.0
 How long the source may lag behind another server. After that, the watch assumes that the source is
 cut off from the cluster, and switches servers.
 """
-SCOUT_SECONDS = 2.0
+PROBE_INTERVAL_SECONDS = 2.0
 """The interval at which an idle watch asks another server whether it is ahead of the source."""
-ADVANCING_SCOUT_SECONDS = 15.0
+ACTIVE_PROBE_INTERVAL_SECONDS = 15.0
 """The same interval while the source advances. It is not cut off then, and can only be slow."""
 SCOUT_SECONDS_MAX = 0.5
 """The timeout for asking another server whether it is ahead. The watch is held up meanwhile."""
@@ -62,7 +62,7 @@ How long a watch waits for an unreachable server when the reachable servers have
 that the watch needs. After that, the watch reports that changes were missed.
 """
 
-UNANSWERED = (NoReplyError, NotReachableError, ProtocolError)
+NO_REPLY_ERRORS = (NoReplyError, NotReachableError, ProtocolError)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,48 +87,50 @@ class Change:
     missed: bool = False
 
 
-class Target(NamedTuple):
+class WatchTarget(NamedTuple):
     """What a watch watches."""
 
     key: str | None
     """The watched key; None if a prefix or everything is watched."""
-    begins_with: str
+    prefix: str
     """The text that all watched keys begin with."""
-    is_in_bytes: bool
+    wants_bytes: bool
     """Whether changes are reported as bytes instead of strings."""
 
     @property
-    def words(self) -> tuple[str, ...]:
+    def arguments(self) -> tuple[str, ...]:
         """The arguments of ``MULTIPAXOS WATCH`` that select this target."""
         if self.key is not None:
             return (self.key,)
-        return ("PREFIX", self.begins_with) if self.begins_with or self.is_in_bytes else ()
+        return ("PREFIX", self.prefix) if self.prefix or self.wants_bytes else ()
 
     def covers(self, key: str | None) -> bool:
         """Tell whether a change of *key* is wanted. The servers apply the same rule."""
         if self.key is None:
-            return key is None or bool(in_bytes(key).startswith(in_bytes(self.begins_with)))
+            return key is None or bool(
+                strings_to_bytes(key).startswith(strings_to_bytes(self.prefix))
+            )
         return key == self.key
 
 
-class Position(NamedTuple):
+class WatchPosition(NamedTuple):
     """The place of a change in the chain. Later changes compare as greater."""
 
-    setbacks: int
+    rewind_count: int
     """
     The number of times that link numbers had gone backwards before this change. That can happen
     when the cluster is restored from a backup; see :class:`Progress`.
     """
     link: int
-    place: int
+    change_index: int
     """The index of the change within its link."""
 
 
 async def newest_link(
     servers: Servers,
-    key: Text | None,
-    prefix: Text | None,
-    execute: Callable[[Words], Awaitable[Outcome]],
+    key: StrOrBytes | None,
+    prefix: StrOrBytes | None,
+    execute: Callable[[RawCommand], Awaitable[Outcome]],
 ) -> int:
     """
     Return a link number such that every change requested from now on is in a later link.
@@ -139,17 +141,21 @@ async def newest_link(
     """
     # A link number only has a meaning within one chain. So have the client find out which chain
     # the servers are on.
-    servers.learn_chain_soon()
+    servers.request_chain_discovery()
     # Any read will do. If *key* is None, try several reads, because each may be refused: a cluster
     # that stores only keys refuses a GET without a key, and the user's permissions may be limited
     # to the keys that begin with *prefix*.
-    of_all: list[Words] = [*([("EXISTS", prefix)] if prefix else []), ("GET",), ("DBSIZE",)]
-    for command in of_all if key is None else [("GET", key)]:
+    fallback_reads: list[RawCommand] = [
+        *([("EXISTS", prefix)] if prefix else []),
+        ("GET",),
+        ("DBSIZE",),
+    ]
+    for command in fallback_reads if key is None else [("GET", key)]:
         outcome = await execute(command)
         try:
-            return chosen_in(outcome).link
+            return chosen_or_raise(outcome).link
         except CommandError as error:
-            if key is not None and not needs_built_in(error):
+            if key is not None and not needs_built_in_machine(error):
                 raise
     # No read has worked, which is possible with a user's own state machine. So use the link that
     # the servers are working on: every change that is requested from now on will be in that link or
@@ -171,16 +177,20 @@ def link_before(from_link: int) -> int:
     return max(0, from_link - 1)
 
 
-class Watching:
+class FailoverWatcher:
     """Gets the changes of a *target* from one server, and moves to another if that one fails."""
 
     def __init__(
-        self, session: ClientSession, scout: ClientSession, target: Target, position: Position
+        self,
+        session: ClientSession,
+        probe_session: ClientSession,
+        target: WatchTarget,
+        position: WatchPosition,
     ) -> None:
         """
         Set up a watch for the changes after *position*. It does not connect yet.
 
-        *session* receives the changes. *scout* is a second session, used to ask the other servers
+        *session* receives the changes. *probe_session* is a second session, used to ask the other servers
         which link they have reached.
         """
         self.position = position
@@ -188,156 +198,166 @@ class Watching:
         self.source: Endpoint | None = None
         """The server that reports the changes; None while the watch looks for one."""
         self._session = session
-        self._scout = scout
+        self._probe_session = probe_session
         self._target = target
-        session.uses_bytes = target.is_in_bytes
-        self._candidate = self._wanted_master() or session.servers.from_preferred()[0]
+        session.uses_bytes = target.wants_bytes
+        self._candidate = self._master_for_lock_watch() or session.servers.in_preferred_order()[0]
         """The server to try next as a source."""
-        self._scouted = self._candidate
+        self._last_probed = self._candidate
         """The server that was last asked whether it is ahead of the source."""
-        self._strangers: dict[Endpoint, str] = {}
+        self._mismatched_endpoints: dict[Endpoint, str] = {}
         """The endpoints at which an unexpected server or chain was found, each with its error."""
-        self._goal = 0
+        self._catch_up_link = 0
         """
         A link that some server has reported. The source must reach it within BEHIND_SECONDS_MAX, or
         the watch leaves the source.
         """
-        self._goal_since = 0.0
+        self._catch_up_started_at = 0.0
         """The time at which *_goal* was set."""
         self._silence_seconds = 0.0
         """How long the watch has waited since the source's last message."""
-        self._scouted_at = 0.0
+        self._probed_at = 0.0
         """When another server was last asked whether it is ahead of the source."""
         self._advanced_at = -inf
         """When the source last reported a new link."""
         self._source_link = inf
         """The link that the source has last reported."""
-        self._until = inf
+        self._call_deadline = inf
         """The deadline of the current call of :meth:`next_change`."""
 
-    async def next_change(self, until: float = inf) -> Change | None:
+    async def next_change(self, deadline: float = inf) -> Change | None:
         """
-        Return the next change, or None if there is none by the time *until*.
+        Return the next change, or None if there is none by the time *deadline*.
 
         Raises ClosedError once the watch is closed. Raises OtherServerError if every endpoint leads
         to an unexpected server, or to a server with a different chain.
         """
-        self._until = until
+        self._call_deadline = deadline
         while self._has_time():
-            change = await (self._subscribe() if self.source is None else self._listen())
-            if change is not None and self._target.is_in_bytes:
-                return replace(change, key=in_bytes(change.key), value=in_bytes(change.value))
+            change = await (self._subscribe() if self.source is None else self._receive_change())
+            if change is not None and self._target.wants_bytes:
+                return replace(
+                    change, key=strings_to_bytes(change.key), value=strings_to_bytes(change.value)
+                )
             if change is not None:
                 return change
         return None
 
-    def _wanted_master(self) -> Endpoint | None:
+    def _master_for_lock_watch(self) -> Endpoint | None:
         """
         Return the master's address, if this watch waits for the hand-over of a lock.
 
         A follower learns of a write with the next write, or else after a delay. The next write of a
         busy lock comes from the waiter itself, so every hand-over would take that delay.
         """
-        is_for_lock = BELL in (self._target.key or "")
+        is_for_lock = WAKEUP_INFIX in (self._target.key or "")
         return self._session.master if is_for_lock else None
 
     def _has_time(self) -> bool:
-        return self._session.seconds() < self._until
+        return self._session.clock() < self._call_deadline
 
     def _deadline(self, seconds: float) -> float:
-        return min(self._session.seconds() + seconds, self._until)
+        return min(self._session.clock() + seconds, self._call_deadline)
 
     # -- listening to the source -------------------------------------------------------------------
 
-    async def _listen(self) -> Change | None:
+    async def _receive_change(self) -> Change | None:
         change = None
         try:
             match await self._next_push():
                 case [b"change", int(link), int(index), key, bytes(value)]:
-                    told = given(from_json(value), is_in_bytes=self._target.is_in_bytes)
-                    change = self._take(
-                        Change(link=link, index=index, key=text_or_none(key), value=told)
+                    decoded = decode_stored_value(
+                        from_json(value), wants_bytes=self._target.wants_bytes
+                    )
+                    change = self._accept_if_new(
+                        Change(
+                            link=link, index=index, key=decode_optional_string(key), value=decoded
+                        )
                     )
                     self._check_progress(link + 1)
                 case [b"beat", int(link)]:
                     # A heartbeat: all changes below this link have been reported.
                     self._advance(link - 1, END_OF_LINK)
                     self._check_progress(link)
-                    await self._ask_another_server()
+                    await self._probe_another_server()
                 case _:
                     # The source lacks some changes, or sent an invalid message. Try another server,
                     # which may still have them.
-                    self._leave()
+                    self._disconnect_source()
         except (NoReplyError, ProtocolError, ValueError):
-            self._leave()
+            self._disconnect_source()
         return change
 
     async def _next_push(self) -> Any:
         """Return the source's next message, and count how long the source has been silent."""
-        began, silence = self._session.seconds(), self._silence_seconds
+        started_at, silence = self._session.clock(), self._silence_seconds
         try:
-            push = await self._session.shell.receive(self._deadline(SILENCE_SECONDS_MAX - silence))
+            push = await self._session.backend.receive(
+                self._deadline(SILENCE_SECONDS_MAX - silence)
+            )
         finally:
-            self._silence_seconds += self._session.seconds() - began
+            self._silence_seconds += self._session.clock() - started_at
         self._silence_seconds = 0.0
         return push
 
-    def _take(self, change: Change) -> Change | None:
+    def _accept_if_new(self, change: Change) -> Change | None:
         return change if self._advance(change.link, change.index) else None
 
     def _advance(self, link: int, index: int) -> bool:
         """Move the position forward to *link* and *index*; return False if it does not move."""
         before = self.position
-        self.position = max(before, Position(before.setbacks, link, index))
+        self.position = max(before, WatchPosition(before.rewind_count, link, index))
         return self.position > before
 
-    def _leave(self, successor: Endpoint | None = None) -> None:
-        self._candidate = successor or self._session.servers.after(self.source)
+    def _disconnect_source(self, next_server: Endpoint | None = None) -> None:
+        self._candidate = next_server or self._session.servers.next_after(self.source)
         self.source = None
         self._session.server = None
-        self._session.shell.disconnect()
+        self._session.backend.disconnect()
 
     # -- checking that the source keeps up ---------------------------------------------------------
 
     def _check_progress(self, link: int) -> None:
         """Leave the source, which is at *link*, if another server has been ahead for too long."""
         assert self.source is not None, "the watch has a source"
-        now = self._session.seconds()
-        newest = self._session.progress
-        newest.hear(link, self.source)
+        now = self._session.clock()
+        progress = self._session.progress
+        progress.observe(link, self.source)
         if link > self._source_link:
             self._advanced_at = now
         self._source_link = link
-        if (master := self._wanted_master()) not in (None, self.source):
-            self._leave(master)
-        elif link >= self._goal:
-            self._goal, self._goal_since = newest.link, now
-        elif now - self._goal_since > BEHIND_SECONDS_MAX:
-            self._leave(newest.server)
+        if (master := self._master_for_lock_watch()) not in (None, self.source):
+            self._disconnect_source(master)
+        elif link >= self._catch_up_link:
+            self._catch_up_link, self._catch_up_started_at = progress.link, now
+        elif now - self._catch_up_started_at > BEHIND_SECONDS_MAX:
+            self._disconnect_source(progress.server)
 
-    async def _ask_another_server(self) -> None:
-        now = self._session.seconds()
+    async def _probe_another_server(self) -> None:
+        now = self._session.clock()
         servers = self._session.servers
-        is_advancing = now < self._advanced_at + SCOUT_SECONDS
-        interval = ADVANCING_SCOUT_SECONDS if is_advancing else SCOUT_SECONDS
-        if self.source is None or now < self._scouted_at + interval:
+        is_advancing = now < self._advanced_at + PROBE_INTERVAL_SECONDS
+        interval = ACTIVE_PROBE_INTERVAL_SECONDS if is_advancing else PROBE_INTERVAL_SECONDS
+        if self.source is None or now < self._probed_at + interval:
             return
         # With only one known server there is no other to ask. But go on when the member list is due
         # to be refreshed, because that may reveal new servers.
-        if len(servers.endpoints) == 1 and now < servers.learn_at:
+        if len(servers.endpoints) == 1 and now < servers.next_discovery_at:
             return
-        self._scouted_at = now
-        self._scouted = servers.after(self._scouted)
-        if self._scouted == self.source:
-            self._scouted = servers.after(self._scouted)
+        self._probed_at = now
+        self._last_probed = servers.next_after(self._last_probed)
+        if self._last_probed == self.source:
+            self._last_probed = servers.next_after(self._last_probed)
         try:
             with suppress(ClientError):
                 # Connecting is enough: the server's reply in the handshake (MULTIPAXOS HELLO) says
                 # which link it has reached. That is recorded in the progress object that all
                 # sessions of this client share.
-                await self._scout.attend(self._scouted, deadline=self._deadline(SCOUT_SECONDS_MAX))
+                await self._probe_session.ensure_connected(
+                    self._last_probed, deadline=self._deadline(SCOUT_SECONDS_MAX)
+                )
         finally:
-            self._scout.shell.disconnect()
+            self._probe_session.backend.disconnect()
 
     # -- finding a source --------------------------------------------------------------------------
 
@@ -348,43 +368,43 @@ class Watching:
         If no server has all the needed changes any more, return a change marked *missed* instead.
         """
         session, servers = self._session, self._session.servers
-        lacking: dict[Endpoint, float] = {}
-        number = 0
+        gap_found_at: dict[Endpoint, float] = {}
+        attempt_count = 0
         while self._has_time():
-            number, server = number + 1, self._candidate
-            has_all = await self._ask_to_watch(server)
-            if has_all:
-                self._begin(server)
+            attempt_count, server = attempt_count + 1, self._candidate
+            has_all_changes = await self._request_watch(server)
+            if has_all_changes:
+                self._set_source(server)
                 return None
-            if has_all is None and self._has_time():
-                session.route.failed(server, session.seconds())
-            if has_all is False:
-                lacking.setdefault(server, session.seconds())
-                change = (await self._skip()) if self._is_hopeless(lacking) else None
+            if has_all_changes is None and self._has_time():
+                session.route.record_failure(server, session.clock())
+            if has_all_changes is False:
+                gap_found_at.setdefault(server, session.clock())
+                change = (await self._skip_gap()) if self._should_report_gap(gap_found_at) else None
                 if change is not None:
                     return change
-            self._candidate = servers.after(server)
-            if number % len(servers.endpoints) == 0:
-                await session.shell.pause(self._deadline(REST_SECONDS_MAX) - session.seconds())
+            self._candidate = servers.next_after(server)
+            if attempt_count % len(servers.endpoints) == 0:
+                await session.backend.pause(self._deadline(REST_SECONDS_MAX) - session.clock())
         return None
 
-    def _begin(self, source: Endpoint) -> None:
-        now = self._session.seconds()
-        self.source, self._silence_seconds, self._strangers = source, 0.0, {}
-        self._goal, self._goal_since = 0, now
-        self._scouted_at = now
+    def _set_source(self, source: Endpoint) -> None:
+        now = self._session.clock()
+        self.source, self._silence_seconds, self._mismatched_endpoints = source, 0.0, {}
+        self._catch_up_link, self._catch_up_started_at = 0, now
+        self._probed_at = now
 
-    def _is_hopeless(self, lacking: Mapping[Endpoint, float]) -> bool:
+    def _should_report_gap(self, gap_found_at: Mapping[Endpoint, float]) -> bool:
         """
         Tell whether to stop looking for a server that still has the changes that the watch needs.
 
-        *lacking* maps each server that no longer has them to the time at which that was found out.
+        *gap_found_at* maps each server that no longer has them to the time at which that was found out.
         """
-        if len(lacking) == len(self._session.servers.endpoints):
+        if len(gap_found_at) == len(self._session.servers.endpoints):
             return True
-        return self._session.seconds() - min(lacking.values()) > GAP_SECONDS_MAX
+        return self._session.clock() - min(gap_found_at.values()) > GAP_SECONDS_MAX
 
-    async def _ask_to_watch(self, server: Endpoint) -> bool | None:
+    async def _request_watch(self, server: Endpoint) -> bool | None:
         """
         Ask *server* to report the changes after the watch's position.
 
@@ -393,44 +413,46 @@ class Watching:
         """
         session = self._session
         deadline = self._deadline(SUBSCRIBE_SECONDS_MAX)
-        self._strangers.pop(server, None)
-        session.servers.learn_chain_soon()
+        self._mismatched_endpoints.pop(server, None)
+        session.servers.request_chain_discovery()
         try:
-            await session.attend(server, deadline=deadline)
-            if session.lacks_chain:
+            await session.ensure_connected(server, deadline=deadline)
+            if session.server_lacks_chain:
                 # The server has lost its state, and might go on to report the changes of an
                 # unrelated chain.
-                self._leave(server)
+                self._disconnect_source(server)
                 return None
-            if self.position.setbacks != session.progress.setbacks:
+            if self.position.rewind_count != session.progress.rewind_count:
                 # Link numbers have gone backwards, so the position means nothing in the new chain.
                 # Ask for everything after link 0, which makes the servers report a gap.
-                self.position = Position(session.progress.setbacks, 0, END_OF_LINK)
+                self.position = WatchPosition(session.progress.rewind_count, 0, END_OF_LINK)
             _, link, index = self.position
-            packed = pack("MULTIPAXOS", "WATCH", link, index, *self._target.words)
-            reply = await session.ask(packed, deadline=deadline)
-        except UNANSWERED:
+            request = encode_resp("MULTIPAXOS", "WATCH", link, index, *self._target.arguments)
+            reply = await session.round_trip(request, deadline=deadline)
+        except NO_REPLY_ERRORS:
             return None
         except OtherServerError as error:
-            self._note_stranger(server, str(error))
+            self._record_mismatch(server, str(error))
             return None
         if not isinstance(reply, hiredis.ReplyError):
             return True
-        check_final(str(reply))
+        raise_if_permanent(str(reply))
         return False if str(reply).startswith("GAP ") else None
 
-    def _note_stranger(self, server: Endpoint, reason: str) -> None:
+    def _record_mismatch(self, server: Endpoint, reason: str) -> None:
         """
         Record that the endpoint *server* leads to an unexpected server or chain.
 
         Raises OtherServerError once that is true of every endpoint.
         """
-        self._strangers[server] = reason
-        if all(each in self._strangers for each in self._session.servers.endpoints):
-            reasons, self._strangers = self._strangers.values(), {}
+        self._mismatched_endpoints[server] = reason
+        if all(
+            endpoint in self._mismatched_endpoints for endpoint in self._session.servers.endpoints
+        ):
+            reasons, self._mismatched_endpoints = self._mismatched_endpoints.values(), {}
             raise OtherServerError("; ".join(reasons))
 
-    async def _skip(self) -> Change | None:
+    async def _skip_gap(self) -> Change | None:
         """
         Skip the missed changes: return the current value in a Change that has *missed* set.
 
@@ -440,30 +462,34 @@ class Watching:
         An ordinary read would not do, because it goes through the log: changes could follow it in
         the same link, and the watch would lose them.
         """
-        read = await self._read()
+        read = await self._read_stale()
         link = await self._newest_link() if read is None else read.link
         if link is None:
             return None
         value = read.result if read is not None and isinstance(read.result, str) else None
         key = self._target.key
-        return self._take(Change(link=link, index=END_OF_LINK, key=key, value=value, missed=True))
+        return self._accept_if_new(
+            Change(link=link, index=END_OF_LINK, key=key, value=value, missed=True)
+        )
 
     async def _newest_link(self) -> int | None:
         """Return the newest link in the connected server's status; None if it gives none."""
-        with suppress(*UNANSWERED):
-            reply = await self._ask("STATUS")
+        with suppress(*NO_REPLY_ERRORS):
+            reply = await self._query("STATUS")
             if isinstance(reply, bytes) and isinstance(link := json.loads(reply)["link"], int):
                 return link
         return None
 
-    async def _read(self) -> Chosen | None:
+    async def _read_stale(self) -> Chosen | None:
         keys = () if self._target.key is None else (self._target.key,)
-        with suppress(*UNANSWERED):
-            outcome = outcome_of(await self._ask("STALE", "GET", *keys))
+        with suppress(*NO_REPLY_ERRORS):
+            outcome = parse_outcome(await self._query("STALE", "GET", *keys))
             if isinstance(outcome, Chosen) and not isinstance(outcome.result, Failure):
                 return outcome
         return None
 
-    async def _ask(self, *words: str) -> Any:
+    async def _query(self, *arguments: str) -> Any:
         deadline = self._deadline(SUBSCRIBE_SECONDS_MAX)
-        return await self._session.ask(pack("MULTIPAXOS", *words), deadline=deadline)
+        return await self._session.round_trip(
+            encode_resp("MULTIPAXOS", *arguments), deadline=deadline
+        )

@@ -10,11 +10,11 @@ import hiredis
 
 from multipaxos.chain.outcomes import Chosen, Code, Outcome, Refused, RequestID, Unknown
 from multipaxos.client.errors import CommandError, ProtocolError, RefusedError
-from multipaxos.client.fixed_texts import ErrorKind, code_of_older_server, kind_of
-from multipaxos.machines.json_values import result_from_plain
-from multipaxos.machines.texts import as_given, bytes_of, each_text
+from multipaxos.client.protocol.error_messages import ErrorKind, classify_error, legacy_error_code
+from multipaxos.machines.json_values import result_from_json
+from multipaxos.machines.texts import bytes_of, map_strings, to_python_strings
 
-Words: TypeAlias = tuple[Any, ...]
+RawCommand: TypeAlias = tuple[Any, ...]
 """
 A command: its name as a string, then strings or bytes. Bytes are not converted to strings, because
 decoding binary data would be slow.
@@ -41,34 +41,34 @@ class Request:
 
     request_id: RequestID
     since: int
-    command: Words
+    command: RawCommand
 
     def packed(self) -> bytes:
         """Return the request encoded in RESP, as a ``MULTIPAXOS PROPOSE`` command."""
         client, sequence = self.request_id
-        return pack("MULTIPAXOS", "PROPOSE", client, sequence, self.since, *self.command)
+        return encode_resp("MULTIPAXOS", "PROPOSE", client, sequence, self.since, *self.command)
 
 
-def pack(*arguments: str | bytes | int) -> bytes:
+def encode_resp(*arguments: str | bytes | int) -> bytes:
     """Return a command encoded in RESP."""
     # Typed as Any, because the type hint of pack_command allows a tuple of only one item, whereas
     # the function accepts any number.
     pack_command: Any = hiredis.pack_command
     # Pass only bytes to hiredis. To format a number, hiredis would call repr, which can run signal
     # handlers. If a handler raises an exception there, hiredis crashes.
-    words = [
-        w.encode(errors="surrogateescape")
-        if isinstance(w, str)
-        else b"%d" % w
-        if isinstance(w, int)
-        else w
-        for w in arguments
+    encoded_arguments = [
+        argument.encode(errors="surrogateescape")
+        if isinstance(argument, str)
+        else b"%d" % argument
+        if isinstance(argument, int)
+        else argument
+        for argument in arguments
     ]
-    packed: bytes = pack_command(tuple(words))
-    return packed
+    request: bytes = pack_command(tuple(encoded_arguments))
+    return request
 
 
-def refusal_of(command: Words) -> Refused | None:
+def refusal_if_invalid(command: RawCommand) -> Refused | None:
     """Return a refusal if every server would reject *command*, or else None. Nothing is sent."""
     if not command:
         return Refused(reason="ERR there is no command")
@@ -78,7 +78,7 @@ def refusal_of(command: Words) -> Refused | None:
         if not isinstance(argument, str | bytes):
             raise TypeError(f"a command consists of texts or bytes, and {argument!r} is neither")
         try:
-            size = len(in_bytes(argument))
+            size = len(strings_to_bytes(argument))
         except UnicodeEncodeError:
             return Refused(reason="the value has lone surrogates, which no UTF-8 text can hold")
         if size > ARGUMENT_BYTES_MAX:
@@ -91,20 +91,20 @@ def has_bytes(command: Iterable[object]) -> bool:
     return any(map(isinstance, command, repeat(bytes)))
 
 
-def in_bytes(value: Any) -> Any:
+def strings_to_bytes(value: Any) -> Any:
     """Return *value* with each string in it converted to bytes."""
     if isinstance(value, str):
         return value.encode(errors="surrogateescape")
-    return tuple(map(in_bytes, value)) if isinstance(value, tuple) else value
+    return tuple(map(strings_to_bytes, value)) if isinstance(value, tuple) else value
 
 
-def given(value: Any, *, is_in_bytes: bool) -> Any:
-    """Convert a stored *value* to what the program gets: strings, or bytes if *is_in_bytes*."""
+def decode_stored_value(value: Any, *, wants_bytes: bool) -> Any:
+    """Convert a stored *value* to what the program gets: strings, or bytes if *wants_bytes*."""
     is_result = isinstance(value, str | tuple)
-    return each_text(bytes_of, value) if is_in_bytes and is_result else as_given(value)
+    return map_strings(bytes_of, value) if wants_bytes and is_result else to_python_strings(value)
 
 
-def outcome_of(reply: Any, *, is_in_bytes: bool = False) -> Outcome:
+def parse_outcome(reply: Any, *, wants_bytes: bool = False) -> Outcome:
     """
     Return the outcome that *reply* reports. *reply* answers a ``MULTIPAXOS PROPOSE`` command.
 
@@ -114,24 +114,24 @@ def outcome_of(reply: Any, *, is_in_bytes: bool = False) -> Outcome:
     """
     match reply:
         case [int(link), bytes(result)]:
-            return Chosen(link=link, result=_result(result, is_in_bytes=is_in_bytes))
+            return Chosen(link=link, result=_parse_result(result, wants_bytes=wants_bytes))
         case hiredis.ReplyError():
-            return _outcome_of_error(str(reply), code_in(reply))
+            return _error_to_outcome(str(reply), parse_error_code(reply))
         case _:
             raise ProtocolError(f"the server answered {reply!r}, which is not an outcome")
 
 
-def code_in(reply: object) -> Code | None:
+def parse_error_code(reply: object) -> Code | None:
     """Return the code of an error such as ``REFUSED:BUSY ...``, if this client knows it."""
     if not isinstance(reply, hiredis.ReplyError):
         return None
     text = str(reply)
     if name := text.partition(" ")[0].partition(":")[2]:
         return Code.__members__.get(name)
-    return code_of_older_server(text)
+    return legacy_error_code(text)
 
 
-def check_final(error: str) -> None:
+def raise_if_permanent(error: str) -> None:
     """Raise an exception if *error* is a reply that every server would give to the same query."""
     if error.startswith("ERR "):
         raise CommandError(error.removeprefix("ERR "))
@@ -139,7 +139,7 @@ def check_final(error: str) -> None:
         raise RefusedError(error)
 
 
-def text_or_none(argument: Any) -> str | None:
+def decode_optional_string(argument: Any) -> str | None:
     """Return a reply's *argument* as text, or None for nil. Raises ProtocolError otherwise."""
     if argument is None:
         return None
@@ -158,23 +158,23 @@ def from_json(data: bytes) -> Any:
     return value
 
 
-def _result(result: bytes, *, is_in_bytes: bool) -> Any:
+def _parse_result(result: bytes, *, wants_bytes: bool) -> Any:
     if result == b"true":
         return True  # The result of most writes.
     try:
-        return given(result_from_plain(from_json(result)), is_in_bytes=is_in_bytes)
+        return decode_stored_value(result_from_json(from_json(result)), wants_bytes=wants_bytes)
     except (ValueError, RecursionError) as error:
         raise ProtocolError(f"the server answered {result!r}, which is not a result") from error
 
 
-def _outcome_of_error(text: str, code: Code | None) -> Outcome:
+def _error_to_outcome(text: str, code: Code | None) -> Outcome:
     kind, _, reason = text.partition(" ")
     match kind.partition(":")[0]:
         case "REFUSED":
             return Refused(reason=reason, code=code)
         case "UNKNOWN":
             return Unknown(reason=reason, code=code)
-        case "ERR" if kind_of(text) is ErrorKind.TOO_LONG:
+        case "ERR" if classify_error(text) is ErrorKind.TOO_LONG:
             return Refused(reason="the value is too large: it exceeds this cluster's limit")
         case "ERR" | "NOAUTH" | "NOPERM":
             return Refused(reason=text)

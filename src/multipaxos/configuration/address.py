@@ -36,21 +36,21 @@ class Address:
         return f"{host}:{self.port}"
 
 
-def parse_address(text: str, key: str, *, may_be_all: bool = False) -> Address:
+def parse_address(text: str, key: str, *, allows_wildcard: bool = False) -> Address:
     """Parse the address in *text*, or raise a ConfigError that names *key*."""
     match = re.fullmatch(r"(?:\[(?P<six>[^\[\]]+)\]|(?P<host>[^:\[\]]+)):(?P<port>[0-9]+)", text)
     if match is None:
         raise ConfigError(f'{key} must be "host:port", or "[IPv6 address]:port", not {text!r}')
     host = match["six"] or match["host"]
-    if not (may_be_all and host in ("0.0.0.0", "::")):  # noqa: S104 - only if the user asks for it
-        host = _host(host, key, is_bracketed=match["six"] is not None)
+    if not (allows_wildcard and host in ("0.0.0.0", "::")):  # noqa: S104 - only if the user asks for it
+        host = _parse_host(host, key, is_bracketed=match["six"] is not None)
     digits = match["port"].lstrip("0")
     if not (1 <= len(digits) <= len(str(PORT_MAX)) and int(digits) <= PORT_MAX):
         raise ConfigError(f"{key} must end in a port from 1 to {PORT_MAX}, not {text!r}")
     return Address(host=host, port=int(digits))
 
 
-def _host(host: str, key: str, *, is_bracketed: bool) -> str:
+def _parse_host(host: str, key: str, *, is_bracketed: bool) -> str:
     try:
         address = ip_address(host)
     except ValueError:

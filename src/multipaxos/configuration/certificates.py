@@ -18,31 +18,36 @@ SERVER_DAYS = 820
 """Apple's systems refuse a server's certificate that lasts longer than 825 days."""
 
 CLOCK_MARGIN = timedelta(days=1)
-ALWAYS = datetime(1970, 1, 1, tzinfo=UTC), datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
+UNLIMITED_VALIDITY = (
+    datetime(1970, 1, 1, tzinfo=UTC),
+    datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC),
+)
 """The dates of a certificate that does not expire (RFC 5280, 4.1.2.5)."""
 
 
-class Pair(NamedTuple):
+class CertificateAndKey(NamedTuple):
     """A *certificate* and its private *key*, in PEM."""
 
     certificate: bytes
     key: bytes
 
 
-def make_ca(cluster: str) -> Pair:
+def make_ca(cluster: str) -> CertificateAndKey:
     """Return a new CA for *cluster*."""
-    return _ca(cluster, ec.generate_private_key(ec.SECP256R1()), days=CA_DAYS)
+    return _build_ca(cluster, ec.generate_private_key(ec.SECP256R1()), days=CA_DAYS)
 
 
-def derive_ca(cluster: str, seed: bytes) -> Pair:
+def derive_ca(cluster: str, seed: bytes) -> CertificateAndKey:
     """Return a CA that does not expire. Whoever knows the random *seed* gets the same CA."""
     # A number of 31 bytes is below the order of the curve.
     key = ec.derive_private_key(int.from_bytes(seed[:31]) + 1, ec.SECP256R1())
-    return _ca(cluster, key, days=None)
+    return _build_ca(cluster, key, days=None)
 
 
-def _ca(cluster: str, key: ec.EllipticCurvePrivateKey, *, days: int | None) -> Pair:
-    name = _name(f"multipaxos CA of {cluster}")
+def _build_ca(
+    cluster: str, key: ec.EllipticCurvePrivateKey, *, days: int | None
+) -> CertificateAndKey:
+    name = _common_name(f"multipaxos CA of {cluster}")
     usage = x509.KeyUsage(
         key_cert_sign=True,
         crl_sign=True,
@@ -54,16 +59,18 @@ def _ca(cluster: str, key: ec.EllipticCurvePrivateKey, *, days: int | None) -> P
         encipher_only=False,
         decipher_only=False,
     )
-    draft = (
-        _draft(name, key, days=days)
+    builder = (
+        _certificate_builder(name, key, days=days)
         .issuer_name(name)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(usage, critical=True)
     )
-    return _pair(draft.sign(key, hashes.SHA256()), key)
+    return _to_pem(builder.sign(key, hashes.SHA256()), key)
 
 
-def issue(ca: Pair, uid: str, hosts: Sequence[str], *, expires: bool = True) -> Pair:
+def issue(
+    ca: CertificateAndKey, uid: str, hosts: Sequence[str], *, expires: bool = True
+) -> CertificateAndKey:
     """Return a certificate for the server *uid* at *hosts*. Raises ValueError if *ca* is unfit."""
     ca_certificate = x509.load_pem_x509_certificate(ca.certificate)
     ca_key = serialization.load_pem_private_key(ca.key, password=None)
@@ -77,55 +84,61 @@ def issue(ca: Pair, uid: str, hosts: Sequence[str], *, expires: bool = True) -> 
     # Commands on the host show it too, if the servers ask for client certificates.
     uses = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     names = dict.fromkeys(map(_host_name, hosts))
-    draft = (
-        _draft(_name(f"multipaxos server {uid}"), key, days=SERVER_DAYS if expires else None)
+    builder = (
+        _certificate_builder(
+            _common_name(f"multipaxos server {uid}"), key, days=SERVER_DAYS if expires else None
+        )
         .issuer_name(ca_certificate.subject)
         .add_extension(issuer, critical=False)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(x509.ExtendedKeyUsage(uses), critical=False)
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
     )
-    return _pair(draft.sign(ca_key, hashes.SHA256()), key)
+    return _to_pem(builder.sign(ca_key, hashes.SHA256()), key)
 
 
 def hosts_of(certificate: x509.Certificate) -> list[str]:
     """Return the names and addresses that *certificate* is for."""
     values = (extension.value for extension in certificate.extensions)
-    lists = (each for each in values if isinstance(each, x509.SubjectAlternativeName))
-    return [str(name.value) for names in lists for name in names]
+    name_lists = (value for value in values if isinstance(value, x509.SubjectAlternativeName))
+    return [str(name.value) for names in name_lists for name in names]
 
 
 def why_untrusted(certificate: Path, key: Path, *, ca: Path, host: str) -> str | None:
     """Say why a client that trusts *ca* would refuse *certificate* at *host*, if it would."""
-    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     try:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(certificate, key)
-        server = context.wrap_bio(there, back, server_side=True)
-        client = ssl.create_default_context(cafile=ca).wrap_bio(back, there, server_hostname=host)
-        for end in (client, server, client):
+        server = context.wrap_bio(to_server, to_client, server_side=True)
+        client = ssl.create_default_context(cafile=ca).wrap_bio(
+            to_client, to_server, server_hostname=host
+        )
+        for side in (client, server, client):
             with suppress(ssl.SSLWantReadError):
-                end.do_handshake()
+                side.do_handshake()
     except ssl.SSLError as error:
         return str(getattr(error, "verify_message", error)).removesuffix(".")
     return None
 
 
-def _draft(
+def _certificate_builder(
     name: x509.Name, key: ec.EllipticCurvePrivateKey, *, days: int | None
 ) -> x509.CertificateBuilder:
     now, public = datetime.now(UTC), key.public_key()
-    begins, ends = ALWAYS if days is None else (now - CLOCK_MARGIN, now + timedelta(days=days))
+    not_before, not_after = (
+        UNLIMITED_VALIDITY if days is None else (now - CLOCK_MARGIN, now + timedelta(days=days))
+    )
     return x509.CertificateBuilder(
         subject_name=name,
         public_key=public,
         serial_number=x509.random_serial_number(),
-        not_valid_before=begins,
-        not_valid_after=ends,
+        not_valid_before=not_before,
+        not_valid_after=not_after,
     ).add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
 
 
-def _name(text: str) -> x509.Name:
+def _common_name(text: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text)])
 
 
@@ -136,7 +149,7 @@ def _host_name(host: str) -> x509.GeneralName:
         return x509.DNSName(host.removesuffix("."))
 
 
-def _pair(certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> Pair:
-    pem, plain = serialization.Encoding.PEM, serialization.NoEncryption()
-    private = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, plain)
-    return Pair(certificate.public_bytes(pem), private)
+def _to_pem(certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> CertificateAndKey:
+    pem, unencrypted = serialization.Encoding.PEM, serialization.NoEncryption()
+    private = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, unencrypted)
+    return CertificateAndKey(certificate.public_bytes(pem), private)

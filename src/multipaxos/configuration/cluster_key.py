@@ -18,12 +18,12 @@ from typing import TypeAlias
 
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.private_file import read_private
-from multipaxos.text_file import decoded
+from multipaxos.text_file import text_reader
 
 KEY_BYTES = 32
-NAME_BYTES = 4
+FINGERPRINT_BYTES = 4
 KEY_FILE_BYTES_MAX = 65_536
-UNSEALED = "unsealed"
+UNENCRYPTED = "unsealed"
 _ADVICE = "Each server needs a copy. 'multipaxos keygen --help' says how to change the key."
 RETIRED_MAX = 8
 """How many earlier keys a file remembers."""
@@ -36,24 +36,24 @@ class ClusterKey:
     secret: bytes = field(repr=False)
 
     @cached_property
-    def name(self) -> str:
+    def fingerprint(self) -> str:
         """The key's fingerprint, used in logs and on the wire. It does not reveal the key."""
-        return sha256(b"cluster key " + self.secret).hexdigest()[: 2 * NAME_BYTES]
+        return sha256(b"cluster key " + self.secret).hexdigest()[: 2 * FINGERPRINT_BYTES]
 
     @property
-    def for_bulletins(self) -> bytes:
+    def removal_notice_secret(self) -> bytes:
         """The secret that signs bulletins. It does not reveal the key."""
         return sha256(b"bulletin key " + self.secret).digest()
 
 
-Keys: TypeAlias = tuple[ClusterKey | None, ...]
+ClusterKeys: TypeAlias = tuple[ClusterKey | None, ...]
 """The valid keys, newest last; None allows messages without a seal."""
-NO_KEY: Keys = (None,)
+NO_KEY: ClusterKeys = (None,)
 
 
-def names_of(keys: Keys) -> list[str]:
+def fingerprints_of(keys: ClusterKeys) -> list[str]:
     """Return the names of *keys*, with UNSEALED for None."""
-    return [UNSEALED if each is None else each.name for each in keys]
+    return [UNENCRYPTED if cluster_key is None else cluster_key.fingerprint for cluster_key in keys]
 
 
 def make_key() -> ClusterKey:
@@ -61,45 +61,47 @@ def make_key() -> ClusterKey:
     return ClusterKey(secrets.token_bytes(KEY_BYTES))
 
 
-def read_keys(path: Path, key: str = "cluster_key_file") -> Keys:
+def read_keys(path: Path, setting: str = "cluster_key_file") -> ClusterKeys:
     """
-    Return the keys in the file *path*, or raise a ConfigError that names the setting *key*.
+    Return the keys in the file *path*, or raise a ConfigError that names the setting *setting*.
 
     Error messages never include the file's contents.
     """
-    text = _text_in(path, key)
+    text = _read_key_file(path, setting)
     keys: dict[ClusterKey | None, None] = {}
     for number, line in enumerate(text.splitlines(), 1):
-        word = line.partition("#")[0].strip()
-        if re.fullmatch(f"[0-9A-Fa-f]{{{2 * KEY_BYTES}}}", word):
-            keys[ClusterKey(bytes.fromhex(word))] = None
-        elif word == UNSEALED and not keys:
+        token = line.partition("#")[0].strip()
+        if re.fullmatch(f"[0-9A-Fa-f]{{{2 * KEY_BYTES}}}", token):
+            keys[ClusterKey(bytes.fromhex(token))] = None
+        elif token == UNENCRYPTED and not keys:
             keys[None] = None
-        elif word:
+        elif token:
             raise ConfigError(
-                f"{key}: line {number} of {path} is not a key: copy the whole file as 'multipaxos "
+                f"{setting}: line {number} of {path} is not a key: copy the whole file as 'multipaxos "
                 "keygen' wrote it"
             )
     if not keys.keys() - {None}:
-        raise ConfigError(f"{key}: {path} holds no key: make one with 'multipaxos keygen'")
+        raise ConfigError(f"{setting}: {path} holds no key: make one with 'multipaxos keygen'")
     return tuple(keys)
 
 
-def read_retired(path: Path, key: str = "cluster_key_file") -> tuple[bytes, ...]:
+def read_retired(path: Path, setting: str = "cluster_key_file") -> tuple[bytes, ...]:
     """Return the bulletins' secrets of the earlier keys in the file *path*, the newest last."""
-    found = re.findall(rf"(?m)^# retired ([0-9a-f]{{{2 * KEY_BYTES}}})\b", _text_in(path, key))
-    return tuple(map(bytes.fromhex, found[-RETIRED_MAX:]))
+    hex_secrets = re.findall(
+        rf"(?m)^# retired ([0-9a-f]{{{2 * KEY_BYTES}}})\b", _read_key_file(path, setting)
+    )
+    return tuple(map(bytes.fromhex, hex_secrets[-RETIRED_MAX:]))
 
 
-def _text_in(path: Path, key: str) -> str:
-    content = read_private(path, key, bytes_max=KEY_FILE_BYTES_MAX)
+def _read_key_file(path: Path, setting: str) -> str:
+    content = read_private(path, setting, bytes_max=KEY_FILE_BYTES_MAX)
     try:
-        return decoded(content).read()
+        return text_reader(content).read()
     except UnicodeDecodeError as error:
-        raise ConfigError(f"{key}: {path} is damaged or cut off") from error
+        raise ConfigError(f"{setting}: {path} is damaged or cut off") from error
 
 
-def written(
+def format_key_file(
     keys: Sequence[ClusterKey | None], retired: Sequence[bytes] = (), *, advice: str = _ADVICE
 ) -> str:
     """Return the text of a file with *keys*, and the bulletins' secrets of the *retired* ones."""
@@ -108,9 +110,9 @@ def written(
         f"# {advice}",
     ]
     lines += [f"# retired {secret.hex()}" for secret in retired[-RETIRED_MAX:]]
-    for each in keys:
-        if each is None:
-            lines.append(f"{UNSEALED}  # for now, messages without a seal count, too")
+    for cluster_key in keys:
+        if cluster_key is None:
+            lines.append(f"{UNENCRYPTED}  # for now, messages without a seal count, too")
         else:
-            lines.append(f"{each.secret.hex()}  # key {each.name}")
+            lines.append(f"{cluster_key.secret.hex()}  # key {cluster_key.fingerprint}")
     return "\n".join(lines) + "\n"

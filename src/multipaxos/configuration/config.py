@@ -47,7 +47,12 @@ from multipaxos.configuration.limits import (
     is_uid,
 )
 from multipaxos.configuration.password import read_password
-from multipaxos.configuration.patroni import PatroniSection, is_yaml, section_in, texts_in
+from multipaxos.configuration.patroni import (
+    PatroniSection,
+    is_yaml,
+    read_yaml_directory,
+    section_from_yaml,
+)
 from multipaxos.configuration.server_defaults import ServerDefaults, read_defaults
 from multipaxos.configuration.tls_files import TlsFiles, read_tls
 from multipaxos.configuration.toml_values import (
@@ -58,7 +63,7 @@ from multipaxos.configuration.toml_values import (
     read_seconds,
     read_table,
 )
-from multipaxos.configuration.users import check_name
+from multipaxos.configuration.users import check_user_name
 from multipaxos.machines.texts.sizes import VALUE_LIMIT_DEFAULT
 from multipaxos.text_file import TextFileError, read_text, user_path
 
@@ -83,8 +88,8 @@ class ServerConfig:
     @property
     def addresses(self) -> dict[str, Address]:
         """The addresses that it has, by their keys."""
-        named = {"peer": self.peer, "client": self.client, "metrics": self.metrics}
-        return {key: address for key, address in named.items() if address is not None}
+        by_key = {"peer": self.peer, "client": self.client, "metrics": self.metrics}
+        return {key: address for key, address in by_key.items() if address is not None}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -124,8 +129,8 @@ class Config:
         try:
             return self.servers[uid]
         except KeyError:
-            known = ", ".join(self.servers)
-            raise ConfigError(f"the cluster has no server {uid!r}, only {known}") from None
+            uids = ", ".join(self.servers)
+            raise ConfigError(f"the cluster has no server {uid!r}, only {uids}") from None
 
     def membership(self, uid: str) -> Membership:
         """Return the cluster as its server *uid* sees it."""
@@ -153,10 +158,10 @@ def built_in_config(
         servers={
             uid: ServerConfig(
                 uid=uid,
-                peer=Address(host="127.0.0.1", port=peer_port + place),
-                client=Address(host="127.0.0.1", port=client_port + place),
+                peer=Address(host="127.0.0.1", port=peer_port + index),
+                client=Address(host="127.0.0.1", port=client_port + index),
             )
-            for place, uid in enumerate("ABCDEFGHI"[:servers])
+            for index, uid in enumerate("ABCDEFGHI"[:servers])
         },
         settings=settings or Settings(),
     )
@@ -178,28 +183,36 @@ def load_config(path: Path | str, *, reads_password: bool = True) -> Config:
 def load_servers_or_hosts(path: Path | str, *, reads_password: bool) -> Config:
     """Like :func:`load_config`, but also take a section of Patroni that has only *hosts*."""
     file = user_path(path)
-    with _errors_named(path):
-        if not (texts := texts_in(file)):
-            texts = [read_text(file)]
+    with _errors_with_path(path):
+        if not (contents := read_yaml_directory(file)):
+            contents = [read_text(file)]
             try:
-                return read_config(tomllib.loads(texts[0]), file, reads_password=reads_password)
+                return read_config(tomllib.loads(contents[0]), file, reads_password=reads_password)
             except tomllib.TOMLDecodeError:
-                if not is_yaml(file, texts[0]):
+                if not is_yaml(file, contents[0]):
                     raise
-        return config_of(section_in(*texts), file, reads_password=reads_password)
+        return config_from_patroni(
+            section_from_yaml(*contents), file, reads_password=reads_password
+        )
 
 
-def config_of(section: PatroniSection, path: Path | None, *, reads_password: bool) -> Config:
+def config_from_patroni(
+    section: PatroniSection, path: Path | None, *, reads_password: bool
+) -> Config:
     """Return the cluster that *section* of the file *path* describes; no servers for *hosts*."""
-    reads = reads_password and section.password is None
+    reads_password_file = reads_password and section.password is None
     if section.hosts is not None:
         config = Config(cluster="patroni", servers={}, path=path)
     elif section.config_file is not None:
         file = user_path(section.config_file)
-        with _errors_named(section.config_file):
-            config = read_config(tomllib.loads(read_text(file)), file, reads_password=reads)
+        with _errors_with_path(section.config_file):
+            config = read_config(
+                tomllib.loads(read_text(file)), file, reads_password=reads_password_file
+            )
     else:
-        config = read_config(section.document, Path.cwd() / "patroni.yml", reads_password=reads)
+        config = read_config(
+            section.document, Path.cwd() / "patroni.yml", reads_password=reads_password_file
+        )
         config = replace(config, path=path)
     password = section.password or config.client_password
     user = section.user or config.client_user
@@ -207,7 +220,7 @@ def config_of(section: PatroniSection, path: Path | None, *, reads_password: boo
 
 
 @contextmanager
-def _errors_named(path: Path | str) -> Iterator[None]:
+def _errors_with_path(path: Path | str) -> Iterator[None]:
     try:
         yield
     except OSError as error:
@@ -237,7 +250,7 @@ def read_config(document: Mapping[str, object], path: Path, *, reads_password: b
         history_max=read_integer(
             history.get("links_max", HISTORY_MAX), "history.links_max", minimum=0
         ),
-        client_password=_read_password(document, path.parent, reads=reads_password),
+        client_password=_read_password(document, path.parent, reads_password_file=reads_password),
         value_bytes_max=read_integer(
             limits.get("value_bytes_max", VALUE_LIMIT_DEFAULT),
             "limits.value_bytes_max",
@@ -248,14 +261,14 @@ def read_config(document: Mapping[str, object], path: Path, *, reads_password: b
         cluster_key_file=read_path(document, "cluster_key_file", path.parent, "cluster.key"),
         tls=read_tls(document, path.parent),
         users_file=read_path(document, "users_file", path.parent, "users.toml"),
-        client_user=None if user is None else check_name(user, "client_user"),
+        client_user=None if user is None else check_user_name(user, "client_user"),
         hold_version=read_boolean(document.get("hold_version", False), "hold_version"),
         options=read_defaults(document, path.parent),
         path=path,
     )
 
 
-def tables_of(servers: Iterable[ServerConfig]) -> str:
+def format_server_tables(servers: Iterable[ServerConfig]) -> str:
     """Return the tables that list *servers* in a configuration."""
     lines = []
     for server in servers:
@@ -264,10 +277,12 @@ def tables_of(servers: Iterable[ServerConfig]) -> str:
     return "".join(lines)
 
 
-def _read_password(document: Mapping[str, object], directory: Path, *, reads: bool) -> str | None:
+def _read_password(
+    document: Mapping[str, object], directory: Path, *, reads_password_file: bool
+) -> str | None:
     key = "client_password_file"
     path = read_path(document, key, directory, "password")
-    return read_password(path, key) if path is not None and reads else None
+    return read_password(path, key) if path is not None and reads_password_file else None
 
 
 def _read_cluster(document: Mapping[str, object]) -> str:
@@ -289,8 +304,8 @@ def _read_servers(document: Mapping[str, object]) -> Mapping[str, ServerConfig]:
             "write one table [servers.A] for each"
         )
     servers = {uid: _read_server(uid, table) for uid, table in tables.items()}
-    _refuse_shared(servers)
-    _refuse_mixed(servers)
+    _refuse_duplicate_addresses(servers)
+    _refuse_mixed_ip_versions(servers)
     return servers
 
 
@@ -318,7 +333,7 @@ def _read_address(table: Mapping[str, object], name: str, uid: str) -> Address:
     return parse_address(text, key)
 
 
-def _refuse_mixed(servers: Mapping[str, ServerConfig]) -> None:
+def _refuse_mixed_ip_versions(servers: Mapping[str, ServerConfig]) -> None:
     versions: dict[int, str] = {}
     for uid, server in servers.items():
         with suppress(ValueError):  # A host name may have addresses of both versions.
@@ -330,15 +345,15 @@ def _refuse_mixed(servers: Mapping[str, ServerConfig]) -> None:
         )
 
 
-def _refuse_shared(servers: Mapping[str, ServerConfig]) -> None:
+def _refuse_duplicate_addresses(servers: Mapping[str, ServerConfig]) -> None:
     # A peer address also accepts TCP, so it cannot double as a client address.
-    key_of: dict[Address, str] = {}
+    key_by_address: dict[Address, str] = {}
     for uid, server in servers.items():
         for key, address in server.addresses.items():
-            ours = f"servers.{uid}.{key}"
-            if key_of.setdefault(address, ours) != ours:
+            full_key = f"servers.{uid}.{key}"
+            if key_by_address.setdefault(address, full_key) != full_key:
                 raise ConfigError(
-                    f"{key_of[address]} and {ours} are both {address}: every address may be used "
+                    f"{key_by_address[address]} and {full_key} are both {address}: every address may be used "
                     "only once"
                 )
 
@@ -348,18 +363,18 @@ def _refuse_shared(servers: Mapping[str, ServerConfig]) -> None:
 
 def read_settings_table(table: object) -> Settings:
     """Return the settings in the table ``[settings]``, or raise ConfigError."""
-    known = {known_field.name: known_field.type for known_field in fields(Settings)}
+    field_types = {setting.name: setting.type for setting in fields(Settings)}
 
     numbers = {
-        name: _setting(known[name], name)(value, f"settings.{name}")
-        for name, value in read_table(table, "settings", tuple(known)).items()
+        name: _setting_parser(field_types[name], name)(value, f"settings.{name}")
+        for name, value in read_table(table, "settings", tuple(field_types)).items()
     }
     settings = Settings(**numbers)  # type: ignore[arg-type]
     _check_settings(settings)
     return settings
 
 
-def _setting(kind: object, name: str) -> Callable[[object, str], float]:
+def _setting_parser(kind: object, name: str) -> Callable[[object, str], float]:
     """Return the parser for the setting *name*, whose type is *kind*."""
     if kind is int:
         return partial(read_integer, minimum=1)

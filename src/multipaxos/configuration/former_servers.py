@@ -17,8 +17,8 @@ HEADING = (
     "# The peer addresses of former servers. After a recovery or a restore, the servers keep\n"
     "# telling these to stop. Delete the line of a host that can never come back.\n"
 )
-MARK = "last seen serving"
-UNKNOWN = "unknown"
+LAST_SEEN_MARKER = "last seen serving"
+UNKNOWN_ORIGIN = "unknown"
 """Stands for the origin of a server that ran, but did not tell its status."""
 
 FormerServers: TypeAlias = Mapping[Address, str]
@@ -39,16 +39,16 @@ def read_former_servers(config_path: Path) -> FormerServers:
         raise ConfigError(f"cannot read {path}: {error}") from error
     former = {}
     for line in lines:
-        word, _, comment = line.partition("#")
-        if word.strip():
-            address = parse_address(word.strip(), f"each line of {path}")
-            former[address] = comment.partition(MARK)[2].strip()
+        entry, _, comment = line.partition("#")
+        if entry.strip():
+            address = parse_address(entry.strip(), f"each line of {path}")
+            former[address] = comment.partition(LAST_SEEN_MARKER)[2].strip()
     return former
 
 
-def written(former: FormerServers) -> str:
+def format_former_servers(former: FormerServers) -> str:
     """Return the text of a list of the *former* servers."""
     return HEADING + "".join(
-        f"{address}  # {MARK} {origin}\n" if origin else f"{address}\n"
+        f"{address}  # {LAST_SEEN_MARKER} {origin}\n" if origin else f"{address}\n"
         for address, origin in former.items()
     )

@@ -4,43 +4,43 @@ from pathlib import Path
 
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.private_file import read_private
-from multipaxos.text_file import decoded
+from multipaxos.text_file import text_reader
 
 PASSWORD_BYTES_MAX = 512
 FILE_BYTES_MAX = 4096
-BLANKS = " \t\r\n"
+WHITESPACE = " \t\r\n"
 
 
-class _Padded(str):
+class _PaddedPassword(str):
     """A password that has blanks beside it in its file, as *line* shows."""
 
     __slots__ = ("line",)
     line: str
 
 
-def spellings(password: str) -> tuple[str, ...]:
+def whitespace_variants(password: str) -> tuple[str, ...]:
     """
     Return *password* without the blanks beside it, and with them if it has any.
 
     They count in release 0.2.0, but not in 0.3.0. So servers accept both, and clients offer both.
     """
-    line = password.line if isinstance(password, _Padded) else password
-    return tuple(dict.fromkeys([line.strip(BLANKS) or line, line]))
+    line = password.line if isinstance(password, _PaddedPassword) else password
+    return tuple(dict.fromkeys([line.strip(WHITESPACE) or line, line]))
 
 
 def read_password(path: Path, key: str) -> str:
     """
     Return the single line of the file *path*, or raise a ConfigError that names *key*.
 
-    Blank lines, and spaces and tabs around the password, are ignored, but see :func:`spellings`.
+    Blank lines, and spaces and tabs around the password, are ignored, but see :func:`whitespace_variants`.
     Error messages never include the file's contents.
     """
     content = read_private(path, key, bytes_max=FILE_BYTES_MAX + 1)
     try:
-        text = decoded(content)
+        text = text_reader(content)
         text.reconfigure(newline="")
         line = text.read().removesuffix("\n").removesuffix("\r")
-        password = line.strip(BLANKS)
+        password = line.strip(WHITESPACE)
         size = len(password.encode())
     except UnicodeError:
         raise ConfigError(f"{key}: {path} is not UTF-8") from None
@@ -50,6 +50,6 @@ def read_password(path: Path, key: str) -> str:
         raise ConfigError(f"{key}: {path} is empty: it must hold the password on one line")
     if line == password or "\n" in line:
         return password
-    padded = _Padded(password)
+    padded = _PaddedPassword(password)
     padded.line = line
     return padded

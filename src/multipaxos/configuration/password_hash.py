@@ -26,22 +26,22 @@ def hash_password(password: str, *, cost: int = COST) -> str:
     """Return a hash of *password* with a new salt."""
     salt = secrets.token_bytes(SALT_BYTES)
     parts = salt, _scrypt(password.encode(), salt, cost)
-    written = "$".join(b64encode(part).decode().rstrip("=") for part in parts)
-    return f"$scrypt$ln={cost},r=8,p=1${written}"
+    encoded = "$".join(b64encode(part).decode().rstrip("=") for part in parts)
+    return f"$scrypt$ln={cost},r=8,p=1${encoded}"
 
 
 def is_hash(text: str) -> bool:
-    """Tell whether *text* is a hash that :func:`matches` can check."""
-    found = _HASH.fullmatch(text)
-    return found is not None and int(found[1]) <= COST_MAX
+    """Tell whether *text* is a hash that :func:`verify_password` can check."""
+    match = _HASH.fullmatch(text)
+    return match is not None and int(match[1]) <= COST_MAX
 
 
-def matches(password: bytes, hashed: str) -> bool:
+def verify_password(password: bytes, hashed: str) -> bool:
     """Tell whether *hashed* is a hash of *password*. Other threads run meanwhile."""
-    found = _HASH.fullmatch(hashed)
-    assert found is not None, "hashes are checked when their file is read"
-    salt, wanted = (b64decode(part + "==") for part in found.groups()[1:])
-    return compare_digest(_scrypt(password, salt, int(found[1])), wanted)
+    match = _HASH.fullmatch(hashed)
+    assert match is not None, "hashes are checked when their file is read"
+    salt, expected = (b64decode(part + "==") for part in match.groups()[1:])
+    return compare_digest(_scrypt(password, salt, int(match[1])), expected)
 
 
 def _scrypt(password: bytes, salt: bytes, cost: int) -> bytes:

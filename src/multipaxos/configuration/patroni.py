@@ -10,16 +10,16 @@ from typing import Any
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.limits import TOP_KEYS
 from multipaxos.configuration.toml_values import read_table
-from multipaxos.configuration.users import check_name
+from multipaxos.configuration.users import check_user_name
 from multipaxos.text_file import read_text, user_path
 
 SUFFIXES = (".yml", ".yaml")
-PLACES = ("hosts", "servers", "config")
+SERVER_SOURCE_KEYS = ("hosts", "servers", "config")
 """The three ways to say where the servers are."""
 TLS_FILES = {"cacert": "ca_file", "cert": "certificate_file", "key": "key_file"}
 """Patroni's names for a client's files, and ours."""
-TEXTS = ("config", "data_dir", "server", "user", "password", *TLS_FILES)
-PATRONIS = ("namespace", "name", "scope", "loop_wait", "patronictl", "ttl", "retry_timeout")
+STRING_KEYS = ("config", "data_dir", "server", "user", "password", *TLS_FILES)
+PATRONI_KEYS = ("namespace", "name", "scope", "loop_wait", "patronictl", "ttl", "retry_timeout")
 """Patroni copies these keys into the section."""
 
 
@@ -43,27 +43,31 @@ class PatroniSection:
 
 def parse_section(section: object) -> PatroniSection:
     """Return what *section* says; ConfigError says what is wrong with it."""
-    if not isinstance(section, Mapping) or sum(place in section for place in PLACES) != 1:
-        raise ConfigError(f"the section needs exactly one of {', '.join(PLACES)}")
-    own = {key: value for key, value in section.items() if key not in PATRONIS}
-    read_table(own, "", ("hosts", *TEXTS, *(TOP_KEYS if "servers" in own else ())))
-    for key in TEXTS:
-        if key in own and not (isinstance(own[key], str) and own[key]):
+    if not isinstance(section, Mapping) or sum(key in section for key in SERVER_SOURCE_KEYS) != 1:
+        raise ConfigError(f"the section needs exactly one of {', '.join(SERVER_SOURCE_KEYS)}")
+    options = {key: value for key, value in section.items() if key not in PATRONI_KEYS}
+    read_table(options, "", ("hosts", *STRING_KEYS, *(TOP_KEYS if "servers" in options else ())))
+    for key in STRING_KEYS:
+        if key in options and not (isinstance(options[key], str) and options[key]):
             raise ConfigError(f"{key} must be a text: put it in quotes")
-    if "hosts" in own and "data_dir" in own:
+    if "hosts" in options and "data_dir" in options:
         raise ConfigError("data_dir runs a server here, which needs servers or config, not hosts")
-    if "server" in own and "data_dir" not in own:
+    if "server" in options and "data_dir" not in options:
         raise ConfigError("server needs data_dir, the directory for its state")
     # As in TOML, all keys become texts.
-    document = json.loads(json.dumps({k: own[k] for k in own if k not in TEXTS}, default=str))
+    document = json.loads(
+        json.dumps({k: options[k] for k in options if k not in STRING_KEYS}, default=str)
+    )
     return PatroniSection(
-        hosts=_read_hosts(own["hosts"]) if "hosts" in own else None,
-        config_file=own.get("config"),
+        hosts=_read_hosts(options["hosts"]) if "hosts" in options else None,
+        config_file=options.get("config"),
         document={"cluster": "patroni", **document},
-        user=check_name(own["user"], "user") if "user" in own else None,
-        password=own.get("password"),
-        tls_files={ours: user_path(own[key]) for key, ours in TLS_FILES.items() if key in own},
-        directory=user_path(own["data_dir"]) if "data_dir" in own else None,
+        user=check_user_name(options["user"], "user") if "user" in options else None,
+        password=options.get("password"),
+        tls_files={
+            setting: user_path(options[key]) for key, setting in TLS_FILES.items() if key in options
+        },
+        directory=user_path(options["data_dir"]) if "data_dir" in options else None,
     )
 
 
@@ -78,20 +82,20 @@ def is_yaml(path: Path, text: str) -> bool:
     return path.suffix in SUFFIXES or re.search(r"(?m)^multipaxos *:", text) is not None
 
 
-def texts_in(directory: Path) -> list[str]:
+def read_yaml_directory(directory: Path) -> list[str]:
     """Return the content of the files that Patroni reads if it is given *directory*, in order."""
     files = sorted(directory.iterdir()) if directory.is_dir() else []
     return [read_text(file) for file in files if file.suffix in SUFFIXES and file.is_file()]
 
 
-def section_in(*texts: str) -> PatroniSection:
+def section_from_yaml(*contents: str) -> PatroniSection:
     """Return the section in Patroni's files, given as *texts*. Later ones override earlier ones."""
     import yaml  # noqa: PLC0415 - the client alone does not depend on it
 
     merged: Any = {}
-    for text in texts:
+    for text in contents:
         try:
-            merged = _patched(merged, yaml.safe_load(text))
+            merged = _deep_merge(merged, yaml.safe_load(text))
         except (yaml.YAMLError, ValueError) as error:
             # The error's own text would show the line, which may hold a password.
             mark = getattr(error, "problem_mark", None)
@@ -102,8 +106,8 @@ def section_in(*texts: str) -> PatroniSection:
     return parse_section(merged["multipaxos"])
 
 
-def _patched(old: object, new: object) -> object:
+def _deep_merge(old: object, new: object) -> object:
     if not (isinstance(old, dict) and isinstance(new, dict)):
         return new
-    both = old | {key: _patched(old.get(key), value) for key, value in new.items()}
-    return {key: value for key, value in both.items() if value is not None}
+    merged = old | {key: _deep_merge(old.get(key), value) for key, value in new.items()}
+    return {key: value for key, value in merged.items() if value is not None}

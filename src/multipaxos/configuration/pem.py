@@ -23,17 +23,19 @@ def read_certificates(path: Path) -> list[Certificate]:
         raise ConfigError(f"the file {path} holds no certificate in PEM") from error
 
 
-def read_pair(certificate_file: Path, key_file: Path) -> tuple[list[Certificate], PrivateKeyTypes]:
+def read_certificate_and_key(
+    certificate_file: Path, key_file: Path
+) -> tuple[list[Certificate], PrivateKeyTypes]:
     """Return a certificate chain and its key; ConfigError if they do not match."""
     certificates = read_certificates(certificate_file)
     key = _read_key(key_file)
     try:
-        fits = key.public_key() == certificates[0].public_key()
+        matches = key.public_key() == certificates[0].public_key()
     except (ValueError, UnsupportedAlgorithm) as error:
         raise ConfigError(
             f"the file {certificate_file} has a key of an unknown kind: {error}"
         ) from error
-    if not fits:
+    if not matches:
         raise ConfigError(
             f"the key in {key_file} does not fit the certificate in {certificate_file}"
         )

@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 from multipaxos.configuration.address import ConfigError
-from multipaxos.configuration.advice import quoted
+from multipaxos.configuration.advice import shell_quote
 
 
 def read_private(path: Path, key: str, *, bytes_max: int) -> bytes:
@@ -34,5 +34,5 @@ def check_private(path: Path, mode: int) -> None:
     if mode & stat.S_IRWXO and sys.platform != "win32":
         raise ConfigError(
             f"every user of this machine can access {path}: restrict it with "
-            f"chmod o= {quoted(path)}"
+            f"chmod o= {shell_quote(path)}"
         )

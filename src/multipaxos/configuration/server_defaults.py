@@ -28,10 +28,10 @@ class ServerDefaults:
 
 def read_defaults(document: Mapping[str, object], directory: Path) -> ServerDefaults:
     """Return the table ``[options]`` of *document*, whose paths are relative to *directory*."""
-    known = [field.name for field in fields(ServerDefaults)]
-    table = read_table(document.get("options", {}), "options", known)
+    known_keys = [field.name for field in fields(ServerDefaults)]
+    table = read_table(document.get("options", {}), "options", known_keys)
 
-    def text(key: str, *choices: str) -> str | None:
+    def read_string(key: str, *choices: str) -> str | None:
         value = table.get(key)
         if value is None or (isinstance(value, str) and value in (choices or [value])):
             return value
@@ -41,16 +41,16 @@ def read_defaults(document: Mapping[str, object], directory: Path) -> ServerDefa
 
     return ServerDefaults(
         state_dir=read_path(table, "options.state_dir", directory, "/var/lib/multipaxos"),
-        state_machine=text("state_machine"),
+        state_machine=read_string("state_machine"),
         elect_master=read_boolean(table.get("elect_master", False), "options.elect_master"),
         quiet=read_boolean(table.get("quiet", False), "options.quiet"),
-        log_format=text("log_format", *LOG_FORMATS),
-        transport=text("transport", *TRANSPORTS),
-        listen=_numeric(text("listen")),
+        log_format=read_string("log_format", *LOG_FORMATS),
+        transport=read_string("transport", *TRANSPORTS),
+        listen=_numeric_address(read_string("listen")),
     )
 
 
-def _numeric(host: str | None) -> str | None:
+def _numeric_address(host: str | None) -> str | None:
     with suppress(ValueError):
         return None if host is None else str(ip_address(host))
     raise ConfigError(f"options.listen must be a numeric address, or 0.0.0.0 for all, not {host!r}")

@@ -33,16 +33,18 @@ class TlsFiles:
         paths: dict[str, Any] = {key: path.absolute() for key, path in self._paths().items()}
         return replace(self, **paths)
 
-    def of_server_for_client(self) -> Self:
+    def for_local_client(self) -> Self:
         """Return these files of a server, without a certificate that is unreadable and optional."""
-        own = filter(None, (self.certificate_file, self.key_file))
-        if self.client_ca_file is None and not all(os.access(path, os.R_OK) for path in own):
+        identity_files = filter(None, (self.certificate_file, self.key_file))
+        if self.client_ca_file is None and not all(
+            os.access(path, os.R_OK) for path in identity_files
+        ):
             return replace(self, certificate_file=None, key_file=None)
         return self
 
-    def stamp(self) -> tuple[tuple[int, ...] | None, ...]:
+    def file_signatures(self) -> tuple[tuple[int, ...] | None, ...]:
         """Return metadata of the files that reveals a change without reading them."""
-        return tuple(_stamp(path) for path in self._paths().values())
+        return tuple(_file_signature(path) for path in self._paths().values())
 
     def _paths(self) -> dict[str, Path]:
         return {key: path for key in KEYS if isinstance(path := getattr(self, key), Path)}
@@ -65,9 +67,9 @@ def read_tls(document: Mapping[str, object], directory: Path) -> TlsFiles | None
     return TlsFiles(**files, https=is_https)
 
 
-def _stamp(path: Path) -> tuple[int, ...] | None:
+def _file_signature(path: Path) -> tuple[int, ...] | None:
     try:
-        found = path.stat()
+        status = path.stat()
     except OSError:
         return None
-    return found.st_mtime_ns, found.st_ctime_ns, found.st_size, found.st_ino
+    return status.st_mtime_ns, status.st_ctime_ns, status.st_size, status.st_ino

@@ -11,25 +11,29 @@ RATE_ERROR_LIMIT = 0.5
 """At this clock error, a master could trust only a third of its lease."""
 
 
-def read_table(value: object, key: str, known: Sequence[str] | None = None) -> Mapping[str, object]:
-    """Return *value*, the table *key*, which may have only the *known* keys if there are any."""
+def read_table(
+    value: object, key: str, known_keys: Sequence[str] | None = None
+) -> Mapping[str, object]:
+    """Return *value*, the table *key*, which may have only the *known_keys* keys if there are any."""
     if not isinstance(value, dict):
         raise ConfigError(f"[{key}] must be a table, not {value!r}")
     for name in value:
-        if known is not None and name not in known:
-            whole = f"{key}.{name}" if key else name
-            raise ConfigError(f"{whole} is not a known key; the keys are {', '.join(known)}")
+        if known_keys is not None and name not in known_keys:
+            full_key = f"{key}.{name}" if key else name
+            raise ConfigError(
+                f"{full_key} is not a known key; the keys are {', '.join(known_keys)}"
+            )
     return value
 
 
 def read_path(table: Mapping[str, object], key: str, directory: Path, example: str) -> Path | None:
     """Return the file that *key* names in its *table*, relative to *directory*; or None."""
-    own = key.rpartition(".")[2]
-    if own not in table:
+    short_key = key.rpartition(".")[2]
+    if short_key not in table:
         return None
-    name = table[own]
+    name = table[short_key]
     if not isinstance(name, str) or not name or "\0" in name:
-        raise ConfigError(f'{key} must name a file, as in {own} = "{example}", not {name!r}')
+        raise ConfigError(f'{key} must name a file, as in {short_key} = "{example}", not {name!r}')
     return user_path(name, directory)
 
 

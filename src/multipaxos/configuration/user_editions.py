@@ -15,7 +15,7 @@ import re
 from dataclasses import dataclass, replace
 from functools import lru_cache
 
-from multipaxos.configuration.users import User, digest_of, parse_users, written
+from multipaxos.configuration.users import User, format_users_file, parse_users, users_digest
 from multipaxos.machines.charter import UsersFile
 
 REPLACED_IN_STAMP_MAX = 8
@@ -47,44 +47,49 @@ class Edition:
         An edit that undoes an earlier one looks like an old file that was put back. It wins if it
         is recent, no command has changed the shared file since, and it only takes rights away.
         """
-        own = self.file
+        local = self.file
         if shared is None:
             return True
-        if own.digest == shared.digest:
-            return own.number > shared.number
-        is_replaced = own.digest in shared.replaced
+        if local.digest == shared.digest:
+            return local.number > shared.number
+        is_replaced = local.digest in shared.replaced
         is_recent = self.written_at > shared.changed_at
-        if is_replaced and is_recent and own.number >= shared.number and _is_narrower(own, shared):
+        if (
+            is_replaced
+            and is_recent
+            and local.number >= shared.number
+            and _grants_subset_of(local, shared)
+        ):
             return True
         if not self.is_stamped:
-            is_edit_of_shared = shared.digest in own.replaced and own.number >= shared.number
-            is_later = own.changed_at > shared.changed_at
+            is_edit_of_shared = shared.digest in local.replaced and local.number >= shared.number
+            is_later = local.changed_at > shared.changed_at
             return (
                 (is_edit_of_shared and is_recent)
                 if is_replaced
                 else (is_edit_of_shared or is_later)
             )
-        if own.number == shared.number:
-            return own.digest > shared.digest and not is_replaced
-        return own.number > shared.number
+        if local.number == shared.number:
+            return local.digest > shared.digest and not is_replaced
+        return local.number > shared.number
 
-    def in_place_of(self, shared: UsersFile | None) -> UsersFile:
+    def superseding(self, shared: UsersFile | None) -> UsersFile:
         """Return what the servers share once this file has replaced the *shared* one."""
-        own = self.file
+        local = self.file
         if shared is None:
-            return own
-        if own.digest in shared.replaced:
-            own = replace(own, changed_at=max(own.changed_at, self.written_at))
-        earlier = dict.fromkeys((*shared.replaced, *own.replaced, shared.digest))
-        earlier.pop(own.digest, None)
+            return local
+        if local.digest in shared.replaced:
+            local = replace(local, changed_at=max(local.changed_at, self.written_at))
+        earlier = dict.fromkeys((*shared.replaced, *local.replaced, shared.digest))
+        earlier.pop(local.digest, None)
         replaced = tuple(earlier)[-REPLACED_IN_CHAIN_MAX:]
-        return replace(own, number=max(own.number, shared.number), replaced=replaced)
+        return replace(local, number=max(local.number, shared.number), replaced=replaced)
 
 
 def edition_of(text: str, modified_at: int = 0) -> Edition:
     """Describe the users' file with this *text*, which was last written at *modified_at*."""
     users, stamp = parse_users(text), _STAMP.search(text)
-    digest = digest_of(users)
+    digest = users_digest(users)
     number, stamped_digest, earlier = stamp.groups("") if stamp else ("0", "", "")
     is_stamped = stamped_digest == digest
     replaced = f"{earlier} {'' if is_stamped else stamped_digest}".split()
@@ -92,20 +97,22 @@ def edition_of(text: str, modified_at: int = 0) -> Edition:
         digest=digest,
         number=int(number),
         changed_at=int(number) if is_stamped else modified_at,
-        replaced=tuple(each for each in replaced if each != digest),
-        text=written(users),
+        replaced=tuple(old_digest for old_digest in replaced if old_digest != digest),
+        text=format_users_file(users),
     )
     return Edition(file, is_stamped, modified_at)
 
 
 @lru_cache(maxsize=4)  # A server asks this at every poll of a file that it ignores.
-def _is_narrower(file: UsersFile, other: UsersFile) -> bool:
+def _grants_subset_of(file: UsersFile, other: UsersFile) -> bool:
     """Tell whether *file* allows nothing that the *other* does not."""
     users, others = parse_users(file.text), parse_users(other.text)
-    return all(name in others and _has_no_more(user, others[name]) for name, user in users.items())
+    return all(
+        name in others and _has_subset_of_rights(user, others[name]) for name, user in users.items()
+    )
 
 
-def _has_no_more(user: User, other: User) -> bool:
+def _has_subset_of_rights(user: User, other: User) -> bool:
     return (
         user.admin <= other.admin
         and {*user.passwords} <= {*other.passwords}
@@ -116,13 +123,17 @@ def _has_no_more(user: User, other: User) -> bool:
     )
 
 
-def stamped(text: str, *, before: str, now_milliseconds: int) -> str:
-    """Return the users' file *text* with a new stamp. It was *before* the change, if it existed."""
-    digest, number, replaced = digest_of(parse_users(text)), now_milliseconds, list[str]()
-    if before:
-        old = edition_of(before)
+def with_new_stamp(text: str, *, old_text: str, now_milliseconds: int) -> str:
+    """Return the users' file *text* with a new stamp. It was *old_text* the change, if it existed."""
+    digest, number, replaced = users_digest(parse_users(text)), now_milliseconds, list[str]()
+    if old_text:
+        old = edition_of(old_text)
         number = max(number, old.file.number + 1)
         replaced = [*old.file.replaced, *[old.file.digest] * (not old.is_stamped)]
-    kept = [each for each in replaced if each != digest][-REPLACED_IN_STAMP_MAX:]
-    stamp = " ".join([f"# edition {number} {digest}", *["replaces"] * bool(kept), *kept])
+    recent_digests = [old_digest for old_digest in replaced if old_digest != digest][
+        -REPLACED_IN_STAMP_MAX:
+    ]
+    stamp = " ".join(
+        [f"# edition {number} {digest}", *["replaces"] * bool(recent_digests), *recent_digests]
+    )
     return f"{stamp}\n{_STAMP.sub('', text)}"

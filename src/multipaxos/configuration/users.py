@@ -25,7 +25,7 @@ from multipaxos.configuration.password_hash import is_hash
 from multipaxos.configuration.private_file import read_private
 from multipaxos.configuration.toml_values import read_table
 from multipaxos.machines.keyspace.databases import DATABASES
-from multipaxos.text_file import decoded
+from multipaxos.text_file import text_reader
 
 DEFAULT_USER = "default"
 """The user of a client that names none."""
@@ -62,7 +62,7 @@ def is_user_name(text: str) -> bool:
     return _NAME.fullmatch(text) is not None
 
 
-def check_name(name: object, key: str) -> str:
+def check_user_name(name: object, key: str) -> str:
     """Return *name* if it can name a user; otherwise raise a ConfigError that names *key*."""
     if not (isinstance(name, str) and is_user_name(name)):
         raise ConfigError(
@@ -72,11 +72,11 @@ def check_name(name: object, key: str) -> str:
     return name
 
 
-def prefix_of(text: str, key: str) -> str:
+def parse_prefix(text: str, key: str) -> str:
     """
     Return the prefix that *text* stands for, with or without a star at its end.
 
-    >>> prefix_of("jobs/*", "read"), prefix_of("jobs/", "read"), prefix_of("*", "read")
+    >>> parse_prefix("jobs/*", "read"), parse_prefix("jobs/", "read"), parse_prefix("*", "read")
     ('jobs/', 'jobs/', '')
     """
     if not text:  # A shell variable that is not set must not grant all keys.
@@ -84,9 +84,11 @@ def prefix_of(text: str, key: str) -> str:
     return text.removesuffix("*")
 
 
-def digest_of(users: Users) -> str:
+def users_digest(users: Users) -> str:
     """Return a fingerprint of *users* that ignores their order and the file's layout."""
-    return sha256(written(dict(sorted(users.items()))).encode()).hexdigest()[:DIGEST_CHARACTERS]
+    return sha256(format_users_file(dict(sorted(users.items()))).encode()).hexdigest()[
+        :DIGEST_CHARACTERS
+    ]
 
 
 def changes_between(old: Users, new: Users) -> list[str]:
@@ -125,7 +127,7 @@ def read_text_and_users(path: Path, key: str) -> tuple[str, Users]:
     if len(content) > FILE_BYTES_MAX:
         raise ConfigError(f"{key}: {path} has more than {FILE_BYTES_MAX} bytes")
     try:
-        text = decoded(content).read()
+        text = text_reader(content).read()
         text.encode()
         return text, parse_users(text)
     except UnicodeError:
@@ -145,7 +147,9 @@ def parse_users(text: str) -> Users:
     if not isinstance(tables, dict):
         # A file is empty for a moment while it is copied, and must not revoke everybody then.
         raise ConfigError("there is no table [users.NAME]: add one with 'multipaxos users'")
-    users = {check_name(name, "NAME"): _read_user(name, table) for name, table in tables.items()}
+    users = {
+        check_user_name(name, "NAME"): _read_user(name, table) for name, table in tables.items()
+    }
     owners: dict[str, str] = {}
     for name, user in users.items():
         for certificate in user.certificates:
@@ -158,61 +162,63 @@ def _read_user(name: str, table: object) -> User:
     key = f"users.{name}"
     if not isinstance(table, dict):
         raise ConfigError(f"{key} must be a table: write [{key}] above its passwords and rights")
-    read_table(table, key, [each.name for each in fields(User)])
+    read_table(table, key, [item.name for item in fields(User)])
 
-    def texts(own: str) -> tuple[str, ...]:
-        found = table.get(own, [])
-        if not (isinstance(found, list) and all(isinstance(each, str) for each in found)):
-            raise ConfigError(f'{key}.{own} must be a list of texts, as in {own} = ["..."]')
-        return tuple(found)
+    def read_strings(field_name: str) -> tuple[str, ...]:
+        value = table.get(field_name, [])
+        if not (isinstance(value, list) and all(isinstance(item, str) for item in value)):
+            raise ConfigError(
+                f'{key}.{field_name} must be a list of texts, as in {field_name} = ["..."]'
+            )
+        return tuple(value)
 
-    if not all(map(is_hash, texts("passwords"))):
+    if not all(map(is_hash, read_strings("passwords"))):
         raise ConfigError(f"{key}.passwords must hold hashes that 'multipaxos users' has made")
     if not isinstance(admin := table.get("admin", False), bool):
         raise ConfigError(f"{key}.admin must be true or false, not {admin!r}")
     return User(
-        passwords=texts("passwords"),
-        certificates=texts("certificates"),
-        read=tuple(prefix_of(each, f"{key}.read") for each in texts("read")),
-        write=tuple(prefix_of(each, f"{key}.write") for each in texts("write")),
+        passwords=read_strings("passwords"),
+        certificates=read_strings("certificates"),
+        read=tuple(parse_prefix(item, f"{key}.read") for item in read_strings("read")),
+        write=tuple(parse_prefix(item, f"{key}.write") for item in read_strings("write")),
         databases=_read_databases(table.get("databases", [0]), f"{key}.databases"),
         admin=admin,
     )
 
 
-def _read_databases(found: object, key: str) -> tuple[int, ...]:
-    if found in ("*", ["*"]):
+def _read_databases(value: object, key: str) -> tuple[int, ...]:
+    if value in ("*", ["*"]):
         return tuple(DATABASES)
-    if not (isinstance(found, list) and all(type(n) is int and n in DATABASES for n in found)):
+    if not (isinstance(value, list) and all(type(n) is int and n in DATABASES for n in value)):
         raise ConfigError(f'{key} must list numbers from 0 to 15, as in [0, 1], or be "*" for all')
-    return tuple(sorted({*found}))
+    return tuple(sorted({*value}))
 
 
 # ------------------------------------------------------------------------------------------ writing
 
 
-def written(users: Users) -> str:
+def format_users_file(users: Users) -> str:
     """Return the text of a file with *users*. Their digest depends on it, so it never changes."""
-    tables = [_table(name, user) for name, user in users.items()]
+    tables = [_format_user_table(name, user) for name, user in users.items()]
     return "\n".join([HEADING, *(tables or ["[users]\n"])])
 
 
-def table_of(user: User) -> dict[str, object]:
+def user_to_table(user: User) -> dict[str, object]:
     """Return the keys and values that describe *user* in the file."""
     values: dict[str, Any] = {
-        key: list(one) if type(one) is tuple else one for key, one in asdict(user).items()
+        key: list(value) if type(value) is tuple else value for key, value in asdict(user).items()
     }
     for key in ("read", "write"):
         values[key] = [f"{prefix}*" for prefix in values[key]]
     if user.databases == tuple(DATABASES):
         values["databases"] = "*"
-    usual = asdict(User())  # Earlier releases refuse a file that names databases.
-    return {key: one for key, one in values.items() if getattr(user, key) != usual[key]}
+    defaults = asdict(User())  # Earlier releases refuse a file that names databases.
+    return {key: value for key, value in values.items() if getattr(user, key) != defaults[key]}
 
 
-def _table(name: str, user: User) -> str:
-    values = table_of(user)
+def _format_user_table(name: str, user: User) -> str:
+    values = user_to_table(user)
     # TOML reads these values as JSON writes them, except for the character DEL.
-    lines = [f"{key} = {json.dumps(one, ensure_ascii=False)}" for key, one in values.items()]
+    lines = [f"{key} = {json.dumps(value, ensure_ascii=False)}" for key, value in values.items()]
     heading = f'[users."{name}"]' if {".", "@"} & {*name} else f"[users.{name}]"
     return "\n".join([heading, *lines, ""]).replace("\x7f", r"\u007f")

@@ -8,46 +8,48 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from typing_extensions import override
 
-from multipaxos.client.atomic.call import Call
-from multipaxos.client.atomic.tasks import TaskRunner
-from multipaxos.embedding.event_loop import EventLoop, Promise
+from multipaxos.client.atomic.async_runner import AsyncAtomicRunner
+from multipaxos.client.atomic.call import AtomicCall
+from multipaxos.embedding.event_loop import EventLoop, LoopFuture
 
 
-class EmbeddedRunner(TaskRunner):
+class EmbeddedAtomicRunner(AsyncAtomicRunner):
     """Waits on the event loop of the store's server."""
 
     _loop: EventLoop
 
     @override
-    async def _call(self, begin: Callable[[], Call]) -> Any:
-        _, self._loop = self.store._running()
-        return await super()._call(begin)
+    async def _call(self, start_call: Callable[[], AtomicCall]) -> Any:
+        _, self._loop = self.store._require_running()
+        return await super()._call(start_call)
 
     @override
-    def _new_signal(self) -> Any:
-        return _Signal(None) if self._loop.is_twisted else super()._new_signal()
+    def _new_event(self) -> Any:
+        return _TwistedEvent(None) if self._loop.is_twisted else super()._new_event()
 
     @override
-    async def _wait(self, signal: Any, seconds: float) -> None:
+    async def _wait(self, event: Any, seconds: float) -> None:
         if not self._loop.is_twisted:
-            await super()._wait(signal, seconds)
+            await super()._wait(event, seconds)
             return
-        timer = self._loop.later(max(0, seconds), signal.set)
+        timer = self._loop.call_later(max(0, seconds), event.set)
         try:
-            await signal
+            await event
         finally:
             if timer.active():
                 timer.cancel()
 
     @override
-    def _start(self, work: Callable[[], Coroutine[Any, Any, None]]) -> Any:
+    def _start_worker(self, work: Callable[[], Coroutine[Any, Any, None]]) -> Any:
         if not self._loop.is_twisted:
-            return super()._start(work)
-        end: Future[object] = Future()
-        self._loop.later(0, lambda: Deferred.fromCoroutine(work()).addBoth(end.set_result))
-        return end
+            return super()._start_worker(work)
+        finished: Future[object] = Future()
+        self._loop.call_later(
+            0, lambda: Deferred.fromCoroutine(work()).addBoth(finished.set_result)
+        )
+        return finished
 
 
-class _Signal(Promise[None]):
+class _TwistedEvent(LoopFuture[None]):
     def set(self) -> None:
-        self.keep(None)
+        self.resolve(None)

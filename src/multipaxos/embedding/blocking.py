@@ -11,18 +11,18 @@ from typing_extensions import override
 
 from multipaxos.chain.links import Outcome, Unknown
 from multipaxos.client import Change, ClosedError, StaleValue, UnknownOutcomeError
-from multipaxos.client.calls import Argument, Text
+from multipaxos.client.calls import Argument, StrOrBytes
 from multipaxos.client.member_list import MemberList
 from multipaxos.client.methods import BlockingMethods
-from multipaxos.client.reconfiguration import Reconfiguration
+from multipaxos.client.sessions.reconfiguration import Reconfiguration
 from multipaxos.client.value import BaseWatch
 from multipaxos.configuration.config import Config
 from multipaxos.embedding.event_loop import NotRunningError, close_reactors
 from multipaxos.embedding.local_watch import LocalWatch
-from multipaxos.embedding.replicated_value import Options, ReplicatedValue
+from multipaxos.embedding.replicated_value import EmbeddedOptions, ReplicatedValue
 from multipaxos.runtime.ports import NotStartedError
 from multipaxos.system.clock import boot_seconds
-from multipaxos.system.forking import notice_fork, tell_after_fork
+from multipaxos.system.forking import check_for_fork, reset_after_fork
 
 A = TypeVar("A")
 
@@ -42,12 +42,15 @@ class BlockingReplicatedValue(BlockingMethods):
     """
 
     def __init__(
-        self, uid: str, config: Config | Path | str | None = None, **options: Unpack[Options]
+        self,
+        uid: str,
+        config: Config | Path | str | None = None,
+        **options: Unpack[EmbeddedOptions],
     ) -> None:
         """Check the arguments; nothing runs before :meth:`start`. Raises ConfigError."""
         self._value = ReplicatedValue(uid, config, **options)
         self._thread: _LoopThread | None = None
-        tell_after_fork(self)
+        reset_after_fork(self)
 
     def start(self) -> None:
         """Start the server and its thread. See :meth:`ReplicatedValue.start`."""
@@ -57,22 +60,22 @@ class BlockingReplicatedValue(BlockingMethods):
         self.stop()  # The thread of a server that halted is still there.
         self._thread = _LoopThread(f"multipaxos server {self._value.options.uid}")
         try:
-            self._run(self._value.start)
+            self._run_in_loop(self._value.start)
         except BaseException:
             self.stop()
             raise
 
     def wait_until_ready(self, timeout_seconds: float | None = None) -> None:
         """Wait until the cluster answers. See :meth:`ReplicatedValue.wait_until_ready`."""
-        self._run(lambda: self._value.wait_until_ready(timeout_seconds))
+        self._run_in_loop(lambda: self._value.wait_until_ready(timeout_seconds))
 
     def stop(self) -> None:
         """Stop the server and its thread. Open requests have an unknown outcome."""
-        notice_fork()
+        check_for_fork()
         if (thread := self._thread) is not None:
-            self._run(self._value.stop)
+            self._run_in_loop(self._value.stop)
             self._thread = None
-            thread.end()
+            thread.stop()
 
     def after_fork(self) -> None:
         """Leave the server to the parent; its thread does not exist here."""
@@ -99,47 +102,53 @@ class BlockingReplicatedValue(BlockingMethods):
     def execute(self, *command: Argument, timeout_seconds: float | None = None) -> Outcome:
         """Run *command* and return its outcome. See :meth:`ReplicatedValue.execute`."""
         try:
-            return self._run(lambda: self._value.execute(*command, timeout_seconds=timeout_seconds))
+            return self._run_in_loop(
+                lambda: self._value.execute(*command, timeout_seconds=timeout_seconds)
+            )
         except UnknownOutcomeError as error:
             return Unknown(reason=str(error))
 
-    def stale_get(self, *key: Text) -> StaleValue:
+    def stale_get(self, *key: StrOrBytes) -> StaleValue:
         """Read the local value without asking the peers; it may be out of date."""
-        return self._run(lambda: self._value.stale_get(*key))
+        return self._run_in_loop(lambda: self._value.stale_get(*key))
 
     def status(self) -> dict[str, Any]:
         """Return the status of this server, as ``multipaxos status`` shows it."""
-        return self._run(self._value.status)
+        return self._run_in_loop(self._value.status)
 
     def watch(
-        self, key: Text | None = None, *, prefix: Text | None = None, from_link: int | None = None
+        self,
+        key: StrOrBytes | None = None,
+        *,
+        prefix: StrOrBytes | None = None,
+        from_link: int | None = None,
     ) -> "BlockingWatch":
         """Return an iterator over changes. See :meth:`ReplicatedValue.watch`."""
 
-        async def begin() -> LocalWatch:
+        async def start_watch() -> LocalWatch:
             return self._value.watch(key, prefix=prefix, from_link=from_link)
 
-        return BlockingWatch(self._run(begin), self._running())
+        return BlockingWatch(self._run_in_loop(start_watch), self._require_thread())
 
     @override
     async def _member_list(self) -> MemberList:
-        return self._run(self._value._member_list)  # noqa: SLF001 - the same method, on its thread
+        return self._run_in_loop(self._value._member_list)  # noqa: SLF001 - the same method, on its thread
 
     @override
     async def _reconfigure(self, change: Reconfiguration, *, force: bool) -> int:
-        return self._run(lambda: self._value._reconfigure(change, force=force))  # noqa: SLF001
+        return self._run_in_loop(lambda: self._value._reconfigure(change, force=force))  # noqa: SLF001
 
     @property
-    def _outlasts_halts(self) -> bool:
-        return self._value._outlasts_halts  # noqa: SLF001
+    def _restarts_after_halt(self) -> bool:
+        return self._value._restarts_after_halt  # noqa: SLF001
 
-    def _running(self) -> "_LoopThread":
+    def _require_thread(self) -> "_LoopThread":
         if (thread := self._thread) is None:
-            raise self._value._not_running()  # noqa: SLF001
+            raise self._value._not_running_error()  # noqa: SLF001
         return thread
 
-    def _run(self, work: Callable[[], Awaitable[A]]) -> A:
-        return self._running().run(work)
+    def _run_in_loop(self, work: Callable[[], Awaitable[A]]) -> A:
+        return self._require_thread().run(work)
 
 
 class BlockingWatch(BaseWatch):
@@ -152,7 +161,7 @@ class BlockingWatch(BaseWatch):
     @override
     def next(self, timeout_seconds: float | None = None) -> Change | None:
         try:
-            change = self._unless_ended(
+            change = self._run_unless_stopped(
                 lambda: asyncio.wait_for(anext(self._watch, None), timeout_seconds)
             )
         except TimeoutError:
@@ -163,9 +172,9 @@ class BlockingWatch(BaseWatch):
 
     @override
     def close(self) -> None:
-        self._unless_ended(self._watch.close)
+        self._run_unless_stopped(self._watch.close)
 
-    def _unless_ended(self, work: Callable[[], Awaitable[A]]) -> A | None:
+    def _run_unless_stopped(self, work: Callable[[], Awaitable[A]]) -> A | None:
         try:
             return self._thread.run(work)
         except (NotRunningError, UnknownOutcomeError):
@@ -189,13 +198,13 @@ class _LoopThread:
         self.is_open = True
         self._loop = _BootTimeLoop()
         self._lock = threading.Lock()
-        self._thread = threading.Thread(target=self._serve, name=name, daemon=True)
+        self._thread = threading.Thread(target=self._run_loop, name=name, daemon=True)
         self._thread.start()
-        tell_after_fork(self)
+        reset_after_fork(self)
 
     def run(self, work: Callable[[], Awaitable[A]]) -> A:
         """Await *work* in the loop, and block until it is done."""
-        notice_fork()
+        check_for_fork()
         if threading.current_thread() is self._thread:
             raise NotRunningError("on_change and on_halt cannot call the server: use watch instead")
 
@@ -214,7 +223,7 @@ class _LoopThread:
         finally:
             future.cancel()  # The caller may have been interrupted.
 
-    def end(self) -> None:
+    def stop(self) -> None:
         """Cancel all work, and wait for the thread."""
         with self._lock:
             self.is_open = False
@@ -225,7 +234,7 @@ class _LoopThread:
     def after_fork(self) -> None:
         self.is_open, self._lock = False, threading.Lock()
 
-    def _serve(self) -> None:
+    def _run_loop(self) -> None:
         # The runner cancels the tasks that are left, and closes the loop.
         with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
             runner.get_loop().run_forever()

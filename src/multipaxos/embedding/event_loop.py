@@ -9,10 +9,10 @@ from typing import Any, Generic, TypeVar
 from twisted.internet.defer import Deferred
 
 from multipaxos.client.errors import NotReachableError
-from multipaxos.embedding.guest_reactor import Alarm, GuestReactor, Host
+from multipaxos.embedding.guest_reactor import GuestReactor, HostLoop, TimerHandle
 from multipaxos.errors import MultipaxosError
 from multipaxos.runtime.ports import NotStartedError
-from multipaxos.system.forking import let_go
+from multipaxos.system.forking import release_descriptor
 
 A = TypeVar("A")
 
@@ -28,7 +28,7 @@ class RestartingError(NotRunningError, NotReachableError):
     """The embedded server has halted, but will start again. For a recipe, that is an outage."""
 
 
-class Promise(Generic[A]):
+class LoopFuture(Generic[A]):
     """A result that can be awaited once, and set once: in an asyncio *loop*, or under Twisted."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop | None) -> None:
@@ -40,7 +40,7 @@ class Promise(Generic[A]):
         awaitable: Awaitable[A] = self._pending
         return awaitable.__await__()
 
-    def keep(self, result: A) -> None:
+    def resolve(self, result: A) -> None:
         """Set the *result*; do nothing if it is already set or was cancelled."""
         match self._pending:
             case Deferred(called=False) as deferred:
@@ -63,7 +63,7 @@ class EventLoop:
 
         An explicit *reactor* overrides the detection.
         """
-        self._loop = _loop_of_this_task() if reactor is None else None
+        self._loop = _current_task_loop() if reactor is None else None
         self.is_twisted = self._loop is None
         self._thread = threading.get_ident()
         self._host = _twisted_host(reactor) if self._loop is None else _asyncio_host(self._loop)
@@ -77,28 +77,28 @@ class EventLoop:
                 "asyncio.run_coroutine_threadsafe or, under Twisted, reactor.callFromThread"
             )
 
-    def let_go(self) -> None:
+    def close_inherited_sockets(self) -> None:
         """Drop the inherited sockets after a fork, if the reactor is dedicated to servers."""
         if self._loop is not None:
-            for one in {*self._host.reactor.getReaders(), *self._host.reactor.getWriters()}:
-                let_go(one.fileno())
+            for descriptor in {*self._host.reactor.getReaders(), *self._host.reactor.getWriters()}:
+                release_descriptor(descriptor.fileno())
 
-    def promise(self) -> Promise[Any]:
+    def new_future(self) -> LoopFuture[Any]:
         """Return a promise that the caller's event loop can await."""
-        return Promise(self._loop)
+        return LoopFuture(self._loop)
 
-    def later(self, seconds: float, action: Callable[[], object]) -> Any:
+    def call_later(self, seconds: float, action: Callable[[], object]) -> Any:
         """Call *action* in *seconds*; return a cancellable handle."""
-        return self.reactor.call_program(seconds, action)
+        return self.reactor.call_later_unguarded(seconds, action)
 
     async def sleep(self, seconds: float) -> None:
         """Sleep for *seconds*."""
-        promise = self.promise()
-        self.later(seconds, lambda: promise.keep(None))
-        await promise
+        future = self.new_future()
+        self.call_later(seconds, lambda: future.resolve(None))
+        await future
 
 
-def _loop_of_this_task() -> asyncio.AbstractEventLoop | None:
+def _current_task_loop() -> asyncio.AbstractEventLoop | None:
     # Twisted's reactor may itself run on an asyncio loop, but its callbacks are not tasks.
     try:
         loop = asyncio.get_running_loop()
@@ -107,21 +107,21 @@ def _loop_of_this_task() -> asyncio.AbstractEventLoop | None:
     return None if asyncio.current_task() is None else loop
 
 
-def _twisted_host(reactor: Any) -> Host:
+def _twisted_host(reactor: Any) -> HostLoop:
     if reactor is None:
         from twisted.internet import reactor  # noqa: PLC0415 - it installs one
 
-    def later(seconds: float, action: Callable[[], object]) -> Alarm:
+    def call_later(seconds: float, action: Callable[[], object]) -> TimerHandle:
         # Only a thread can wait regardless of the time of day, which the reactor's timers follow.
         timer = threading.Timer(seconds, partial(reactor.callFromThread, action))
         timer.daemon = True
         timer.start()
         return timer
 
-    return Host(reactor=reactor, soon=reactor.callFromThread, later=later)
+    return HostLoop(reactor=reactor, call_soon=reactor.callFromThread, call_later=call_later)
 
 
-def _asyncio_host(loop: asyncio.AbstractEventLoop) -> Host:
+def _asyncio_host(loop: asyncio.AbstractEventLoop) -> HostLoop:
     from twisted.internet.asyncioreactor import AsyncioSelectorReactor  # noqa: PLC0415 - optional
 
     if isinstance(loop, getattr(asyncio, "ProactorEventLoop", ())):
@@ -131,17 +131,19 @@ def _asyncio_host(loop: asyncio.AbstractEventLoop) -> Host:
     close_reactors()
     if loop not in _reactors:
         _reactors[loop] = AsyncioSelectorReactor(loop)
-    return Host(reactor=_reactors[loop], soon=loop.call_soon_threadsafe, later=loop.call_later)
+    return HostLoop(
+        reactor=_reactors[loop], call_soon=loop.call_soon_threadsafe, call_later=loop.call_later
+    )
 
 
 def close_reactors() -> None:
     """Release the reactors of closed loops. Any thread may call this."""
     for loop in tuple(_reactors):
         if loop.is_closed() and (reactor := _reactors.pop(loop, None)) is not None:
-            _close(reactor)
+            _close_reactor(reactor)
 
 
-def _close(reactor: Any) -> None:
+def _close_reactor(reactor: Any) -> None:
     # The reactor's waker has two descriptors that nothing else closes.
     for waker in tuple(reactor._internalReaders):  # noqa: SLF001 - Twisted has no other way
         reactor._internalReaders.discard(waker)  # noqa: SLF001

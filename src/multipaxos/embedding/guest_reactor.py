@@ -12,12 +12,12 @@ from typing_extensions import override
 from multipaxos.loop.timers import use_boot_time
 from multipaxos.system.clock import boot_seconds
 
-EARLIER_SECONDS = 0.0001
+RESCHEDULE_THRESHOLD_SECONDS = 0.0001
 """An alarm is moved only by more than this: two readings of the clock always differ."""
 _SOCKET_EVENTS = frozenset({"doRead", "doWrite", "connectionLost", "readConnectionLost"})
 
 
-class Alarm(Protocol):
+class TimerHandle(Protocol):
     """A call that is due later."""
 
     def cancel(self) -> None:
@@ -25,16 +25,16 @@ class Alarm(Protocol):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Host:
+class HostLoop:
     """
     The program's event loop, whose *reactor* watches sockets.
 
-    Any thread may have the loop make a call *soon*. *later* does not depend on the time of day.
+    Any thread may have the loop make a call *call_soon*. *call_later* does not depend on the time of day.
     """
 
     reactor: Any
-    soon: Callable[[Callable[[], object]], object]
-    later: Callable[[float, Callable[[], object]], Alarm]
+    call_soon: Callable[[Callable[[], object]], object]
+    call_later: Callable[[float, Callable[[], object]], TimerHandle]
 
 
 class GuestReactor(PosixReactorBase):
@@ -45,55 +45,57 @@ class GuestReactor(PosixReactorBase):
     its calls reaches *on_fault*, because the server cannot be trusted after that.
     """
 
-    def __init__(self, host: Host, seconds: Callable[[], float] = boot_seconds) -> None:
-        self.on_fault: Callable[[], None] = lambda: None
+    def __init__(self, host: HostLoop, clock: Callable[[], float] = boot_seconds) -> None:
+        self.on_exception: Callable[[], None] = lambda: None
         self._host = host
-        self._alarm: Alarm | None = None
+        self._host_timer: TimerHandle | None = None
         """The timer in the host's loop for the earliest of this reactor's timers."""
-        self._alarm_at = inf
-        self._is_turn_due = False
+        self._host_timer_at = inf
+        self._is_iteration_scheduled = False
         """Whether the host's loop has already been asked to give this reactor a turn."""
-        self._is_built = False
+        self._is_initialized = False
         super().__init__()
-        self._is_built = True
-        use_boot_time(self, seconds)
+        self._is_initialized = True
+        use_boot_time(self, clock)
 
-    def call_program(self, seconds: float, action: Callable[[], object]) -> Any:
+    def call_later_unguarded(self, seconds: float, action: Callable[[], object]) -> Any:
         """Like callLater, for the program's own code: its exceptions do not concern the server."""
         call = super().callLater(seconds, action)
-        self._plan()
+        self._schedule_iteration()
         return call
 
     # -- Twisted's interface -----------------------------------------------------------------------
 
     @override
     def callLater(self, delay: float, callable: Any, *args: Any, **kwargs: Any) -> Any:
-        return self.call_program(delay, partial(self._guarded, callable, *args, **kwargs))
+        return self.call_later_unguarded(
+            delay, partial(self._call_guarded, callable, *args, **kwargs)
+        )
 
     @override
     def callFromThread(self, f: Any, *args: Any, **kwargs: Any) -> None:
-        self._host.soon(partial(self._guarded, f, *args, **kwargs))
+        self._host.call_soon(partial(self._call_guarded, f, *args, **kwargs))
 
     @override
     def addReader(self, reader: Any) -> None:
-        self._host.reactor.addReader(_Socket(reader, self._guarded))
+        self._host.reactor.addReader(_GuardedSocket(reader, self._call_guarded))
 
     @override
     def addWriter(self, writer: Any) -> None:
-        self._host.reactor.addWriter(_Socket(writer, self._guarded))
+        self._host.reactor.addWriter(_GuardedSocket(writer, self._call_guarded))
 
     @override
     def removeReader(self, reader: Any) -> None:
-        self._host.reactor.removeReader(_Socket(reader, self._guarded))
+        self._host.reactor.removeReader(_GuardedSocket(reader, self._call_guarded))
 
     @override
     def removeWriter(self, writer: Any) -> None:
-        self._host.reactor.removeWriter(_Socket(writer, self._guarded))
+        self._host.reactor.removeWriter(_GuardedSocket(writer, self._call_guarded))
 
     @override
     def addSystemEventTrigger(self, *args: Any, **kwargs: Any) -> Any:
         # The base class's constructor adds triggers for a shutdown that this reactor never has.
-        return self._is_built and self._host.reactor.addSystemEventTrigger(*args, **kwargs)
+        return self._is_initialized and self._host.reactor.addSystemEventTrigger(*args, **kwargs)
 
     @override
     def installWaker(self) -> None:
@@ -102,49 +104,56 @@ class GuestReactor(PosixReactorBase):
     @override
     def _moveCallLaterSooner(self, delayedCall: Any) -> None:
         super()._moveCallLaterSooner(delayedCall)
-        self._plan()
+        self._schedule_iteration()
 
     # -- internals ---------------------------------------------------------------------------------
 
-    def _guarded(self, action: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    def _call_guarded(self, action: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         try:
             return action(*args, **kwargs)
         except Exception:  # noqa: BLE001 - on_fault reports it
-            self.on_fault()
+            self.on_exception()
             return None
 
-    def _plan(self) -> None:
+    def _schedule_iteration(self) -> None:
         seconds = self.timeout()
-        if seconds is None or self._is_turn_due:
+        if seconds is None or self._is_iteration_scheduled:
             return
         if seconds == 0:
-            self._is_turn_due = True
-            self._host.soon(self._turn)
-        elif (deadline := self.seconds() + seconds) < self._alarm_at - EARLIER_SECONDS:
-            if self._alarm is not None:
-                self._alarm.cancel()
-            self._alarm_at, self._alarm = deadline, self._host.later(seconds, self._ring)
+            self._is_iteration_scheduled = True
+            self._host.call_soon(self._run_iteration)
+        elif (
+            deadline := self.seconds() + seconds
+        ) < self._host_timer_at - RESCHEDULE_THRESHOLD_SECONDS:
+            if self._host_timer is not None:
+                self._host_timer.cancel()
+            self._host_timer_at, self._host_timer = (
+                deadline,
+                self._host.call_later(seconds, self._on_host_timer),
+            )
 
-    def _ring(self) -> None:
-        self._alarm, self._alarm_at = None, inf
-        self._turn()
+    def _on_host_timer(self) -> None:
+        self._host_timer, self._host_timer_at = None, inf
+        self._run_iteration()
 
-    def _turn(self) -> None:
-        self._is_turn_due = True  # Timers that are set during this turn are planned at its end.
+    def _run_iteration(self) -> None:
+        self._is_iteration_scheduled = (
+            True  # Timers that are set during this turn are planned at its end.
+        )
         try:
             self.runUntilCurrent()
         finally:
-            self._is_turn_due = False
-            self._plan()
+            self._is_iteration_scheduled = False
+            self._schedule_iteration()
 
 
 @dataclass(frozen=True, slots=True)
-class _Socket:
+class _GuardedSocket:
     """Stands for one of Twisted's sockets at the host. Two for the same socket are equal."""
 
     socket: Any
     guard: Callable[..., Any]
 
     def __getattr__(self, name: str) -> Any:
-        found = getattr(self.socket, name)
-        return partial(self.guard, found) if name in _SOCKET_EVENTS else found
+        attribute = getattr(self.socket, name)
+        return partial(self.guard, attribute) if name in _SOCKET_EVENTS else attribute

@@ -18,62 +18,78 @@ from multipaxos.chain.effects import Changes
 from multipaxos.chain.links import Chosen, Code, Outcome, Refused, RequestID, Unknown
 from multipaxos.client import Change, CommandError, NotReachableError, StaleValue
 from multipaxos.client.base_value import TIMEOUT_SECONDS
-from multipaxos.client.calls import Argument, Text, as_words, get_command, result_of
-from multipaxos.client.member_list import MemberList, read_member_list
+from multipaxos.client.calls import (
+    Argument,
+    StrOrBytes,
+    get_command,
+    normalize_command,
+    result_or_raise,
+)
+from multipaxos.client.member_list import MemberList, parse_member_list
 from multipaxos.client.methods import AsyncMethods
-from multipaxos.client.reconfiguration import SHARE_FOR_CHECKS, Access, Reconfiguration, reconfigure
 from multipaxos.client.servers import check_timeout
-from multipaxos.client.wire import given, has_bytes, in_bytes, refusal_of
+from multipaxos.client.sessions.reconfiguration import (
+    PROBE_TIME_FRACTION,
+    Reconfiguration,
+    ServerOperations,
+    reconfigure,
+)
+from multipaxos.client.wire import (
+    decode_stored_value,
+    has_bytes,
+    refusal_if_invalid,
+    strings_to_bytes,
+)
 from multipaxos.configuration.advice import with_options
 from multipaxos.configuration.config import Config, ConfigError
 from multipaxos.configuration.toml_values import SECONDS_MAX
-from multipaxos.embedding.atomic import EmbeddedRunner
-from multipaxos.embedding.configured import directory_of, doubts_about, read_config
+from multipaxos.embedding.atomic import EmbeddedAtomicRunner
+from multipaxos.embedding.config_loading import config_warnings, read_config, state_directory
 from multipaxos.embedding.event_loop import EventLoop, NotRunningError, RestartingError
-from multipaxos.embedding.keeper import Keeper
-from multipaxos.embedding.local_watch import LocalWatch, told
-from multipaxos.front_end.commands.actions import RefusedError
-from multipaxos.front_end.commands.own_commands import machine_command
-from multipaxos.front_end.requests.ids import RequestIDPool, client_id
-from multipaxos.front_end.requests.interface import OUTSIDER
+from multipaxos.embedding.local_watch import LocalWatch, to_client_changes
+from multipaxos.embedding.supervisor import EmbeddedSupervisor
+from multipaxos.front_end.commands.actions import InvalidCommandError
+from multipaxos.front_end.commands.multipaxos_commands import parse_data_command
+from multipaxos.front_end.requests.ids import RequestIDPool, new_client_id
+from multipaxos.front_end.requests.interface import NOT_A_MEMBER
 from multipaxos.machines.state_machine import Command, StateMachine
-from multipaxos.runtime.building import STORAGES, build_server
-from multipaxos.runtime.node.long_reads import BARRIER
-from multipaxos.runtime.node.status import is_dismissed
-from multipaxos.runtime.operations.cautions import why_unreachable
+from multipaxos.runtime.build_server import STORAGES, build_server
+from multipaxos.runtime.node.costly_reads import READ_BARRIER
+from multipaxos.runtime.node.status import is_out_of_cluster
+from multipaxos.runtime.operations.startup_warnings import why_unreachable
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.ports import (
-    HeldByOtherProcessError,
+    LockedByOtherProcessError,
     NotStartedError,
     StorageError,
     StorageOptionError,
 )
 from multipaxos.runtime.server import Server
 from multipaxos.system.clock import boot_seconds
-from multipaxos.system.forking import Children, notice_fork, tell_after_fork
+from multipaxos.system.forking import ForkedChildren, check_for_fork, reset_after_fork
 from multipaxos.system.platforms import IS_WINDOWS
 from multipaxos.text_file import user_path
 
 _log = logging.getLogger("multipaxos")
 
-PAUSE_SECONDS_MAX = 0.1
+RETRY_SECONDS_MAX = 0.1
 """A request that finds the server busy is retried after a random part of this time."""
-PREDECESSOR_SECONDS_MAX = 35.0
+PREVIOUS_PROCESS_WAIT_SECONDS = 35.0
 """How long a start waits for another process; gunicorn gives an old worker 30 seconds to end."""
-OPTIONS_IN_PYTHON = (
+PYTHON_OPTIONS_HINT = (
     "In Python, --state-machine is state=, --storage-format is storage=, --state-dir is directory=."
 )
-USE_JOIN = (
+USE_JOIN_HINT = (
     "Only one process can embed a server. For several workers, or for commands beside a running "
     "program, use multipaxos.join, which is made for that."
 )
-CHILDREN_SECONDS_MAX = 5.0
+CHILD_WAIT_SECONDS_MAX = 5.0
 """How long a stop waits for forked processes to let go of the server's sockets."""
-CHILDREN_LOOKS = 100
+CHILD_POLLS = 100
 """How many times a stop checks on the forked processes while it waits for them."""
 
 
-class Options(TypedDict, total=False):
+class EmbeddedOptions(TypedDict, total=False):
     """The keyword arguments of :class:`ReplicatedValue`, for those who pass them on."""
 
     state: str | type[StateMachine]
@@ -147,7 +163,7 @@ class ReplicatedValue(AsyncMethods):
         self.options = ServerOptions(
             config=config,
             uid=uid,
-            directory=user_path(directory or directory_of(config, uid)),
+            directory=user_path(directory or state_directory(config, uid)),
             storage=storage or "",
             state=_machine_name(state),
             is_master=master,
@@ -157,29 +173,29 @@ class ReplicatedValue(AsyncMethods):
             transport=config.options.transport or "auto",
             listen=config.options.listen,
         )
-        for doubt in doubts_about(self.options, has_own_directory=bool(directory)):
-            self._warn(doubt)
+        for warning in config_warnings(self.options, has_explicit_directory=bool(directory)):
+            self._warn(warning)
         self.timeout_seconds = timeout_seconds
         self.server: Server | None = None
         """The server, while it runs."""
         self._on_change = on_change
         self._on_halt = on_halt
         self._restarts = restarts
-        self._keeper: Keeper | None = None
-        self._given_reactor = reactor
+        self._supervisor: EmbeddedSupervisor | None = None
+        self._explicit_reactor = reactor
         self._event_loop: EventLoop | None = None
         self._stop_reason = "it was not started"
-        self._waits_until: float | None = None
+        self._start_deadline: float | None = None
         """Until when a start waits for another process to release the state."""
-        self._ids = RequestIDPool(partial(client_id, f"in-{self.options.uid}"))
+        self._request_ids = RequestIDPool(partial(new_client_id, f"in-{self.options.uid}"))
         """A pool of client names, each of which is used for one request at a time."""
-        self._open: dict[RequestID, Callable[[Outcome], None]] = {}
+        self._pending_requests: dict[RequestID, Callable[[Outcome], None]] = {}
         """The callback of each pending request."""
         self._undelivered: deque[Change] = deque()
         """The changes that *on_change* has yet to receive."""
         self._parent_server: Server | None = None
-        self._children: Children | None = None
-        tell_after_fork(self)
+        self._children: ForkedChildren | None = None
+        reset_after_fork(self)
 
     # -- running -----------------------------------------------------------------------------------
 
@@ -191,54 +207,58 @@ class ReplicatedValue(AsyncMethods):
         NotStartedError, ConfigError or StorageError. Warns if servers on other machines cannot
         reach this one.
         """
-        event_loop = EventLoop(self._given_reactor)
-        server = await self._start_when_free(event_loop)
-        opened = event_loop.promise()
-        server.when_open(lambda: opened.keep(None))
+        event_loop = EventLoop(self._explicit_reactor)
+        server = await self._start_when_unlocked(event_loop)
+        opened = event_loop.new_future()
+        server.when_accepting_clients(lambda: opened.resolve(None))
         await opened
 
-    async def _start_when_free(self, event_loop: EventLoop) -> Server:
-        self._waits_until = None
+    async def _start_when_unlocked(self, event_loop: EventLoop) -> Server:
+        self._start_deadline = None
         while self.server is None:
             try:
                 return self._start(event_loop)
             except (StorageError, NotStartedError) as error:
-                if self._waits_until is None and isinstance(error, HeldByOtherProcessError):
-                    self._waits_until = boot_seconds() + PREDECESSOR_SECONDS_MAX
-                    seconds = f"{PREDECESSOR_SECONDS_MAX:g} seconds"
+                if self._start_deadline is None and isinstance(error, LockedByOtherProcessError):
+                    self._start_deadline = boot_seconds() + PREVIOUS_PROCESS_WAIT_SECONDS
+                    seconds = f"{PREVIOUS_PROCESS_WAIT_SECONDS:g} seconds"
                     waiting = f"another process has its state; waiting {seconds} for that to end"
-                    self._warn(f"{waiting}. {USE_JOIN}")
+                    self._warn(f"{waiting}. {USE_JOIN_HINT}")
                 # The other process may close its sockets a moment after its files.
-                if self._waits_until is None or boot_seconds() > self._waits_until:
+                if self._start_deadline is None or boot_seconds() > self._start_deadline:
                     if isinstance(error, StorageOptionError):
-                        error.add_note(OPTIONS_IN_PYTHON)
-                    if isinstance(error, HeldByOtherProcessError):
-                        error.add_note(USE_JOIN)
+                        error.add_note(PYTHON_OPTIONS_HINT)
+                    if isinstance(error, LockedByOtherProcessError):
+                        error.add_note(USE_JOIN_HINT)
                     raise
-            await event_loop.sleep(PAUSE_SECONDS_MAX)
-            if self._waits_until is None:
+            await event_loop.sleep(RETRY_SECONDS_MAX)
+            if self._start_deadline is None:
                 raise NotStartedError(f"server {self.options.uid} was stopped before it started")
         raise NotStartedError(f"server {self.options.uid} is already running in this program")
 
     def _start(self, event_loop: EventLoop) -> Server:
         self._event_loop = event_loop
         server = build_server(
-            self.options, reactor=event_loop.reactor, on_halt=self._halted, tell=self._warn
+            self.options, reactor=event_loop.reactor, on_halt=self._handle_halt, warn=self._warn
         )
-        event_loop.reactor.on_fault = partial(self._report_fault, server)
+        event_loop.reactor.on_exception = partial(self._halt_on_exception, server)
         try:
             if not IS_WINDOWS:  # It cannot fork.
-                self._children = self._children or Children()
+                self._children = self._children or ForkedChildren()
             server.listen()
             options = self.options
-            trouble = None if options.listen else why_unreachable(options.config, options.uid)
-            if trouble is not None:
-                warnings.warn(f"server {self.options.uid}: {trouble}", stacklevel=4)
-            for caution in server.cautions():
-                if caution != trouble:
-                    self._warn(caution)
+            unreachable_reason = (
+                None if options.listen else why_unreachable(options.config, options.uid)
+            )
+            if unreachable_reason is not None:
+                warnings.warn(f"server {self.options.uid}: {unreachable_reason}", stacklevel=4)
+            for warning in server.startup_warnings():
+                if warning != unreachable_reason:
+                    self._warn(warning)
             # A listener makes the server work out every change, even those of a large FLUSHDB.
-            server.change_log.listen(self, None if self._on_change is None else self._changed)
+            server.change_log.set_listener(
+                self, None if self._on_change is None else self._queue_changes
+            )
             self.server = server
             server.start()
         except BaseException:
@@ -246,20 +266,20 @@ class ReplicatedValue(AsyncMethods):
             server.stop()
             self._forget_children()
             raise
-        self._dismiss_keeper()
+        self._cancel_supervisor()
         restart = partial(self._start, event_loop) if self._restarts else None
-        self._keeper = Keeper(server, event_loop, self._warn, restart)
+        self._supervisor = EmbeddedSupervisor(server, event_loop, self._warn, restart)
         return server
 
-    def _dismiss_keeper(self) -> None:
-        keeper, self._keeper = self._keeper, None
-        if keeper is not None:
-            keeper.cancel()
+    def _cancel_supervisor(self) -> None:
+        supervisor, self._supervisor = self._supervisor, None
+        if supervisor is not None:
+            supervisor.cancel()
 
-    def _report_fault(self, server: Server) -> None:
+    def _halt_on_exception(self, server: Server) -> None:
         _log.exception("server %s: an unexpected error", self.options.uid)
         if not server.driver.halted:
-            server.halt_for(sys.exception())
+            server.halt_after_error(sys.exception())
 
     def _warn(self, notice: str) -> None:
         notice = with_options(notice, {"--config": self.options.config.path})
@@ -272,20 +292,25 @@ class ReplicatedValue(AsyncMethods):
         A new cluster needs all its servers once; afterwards a majority is enough. Raises
         NotReachableError after *timeout_seconds*, and NotRunningError if this server stops.
         """
-        patience = inf if timeout_seconds is None else check_timeout(timeout_seconds)
-        gives_up_at = self._running()[0].clock.seconds() + patience
+        wait_seconds = inf if timeout_seconds is None else check_timeout(timeout_seconds)
+        gives_up_at = self._require_running()[0].clock.seconds() + wait_seconds
         while True:
-            server, event_loop = self._running()
+            server, event_loop = self._require_running()
             seconds = min(self.timeout_seconds, gives_up_at - server.clock.seconds())
             if seconds <= 0:
-                why = server.why_not_ready() or "the cluster has not answered"
+                reason = server.why_not_ready() or "the cluster has not answered"
                 raise NotReachableError(
-                    f"server {self.options.uid} is not ready after {patience:g} seconds: {why}"
+                    f"server {self.options.uid} is not ready after {wait_seconds:g} seconds: {reason}"
                 )
             deadline = server.clock.seconds() + seconds
-            if isinstance(await self._ask(self._ids.take(), BARRIER, deadline, seconds), Chosen):
+            if isinstance(
+                await self._submit_and_wait(
+                    self._request_ids.take(), READ_BARRIER, deadline, seconds
+                ),
+                Chosen,
+            ):
                 return
-            await event_loop.sleep(PAUSE_SECONDS_MAX)
+            await event_loop.sleep(RETRY_SECONDS_MAX)
 
     async def stop(self) -> None:
         """
@@ -294,26 +319,30 @@ class ReplicatedValue(AsyncMethods):
         First it finishes the requests that it has, and a master hands over to another server. That
         takes a second at most.
         """
-        notice_fork()
+        check_for_fork()
         server, event_loop = self.server, self._event_loop
         if event_loop is None:
             return
         event_loop.check_thread()
-        self._waits_until = None
-        self._dismiss_keeper()
+        self._start_deadline = None
+        self._cancel_supervisor()
         try:
             if server is not None:
-                finished = event_loop.promise()
-                server.finish(lambda: finished.keep(None))
+                finished = event_loop.new_future()
+                server.drain(lambda: finished.resolve(None))
                 await finished
         finally:
             if self.server is server:
-                self._end("it was stopped")
+                self._shut_down("it was stopped")
         # The reactor closes the sockets in its next turn; wait so that a restart can bind them.
         await event_loop.sleep(0)
-        for _ in range(CHILDREN_LOOKS):
-            if self.server is None and self._children and not self._children.have_let_go():
-                await event_loop.sleep(CHILDREN_SECONDS_MAX / CHILDREN_LOOKS)
+        for _ in range(CHILD_POLLS):
+            if (
+                self.server is None
+                and self._children
+                and not self._children.have_released_sockets()
+            ):
+                await event_loop.sleep(CHILD_WAIT_SECONDS_MAX / CHILD_POLLS)
         if self.server is None:
             self._forget_children()
 
@@ -325,17 +354,17 @@ class ReplicatedValue(AsyncMethods):
     def after_fork(self) -> None:
         """Leave the server to the parent: two under one uid would break each other's promises."""
         if self.server is not None and self._event_loop is not None:
-            self._event_loop.let_go()
+            self._event_loop.close_inherited_sockets()
             # Keep a reference: a forked process must not close a database that it did not open.
             self._parent_server, self.server, self._event_loop = self.server, None, None
             self._stop_reason = (
                 "it runs in the process that this one was forked from. Use connect() here, or "
                 "start it after the fork"
             )
-        self._dismiss_keeper()
+        self._cancel_supervisor()
         self._forget_children()
-        self._ids.clear()
-        self._open.clear()
+        self._request_ids.clear()
+        self._pending_requests.clear()
         self._undelivered.clear()
 
     async def __aenter__(self) -> Self:
@@ -348,7 +377,7 @@ class ReplicatedValue(AsyncMethods):
     @property
     def is_running(self) -> bool:
         """Whether the server is running."""
-        notice_fork()
+        check_for_fork()
         return self.server is not None and not self.server.driver.halted
 
     # -- asking ------------------------------------------------------------------------------------
@@ -360,54 +389,58 @@ class ReplicatedValue(AsyncMethods):
 
         Raises NotRunningError, without submitting anything, if the server is not running.
         """
-        server, event_loop = self._running()
-        asked = _command_of(command, server)
-        if isinstance(asked, Refused):
-            return asked
+        server, event_loop = self._require_running()
+        parsed_command = _parse_command(command, server)
+        if isinstance(parsed_command, Refused):
+            return parsed_command
         seconds = (
             self.timeout_seconds if timeout_seconds is None else check_timeout(timeout_seconds)
         )
         deadline = server.clock.seconds() + seconds
-        request_id = self._ids.take()
+        request_id = self._request_ids.take()
         while True:
-            outcome = await self._ask(request_id, asked, deadline, seconds)
+            outcome = await self._submit_and_wait(request_id, parsed_command, deadline, seconds)
             if not (isinstance(outcome, Refused) and outcome.code is Code.BUSY):
                 break
             if server.clock.seconds() >= deadline or not self.is_running:
                 break
-            await event_loop.sleep(SystemRandom().uniform(0, PAUSE_SECONDS_MAX))
+            await event_loop.sleep(SystemRandom().uniform(0, RETRY_SECONDS_MAX))
         if not isinstance(outcome, Unknown):
             # Reuse a client only after its request is settled: a later one would supersede it.
-            self._ids.release(request_id)
+            self._request_ids.release(request_id)
         if isinstance(outcome, Chosen):
-            return _as_asked(outcome, command)
+            return _decode_result(outcome, command)
         return outcome
 
-    async def stale_get(self, *key: Text) -> StaleValue:
+    async def stale_get(self, *key: StrOrBytes) -> StaleValue:
         """Read the local value without asking the peers; it may be out of date."""
-        server, _ = self._running()
-        command = _command_of(get_command("stale_get", key), server)
+        server, _ = self._require_running()
+        command = _parse_command(get_command("stale_get", key), server)
         if isinstance(command, Refused):
             raise CommandError(command.reason.removeprefix("ERR "))
-        if is_dismissed(server.replica):
-            raise NotRunningError(OUTSIDER)
+        if is_out_of_cluster(server.replica):
+            raise NotRunningError(NOT_A_MEMBER)
         read = server.read_stale(command)
         if read is None:
             raise NotRunningError(
                 "this server has no memory yet: it is still looking for the others"
             )
-        value: object = result_of(_as_asked(read, key))
+        value: object = result_or_raise(_decode_result(read, key))
         if not isinstance(value, str | bytes | None):
             raise CommandError("the value is not a text: read it with execute")
         return StaleValue(value=value, link=read.link, server=self.options.uid)
 
     async def status(self) -> dict[str, Any]:
         """Return the status of this server, as ``multipaxos status`` shows it."""
-        server, _ = self._running()
+        server, _ = self._require_running()
         return dict(json.loads(server.status()))
 
     def watch(
-        self, key: Text | None = None, *, prefix: Text | None = None, from_link: int | None = None
+        self,
+        key: StrOrBytes | None = None,
+        *,
+        prefix: StrOrBytes | None = None,
+        from_link: int | None = None,
     ) -> LocalWatch:
         """
         Return an iterator over all changes from now on: of *key*, or of everything.
@@ -417,70 +450,74 @@ class ReplicatedValue(AsyncMethods):
 
         If this server skips links in a catch-up, it yields one Change with *missed* set.
         """
-        server, event_loop = self._running()
+        server, event_loop = self._require_running()
         return LocalWatch(server, event_loop, key, prefix, from_link)
 
     # -- internals ---------------------------------------------------------------------------------
 
     @override
-    def _new_runner(self) -> EmbeddedRunner:
-        return EmbeddedRunner(self)
+    def _new_atomic_runner(self) -> EmbeddedAtomicRunner:
+        return EmbeddedAtomicRunner(self)
 
     @override
-    async def _member_list(self, *, asks_around: bool = False) -> MemberList:
-        server, _ = self._running()
-        return read_member_list(server.members(asks_around=asks_around))
+    async def _member_list(self, *, probes_peers: bool = False) -> MemberList:
+        server, _ = self._require_running()
+        return parse_member_list(server.members(probes_peers=probes_peers))
 
     @override
     async def _reconfigure(self, change: Reconfiguration, *, force: bool) -> int:
-        _, event_loop = self._running()
-        own = Access(self._member_list, lambda command: self.execute(*command), event_loop.sleep)
-        patience_seconds = SHARE_FOR_CHECKS * self.timeout_seconds
-        return await reconfigure(own, change, force=force, patience_seconds=patience_seconds)
+        _, event_loop = self._require_running()
+        operations = ServerOperations(
+            self._member_list, lambda command: self.execute(*command), event_loop.sleep
+        )
+        probe_timeout_seconds = PROBE_TIME_FRACTION * self.timeout_seconds
+        return await reconfigure(
+            operations, change, force=force, probe_timeout_seconds=probe_timeout_seconds
+        )
 
-    def _running(self) -> tuple[Server, EventLoop]:
-        notice_fork()
+    def _require_running(self) -> tuple[Server, EventLoop]:
+        check_for_fork()
         if self.server is None or self._event_loop is None or self.server.driver.halted:
-            raise self._not_running()
+            raise self._not_running_error()
         self._event_loop.check_thread()
         return self.server, self._event_loop
 
-    def _not_running(self) -> NotRunningError:
-        kind = RestartingError if self._outlasts_halts else NotRunningError
-        return kind(f"server {self.options.uid} is not running: {self._stop_reason}")
+    def _not_running_error(self) -> NotRunningError:
+        error_type = RestartingError if self._restarts_after_halt else NotRunningError
+        return error_type(f"server {self.options.uid} is not running: {self._stop_reason}")
 
     @property
-    def _outlasts_halts(self) -> bool:
+    def _restarts_after_halt(self) -> bool:
         """Whether the server runs with *restarts*, or will. Recipes then wait for it."""
-        return self._keeper is not None and self._keeper.would_restart
+        return self._supervisor is not None and self._supervisor.would_restart
 
-    async def _ask(
+    async def _submit_and_wait(
         self, request_id: RequestID, command: Command, deadline: float, seconds: float
     ) -> Outcome:
-        server, event_loop = self._running()
-        promise = event_loop.promise()
-        server.requests.submit(request_id, command, promise.keep)
-        self._open[request_id] = promise.keep
-        late = Unknown(reason=f"no answer within {seconds:g} seconds")
+        server, event_loop = self._require_running()
+        future = event_loop.new_future()
+        server.requests.submit(request_id, command, future.resolve)
+        self._pending_requests[request_id] = future.resolve
+        timed_out = Unknown(reason=f"no answer within {seconds:g} seconds")
         seconds_left = max(0.0, deadline - server.clock.seconds())
-        timer = event_loop.later(seconds_left, lambda: promise.keep(late))
+        timer = event_loop.call_later(seconds_left, lambda: future.resolve(timed_out))
         try:
-            outcome: Outcome = await promise
+            outcome: Outcome = await future
         finally:
             # This also runs if the caller is cancelled.
-            self._open.pop(request_id, None)
-            server.requests.forget(request_id, promise.keep)
+            self._pending_requests.pop(request_id, None)
+            server.requests.remove_callback(request_id, future.resolve)
             if timer.active():
                 timer.cancel()
         return outcome
 
-    def _changed(self, changes: Changes) -> None:
+    def _queue_changes(self, changes: Changes) -> None:
         # Defer the callback: an exception in it must not break the driver's current event.
         if self.server is None or self._event_loop is None:
             return
         if not self._undelivered:
-            self._event_loop.later(0, self._deliver_changes)
-        self._undelivered.extend(told(changes, self.server))
+            self._event_loop.call_later(0, self._deliver_changes)
+        self._undelivered.extend(to_client_changes(changes, self.server))
 
     def _deliver_changes(self) -> None:
         assert self._on_change is not None, "changes are reported only to a listener"
@@ -491,52 +528,54 @@ class ReplicatedValue(AsyncMethods):
             except BaseException:
                 # The loop reports the exception; deliver the rest in its next turn.
                 if len(self._undelivered) > 1 and self._event_loop is not None:
-                    self._event_loop.later(0, self._deliver_changes)
+                    self._event_loop.call_later(0, self._deliver_changes)
                 raise
             finally:
                 self._undelivered.popleft()
 
-    def _halted(self, reason: str) -> None:
+    def _handle_halt(self, reason: str) -> None:
         # Defer it: the driver is in the middle of the event that stops it.
         assert self._event_loop is not None, "it was started before it stops"
         self._stop_reason = reason
-        self._event_loop.later(0, lambda: self._end_halted(reason))
+        self._event_loop.call_later(0, lambda: self._shut_down_after_halt(reason))
 
-    def _end_halted(self, reason: str) -> None:
-        self._end(reason)
-        if self._keeper is not None:
-            self._keeper.halted(reason)
+    def _shut_down_after_halt(self, reason: str) -> None:
+        self._shut_down(reason)
+        if self._supervisor is not None:
+            self._supervisor.handle_halt(reason)
         if self._on_halt is None:
             self._warn(f"it has stopped: {reason}")
         else:
             self._on_halt(reason)
 
-    def _end(self, reason: str) -> None:
+    def _shut_down(self, reason: str) -> None:
         server, self.server = self.server, None
         if server is None:
             return
         self._stop_reason = reason
         server.stop()
-        server.change_log.listen(self, None)
+        server.change_log.set_listener(self, None)
         server.change_log.close()
-        for keep in tuple(self._open.values()):
-            keep(Unknown(reason=f"the server stopped before the answer came: {reason}"))
+        for resolve in tuple(self._pending_requests.values()):
+            resolve(Unknown(reason=f"the server stopped before the answer came: {reason}"))
 
 
-def _command_of(arguments: Sequence[Argument], server: Server) -> Command | Refused:
+def _parse_command(arguments: Sequence[Argument], server: Server) -> Command | Refused:
     """Return the command that a client's request would become, or why it would be refused."""
-    words = as_words(arguments)
-    if (refusal := refusal_of(words)) is not None:
+    normalized = normalize_command(arguments)
+    if (refusal := refusal_if_invalid(normalized)) is not None:
         return refusal
-    name, *rest = in_bytes(words)
+    name, *rest = strings_to_bytes(normalized)
     try:
-        return machine_command(name, rest, server.port.rules)
-    except RefusedError as error:
+        return parse_data_command(name, rest, server.port.command_config)
+    except InvalidCommandError as error:
         return Refused(reason=str(error).removeprefix("REFUSED "))
 
 
-def _as_asked(chosen: Chosen, command: Sequence[Argument]) -> Chosen:
-    return Chosen(link=chosen.link, result=given(chosen.result, is_in_bytes=has_bytes(command)))
+def _decode_result(chosen: Chosen, command: Sequence[Argument]) -> Chosen:
+    return Chosen(
+        link=chosen.link, result=decode_stored_value(chosen.result, wants_bytes=has_bytes(command))
+    )
 
 
 def _machine_name(state: object) -> str:

@@ -14,24 +14,24 @@ from typing import Protocol
 
 from multipaxos.chain.links import Chosen
 from multipaxos.front_end.commands import resp
-from multipaxos.front_end.commands.actions import Action, Ask, ConnectionState, ReadStale
+from multipaxos.front_end.commands.actions import Action, ConnectionState, LocalCommand, ReadStale
 from multipaxos.front_end.requests.interface import OnOutcome, Requests
-from multipaxos.front_end.requests.pops import Waiter
-from multipaxos.front_end.requests.scripts import ScriptRequests
+from multipaxos.front_end.requests.pops import BlockedClient
+from multipaxos.front_end.requests.scripts import ScriptSubmitter
 from multipaxos.front_end.role import Role
 from multipaxos.machines.state_machine import Command, StateMachine
 
 
-class Waiters(Protocol):
+class BlockedClients(Protocol):
     """Serves the clients that wait in a blocking command."""
 
     def __len__(self) -> int:
         """Return how many clients wait."""
 
-    def add(self, waiter: Waiter) -> None:
+    def add(self, waiter: BlockedClient) -> None:
         """Let *waiter* wait until its command finds something, or its time is up."""
 
-    def remove(self, waiter: Waiter) -> None:
+    def remove(self, waiter: BlockedClient) -> None:
         """End the wait of *waiter*. From now on, no element may be popped for it."""
 
 
@@ -43,11 +43,11 @@ class BackEnd(Protocol):
         """Submits commands, pipelines, transactions and scripts to the cluster."""
 
     @property
-    def scripts(self) -> ScriptRequests:
+    def scripts(self) -> ScriptSubmitter:
         """Finds the source code of scripts, and submits each script call as a request."""
 
     @property
-    def waiters(self) -> Waiters:
+    def blocked_clients(self) -> BlockedClients:
         """Serves blocking commands."""
 
     @property
@@ -68,12 +68,12 @@ class BackEnd(Protocol):
         *received_at* is the time at which the request arrived.
         """
 
-    def answer(
-        self, question: Ask | ReadStale, caller: ConnectionState
-    ) -> resp.Reply | resp.Pieces:
-        """Return the reply to a *question* that needs no other server, or raise RefusedError."""
+    def answer_locally(
+        self, query: LocalCommand | ReadStale, client_state: ConnectionState
+    ) -> resp.Reply | resp.Chunks:
+        """Return the reply to a *query* that needs no other server, or raise RefusedError."""
 
-    def with_receivers(
+    def count_receivers(
         self, request: Command, outcome: Chosen
     ) -> Generator[bytes, None, Chosen] | None:
         """
@@ -87,7 +87,7 @@ class BackEnd(Protocol):
         """
 
 
-class Session(ABC):
+class BackEndSession(ABC):
     """
     The back end's handler for one connection.
 
@@ -96,7 +96,7 @@ class Session(ABC):
     """
 
     @property
-    def held_bytes(self) -> int:
+    def memory_bytes(self) -> int:
         """About how much memory the session holds for its client."""
         return 0
 
@@ -141,7 +141,7 @@ class Session(ABC):
     def close(self) -> None:
         """Release the session's resources, because the connection ends. It may be called twice."""
 
-    def serve_directly(self, received: bytes) -> bool:  # noqa: ARG002 - for subclasses
+    def try_fast_path(self, received: bytes) -> bool:  # noqa: ARG002 - for subclasses
         """
         Try to serve the *received* bytes without the usual parser; return whether that worked.
 
@@ -150,5 +150,5 @@ class Session(ABC):
         """
         return False
 
-    def regulate_stream(self, *, is_output_full: bool) -> None:  # noqa: B027 - it is optional
+    def apply_backpressure(self, *, is_output_full: bool) -> None:  # noqa: B027 - it is optional
         """Pause or resume the client's MULTIPAXOS WATCH stream. Does nothing by default."""

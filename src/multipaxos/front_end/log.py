@@ -18,10 +18,10 @@ subject is what an alert is about, such as a user. Alerts on any further subject
 class Log(Protocol):
     """A server's or a proxy's log. *event* and *fields* are for programs, *text* is for people."""
 
-    def note(self, event: str, text: str, **fields: object) -> None:
+    def info_event(self, event: str, text: str, **fields: object) -> None:
         """Log something that is part of normal operation."""
 
-    def alert(self, event: str, text: str, **fields: object) -> None:
+    def warning_event(self, event: str, text: str, **fields: object) -> None:
         """Log something that may need the operator's attention."""
 
 
@@ -51,19 +51,19 @@ class ThrottledLog:
         Maps each subject (what an alert is about) to its repeats in the current period. Once there
         are SUBJECTS_MAX subjects, the alerts on any new ones are counted under the key None.
         """
-        self._period = Timeout()
+        self._period_timer = Timeout()
 
-    def alert(self, subject: Hashable, text: str, **fields: object) -> None:
+    def warning_event(self, subject: Hashable, text: str, **fields: object) -> None:
         """
         Log *text* at once, or count it for the summary that is logged when the current period ends.
 
         It is only counted if *subject* was reported recently, or if there are too many subjects.
         """
         if not self._repeats:
-            self._period.set(self._clock, PERIOD_SECONDS, self._end_period)
+            self._period_timer.set(self._clock, PERIOD_SECONDS, self._end_period)
         if subject not in self._repeats and len(self._repeats) < SUBJECTS_MAX:
             self._repeats[subject] = _Repeats(0, text, fields)
-            self._log.alert(self._event, text, count=1, **fields)
+            self._log.warning_event(self._event, text, count=1, **fields)
             return
         subject = subject if subject in self._repeats else None
         count = self._repeats[subject].count if subject in self._repeats else 0
@@ -71,16 +71,18 @@ class ThrottledLog:
 
     def close(self) -> None:
         """Cancel the timer."""
-        self._period.cancel()
+        self._period_timer.cancel()
 
     def _end_period(self) -> None:
-        self._repeats = {subject: one for subject, one in self._repeats.items() if one.count}
-        for subject, one in self._repeats.items():
-            what = (
+        self._repeats = {
+            subject: repeats for subject, repeats in self._repeats.items() if repeats.count
+        }
+        for subject, repeats in self._repeats.items():
+            description = (
                 "times" if subject is not None else "of various kinds, the last of which is shown,"
             )
-            text = f"{one.text} ({one.count} more {what} in {PERIOD_SECONDS} s)"
-            self._log.alert(self._event, text, count=one.count, **one.fields)
-            one.count = 0
+            text = f"{repeats.text} ({repeats.count} more {description} in {PERIOD_SECONDS} s)"
+            self._log.warning_event(self._event, text, count=repeats.count, **repeats.fields)
+            repeats.count = 0
         if self._repeats:
-            self._period.set(self._clock, PERIOD_SECONDS, self._end_period)
+            self._period_timer.set(self._clock, PERIOD_SECONDS, self._end_period)

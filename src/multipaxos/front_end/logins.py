@@ -7,12 +7,12 @@ from typing import TypeAlias
 from multipaxos.configuration.users import DEFAULT_USER
 from multipaxos.front_end.rights import ALL_RIGHTS, NO_RIGHTS, Rights
 
-Proof: TypeAlias = tuple[str, str]
+AuthMethod: TypeAlias = tuple[str, str]
 """
 A pair that says how a user has logged in. The first item is the method, such as a password. The
 second is the password hash or the certificate name that matched.
 """
-NO_PROOF: Proof = "none", ""
+NO_AUTH_REQUIRED: AuthMethod = "none", ""
 """The value of ``Login.proof`` when a client need not authenticate: the server has no password."""
 
 
@@ -23,7 +23,7 @@ class Login:
     user: str
     rights: Rights
     """The user's current rights. They are updated when the file that defines the users changes."""
-    proof: Proof = field(default=NO_PROOF, repr=False)
+    auth_method: AuthMethod = field(default=NO_AUTH_REQUIRED, repr=False)
     is_revoked: bool = False
     """
     Whether this login is no longer valid, for example because its password was removed or the user
@@ -31,18 +31,18 @@ class Login:
     """
 
 
-STRANGER = Login("", NO_RIGHTS, ("stranger", ""))
+UNAUTHENTICATED = Login("", NO_RIGHTS, ("stranger", ""))
 """The login of a client that has yet to authenticate."""
-ANYBODY = Login(DEFAULT_USER, ALL_RIGHTS)
+PASSWORDLESS_LOGIN = Login(DEFAULT_USER, ALL_RIGHTS)
 """The login of every client of a server that has no password."""
 
 
 @dataclass(slots=True, eq=False)
-class Attempt:
+class LoginAttempt:
     """A login attempt that is waiting for its password to be checked."""
 
     user: str
     password: bytes = field(repr=False)
     address: str
-    on_verdict: Callable[[Login | None], None]
+    on_checked: Callable[[Login | None], None]
     """Called with the result of the password check: a Login on success, or None on failure."""

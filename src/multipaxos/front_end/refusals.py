@@ -8,30 +8,30 @@ import re
 from collections.abc import Iterable
 
 from multipaxos.front_end.commands.actions import ConnectionState
-from multipaxos.front_end.commands.left_out import VALKEY_ADVICE, reason_for
+from multipaxos.front_end.commands.unsupported import VALKEY_ADVICE, unsupported_reason
 from multipaxos.front_end.log import Log, ThrottledLog
 from multipaxos.loop.reactor import Scheduler
-from multipaxos.machines.internal_errors import OUR_BUG
+from multipaxos.machines.internal_errors import INTERNAL_ERROR_TEXT
 
-LIMIT, UNKNOWN = "limit", "unknown"
+OVER_LIMIT, UNKNOWN_COMMAND = "limit", "unknown"
 """The two categories in which refused commands are counted: over a limit, and unknown."""
 UNKNOWN_IN_SCRIPT = "ERR Unknown Redis command called from script"
 """The beginning of the error that a script gets for an unknown command."""
-PROBE = "CLIENT|MAINT_NOTIFICATIONS"
+REDIS_PY_PROBE = "CLIENT|MAINT_NOTIFICATIONS"
 """
 An unknown command that is neither counted nor logged. redis-py sends it on each new connection, and
 expects most servers not to know it.
 """
-UNLIMITED = ("MULTIPAXOS|RECOVER", "MULTIPAXOS|HANDOVER")
+NEVER_OVER_LIMIT = ("MULTIPAXOS|RECOVER", "MULTIPAXOS|HANDOVER")
 """These are never refused for a limit. A recovery is refused until the server has asked around."""
 NAME_CHARACTERS = 40
 REASON_CHARACTERS = 300
 """The log shows at most this many characters of an error."""
 
-_UNKNOWN = re.compile(
+_UNKNOWN_COMMAND_ERROR = re.compile(
     rf"(?:ERR unknown (?P<sub>sub)?command|(?P<script>{UNKNOWN_IN_SCRIPT}):) '(?P<name>[^']*)"
 )
-_OF_LIMITS = re.compile(
+_LIMIT_ERROR = re.compile(
     r"REFUSED|OOM|ERR (?:[a-z ]+ has at most|[\w -]+ cannot have more"
     r"|the text would be too large|string exceeds maximum"
     r"|Protocol error: (?:too big|invalid \w*bulk length))"
@@ -41,58 +41,76 @@ Matches the errors that report an exceeded limit. Some of them begin with ERR in
 Those cannot be reworded: they are results of the replicated state machine, which must give the same
 results in all releases.
 """
-_NOTIFICATIONS = re.compile(r"__key(?:space|event|[*?\[])")
+_KEYSPACE_CHANNEL = re.compile(r"__key(?:space|event|[*?\[])")
 """Matches the channels of Redis' keyspace notifications, and the usual patterns for them."""
 _NUMBER = re.compile("[0-9]+")
 
 
-class Refusals:
+class RefusalTracker:
     """Counts and logs the commands that one server or one proxy has refused."""
 
     def __init__(self, log: Log, clock: Scheduler) -> None:
         """Log to *log*, at a bounded rate."""
-        self.counts = {LIMIT: 0, UNKNOWN: 0}
+        self.counts = {OVER_LIMIT: 0, UNKNOWN_COMMAND: 0}
         self._log = ThrottledLog("refused", log, clock)
 
-    def note(self, caller: ConnectionState, name: str, error: str) -> None:
+    def record_error(self, client_state: ConnectionState, name: str, error: str) -> None:
         """
         Count and log *error* if it reports an exceeded limit or an unknown command.
 
         *name* is the name of the command that got the error.
         """
-        if unknown := _UNKNOWN.match(error):
+        if unknown := _UNKNOWN_COMMAND_ERROR.match(error):
             # Log only the command's name. The error also quotes the command's arguments, which the
             # log must not show.
-            word = unknown["name"][:NAME_CHARACTERS].upper()
-            name = f"{name}|{word}" if unknown["sub"] else word
-            if name == PROBE:
+            unknown_name = unknown["name"][:NAME_CHARACTERS].upper()
+            name = f"{name}|{unknown_name}" if unknown["sub"] else unknown_name
+            if name == REDIS_PY_PROBE:
                 return
             where = " in a script" if unknown["script"] else ""
-            self._note(UNKNOWN, caller, name, f"unknown command{where} {reason_for(name)}".rstrip())
-        elif _OF_LIMITS.match(error) and OUR_BUG not in error and name not in UNLIMITED:
-            self._note(LIMIT, caller, name, error.removeprefix("REFUSED ")[:REASON_CHARACTERS])
+            self._record(
+                UNKNOWN_COMMAND,
+                client_state,
+                name,
+                f"unknown command{where} {unsupported_reason(name)}".rstrip(),
+            )
+        elif (
+            _LIMIT_ERROR.match(error)
+            and INTERNAL_ERROR_TEXT not in error
+            and name not in NEVER_OVER_LIMIT
+        ):
+            self._record(
+                OVER_LIMIT, client_state, name, error.removeprefix("REFUSED ")[:REASON_CHARACTERS]
+            )
 
-    def note_subscription(self, caller: ConnectionState, names: Iterable[str]) -> None:
+    def record_keyspace_subscription(
+        self, client_state: ConnectionState, names: Iterable[str]
+    ) -> None:
         """
         Count and log a subscription to these *names* if it is meant for keyspace notifications.
 
         It succeeds, as in a Redis that has them switched off, but no notification will come.
         """
-        if any(map(_NOTIFICATIONS.match, names)):
+        if any(map(_KEYSPACE_CHANNEL.match, names)):
             why = "it has subscribed, but will hear nothing, since there are none here"
             why += f"; {VALKEY_ADVICE}"
-            self._note(UNKNOWN, caller, "keyspace notifications", why)
+            self._record(UNKNOWN_COMMAND, client_state, "keyspace notifications", why)
 
     def close(self) -> None:
         """Cancel the timer that logs repeated refusals."""
         self._log.close()
 
-    def _note(self, reason: str, caller: ConnectionState, name: str, why: str) -> None:
-        self.counts[reason] += 1
-        command, user = name.replace("|", " ") or "a request", caller.login.user
-        address = f" at {caller.peer}" if caller.peer else ""
+    def _record(self, category: str, client_state: ConnectionState, name: str, why: str) -> None:
+        self.counts[category] += 1
+        command, user = name.replace("|", " ") or "a request", client_state.login.user
+        address = f" at {client_state.peer_address}" if client_state.peer_address else ""
         text = f"refused {command} of user {user or '(none)'}{address}: {why}"
         subject = user, command, _NUMBER.sub("", why)
-        self._log.alert(
-            subject, text, command=command, user=user, address=caller.peer, reason=reason
+        self._log.warning_event(
+            subject,
+            text,
+            command=command,
+            user=user,
+            address=client_state.peer_address,
+            reason=category,
         )

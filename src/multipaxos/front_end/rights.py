@@ -23,11 +23,17 @@ from multipaxos.configuration.users import DEFAULT_USER, User
 from multipaxos.machines import pipelines
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.declaring.declarations import Declaration
-from multipaxos.machines.keyed import COMMANDS
-from multipaxos.machines.keyspace.databases import DATABASES, FLUSHALL, TAG, split_name, untagged
-from multipaxos.machines.keyspace.revocation import ANCHORS
-from multipaxos.machines.state_machine import Command, FailedError, StateMachine
-from multipaxos.machines.texts import bytes_of, text_from
+from multipaxos.machines.keyed_machine import COMMANDS
+from multipaxos.machines.keyspace.databases import (
+    DATABASE_MARKER,
+    DATABASES,
+    FLUSHALL,
+    split_database,
+    split_qualified_key,
+)
+from multipaxos.machines.keyspace.lock_revocation import SESSION_KEY_PREFIX
+from multipaxos.machines.state_machine import Command, CommandFailedError, StateMachine
+from multipaxos.machines.texts import bytes_of, from_python_string
 from multipaxos.trace import printable
 
 EVERY_KEY = ""
@@ -37,12 +43,14 @@ state machine (an alternative to the Redis-like one), which uses it when a comma
 """
 SHOWN_CHARACTERS_MAX = 128
 
-_PLAIN = frozenset((name, one.plain_words) for name, one in COMMANDS.items() if one.plain_words)
+_SIMPLE_FORMS = frozenset(
+    (name, one.fast_path_length) for name, one in COMMANDS.items() if one.fast_path_length
+)
 """
 The simplest command forms, as pairs of a name and a word count, such as ``("GET", 2)``. In these
 forms, the only key directly follows the command's name.
 """
-_PLAIN_READS = frozenset(shape for shape in _PLAIN if COMMANDS[shape[0]].reads)
+_SIMPLE_READ_FORMS = frozenset(shape for shape in _SIMPLE_FORMS if COMMANDS[shape[0]].is_read)
 _name, _first_argument = itemgetter(0), itemgetter(1)
 _LITERAL = re.compile(r"(?:\\.|[^*?\[\\])*", re.DOTALL)
 
@@ -52,7 +60,7 @@ def _before_wildcards(pattern: str) -> str:
     return re.sub(r"\\(.)", r"\1", literal[0] if literal else "", flags=re.DOTALL)
 
 
-LIMITING: Mapping[str, Callable[[str], str]] = {
+PREFIX_EXTRACTORS: Mapping[str, Callable[[str], str]] = {
     "pattern": _before_wildcards,
     "prefix": str,
     "channel": str,
@@ -83,15 +91,17 @@ class Rights:
     databases: tuple[int, ...] = (0,)
 
     @classmethod
-    def of(cls, name: str, user: User) -> Self:
+    def from_user(cls, name: str, user: User) -> Self:
         """
         Return the rights of *user*.
 
         The right to write a key includes the right to read it, because many writes reveal a value.
         """
-        write = tuple(map(text_from, user.write))
-        write += (f"{ANCHORS}{name}/",) if write else ()
-        return cls(name, (*write, *map(text_from, user.read)), write, user.admin, user.databases)
+        write = tuple(map(from_python_string, user.write))
+        write += (f"{SESSION_KEY_PREFIX}{name}/",) if write else ()
+        return cls(
+            name, (*write, *map(from_python_string, user.read)), write, user.admin, user.databases
+        )
 
     def refusal(self, command: Command, machine: StateMachine) -> str | None:
         """
@@ -99,17 +109,19 @@ class Rights:
 
         If *command* is a pipeline or a transaction, all its commands and conditions are checked.
         """
-        commands = _parts_of(command, machine)
-        shapes = {*zip(map(_name, commands), map(len, commands), strict=True)}
-        if machine.is_built_in and shapes <= _PLAIN and 0 in self.databases:
+        commands = _commands_to_authorize(command, machine)
+        forms = {*zip(map(_name, commands), map(len, commands), strict=True)}
+        if machine.is_built_in and forms <= _SIMPLE_FORMS and 0 in self.databases:
             # A shortcut for the usual case: each command has one key, right after its name.
-            prefixes = self.read if shapes <= _PLAIN_READS else self.write
+            prefixes = self.read if forms <= _SIMPLE_READ_FORMS else self.write
             keys = [*map(_first_argument, commands)]
-            if all(map(str.startswith, keys, repeat(prefixes))) and TAG not in "".join(keys):
+            if all(map(str.startswith, keys, repeat(prefixes))) and DATABASE_MARKER not in "".join(
+                keys
+            ):
                 return None
-        return next(filter(None, map(self._refusal_of_one, commands, repeat(machine))), None)
+        return next(filter(None, map(self._refusal_of_command, commands, repeat(machine))), None)
 
-    def narrowed(self, command: Command, machine: StateMachine) -> Command:
+    def restrict_flushall(self, command: Command, machine: StateMachine) -> Command:
         """
         Return *command*, with FLUSHDB in place of FLUSHALL if the user has only one database.
 
@@ -117,28 +129,32 @@ class Rights:
         """
         if FLUSHALL not in command or len(self.databases) != 1 or not machine.is_built_in:
             return command
-        if command[0] in pipelines.NAMES:
-            return pipelines.each_in(command, lambda one: self.narrowed(one, machine))
-        is_own = command[0] == FLUSHALL and untagged(command)[1] in self.databases
-        return ("FLUSHDB", *command[1:]) if is_own else command
+        if command[0] in pipelines.PIPELINE_NAMES:
+            return pipelines.map_commands(
+                command, lambda inner_command: self.restrict_flushall(inner_command, machine)
+            )
+        is_in_own_database = command[0] == FLUSHALL and split_database(command)[1] in self.databases
+        return ("FLUSHDB", *command[1:]) if is_in_own_database else command
 
     def refusal_of_databases(self, databases: Iterable[int]) -> str | None:
         """Return a NOPERM error unless the user may use all of *databases*."""
-        lacking = (one for one in databases if one not in self.databases)
-        return next((self._lacks(f"use database {one}") for one in lacking), None)
+        forbidden = (database for database in databases if database not in self.databases)
+        return next(
+            (self._noperm_error(f"use database {database}") for database in forbidden), None
+        )
 
-    def refusal_of_names(self, names: Iterable[str], *, reads: bool) -> str | None:
+    def refusal_of_stored_keys(self, stored_keys: Iterable[str], *, reads: bool) -> str | None:
         """
-        Return a NOPERM error unless the user may access all keys in *names*.
+        Return a NOPERM error unless the user may access all keys in *stored_keys*.
 
         Each name identifies both a database and a key in it. If *reads* is true, the right to read
         is checked; otherwise the right to write.
         """
-        for database, key in map(split_name, names):
-            if fault := self.refusal_of_databases([database]) or self.refusal_of_keys(
+        for database, key in map(split_qualified_key, stored_keys):
+            if refusal := self.refusal_of_databases([database]) or self.refusal_of_keys(
                 [key], reads=reads
             ):
-                return fault
+                return refusal
         return None
 
     def refusal_of_keys(self, keys: Iterable[str], *, reads: bool) -> str | None:
@@ -150,48 +166,50 @@ class Rights:
         """
         for key in keys:
             if not key.startswith(self.read if reads else self.write):
-                what = f"the key {_shown(key)}" if key else "all keys"
-                return self._lacks(f"{'read' if reads else 'write'} {what}")
+                what = f"the key {_quote(key)}" if key else "all keys"
+                return self._noperm_error(f"{'read' if reads else 'write'} {what}")
         return None
 
     def refusal_of_prefix(self, prefix: str, *, reads: bool) -> str | None:
         """Check a read or a write of all keys that begin with *prefix*."""
         if prefix.startswith(self.read if reads else self.write):
             return None
-        which = f" that begin with {_shown(prefix)}" if prefix else ""
-        return self._lacks(f"{'read' if reads else 'write'} all keys{which}")
+        which = f" that begin with {_quote(prefix)}" if prefix else ""
+        return self._noperm_error(f"{'read' if reads else 'write'} all keys{which}")
 
     def refusal_to_administer(self) -> str | None:
         """Check that the user is an administrator."""
-        return None if self.admin else self._lacks("administer")
+        return None if self.admin else self._noperm_error("administer")
 
-    def refusal_of_any(self, other: "Rights") -> str | None:
+    def refusal_of_rights(self, other: "Rights") -> str | None:
         """Check that the user has every right that *other* has."""
-        faults = [self.refusal_to_administer()] if other.admin else []
-        faults += [self.refusal_of_prefix(prefix, reads=False) for prefix in other.write]
-        faults += [self.refusal_of_prefix(prefix, reads=True) for prefix in other.read]
-        faults += [self.refusal_of_databases(other.databases)] if other.read else []
-        return next(filter(None, faults), None)
+        refusals = [self.refusal_to_administer()] if other.admin else []
+        refusals += [self.refusal_of_prefix(prefix, reads=False) for prefix in other.write]
+        refusals += [self.refusal_of_prefix(prefix, reads=True) for prefix in other.read]
+        refusals += [self.refusal_of_databases(other.databases)] if other.read else []
+        return next(filter(None, refusals), None)
 
-    def _refusal_of_one(self, command: Command, machine: StateMachine) -> str | None:
-        if command == pipelines.LEFT_OUT and command[0] not in machine.forms:
+    def _refusal_of_command(self, command: Command, machine: StateMachine) -> str | None:
+        if command == pipelines.PLACEHOLDER_COMMAND and command[0] not in machine.forms:
             return None
         if command[0] == MULTIPAXOS:
             return self.refusal_to_administer()
-        declared = COMMANDS.get(command[0]) if machine.is_built_in else None
+        declaration = COMMANDS.get(command[0]) if machine.is_built_in else None
         keys, reads = machine.keys(command), machine.is_read(command)
-        if keys and not (declared and declared.walks):
-            prefixes = declared.prefixes_read_by(command) if declared else ()
-            faults = (self.refusal_of_prefix(prefix, reads=True) for prefix in prefixes)
-            return self.refusal_of_names(keys, reads=reads) or next(filter(None, faults), None)
-        command, database = untagged(command)
-        used = DATABASES if declared and command[0] == FLUSHALL else [database]
-        prefix = _prefix_of(command, declared) if declared and not keys else EVERY_KEY
+        if keys and not (declaration and declaration.scans_keys):
+            prefixes = declaration.prefixes_read_by(command) if declaration else ()
+            refusals = (self.refusal_of_prefix(prefix, reads=True) for prefix in prefixes)
+            return self.refusal_of_stored_keys(keys, reads=reads) or next(
+                filter(None, refusals), None
+            )
+        command, database = split_database(command)
+        used_databases = DATABASES if declaration and command[0] == FLUSHALL else [database]
+        prefix = _key_prefix(command, declaration) if declaration and not keys else EVERY_KEY
         return self.refusal_of_prefix(prefix, reads=reads) or self.refusal_of_databases(
-            () if declared and declared.publishes else used
+            () if declaration and declaration.publishes else used_databases
         )
 
-    def _lacks(self, right: str) -> str:
+    def _noperm_error(self, right: str) -> str:
         return f"NOPERM user {self.user} lacks the right to {right}"
 
 
@@ -204,43 +222,46 @@ ALL_RIGHTS = Rights(
 The rights of a client that gives the password in ``client_password_file``. If the server has no
 password, all clients have these rights.
 """
-LOGIN = Rights("any user")
+ANY_USER = Rights("any user")
 """The rights needed for a command that any user may send after logging in."""
-READING_ALL = Rights("a reader of all keys", read=(EVERY_KEY,))
+READ_ALL_KEYS = Rights("a reader of all keys", read=(EVERY_KEY,))
 """The rights needed for a command that may reveal any key."""
 ADMIN = Rights("an administrator", admin=True)
 """The rights needed for a command that only an administrator may send."""
 
 
-def _parts_of(command: Command, machine: StateMachine) -> tuple[Command, ...]:
+def _commands_to_authorize(command: Command, machine: StateMachine) -> tuple[Command, ...]:
     """
     Return the commands that the user needs the rights for in order to run *command*.
 
     An ordinary command is returned by itself. For a pipeline or a transaction, the result has the
     commands in it. It also has the read commands that check its conditions, such as those of WATCH.
     """
-    if command[0] not in pipelines.NAMES or command[0] in machine.forms:
+    if command[0] not in pipelines.PIPELINE_NAMES or command[0] in machine.forms:
         return (command,)
-    conditions, commands = pipelines.parts_of(command)
-    return (*filter(None, map(pipelines.read_of, conditions)), *commands)
+    conditions, commands = pipelines.split_request(command)
+    return (*filter(None, map(pipelines.read_for_condition, conditions)), *commands)
 
 
-def _prefix_of(command: Command, declared: Declaration) -> str:
+def _key_prefix(command: Command, declaration: Declaration) -> str:
     """
     Return the key prefix to which *command* is restricted, such as ``a`` for ``KEYS a*``.
 
     If no argument restricts the command, return the empty prefix, EVERY_KEY.
     """
-    syntax = declared.syntax
-    names = dict(enumerate(syntax.needed))
-    names |= {len(syntax.needed) + one.place: "".join(one.names) for one in syntax.options.values()}
-    with suppress(FailedError):
-        for place, argument in enumerate(() if syntax.repeated else syntax.parse(command)):
-            if names.get(place) in LIMITING and argument is not None:
-                return LIMITING[names[place]](argument)
+    syntax = declaration.syntax
+    names = dict(enumerate(syntax.required))
+    names |= {
+        len(syntax.required) + option.bracket_index: "".join(option.names)
+        for option in syntax.options.values()
+    }
+    with suppress(CommandFailedError):
+        for index, argument in enumerate(() if syntax.repeated else syntax.parse(command)):
+            if names.get(index) in PREFIX_EXTRACTORS and argument is not None:
+                return PREFIX_EXTRACTORS[names[index]](argument)
     return EVERY_KEY
 
 
-def _shown(text: str) -> str:
+def _quote(text: str) -> str:
     readable = bytes_of(text).decode(errors="backslashreplace")
     return f"'{printable(readable, length_max=SHOWN_CHARACTERS_MAX)}'"

@@ -20,12 +20,12 @@ class Role:
     """
     master: Address | None = None
     """The address at which the master accepts clients, or None if no other server is master."""
-    is_followed: bool = False
+    master_has_lease: bool = False
     """
     Whether the server at ``master`` still holds its lease (its time-limited right to lead), as far
     as this server or its peers know.
     """
-    is_cut_off: bool = False
+    lacks_quorum: bool = False
     """
     Whether the server cannot work with a majority of the servers. In that case it is not a master,
     and follows no master either.
@@ -34,9 +34,9 @@ class Role:
     @property
     def is_master(self) -> bool:
         """Whether clients should write to this server."""
-        return self.master is None and not self.is_cut_off
+        return self.master is None and not self.lacks_quorum
 
     @property
     def is_connected(self) -> bool:
         """Whether this server is a replica that is in touch with its master."""
-        return self.is_followed and not self.is_cut_off
+        return self.master_has_lease and not self.lacks_quorum

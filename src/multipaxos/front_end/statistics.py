@@ -16,26 +16,33 @@ from operator import itemgetter
 
 from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.front_end.commands import resp
-from multipaxos.front_end.commands.actions import ConnectionState, Evaluate, Propose
-from multipaxos.front_end.commands.script_tasks import ScriptCall
-from multipaxos.front_end.commands.slow_log import SLOW_SECONDS, SlowLog, words_of
+from multipaxos.front_end.commands.actions import ConnectionState, Propose, RunScript
+from multipaxos.front_end.commands.script_protocol import ScriptCall
+from multipaxos.front_end.commands.slow_log import SLOW_SECONDS, SlowLog, slow_log_arguments
 from multipaxos.front_end.log import Log
-from multipaxos.front_end.refusals import REASON_CHARACTERS, Refusals
-from multipaxos.front_end.requests.errors import not_done
+from multipaxos.front_end.refusals import REASON_CHARACTERS, RefusalTracker
+from multipaxos.front_end.requests.errors import failure_reply
 from multipaxos.front_end.requests.ids import new_run_id
-from multipaxos.front_end.requests.interface import must_divide
+from multipaxos.front_end.requests.interface import must_split_pipeline
 from multipaxos.loop.reactor import Scheduler
-from multipaxos.machines.keyed import COMMANDS, HEAVY
-from multipaxos.machines.pipelines import ALONE, LEFT_OUT, NAMES, PIPELINE, READS, commands_of
+from multipaxos.machines.keyed_machine import COMMANDS, EXPENSIVE_COMMANDS
+from multipaxos.machines.pipelines import (
+    PIPELINE,
+    PIPELINE_NAMES,
+    PLACEHOLDER_COMMAND,
+    READ_PIPELINE,
+    RESEND_ALONE,
+    commands_of,
+)
 from multipaxos.machines.state_machine import Command, Failure
 
-ERROR_CODES = 128
+ERROR_CODES_MAX = 128
 """
 The maximum number of different error codes that get a counter of their own. A limit is needed
 because scripts can invent codes. As in Redis, the counters go to the codes that are seen first.
 """
 
-_REJECTING = ("ERR wrong number", "ERR unknown", "NOAUTH", "NOPERM", "REFUSED")
+_REJECTION_PREFIXES = ("ERR wrong number", "ERR unknown", "NOAUTH", "NOPERM", "REFUSED")
 """
 The prefixes of the errors that Redis gives before it runs a command. A command that gets one of
 these errors is counted as rejected, not as failed.
@@ -76,7 +83,7 @@ class Statistics:
         self.errors: Counter[str] = Counter()
         """The number of error replies, by their first word."""
         self.connections_opened = self.connections_refused = 0
-        self.refusals = Refusals(log, clock)
+        self.refusals = RefusalTracker(log, clock)
         self.slow_log = SlowLog()
         self.started_at = clock.seconds()
 
@@ -94,40 +101,61 @@ class Statistics:
         """Count *commands*, which were answered together. *seconds* is the time that each took."""
         names = sorted(map(_name_of, commands))
         if not _WITH_SUBCOMMANDS.isdisjoint(names):
-            names = sorted(map(name_in, commands))
+            names = sorted(map(statistics_name, commands))
         for name, (*same,) in groupby(names):
             counts, calls = self.commands[name], len(same)
             counts.calls += calls
             counts.seconds += calls * seconds
 
     def add_request(
-        self, caller: ConnectionState, request: Command, outcome: Outcome, seconds: float
+        self, client_state: ConnectionState, request: Command, outcome: Outcome, seconds: float
     ) -> None:
         """Count the commands in *request* and their errors. Add a slow request to SLOWLOG."""
         commands = commands_of(request)
-        if request[0] in (PIPELINE, READS) and len(commands) > 1 and must_divide(outcome):
+        if (
+            request[0] in (PIPELINE, READ_PIPELINE)
+            and len(commands) > 1
+            and must_split_pipeline(outcome)
+        ):
             return  # Its commands are sent again in smaller groups, and counted then.
-        result = outcome.result if isinstance(outcome, Chosen) else _failure_in(not_done(outcome))
+        result = (
+            outcome.result
+            if isinstance(outcome, Chosen)
+            else _parse_error_reply(failure_reply(outcome))
+        )
         results = (
-            result if request[0] in NAMES and type(result) is tuple else (result,) * len(commands)
+            result
+            if request[0] in PIPELINE_NAMES and type(result) is tuple
+            else (result,) * len(commands)
         )
         if Failure in map(type, results):
             # Skip the commands that could not run as part of a batch. Our client library sends each
             # of them again by itself, and they are counted then.
             pairs = [*zip(commands, results, strict=False)]
-            commands = tuple(one for one, own in pairs if one != LEFT_OUT and own != ALONE)
-            for command, own in pairs:
-                if type(own) is Failure and command != LEFT_OUT and own != ALONE:
-                    self.add_error(caller, name_in(command), own.text)
+            commands = tuple(
+                candidate
+                for candidate, command_result in pairs
+                if candidate != PLACEHOLDER_COMMAND and command_result != RESEND_ALONE
+            )
+            for command, command_result in pairs:
+                if (
+                    type(command_result) is Failure
+                    and command != PLACEHOLDER_COMMAND
+                    and command_result != RESEND_ALONE
+                ):
+                    self.add_error(client_state, statistics_name(command), command_result.text)
         self.add_calls(commands, seconds)
         if seconds > SLOW_SECONDS and commands:
-            suspect = next((one for one in commands if one[0] in HEAVY), commands[0])
-            self.slow_log.add(caller, words_of(suspect), seconds)
+            likely_slowest = next(
+                (candidate for candidate in commands if candidate[0] in EXPENSIVE_COMMANDS),
+                commands[0],
+            )
+            self.slow_log.add(client_state, slow_log_arguments(likely_slowest), seconds)
 
     def add_scripts(
         self,
-        caller: ConnectionState,
-        actions: Sequence[Evaluate | Propose],
+        client_state: ConnectionState,
+        actions: Sequence[RunScript | Propose],
         replies: Sequence[resp.Reply],
         seconds: float,
     ) -> None:
@@ -137,70 +165,77 @@ class Statistics:
         The actions are scripts and, in a transaction, possibly ordinary commands as well.
         """
         for action, reply in zip(actions, replies, strict=False):
-            name = action.name if isinstance(action, Evaluate) else name_in(action.command)
+            name = action.name if isinstance(action, RunScript) else statistics_name(action.command)
             counts = self.commands[name]
             counts.calls += 1
             counts.seconds += seconds
             if reply.startswith(b"-"):
-                self.add_error_reply(caller, name, reply)
+                self.add_error_reply(client_state, name, reply)
         if seconds > SLOW_SECONDS and (
-            script := next((one for one in actions if isinstance(one, Evaluate)), None)
+            script := next(
+                (candidate for candidate in actions if isinstance(candidate, RunScript)), None
+            )
         ):
-            self.slow_log.add(caller, _words_of_script(script), seconds)
+            self.slow_log.add(client_state, _script_arguments(script), seconds)
 
-    def add_invalid(self, caller: ConnectionState, name: str, reply: resp.Reply) -> None:
+    def add_invalid(self, client_state: ConnectionState, name: str, reply: resp.Reply) -> None:
         """Count a command that gets the error *reply* as soon as it is read."""
-        error = _failure_in(reply).text
-        if name and error.startswith(_REJECTING):
+        error = _parse_error_reply(reply).text
+        if name and error.startswith(_REJECTION_PREFIXES):
             self.commands[name].rejected += 1
-            self._add_code(caller, name, error)
+            self._add_code(client_state, name, error)
             return
         if name:
             self.commands[name].calls += 1
-        self.add_error(caller, name, error)
+        self.add_error(client_state, name, error)
 
-    def add_error_reply(self, caller: ConnectionState, name: str, reply: resp.Reply) -> None:
+    def add_error_reply(self, client_state: ConnectionState, name: str, reply: resp.Reply) -> None:
         """
         Count the error in *reply*, which is encoded in RESP.
 
         *name* is the command's name, or empty if it is unknown. :meth:`add_error` does the
         counting.
         """
-        self.add_error(caller, name, _failure_in(reply).text)
+        self.add_error(client_state, name, _parse_error_reply(reply).text)
 
-    def add_error(self, caller: ConnectionState, name: str, error: str) -> None:
+    def add_error(self, client_state: ConnectionState, name: str, error: str) -> None:
         """Count a command's *error*. *name* is the command's name, or empty if it is unknown."""
         if name:
             self.commands[name].failed += 1
-        self._add_code(caller, name, error)
+        self._add_code(client_state, name, error)
 
-    def _add_code(self, caller: ConnectionState, name: str, error: str) -> None:
-        found = _CODE.match(error)
-        is_counted = found and (found[0] in self.errors or len(self.errors) < ERROR_CODES)
-        self.errors[found[0] if found and is_counted else "ERR"] += 1
-        self.refusals.note(caller, name, error)
+    def _add_code(self, client_state: ConnectionState, name: str, error: str) -> None:
+        match = _CODE.match(error)
+        is_counted = match and (match[0] in self.errors or len(self.errors) < ERROR_CODES_MAX)
+        self.errors[match[0] if match and is_counted else "ERR"] += 1
+        self.refusals.record_error(client_state, name, error)
 
 
-def name_in(command: Command) -> str:
+def statistics_name(command: Command) -> str:
     """
     Return the name under which a *command* of the state machine is counted.
 
-    >>> name_in(("GET", "stream")), name_in(("XINFO", "stream", "s"))
+    >>> statistics_name(("GET", "stream")), statistics_name(("XINFO", "stream", "s"))
     ('GET', 'XINFO|STREAM')
     """
     name = command[0]
-    if name in _SUBCOMMANDS and (word := "".join(command[1:2]).upper()) in _SUBCOMMANDS[name]:
-        return f"{name}|{word}"
+    if name in _SUBCOMMANDS and (subcommand := "".join(command[1:2]).upper()) in _SUBCOMMANDS[name]:
+        return f"{name}|{subcommand}"
     return name
 
 
-def _failure_in(reply: resp.Reply) -> Failure:
+def _parse_error_reply(reply: resp.Reply) -> Failure:
     return Failure(reply[1 : 1 + REASON_CHARACTERS].decode(errors="replace").rstrip("\r\n"))
 
 
-def _words_of_script(script: Evaluate) -> list[bytes]:
+def _script_arguments(script: RunScript) -> list[bytes]:
     step, source = script
-    words = [*script.name.encode().split(b"|"), step.digest.encode() if source is None else source]
+    arguments = [
+        *script.name.encode().split(b"|"),
+        step.digest.encode() if source is None else source,
+    ]
     return (
-        [*words, b"%d" % step.key_count, *step.arguments] if isinstance(step, ScriptCall) else words
+        [*arguments, b"%d" % step.key_count, *step.arguments]
+        if isinstance(step, ScriptCall)
+        else arguments
     )

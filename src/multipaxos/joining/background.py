@@ -16,24 +16,24 @@ from threading import Thread
 from typing import Any
 
 from multipaxos.joining.directory import (
-    PROXY_LOCKS,
-    SERVER,
-    USERS,
-    Locks,
+    FIRST_IN_USE_BYTE,
+    PROXY_LOCK_FILE,
+    SERVER_LOCK_BYTE,
+    ByteLocks,
     ServerStatus,
-    own_network,
+    network_namespace_id,
     read_status,
     write_status,
 )
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.native import native
 
-ORDER_VARIABLE = "MULTIPAXOS_JOINED"
+LAUNCH_CONFIG_VARIABLE = "MULTIPAXOS_JOINED"
 """Holds the settings as JSON. Other users could read the secrets in a command line."""
-LOOK_SECONDS = 0.5
+POLL_SECONDS = 0.5
 LINGER_SECONDS = 5.0
 """How long the server outlasts the last process that wants it. That carries it through a reload."""
-PORT_SECONDS = 2.0
+PORT_WAIT_SECONDS = 2.0
 """Within this time, the proxy of a deleted directory gives up its port."""
 LOCK_ATTEMPTS, LOCK_PAUSE_SECONDS = 10, 0.05
 """A process of the program holds the server's lock for a moment, while it writes the files."""
@@ -41,25 +41,27 @@ LOCK_ATTEMPTS, LOCK_PAUSE_SECONDS = 10, 0.05
 
 def main() -> int:
     """Run the server or the proxy, unless the directory has it already; return the exit code."""
-    native.leave_the_program()
-    directory, order = Path(sys.argv[1]), json.loads(os.environ.pop(ORDER_VARIABLE))
-    return (_run_proxy if "proxy" in sys.argv[2:] else _run_server)(directory, order)
+    native.detach_from_parent()
+    directory, launch_config = Path(sys.argv[1]), json.loads(os.environ.pop(LAUNCH_CONFIG_VARIABLE))
+    return (_run_proxy if "proxy" in sys.argv[2:] else _run_server)(directory, launch_config)
 
 
-def _run_server(directory: Path, order: dict[str, Any]) -> int:
-    locks = Locks(directory)
+def _run_server(directory: Path, launch_config: dict[str, Any]) -> int:
+    locks = ByteLocks(directory)
     if not native.as_orphan(lambda: _take_lock(locks)):
         return 0
-    fingerprint, failure = order["fingerprint"], read_status(directory).failure
+    fingerprint, failure = launch_config["fingerprint"], read_status(directory).failure
     status = ServerStatus(
-        fingerprint, "is starting", failure, has_ended=False, network=own_network()
+        fingerprint, "is starting", failure, has_ended=False, network=network_namespace_id()
     )
     write_status(directory, status)
-    Thread(target=_stop_when_unused, args=(locks, USERS + fingerprint), daemon=True).start()
+    Thread(
+        target=_stop_when_unused, args=(locks, FIRST_IN_USE_BYTE + fingerprint), daemon=True
+    ).start()
     try:
         from multipaxos.joining.server import serve  # noqa: PLC0415 - only the winner needs it
 
-        return serve(directory, order, status, locks)
+        return serve(directory, launch_config, status, locks)
     except Exception as error:
         write_status(
             directory, ServerStatus(fingerprint, failure=f"{type(error).__name__}: {error}")
@@ -67,60 +69,62 @@ def _run_server(directory: Path, order: dict[str, Any]) -> int:
         raise
 
 
-def _take_lock(locks: Locks) -> bool:
+def _take_lock(locks: ByteLocks) -> bool:
     locks.open()
     for _ in range(LOCK_ATTEMPTS):
-        if locks.take(SERVER):
+        if locks.try_lock(SERVER_LOCK_BYTE):
             return True
         time.sleep(LOCK_PAUSE_SECONDS)
     return False
 
 
-def _run_proxy(directory: Path, order: dict[str, Any]) -> int:
-    locks = Locks(directory, PROXY_LOCKS)
+def _run_proxy(directory: Path, launch_config: dict[str, Any]) -> int:
+    locks = ByteLocks(directory, PROXY_LOCK_FILE)
     # A client that connects during the slow imports waits in the socket's backlog.
-    if (listener := native.as_orphan(lambda: _take_port(locks, *order["address"]))) is None:
+    if (
+        listener := native.as_orphan(lambda: _listen_and_lock(locks, *launch_config["address"]))
+    ) is None:
         return 0
-    users = USERS + order["fingerprint"]
-    Thread(target=_stop_when_unused, args=(locks, users), daemon=True).start()
+    in_use_byte = FIRST_IN_USE_BYTE + launch_config["fingerprint"]
+    Thread(target=_stop_when_unused, args=(locks, in_use_byte), daemon=True).start()
     from multipaxos.joining.proxy import serve  # noqa: PLC0415 - only the winner needs it
 
-    return serve(directory, order, listener, lambda: _is_used(locks, users))
+    return serve(directory, launch_config, listener, lambda: _is_used(locks, in_use_byte))
 
 
-def _take_port(locks: Locks, host: str, port: int) -> socket.socket | None:
+def _listen_and_lock(locks: ByteLocks, host: str, port: int) -> socket.socket | None:
     """Listen, and then take the lock, which so tells the program that the port is open."""
     locks.open()
-    end = boot_seconds() + PORT_SECONDS
+    deadline = boot_seconds() + PORT_WAIT_SECONDS
     while not locks.has_server():
         try:
             listener = socket.create_server((host, port), backlog=socket.SOMAXCONN)
         except OSError as error:
-            if boot_seconds() >= end:
-                why = os.strerror(error.errno or 0)
-                sys.exit(f"the proxy of redis_url cannot listen at {host}:{port}: {why}")
+            if boot_seconds() >= deadline:
+                reason = os.strerror(error.errno or 0)
+                sys.exit(f"the proxy of redis_url cannot listen at {host}:{port}: {reason}")
             time.sleep(LOCK_PAUSE_SECONDS)
         else:
             return listener if _take_lock(locks) else None
     return None
 
 
-def _stop_when_unused(locks: Locks, users: int) -> None:
+def _stop_when_unused(locks: ByteLocks, in_use_byte: int) -> None:
     used_at = boot_seconds()
     while boot_seconds() < used_at + LINGER_SECONDS:
-        time.sleep(LOOK_SECONDS)
-        if _is_used(locks, users):
+        time.sleep(POLL_SECONDS)
+        if _is_used(locks, in_use_byte):
             used_at = boot_seconds()
         elif os.fstat(locks.descriptor).st_nlink == 0:
             break  # The directory was deleted, so no process can come back to it.
     native.terminate_self()
 
 
-def _is_used(locks: Locks, users: int) -> bool:
-    """Tell whether a process of the program shares the lock on the byte *users*."""
-    if not locks.take(users):
+def _is_used(locks: ByteLocks, in_use_byte: int) -> bool:
+    """Tell whether a process of the program shares the lock on the byte *in_use_byte*."""
+    if not locks.try_lock(in_use_byte):
         return True
-    locks.release(users)
+    locks.release(in_use_byte)
     return False
 
 

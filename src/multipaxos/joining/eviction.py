@@ -18,22 +18,22 @@ from typing import Any
 
 import hiredis
 
-from multipaxos.client.wire import pack
+from multipaxos.client.wire import encode_resp
 from multipaxos.configuration.address import ConfigError
-from multipaxos.joining.directory import CACHE_LOCKS, Locks
-from multipaxos.joining.files import proxy_passwords
-from multipaxos.joining.program_log import log
-from multipaxos.joining.settings import Settings
+from multipaxos.joining.directory import CACHE_LOCK_FILE, ByteLocks
+from multipaxos.joining.fork_safe_log import log
+from multipaxos.joining.generated_files import proxy_passwords
+from multipaxos.joining.settings import JoinSettings
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.threads import sleep_for_new_thread, start_daemon
 
 POLL_SECONDS = 0.2
 TIMEOUT_SECONDS = 10.0
-WARNING_SECONDS = 30.0
+WARN_AFTER_SECONDS = 30.0
 """How long eviction must fail before the log says so."""
-ROUND_KEYS = 8000
+KEYS_PER_ROUND_MAX = 8000
 """The most keys in one DEL. With far fewer, a crowd would write keys faster than we delete them."""
-SPARE_PART = 0.02
+EXTRA_EVICTION_FRACTION = 0.02
 """A round may delete this part of the keys beyond the excess, so that rounds are rare."""
 READ_BYTES = 2**16
 
@@ -57,14 +57,14 @@ def evict_some(call: Callable[..., Any], *, database: int, cursor: int, bytes_ma
     key_count = int(fields[f"db{database}"].split(",")[0].removeprefix("keys="))
     excess_keys = key_count * (size - bytes_max) / size
     # A busy server is slow to SCAN many small keys, and the other databases need room.
-    is_far_behind = size > 2 * bytes_max and excess_keys > ROUND_KEYS
+    is_far_behind = size > 2 * bytes_max and excess_keys > KEYS_PER_ROUND_MAX
     is_half_full = int(fields["used_memory_dataset"]) > int(fields["maxmemory"]) / 2
     if is_far_behind and is_half_full:
         call("FLUSHDB")
         return cursor
 
     # Only half of the excess, because the other replicas evict at the same time.
-    count = min(ceil(excess_keys / 2 + SPARE_PART * key_count), ROUND_KEYS)
+    count = min(ceil(excess_keys / 2 + EXTRA_EVICTION_FRACTION * key_count), KEYS_PER_ROUND_MAX)
     next_cursor, keys = call("SCAN", cursor, "COUNT", count)
     # Earlier rounds have left the keys unevenly spread, so SCAN may return far too many.
     if len(keys) > count:
@@ -74,34 +74,34 @@ def evict_some(call: Callable[..., Any], *, database: int, cursor: int, bytes_ma
     return int(next_cursor)
 
 
-class Caches:
+class CacheDatabases:
     """What this process has declared about the databases of the replica in *directory*."""
 
     def __init__(self, directory: Path) -> None:
-        self._locks = Locks(directory, CACHE_LOCKS)
+        self._locks = ByteLocks(directory, CACHE_LOCK_FILE)
         self._sizes_mib: dict[int, float | None] = {}
         self._evictors: dict[int, Evictor] = {}
 
     def declare(self, database: int, cache_mib: float | None) -> None:
         """Note whether *database* is a cache. Raises ConfigError if an earlier call disagrees."""
-        earlier = self._sizes_mib.setdefault(database, cache_mib)
-        if earlier != cache_mib:
+        declared_mib = self._sizes_mib.setdefault(database, cache_mib)
+        if declared_mib != cache_mib:
             raise ConfigError(
-                f"redis_url got cache_mib={earlier} for database {database}, and now "
+                f"redis_url got cache_mib={declared_mib} for database {database}, and now "
                 f"cache_mib={cache_mib}. A cache loses keys, so give it a database of its own"
             )
 
-    def start(self, settings: Settings) -> None:
+    def start(self, settings: JoinSettings) -> None:
         """Start an evictor for each cache that has none."""
         for database, size_mib in self._sizes_mib.copy().items():
-            if size_mib is None or settings.is_stopped:
+            if size_mib is None or settings.is_server_disabled:
                 continue
             evictor = Evictor(settings, self._locks, database=database, size_mib=size_mib)
             if self._evictors.setdefault(database, evictor) is evictor:
                 with suppress(RuntimeError):  # Python is exiting.
                     start_daemon(evictor.run)
 
-    def restart(self, settings: Settings) -> None:
+    def restart(self, settings: JoinSettings) -> None:
         """Replace the evictors, after a fork or a change of the *settings*."""
         self._stop()
         self.start(settings)
@@ -121,7 +121,9 @@ class Caches:
 class Evictor:
     """Evicts from one database, while this process has the lock on the byte with its number."""
 
-    def __init__(self, settings: Settings, locks: Locks, *, database: int, size_mib: float) -> None:
+    def __init__(
+        self, settings: JoinSettings, locks: ByteLocks, *, database: int, size_mib: float
+    ) -> None:
         self.is_stopped = False
         self._address = settings.proxy_address.endpoint
         self._password = proxy_passwords(settings)[0]
@@ -130,7 +132,7 @@ class Evictor:
         self._bytes_max = size_mib * 2**20
         # Otherwise workers that are often replaced would always evict the same keys.
         self._cursor = Random().getrandbits(32)
-        self._warn_at: float | None = boot_seconds() + WARNING_SECONDS
+        self._warn_at: float | None = boot_seconds() + WARN_AFTER_SECONDS
         # A later patch by gevent must not change these under a real thread.
         self._sleep = sleep_for_new_thread()
         self._new_socket = socket.socket
@@ -141,7 +143,7 @@ class Evictor:
             try:
                 if self._take_lock():
                     self._evict_while_locked()
-                self._warn_at = boot_seconds() + WARNING_SECONDS
+                self._warn_at = boot_seconds() + WARN_AFTER_SECONDS
             except Exception as error:  # noqa: BLE001 - the cache would grow without a word
                 if self._warn_at is not None and boot_seconds() > self._warn_at:
                     self._warn_at = None
@@ -153,7 +155,7 @@ class Evictor:
 
     def _take_lock(self) -> bool:
         self._locks.open()
-        return self._locks.take(self._database)
+        return self._locks.try_lock(self._database)
 
     def _evict_while_locked(self) -> None:
         with self._new_socket() as connection:
@@ -167,14 +169,14 @@ class Evictor:
                 self._cursor = evict_some(
                     call, database=self._database, cursor=cursor, bytes_max=self._bytes_max
                 )
-                self._warn_at = boot_seconds() + WARNING_SECONDS
+                self._warn_at = boot_seconds() + WARN_AFTER_SECONDS
                 if self._cursor == cursor:
                     self._sleep(POLL_SECONDS)
 
 
 def _call(connection: socket.socket, *command: str | bytes | int) -> Any:
     """Return the reply to *command*. Raises OSError or hiredis.ReplyError."""
-    connection.sendall(pack(*command))
+    connection.sendall(encode_resp(*command))
     reader = hiredis.Reader()
     while (reply := reader.gets()) is False:
         received = connection.recv(READ_BYTES)

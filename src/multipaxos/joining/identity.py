@@ -6,31 +6,31 @@ from pathlib import Path
 from typing import NamedTuple
 
 from multipaxos.configuration.address import ConfigError
-from multipaxos.configuration.advice import REMOVE, quoted
-from multipaxos.joining.directory import OWNER, STOPPED_SUFFIX, read_line
-from multipaxos.joining.entries import Entry, listed, look_up, read_entry
-from multipaxos.joining.settings import VARIABLES, Settings
+from multipaxos.configuration.advice import REMOVE_COMMAND, shell_quote
+from multipaxos.joining.directory import OWNER_FILE, STOPPED_SUFFIX, read_text_or_empty
+from multipaxos.joining.peer_list import Entry, format_entries, parse_entry, resolve_entry
+from multipaxos.joining.settings import ENVIRONMENT_VARIABLES, JoinSettings
 
-ROOM_BYTES = 2**16
+FREE_BYTES_MIN = 2**16
 """With this much room, a server can at least write its files, and say why it cannot go on."""
 
 
-class NoVoter(NamedTuple):
+class ClientOnly(NamedTuple):
     """The *reason* why a replica is only a client. That may change while names do not resolve."""
 
     reason: str
     is_certain: bool = True
 
 
-def owner_of(directory: Path) -> Entry | None:
+def read_directory_owner(directory: Path) -> Entry | None:
     """Return the entry whose server has run in *directory*, if any."""
-    text = read_line(directory / OWNER)
-    return read_entry(text, str(directory / OWNER)) if text else None
+    text = read_text_or_empty(directory / OWNER_FILE)
+    return parse_entry(text, str(directory / OWNER_FILE)) if text else None
 
 
 def check_owner(directory: Path, entry: Entry) -> None:
     """Raise ConfigError if *directory* belongs to another entry, whose state would be ignored."""
-    if (owner := owner_of(directory)) is None:
+    if (owner := read_directory_owner(directory)) is None:
         others = (state for state in directory.glob("*.state") if state.stem != entry.uid)
         if other := next((state for state in others if state.with_suffix(".lock").exists()), None):
             raise ConfigError(
@@ -44,7 +44,7 @@ def check_owner(directory: Path, entry: Entry) -> None:
         )
 
 
-def check_expanded(settings: Settings) -> str | None:
+def check_directory_expanded(settings: JoinSettings) -> str | None:
     """
     Raise ConfigError if a voter's directory was given with quotes or an unexpanded variable.
 
@@ -53,28 +53,30 @@ def check_expanded(settings: Settings) -> str | None:
     if not settings.is_directory_unexpanded:
         return None
     directory = settings.directory
-    fault = (
+    problem = (
         f"the directory {directory} has quotes or an unexpanded variable in its name, so it is "
         "probably not on the volume that you mean"
     )
-    remedy = f"give a path without them in {VARIABLES['directory']}, or in the argument directory"
-    if owner_of(directory) is None and not any(directory.glob("*.state")):
-        raise ConfigError(f"{fault}: {remedy}")
+    remedy = f"give a path without them in {ENVIRONMENT_VARIABLES['directory']}, or in the argument directory"
+    if read_directory_owner(directory) is None and not any(directory.glob("*.state")):
+        raise ConfigError(f"{problem}: {remedy}")
     return (
-        f"{fault}. It holds this voter's data: move that while the voter is stopped, and {remedy}"
+        f"{problem}. It holds this voter's data: move that while the voter is stopped, and {remedy}"
     )
 
 
-def find_own(settings: Settings) -> Entry | NoVoter:
+def find_local_entry(settings: JoinSettings) -> Entry | ClientOnly:
     """Return the entry whose server this replica runs. May wait for DNS; raises ConfigError."""
-    entries, me, owner = settings.entries, settings.me, owner_of(settings.directory)
-    lookups = {entry: look_up(entry) for entry in entries if me is None}
-    matches = [e for e in entries if e == me or (e in lookups and lookups[e].here)]
+    entries, me, owner = settings.entries, settings.me, read_directory_owner(settings.directory)
+    lookups = {entry: resolve_entry(entry) for entry in entries if me is None}
+    matches = [
+        entry for entry in entries if entry == me or (entry in lookups and lookups[entry].local)
+    ]
     if owner in matches:
         return owner
     if len(matches) > 1:
         raise ConfigError(
-            f"{listed(matches)} are all on this machine: pass me, or set {VARIABLES['me']}"
+            f"{format_entries(matches)} are all on this machine: pass me, or set {ENVIRONMENT_VARIABLES['me']}"
         )
     if matches:
         check_owner(settings.directory, matches[0])
@@ -83,41 +85,43 @@ def find_own(settings: Settings) -> Entry | NoVoter:
     if owner is not None and (me is None or owner not in entries):
         return owner
     if me is not None:
-        return NoVoter(f"{me} is not among {listed(entries)}")
-    reason = f"its machine, {socket.gethostname()}, is not among {listed(entries)}"
-    if unknown := [entry for entry, found in lookups.items() if not found.elsewhere]:
-        return NoVoter(
-            f"{reason}, unless it is {listed(unknown)}, unknown to DNS", is_certain=False
+        return ClientOnly(f"{me} is not among {format_entries(entries)}")
+    reason = f"its machine, {socket.gethostname()}, is not among {format_entries(entries)}"
+    if unresolved := [entry for entry, addresses in lookups.items() if not addresses.remote]:
+        return ClientOnly(
+            f"{reason}, unless it is {format_entries(unresolved)}, unknown to DNS", is_certain=False
         )
-    return NoVoter(reason)
+    return ClientOnly(reason)
 
 
 def check_writable(directory: Path) -> None:
     """Raise ConfigError if the disk of *directory* is full or read-only."""
     try:
         with tempfile.TemporaryFile(dir=directory) as file:
-            file.write(bytes(ROOM_BYTES))
+            file.write(bytes(FREE_BYTES_MIN))
     except OSError as error:
         raise ConfigError(f"cannot write in {directory}: {error.strerror}") from error
 
 
-def check_startable(directory: Path, own: Entry) -> None:
-    """Raise ConfigError if the server of *own* must not start here now. May wait for DNS."""
-    stopped = directory / f"{own.uid}{STOPPED_SUFFIX}"
-    if reason := read_line(stopped):
+def check_startable(directory: Path, local_entry: Entry) -> None:
+    """Raise ConfigError if the server of *local_entry* must not start here now. May wait for DNS."""
+    stop_marker = directory / f"{local_entry.uid}{STOPPED_SUFFIX}"
+    if reason := read_text_or_empty(stop_marker):
         raise ConfigError(
-            f"{own.uid} has stopped, and a restart alone would not help: {reason.rstrip('.')}. "
-            f"When you have dealt with that, run '{REMOVE} {quoted(stopped)}'"
+            f"{local_entry.uid} has stopped, and a restart alone would not help: {reason.rstrip('.')}. "
+            f"When you have dealt with that, run '{REMOVE_COMMAND} {shell_quote(stop_marker)}'"
         )
     check_writable(directory)
-    found = look_up(own)
-    if found.here and found.elsewhere:
+    addresses = resolve_entry(local_entry)
+    if addresses.local and addresses.remote:
         # Each of those replicas would take itself for the one voter of that name.
         raise ConfigError(
-            f"{own} stands for several replicas ({', '.join(found.here + found.elsewhere)}): "
+            f"{local_entry} stands for several replicas ({', '.join(addresses.local + addresses.remote)}): "
             "list a name for each voter"
         )
-    if found.elsewhere:
-        raise ConfigError(f"{own} is at {', '.join(found.elsewhere)}, which is not this machine")
-    if not found.here:
-        raise ConfigError(f"its own name, {own.host}, does not resolve yet")
+    if addresses.remote:
+        raise ConfigError(
+            f"{local_entry} is at {', '.join(addresses.remote)}, which is not this machine"
+        )
+    if not addresses.local:
+        raise ConfigError(f"its own name, {local_entry.host}, does not resolve yet")

@@ -5,44 +5,48 @@ import os
 from dataclasses import asdict, astuple
 
 from multipaxos.joining import background
-from multipaxos.joining.directory import LOG
-from multipaxos.joining.entries import Entry
-from multipaxos.joining.files import client_keys, proxy_passwords
-from multipaxos.joining.program import interpreter, module_path
-from multipaxos.joining.settings import Settings
+from multipaxos.joining.directory import LOG_FILE
+from multipaxos.joining.generated_files import client_credentials, proxy_passwords
+from multipaxos.joining.peer_list import Entry
+from multipaxos.joining.python_environment import interpreter, python_path
+from multipaxos.joining.settings import JoinSettings
 from multipaxos.system.native import native
 
-NOT_INHERITED = ("MULTIPAXOS_", "NOTIFY_SOCKET", "WATCHDOG_")
+EXCLUDED_VARIABLE_PREFIXES = ("MULTIPAXOS_", "NOTIFY_SOCKET", "WATCHDOG_")
 """The server gets no variable that begins like this. Those variables are meant for the program."""
 
 
-def launch_server(settings: Settings, own: Entry) -> int:
-    """Start the server of *own*, and return the id of the child to reap. Raises OSError."""
-    return _launch(settings, own)
+def launch_server(settings: JoinSettings, local_entry: Entry) -> int:
+    """Start the server of *local_entry*, and return the id of the child to reap. Raises OSError."""
+    return _launch(settings, local_entry)
 
 
-def launch_proxy(settings: Settings) -> int:
+def launch_proxy(settings: JoinSettings) -> int:
     """Start the replica's proxy, and return the id of the child to reap. Raises OSError."""
     # The library that derives the keys would take a fifth of the proxy's memory.
-    derived = {"keys": client_keys(settings), "passwords": proxy_passwords(settings)}
+    credentials = {"keys": client_credentials(settings), "passwords": proxy_passwords(settings)}
     return _launch(
-        settings, settings.me, "proxy", address=settings.proxy_address.endpoint, **derived
+        settings, settings.me, "proxy", address=settings.proxy_address.endpoint, **credentials
     )
 
 
-def _launch(settings: Settings, own: Entry | None, *role: str, **more: object) -> int:
-    order = more | {
+def _launch(
+    settings: JoinSettings, local_entry: Entry | None, *role: str, **extra_config: object
+) -> int:
+    launch_config = extra_config | {
         "fingerprint": settings.fingerprint,
-        "own": own and astuple(own),
+        "own": local_entry and astuple(local_entry),
         "entries": [*map(astuple, settings.entries)],
         "secrets": settings.secrets,
         "tuning": settings.tuning,
         "metrics": settings.metrics and asdict(settings.metrics),
     }
     inherited = os.environ.copy().items()
-    variables = {name: text for name, text in inherited if not name.startswith(NOT_INHERITED)}
-    variables[background.ORDER_VARIABLE] = json.dumps(order)
-    variables["PYTHONPATH"] = module_path()
-    variables["PYTHONIOENCODING"] = "utf-8"
-    words = [interpreter(), "-P", "-m", background.__name__, str(settings.directory), *role]
-    return native.spawn(words, variables, settings.directory / LOG)
+    environment = {
+        name: value for name, value in inherited if not name.startswith(EXCLUDED_VARIABLE_PREFIXES)
+    }
+    environment[background.LAUNCH_CONFIG_VARIABLE] = json.dumps(launch_config)
+    environment["PYTHONPATH"] = python_path()
+    environment["PYTHONIOENCODING"] = "utf-8"
+    command = [interpreter(), "-P", "-m", background.__name__, str(settings.directory), *role]
+    return native.spawn(command, environment, settings.directory / LOG_FILE)

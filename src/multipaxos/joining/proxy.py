@@ -7,17 +7,17 @@ from typing import Any
 
 from typing_extensions import override
 
-from multipaxos.joining.settings import Settings
-from multipaxos.joining.tls import DerivedContext, servers_of
-from multipaxos.proxy.access import Access
-from multipaxos.proxy.account import Guard
+from multipaxos.joining.settings import JoinSettings
+from multipaxos.joining.tls import SharedSecretTlsConnector, build_server_list
+from multipaxos.proxy.connection_settings import ConnectionSettings
+from multipaxos.proxy.login_context import ClientRestrictions
 from multipaxos.proxy.process import ProxyOptions, ProxyProcess
 
 TIMEOUT_SECONDS = 30.0
-REFUSED = {
+REFUSED_COMMANDS = {
     "FLUSHALL": "NOPERM FLUSHALL would also delete the dicts and locks in database 0: use FLUSHDB"
 }
-TERMINATED_IN_USE = (
+TERMINATED_IN_USE_WARNING = (
     "was terminated while processes still use it, so a worker that is stopping may lose tasks. "
     "Signal only the program: under systemd, set KillMode=process in each of its units"
 )
@@ -32,26 +32,34 @@ class JoinedProxyProcess(ProxyProcess):
         self._is_used = is_used
 
     @override
-    def _finish(self) -> None:
+    def _begin_shutdown(self) -> None:
         if not self._proxy.is_stopping and self._is_used():
-            self._log.alert("terminated", TERMINATED_IN_USE)
-        super()._finish()
+            self._log.warning_event("terminated", TERMINATED_IN_USE_WARNING)
+        super()._begin_shutdown()
 
 
 def serve(
-    directory: Path, order: Mapping[str, Any], listener: socket.socket, is_used: Callable[[], bool]
+    directory: Path,
+    launch_config: Mapping[str, Any],
+    listener: socket.socket,
+    is_used: Callable[[], bool],
 ) -> int:
-    """Serve the clients of *listener* with the settings in *order*; return the exit code."""
-    settings = Settings.from_order(directory, order)
-    access = Access(
-        servers=servers_of(settings), tls=DerivedContext(settings, *order["keys"]), own=()
+    """Serve the clients of *listener* with the settings in *launch_config*; return the exit code."""
+    settings = JoinSettings.from_launch_config(directory, launch_config)
+    access = ConnectionSettings(
+        servers=build_server_list(settings),
+        tls=SharedSecretTlsConnector(settings, *launch_config["keys"]),
+        own_credentials=(),
     )
     options = ProxyOptions(
-        access=access,
+        settings=access,
         reread=lambda: access,
         listen=settings.proxy_address,
         listener=listener,
-        guard=Guard(passwords=tuple(map(str.encode, order["passwords"])), refused=REFUSED),
+        restrictions=ClientRestrictions(
+            passwords=tuple(map(str.encode, launch_config["passwords"])),
+            forbidden_commands=REFUSED_COMMANDS,
+        ),
         metrics=None,
         timeout_seconds=TIMEOUT_SECONDS,
         log_format="json",

@@ -5,17 +5,17 @@ import time
 from math import inf
 from pathlib import Path
 
-from multipaxos.joining.directory import PROXY_LOCKS, Locks
+from multipaxos.joining.directory import PROXY_LOCK_FILE, ByteLocks
+from multipaxos.joining.fork_safe_log import log
 from multipaxos.joining.launch import launch_proxy
-from multipaxos.joining.program_log import log
-from multipaxos.joining.settings import Settings
+from multipaxos.joining.settings import JoinSettings
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.native import native
 
-START_SECONDS = 20.0
+START_TIMEOUT_SECONDS = 20.0
 """How long ``redis_url`` waits for the port. On an idle machine, it takes a tenth of a second."""
 POLL_SECONDS = 0.01
-PAUSE_SECONDS = 3.0
+RESTART_DELAY_SECONDS = 3.0
 """The least time between two starts by one process."""
 
 
@@ -23,47 +23,47 @@ class ProxySupervisor:
     """Does for the proxy in *directory* what a supervisor does for the server, in its thread."""
 
     def __init__(self, directory: Path) -> None:
-        self._locks = Locks(directory, PROXY_LOCKS)
-        self._is_wanted = False
-        self._child: int | None = None
-        self._launch_at = -inf
-        self._trouble = ""
+        self._locks = ByteLocks(directory, PROXY_LOCK_FILE)
+        self._is_enabled = False
+        self._child_pid: int | None = None
+        self._next_launch_at = -inf
+        self._last_logged_error = ""
 
-    def start(self, settings: Settings) -> None:
+    def start(self, settings: JoinSettings) -> None:
         """Want a proxy, and wait until it has opened its port, or has failed."""
-        self._launch_at = -inf
+        self._next_launch_at = -inf
         self._launch_if_missing(settings)
-        self._is_wanted, end = True, boot_seconds() + START_SECONDS
-        while self._has_child() and not self._locks.has_server() and boot_seconds() < end:
+        self._is_enabled, deadline = True, boot_seconds() + START_TIMEOUT_SECONDS
+        while self._has_child() and not self._locks.has_server() and boot_seconds() < deadline:
             time.sleep(POLL_SECONDS)
 
-    def take_turn(self, settings: Settings) -> None:
+    def poll(self, settings: JoinSettings) -> None:
         """Start the proxy if it is wanted and missing."""
-        if self._is_wanted:
+        if self._is_enabled:
             self._launch_if_missing(settings)
 
-    def leave(self) -> bool:
+    def disable(self) -> bool:
         """Want no proxy; return whether no child is left for this process to reap."""
-        self._is_wanted = False
-        self._locks.want(None)
+        self._is_enabled = False
+        self._locks.mark_in_use(None)
         return not self._has_child()
 
     def _has_child(self) -> bool:
-        if (child := self._child) is not None and native.has_ended(child):
-            self._child = None
-        return self._child is not None
+        if (pid := self._child_pid) is not None and native.has_ended(pid):
+            self._child_pid = None
+        return self._child_pid is not None
 
-    def _launch_if_missing(self, settings: Settings) -> None:
-        if settings.is_stopped:
+    def _launch_if_missing(self, settings: JoinSettings) -> None:
+        if settings.is_server_disabled:
             return
         try:
             self._locks.open()
-            self._locks.want(settings.fingerprint)
+            self._locks.mark_in_use(settings.fingerprint)
             is_missing = not (self._has_child() or self._locks.has_server())
-            if is_missing and boot_seconds() >= self._launch_at:
-                self._launch_at = boot_seconds() + PAUSE_SECONDS
-                self._child = launch_proxy(settings)
+            if is_missing and boot_seconds() >= self._next_launch_at:
+                self._next_launch_at = boot_seconds() + RESTART_DELAY_SECONDS
+                self._child_pid = launch_proxy(settings)
         except OSError as error:
-            if str(error) != self._trouble:
-                self._trouble = str(error)
+            if str(error) != self._last_logged_error:
+                self._last_logged_error = str(error)
                 log(logging.WARNING, f"this process cannot start the proxy of redis_url: {error}")

@@ -11,78 +11,108 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from multipaxos.client import Client, ClientError, Identity
-from multipaxos.client.blocking import Connect
-from multipaxos.client.lookup import host_named
+from multipaxos.client.discovery.dns_cache import cached_host
+from multipaxos.client.transport.blocking_backend import Connect
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.config import SERVERS_MAX
 from multipaxos.joining.directory import read_status
-from multipaxos.joining.entries import Entry, read_entry
-from multipaxos.joining.files import client_keys
-from multipaxos.joining.identity import NoVoter, check_startable, check_writable, find_own
-from multipaxos.joining.settings import CLUSTER, STOPPED_VARIABLE, VARIABLES, Settings
-from multipaxos.joining.tls import DerivedContext
+from multipaxos.joining.generated_files import client_credentials
+from multipaxos.joining.identity import (
+    ClientOnly,
+    check_startable,
+    check_writable,
+    find_local_entry,
+)
+from multipaxos.joining.peer_list import Entry, parse_entry
+from multipaxos.joining.settings import (
+    CLUSTER_NAME,
+    ENVIRONMENT_VARIABLES,
+    STOPPED_VARIABLE,
+    JoinSettings,
+)
+from multipaxos.joining.tls import SharedSecretTlsConnector
 
 
 class NotReadyError(ConfigError):
     """The replica is not ready; the message says what is missing."""
 
 
-class Answer(NamedTuple):
-    """A server's *status*, and the voters that it *hears*; or the *failure* to ask it."""
+class ProbeResult(NamedTuple):
+    """A server's *status*, and the voters that it *reachable_voters*; or the *failure* to ask it."""
 
     status: Mapping[str, Any]
-    hears: Collection[str] = ()
+    reachable_voters: Collection[str] = ()
     failure: str = ""
 
 
-def check_ready(settings: Settings, timeout_seconds: float) -> str:
+def check_ready(settings: JoinSettings, timeout_seconds: float) -> str:
     """Return why this replica is ready. Raises ConfigError or OSError if it is not."""
-    if settings.is_stopped:
+    if settings.is_server_disabled:
         return f"{STOPPED_VARIABLE} is set"
-    own = find_own(settings)
-    if isinstance(own, NoVoter) and not own.is_certain:
-        raise NotReadyError(f"{own.reason}. If it is only a client, set {VARIABLES['me']}")
-    if isinstance(own, NoVoter) and settings.me is not None:
-        return f"this replica is only a client, because {own.reason}"
-    ask = partial(
-        _ask, DerivedContext(settings, *client_keys(settings)).open_socket, timeout_seconds
+    local_entry = find_local_entry(settings)
+    if isinstance(local_entry, ClientOnly) and not local_entry.is_certain:
+        raise NotReadyError(
+            f"{local_entry.reason}. If it is only a client, set {ENVIRONMENT_VARIABLES['me']}"
+        )
+    if isinstance(local_entry, ClientOnly) and settings.me is not None:
+        return f"this replica is only a client, because {local_entry.reason}"
+    probe = partial(
+        _probe,
+        SharedSecretTlsConnector(settings, *client_credentials(settings)).open_socket,
+        timeout_seconds,
     )
-    answers = _ask_all(ask, settings.entries)
+    results = _probe_all(probe, settings.entries)
     # While voters are being removed, the list lacks some of them.
-    addresses = [at for uid, at in _voters(answers).items() if at and uid not in answers]
-    answers |= _ask_all(ask, [read_entry(at, "the address of a member") for at in addresses])
-    voters = _voters(answers)
-    if voters and (isinstance(own, NoVoter) or own.uid not in voters):
+    addresses = [
+        address
+        for uid, address in _voter_addresses(results).items()
+        if address and uid not in results
+    ]
+    results |= _probe_all(
+        probe, [parse_entry(address, "the address of a member") for address in addresses]
+    )
+    voters = _voter_addresses(results)
+    if voters and (isinstance(local_entry, ClientOnly) or local_entry.uid not in voters):
         return f"this replica is not among the voters, {', '.join(voters)}"
-    if isinstance(own, Entry):
-        _check_server(settings, own, answers.get(own.uid, Answer({}, failure="it is not listed")))
-    if isinstance(own, NoVoter) or not voters:
-        states = (f"{uid}: {it.failure or it.status['phase']}" for uid, it in answers.items())
+    if isinstance(local_entry, Entry):
+        _check_server(
+            settings,
+            local_entry,
+            results.get(local_entry.uid, ProbeResult({}, failure="it is not listed")),
+        )
+    if isinstance(local_entry, ClientOnly) or not voters:
+        states = (
+            f"{uid}: {result.failure or result.status['phase']}" for uid, result in results.items()
+        )
         raise NotReadyError(f"no server of a founded cluster answers ({'; '.join(states)})")
-    if missing := "; ".join(what_is_missing(own.uid, voters, answers)):
-        raise NotReadyError(missing)
-    return f"{own.uid} has caught up, and every voter that answers hears it"
+    if problems := "; ".join(readiness_problems(local_entry.uid, voters, results)):
+        raise NotReadyError(problems)
+    return f"{local_entry.uid} has caught up, and every voter that answers hears it"
 
 
-def what_is_missing(
-    own: str, voters: Collection[str], answers: Mapping[str, Answer]
+def readiness_problems(
+    local_uid: str, voters: Collection[str], results: Mapping[str, ProbeResult]
 ) -> Iterator[str]:
-    """Yield why the voter *own*, which has answered, could not stand in for any other voter."""
-    status = answers[own].status
+    """Yield why the voter *local_uid*, which has answered, could not stand in for any other voter."""
+    status = results[local_uid].status
     if status["phase"] != "serving":
-        yield f"{own} does not serve ({status['phase']})"
+        yield f"{local_uid} does not serve ({status['phase']})"
     if alarm := status["alarms"].get("MultipaxosServerMissing"):
-        yield f"{own} {alarm}"
-    answering = {uid: it for uid, it in answers.items() if uid in voters and not it.failure}
-    if deaf := [uid for uid, answer in answering.items() if own not in answer.hears]:
-        yield f"{own} is not heard as an up-to-date voter by {', '.join(deaf)}"
+        yield f"{local_uid} {alarm}"
+    responding = {
+        uid: result for uid, result in results.items() if uid in voters and not result.failure
+    }
+    if cannot_reach_us := [
+        uid for uid, result in responding.items() if local_uid not in result.reachable_voters
+    ]:
+        yield f"{local_uid} is not heard as an up-to-date voter by {', '.join(cannot_reach_us)}"
     # With stale DNS, a voter may run although neither this command nor our server can reach it.
-    running = {uid for answer in answering.values() for uid in answer.hears}
-    if unheard := sorted(running - {own, *answers[own].hears}):
-        yield f"{own} does not hear {', '.join(unheard)}"
+    running = {uid for result in responding.values() for uid in result.reachable_voters}
+    if unreachable := sorted(running - {local_uid, *results[local_uid].reachable_voters}):
+        yield f"{local_uid} does not hear {', '.join(unreachable)}"
 
 
-def _check_server(settings: Settings, own: Entry, answer: Answer) -> None:
+def _check_server(settings: JoinSettings, local_entry: Entry, result: ProbeResult) -> None:
     if not settings.directory.exists():
         raise NotReadyError(
             f"{settings.directory} does not exist: the program has not called join yet, or "
@@ -90,33 +120,41 @@ def _check_server(settings: Settings, own: Entry, answer: Answer) -> None:
         )
     # On a full disk, a server runs on until it has used up the space that it has set aside.
     check_writable(settings.directory)
-    if answer.failure:
+    if result.failure:
         status = read_status(settings.directory)
         if status.has_ended:
-            check_startable(settings.directory, own)
-        why = status.failure or answer.failure
-        raise NotReadyError(f"this replica's server, {own.uid}, does not answer: {why}")
+            check_startable(settings.directory, local_entry)
+        reason = status.failure or result.failure
+        raise NotReadyError(f"this replica's server, {local_entry.uid}, does not answer: {reason}")
 
 
-def _voters(answers: Mapping[str, Answer]) -> dict[str, str | None]:
+def _voter_addresses(results: Mapping[str, ProbeResult]) -> dict[str, str | None]:
     """Return each voter's address for clients, according to the server with the most links."""
-    founded = [answer.status for answer in answers.values() if answer.status.get("members")]
-    members = max(founded, key=lambda status: status["link"])["members"] if founded else ()
+    initialized = [result.status for result in results.values() if result.status.get("members")]
+    members = max(initialized, key=lambda status: status["link"])["members"] if initialized else ()
     return {member["uid"]: member["client"] for member in members if member["votes"]}
 
 
-def _ask_all(ask: Callable[[Entry], Answer], entries: Collection[Entry]) -> dict[str, Answer]:
+def _probe_all(
+    probe: Callable[[Entry], ProbeResult], entries: Collection[Entry]
+) -> dict[str, ProbeResult]:
     with ThreadPoolExecutor(SERVERS_MAX) as threads:
-        return dict(zip((entry.uid for entry in entries), threads.map(ask, entries), strict=True))
+        return dict(zip((entry.uid for entry in entries), threads.map(probe, entries), strict=True))
 
 
-def _ask(connect: Connect, seconds: float, entry: Entry) -> Answer:
-    identities = {(entry.host, entry.port): Identity(CLUSTER, entry.uid)}
+def _probe(connect: Connect, seconds: float, entry: Entry) -> ProbeResult:
+    identities = {(entry.host, entry.port): Identity(CLUSTER_NAME, entry.uid)}
     try:
         with Client([*identities], identities=identities, connect=connect) as client:
             status = client.status(timeout_seconds=seconds)
-            hears = client.voters_heard(timeout_seconds=seconds) if status["members"] else ()
+            reachable_voters = (
+                client.voters_heard(timeout_seconds=seconds) if status["members"] else ()
+            )
     except ClientError as error:
-        hint = "" if host_named(entry.host).is_known else f" (DNS gave no address for {entry.host})"
-        return Answer({}, failure=f"{error}{hint}")
-    return Answer(status, hears)
+        hint = (
+            ""
+            if cached_host(entry.host).is_resolved
+            else f" (DNS gave no address for {entry.host})"
+        )
+        return ProbeResult({}, failure=f"{error}{hint}")
+    return ProbeResult(status, reachable_voters)

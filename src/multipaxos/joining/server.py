@@ -8,70 +8,74 @@ from threading import Thread
 from typing import Any
 
 from multipaxos.configuration.config import Address, load_config
-from multipaxos.joining.directory import CONFIG, Locks, ServerStatus
-from multipaxos.joining.entries import Entry, look_up
-from multipaxos.joining.files import write_files
+from multipaxos.joining.directory import CONFIG_FILE, ByteLocks, ServerStatus
+from multipaxos.joining.generated_files import write_files
 from multipaxos.joining.identity import check_owner
-from multipaxos.joining.reporter import StatusReporter
-from multipaxos.joining.settings import Settings
+from multipaxos.joining.peer_list import Entry, resolve_entry
+from multipaxos.joining.settings import JoinSettings
+from multipaxos.joining.status_reporter import ReplicaStatusReporter
 from multipaxos.joining.tuning import LEASE_READS, TRANSPORT
-from multipaxos.runtime.options import ALL_ADDRESSES, ServerOptions, network_versions
+from multipaxos.runtime.options import WILDCARD_ADDRESSES, ServerOptions, external_ip_versions
 from multipaxos.runtime.process import run_server
 from multipaxos.system.native import native
 
-LOOKUP_SECONDS = 1.0
+DNS_RETRY_SECONDS = 1.0
 
 
-def serve(directory: Path, order: Mapping[str, Any], status: ServerStatus, locks: Locks) -> int:
-    """Write the files for the settings in *order*, run their server, and return its exit code."""
-    settings = Settings.from_order(directory, order)
-    own, entries = Entry(*order["own"]), settings.entries
-    check_owner(directory, own)
-    write_files(settings, own)
-    others = [entry for entry in entries if entry != own]
+def serve(
+    directory: Path, launch_config: Mapping[str, Any], status: ServerStatus, locks: ByteLocks
+) -> int:
+    """Write the files for the settings in *launch_config*, run their server, and return its exit code."""
+    settings = JoinSettings.from_launch_config(directory, launch_config)
+    local_entry, entries = Entry(*launch_config["own"]), settings.entries
+    check_owner(directory, local_entry)
+    write_files(settings, local_entry)
+    peers = [entry for entry in entries if entry != local_entry]
     options = ServerOptions(
-        config=load_config(directory / CONFIG),
-        uid=own.uid,
+        config=load_config(directory / CONFIG_FILE),
+        uid=local_entry.uid,
         directory=directory,
         is_master=True,
         without=() if settings.tuning.get(LEASE_READS, True) else ("reads",),
         transport=str(settings.tuning.get(TRANSPORT, "auto")),
         metrics=settings.metrics,
-        listen=_where_to_listen(own, others),
+        listen=_listen_address(local_entry, peers),
         log_format="json",
         is_quiet=True,
         is_brief=True,
         protects_database_0=True,
         # A developer who stops the program and then deletes its data wants a fresh start.
-        rescues_state=lambda: not settings.is_private or locks.has_users(),
+        rescues_state=lambda: not settings.is_local_only or locks.is_in_use(),
     )
-    if others and options.listen == ALL_ADDRESSES[6]:
-        Thread(target=_stop_if_mistaken, args=(options.peer_address, others), daemon=True).start()
-    reporter = StatusReporter(directory, own, entries, status)
-    code = run_server(options, reporter)
-    reporter.ended()
-    return code
+    if peers and options.listen == WILDCARD_ADDRESSES[6]:
+        Thread(
+            target=_stop_if_wrong_ip_version, args=(options.peer_address, peers), daemon=True
+        ).start()
+    reporter = ReplicaStatusReporter(directory, local_entry, entries, status)
+    exit_code = run_server(options, reporter)
+    reporter.record_exit()
+    return exit_code
 
 
-def _where_to_listen(own: Entry, others: Sequence[Entry]) -> str | None:
+def _listen_address(local_entry: Entry, peers: Sequence[Entry]) -> str | None:
     """Listen at all addresses if the replica has a name, because its address may change."""
-    if own.is_numeric or own.is_loopback:
+    if local_entry.is_ip_address or local_entry.is_loopback:
         return None
-    if not look_up(own).is_loopback:
-        return ALL_ADDRESSES[4]
+    if not resolve_entry(local_entry).is_loopback:
+        return WILDCARD_ADDRESSES[4]
     # Replicas that share one machine may also share the port.
-    if others and all(look_up(entry).is_loopback for entry in others):
+    if peers and all(resolve_entry(entry).is_loopback for entry in peers):
         return None
-    if network_versions(entry.host for entry in others) or not socket.has_dualstack_ipv6():
-        return ALL_ADDRESSES[4]
+    if external_ip_versions(entry.host for entry in peers) or not socket.has_dualstack_ipv6():
+        return WILDCARD_ADDRESSES[4]
     # Debian gives the host's own name 127.0.1.1, and no other name shows the network's version of
     # IP. This takes clients by both versions, and peers by the version of that address.
-    return ALL_ADDRESSES[6]
+    return WILDCARD_ADDRESSES[6]
 
 
-def _stop_if_mistaken(listening: Address, others: Sequence[Entry]) -> None:
-    """Have the server restarted if the *others* turn out to use the other version of IP."""
-    while not (versions := network_versions(entry.host for entry in others)):
-        time.sleep(LOOKUP_SECONDS)
-    if listening.host != ALL_ADDRESSES[min(versions)]:
+def _stop_if_wrong_ip_version(listen_address: Address, peers: Sequence[Entry]) -> None:
+    """Have the server restarted if the *peers* turn out to use the other version of IP."""
+    while not (versions := external_ip_versions(entry.host for entry in peers)):
+        time.sleep(DNS_RETRY_SECONDS)
+    if listen_address.host != WILDCARD_ADDRESSES[min(versions)]:
         native.terminate_self()

@@ -12,33 +12,33 @@ from pathlib import Path
 from typing import Any, Self, TypeAlias, TypeVar
 
 from multipaxos.configuration.address import Address, ConfigError, parse_address
-from multipaxos.configuration.advice import JOINED
+from multipaxos.configuration.advice import JOIN_CLUSTER_NAME
 from multipaxos.configuration.config import SERVERS_MAX, Config
-from multipaxos.configuration.in_code import mistakes_in
+from multipaxos.configuration.validation import config_problems
 from multipaxos.joining.directory import FINGERPRINT_BYTES
-from multipaxos.joining.entries import (
+from multipaxos.joining.peer_list import (
     PEER_PORT_OFFSET,
     PROXY_PORT_OFFSET,
     Entry,
-    named_like_this_host,
-    read_entry,
+    entries_matching_hostname,
+    parse_entry,
 )
-from multipaxos.joining.program import is_frozen
+from multipaxos.joining.python_environment import is_frozen
 from multipaxos.joining.tuning import read_tuning
 from multipaxos.system.files import atomic_file
 from multipaxos.text_file import user_path
 
 T = TypeVar("T")
 
-Texts: TypeAlias = str | Sequence[str]
+StringOrList: TypeAlias = str | Sequence[str]
 """Several texts, or one text with commas."""
 
-CLUSTER = JOINED
+CLUSTER_NAME = JOIN_CLUSTER_NAME
 """The name of every joined cluster. Their secrets keep the clusters apart."""
-PRIVATE_DIRECTORY = ".multipaxos"
+DEFAULT_LOCAL_DIRECTORY = ".multipaxos"
 SECRET_LENGTH_MIN = 32
-HOW_TO_GENERATE = 'generate one with: python -c "import secrets; print(secrets.token_hex(32))"'
-VARIABLES = {
+GENERATE_SECRET_HINT = 'generate one with: python -c "import secrets; print(secrets.token_hex(32))"'
+ENVIRONMENT_VARIABLES = {
     "peers": "MULTIPAXOS_PEERS",
     "me": "MULTIPAXOS_ME",
     "secret": "MULTIPAXOS_SECRET",
@@ -53,12 +53,12 @@ ISOLATED_VARIABLE = "MULTIPAXOS_ISOLATED"
 _UNEXPANDED = re.compile(r"""(^|[/\\])['"“]|"$|\$[{(A-Z_]|\B\$[a-z]|%[A-Za-z_]\w{2,}%""")
 """Matches quotes, and the variables of shells, Kubernetes and Windows."""
 
-isolated = os.environ.get(ISOLATED_VARIABLE, "")
+isolated_port_and_directory = os.environ.get(ISOLATED_VARIABLE, "")
 """That variable. This copy outlasts a test that clears the environment."""
 
 
 @dataclass(frozen=True, kw_only=True)
-class Settings:
+class JoinSettings:
     """What a process was told about its cluster."""
 
     entries: tuple[Entry, ...]
@@ -74,22 +74,22 @@ class Settings:
     """Where the server serves its metrics and health pages."""
     tuning: Mapping[str, float | str] = field(default_factory=dict)
     """The argument *settings*."""
-    is_stopped: bool = False
+    is_server_disabled: bool = False
     """Whether the operator wants no server to run."""
     release: str = ""
     """The release of this package, as it was when the process joined."""
 
     @classmethod
-    def from_order(cls, directory: Path, order: Mapping[str, Any]) -> Self:
+    def from_launch_config(cls, directory: Path, launch_config: Mapping[str, Any]) -> Self:
         """Return the settings that ``launch`` has sent to a background process."""
         return cls(
-            entries=tuple(Entry(*each) for each in order["entries"]),
-            me=order["own"] and Entry(*order["own"]),
-            secrets=tuple(order["secrets"]),
+            entries=tuple(Entry(*fields) for fields in launch_config["entries"]),
+            me=launch_config["own"] and Entry(*launch_config["own"]),
+            secrets=tuple(launch_config["secrets"]),
             directory=directory,
             # A process of release 0.10.0 sends neither, and may outlast an update of the package.
-            metrics=Address(**order["metrics"]) if order.get("metrics") else None,
-            tuning=order.get("tuning", {}),
+            metrics=Address(**launch_config["metrics"]) if launch_config.get("metrics") else None,
+            tuning=launch_config.get("tuning", {}),
         )
 
     @property
@@ -99,7 +99,7 @@ class Settings:
         return parse_address(f"127.0.0.1:{port}", f"the replica's port plus {PROXY_PORT_OFFSET}")
 
     @property
-    def is_private(self) -> bool:
+    def is_local_only(self) -> bool:
         """Whether this replica is the only voter, and only its own machine can reach it."""
         first, *others = self.entries
         return first.is_loopback and not others and self.me in (None, first)
@@ -112,110 +112,118 @@ class Settings:
 
 
 def read_settings(
-    peers: Texts | None = None,
+    peers: StringOrList | None = None,
     me: str | None = None,
-    secret: Texts | None = None,
+    secret: StringOrList | None = None,
     directory: Path | str | None = None,
     *,
     metrics: str | None = None,
     settings: Mapping[str, float | str] | None = None,
-) -> Settings:
+) -> JoinSettings:
     """Return the settings for these arguments of ``join``, or raise ConfigError or OSError."""
-    if isolated:
-        return _for_tests(*isolated.split(" ", 1))
-    entries = _given("peers", peers, _read_entries)
+    if isolated_port_and_directory:
+        return _isolated_settings(*isolated_port_and_directory.split(" ", 1))
+    entries = _argument_or_variable("peers", peers, _read_entries)
     if entries is None:
         # With a default, a forgotten variable would give each replica a cluster of its own.
         raise ConfigError(
-            f"the list of replicas is missing: pass peers, or set {VARIABLES['peers']}. For "
+            f"the list of replicas is missing: pass peers, or set {ENVIRONMENT_VARIABLES['peers']}. For "
             'development, "localhost" gives a cluster of one'
         )
-    own = _given("me", me, _read_me)
-    if own is None and len(named := named_like_this_host(entries)) == 1:
-        own = named[0]
-    if is_frozen() and (own is None or own in entries):
+    local_entry = _argument_or_variable("me", me, _read_me)
+    if local_entry is None and len(matching := entries_matching_hostname(entries)) == 1:
+        local_entry = matching[0]
+    if is_frozen() and (local_entry is None or local_entry in entries):
         raise ConfigError(
             "a frozen program, as from PyInstaller, has no Python with which to start a server. "
-            f"Run the voters with an ordinary Python. For a client, set {VARIABLES['me']} to a "
+            f"Run the voters with an ordinary Python. For a client, set {ENVIRONMENT_VARIABLES['me']} to a "
             "name that is not on the list"
         )
-    address = _given("metrics", metrics, _read_metrics)
+    address = _argument_or_variable("metrics", metrics, _read_metrics)
     if address is not None:
-        _check_metrics_port(address.port, [own] if own in entries else entries)
-    tuning = _given("settings", settings, read_tuning)
-    keys = _given("secret", secret, _read_secrets)
-    path = _given("directory", directory, _read_directory)
-    if keys is None or path is None:
-        keys, path = _for_loopback(entries, own, keys, path)
-    written = str(directory or os.environ.get(VARIABLES["directory"], "")).strip()
+        _check_metrics_port(address.port, [local_entry] if local_entry in entries else entries)
+    tuning = _argument_or_variable("settings", settings, read_tuning)
+    secret_values = _argument_or_variable("secret", secret, _read_secrets)
+    path = _argument_or_variable("directory", directory, _read_directory)
+    if secret_values is None or path is None:
+        secret_values, path = _loopback_defaults(entries, local_entry, secret_values, path)
+    raw_directory = str(directory or os.environ.get(ENVIRONMENT_VARIABLES["directory"], "")).strip()
     with suppress(OSError):  # The working directory may have any name.
-        written = written.removeprefix(str(Path.cwd()))
-    return Settings(
+        raw_directory = raw_directory.removeprefix(str(Path.cwd()))
+    return JoinSettings(
         entries=entries,
-        me=own,
-        secrets=keys,
+        me=local_entry,
+        secrets=secret_values,
         directory=path,
-        is_directory_unexpanded=bool(_UNEXPANDED.search(written)),
+        is_directory_unexpanded=bool(_UNEXPANDED.search(raw_directory)),
         metrics=address,
         tuning=tuning or {},
-        is_stopped=_is_stopped(),
+        is_server_disabled=_is_stopped(),
         release="" if is_frozen() else version("multipaxos"),
     )
 
 
-def _for_tests(port: str, directory: str) -> Settings:
+def _isolated_settings(port: str, directory: str) -> JoinSettings:
     """Ignore all arguments and variables, because any of them may lead to production."""
-    own, path = Entry("127.0.0.1", int(port)), Path(directory)
-    return Settings(entries=(own,), me=own, secrets=_kept_secret(path), directory=path)
+    local_entry, path = Entry("127.0.0.1", int(port)), Path(directory)
+    return JoinSettings(
+        entries=(local_entry,), me=local_entry, secrets=_load_or_create_secret(path), directory=path
+    )
 
 
-def _given(name: str, argument: object, read: Callable[[Any, str], T]) -> T | None:
+def _argument_or_variable(name: str, argument: object, read: Callable[[Any, str], T]) -> T | None:
     """Return the setting *name* from its *argument* or its variable, which must not differ."""
-    variable = VARIABLES[name]
-    passed = None if argument is None else read(argument, name)
+    variable = ENVIRONMENT_VARIABLES[name]
+    from_argument = None if argument is None else read(argument, name)
     text = os.environ.get(variable, "").strip()
-    inherited = read(text, variable) if text else None
-    if None not in (passed, inherited) and passed != inherited:
+    from_environment = read(text, variable) if text else None
+    if None not in (from_argument, from_environment) and from_argument != from_environment:
         raise ConfigError(f"the argument {name} and the variable {variable} differ: remove either")
-    return inherited if passed is None else passed
+    return from_environment if from_argument is None else from_argument
 
 
-def _split(given: object, what: str) -> list[str]:
-    texts = given.split(",") if isinstance(given, str) else given
-    if not isinstance(texts, list | tuple):
-        raise ConfigError(f"{what} must be a text or a list of texts, not {type(given).__name__}")
-    if others := [type(text).__name__ for text in texts if not isinstance(text, str)]:
-        raise ConfigError(f"each item of {what} must be a text, not {others[0]}")
-    return [text.strip() for text in texts if text.strip()]
+def _split(value: object, source_name: str) -> list[str]:
+    items = value.split(",") if isinstance(value, str) else value
+    if not isinstance(items, list | tuple):
+        raise ConfigError(
+            f"{source_name} must be a text or a list of texts, not {type(value).__name__}"
+        )
+    if others := [type(text).__name__ for text in items if not isinstance(text, str)]:
+        raise ConfigError(f"each item of {source_name} must be a text, not {others[0]}")
+    return [text.strip() for text in items if text.strip()]
 
 
-def _read_entries(given: object, what: str) -> tuple[Entry, ...]:
-    words = re.findall(r"[^\s,;]+", " ".join(_split(given, what)))
-    entries = sorted(read_entry(word, f"each entry of {what}") for word in words)
+def _read_entries(value: object, source_name: str) -> tuple[Entry, ...]:
+    addresses = re.findall(r"[^\s,;]+", " ".join(_split(value, source_name)))
+    entries = sorted(parse_entry(address, f"each entry of {source_name}") for address in addresses)
     servers = {entry.uid: entry.server for entry in entries}
     if len(servers) < len(entries):
-        twice = next(entry for entry in entries if [e.uid for e in entries].count(entry.uid) > 1)
-        raise ConfigError(f"{what} has {twice} twice: each voter needs a name or a port of its own")
+        duplicate = next(
+            entry for entry in entries if [other.uid for other in entries].count(entry.uid) > 1
+        )
+        raise ConfigError(
+            f"{source_name} has {duplicate} twice: each voter needs a name or a port of its own"
+        )
     if not 1 <= len(entries) <= SERVERS_MAX:
         raise ConfigError(
-            f"{what} must list 1 to {SERVERS_MAX} voters, not {len(entries)}. Any further replica "
+            f"{source_name} must list 1 to {SERVERS_MAX} voters, not {len(entries)}. Any further replica "
             "is a client, and needs no entry"
         )
-    if mistake := next(mistakes_in(Config(cluster=CLUSTER, servers=servers)), None):
-        raise ConfigError(f"{what} gives an invalid configuration: {mistake}")
+    if mistake := next(config_problems(Config(cluster=CLUSTER_NAME, servers=servers)), None):
+        raise ConfigError(f"{source_name} gives an invalid configuration: {mistake}")
     return tuple(entries)
 
 
-def _read_me(given: object, what: str) -> Entry:
-    if not isinstance(given, str):
-        raise ConfigError(f'{what} must be a text, such as "app-0", not {given!r}')
-    return read_entry(given, what)
+def _read_me(value: object, source_name: str) -> Entry:
+    if not isinstance(value, str):
+        raise ConfigError(f'{source_name} must be a text, such as "app-0", not {value!r}')
+    return parse_entry(value, source_name)
 
 
-def _read_metrics(given: object, what: str) -> Address:
-    if not isinstance(given, str):
-        raise ConfigError(f'{what} must be a text, such as "0.0.0.0:9100", not {given!r}')
-    return parse_address(given.strip(), what, may_be_all=True)
+def _read_metrics(value: object, source_name: str) -> Address:
+    if not isinstance(value, str):
+        raise ConfigError(f'{source_name} must be a text, such as "0.0.0.0:9100", not {value!r}')
+    return parse_address(value.strip(), source_name, allows_wildcard=True)
 
 
 def _check_metrics_port(port: int, candidates: Sequence[Entry]) -> None:
@@ -228,54 +236,61 @@ def _check_metrics_port(port: int, candidates: Sequence[Entry]) -> None:
         )
 
 
-def _read_secrets(given: object, what: str) -> tuple[str, ...]:
-    found = tuple(dict.fromkeys(_split(given, what)))
+def _read_secrets(value: object, source_name: str) -> tuple[str, ...]:
+    unique_secrets = tuple(dict.fromkeys(_split(value, source_name)))
     # Anybody who can connect can test guesses offline, so a password will not do.
-    if not found or min(map(len, found)) < SECRET_LENGTH_MIN:
+    if not unique_secrets or min(map(len, unique_secrets)) < SECRET_LENGTH_MIN:
         raise ConfigError(
-            f"{what} must have at least {SECRET_LENGTH_MIN} characters, and no comma except "
-            f"between secrets; {HOW_TO_GENERATE}"
+            f"{source_name} must have at least {SECRET_LENGTH_MIN} characters, and no comma except "
+            f"between secrets; {GENERATE_SECRET_HINT}"
         )
-    return found
+    return unique_secrets
 
 
-def _read_directory(given: object, what: str) -> Path:
-    if not (isinstance(given, str | os.PathLike) and os.fspath(given)):
-        raise ConfigError(f"{what} must be the path of a directory, not {given!r}")
-    return Path(os.path.abspath(user_path(os.fspath(given))))  # noqa: PTH100 - links may change
+def _read_directory(value: object, source_name: str) -> Path:
+    if not (isinstance(value, str | os.PathLike) and os.fspath(value)):
+        raise ConfigError(f"{source_name} must be the path of a directory, not {value!r}")
+    return Path(os.path.abspath(user_path(os.fspath(value))))  # noqa: PTH100 - links may change
 
 
-def _for_loopback(
-    entries: Sequence[Entry], me: Entry | None, keys: tuple[str, ...] | None, path: Path | None
+def _loopback_defaults(
+    entries: Sequence[Entry],
+    me: Entry | None,
+    secret_values: tuple[str, ...] | None,
+    path: Path | None,
 ) -> tuple[tuple[str, ...], Path]:
     """Supply the secret or the directory of a cluster that only this machine can reach."""
     if not all(entry.is_loopback for entry in entries):
-        if keys is None:
+        if secret_values is None:
             raise ConfigError(
                 f"beyond loopback, the replicas need a secret: pass secret, or set "
-                f"{VARIABLES['secret']}; {HOW_TO_GENERATE}"
+                f"{ENVIRONMENT_VARIABLES['secret']}; {GENERATE_SECRET_HINT}"
             )
         raise ConfigError(
             "beyond loopback, each replica needs a directory that outlasts it: pass directory, "
-            f"or set {VARIABLES['directory']}"
+            f"or set {ENVIRONMENT_VARIABLES['directory']}"
         )
     if len(entries) == 1:
-        path = path or _private_directory()
-        return keys or _kept_secret(path), path
+        path = path or _default_local_directory()
+        return secret_values or _load_or_create_secret(path), path
     if me is None:
-        raise ConfigError(f"all entries are on this machine: pass me, or set {VARIABLES['me']}")
-    return keys or _kept_secret(_private_directory()), path or _private_directory() / me.uid
+        raise ConfigError(
+            f"all entries are on this machine: pass me, or set {ENVIRONMENT_VARIABLES['me']}"
+        )
+    return secret_values or _load_or_create_secret(
+        _default_local_directory()
+    ), path or _default_local_directory() / me.uid
 
 
-def _private_directory() -> Path:
-    directory = Path.cwd() / PRIVATE_DIRECTORY
+def _default_local_directory() -> Path:
+    directory = Path.cwd() / DEFAULT_LOCAL_DIRECTORY
     directory.mkdir(mode=0o700, exist_ok=True)
-    if not (ignored := directory / ".gitignore").exists():
-        ignored.write_text("*\n", encoding="ascii")
+    if not (gitignore := directory / ".gitignore").exists():
+        gitignore.write_text("*\n", encoding="ascii")
     return directory
 
 
-def _kept_secret(directory: Path) -> tuple[str, ...]:
+def _load_or_create_secret(directory: Path) -> tuple[str, ...]:
     """Return the secret that is kept in *directory*; generate it if there is none."""
     path = directory / "secret"
     if not path.exists():
@@ -286,7 +301,7 @@ def _kept_secret(directory: Path) -> tuple[str, ...]:
 
 
 def _is_stopped() -> bool:
-    said = os.environ.get(STOPPED_VARIABLE, "").strip()
-    if said.lower() not in ("", "0", "false", "no", "1", "true", "yes"):
-        raise ConfigError(f"{STOPPED_VARIABLE} must be 1 or 0, not {said!r}")
-    return said.lower() in ("1", "true", "yes")
+    value = os.environ.get(STOPPED_VARIABLE, "").strip()
+    if value.lower() not in ("", "0", "false", "no", "1", "true", "yes"):
+        raise ConfigError(f"{STOPPED_VARIABLE} must be 1 or 0, not {value!r}")
+    return value.lower() in ("1", "true", "yes")

@@ -13,42 +13,49 @@ from contextlib import suppress
 from math import inf
 from weakref import WeakSet
 
-from multipaxos.client.pool import Pool
+from multipaxos.client.sessions.pool import SessionPool
 from multipaxos.configuration.address import ConfigError
-from multipaxos.joining.directory import LOG, RELAY, SERVER, Locks, own_network, read_status
-from multipaxos.joining.entries import Entry, listed
-from multipaxos.joining.eviction import Caches
-from multipaxos.joining.files import write_files
+from multipaxos.joining.directory import (
+    LOG_FILE,
+    LOG_FORWARDER_LOCK_BYTE,
+    SERVER_LOCK_BYTE,
+    ByteLocks,
+    network_namespace_id,
+    read_status,
+)
+from multipaxos.joining.eviction import CacheDatabases
+from multipaxos.joining.fork_safe_log import log
+from multipaxos.joining.generated_files import write_files
 from multipaxos.joining.identity import (
-    NoVoter,
-    check_expanded,
+    ClientOnly,
+    check_directory_expanded,
     check_owner,
     check_startable,
     check_writable,
-    find_own,
-    owner_of,
+    find_local_entry,
+    read_directory_owner,
 )
 from multipaxos.joining.launch import launch_server
-from multipaxos.joining.program_log import log
+from multipaxos.joining.log_forwarding import forward_log
+from multipaxos.joining.peer_list import Entry, format_entries
 from multipaxos.joining.proxy_supervisor import ProxySupervisor
-from multipaxos.joining.relay import relay_log
-from multipaxos.joining.settings import STOPPED_VARIABLE, Settings
+from multipaxos.joining.settings import STOPPED_VARIABLE, JoinSettings
 from multipaxos.system.clock import boot_seconds
-from multipaxos.system.forking import tell_after_fork
+from multipaxos.system.forking import reset_after_fork
 from multipaxos.system.native import native
 from multipaxos.system.threads import sleep_for_new_thread
 
-TURN_SECONDS = 0.25
+POLL_SECONDS = 0.25
 STOP_POLLS, STOP_POLL_SECONDS = 1000, 0.01
 LOOKUP_SECONDS, CLIENT_LOOKUP_SECONDS = 1.0, 30.0
 """How often names are looked up while no server runs: in general, and once all are elsewhere."""
-PAUSE_SECONDS, PAUSE_SECONDS_MAX = 1.0, 15.0
+RESTART_DELAY_SECONDS, RESTART_DELAY_SECONDS_MAX = 1.0, 15.0
 """The time between two starts of the server. It doubles with each start."""
-STEADY_SECONDS = 10.0
+STABLE_UPTIME_SECONDS = 10.0
 """A server that has run this long is restarted without a pause."""
-STATUS_SECONDS = 2.0
+STATUS_DELAY_SECONDS = 2.0
 """By then, a new server has replaced the status of the previous server."""
-HELD_UP_SECONDS = 60.0
+OUTDATED_SERVER_WARNING_SECONDS = 60.0
 """How long an old process may keep its own server alive before the log says so."""
 COLD_START_ADVICE = (
     "this process has never reached its cluster, which may still be starting: give a call at "
@@ -59,45 +66,45 @@ COLD_START_ADVICE = (
 class Supervisor:
     """The part that this process plays in the replica with the directory of *settings*."""
 
-    def __init__(self, settings: Settings) -> None:
-        """Do nothing before :meth:`use`."""
+    def __init__(self, settings: JoinSettings) -> None:
+        """Do nothing before :meth:`register_pool`."""
         self._directory = settings.directory
-        self._locks = Locks(self._directory)
-        self._pools: WeakSet[Pool] = WeakSet()
+        self._locks = ByteLocks(self._directory)
+        self._pools: WeakSet[SessionPool] = WeakSet()
         """The pools of this process's stores. It leaves the replica when all are closed."""
-        self._newest_pool: Pool | None = None
+        self._newest_pool: SessionPool | None = None
         """Keeps one pool alive, so that a program that drops its store remains a voter."""
-        self._thread: object = None
+        self._thread_token: object = None
         """Stands for the one thread that may go on."""
-        self._running: set[object] = set()
+        self._running_thread_tokens: set[object] = set()
         """Stands for the threads that have not ended."""
-        self._children: list[int] = []
+        self._child_pids: list[int] = []
         self._proxy = ProxySupervisor(self._directory)
-        self._caches = Caches(self._directory)
-        self._has_server = self._is_relay = self._has_launched = False
-        self._adopt(settings)
-        tell_after_fork(self)
+        self._caches = CacheDatabases(self._directory)
+        self._has_server = self._is_log_forwarder = self._has_launched = False
+        self._apply_settings(settings)
+        reset_after_fork(self)
 
-    def _adopt(self, settings: Settings) -> None:
+    def _apply_settings(self, settings: JoinSettings) -> None:
         self._settings = settings
-        self._own: Entry | NoVoter | None = None
+        self._local_entry: Entry | ClientOnly | None = None
         """What this replica is; None while that is unknown."""
-        self._trouble = ""
+        self._problem = ""
         """Why this process starts no server."""
-        self._said: set[str] = set()
+        self._logged_messages: set[str] = set()
         """The lines that were logged since the server last ran steadily."""
-        self._look_at, self._pause_seconds = -inf, PAUSE_SECONDS
-        self._runs_since = boot_seconds()
+        self._next_launch_check_at, self._restart_delay_seconds = -inf, RESTART_DELAY_SECONDS
+        self._server_started_at = boot_seconds()
 
-    def use(self, settings: Settings, pool: Pool) -> None:
+    def register_pool(self, settings: JoinSettings, pool: SessionPool) -> None:
         """Take part with *settings* until *pool* is closed. Raises ConfigError or OSError."""
         try:
-            if settings.me in settings.entries or settings.is_private:
-                check_expanded(settings)
+            if settings.me in settings.entries or settings.is_local_only:
+                check_directory_expanded(settings)
             if settings.me is not None and settings.me in settings.entries:
                 check_owner(self._directory, settings.me)
             self._locks.open()
-            self._write_files_for_commands(settings)
+            self._write_files_for_cli(settings)
         except (NotADirectoryError, FileExistsError):
             raise
         except OSError:
@@ -105,18 +112,18 @@ class Supervisor:
         if not self._is_used():
             self._caches.clear()
         if settings != self._settings:
-            self._adopt(settings)
+            self._apply_settings(settings)
             self._caches.restart(settings)
         self._pools.add(pool)
         self._newest_pool = pool
         self._start_thread()
 
-    def serves(self, store: object) -> bool:
+    def owns_store(self, store: object) -> bool:
         """Tell whether *store* is an open store of this replica."""
         pool = getattr(store, "_pool", None)
-        return isinstance(pool, Pool) and pool in self._pools and not pool.is_closed
+        return isinstance(pool, SessionPool) and pool in self._pools and not pool.is_closed
 
-    def start_proxy(self, database: int, cache_mib: float | None) -> Settings:
+    def start_proxy(self, database: int, cache_mib: float | None) -> JoinSettings:
         """Keep a proxy running from now on, and return its settings. Raises ConfigError."""
         self._caches.declare(database, cache_mib)
         self._proxy.start(self._settings)
@@ -125,24 +132,24 @@ class Supervisor:
 
     def stop(self) -> None:
         """Leave the replica, although stores are still open."""
-        self._thread = None
+        self._thread_token = None
         self._pools.clear()
         for _ in range(STOP_POLLS):
-            if self._running:  # A turn in progress would take the locks again.
+            if self._running_thread_tokens:  # A turn in progress would take the locks again.
                 time.sleep(STOP_POLL_SECONDS)
-        self._leave()
+        self._release_locks()
 
     def after_fork(self) -> None:
         """Take part as another process: neither the locks nor the thread were inherited."""
-        self._children, self._running, self._is_relay = [], set(), False
+        self._child_pids, self._running_thread_tokens, self._is_log_forwarder = [], set(), False
         if self._is_used():
             self._start_thread()
             self._caches.restart(self._settings)
 
-    def explain(self) -> str:
+    def explain_outage(self) -> str:
         """Say what may be wrong with this replica, for the error of a call."""
-        reasons = [self._server_trouble()]
-        if not (self._settings.is_stopped or self._has_reached_cluster()):
+        reasons = [self._server_problem()]
+        if not (self._settings.is_server_disabled or self._has_reached_cluster()):
             reasons.append(COLD_START_ADVICE)
         return "; ".join(filter(None, reasons))
 
@@ -154,23 +161,26 @@ class Supervisor:
                     return True
         return False
 
-    def _server_trouble(self) -> str:
-        if self._trouble or not isinstance(self._own, Entry):
-            return self._trouble
-        status, server = read_status(self._directory), f"this replica's server, {self._own.uid},"
+    def _server_problem(self) -> str:
+        if self._problem or not isinstance(self._local_entry, Entry):
+            return self._problem
+        status, server = (
+            read_status(self._directory),
+            f"this replica's server, {self._local_entry.uid},",
+        )
         if status.failure:
             return f"{server} has stopped: {status.failure.rstrip('.')}"
         if not self._has_server:
-            return f"{server} does not run: see {self._directory / LOG}"
+            return f"{server} does not run: see {self._directory / LOG_FILE}"
         return status.trouble and f"{server} {status.trouble}"
 
-    def _write_files_for_commands(self, settings: Settings) -> None:
+    def _write_files_for_cli(self, settings: JoinSettings) -> None:
         """Give the operator's commands their files, even if no server is going to run."""
-        if self._locks.take(SERVER):
+        if self._locks.try_lock(SERVER_LOCK_BYTE):
             try:
-                write_files(settings, owner_of(self._directory))
+                write_files(settings, read_directory_owner(self._directory))
             finally:
-                self._locks.release(SERVER)
+                self._locks.release(SERVER_LOCK_BYTE)
 
     def _is_used(self) -> bool:
         return not all(pool.is_closed for pool in tuple(self._pools))
@@ -178,121 +188,153 @@ class Supervisor:
     # -- the thread --------------------------------------------------------------------------------
 
     def _start_thread(self) -> None:
-        self._thread = thread = object()
+        self._thread_token = token = object()
         # Thread.start would wait, and under gevent that runs other code in the middle of a fork.
-        _thread.start_new_thread(self._keep, (thread, sleep_for_new_thread()))
+        _thread.start_new_thread(self._supervise, (token, sleep_for_new_thread()))
 
-    def _keep(self, thread: object, sleep: Callable[[float], object]) -> None:
-        self._running.add(thread)
-        while self._thread is thread:
-            self._children = [child for child in self._children if not native.has_ended(child)]
+    def _supervise(self, token: object, sleep: Callable[[float], object]) -> None:
+        self._running_thread_tokens.add(token)
+        while self._thread_token is token:
+            self._child_pids = [pid for pid in self._child_pids if not native.has_ended(pid)]
             try:
                 if self._is_used():
-                    self._proxy.take_turn(self._settings)
-                    self._take_turn()
-                elif self._leave():
+                    self._proxy.poll(self._settings)
+                    self._poll()
+                elif self._release_locks():
                     break
             except Exception as error:  # noqa: BLE001 - nothing else would restart the server
-                self._trouble = f"this replica runs no server: {error}"
-                is_own = not isinstance(error, ConfigError)
-                self._say(logging.WARNING, self._trouble, by_anybody=is_own)
-            sleep(TURN_SECONDS)
-        self._running.discard(thread)
+                self._problem = f"this replica runs no server: {error}"
+                is_process_specific = not isinstance(error, ConfigError)
+                self._log_once(logging.WARNING, self._problem, from_any_process=is_process_specific)
+            sleep(POLL_SECONDS)
+        self._running_thread_tokens.discard(token)
 
-    def _take_turn(self) -> None:
+    def _poll(self) -> None:
         try:
             self._locks.open()
         except OSError:
-            if boot_seconds() >= self._look_at and self._find_own(by_anybody=True):
+            if boot_seconds() >= self._next_launch_check_at and self._identify_replica(
+                from_any_process=True
+            ):
                 raise
             return
         had_server, self._has_server = self._has_server, self._locks.has_server()
-        was_relay, self._is_relay = self._is_relay, self._locks.take(RELAY)
-        if self._is_relay:
+        was_log_forwarder, self._is_log_forwarder = (
+            self._is_log_forwarder,
+            self._locks.try_lock(LOG_FORWARDER_LOCK_BYTE),
+        )
+        if self._is_log_forwarder:
             with suppress(OSError):  # The lines wait until the disk has room for the position.
                 # What an earlier run's server has said after that run ended is out of date.
-                relay_log(self._directory, self._locks, skips=not (was_relay or self._has_server))
-        if self._settings.is_stopped:
+                forward_log(
+                    self._directory,
+                    self._locks,
+                    discards=not (was_log_forwarder or self._has_server),
+                )
+        if self._settings.is_server_disabled:
             raise ConfigError(f"{STOPPED_VARIABLE} is set")
-        self._locks.want(self._settings.fingerprint)
+        self._locks.mark_in_use(self._settings.fingerprint)
         if self._has_server != had_server:
-            self._note_change()
-        if self._has_server and self._own is not None:
-            self._watch()
-        elif boot_seconds() >= self._look_at:
-            self._look()
+            self._handle_server_start_or_exit()
+        if self._has_server and self._local_entry is not None:
+            self._check_running_server()
+        elif boot_seconds() >= self._next_launch_check_at:
+            self._launch_if_needed()
 
-    def _leave(self) -> bool:
+    def _release_locks(self) -> bool:
         """Give up the locks; return whether no child is left for this process to reap."""
-        self._locks.want(None)
-        self._locks.release(RELAY)
-        self._is_relay = False
+        self._locks.mark_in_use(None)
+        self._locks.release(LOG_FORWARDER_LOCK_BYTE)
+        self._is_log_forwarder = False
         self._caches.clear()
-        return self._proxy.leave() and not self._children
+        return self._proxy.disable() and not self._child_pids
 
-    def _note_change(self) -> None:
+    def _handle_server_start_or_exit(self) -> None:
         """Take note that a server has appeared, or has gone."""
         if self._has_server:
-            self._runs_since = boot_seconds()
-            if self._own is not None and not self._has_launched:  # Another process has started it.
+            self._server_started_at = boot_seconds()
+            if (
+                self._local_entry is not None and not self._has_launched
+            ):  # Another process has started it.
                 self._back_off()
             self._has_launched = False
         elif not read_status(self._directory).has_ended:
             check_writable(self._directory)  # On a full disk, a server cannot note why it ends.
-            self._say(logging.WARNING, "this replica's server was killed, and is started again")
+            self._log_once(
+                logging.WARNING, "this replica's server was killed, and is started again"
+            )
 
-    def _watch(self) -> None:
-        seconds, status = boot_seconds() - self._runs_since, read_status(self._directory)
-        if seconds > STEADY_SECONDS and self._pause_seconds > PAUSE_SECONDS:
-            self._pause_seconds, self._said = PAUSE_SECONDS, set()
-        if seconds > HELD_UP_SECONDS and status.fingerprint != self._settings.fingerprint:
-            text = (
+    def _check_running_server(self) -> None:
+        uptime_seconds, status = (
+            boot_seconds() - self._server_started_at,
+            read_status(self._directory),
+        )
+        if (
+            uptime_seconds > STABLE_UPTIME_SECONDS
+            and self._restart_delay_seconds > RESTART_DELAY_SECONDS
+        ):
+            self._restart_delay_seconds, self._logged_messages = RESTART_DELAY_SECONDS, set()
+        if (
+            uptime_seconds > OUTDATED_SERVER_WARNING_SECONDS
+            and status.fingerprint != self._settings.fingerprint
+        ):
+            message = (
                 "this replica's server still has another list, secret, setting or release, because "
                 f"a process that was started with them still uses {self._directory}"
             )
-            self._say(logging.WARNING, text, by_anybody=True)
-        if seconds > STATUS_SECONDS and status.network not in (0, own_network() or status.network):
-            self._trouble = (
+            self._log_once(logging.WARNING, message, from_any_process=True)
+        if uptime_seconds > STATUS_DELAY_SECONDS and status.network not in (
+            0,
+            network_namespace_id() or status.network,
+        ):
+            self._problem = (
                 "this replica's server runs in another container, which also uses "
                 f"{self._directory}. If that is a one-off container, stop it: the other replicas "
                 "cannot reach the server there"
             )
-            self._say(logging.WARNING, self._trouble, by_anybody=True)
+            self._log_once(logging.WARNING, self._problem, from_any_process=True)
         else:
-            self._trouble = ""
+            self._problem = ""
 
-    def _look(self) -> None:
+    def _launch_if_needed(self) -> None:
         """Start this replica's server, if it should have one and has none."""
-        if (own := self._find_own()) and not self._has_server:
-            check_startable(self._directory, own)
-            self._trouble, self._has_launched = "", True
+        if (local_entry := self._identify_replica()) and not self._has_server:
+            check_startable(self._directory, local_entry)
+            self._problem, self._has_launched = "", True
             self._back_off()
-            self._children.append(launch_server(self._settings, own))
+            self._child_pids.append(launch_server(self._settings, local_entry))
 
-    def _find_own(self, *, by_anybody: bool = False) -> Entry | None:
+    def _identify_replica(self, *, from_any_process: bool = False) -> Entry | None:
         """Find out and log which entry this replica is; return None if it is only a client."""
-        self._look_at = boot_seconds() + LOOKUP_SECONDS
+        self._next_launch_check_at = boot_seconds() + LOOKUP_SECONDS
         settings, status = self._settings, read_status(self._directory)
-        own = self._own = find_own(settings)
+        local_entry = self._local_entry = find_local_entry(settings)
         is_retired = status.is_retired and status.fingerprint == settings.fingerprint
-        if isinstance(own, Entry) and is_retired:
-            own = self._own = NoVoter(f"{own} is neither on the list nor a member")
-        if isinstance(own, NoVoter):
-            self._look_at += CLIENT_LOOKUP_SECONDS * own.is_certain
-            self._trouble = f"this replica is only a client, because {own.reason}"
-            self._say(logging.WARNING, self._trouble, by_anybody=by_anybody)
+        if isinstance(local_entry, Entry) and is_retired:
+            local_entry = self._local_entry = ClientOnly(
+                f"{local_entry} is neither on the list nor a member"
+            )
+        if isinstance(local_entry, ClientOnly):
+            self._next_launch_check_at += CLIENT_LOOKUP_SECONDS * local_entry.is_certain
+            self._problem = f"this replica is only a client, because {local_entry.reason}"
+            self._log_once(logging.WARNING, self._problem, from_any_process=from_any_process)
             return None
-        if warning := check_expanded(settings):
-            self._say(logging.WARNING, warning, by_anybody=by_anybody)
-        self._say(logging.INFO, f"this replica is {own}; the list is {listed(settings.entries)}")
-        return own
+        if warning := check_directory_expanded(settings):
+            self._log_once(logging.WARNING, warning, from_any_process=from_any_process)
+        self._log_once(
+            logging.INFO,
+            f"this replica is {local_entry}; the list is {format_entries(settings.entries)}",
+        )
+        return local_entry
 
     def _back_off(self) -> None:
-        self._look_at = boot_seconds() + self._pause_seconds
-        self._pause_seconds = min(2 * self._pause_seconds, PAUSE_SECONDS_MAX)
+        self._next_launch_check_at = boot_seconds() + self._restart_delay_seconds
+        self._restart_delay_seconds = min(
+            2 * self._restart_delay_seconds, RESTART_DELAY_SECONDS_MAX
+        )
 
-    def _say(self, level: int, text: str, *, by_anybody: bool = False) -> None:
-        """Log *text* once. One process speaks for the replica, unless only this one can know."""
-        if (self._is_relay or by_anybody) and text not in self._said:
-            self._said.add(text)
-            log(level, text)
+    def _log_once(self, level: int, message: str, *, from_any_process: bool = False) -> None:
+        """Log *message* once. One process speaks for the replica, unless only this one can know."""
+        if (self._is_log_forwarder or from_any_process) and message not in self._logged_messages:
+            self._logged_messages.add(message)
+            log(level, message)

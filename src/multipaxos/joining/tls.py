@@ -11,79 +11,90 @@ from typing import TYPE_CHECKING
 
 from typing_extensions import override
 
-from multipaxos.client.chain_record import ChainRecord
+from multipaxos.client.discovery.chain_record import ChainRecord
 from multipaxos.client.servers import Endpoint, Identity, Servers
-from multipaxos.client.tls import Context
-from multipaxos.joining.directory import CERTIFICATE, CONFIG
-from multipaxos.joining.settings import CLUSTER, Settings
+from multipaxos.client.transport.tls import TlsConnector
+from multipaxos.joining.directory import CERTIFICATE_FILE, CONFIG_FILE
+from multipaxos.joining.settings import CLUSTER_NAME, JoinSettings
 
 if TYPE_CHECKING:
-    from multipaxos.client.asynchronous import Streams
+    from multipaxos.client.transport.asyncio_backend import Streams
 
-OTHER_DIRECTORY = (
+OTHER_DIRECTORY_MESSAGE = (
     "its server belongs to another directory: choose another port, or that server's directory"
 )
 
 
-def servers_of(settings: Settings) -> Servers:
+def build_server_list(settings: JoinSettings) -> Servers:
     """Return the servers to connect to."""
-    nearest_first = sorted(settings.entries, key=lambda entry: entry != settings.me)
-    identities = {(e.host, e.port): Identity(CLUSTER, e.uid) for e in nearest_first}
+    local_first = sorted(settings.entries, key=lambda entry: entry != settings.me)
+    identities = {
+        (entry.host, entry.port): Identity(CLUSTER_NAME, entry.uid) for entry in local_first
+    }
     # A container's home directory does not last, so the record is kept with the state.
-    record = ChainRecord(settings.directory / CONFIG, identities, writes_beside=True)
+    record = ChainRecord(settings.directory / CONFIG_FILE, identities, writes_beside_config=True)
     return Servers(tuple(identities), identities, record, uses_dns=True)
 
 
-class DerivedContext(Context):
+class SharedSecretTlsConnector(TlsConnector):
     """A TLS context from the secrets. The server's files will not do: they may have old secrets."""
 
-    def __init__(self, settings: Settings, trusted: str, own: str) -> None:
-        """Use the *trusted* certificates, and an *own* certificate with its key. Raises OSError."""
-        self._settings, self._trusted, self._own = settings, trusted, own
-        self._made: tuple[object, ssl.SSLContext] | None = None
+    def __init__(
+        self, settings: JoinSettings, ca_certificates: str, client_certificate: str
+    ) -> None:
+        """Use the *ca_certificates* certificates, and an *client_certificate* certificate with its key. Raises OSError."""
+        self._settings, self._ca_certificates, self._client_certificate = (
+            settings,
+            ca_certificates,
+            client_certificate,
+        )
+        self._cached_context: tuple[object, ssl.SSLContext] | None = None
         # These import more modules. If a thread did that, a child forked meanwhile would hang.
-        self._make()
+        self._create_context()
         codecs.lookup("idna")
 
     @override
-    def current(self) -> ssl.SSLContext:
+    def ssl_context(self) -> ssl.SSLContext:
         # Each process makes its own context, after gevent has patched ssl.
-        maker = os.getpid(), ssl.SSLContext
-        if self._made is None or self._made[0] != maker:
-            self._made = maker, self._make()
-        return self._made[1]
+        cache_key = os.getpid(), ssl.SSLContext
+        if self._cached_context is None or self._cached_context[0] != cache_key:
+            self._cached_context = cache_key, self._create_context()
+        return self._cached_context[1]
 
     @override
     def open_socket(self, server: Endpoint, timeout_seconds: float) -> ssl.SSLSocket:
-        opened = super().open_socket(server, timeout_seconds)
-        if why := self.why_unwanted(opened):
-            opened.close()
-            raise ConnectionError(why)
-        return opened
+        connection = super().open_socket(server, timeout_seconds)
+        if reason := self.rejection_reason(connection):
+            connection.close()
+            raise ConnectionError(reason)
+        return connection
 
     @override
     async def open_streams(self, server: Endpoint) -> "Streams":
         reader, writer = await super().open_streams(server)
-        if why := self.why_unwanted(writer.get_extra_info("ssl_object")):
+        if reason := self.rejection_reason(writer.get_extra_info("ssl_object")):
             writer.transport.abort()
-            raise ConnectionError(why)
+            raise ConnectionError(reason)
         return reader, writer
 
     @override
-    def why_unwanted(self, connection: ssl.SSLSocket | ssl.SSLObject) -> str:
+    def rejection_reason(self, connection: ssl.SSLSocket | ssl.SSLObject) -> str:
         """Object if a private cluster's port is taken by another project with this secret."""
-        if not self._settings.is_private:
+        if not self._settings.is_local_only:
             return ""
-        shown = ssl.DER_cert_to_PEM_cert(connection.getpeercert(binary_form=True) or b"")
+        peer_certificate = ssl.DER_cert_to_PEM_cert(connection.getpeercert(binary_form=True) or b"")
         with suppress(OSError):
-            if shown.encode() in (self._settings.directory / CERTIFICATE).read_bytes():
+            if (
+                peer_certificate.encode()
+                in (self._settings.directory / CERTIFICATE_FILE).read_bytes()
+            ):
                 return ""
-        return OTHER_DIRECTORY
+        return OTHER_DIRECTORY_MESSAGE
 
-    def _make(self) -> ssl.SSLContext:
-        context = ssl.create_default_context(cadata=self._trusted)
+    def _create_context(self) -> ssl.SSLContext:
+        context = ssl.create_default_context(cadata=self._ca_certificates)
         # The module ssl takes a private key only from a file.
-        with temporary_file(self._own.encode()) as path:
+        with temporary_file(self._client_certificate.encode()) as path:
             context.load_cert_chain(path)
         return context
 
@@ -100,7 +111,7 @@ def temporary_file(content: bytes) -> Iterator[Path]:
             path.write_bytes(content)
         except (AttributeError, OSError):
             folder = stack.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True))
-            path = Path(folder, CERTIFICATE)
+            path = Path(folder, CERTIFICATE_FILE)
             path.touch(0o600)
             path.write_bytes(content)
         yield path

@@ -20,7 +20,7 @@ from math import inf
 
 from multipaxos.loop.reactor import Scheduler
 
-LARGE_KEYS = 50_000
+LARGE_STATE_KEYS = 50_000
 """
 A server's state counts as large if it has at least this many keys.
 
@@ -33,17 +33,17 @@ THRESHOLDS_WHILE_LARGE = (50_000, 4, 2**30)
 The arguments of ``gc.set_threshold`` while the server holds many keys. The last one is so high that
 Python never begins a full collection by itself.
 """
-YOUNG_SECONDS = 0.1
+YOUNG_INTERVAL_SECONDS = 0.1
 """How often the young objects of a large state are collected."""
-SOON_SECONDS = 0.01
+BUSY_INTERVAL_SECONDS = 0.01
 """
 The interval between collections of young objects while a thread works on a long request.
 
 It is short, because such a thread creates objects faster than a collection scans them.
 """
-REVIEW_SECONDS = 5.0
+MEMORY_CHECK_SECONDS = 5.0
 """The interval between checks of memory use, which show whether a full collection is due."""
-GROWTH = 2
+FULL_COLLECTION_GROWTH = 2
 """A full collection is due when memory per key has grown by this factor."""
 FREE_AFTER_SECONDS = 1.0
 """
@@ -71,7 +71,7 @@ def free_gradually(clock: Scheduler, state: object) -> None:
     clock.callLater(FREE_AFTER_SECONDS, free_some)
 
 
-class Collector:
+class GcScheduler:
     """
     Runs the garbage collector while the state is large.
 
@@ -88,12 +88,12 @@ class Collector:
         working on a long request, which may create as many objects as a large state has.
         """
         self._clock = clock
-        self._keys, self._is_working = keys, is_working
+        self._count_keys, self._is_working = keys, is_working
         self._fewest_blocks_per_key = inf
         """The lowest number of memory blocks per key since the last full collection."""
         self._most_keys = 0
         """The highest number of keys since the last full collection."""
-        self._review_at = -inf
+        self._next_memory_check_at = -inf
         """When the memory blocks are counted next."""
 
     def start(self) -> None:
@@ -104,7 +104,7 @@ class Collector:
 
     def _poll(self) -> None:
         self._collect()
-        seconds = SOON_SECONDS if self._is_working() else YOUNG_SECONDS
+        seconds = BUSY_INTERVAL_SECONDS if self._is_working() else YOUNG_INTERVAL_SECONDS
         self._clock.callLater(seconds, partial(self._poll_or_wait, self._clock.seconds() + seconds))
 
     def _poll_or_wait(self, due: float) -> None:
@@ -114,23 +114,23 @@ class Collector:
         A late call means that the event loop was stalled. The collection is then postponed briefly,
         so that the loop can serve its sockets first.
         """
-        if self._clock.seconds() > due + SOON_SECONDS:
-            self._clock.callLater(SOON_SECONDS, self._poll)
+        if self._clock.seconds() > due + BUSY_INTERVAL_SECONDS:
+            self._clock.callLater(BUSY_INTERVAL_SECONDS, self._poll)
         else:
             self._poll()
 
     def _collect(self) -> None:
-        keys, is_working = self._keys(), self._is_working()
-        if keys < LARGE_KEYS and not is_working:
+        keys, is_working = self._count_keys(), self._is_working()
+        if keys < LARGE_STATE_KEYS and not is_working:
             gc.set_threshold(*THRESHOLDS)
             return
         gc.set_threshold(*THRESHOLDS_WHILE_LARGE)
         gc.collect(1)
-        if self._clock.seconds() >= self._review_at and not is_working:
-            self._review_at = self._clock.seconds() + REVIEW_SECONDS
-            self._review(sys.getallocatedblocks(), keys)
+        if self._clock.seconds() >= self._next_memory_check_at and not is_working:
+            self._next_memory_check_at = self._clock.seconds() + MEMORY_CHECK_SECONDS
+            self._collect_fully_if_grown(sys.getallocatedblocks(), keys)
 
-    def _review(self, blocks: int, keys: int) -> None:
+    def _collect_fully_if_grown(self, blocks: int, keys: int) -> None:
         """Run a full collection if memory use has grown much faster than the number of keys."""
         self._fewest_blocks_per_key, self._most_keys = (
             min(self._fewest_blocks_per_key, blocks / keys),
@@ -138,6 +138,6 @@ class Collector:
         )
         # Compare with the highest number of keys, not the current one. Deleting keys raises the
         # memory per key too, but is no sign of garbage.
-        if blocks > GROWTH * self._fewest_blocks_per_key * self._most_keys:
+        if blocks > FULL_COLLECTION_GROWTH * self._fewest_blocks_per_key * self._most_keys:
             gc.collect(2)
             self._fewest_blocks_per_key, self._most_keys = inf, 0

@@ -74,7 +74,7 @@ class Keepalive:
         self._poll_timer = Timeout()
         """The timer of the next check. It runs only while there are sockets to watch."""
 
-    def cover(self, port: Any) -> None:
+    def watch_port(self, port: Any) -> None:
         """Watch each connection that Twisted's listening *port* accepts from now on."""
         make_transport = port.transport
 
@@ -99,34 +99,41 @@ class Keepalive:
             with suppress(OSError):
                 handle.setsockopt(socket.IPPROTO_TCP, TCP_RTO_MAX_MS, 1000 * PROBE_SECONDS)
             if not self._sockets:
-                self._poll_timer.set(self._clock, POLL_SECONDS, self._end_vanished)
+                self._poll_timer.set(self._clock, POLL_SECONDS, self._close_dead_connections)
             self._sockets[handle.fileno()] = handle
 
-    def _end_vanished(self) -> None:
-        self._sockets = {at: each for at, each in self._sockets.items() if each.fileno() == at}
-        ended = []
-        for at, handle in tuple(self._sockets.items()):
+    def _close_dead_connections(self) -> None:
+        self._sockets = {
+            descriptor: watched
+            for descriptor, watched in self._sockets.items()
+            if watched.fileno() == descriptor
+        }
+        closed_peers = []
+        for descriptor, handle in tuple(self._sockets.items()):
             with suppress(OSError):
                 if _has_vanished(handle):
-                    del self._sockets[at]
-                    ended.append(handle.getpeername())
+                    del self._sockets[descriptor]
+                    closed_peers.append(handle.getpeername())
                     # Shutting the socket down is enough. The code that serves this connection will
                     # notice at its next read or write.
                     handle.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
                     handle.shutdown(socket.SHUT_RDWR)
-        if ended:
-            count, address = len(ended), str(Address(host=ended[0][0], port=ended[0][1]))
-            which = f"{count} connections, the first" if count > 1 else "a connection"
-            text = f"ends {which} from {address}: its host no longer answers"
+        if closed_peers:
+            count, address = (
+                len(closed_peers),
+                str(Address(host=closed_peers[0][0], port=closed_peers[0][1])),
+            )
+            subject = f"{count} connections, the first" if count > 1 else "a connection"
+            text = f"ends {subject} from {address}: its host no longer answers"
             self._alert("host vanished", text, count=count, address=address)
         if self._sockets:
-            self._poll_timer.set(self._clock, POLL_SECONDS, self._end_vanished)
+            self._poll_timer.set(self._clock, POLL_SECONDS, self._close_dead_connections)
 
 
 def _has_vanished(handle: socket.socket) -> bool:
-    found = handle.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
-    if len(found) < _TCP_INFO.size:
+    tcp_info = handle.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+    if len(tcp_info) < _TCP_INFO.size:
         return False  # QEMU gives only four bytes.
-    retransmissions, probes, silent_milliseconds = _TCP_INFO.unpack(found)
+    retransmissions, probes, silent_milliseconds = _TCP_INFO.unpack(tcp_info)
     is_silent: bool = silent_milliseconds >= 1000 * UNACKNOWLEDGED_SECONDS
     return is_silent and retransmissions + probes >= PROBES

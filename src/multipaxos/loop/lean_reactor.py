@@ -6,8 +6,8 @@ from typing import Any
 
 from typing_extensions import override
 
-TLS = "OpenSSL"
-REACTOR = "twisted.internet.reactor"
+TLS_MODULE = "OpenSSL"
+REACTOR_MODULE = "twisted.internet.reactor"
 PRIVATE_NAMES = (
     *("_selectables", "_poller", "_doReadOrWrite", "_disconnectSelectable"),
     *("_pendingTimedCalls", "_newTimedCalls", "_stopped", "threadCallQueue"),
@@ -32,23 +32,23 @@ def import_reactor() -> Any:
     the server. A server that has a certificate imports the TLS support separately, before or after
     this call.
     """
-    is_spared = TLS not in sys.modules
-    if is_spared:
+    skips_tls = TLS_MODULE not in sys.modules
+    if skips_tls:
         # An entry of None in sys.modules makes importing OpenSSL fail, so Twisted loads without its
         # TLS support.
-        sys.modules[TLS] = None  # type: ignore[assignment]
+        sys.modules[TLS_MODULE] = None  # type: ignore[assignment]
     try:
-        if hasattr(select, "epoll") and REACTOR not in sys.modules:
+        if hasattr(select, "epoll") and REACTOR_MODULE not in sys.modules:
             _install_lean_reactor()
-        elif hasattr(select, "poll") and REACTOR not in sys.modules:
+        elif hasattr(select, "poll") and REACTOR_MODULE not in sys.modules:
             # On macOS, Twisted would choose select(), which drops descriptors from 1,024 on.
             from twisted.internet import pollreactor  # noqa: PLC0415 - Windows lacks it
 
             pollreactor.install()  # type: ignore[no-untyped-call]
         from twisted.internet import reactor  # noqa: PLC0415 - importing installs it
     finally:
-        if is_spared:
-            del sys.modules[TLS]
+        if skips_tls:
+            del sys.modules[TLS_MODULE]
     return reactor
 
 
@@ -69,7 +69,7 @@ def _install_lean_reactor() -> None:
             """Serve sockets for *timeout* seconds, or until something else is to be done."""
             sockets, calls = self._selectables, self._pendingTimedCalls
             poll, seconds, readable = self._poller.poll, self.seconds, select.EPOLLIN
-            is_soon = calls and (timeout or 0) < WAIT_SECONDS_MAX
+            has_near_timer = calls and (timeout or 0) < WAIT_SECONDS_MAX
             while True:
                 for descriptor, event in poll(timeout):
                     if descriptor not in sockets:
@@ -78,7 +78,12 @@ def _install_lean_reactor() -> None:
                         self._doReadOrWrite(sockets[descriptor], descriptor, event)  # type: ignore[no-untyped-call]
                     elif why := (reader := sockets[descriptor]).doRead():
                         self._disconnectSelectable(reader, why, isRead=True)  # type: ignore[no-untyped-call]
-                if self._newTimedCalls or self.threadCallQueue or self._stopped or not is_soon:
+                if (
+                    self._newTimedCalls
+                    or self.threadCallQueue
+                    or self._stopped
+                    or not has_near_timer
+                ):
                     return
                 timeout = calls[0].time - seconds()
                 if timeout <= 0:

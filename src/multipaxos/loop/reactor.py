@@ -131,7 +131,7 @@ def is_drained(transport: TcpTransport) -> bool:
     )
 
 
-def is_in_transit(transport: TcpTransport) -> bool:
+def has_unacknowledged_bytes(transport: TcpTransport) -> bool:
     """
     Tell whether the other end of a plain TCP connection has yet to acknowledge some bytes.
 

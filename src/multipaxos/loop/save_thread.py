@@ -8,7 +8,7 @@ class SaveThread:
     """
     Runs one save at a time in a thread, which is started for the first save.
 
-    It implements :class:`~multipaxos.runtime.ports.Worker`.
+    It implements :class:`~multipaxos.runtime.ports.SaveWorker`.
     """
 
     def __init__(self, call_from_thread: Callable[[Callable[[], None]], None]) -> None:

@@ -62,7 +62,7 @@ class BootTimeClock:
                 if pending.get(key) is call:
                     pending.pop(key)[1](key)
         finally:
-            self._set_alarm(min((at for at, _ in pending.values()), default=inf))
+            self._set_alarm(min((deadline for deadline, _ in pending.values()), default=inf))
 
 
 def use_boot_time(reactor: Any, seconds: Callable[[], float] = boot_seconds) -> None:

@@ -11,13 +11,13 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from multipaxos.machines.finding import MACHINES as MACHINES
-    from multipaxos.machines.finding import UnknownMachineError as UnknownMachineError
-    from multipaxos.machines.finding import find_machine as find_machine
+    from multipaxos.machines.loader import MACHINES as MACHINES
+    from multipaxos.machines.loader import UnknownMachineError as UnknownMachineError
+    from multipaxos.machines.loader import find_machine as find_machine
 
 
 def __getattr__(name: str) -> Any:
     """Load *name*, and with it the built-in machines."""
     if name not in {"MACHINES", "UnknownMachineError", "find_machine"}:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(f"{__name__}.finding"), name)
+    return getattr(import_module(f"{__name__}.loader"), name)

@@ -13,11 +13,11 @@ _PYTHON_BRANCHES = frozenset({"BitmapNode", "CollisionNode"})
 
 def changed_keys(old: "Map[str, Any]", new: "Map[str, Any]") -> set[str]:
     """Return the keys that were added, removed or possibly changed between *old* and *new*."""
-    texts = (one for one in unshared(old, new) if type(one) is str)
-    return {text for text in texts if old.get(text) is not new.get(text)}
+    candidates = (item for item in unshared_items(old, new) if type(item) is str)
+    return {key for key in candidates if old.get(key) is not new.get(key)}
 
 
-def unshared(old: "Map[str, Any]", new: "Map[str, Any]") -> list[Any]:
+def unshared_items(old: "Map[str, Any]", new: "Map[str, Any]") -> list[Any]:
     """
     Return the keys in which *old* and *new* differ, among a few other keys and some values.
 
@@ -49,16 +49,25 @@ def _python_children(*branches: Any) -> list[Any]:
 
 
 def _unshared_leaves(
-    before: list[Any], after: list[Any], names: frozenset[str], children: Callable[..., list[Any]]
+    before: list[Any],
+    after: list[Any],
+    branch_type_names: frozenset[str],
+    children: Callable[..., list[Any]],
 ) -> list[Any]:
-    """Walk down two trees level by level. The classes of their branches have these *names*."""
+    """Walk down two trees level by level. The classes of their branches have these *branch_type_names*."""
     leaves: list[Any] = []
     while level := before + after:
-        branches = {kind for kind in {*map(type, level)} if kind.__name__ in names}
-        leaves += [one for one in level if type(one) not in branches]
+        branch_types = {
+            node_type
+            for node_type in {*map(type, level)}
+            if node_type.__name__ in branch_type_names
+        }
+        leaves += [node for node in level if type(node) not in branch_types]
         shared = {*map(id, before)}.intersection(map(id, after))
         before, after = (
-            children(*[one for one in side if type(one) in branches and id(one) not in shared])
-            for side in (before, after)
+            children(
+                *[node for node in nodes if type(node) in branch_types and id(node) not in shared]
+            )
+            for nodes in (before, after)
         )
     return leaves

@@ -23,11 +23,13 @@ SHARE_USERS = (MULTIPAXOS, "USERS")
 MEMBERS_MAX = 9
 UID_LENGTH_MAX = 16
 UID_PATTERN = rf"\A[A-Za-z0-9_-]{{1,{UID_LENGTH_MAX}}}\Z"
-BIRTH_LENGTH_MAX = 32
+INCARNATION_ID_LENGTH_MAX = 32
 ADDRESS_LENGTH_MAX = 260
 QUOTA_MIB_DEFAULT = 2048
 
-CHANGED_MEANWHILE = "ERR the members or rules changed at link {}: look at them, and decide anew"
+CONCURRENT_CHANGE_ERROR = (
+    "ERR the members or rules changed at link {}: look at them, and decide anew"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -125,21 +127,21 @@ class Charter:
         """The voters, and how many of them make a quorum in each phase of Paxos."""
         return quorums_of(self.voters, self.rules)
 
-    def names(self, uid: PeerID, birth: str) -> bool:
+    def has_voter(self, uid: PeerID, incarnation_id: str) -> bool:
         """
-        Tell whether the server *uid* is a voting member, and was admitted under the id *birth*.
+        Tell whether the server *uid* is a voting member, and was admitted under the id *incarnation_id*.
 
         A server picks a new random id whenever it starts without its saved state.
         """
         member = self.member(uid)
-        return member is not None and member.birth == birth != ""
+        return member is not None and member.birth == incarnation_id != ""
 
-    def in_words(self) -> str:
+    def describe_members(self) -> str:
         """Describe the members in a sentence: ``the members are A, B, C; D is expected``."""
         expected = [
-            f"{m.uid} is {f'to replace {m.replaces}' if m.replaces else 'expected'}"
-            for m in self.members
-            if not m.birth
+            f"{member.uid} is {f'to replace {member.replaces}' if member.replaces else 'expected'}"
+            for member in self.members
+            if not member.birth
         ]
         return "; ".join([f"the members are {', '.join(self.voters)}", *expected])
 
@@ -175,15 +177,20 @@ def quorums_of(voters: Sequence[PeerID], rules: Rules) -> Quorums:
 # -------------------------------------------------------------------------- commands in log entries
 
 
-def begin_command(births: Sequence[tuple[PeerID, str]], rules: Rules) -> Command:
+def first_charter_command(incarnations: Sequence[tuple[PeerID, str]], rules: Rules) -> Command:
     """
     Return the command that records the members and rules in a replicated log that lacks them.
 
-    Logs that were created by the first release have no charter. *births* has a pair for each
+    Logs that were created by the first release have no charter. *incarnations* has a pair for each
     member: its name, and the random id that it picked when it last started without saved state.
     """
-    numbers = (f"{name}={getattr(rules, name)}" for name in _names_in(rules))
-    return (MULTIPAXOS, "BEGIN", *numbers, *(f"{uid}:{birth}" for uid, birth in births))
+    settings = (f"{name}={getattr(rules, name)}" for name in _settable_rule_names(rules))
+    return (
+        MULTIPAXOS,
+        "BEGIN",
+        *settings,
+        *(f"{uid}:{incarnation_id}" for uid, incarnation_id in incarnations),
+    )
 
 
 def version_command(charter: Charter, version: int) -> Command:
@@ -191,7 +198,7 @@ def version_command(charter: Charter, version: int) -> Command:
     return (MULTIPAXOS, "RULES", "SET", str(charter.since), "machine_version", str(version))
 
 
-def unconverted_command(error: str) -> Command:
+def failed_conversion_command(error: str) -> Command:
     """Return what replaces a switch whose conversion raises *error*. It fails in every release."""
     return (MULTIPAXOS, "UNCONVERTED", error)
 
@@ -211,83 +218,98 @@ def users_command(charter: Charter, users: UsersFile) -> Command:
     return (*SHARE_USERS, *numbers, users.digest, *users.replaced, users.text)
 
 
-def name_command(uid: PeerID, birth: str, before: str) -> Command:
+def admit_command(uid: PeerID, incarnation_id: str, previous_id: str) -> Command:
     """
     Return the command that admits the server *uid* as a voter.
 
-    A server picks a new random id whenever it starts without its saved state. *birth* is the
-    server's current id. *before* is the id that the charter has listed for the server so far, or
+    A server picks a new random id whenever it starts without its saved state. *incarnation_id* is the
+    server's current id. *previous_id* is the id that the charter has listed for the server so far, or
     empty if the server is new.
     """
-    return (MULTIPAXOS, "NAME", uid, birth, before)
+    return (MULTIPAXOS, "NAME", uid, incarnation_id, previous_id)
 
 
-def is_name_command(command: Command) -> bool:
+def is_admit_command(command: Command) -> bool:
     """Tell whether *command* admits a new or returning server."""
     return command[:2] == (MULTIPAXOS, "NAME")
 
 
-def named_by(command: Command) -> PeerID | None:
+def admitted_by(command: Command) -> PeerID | None:
     """Return the server that *command* admits; None for any other command."""
-    return command[2] if is_name_command(command) else None
+    return command[2] if is_admit_command(command) else None
 
 
-def amend(charter: Charter | None, number: int, command: Command) -> tuple[Charter | None, Result]:
+def apply_charter_command(
+    charter: Charter | None, link_number: int, command: Command
+) -> tuple[Charter | None, Result]:
     """
     Apply *command* to *charter*; return the new charter and the command's result.
 
-    *number* is the number of the entry that holds the command in the replicated log. If the command
+    *link_number* is the number of the entry that holds the command in the replicated log. If the command
     is invalid, the charter is unchanged and the result is a Failure that says why. *charter* is
     None if an older release created the log and no command has recorded the members yet.
     """
     try:
-        amended = _amended(charter, command)
-        quorums_of(amended.voters, amended.rules)
-        quorums_of(amended.expected_voters, amended.rules)
+        new_charter = _apply_change(charter, command)
+        quorums_of(new_charter.voters, new_charter.rules)
+        quorums_of(new_charter.expected_voters, new_charter.rules)
     except ValueError as error:
         return charter, Failure(f"ERR {error}")
-    return (charter, False) if amended == charter else (replace(amended, since=number), True)
+    return (
+        (charter, False)
+        if new_charter == charter
+        else (replace(new_charter, since=link_number), True)
+    )
 
 
-def _amended(charter: Charter | None, command: Command) -> Charter:
+def _apply_change(charter: Charter | None, command: Command) -> Charter:
     """Return the charter after *command*; raise ValueError if the command is invalid."""
     match command:
-        case (_, "BEGIN", *words):
-            return charter or _begun(words)
+        case (_, "BEGIN", *arguments):
+            return charter or _parse_first_charter(arguments)
         case _ if charter is None:
             raise ValueError(
                 "this chain does not know its members yet: start all servers with this version"
             )
-        case (_, "NAME", uid, birth, before):
-            return replace(charter, members=tuple(_named(charter.members, uid, birth, before)))
-        case (_, "MEMBERS", "ADD", since, uid, peer, client, *known):
-            _check_since(charter, since)
+        case (_, "NAME", uid, incarnation_id, previous_id):
+            return replace(
+                charter,
+                members=tuple(_admit_member(charter.members, uid, incarnation_id, previous_id)),
+            )
+        case (_, "MEMBERS", "ADD", since, uid, peer, client, *known_addresses):
+            _check_unchanged_since(charter, since)
             added = Member(uid=uid, peer=peer, client=client)
-            return replace(charter, members=_with(_located(charter.members, known), added))
-        case (_, "MEMBERS", "REPLACE", since, old, uid, peer, client, *known):
-            _check_since(charter, since)
-            _check_there(charter, old)
+            return replace(
+                charter,
+                members=_add_member(_fill_in_addresses(charter.members, known_addresses), added),
+            )
+        case (_, "MEMBERS", "REPLACE", since, old, uid, peer, client, *known_addresses):
+            _check_unchanged_since(charter, since)
+            _check_is_member(charter, old)
             added = Member(uid=uid, peer=peer, client=client, replaces=old)
-            return replace(charter, members=_with(_located(charter.members, known), added))
+            return replace(
+                charter,
+                members=_add_member(_fill_in_addresses(charter.members, known_addresses), added),
+            )
         case (_, "MEMBERS", "REMOVE", since, uid):
-            _check_since(charter, since)
-            _check_there(charter, uid)
-            left = tuple(member for member in charter.members if member.uid != uid)
-            if not any(member.birth for member in left):
+            _check_unchanged_since(charter, since)
+            _check_is_member(charter, uid)
+            remaining = tuple(member for member in charter.members if member.uid != uid)
+            if not any(member.birth for member in remaining):
                 raise ValueError(f"{uid} is the last member: nobody would be left to vote")
-            return replace(charter, members=left)
+            return replace(charter, members=remaining)
         case _:
-            return _amended_settings(charter, command)
+            return _apply_settings_change(charter, command)
 
 
-def _amended_settings(charter: Charter, command: Command) -> Charter:
+def _apply_settings_change(charter: Charter, command: Command) -> Charter:
     match command:
         case (_, "QUOTA", since, mib):
-            _check_since(charter, since)
+            _check_unchanged_since(charter, since)
             rules = _with_rule(replace(charter.rules, quota_mib=1), "quota_mib", mib)
             return replace(charter, rules=rules)
         case (_, "RULES", "SET", since, name, value):
-            _check_since(charter, since)
+            _check_unchanged_since(charter, since)
             rules = _with_rule(charter.rules, name, value)
             if rules.machine_version < charter.rules.machine_version:
                 raise ValueError("a chain never goes back to an earlier version of its machine")
@@ -298,7 +320,7 @@ def _amended_settings(charter: Charter, command: Command) -> Charter:
                 "mend that method or the data, and switch again"
             )
         case (_, "USERS", since, number, changed_at, digest, *replaced, text):
-            _check_since(charter, since)
+            _check_unchanged_since(charter, since)
             users = UsersFile(
                 digest=digest,
                 number=int(number),
@@ -311,67 +333,71 @@ def _amended_settings(charter: Charter, command: Command) -> Charter:
             raise ValueError("syntax error")
 
 
-def _begun(words: Sequence[str]) -> Charter:
+def _parse_first_charter(arguments: Sequence[str]) -> Charter:
     rules = Rules(sessions_max=1)
     members = []
-    for word in words:
-        name, is_rule, value = word.partition("=")
+    for argument in arguments:
+        name, is_rule, value = argument.partition("=")
         if is_rule:
             rules = _with_rule(rules, name, value)
         else:
-            uid, _, birth = word.partition(":")
-            members.append(Member(uid=uid, birth=birth))
+            uid, _, incarnation_id = argument.partition(":")
+            members.append(Member(uid=uid, birth=incarnation_id))
     return Charter(members=tuple(members), rules=rules, since=0)
 
 
-def _check_since(charter: Charter, since: str) -> None:
+def _check_unchanged_since(charter: Charter, since: str) -> None:
     # charter.since is the number of the log entry that last changed the charter. Each command
     # carries the number that the operator saw, and fails if the charter has changed in the
     # meantime. So two operators cannot undo each other's changes without noticing.
     if since != str(charter.since):
-        raise ValueError(CHANGED_MEANWHILE.format(charter.since).removeprefix("ERR "))
+        raise ValueError(CONCURRENT_CHANGE_ERROR.format(charter.since).removeprefix("ERR "))
 
 
-def _check_there(charter: Charter, uid: PeerID) -> None:
+def _check_is_member(charter: Charter, uid: PeerID) -> None:
     if charter.member(uid) is None:
         members = ", ".join(member.uid for member in charter.members)
         raise ValueError(f"there is no member {uid}: the members are {members}")
 
 
-def _located(members: tuple[Member, ...], known: Sequence[str]) -> tuple[Member, ...]:
+def _fill_in_addresses(
+    members: tuple[Member, ...], known_addresses: Sequence[str]
+) -> tuple[Member, ...]:
     """
-    Return *members*, with their missing addresses filled in from *known*.
+    Return *members*, with their missing addresses filled in from *known_addresses*.
 
-    Each item of *known* has the form ``name,peer address,client address``. At first, the charter
+    Each item of *known_addresses* has the form ``name,peer address,client address``. At first, the charter
     lacks the addresses of the cluster's original servers. A server that joins later needs those
     addresses, and may not have all of them in its configuration file.
     """
-    found = {}
-    for text in known:
+    addresses_by_uid = {}
+    for text in known_addresses:
         uid, *addresses = text.split(",")
         if len(addresses) == len(("peer", "client")) and all(map(_is_address, addresses)):
-            found[uid] = addresses
+            addresses_by_uid[uid] = addresses
     return tuple(
-        replace(member, peer=found[member.uid][0], client=found[member.uid][1])
-        if member.uid in found and not member.peer
+        replace(
+            member, peer=addresses_by_uid[member.uid][0], client=addresses_by_uid[member.uid][1]
+        )
+        if member.uid in addresses_by_uid and not member.peer
         else member
         for member in members
     )
 
 
-def _with(members: tuple[Member, ...], added: Member) -> tuple[Member, ...]:
-    if not _is_plain(added.uid, UID_LENGTH_MAX, "_-"):
+def _add_member(members: tuple[Member, ...], added: Member) -> tuple[Member, ...]:
+    if not _is_valid_token(added.uid, UID_LENGTH_MAX, "_-"):
         raise ValueError(f"a server has a name of 1 to {UID_LENGTH_MAX} letters and digits")
     for address in (added.peer, added.client):
         if not _is_address(address):
             raise ValueError(f"{address!a} is no address")
-    there = next((member for member in members if member.uid == added.uid), None)
-    if there is not None:
-        what = "a member" if there.birth else "expected"
-        raise ValueError(f"{added.uid} is {what} already")
+    existing = next((member for member in members if member.uid == added.uid), None)
+    if existing is not None:
+        status = "a member" if existing.birth else "expected"
+        raise ValueError(f"{added.uid} is {status} already")
     if len(members) >= MEMBERS_MAX:
         raise ValueError(f"a cluster has at most {MEMBERS_MAX} members")
-    taken = {address for m in members for address in (m.peer, m.client)} - {""}
+    taken = {address for member in members for address in (member.peer, member.client)} - {""}
     for address in (added.peer, added.client):
         if address in taken:
             raise ValueError(f"{address} is the address of another member")
@@ -379,51 +405,61 @@ def _with(members: tuple[Member, ...], added: Member) -> tuple[Member, ...]:
 
 
 def _is_address(text: str) -> bool:
-    return _is_plain(text, ADDRESS_LENGTH_MAX, "_-.:[]%")
+    return _is_valid_token(text, ADDRESS_LENGTH_MAX, "_-.:[]%")
 
 
-def _is_plain(text: str, length_max: int, signs: str) -> bool:
+def _is_valid_token(text: str, length_max: int, punctuation: str) -> bool:
     return 1 <= len(text) <= length_max and all(
-        character.isascii() and (character.isalnum() or character in signs) for character in text
+        character.isascii() and (character.isalnum() or character in punctuation)
+        for character in text
     )
 
 
-def _named(members: tuple[Member, ...], uid: PeerID, birth: str, before: str) -> Iterator[Member]:
+def _admit_member(
+    members: tuple[Member, ...], uid: PeerID, incarnation_id: str, previous_id: str
+) -> Iterator[Member]:
     """
     Yield the members as they are once the server *uid* has been admitted as a voter.
 
-    The server's id changes from *before* to *birth*. (A server picks a new random id whenever it
+    The server's id changes from *previous_id* to *incarnation_id*. (A server picks a new random id whenever it
     starts without its saved state.) If the server replaces another member, that member is left out.
 
-    The members are yielded unchanged if *birth* is invalid, or if the server's listed id differs
-    from *before*.
+    The members are yielded unchanged if *incarnation_id* is invalid, or if the server's listed id differs
+    from *previous_id*.
     """
-    is_birth = _is_plain(birth, BIRTH_LENGTH_MAX, "_.-")
-    came = next((m for m in members if is_birth and (m.uid, m.birth) == (uid, before)), None)
+    is_valid_id = _is_valid_token(incarnation_id, INCARNATION_ID_LENGTH_MAX, "_.-")
+    admitted = next(
+        (
+            member
+            for member in members
+            if is_valid_id and (member.uid, member.birth) == (uid, previous_id)
+        ),
+        None,
+    )
     for member in members:
-        if member is came:
-            yield replace(member, birth=birth, replaces="")
-        elif came is None or member.uid != came.replaces:
+        if member is admitted:
+            yield replace(member, birth=incarnation_id, replaces="")
+        elif admitted is None or member.uid != admitted.replaces:
             yield member
 
 
-def _names_in(rules: Rules) -> list[str]:
+def _settable_rule_names(rules: Rules) -> list[str]:
     """
     Return the names of the rules that may be set, given the current *rules*.
 
     ``quota_mib`` is included only if the cluster already has a quota, because older servers do not
     know that rule.
     """
-    return [each.name for each in fields(Rules) if each.name != "quota_mib" or rules.quota_mib]
+    return [rule.name for rule in fields(Rules) if rule.name != "quota_mib" or rules.quota_mib]
 
 
 def _with_rule(rules: Rules, name: str, value: str) -> Rules:
-    known = _names_in(rules)
-    if name not in known:
-        raise ValueError(f"there is no rule {name}: these are {', '.join(known)}")
+    rule_names = _settable_rule_names(rules)
+    if name not in rule_names:
+        raise ValueError(f"there is no rule {name}: these are {', '.join(rule_names)}")
     if not (value.isascii() and value.isdigit() and len(value) <= len("1000000000")):
         raise ValueError(f"{name} must be a number")
-    least = 0 if name in ("promise_size", "accept_size") else 1
-    if int(value) < least:
-        raise ValueError(f"the rule {name} must be at least {least}")
+    minimum = 0 if name in ("promise_size", "accept_size") else 1
+    if int(value) < minimum:
+        raise ValueError(f"the rule {name} must be at least {minimum}")
     return replace(rules, **{name: int(value)})

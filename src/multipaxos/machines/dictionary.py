@@ -3,9 +3,9 @@
 from immutables import Map
 from typing_extensions import override
 
-from multipaxos.machines.keyed import KeyedMachine
+from multipaxos.machines.keyed_machine import KeyedMachine
 from multipaxos.machines.keyspace.entries import Entries
-from multipaxos.machines.versions.earlier import NEWEST_VERSION
+from multipaxos.machines.versions.definitions import NEWEST_VERSION
 
 
 class Dictionary(KeyedMachine):
@@ -39,4 +39,4 @@ class ThirdDictionary(Dictionary):
     version, earlier = 3, SecondDictionary
 
 
-Dictionary.succeed(ThirdDictionary)
+Dictionary.create_versions_after(ThirdDictionary)

@@ -23,9 +23,9 @@ def with_enough_stack(function: Callable[..., T], *arguments: object) -> T:
     try:
         return function(*arguments)
     except Exception as error:
-        if not _follows_overflow(error):
+        if not _is_caused_by_overflow(error):
             raise
-    attempt = _Attempt(function, arguments)
+    attempt = _CallThread(function, arguments)
     try:
         attempt.start()
     except RuntimeError as error:
@@ -36,14 +36,14 @@ def with_enough_stack(function: Callable[..., T], *arguments: object) -> T:
     return attempt.result
 
 
-def _follows_overflow(error: BaseException | None) -> bool:
+def _is_caused_by_overflow(error: BaseException | None) -> bool:
     """Tell whether *error* is a RecursionError, or was raised in place of one."""
     while error is not None and not isinstance(error, RecursionError):
         error = error.__context__
     return error is not None
 
 
-class _Attempt(Thread, Generic[T]):
+class _CallThread(Thread, Generic[T]):
     result: T
     error: BaseException | None = None
 

@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 from immutables import Map
 from typing_extensions import override
 
-from multipaxos.machines.changed_keys import unshared
+from multipaxos.machines.changed_keys import unshared_items
 from multipaxos.machines.fresh_stack import with_enough_stack
 from multipaxos.machines.json_values import is_same
 from multipaxos.machines.state_machine import (
@@ -37,7 +37,7 @@ STATE_DEPTH_MAX = 64
 """The maximum nesting of tuples and Maps in a state."""
 TRACEBACKS_REMEMBERED = 100
 """How many recent tracebacks are remembered, so that the same one is not reported twice."""
-CHANGING_READ = "has reads=True, but changes the state"
+READ_CHANGES_STATE = "has reads=True, but changes the state"
 
 T = TypeVar("T")
 
@@ -59,15 +59,17 @@ class GuardedMachine(StateMachine):
     that it names, because only those keys are saved to disk.
     """
 
-    def __init__(self, machine: StateMachine, tell: Callable[[str], None] | None = None) -> None:
+    def __init__(
+        self, machine: StateMachine, report_error: Callable[[str], None] | None = None
+    ) -> None:
         """
-        Wrap *machine*. When the machine raises an exception, *tell* is called with the traceback.
+        Wrap *machine*. When the machine raises an exception, *report_error* is called with the traceback.
 
         An exception's text and traceback cannot be part of the command's result, because they may
         differ between servers, and all servers must get the same result.
         """
         self.machine = machine
-        self._tell = tell and lru_cache(TRACEBACKS_REMEMBERED)(tell)
+        self._report_error = report_error and lru_cache(TRACEBACKS_REMEMBERED)(report_error)
         for name in ("kind", "forms", "is_keyed", "version", "examples"):
             setattr(self, name, getattr(machine, name))
 
@@ -98,7 +100,7 @@ class GuardedMachine(StateMachine):
         """Return the given *version* of the machine, also wrapped in a GuardedMachine."""
         if version == self.version:
             return self
-        return GuardedMachine(self.machine.of_version(version), self._tell)
+        return GuardedMachine(self.machine.of_version(version), self._report_error)
 
     @override
     def apply(self, state: State, command: Command) -> tuple[State, Result]:
@@ -118,29 +120,33 @@ class GuardedMachine(StateMachine):
             return state, Failure("ERR the state machine returns no pair of state and result")
         after, result = returned[0], _as_tuples(returned[1])
         if after is not state:
-            old, new = _differing(state, after)
+            old, new = _without_shared_entries(state, after)
             if not is_state(new):
-                return state, self._not_kept("state", new, is_state)
+                return state, self._unserializable_failure("state", new, is_state)
             if self.is_keyed and not changes_only(self.keys(command), old, new):
-                return state, self._not_named(command, old, new)
-            if self._tell is not None and self.is_read(command) and not is_same(old, new):
-                self._tell(
-                    f"the command {command[0]} of the state machine {self.kind} {CHANGING_READ}. "
+                return state, self._undeclared_key_failure(command, old, new)
+            if self._report_error is not None and self.is_read(command) and not is_same(old, new):
+                self._report_error(
+                    f"the command {command[0]} of the state machine {self.kind} {READ_CHANGES_STATE}. "
                     "Such a change is usually lost: leave it out, or make the command a write"
                 )
         if not is_result(result):
-            return state, self._not_kept("result", result, is_result)
+            return state, self._unserializable_failure("result", result, is_result)
         return after, result
 
     @override
     def refusal(self, command: Command) -> str | None:
         """Return what is wrong with *command*, according to the machine."""
-        fault = super().refusal(command)
-        if fault is not None:
-            return fault
-        silence: str | None = "ERR the state machine fails to say what is wrong with the command"
-        return self._guarded(
-            lambda: self.machine.refusal(command), is_good=_is_text_or_none, otherwise=silence
+        error_text = super().refusal(command)
+        if error_text is not None:
+            return error_text
+        fallback_error: str | None = (
+            "ERR the state machine fails to say what is wrong with the command"
+        )
+        return self._call_guarded(
+            lambda: self.machine.refusal(command),
+            is_valid=_is_text_or_none,
+            fallback=fallback_error,
         )
 
     @override
@@ -150,8 +156,8 @@ class GuardedMachine(StateMachine):
 
         If the machine fails, return *command* unchanged.
         """
-        return self._guarded(
-            lambda: self.machine.bounded(command, bytes_max), is_good=_is_command, otherwise=command
+        return self._call_guarded(
+            lambda: self.machine.bounded(command, bytes_max), is_valid=_is_command, fallback=command
         )
 
     @override
@@ -161,10 +167,10 @@ class GuardedMachine(StateMachine):
 
         Return False if the machine does not know the command, or raises an exception.
         """
-        return self._guarded(
+        return self._call_guarded(
             lambda: command[0] in self.forms and bool(self.machine.can_wait(state, command)),
-            is_good=bool,
-            otherwise=False,
+            is_valid=bool,
+            fallback=False,
         )
 
     @override
@@ -174,60 +180,62 @@ class GuardedMachine(StateMachine):
 
         If the machine fails to answer, report any difference as a change of the whole state.
         """
-        found = self._guarded(
+        changes = self._call_guarded(
             lambda: tuple(self.machine.changes(before, after, command)),
-            is_good=_are_changes,
-            otherwise=None,
+            is_valid=_are_changes,
+            fallback=None,
         )
-        return super().changes(before, after, command) if found is None else found
+        return super().changes(before, after, command) if changes is None else changes
 
     @override
     def summary(self, state: State) -> str | None:
         """Ask the machine to describe *state*. If the machine fails, return its name (``kind``)."""
         kind: str | None = self.kind
-        return self._guarded(
-            lambda: self.machine.summary(state), is_good=_is_text_or_none, otherwise=kind
+        return self._call_guarded(
+            lambda: self.machine.summary(state), is_valid=_is_text_or_none, fallback=kind
         )
 
-    def _guarded(
-        self, ask: Callable[[], T], *, is_good: Callable[[object], bool], otherwise: T
+    def _call_guarded(
+        self, call: Callable[[], T], *, is_valid: Callable[[object], bool], fallback: T
     ) -> T:
         try:
-            found = with_enough_stack(ask)
-            return found if is_good(found) else otherwise
+            value = with_enough_stack(call)
+            return value if is_valid(value) else fallback
         except MemoryError:
             raise
         except Exception as error:  # noqa: BLE001 - a user's machine may raise anything
             self._report(error)
-            return otherwise
+            return fallback
 
-    def _not_kept(self, what: str, value: object, is_good: Callable[[object], bool]) -> Failure:
-        said = f"returns a {what} that cannot be kept"
-        part = value
-        while isinstance(part, tuple | Map):
-            items = part.values() if isinstance(part, Map) else part
-            if not (bad := list(filterfalse(is_good, items))):
+    def _unserializable_failure(
+        self, role: str, value: object, is_valid: Callable[[object], bool]
+    ) -> Failure:
+        problem = f"returns a {role} that cannot be kept"
+        culprit = value
+        while isinstance(culprit, tuple | Map):
+            items = culprit.values() if isinstance(culprit, Map) else culprit
+            if not (bad := list(filterfalse(is_valid, items))):
                 break
-            part = bad[0]
-        self._report(TypeError(f"apply {said}, because of this {type(part).__name__} in it"))
-        return Failure(f"ERR the state machine {said}: its type is {type(value).__name__}")
+            culprit = bad[0]
+        self._report(TypeError(f"apply {problem}, because of this {type(culprit).__name__} in it"))
+        return Failure(f"ERR the state machine {problem}: its type is {type(value).__name__}")
 
-    def _not_named(self, command: Command, old: State, new: State) -> Failure:
-        said = "returns a state that is no Map"
+    def _undeclared_key_failure(self, command: Command, old: State, new: State) -> Failure:
+        problem = "returns a state that is no Map"
         if isinstance(old, Map) and isinstance(new, Map):
             others = {*old, *new}.difference(self.keys(command))
             changed = (k for k in others if not is_same(old.get(k, _ABSENT), new.get(k, _ABSENT)))
             key = min(changed, default="")
-            said = f"changes the key {key!r:.100}, which the command does not name"
-        self._report(ValueError(f"the machine is keyed, but {command[0]} {said}"))
+            problem = f"changes the key {key!r:.100}, which the command does not name"
+        self._report(ValueError(f"the machine is keyed, but {command[0]} {problem}"))
         return Failure("ERR the state machine changes what the command does not name")
 
     def _report(self, error: BaseException) -> None:
-        if self._tell is not None:
-            self._tell(f"the state machine {self.kind} fails:\n{traceback_of(error)}")
+        if self._report_error is not None:
+            self._report_error(f"the state machine {self.kind} fails:\n{format_traceback(error)}")
 
 
-def why_keys_are_silent(machine: StateMachine) -> str | None:
+def key_watch_problem(machine: StateMachine) -> str | None:
     """Return why a watch of one key of *machine* would never get a change; None if it can."""
     if (
         isinstance(machine, GuardedMachine)
@@ -237,14 +245,17 @@ def why_keys_are_silent(machine: StateMachine) -> str | None:
     return None
 
 
-def traceback_of(error: BaseException) -> str:
+def format_traceback(error: BaseException) -> str:
     """
     Return the traceback of *error* as text.
 
     Control characters are escaped, because the exception's message may quote a client's input.
     """
     text = "".join(format_exception(error)).rstrip()
-    return "".join(one if one.isprintable() or one == "\n" else ascii(one)[1:-1] for one in text)
+    return "".join(
+        character if character.isprintable() or character == "\n" else ascii(character)[1:-1]
+        for character in text
+    )
 
 
 def _as_tuples(result: Any, *, depth: int = RESULT_DEPTH_MAX) -> Any:
@@ -254,34 +265,34 @@ def _as_tuples(result: Any, *, depth: int = RESULT_DEPTH_MAX) -> Any:
     return result
 
 
-def _is_text_or_none(found: object) -> bool:
-    return found is None or (type(found) is str and is_text(found))
+def _is_text_or_none(value: object) -> bool:
+    return value is None or (type(value) is str and is_encodable(value))
 
 
-def _is_command(found: object) -> bool:
-    return type(found) is tuple and bool(found) and all(type(word) is str for word in found)
+def _is_command(value: object) -> bool:
+    return type(value) is tuple and bool(value) and all(type(argument) is str for argument in value)
 
 
-def _are_changes(found: object) -> bool:
-    return isinstance(found, tuple) and all(
+def _are_changes(value: object) -> bool:
+    return isinstance(value, tuple) and all(
         type(change) is tuple
         and len(change) == 2  # noqa: PLR2004 - a key and a value
         and _is_text_or_none(change[0])
         and is_state(change[1])
-        for change in found
+        for change in value
     )
 
 
-def _differing(before: State, after: State) -> tuple[State, State]:
+def _without_shared_entries(before: State, after: State) -> tuple[State, State]:
     """Return two Maps without the entries that they share, or any other states as they are."""
     if type(before) is not Map or type(after) is not Map:
         return before, after
-    parts = unshared(before, after)
-    if not _STATE_TYPES.issuperset(map(type, parts)):
+    items = unshared_items(before, after)
+    if not _STATE_TYPES.issuperset(map(type, items)):
         return before, after
-    texts = (part for part in parts if type(part) is str)
-    keys = {key for key in texts if before.get(key, _ABSENT) is not after.get(key, _ABSENT)}
-    old, new = (Map({key: one[key] for key in keys if key in one}) for one in (before, after))
+    strings = (item for item in items if type(item) is str)
+    keys = {key for key in strings if before.get(key, _ABSENT) is not after.get(key, _ABSENT)}
+    old, new = (Map({key: state[key] for key in keys if key in state}) for state in (before, after))
     # Otherwise a new key is not a string.
     has_all = len(new) - len(old) == len(after) - len(before)
     return (old, new) if has_all else (before, after)
@@ -293,10 +304,10 @@ def changes_only(keys: Collection[str], before: State, after: State) -> bool:
         return True
     if not isinstance(after, Map) or not isinstance(before, Map):
         return False
-    named = frozenset(keys)
+    named_keys = frozenset(keys)
     return all(
-        key in named or is_same(before.get(key, _ABSENT), item) for key, item in after.items()
-    ) and all(key in named or key in after for key in before)
+        key in named_keys or is_same(before.get(key, _ABSENT), item) for key, item in after.items()
+    ) and all(key in named_keys or key in after for key in before)
 
 
 # The checks below accept only the exact types. A subclass, such as a named tuple or an enumeration,
@@ -307,7 +318,7 @@ def changes_only(keys: Collection[str], before: State, after: State) -> bool:
 def is_result(value: object, *, depth: int = RESULT_DEPTH_MAX) -> bool:
     """Tell whether *value* is a Result that survives saving and sending unchanged."""
     if isinstance(value, Failure):
-        return type(value.text) is str and is_text(value.text)
+        return type(value.text) is str and is_encodable(value.text)
     if type(value) is tuple:
         return depth > 0 and all(is_result(item, depth=depth - 1) for item in value)
     return _is_scalar(value)
@@ -321,7 +332,7 @@ def is_state(value: object, *, depth: int = STATE_DEPTH_MAX) -> bool:
         return depth > 0 and all(is_state(item, depth=depth - 1) for item in value)
     if isinstance(value, Map):
         return depth > 0 and all(
-            type(key) is str and is_text(key) and is_state(item, depth=depth - 1)
+            type(key) is str and is_encodable(key) and is_state(item, depth=depth - 1)
             for key, item in value.items()
         )
     return _is_scalar(value)
@@ -332,10 +343,10 @@ def _is_scalar(value: object) -> bool:
         return True
     if type(value) is int:
         return -INTEGER_LIMIT <= value < INTEGER_LIMIT
-    return type(value) is str and is_text(value)
+    return type(value) is str and is_encodable(value)
 
 
-def is_text(text: str) -> bool:
+def is_encodable(text: str) -> bool:
     """Tell whether *text* can be encoded as UTF-8, that is, has no lone surrogates."""
     try:
         text.encode()

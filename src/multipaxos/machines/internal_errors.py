@@ -14,11 +14,11 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from copy import copy
 
-from multipaxos.machines.keyspace.work import AbandonedError, TooCostlyError
+from multipaxos.machines.keyspace.cost import AbandonedError, TooCostlyError
 from multipaxos.machines.state_machine import Failure
 
-OUR_BUG = "internal error: this is a bug in multipaxos, and its log has the details"
-INTERNAL_ERROR = Failure(f"REFUSED {OUR_BUG}; nothing was written")
+INTERNAL_ERROR_TEXT = "internal error: this is a bug in multipaxos, and its log has the details"
+INTERNAL_ERROR = Failure(f"REFUSED {INTERNAL_ERROR_TEXT}; nothing was written")
 """
 The result of a request that has hit a bug.
 
@@ -27,12 +27,12 @@ It gives no details, because those may differ between servers.
 
 observers: list[Callable[[Exception], None]] = []
 """
-Functions that are called with every exception that :func:`contain` handles, in any thread of this
+Functions that are called with every exception that :func:`report_bug` handles, in any thread of this
 process.
 """
 
 
-def contain(error: Exception) -> Failure:
+def report_bug(error: Exception) -> Failure:
     """
     Report *error* to the observers, and return the error result for the failed request.
 
@@ -50,22 +50,22 @@ def contain(error: Exception) -> Failure:
     return INTERNAL_ERROR
 
 
-def contain_in_link(error: Exception) -> Failure:
+def report_deterministic_bug(error: Exception) -> Failure:
     """
     Report *error* and return an error result, in code whose result all servers must agree on.
 
     A RecursionError is raised again instead: the depth of the stack differs between servers, so the
-    other servers might not get the same error. Any other exception is passed to :func:`contain`.
+    other servers might not get the same error. Any other exception is passed to :func:`report_bug`.
     """
     if isinstance(error, RecursionError):
         raise error
-    return contain(error)
+    return report_bug(error)
 
 
 @contextmanager
-def not_contained() -> Iterator[None]:
+def reraise_bugs() -> Iterator[None]:
     """
-    Make :func:`contain` raise each exception again while the ``with`` block runs.
+    Make :func:`report_bug` raise each exception again while the ``with`` block runs.
 
     Tests and simulations use this, because they must not overlook any bug.
     """

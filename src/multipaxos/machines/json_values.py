@@ -12,23 +12,23 @@ FINGERPRINT_DIGITS = 32
 """How many hexadecimal digits of SHA-256 make up a result's fingerprint: 128 bits."""
 
 
-def result_to_plain(result: Result) -> Any:
+def result_to_json(result: Result) -> Any:
     """Return *result* as a JSON value. A Failure becomes ``{"error": text}``."""
     match result:
         case Failure(text=text):
             return {"error": text}
         case tuple():
-            return [result_to_plain(item) for item in result]
+            return [result_to_json(item) for item in result]
         case _:
             return result
 
 
-def result_from_plain(value: Any, *, depth: int = RESULT_DEPTH_MAX + 1) -> Result:
+def result_from_json(value: Any, *, depth: int = RESULT_DEPTH_MAX + 1) -> Result:
     """
     Convert the JSON *value* to a command's result; raise ValueError if it is not a valid result.
 
     Lists become tuples, and ``{"error": text}`` becomes a Failure. This is the inverse of
-    :func:`result_to_plain`.
+    :func:`result_to_json`.
 
     Lists may nest at most *depth* levels, because the input is untrusted. The default is one more
     than the limit for a command's result, because a pipeline wraps its commands' results in a list.
@@ -37,7 +37,7 @@ def result_from_plain(value: Any, *, depth: int = RESULT_DEPTH_MAX + 1) -> Resul
         case {"error": str(text)} if len(value) == 1:
             return Failure(text)
         case list() if depth > 0:
-            return tuple(result_from_plain(item, depth=depth - 1) for item in value)
+            return tuple(result_from_json(item, depth=depth - 1) for item in value)
         case bool() | int() | str() | None:
             return value
         case _:
@@ -51,7 +51,7 @@ def freeze(value: Any) -> State:
     if isinstance(value, list | tuple):
         return tuple(freeze(item) for item in value)
     if isinstance(value, dict):
-        return Map(each_value(freeze, value))
+        return Map(map_values(freeze, value))
     return value
 
 
@@ -60,11 +60,11 @@ def thaw(state: State) -> Any:
     if isinstance(state, tuple):
         return [thaw(item) for item in state]
     if isinstance(state, Map):
-        return each_value(thaw, dict(state.items()))
+        return map_values(thaw, dict(state.items()))
     return state
 
 
-def each_value(convert: Callable[[Any], Any], entries: dict[str, Any]) -> dict[str, Any]:
+def map_values(convert: Callable[[Any], Any], entries: dict[str, Any]) -> dict[str, Any]:
     """
     Return *entries* with *convert* applied to each value.
 

@@ -17,17 +17,17 @@ from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, 
 from itertools import chain
 from typing import Any, NamedTuple, TypeVar
 
+from multipaxos.machines.chunking import MeasuredRequest, chunks_of
 from multipaxos.machines.json_values import fingerprint
-from multipaxos.machines.pieces import Measured, pieces_of
 from multipaxos.machines.state_machine import Command, Failure, Result, StateMachine
-from multipaxos.machines.texts.sizes import LIMIT, VALUE_BYTES_DEFAULT, bytes_of_content
-from multipaxos.machines.version_gates import Since
-from multipaxos.thresholds import LONG_CHARACTERS, LONG_WORDS
+from multipaxos.machines.texts.sizes import SIZE_LIMIT_PREFIX, VALUE_BYTES_DEFAULT, json_size
+from multipaxos.machines.version_gates import SinceVersion
+from multipaxos.thresholds import LARGE_ARGUMENT_COUNT, LARGE_CHARACTERS
 
 T = TypeVar("T")
 
 PIPELINE = "PIPELINE"
-READS = "READS"
+READ_PIPELINE = "READS"
 """The first word of a pipeline that holds only reads."""
 TRANSACTION = "TRANSACTION"
 """The first word of a pipeline that begins with conditions, and runs only if they all hold."""
@@ -43,13 +43,13 @@ The first word of a transaction's condition that compares a key's value with an 
 
 The key and the expected value follow. If the value is omitted, the key must not exist.
 """
-AT = "AT"
+AT_TIME = "AT"
 """
 The first word of a pseudo-condition that tells a transaction's commands what the current time is.
 
 When a script's commands are run again, this makes them see the same time as in the first run.
 """
-REPLY = "REPLY"
+SCRIPT_REPLY = "REPLY"
 """
 The first word of a pseudo-condition that marks a transaction's commands as the writes of a script.
 
@@ -69,7 +69,7 @@ see :mod:`multipaxos.chain.watches`.
 """
 WRITTEN = "WRITTEN"
 """The name of a condition that never holds. It records that a watched key was written."""
-ABORTED = TRANSACTION, "1", WRITTEN
+ABORTED_TRANSACTION = TRANSACTION, "1", WRITTEN
 """
 A transaction that has no commands and always fails.
 
@@ -77,18 +77,18 @@ If a watched key was written, the server logs this in place of the client's tran
 """
 PRESENT = "PRESENT"
 """The name of an internal variant of EXISTS that accepts keys from several databases at once."""
-CONDITIONS = frozenset({EXPECT, WATCHED, AT, REPLY, UNWRITTEN, WRITTEN})
-STEPWISE = "multipaxos: watchers see each step"
-"""The text that marks a transaction for :func:`stepwise`."""
+CONDITIONS = frozenset({EXPECT, WATCHED, AT_TIME, SCRIPT_REPLY, UNWRITTEN, WRITTEN})
+STEPWISE_MARKER = "multipaxos: watchers see each step"
+"""The text that marks a transaction for :func:`mark_stepwise`."""
 SCRIPT = "SCRIPT"
 """
 The first word of a request to run a script.
 
 No state machine ever sees such a request. One server runs the script, and adds a transaction to the
 replicated log in place of the request. That transaction holds the script's writes and its result
-(see :data:`REPLY`).
+(see :data:`SCRIPT_REPLY`).
 """
-NAMES = frozenset({PIPELINE, READS, TRANSACTION})
+PIPELINE_NAMES = frozenset({PIPELINE, READ_PIPELINE, TRANSACTION})
 """The first words of all pipelines. No built-in state machine has commands of these names."""
 
 PIPELINE_COMMANDS_MAX = 128
@@ -100,17 +100,17 @@ The approximate limit on the number of characters in a pipeline that a server fo
 The first command is always included, even if it alone exceeds the limit.
 """
 
-TOGETHER = "TOGETHER"
+BATCH_SUBCOMMAND = "TOGETHER"
 """The subcommand with which a client library sends the commands of many callers as one batch."""
-LEFT_OUT = ("ALONE",)
+PLACEHOLDER_COMMAND = ("ALONE",)
 """
 A placeholder for an invalid command in a pipeline, or for a whole pipeline that must be divided.
 
 No state machine knows it, so it fails.
 """
-ALONE = Failure("ERR unknown command 'ALONE'")
+RESEND_ALONE = Failure("ERR unknown command 'ALONE'")
 """
-The result of the placeholder :data:`LEFT_OUT`.
+The result of the placeholder :data:`PLACEHOLDER_COMMAND`.
 
 A caller that gets this result resends its original command alone, to get the real error.
 """
@@ -121,14 +121,14 @@ _COUNTS = {str(count): count for count in range(1000)}
 _COUNT_DIGITS_MAX = 18
 
 
-class Parts(NamedTuple):
+class RequestParts(NamedTuple):
     """What a request consists of. Only a transaction has conditions."""
 
     conditions: tuple[Command, ...]
     commands: tuple[Command, ...]
 
 
-_recent_parts: dict[int, tuple[Command, Parts]] = {}
+_recent_parts: dict[int, tuple[Command, RequestParts]] = {}
 """
 The last few short transactions with their parts, by identity.
 
@@ -139,16 +139,16 @@ _RECENT_MAX = 64
 _RECENT_CHARACTERS_MAX = 32 * 1024
 
 
-class Watch(NamedTuple):
+class WatchCondition(NamedTuple):
     """What a transaction watches: the keys given to WATCH, and since which log entry."""
 
     link: int
     """The number of an entry in the replicated log. Any later write to the keys fails the WATCH."""
-    names: Command
+    keys: Command
     """The watched keys, each with the prefix of its database."""
 
 
-class LongRequest(Measured):
+class LargeRequest(MeasuredRequest):
     """
     A long request (a command, pipeline or script) with its size and its parts already computed.
 
@@ -159,50 +159,50 @@ class LongRequest(Measured):
     example, they write it to disk in the background.
     """
 
-    def __init__(self, _words: Iterable[str]) -> None:
+    def __init__(self, _arguments: Iterable[str]) -> None:
         """Measure the request; ValueError if it is malformed."""
-        self.parts = _one_by_one(self) if self[0] in NAMES else ()
+        self.parts = _unpack_sequentially(self) if self[0] in PIPELINE_NAMES else ()
         """The conditions and commands of a pipeline."""
-        self.names = frozenset(part[0] for part in self.parts or [self])
+        self.command_names = frozenset(part[0] for part in self.parts or [self])
         self.characters = sum(map(len, self))
-        self.size = 1 + sum(bytes_of_content(tuple(some)) - 1 for some in pieces_of(self))
-        self._found: dict[Hashable, Any] = {}
-        """The results that :meth:`once` has cached, by topic."""
+        self.json_bytes = 1 + sum(json_size(tuple(chunk)) - 1 for chunk in chunks_of(self))
+        self._cache: dict[Hashable, Any] = {}
+        """The results that :meth:`cached` has cached, by topic."""
 
-    def once(self, topic: Hashable, find: Callable[[Command], T]) -> T:
-        """Return ``find(self)``, which is computed only once for each *topic*."""
-        if topic not in self._found:
-            self._found[topic] = find(self)
-        found: T = self._found[topic]
-        return found
+    def cached(self, cache_key: Hashable, compute: Callable[[Command], T]) -> T:
+        """Return ``find(self)``, which is computed only once for each *cache_key*."""
+        if cache_key not in self._cache:
+            self._cache[cache_key] = compute(self)
+        value: T = self._cache[cache_key]
+        return value
 
 
-def measured(command: Command, machine: StateMachine | None = None) -> Command:
+def measure_if_large(command: Command, machine: StateMachine | None = None) -> Command:
     """
-    Return *command* as a :class:`LongRequest` if it is long and well-formed, or else unchanged.
+    Return *command* as a :class:`LargeRequest` if it is long and well-formed, or else unchanged.
 
     If *machine* is one of the built-in state machines and *command* is a write, also compute the
     keys that *command* names, and cache them in the LongRequest.
     """
-    if len(command) <= LONG_WORDS and sum(map(len, command)) <= LONG_CHARACTERS:
+    if len(command) <= LARGE_ARGUMENT_COUNT and sum(map(len, command)) <= LARGE_CHARACTERS:
         return command
     try:
-        long = command if type(command) is LongRequest else LongRequest(command)
+        large_request = command if type(command) is LargeRequest else LargeRequest(command)
     except ValueError:
         return command
     if machine is not None and machine.is_built_in and not machine.is_read(command):
-        machine.keys_of_all([long])
-    return long
+        machine.keys_of_all([large_request])
+    return large_request
 
 
-def names_in(command: Command) -> Collection[str]:
+def possible_command_names(command: Command) -> Collection[str]:
     """
     Return a collection that contains the name of every command in the request *command*.
 
     The collection may contain the arguments too, because leaving them out would mean unpacking the
     request.
     """
-    return command.names if type(command) is LongRequest else command
+    return command.command_names if type(command) is LargeRequest else command
 
 
 def pack(commands: Sequence[Command], *, reads: bool) -> Command:
@@ -214,18 +214,18 @@ def pack(commands: Sequence[Command], *, reads: bool) -> Command:
     >>> pack([("SET", "a", "1"), ("GET", "a")], reads=False)
     ('PIPELINE', '3', 'SET', 'a', '1', '2', 'GET', 'a')
     """
-    return _packed(READS if reads else PIPELINE, commands)
+    return _pack(READ_PIPELINE if reads else PIPELINE, commands)
 
 
-def _packed(name: str, commands: Iterable[Command]) -> Command:
-    def pieces() -> Iterator[Command]:
+def _pack(name: str, commands: Iterable[Command]) -> Command:
+    def chunks() -> Iterator[Command]:
         yield (name,)
         for command in commands:
             yield (str(len(command)),)
             yield command
 
     # Avoid an intermediate list: with millions of words, it would take long to copy and to free.
-    return tuple(chain.from_iterable(pieces()))
+    return tuple(chain.from_iterable(chunks()))
 
 
 def pack_transaction(watched: Mapping[str, str | None], commands: Sequence[Command]) -> Command:
@@ -246,7 +246,7 @@ def pack_conditional(conditions: Iterable[Command], commands: Sequence[Command])
 
     Otherwise its result is None.
     """
-    return _packed(TRANSACTION, chain(conditions, commands))
+    return _pack(TRANSACTION, chain(conditions, commands))
 
 
 def expect(read: Command, result: Result) -> Command:
@@ -254,7 +254,7 @@ def expect(read: Command, result: Result) -> Command:
     Return a condition for a transaction: the command *read* must still return *result*.
 
     Only a hash of the result is stored in the condition. Use this only with a state machine for
-    which :func:`knows_fingerprints` is true.
+    which :func:`supports_fingerprints` is true.
     """
     return (EXPECT, fingerprint(result), *read)
 
@@ -264,34 +264,36 @@ def expect_value(key: str, text: str | None) -> Command:
     return (WATCHED, key) if text is None else (WATCHED, key, text)
 
 
-def expect_unwritten(link: int, names: Iterable[str]) -> Command:
+def expect_unwritten(link: int, key_names: Iterable[str]) -> Command:
     """
-    Return a condition for a transaction: no key in *names* was written after a given log entry.
+    Return a condition for a transaction: no key in *key_names* was written after a given log entry.
 
-    *link* is the number of that entry. Each key in *names* includes the prefix of its database.
+    *link* is the number of that entry. Each key in *key_names* includes the prefix of its database.
     """
-    return UNWRITTEN, str(link), *names
+    return UNWRITTEN, str(link), *key_names
 
 
-def stepwise(writes: Sequence[Command]) -> list[Command]:
+def mark_stepwise(writes: Sequence[Command]) -> list[Command]:
     """
     Return a transaction's commands that make *writes*, such that watchers see the effect of each.
 
     Otherwise they see only the last value of a key. The mark is a first command that can change
     nothing and needs no further rights, so all versions of the machine accept it.
     """
-    return [("CAS", writes[0][1], STEPWISE, STEPWISE), *writes]
+    return [("CAS", writes[0][1], STEPWISE_MARKER, STEPWISE_MARKER), *writes]
 
 
 def is_stepwise(commands: Sequence[Command], machine: StateMachine) -> bool:
     """Tell whether a transaction's *commands* have a mark that *machine* knows as stepwise."""
-    is_known = machine.is_built_in and machine.version >= Since.STEPWISE_CHANGES
-    return is_known and any(one[2:4] == (STEPWISE, STEPWISE) for one in commands[:1])
+    is_supported = machine.is_built_in and machine.version >= SinceVersion.STEPWISE_CHANGES
+    return is_supported and any(
+        command[2:4] == (STEPWISE_MARKER, STEPWISE_MARKER) for command in commands[:1]
+    )
 
 
-def watch_of(condition: Command) -> Watch | None:
+def parse_watch(condition: Command) -> WatchCondition | None:
     """Parse a *condition* made by :func:`expect_unwritten`; return None for any other."""
-    return Watch(int(condition[1]), condition[2:]) if condition[0] == UNWRITTEN else None
+    return WatchCondition(int(condition[1]), condition[2:]) if condition[0] == UNWRITTEN else None
 
 
 def first_condition_of(request: Command) -> str | None:
@@ -304,35 +306,37 @@ def first_condition_of(request: Command) -> str | None:
     return request[2] if is_conditional else None
 
 
-def watch_in(request: Command) -> Watch | None:
+def request_watch(request: Command) -> WatchCondition | None:
     """
     Return the keys that *request* watches, and the number of the log entry where the watch began.
 
     Return None if the request has no WATCH. The request must be well-formed.
 
-    >>> watch_in(pack_conditional([expect_unwritten(7, ["a", "b"])], [("INCR", "a")]))
-    Watch(link=7, names=('a', 'b'))
+    >>> request_watch(pack_conditional([expect_unwritten(7, ["a", "b"])], [("INCR", "a")]))
+    WatchCondition(link=7, keys=('a', 'b'))
     """
-    return watch_of(_first_part(request)) if first_condition_of(request) == UNWRITTEN else None
+    return parse_watch(_first_part(request)) if first_condition_of(request) == UNWRITTEN else None
 
 
-def effects_of(result: Command, writes: Sequence[Command], time: int | None = None) -> Command:
+def pack_script_effects(
+    result: Command, writes: Sequence[Command], time: int | None = None
+) -> Command:
     """Pack a script's *writes* and its *result* into one transaction, which may keep its *time*."""
     if time is None:
-        return pack_conditional([(REPLY, *result)], writes)
-    return pack_conditional([(REPLY, *result), (AT, str(time))], writes)
+        return pack_conditional([(SCRIPT_REPLY, *result)], writes)
+    return pack_conditional([(SCRIPT_REPLY, *result), (AT_TIME, str(time))], writes)
 
 
-def is_effects(request: Command) -> bool:
-    """Tell whether *request* holds a script's writes and result, as made by :func:`effects_of`."""
-    return first_condition_of(request) == REPLY
+def is_script_effects(request: Command) -> bool:
+    """Tell whether *request* holds a script's writes and result, as made by :func:`pack_script_effects`."""
+    return first_condition_of(request) == SCRIPT_REPLY
 
 
-def result_in(effects: Command) -> Command:
+def script_result_of(effects: Command) -> Command:
     """
     Return the script's result that the transaction *effects* holds, without unpacking the writes.
 
-    The transaction must have been made by :func:`effects_of`.
+    The transaction must have been made by :func:`pack_script_effects`.
     """
     return _first_part(effects)[1:]
 
@@ -348,40 +352,40 @@ def unpack(pipeline: Command) -> tuple[Command, ...]:
     >>> unpack(("READS", "2", "GET", "a", "1", "DBSIZE"))
     (('GET', 'a'), ('DBSIZE',))
     """
-    if type(pipeline) is LongRequest:
+    if type(pipeline) is LargeRequest:
         return pipeline.parts
     end = len(pipeline)
-    step = 1 + _COUNTS.get(pipeline[1], 0) if 1 < end <= LONG_WORDS else 0
+    step = 1 + _COUNTS.get(pipeline[1], 0) if 1 < end <= LARGE_ARGUMENT_COUNT else 0
     if 1 < step < end // step and pipeline[1::step].count(pipeline[1]) * step == end - 1:
         # A shortcut if all commands have the same number of words: slice out all first words, all
         # second words and so on, and zip them. That is five times as fast.
         columns = [pipeline[column::step] for column in range(2, step + 1)]
         return tuple(zip(*columns, strict=True))
-    return _one_by_one(pipeline)
+    return _unpack_sequentially(pipeline)
 
 
-def _one_by_one(pipeline: Command) -> tuple[Command, ...]:
+def _unpack_sequentially(pipeline: Command) -> tuple[Command, ...]:
     commands = []
-    place, end = 1, len(pipeline)
-    while place < end:
-        begin = place + 1
-        place = begin + (_COUNTS.get(pipeline[place]) or _count_in(pipeline[place]))
-        if not begin < place <= end:
+    index, end = 1, len(pipeline)
+    while index < end:
+        begin = index + 1
+        index = begin + (_COUNTS.get(pipeline[index]) or _parse_count(pipeline[index]))
+        if not begin < index <= end:
             raise ValueError(MALFORMED)
-        commands.append(pipeline[begin:place])
+        commands.append(pipeline[begin:index])
     return tuple(commands)
 
 
-def _count_in(word: str) -> int:
+def _parse_count(argument: str) -> int:
     """
-    Parse the word count in *word*; return 0 if *word* is too long or is not ASCII.
+    Parse the word count in *argument*; return 0 if *argument* is too long or is not ASCII.
 
     For such a word, the result of int() would depend on the version of the server's Python.
     """
-    return int(word) if word.isascii() and len(word) <= _COUNT_DIGITS_MAX else 0
+    return int(argument) if argument.isascii() and len(argument) <= _COUNT_DIGITS_MAX else 0
 
 
-def parts_of(command: Command) -> Parts:
+def split_request(command: Command) -> RequestParts:
     """
     Split *command* into its conditions and its commands.
 
@@ -390,28 +394,28 @@ def parts_of(command: Command) -> Parts:
     if command[0] == TRANSACTION and (recent := _recent_parts.get(id(command))):
         return recent[1]
     try:
-        parts, count = unpack(command) if command[0] in NAMES else (command,), 0
+        parts, count = unpack(command) if command[0] in PIPELINE_NAMES else (command,), 0
     except ValueError:
-        return Parts((), (command,))
+        return RequestParts((), (command,))
     if command[0] != TRANSACTION:
-        return Parts((), parts)
+        return RequestParts((), parts)
     while count < len(parts) and parts[count][0] in CONDITIONS:
         count += 1
-    found = Parts(parts[:count], parts[count:])
-    is_short = type(command) is not LongRequest and len(command) <= LONG_WORDS
+    request_parts = RequestParts(parts[:count], parts[count:])
+    is_short = type(command) is not LargeRequest and len(command) <= LARGE_ARGUMENT_COUNT
     if is_short and sum(map(len, command)) <= _RECENT_CHARACTERS_MAX:
         if len(_recent_parts) >= _RECENT_MAX:
             _recent_parts.clear()
-        _recent_parts[id(command)] = command, found
-    return found
+        _recent_parts[id(command)] = command, request_parts
+    return request_parts
 
 
 def commands_of(command: Command) -> tuple[Command, ...]:
     """Return the commands in the pipeline *command*, or else *command* as the only one."""
-    return parts_of(command).commands if command[0] in NAMES else (command,)
+    return split_request(command).commands if command[0] in PIPELINE_NAMES else (command,)
 
 
-def read_of(condition: Command) -> Command:
+def read_for_condition(condition: Command) -> Command:
     """
     Return a command that reads the keys on which *condition* depends.
 
@@ -422,65 +426,65 @@ def read_of(condition: Command) -> Command:
         # prefix, so an empty key is just that prefix. A prefix as the last word would be taken to
         # select the database for the whole command. So append a word that has no effect: one that
         # sets the size limit for values to its default.
-        return PRESENT, *condition[2:], f"{LIMIT}{VALUE_BYTES_DEFAULT}"
+        return PRESENT, *condition[2:], f"{SIZE_LIMIT_PREFIX}{VALUE_BYTES_DEFAULT}"
     return ("GET", *condition[1:2]) if condition[0] == WATCHED else condition[2:]
 
 
-def each_in(pipeline: Command, change: Callable[[Command], Command]) -> Command:
+def map_commands(pipeline: Command, transform: Callable[[Command], Command]) -> Command:
     """
     Return a copy of *pipeline* in which each command is replaced by ``change(command)``.
 
     A transaction's conditions stay as they are. A malformed pipeline is returned unchanged.
     """
-    conditions, commands = parts_of(pipeline)
-    if commands == (pipeline,) or (changed := tuple(map(change, commands))) == commands:
+    conditions, commands = split_request(pipeline)
+    if commands == (pipeline,) or (changed := tuple(map(transform, commands))) == commands:
         return pipeline
-    return _packed(pipeline[0], chain(conditions, changed))
+    return _pack(pipeline[0], chain(conditions, changed))
 
 
-def knows_watches(machine: StateMachine) -> bool:
+def supports_watches(machine: StateMachine) -> bool:
     """
     Tell whether *machine* is new enough for :data:`UNWRITTEN`, the condition that implements WATCH.
 
     With such a version, every server checks that condition before it logs a transaction.
     """
-    return machine.is_built_in and machine.version >= Since.CHECKED_WATCHES
+    return machine.is_built_in and machine.version >= SinceVersion.CHECKED_WATCHES
 
 
-def knows_effects(machine: StateMachine) -> bool:
+def supports_script_effects(machine: StateMachine) -> bool:
     """Tell whether *machine* accepts a transaction that holds a script's writes and its result."""
-    return machine.is_built_in and machine.version >= Since.SCRIPT_EFFECTS
+    return machine.is_built_in and machine.version >= SinceVersion.SCRIPT_EFFECTS
 
 
-def knows_databases(machine: StateMachine) -> bool:
+def supports_databases(machine: StateMachine) -> bool:
     """
     Tell whether *machine* supports several databases.
 
     A command selects its database with an extra word at its end. A machine without that support
     would mistake the extra word for an argument.
     """
-    return machine.is_built_in and machine.version >= Since.DATABASES
+    return machine.is_built_in and machine.version >= SinceVersion.DATABASES
 
 
-def knows_fingerprints(machine: StateMachine) -> bool:
+def supports_fingerprints(machine: StateMachine) -> bool:
     """Tell whether *machine* has the command FINGERPRINT, and the condition :data:`EXPECT`."""
-    return machine.is_built_in and machine.version >= Since.FINGERPRINTS
+    return machine.is_built_in and machine.version >= SinceVersion.FINGERPRINTS
 
 
-def knows_transactions(machine: StateMachine) -> bool:
+def supports_transactions(machine: StateMachine) -> bool:
     """Tell whether *machine* supports transactions, as built-in ones do from version 2 on."""
-    return machine.is_built_in and machine.version >= Since.TRANSACTIONS
+    return machine.is_built_in and machine.version >= SinceVersion.TRANSACTIONS
 
 
-def is_bounded(machine: StateMachine) -> bool:
+def has_cost_limit(machine: StateMachine) -> bool:
     """
     Tell whether *machine* is of a version that limits the estimated running time of a request.
 
     These versions also accept the AT clause, which sets the time at which a transaction runs.
     """
-    return machine.is_built_in and machine.version >= Since.BOUNDED_WORK
+    return machine.is_built_in and machine.version >= SinceVersion.BOUNDED_COST
 
 
-def has_reserve(machine: StateMachine) -> bool:
+def has_quota_reserve(machine: StateMachine) -> bool:
     """Tell whether *machine* lets some requests exceed the storage quota."""
-    return machine.is_built_in and machine.version >= Since.RESERVE
+    return machine.is_built_in and machine.version >= SinceVersion.QUOTA_RESERVE

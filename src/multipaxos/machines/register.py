@@ -10,8 +10,8 @@ from typing import ClassVar
 from immutables import Map
 from typing_extensions import override
 
-from multipaxos.machines.declaring.declarations import Commands
-from multipaxos.machines.keyed import KeyedMachine
+from multipaxos.machines.declaring.declarations import Declarations
+from multipaxos.machines.keyed_machine import KeyedMachine
 from multipaxos.machines.keyspace.entries import Entries
 from multipaxos.machines.state_machine import (
     Change,
@@ -22,7 +22,7 @@ from multipaxos.machines.state_machine import (
     StateMachine,
 )
 from multipaxos.machines.texts import as_text
-from multipaxos.machines.versions.earlier import NEWEST_VERSION
+from multipaxos.machines.versions.definitions import NEWEST_VERSION
 
 
 class FirstRegister(StateMachine):
@@ -78,12 +78,14 @@ class Register(KeyedMachine):
 
     @staticmethod
     @override
-    def forms_of(commands: Commands) -> dict[str, CommandForm]:
+    def forms_of(commands: Declarations) -> dict[str, CommandForm]:
         """Return the syntax of each of *commands*, with the key optional for SET, GET and CAS."""
         forms = KeyedMachine.forms_of(commands)
-        for name, bare in FirstRegister.forms.items():
+        for name, keyless_form in FirstRegister.forms.items():
             usage = forms[name].usage.replace("key", "[key]").replace("expected", "[expected]")
-            forms[name] = replace(forms[name], usage=usage, arguments_min=bare.arguments_min)
+            forms[name] = replace(
+                forms[name], usage=usage, arguments_min=keyless_form.arguments_min
+            )
         return forms
 
     @override
@@ -115,7 +117,9 @@ class Register(KeyedMachine):
     @override
     def summary(self, state: State) -> str | None:
         """Return the register's value if that is all that *state* holds; else a count of keys."""
-        is_value = not isinstance(state, Map) and not (state or "").startswith(self.coding.heads)
+        is_value = not isinstance(state, Map) and not (state or "").startswith(
+            self.encoding.header_prefixes
+        )
         return state and as_text(state) if is_value else super().summary(state)
 
 
@@ -131,9 +135,9 @@ class ThirdRegister(Register):
     version, earlier = 3, SecondRegister
 
 
-Register.succeed(ThirdRegister)
+Register.create_versions_after(ThirdRegister)
 
-_BARE = {"SET": 2, "GET": 1, "CAS": 3}
+_KEYLESS_LENGTH_MAX = {"SET": 2, "GET": 1, "CAS": 3}
 """
 The commands whose key may be omitted, each with its maximum length when the key is omitted.
 
@@ -141,14 +145,14 @@ The length is in words, and includes the command's name.
 """
 
 
-def is_bare(command: Command) -> bool:
+def is_keyless(command: Command) -> bool:
     """Tell whether *command* is a SET, GET or CAS that omits the key."""
-    return len(command) <= _BARE.get(command[0], 0)
+    return len(command) <= _KEYLESS_LENGTH_MAX.get(command[0], 0)
 
 
 def with_key(command: Command) -> Command:
     """Return *command*, rewritten to use the key ``""`` if it is a keyless SET, GET or CAS."""
-    if len(command) > _BARE.get(command[0], 0):
+    if len(command) > _KEYLESS_LENGTH_MAX.get(command[0], 0):
         return command
     name, *arguments = command
     if name == "CAS" and len(arguments) == 1:

@@ -11,25 +11,25 @@ result of its last write, so that a retry gets the same answer and is not applie
 from collections.abc import Sequence
 
 from multipaxos.machines.charter import Charter
-from multipaxos.machines.commands.stream_reports import tells_idle_times
-from multipaxos.machines.keyed import READING_MORE, TAKING
-from multipaxos.machines.keyspace.work import NOT_BRIEF
+from multipaxos.machines.commands.stream_info import reports_idle_times
+from multipaxos.machines.keyed_machine import INDIRECT_READ_COMMANDS, POP_LIKE_COMMANDS
+from multipaxos.machines.keyspace.cost import READ_TOO_SLOW
 from multipaxos.machines.pipelines import (
-    ABORTED,
+    ABORTED_TRANSACTION,
     PIPELINE,
     SCRIPT,
     TRANSACTION,
     UNWRITTEN,
-    Watch,
+    WatchCondition,
     commands_of,
     first_condition_of,
-    is_effects,
-    knows_watches,
-    watch_in,
+    is_script_effects,
+    request_watch,
+    supports_watches,
 )
 from multipaxos.machines.state_machine import Command, Failure, Result, StateMachine
-from multipaxos.machines.texts.sizes import TOO_LARGE, characters_of, fits_message
-from multipaxos.machines.version_gates import Since
+from multipaxos.machines.texts.sizes import RESULT_TOO_LARGE, fits_message, result_characters
+from multipaxos.machines.version_gates import SinceVersion
 
 RESULT_CHARACTERS_MAX = 1024
 """
@@ -37,7 +37,7 @@ The usual limit, in characters, on a result that the servers remember in case th
 
 The limit keeps the remembered results small compared with the state.
 """
-TAKEN_BYTES_MAX = 16 * 1024
+POPPED_RESULT_BYTES_MAX = 16 * 1024
 """
 The size limit, in bytes of JSON, for remembering a result that the client could not read again.
 
@@ -63,7 +63,7 @@ total, only the short ones are remembered. If it also has more commands than thi
 # ----------------------------------------------------------------------------------- for a proposer
 
 
-def is_evaluated(request: Command) -> bool:
+def is_script(request: Command) -> bool:
     """
     Tell whether *request* is a script.
 
@@ -72,7 +72,7 @@ def is_evaluated(request: Command) -> bool:
     return request[0] == SCRIPT
 
 
-def needs_proposer(request: Command) -> bool:
+def needs_preprocessing(request: Command) -> bool:
     """
     Tell whether a server must process *request* before adding it to the replicated log.
 
@@ -83,14 +83,14 @@ def needs_proposer(request: Command) -> bool:
     )
 
 
-def watched_by(machine: StateMachine, request: Command) -> Watch | None:
+def watch_condition(machine: StateMachine, request: Command) -> WatchCondition | None:
     """Return the keys that *request* watches; None without a WATCH, or if *machine* is too old."""
-    return watch_in(request) if knows_watches(machine) else None
+    return request_watch(request) if supports_watches(machine) else None
 
 
-def aborted() -> Command:
+def aborted_transaction() -> Command:
     """Return the request that replaces a transaction whose watched key was written."""
-    return ABORTED
+    return ABORTED_TRANSACTION
 
 
 # ---------------------------------------------------------------------------------------- for reads
@@ -103,15 +103,15 @@ def needs_link(read: Command) -> bool:
     This is true of a read that reports a stream's idle times. Those must not decrease after a
     failover, and only a log entry records the current time for all servers.
     """
-    return tells_idle_times(read)
+    return reports_idle_times(read)
 
 
-def are_brief(results: Sequence[Result]) -> bool:
+def none_too_slow(results: Sequence[Result]) -> bool:
     """Tell whether none of these *results* says that its read takes too long to answer at once."""
-    return Failure not in map(type, results) or NOT_BRIEF not in results
+    return Failure not in map(type, results) or READ_TOO_SLOW not in results
 
 
-def tells_time(machine: StateMachine, read: Command) -> bool:
+def depends_on_time(machine: StateMachine, read: Command) -> bool:
     """Tell whether the result of *read* depends on the current time, as that of TTL does."""
     forms = (machine.forms.get(command[0]) for command in commands_of(read))
     return any(form is not None and form.tells_time for form in forms)
@@ -119,12 +119,12 @@ def tells_time(machine: StateMachine, read: Command) -> bool:
 
 def keys_read_by(machine: StateMachine, read: Command) -> list[str] | None:
     """Return the keys on which the result of *read* depends; None if that may be any key."""
-    found: list[str] = []
+    read_keys: list[str] = []
     for command in commands_of(read):
-        if command[0] in READING_MORE or not (keys := machine.keys(command)):
+        if command[0] in INDIRECT_READ_COMMANDS or not (keys := machine.keys(command)):
             return None
-        found += keys
-    return found or None
+        read_keys += keys
+    return read_keys or None
 
 
 # ------------------------------------------------------------------------------------- for sessions
@@ -135,7 +135,7 @@ def has_separate_results(request: Command) -> bool:
     return request[0] == PIPELINE
 
 
-def is_kept_as_taken(machine: StateMachine, command: Command, result: Result) -> bool:
+def must_remember_in_full(machine: StateMachine, command: Command, result: Result) -> bool:
     """
     Tell whether the servers remember *result* for a retry, although it exceeds the usual limit.
 
@@ -144,13 +144,16 @@ def is_kept_as_taken(machine: StateMachine, command: Command, result: Result) ->
     """
     return (
         machine.is_built_in
-        and machine.version >= Since.COLLECTIONS
-        and (is_effects(command) or any(one[0] in TAKING for one in commands_of(command)))
-        and fits_message(result, TAKEN_BYTES_MAX)
+        and machine.version >= SinceVersion.COLLECTIONS
+        and (
+            is_script_effects(command)
+            or any(subcommand[0] in POP_LIKE_COMMANDS for subcommand in commands_of(command))
+        )
+        and fits_message(result, POPPED_RESULT_BYTES_MAX)
     )
 
 
-def kept_of(
+def result_to_remember(
     result: Result, command: Command, machine: StateMachine, charter: Charter | None, quota_mib: int
 ) -> Result:
     """
@@ -159,7 +162,7 @@ def kept_of(
     That is usually just the marker TOO_LARGE. But the result of a script, or of a command such as
     LPOP, may be kept whole. For a pipeline, the short results may be kept individually.
     """
-    if is_kept_as_taken(machine, command, result):
+    if must_remember_in_full(machine, command, result):
         return result
     # Older releases kept only the marker TOO_LARGE. All servers must keep the same thing, so keep
     # individual results only if the cluster is known to be new enough:
@@ -171,6 +174,7 @@ def kept_of(
     )
     if is_pipeline and isinstance(result, tuple) and len(result) <= PIPELINED_RESULTS_MAX:
         return tuple(
-            one if characters_of(one) <= PIPELINED_CHARACTERS_MAX else TOO_LARGE for one in result
+            item if result_characters(item) <= PIPELINED_CHARACTERS_MAX else RESULT_TOO_LARGE
+            for item in result
         )
-    return TOO_LARGE
+    return RESULT_TOO_LARGE

@@ -18,8 +18,8 @@ from zlib import crc32
 from immutables import Map
 from typing_extensions import override
 
-from multipaxos.machines.pieces import PIECE_WORDS, pieces_of
-from multipaxos.machines.version_gates import Since
+from multipaxos.machines.chunking import CHUNK_ITEMS, chunks_of
+from multipaxos.machines.version_gates import SinceVersion
 
 Command: TypeAlias = tuple[str, ...]
 """A name in capitals, then its arguments: ``("SET", "hello")``."""
@@ -35,7 +35,7 @@ keys.
 Change: TypeAlias = tuple[str | None, State]
 """A key (None if the machine has no keys) and its new value (None if it was deleted)."""
 
-End: TypeAlias = tuple[int | str, str]
+KeyExpiry: TypeAlias = tuple[int | str, str]
 """
 An expiry time and the key that expires then.
 
@@ -43,7 +43,7 @@ If the key expires together with another key, the name of that other key replace
 :meth:`StateMachine.ends`.
 """
 
-_Quoted: TypeAlias = Callable[[object], str]
+_Repr: TypeAlias = Callable[[object], str]
 """A function that turns a part of a state into text: ``repr`` or ``ascii``."""
 
 
@@ -66,10 +66,10 @@ NEEDS_BUILT_IN = "needs the built-in state machine"
 EXPIRED = "EXPIRED"
 """The command that removes the named keys if they have expired."""
 
-NOTHING = "\1"
+MISSING_KEY_MARKER = "\1"
 """Stands for the value of a missing key when the state's checksum is computed."""
 
-DIGESTED_MAX = 512
+DIGEST_CHARACTERS_MAX = 512
 """
 The maximum length, in characters, of a value that goes into the state's checksum in full.
 
@@ -77,7 +77,7 @@ For a longer value, a built-in machine uses only its length and this many of its
 from its beginning, and half from its end.
 """
 
-SUMMARIZED_MAX = 100
+SUMMARY_KEYS_MAX = 100
 """By default, the summary of a state with more keys than this only counts them."""
 
 RESULT_DEPTH_MAX = 16
@@ -131,7 +131,7 @@ class CommandForm:
         return tuple(dict.fromkeys(arguments[self.first_key : end : self.key_step]))
 
 
-class FailedError(Exception):
+class CommandFailedError(Exception):
     """
     Raised when a command is invalid or cannot be done.
 
@@ -274,7 +274,7 @@ class StateMachine(ABC):
         self,
         state: State,  # noqa: ARG002 - for others
         keys: Iterable[str] | None = None,  # noqa: ARG002 - the same
-    ) -> Sequence[End]:
+    ) -> Sequence[KeyExpiry]:
         """
         Return a pair (expiry time, key) for each key that has an expiry.
 
@@ -394,7 +394,7 @@ class StateMachine(ABC):
 
     def summary(self, state: State) -> str | None:
         """Return a short description of *state* for people; None if there is nothing."""
-        if isinstance(state, Map) and len(state) > SUMMARIZED_MAX:
+        if isinstance(state, Map) and len(state) > SUMMARY_KEYS_MAX:
             return f"{len(state)} keys"
         return None if state is None else str(state)
 
@@ -407,33 +407,33 @@ def apply_safely(machine: StateMachine, state: State, command: Command) -> tuple
     changes nothing and returns an error. It must not raise an exception: a log entry is permanent,
     so a server that crashed on it could never get past it.
     """
-    fault = machine.refusal(command)
-    if fault is not None:
-        return state, Failure(fault)
+    error_text = machine.refusal(command)
+    if error_text is not None:
+        return state, Failure(error_text)
     return machine.apply(state, command)
 
 
 def changes_of(
-    commands: Iterable[Command], before: State, machine: StateMachine, last: State = None
+    commands: Iterable[Command], before: State, machine: StateMachine, final_state: State = None
 ) -> tuple[Change, ...]:
     """
     Return the changes that *commands* make when applied in order to the state *before*.
 
     To find them, this applies the commands again. If the caller knows the final state, it passes
-    that as *last*, which saves applying the last command.
+    that as *final_state*, which saves applying the last command.
     """
     changes: list[Change] = []
     steps = [*chain.from_iterable(map(machine.steps, commands))]
-    for place, command in enumerate(steps, 1):
-        is_known = place == len(steps) and last is not None
-        after = last if is_known else apply_safely(machine, before, command)[0]
+    for index, command in enumerate(steps, 1):
+        is_known = index == len(steps) and final_state is not None
+        after = final_state if is_known else apply_safely(machine, before, command)[0]
         changes += machine.changes(before, after, command)
         before = after
     return tuple(changes)
 
 
 def digest_after(
-    digest: int, state: State, named: tuple[str, ...] | None, machine: StateMachine
+    digest: int, state: State, named_keys: tuple[str, ...] | None, machine: StateMachine
 ) -> int:
     """
     Return the running checksum *digest*, updated after a log entry has been applied.
@@ -441,41 +441,45 @@ def digest_after(
     Servers compare these checksums to detect that their states differ. Each checksum covers the
     previous one, so states that differed once have different checksums from then on.
 
-    *state* is the new state. *named* lists the keys that the entry's commands name, and only those
-    keys and their values are added to the checksum. If *named* is None, or if the machine has no
+    *state* is the new state. *named_keys* lists the keys that the entry's commands name, and only those
+    keys and their values are added to the checksum. If *named_keys* is None, or if the machine has no
     keys, the whole state is added.
     """
     if not machine.is_keyed or not (type(state) is Map or isinstance(state, Mapping)):
-        return crc32(_text(state, _quoting(machine)).encode(errors="surrogatepass"), digest)
-    keys = tuple(sorted(state)) if named is None else named
-    items: Any = map(state.get, keys, repeat(NOTHING))
+        return crc32(
+            _canonical_text(state, _repr_function(machine)).encode(errors="surrogatepass"), digest
+        )
+    keys = tuple(sorted(state)) if named_keys is None else named_keys
+    items: Any = map(state.get, keys, repeat(MISSING_KEY_MARKER))
     if (
         machine.is_built_in
-        and machine.version >= Since.ASCII_CHECKSUMS
-        and len(keys) <= PIECE_WORDS
+        and machine.version >= SinceVersion.ASCII_CHECKSUMS
+        and len(keys) <= CHUNK_ITEMS
     ):
-        text = "\0".join((*keys, *map(_digested, items)))
-    elif machine.is_built_in and machine.version >= Since.BRIEF_CHECKSUMS:
-        return _digest_in_pieces(digest, state, keys, _quoting(machine))
+        text = "\0".join((*keys, *map(_digest_input, items)))
+    elif machine.is_built_in and machine.version >= SinceVersion.TRUNCATED_CHECKSUMS:
+        return _digest_in_chunks(digest, state, keys, _repr_function(machine))
     elif all(map(isinstance, items := tuple(items), repeat(str))):
         text = "\0".join((*keys, *items))
     else:
-        text = "\2".join((*keys, *map(_text, items, repeat(repr))))
+        text = "\2".join((*keys, *map(_canonical_text, items, repeat(repr))))
     return crc32(text.encode(errors="surrogatepass"), digest)
 
 
-def _quoting(machine: StateMachine) -> _Quoted:
+def _repr_function(machine: StateMachine) -> _Repr:
     """
     Return the function that turns values into text for the checksum of *machine*.
 
     The built-in machines use ascii() from version 8 on, because the characters that repr() escapes
     depend on the Unicode tables of the server's Python.
     """
-    return ascii if machine.is_built_in and machine.version >= Since.ASCII_CHECKSUMS else repr
+    return (
+        ascii if machine.is_built_in and machine.version >= SinceVersion.ASCII_CHECKSUMS else repr
+    )
 
 
-def _digest_in_pieces(
-    digest: int, state: Mapping[str, State], keys: Sequence[str], quoted: _Quoted
+def _digest_in_chunks(
+    digest: int, state: Mapping[str, State], keys: Sequence[str], to_repr: _Repr
 ) -> int:
     """
     Add *keys* and then their entries to the checksum *digest*, a few at a time.
@@ -483,35 +487,38 @@ def _digest_in_pieces(
     The result is the same as if all had been joined into one text.
     """
     entries = (
-        [_digested(state.get(key, NOTHING), quoted) for key in some] for some in pieces_of(keys)
+        [_digest_input(state.get(key, MISSING_KEY_MARKER), to_repr) for key in chunk]
+        for chunk in chunks_of(keys)
     )
-    for place, some in enumerate(chain(pieces_of(keys), entries)):
-        text = "\0" * bool(place) + "\0".join(some)
+    for index, chunk in enumerate(chain(chunks_of(keys), entries)):
+        text = "\0" * bool(index) + "\0".join(chunk)
         digest = crc32(text.encode(errors="surrogatepass"), digest)
     return digest
 
 
-def _digested(entry: State, quoted: _Quoted = ascii) -> str:
+def _digest_input(entry: State, to_repr: _Repr = ascii) -> str:
     """
     Return the text that stands for *entry* in the checksum.
 
     The middle of a long value is left out to save time: even a short command may name many keys
     with long values.
     """
-    if type(entry) is str and len(entry) <= DIGESTED_MAX:
+    if type(entry) is str and len(entry) <= DIGEST_CHARACTERS_MAX:
         return entry
-    value, expiry = (entry[0], quoted(entry[1:])) if type(entry) is tuple else (entry, "")
-    text = value if type(value) is str else quoted(value)
-    return f"{text[: DIGESTED_MAX // 2]}{text[-DIGESTED_MAX // 2 :]}{len(text)}{expiry}"
+    value, expiry = (entry[0], to_repr(entry[1:])) if type(entry) is tuple else (entry, "")
+    text = value if type(value) is str else to_repr(value)
+    return f"{text[: DIGEST_CHARACTERS_MAX // 2]}{text[-DIGEST_CHARACTERS_MAX // 2 :]}{len(text)}{expiry}"
 
 
-def _text(state: State, quoted: _Quoted) -> str:
+def _canonical_text(state: State, to_repr: _Repr) -> str:
     """Return *state* as text that is the same in every process, whatever the order of a Map."""
     match state:
         case tuple():
-            return f"({','.join(map(_text, state, repeat(quoted)))})"
+            return f"({','.join(map(_canonical_text, state, repeat(to_repr)))})"
         case Map():
-            pairs = (f"{quoted(key)}:{_text(state[key], quoted)}" for key in sorted(state))
+            pairs = (
+                f"{to_repr(key)}:{_canonical_text(state[key], to_repr)}" for key in sorted(state)
+            )
             return f"{{{','.join(pairs)}}}"
         case _:
-            return quoted(state)
+            return to_repr(state)

@@ -8,7 +8,7 @@ What only single commands notice is in :mod:`.keyspace.codings` and :mod:`.versi
 from typing import Final
 
 
-class Since:
+class SinceVersion:
     """The first version with each feature, as in ``machine.version >= Since.DATABASES``."""
 
     TRANSACTIONS: Final = 2
@@ -18,14 +18,14 @@ class Since:
     EXACT_EXPIRY: Final = 3
     """An absolute expiry is stored exactly as the client gave it."""
 
-    PACKED_VALUES: Final = 4
+    BASE64_VALUES: Final = 4
     """Binary values are stored in base64. A switch to exactly this version converts them all."""
-    BOUNDED_WORK: Final = 4
+    BOUNDED_COST: Final = 4
     """A request is validated as it runs, and its estimated running time and growth are limited."""
-    BRIEF_CHECKSUMS: Final = 4
+    TRUNCATED_CHECKSUMS: Final = 4
     """Only the length and the ends of a long value go into the state's checksum."""
 
-    PACKED_KEYS: Final = 5
+    BASE64_KEYS: Final = 5
     """A key that happens to look like base64 is stored in base64, too."""
     VALUE_LIMITS: Final = 5
     """A command carries the limit on the size of the value that it builds."""
@@ -38,10 +38,10 @@ class Since:
     """A script's writes and its reply are replicated as one request."""
     BOUNDED_MEMORY: Final = 7
     """The memory that a long request allocates is limited."""
-    RESERVE: Final = 7
+    QUOTA_RESERVE: Final = 7
     """Some requests may exceed the quota, so that workers can drain a full job queue."""
 
-    STATED_RESERVE: Final = 8
+    EXPLICIT_QUOTA_RESERVE: Final = 8
     """A request itself states how far it may exceed the quota."""
     CHECKED_WATCHES: Final = 8
     """The server that logs a transaction first checks that no watched key was written."""
@@ -51,7 +51,7 @@ class Since:
     SHARED_USERS: Final = 9
     """The chain holds the newest users' file."""
 
-    SPARED_VALKEYS: Final = 10
+    FLUSH_PRESERVES_VALKEYS: Final = 10
     """FLUSHDB and FLUSHALL keep the keys of ``multipaxos valkey``."""
 
     STEPWISE_CHANGES: Final = 11

@@ -8,127 +8,137 @@ from collections.abc import Iterator, Sequence
 from enum import Enum, auto
 from typing import Any
 
-from multipaxos.migration.parts import Elements, Part, String
-from multipaxos.migration.reading import MISSING, Entry, expiry_times, strings_at
-from multipaxos.migration.store import Command, RefusedError, Store, is_error
+from multipaxos.migration.chunks import CollectionChunk, ValueChunk, WholeString
+from multipaxos.migration.reading import TTL_MISSING, SourceEntry, expiry_times, read_strings
+from multipaxos.migration.store_client import Command, RefusedError, StoreClient, is_error
 from multipaxos.system.clock import boot_seconds
 
-SLACK_SECONDS = 5.0
+EXPIRY_TOLERANCE_SECONDS = 5.0
 """
 The most by which two expiry times may differ and still count as equal. They are never exact,
 because a reply to PTTL takes time to arrive.
 """
-DIFFERENCES = ("WRONGTYPE", "NOGROUP", "ERR no such key")
+MISMATCH_ERRORS = ("WRONGTYPE", "NOGROUP", "ERR no such key")
 """
 The error prefixes which show that the target's key differs from the source's. Any other error says
 nothing about the key.
 """
 
 
-class Found(Enum):
+class TargetStatus(Enum):
     """What the target has at a key of the source."""
 
-    NOTHING = auto()
-    THE_SAME = auto()
-    ANOTHER = auto()
+    MISSING = auto()
+    EQUAL = auto()
+    DIFFERENT = auto()
 
 
-def compare(batch: Sequence[Entry], source: Store, target: Store) -> list[Found]:
+def compare(
+    batch: Sequence[SourceEntry], source: StoreClient, target: StoreClient
+) -> list[TargetStatus]:
     """Return what *target* has at each key of *batch*."""
     if not batch:
         return []
-    if batch[0].whole is None:
-        return [_compare_long(batch[0], source, target)]
+    if batch[0].value is None:
+        return [_compare_large(batch[0], source, target)]
     keys = [entry.key for entry in batch]
     # The target often has none of these keys. Check for that first, with cheap commands.
     # An ACL may refuse DBSIZE. The target then counts as not empty, and EXISTS decides.
-    is_empty = [*target.replies([(b"DBSIZE",)])] == [0]
-    if is_empty or not any(target.ask(b"EXISTS", *some) for some in (keys[:1], keys)):
-        return [Found.NOTHING] * len(batch)
+    is_empty = [*target.pipeline([(b"DBSIZE",)])] == [0]
+    if is_empty or not any(
+        target.execute(b"EXISTS", *probed_keys) for probed_keys in (keys[:1], keys)
+    ):
+        return [TargetStatus.MISSING] * len(batch)
     ttls = target.ttls_of(keys)
     expiries = expiry_times(ttls)
     equal = {*_equal_strings(batch, target), *_equal_collections(batch, target)}
     return [
-        _classify(entry, ttl, expiry, has_value=entry.key in equal)
+        _classify(entry, ttl, expiry, is_value_equal=entry.key in equal)
         for entry, ttl, expiry in zip(batch, ttls, expiries, strict=True)
     ]
 
 
-def is_explained_by_expiry(entry: Entry, source: Store, target: Store) -> bool:
+def is_explained_by_expiry(entry: SourceEntry, source: StoreClient, target: StoreClient) -> bool:
     """Tell whether *entry* differs only because it has just expired at the source or the target."""
-    if entry.expires_at is None or entry.expires_at >= boot_seconds() + SLACK_SECONDS:
+    if entry.expires_at is None or entry.expires_at >= boot_seconds() + EXPIRY_TOLERANCE_SECONDS:
         return False
-    return not (target.ask(b"EXISTS", entry.key) and source.ask(b"EXISTS", entry.key))
+    return not (target.execute(b"EXISTS", entry.key) and source.execute(b"EXISTS", entry.key))
 
 
-def _equal_strings(batch: Sequence[Entry], target: Store) -> Iterator[bytes]:
-    values = {one.key: one.whole.texts for one in batch if isinstance(one.whole, String)}
-    found = zip(values, strings_at(target, [*values]), strict=True)
-    return (key for key, value in found if [value] == values[key])
+def _equal_strings(batch: Sequence[SourceEntry], target: StoreClient) -> Iterator[bytes]:
+    values = {
+        entry.key: entry.value.strings for entry in batch if isinstance(entry.value, WholeString)
+    }
+    target_values = zip(values, read_strings(target, [*values]), strict=True)
+    return (key for key, value in target_values if [value] == values[key])
 
 
-def _equal_collections(batch: Sequence[Entry], target: Store) -> Iterator[bytes]:
-    values = {one.key: one.whole for one in batch if isinstance(one.whole, Elements)}
-    questions = [
+def _equal_collections(batch: Sequence[SourceEntry], target: StoreClient) -> Iterator[bytes]:
+    values = {item.key: item.value for item in batch if isinstance(item.value, CollectionChunk)}
+    queries = [
         command
-        for key, one in values.items()
-        for command in (one.question(key), (one.length_command, key))
+        for key, item in values.items()
+        for command in (item.verify_command(key), (item.length_command, key))
     ]
-    replies = _answers(questions, target)
-    found = zip(values.items(), replies, replies, strict=True)
+    replies = _query_target(queries, target)
+    rows = zip(values.items(), replies, replies, strict=True)
     return (
-        key for (key, one), reply, count in found if one.is_shown_by(reply) and count == len(one)
+        key
+        for (key, item), reply, count in rows
+        if item.matches_reply(reply) and count == len(item)
     )
 
 
-def _answers(questions: Sequence[Command], target: Store) -> Iterator[Any]:
+def _query_target(queries: Sequence[Command], target: StoreClient) -> Iterator[Any]:
     """
-    Send the commands in *questions* to the target, and yield the replies.
+    Send the commands in *queries* to the target, and yield the replies.
 
     An error reply is yielded if it only shows that the key differs (see DIFFERENCES). Any other
     error reply raises RefusedError.
     """
-    for question, reply in zip(questions, target.replies(questions), strict=True):
-        is_difference = is_error(reply) and str(reply).startswith(DIFFERENCES)
-        yield reply if is_difference else target.checked(reply, question[0])
+    for query, reply in zip(queries, target.pipeline(queries), strict=True):
+        is_difference = is_error(reply) and str(reply).startswith(MISMATCH_ERRORS)
+        yield reply if is_difference else target.check_reply(reply, query[0])
 
 
-def _has_part(part: Part, key: bytes, target: Store) -> bool:
+def _has_chunk(chunk: ValueChunk, key: bytes, target: StoreClient) -> bool:
     """
-    Tell whether the target's value at *key* contains *part*.
+    Tell whether the target's value at *key* contains *chunk*.
 
     If the target refuses the request, split the part in two and check each half.
     """
     try:
-        (reply,) = _answers([part.question(key)], target)
+        (reply,) = _query_target([chunk.verify_command(key)], target)
     except RefusedError:
-        if not (halves := part.halves()):
+        if not (halves := chunk.halves()):
             raise
-        return all(_has_part(half, key, target) for half in halves)
-    return part.is_shown_by(reply)
+        return all(_has_chunk(half, key, target) for half in halves)
+    return chunk.matches_reply(reply)
 
 
-def _compare_long(entry: Entry, source: Store, target: Store) -> Found:
+def _compare_large(entry: SourceEntry, source: StoreClient, target: StoreClient) -> TargetStatus:
     assert entry.length_command is not None, "keys of unknown types are not compared"
     key = entry.key
-    ttl = target.ask(b"PTTL", key)
-    found = _classify(entry, ttl, *expiry_times([ttl]), has_value=True)
-    if found is not Found.THE_SAME:
-        return found
-    if [*_answers([(entry.length_command, key)], target)] != [
-        source.ask(entry.length_command, key)
+    ttl = target.execute(b"PTTL", key)
+    status = _classify(entry, ttl, *expiry_times([ttl]), is_value_equal=True)
+    if status is not TargetStatus.EQUAL:
+        return status
+    if [*_query_target([(entry.length_command, key)], target)] != [
+        source.execute(entry.length_command, key)
     ]:
-        return Found.ANOTHER
-    shown = (_has_part(part, key, target) for part in entry.parts(source))
-    return Found.THE_SAME if all(shown) else Found.ANOTHER
+        return TargetStatus.DIFFERENT
+    chunk_matches = (_has_chunk(chunk, key, target) for chunk in entry.read_chunks(source))
+    return TargetStatus.EQUAL if all(chunk_matches) else TargetStatus.DIFFERENT
 
 
-def _classify(entry: Entry, ttl: int, expires_at: float | None, *, has_value: bool) -> Found:
+def _classify(
+    entry: SourceEntry, ttl: int, expires_at: float | None, *, is_value_equal: bool
+) -> TargetStatus:
     """Classify the target's key by its PTTL, its expiry time, and whether its value is equal."""
-    if ttl == MISSING:
-        return Found.NOTHING
+    if ttl == TTL_MISSING:
+        return TargetStatus.MISSING
     if expires_at is None or entry.expires_at is None:
-        expires_alike = expires_at == entry.expires_at
+        is_expiry_equal = expires_at == entry.expires_at
     else:
-        expires_alike = abs(expires_at - entry.expires_at) <= SLACK_SECONDS
-    return Found.THE_SAME if has_value and expires_alike else Found.ANOTHER
+        is_expiry_equal = abs(expires_at - entry.expires_at) <= EXPIRY_TOLERANCE_SECONDS
+    return TargetStatus.EQUAL if is_value_equal and is_expiry_equal else TargetStatus.DIFFERENT

@@ -12,16 +12,16 @@ from collections.abc import Iterator, Mapping, Sequence
 from enum import Enum
 from typing import Any, NamedTuple
 
-from multipaxos.front_end.commands.left_out import reason_for
-from multipaxos.migration.sides import is_redis_replica
-from multipaxos.migration.store import Store, fields_in, is_error
+from multipaxos.front_end.commands.unsupported import unsupported_reason
+from multipaxos.migration.server_checks import is_redis_replica
+from multipaxos.migration.store_client import StoreClient, is_error, parse_info
 
-OWN_COMMANDS = ("mpttl", "mfill", "multipaxos")
+TOOL_COMMAND_PREFIXES = ("mpttl", "mfill", "multipaxos")
 """
 The name prefixes of the commands that are sent only by multipaxos' own tools, such as the migration
 tool. Applications do not use these commands, so the target need not have them.
 """
-OPTIONAL = "client|setinfo"
+OPTIONAL_COMMAND = "client|setinfo"
 """A command that the target may lack: client libraries send it, but ignore its failure."""
 NOTIFICATIONS = "notify-keyspace-events"
 NO_EVICTION = "noeviction"
@@ -42,25 +42,25 @@ class Finding(NamedTuple):
     text: str
 
 
-def findings(source: Store, target: Store) -> list[Finding]:
+def findings(source: StoreClient, target: StoreClient) -> list[Finding]:
     """Return the problems that applications may have after moving to *target*, worst first."""
     source_info, target_info = source.info(), target.info()
-    found = [
+    all_findings = [
         *_missing_commands(source, target),
         *_gaps_in_statistics(source_info),
-        *_notifications(source, target),
-        *_eviction(source_info, target_info),
-        *_tracking(source_info, target),
-        *_functions(source_info, target_info, target),
-        *_modules(source, target),
+        *_check_notifications(source, target),
+        *_check_eviction(source_info, target_info),
+        *_check_tracking(source_info, target),
+        *_check_functions(source_info, target_info, target),
+        *_check_modules(source, target),
     ]
-    return sorted(found, key=lambda finding: [*Severity].index(finding.severity))
+    return sorted(all_findings, key=lambda finding: [*Severity].index(finding.severity))
 
 
 # ----------------------------------------------------------------------------------------- commands
 
 
-def _missing_commands(source: Store, target: Store) -> Iterator[Finding]:
+def _missing_commands(source: StoreClient, target: StoreClient) -> Iterator[Finding]:
     calls = successful_calls(source)
     # Visible statistics would list at least our own INFO command. So empty ones must be hidden.
     if not calls:
@@ -70,27 +70,29 @@ def _missing_commands(source: Store, target: Store) -> Iterator[Finding]:
             "do. The application may use commands that the target lacks",
         )
         return
-    if not _has(target, "get"):
+    if not _has_command(target, "get"):
         yield Finding(Severity.UNKNOWN, "the target does not say which commands it has")
         return
     if not _lists_subcommands(target):
         yield Finding(Severity.UNKNOWN, "the target does not say which subcommands it has")
-    needed = (name for name in calls if not name.startswith((*OWN_COMMANDS, OPTIONAL)))
-    missing = [name for name in needed if not _has(target, name)]
+    needed = (
+        name for name in calls if not name.startswith((*TOOL_COMMAND_PREFIXES, OPTIONAL_COMMAND))
+    )
+    missing = [name for name in needed if not _has_command(target, name)]
     administrative = [name for name in missing if _is_administrative(source, name)]
     for name in (name for name in missing if name not in administrative):
         times = "once" if calls[name] == 1 else f"{calls[name]:,} times"
-        text = f"the source has run {_spelled([name])} {times}, and the target lacks it"
-        yield Finding(Severity.BREAKS, f"{text} {reason_for(name)}".rstrip())
+        text = f"the source has run {_format_commands([name])} {times}, and the target lacks it"
+        yield Finding(Severity.BREAKS, f"{text} {unsupported_reason(name)}".rstrip())
     if administrative:
         yield Finding(
             Severity.WARNING,
             "the target lacks these administrative commands, which tools or replicas, or perhaps "
-            f"the application, have sent to the source: {_spelled(administrative)}",
+            f"the application, have sent to the source: {_format_commands(administrative)}",
         )
 
 
-def successful_calls(store: Store) -> dict[str, int]:
+def successful_calls(store: StoreClient) -> dict[str, int]:
     """
     Return the number of successful calls of each command, keyed like "get" or "client|tracking".
 
@@ -98,8 +100,8 @@ def successful_calls(store: Store) -> dict[str, int]:
     kind of server they are talking to.
     """
     calls = {}
-    for name, value in sorted(_section(store, b"commandstats")):
-        counts = {what: int(count) for what, count in re.findall(r"(\w+)=(\d+)", value)}
+    for name, value in sorted(_info_section(store, b"commandstats")):
+        counts = {field: int(count) for field, count in re.findall(r"(\w+)=(\d+)", value)}
         succeeded = counts.get("calls", 0) - counts.get("failed_calls", 0)
         if name.startswith("cmdstat_") and succeeded > 0:
             calls[name.removeprefix("cmdstat_").lower()] = succeeded
@@ -115,55 +117,57 @@ def _gaps_in_statistics(info: Mapping[str, str]) -> Iterator[Finding]:
         yield Finding(Severity.UNKNOWN, text)
 
 
-def _has(store: Store, name: str) -> bool:
+def _has_command(store: StoreClient, name: str) -> bool:
     """Tell whether *store* has a command. If it cannot list subcommands, check only the parent."""
     if "|" in name and not _lists_subcommands(store):
         name = name.partition("|")[0]
     return _command_info(store, name) is not None
 
 
-def _lists_subcommands(store: Store) -> bool:
+def _lists_subcommands(store: StoreClient) -> bool:
     return _command_info(store, "command|info") is not None
 
 
-def _is_administrative(store: Store, name: str) -> bool:
+def _is_administrative(store: StoreClient, name: str) -> bool:
     row = _command_info(store, name)
     # The migration tool itself sends CONFIG GET, so always count that command as administrative.
     # The flags are not enough, because a multipaxos cluster does not flag it as "admin".
     return name == "config|get" or (row is not None and b"admin" in row[2])
 
 
-def _command_info(store: Store, name: str) -> Any:
+def _command_info(store: StoreClient, name: str) -> Any:
     """Return what COMMAND INFO says about the command *name*, or None if it is nil or an error."""
-    (reply,) = store.replies([(b"COMMAND", b"INFO", name.encode())])
+    (reply,) = store.pipeline([(b"COMMAND", b"INFO", name.encode())])
     return reply[0] if reply and not is_error(reply) else None
 
 
-def _spelled(names: Sequence[str]) -> str:
+def _format_commands(names: Sequence[str]) -> str:
     return ", ".join(name.upper().replace("|", " ") for name in names)
 
 
 # ----------------------------------------------------------------------------------- other features
 
 
-def _notifications(source: Store, target: Store) -> Iterator[Finding]:
-    wanted = source.setting(NOTIFICATIONS)
-    if wanted is None:
+def _check_notifications(source: StoreClient, target: StoreClient) -> Iterator[Finding]:
+    source_flags = source.setting(NOTIFICATIONS)
+    if source_flags is None:
         yield Finding(
             Severity.UNKNOWN,
             "the source hides its settings (CONFIG GET), as hosted services often do. Look up "
             f"whether {NOTIFICATIONS} is set: the application may need keyspace notifications",
         )
     # Redis publishes notifications only if the setting contains K (keyspace) or E (keyevent).
-    elif {"K", "E"} & {*wanted} and not {*wanted} <= {*(target.setting(NOTIFICATIONS) or "")}:
+    elif {"K", "E"} & {*source_flags} and not {*source_flags} <= {
+        *(target.setting(NOTIFICATIONS) or "")
+    }:
         yield Finding(
             Severity.BREAKS,
-            f"the source publishes keyspace notifications ({NOTIFICATIONS} is {wanted}), and the "
+            f"the source publishes keyspace notifications ({NOTIFICATIONS} is {source_flags}), and the "
             "target does not",
         )
 
 
-def _eviction(source: Mapping[str, str], target: Mapping[str, str]) -> Iterator[Finding]:
+def _check_eviction(source: Mapping[str, str], target: Mapping[str, str]) -> Iterator[Finding]:
     policy, target_policy = (info.get("maxmemory_policy", NO_EVICTION) for info in (source, target))
     if policy != NO_EVICTION and target_policy == NO_EVICTION:
         # Hosted services set an eviction policy by default, so the application may not need it.
@@ -182,9 +186,9 @@ def _eviction(source: Mapping[str, str], target: Mapping[str, str]) -> Iterator[
         )
 
 
-def _tracking(source: Mapping[str, str], target: Store) -> Iterator[Finding]:
+def _check_tracking(source: Mapping[str, str], target: StoreClient) -> Iterator[Finding]:
     clients = int(source.get("tracking_clients", 0))
-    if clients and not _has(target, "client|tracking"):
+    if clients and not _has_command(target, "client|tracking"):
         yield Finding(
             Severity.BREAKS,
             f"clients of the source use client-side caching (tracking_clients is {clients:,}), "
@@ -192,31 +196,31 @@ def _tracking(source: Mapping[str, str], target: Store) -> Iterator[Finding]:
         )
 
 
-def _functions(
-    source_info: Mapping[str, str], target_info: Mapping[str, str], target: Store
+def _check_functions(
+    source_info: Mapping[str, str], target_info: Mapping[str, str], target: StoreClient
 ) -> Iterator[Finding]:
-    count, loaded = (int(one.get("number_of_functions", 0)) for one in (source_info, target_info))
+    count, loaded = (int(info.get("number_of_functions", 0)) for info in (source_info, target_info))
     if count > loaded:
         text = f"the source has functions (number_of_functions is {count:,})"
-        if _has(target, "fcall"):
+        if _has_command(target, "fcall"):
             yield Finding(Severity.WARNING, f"{text}. They are not copied: use FUNCTION LOAD")
         else:
             yield Finding(Severity.BREAKS, f"{text}, and the target lacks FUNCTION and FCALL")
 
 
-def _modules(source: Store, target: Store) -> Iterator[Finding]:
+def _check_modules(source: StoreClient, target: StoreClient) -> Iterator[Finding]:
     # This is only a warning: Redis 8 loads several modules by default, and the commands of any
     # module that is really used are reported from the command statistics.
     if names := ", ".join(sorted(_module_names(source) - _module_names(target))):
         yield Finding(Severity.WARNING, f"the target lacks these modules of the source: {names}")
 
 
-def _module_names(store: Store) -> set[str]:
-    modules = (value for name, value in _section(store, b"modules") if name == "module")
+def _module_names(store: StoreClient) -> set[str]:
+    modules = (value for name, value in _info_section(store, b"modules") if name == "module")
     return {module.partition(",")[0].removeprefix("name=") for module in modules}
 
 
-def _section(store: Store, name: bytes) -> list[tuple[str, str]]:
+def _info_section(store: StoreClient, name: bytes) -> list[tuple[str, str]]:
     """Return the fields of one section of INFO, or none if *store* refuses it."""
-    (reply,) = store.replies([(b"INFO", name)])
-    return fields_in(reply) if isinstance(reply, bytes) else []
+    (reply,) = store.pipeline([(b"INFO", name)])
+    return parse_info(reply) if isinstance(reply, bytes) else []

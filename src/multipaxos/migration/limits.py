@@ -9,35 +9,42 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Self
 
-from multipaxos.client.fixed_texts import ErrorKind, kind_of
-from multipaxos.machines.collections.kinds import ELEMENT_BYTES_MAX, LARGE_BYTES_MAX
+from multipaxos.client.protocol.error_messages import ErrorKind, classify_error
+from multipaxos.machines.collections.data_types import ELEMENT_BYTES_MAX, LARGE_ELEMENT_BYTES_MAX
 from multipaxos.machines.collections.streams import is_entry_allowed
-from multipaxos.machines.declaring.syntax import KEY_CHARACTERS_MAX
-from multipaxos.machines.keyspace.entries import SECOND, TIME_MAX
+from multipaxos.machines.declaring.command_parser import KEY_CHARACTERS_MAX
+from multipaxos.machines.keyspace.entries import SECOND, TTL_MICROSECONDS_MAX
 from multipaxos.machines.keyspace.quota import ENTRY_BYTES
-from multipaxos.machines.texts import as_escaped, text_of, value_of
+from multipaxos.machines.texts import as_escaped, text_of, value_from_bytes
 from multipaxos.machines.texts.sizes import ESCAPE_BYTES_MAX
 from multipaxos.migration import streams
-from multipaxos.migration.parts import PART_BYTES, TEXTS_MAX, Part, SortedSet, String, Substring
-from multipaxos.migration.reading import STRING, Entry
-from multipaxos.migration.store import Command, Store, is_error, is_multipaxos
+from multipaxos.migration.chunks import (
+    CHUNK_BYTES,
+    CHUNK_STRINGS_MAX,
+    SortedSetChunk,
+    Substring,
+    ValueChunk,
+    WholeString,
+)
+from multipaxos.migration.reading import STRING, SourceEntry
+from multipaxos.migration.store_client import Command, StoreClient, is_error, is_multipaxos
 from multipaxos.migration.writing import new_staging_key
 from multipaxos.system.clock import boot_seconds
 
 REDIS_VALUE_BYTES = 512 * 2**20
 """The default of proto-max-bulk-len, which is assumed if the target hides its settings."""
-ORDINARY_WORDS, ORDINARY_BYTES = 2 * TEXTS_MAX, 2 * PART_BYTES
+SAFE_REQUEST_ARGUMENTS, SAFE_REQUEST_BYTES = 2 * CHUNK_STRINGS_MAX, 2 * CHUNK_BYTES
 """
 Every server accepts a request with up to this many arguments and this many bytes. For a larger
-request, ``_refusal_of`` first tests whether the target accepts that size.
+request, ``_probe_request_size`` first tests whether the target accepts that size.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Limits:
+class TargetLimits:
     """The limits of a target."""
 
-    is_cluster: bool
+    is_multipaxos: bool
     """True for a multipaxos cluster, which has more limits than Redis."""
     free_bytes: int | None
     """The bytes that are still free under the target's memory limit; None if it has no limit."""
@@ -48,88 +55,103 @@ class Limits:
     """The memory of the target's server; 0 if it does not say."""
 
     @classmethod
-    def of(cls, target: Store) -> Self:
+    def query(cls, target: StoreClient) -> Self:
         """Ask *target* for its limits."""
         info = target.info()
         is_cluster = is_multipaxos(info)
         names = ("quota_bytes", "quota_used_bytes") if is_cluster else ("maxmemory", "used_memory")
         limit, used = (int(info.get(name, 0)) for name in names)
-        (length,) = target.replies([(streams.LENGTH_COMMAND, b"")])
+        (length,) = target.pipeline([(streams.LENGTH_COMMAND, b"")])
         return cls(
-            is_cluster=is_cluster,
+            is_multipaxos=is_cluster,
             free_bytes=max(0, limit - used) if limit else None,
             value_bytes_max=int(target.setting("proto-max-bulk-len") or REDIS_VALUE_BYTES),
-            has_streams=kind_of(length) is not ErrorKind.UNKNOWN_COMMAND,
+            has_streams=classify_error(length) is not ErrorKind.UNKNOWN_COMMAND,
             memory_bytes=int(info.get("total_system_memory", 0)),
         )
 
-    def surely_holds(self, batch: Sequence[Entry]) -> bool:
+    def surely_fits(self, batch: Sequence[SourceEntry]) -> bool:
         """Return True if a quick test shows that all of *batch* fits. False means "not sure"."""
-        parts = [entry.whole for entry in batch if entry.whole is not None]
-        if not parts:
+        chunks = [entry.value for entry in batch if entry.value is not None]
+        if not chunks:
             return False
-        texts = [part.texts for part in parts]
-        longest = max(map(len, chain.from_iterable(texts)))
+        strings = [chunk.strings for chunk in chunks]
+        longest = max(map(len, chain.from_iterable(strings)))
         last_expiry = max(entry.expires_at or 0 for entry in batch)
         return (
             longest <= min(self.value_bytes_max, ELEMENT_BYTES_MAX // ESCAPE_BYTES_MAX)
             and max(len(entry.key) for entry in batch) <= KEY_CHARACTERS_MAX
-            and last_expiry <= TIME_MAX // SECOND
+            and last_expiry <= TTL_MICROSECONDS_MAX // SECOND
         )
 
-    def obstacle(self, entry: Entry) -> str | None:
+    def key_problem(self, entry: SourceEntry) -> str | None:
         """Return why the target cannot hold *entry*'s type, name or expiry, or None if it can."""
         if entry.length_command is None:
             return f"its type, {entry.type.decode(errors='replace')}, belongs to a module"
         if entry.type == streams.STREAM and not self.has_streams:
             return "the target has no streams"
         is_long = len(entry.key) > KEY_CHARACTERS_MAX
-        if self.is_cluster and is_long and len(as_escaped(text_of(entry.key))) > KEY_CHARACTERS_MAX:
+        if (
+            self.is_multipaxos
+            and is_long
+            and len(as_escaped(text_of(entry.key))) > KEY_CHARACTERS_MAX
+        ):
             return f"its name has more than {KEY_CHARACTERS_MAX:,} characters"
         if (
-            self.is_cluster
+            self.is_multipaxos
             and entry.expires_at
-            and entry.expires_at - boot_seconds() > TIME_MAX // SECOND
+            and entry.expires_at - boot_seconds() > TTL_MICROSECONDS_MAX // SECOND
         ):
             return "it expires in more than 73,000 years"
         return None
 
-    def obstacle_in(self, entry: Entry, part: Part, target: Store) -> str | None:
-        """Return why *target* cannot hold this *part* of *entry*, or None if it can."""
+    def chunk_problem(
+        self, entry: SourceEntry, chunk: ValueChunk, target: StoreClient
+    ) -> str | None:
+        """Return why *target* cannot hold this *chunk* of *entry*, or None if it can."""
         limit = self.value_bytes_max
-        if self.is_cluster and entry.type != STRING:
+        if self.is_multipaxos and entry.type != STRING:
             has_members = entry.type in (b"set", b"zset")
-            limit = min(limit, ELEMENT_BYTES_MAX if has_members else LARGE_BYTES_MAX)
-        if isinstance(part, Substring) and part.start + part.size > limit:
+            limit = min(limit, ELEMENT_BYTES_MAX if has_members else LARGE_ELEMENT_BYTES_MAX)
+        if isinstance(chunk, Substring) and chunk.start + chunk.size > limit:
             return f"its value exceeds the target's limit of {limit:,} bytes"
-        if part.size > limit and (size := max(map(len, part.texts))) > limit:
-            what = "its value" if entry.type == STRING else "an element"
-            return f"{what} has {size:,} bytes, and the target's limit is {limit:,}"
-        if self.is_cluster and (obstacle := _obstacle_in_stream(part)):
-            return obstacle
+        if chunk.size > limit and (size := max(map(len, chunk.strings))) > limit:
+            subject = "its value" if entry.type == STRING else "an element"
+            return f"{subject} has {size:,} bytes, and the target's limit is {limit:,}"
+        if self.is_multipaxos and (problem := _stream_problem(chunk)):
+            return problem
         # A string needs no test of the request size, because it can be written in pieces.
-        if part.is_small() or isinstance(part, String):
+        if chunk.is_small() or isinstance(chunk, WholeString):
             return None
         return next(
-            filter(None, (_refusal_of(one, target) for one in part.writes(new_staging_key()))), None
+            filter(
+                None,
+                (
+                    _probe_request_size(command, target)
+                    for command in chunk.write_commands(new_staging_key())
+                ),
+            ),
+            None,
         )
 
 
-def _obstacle_in_stream(part: Part) -> str | None:
+def _stream_problem(chunk: ValueChunk) -> str | None:
     """
     Return why a cluster cannot hold this part of a stream, or None if it can.
 
-    Also return None if *part* does not belong to a stream.
+    Also return None if *chunk* does not belong to a stream.
     """
-    if isinstance(part, streams.Entries) and not is_entry_allowed([0, *map(len, part.texts)]):
-        return f"an entry has {part.size:,} bytes, and the target's limit is {ELEMENT_BYTES_MAX:,}"
-    is_names = isinstance(part, streams.Group | streams.Consumers)
-    if is_names and any(len(text_of(name)) > KEY_CHARACTERS_MAX for name in part.texts):
+    if isinstance(chunk, streams.EntriesChunk) and not is_entry_allowed(
+        [0, *map(len, chunk.strings)]
+    ):
+        return f"an entry has {chunk.size:,} bytes, and the target's limit is {ELEMENT_BYTES_MAX:,}"
+    has_names = isinstance(chunk, streams.GroupChunk | streams.ConsumersChunk)
+    if has_names and any(len(text_of(name)) > KEY_CHARACTERS_MAX for name in chunk.strings):
         return f"a group's or a consumer's name has more than {KEY_CHARACTERS_MAX:,} characters"
     return None
 
 
-def _refusal_of(command: Command, target: Store) -> str | None:
+def _probe_request_size(command: Command, target: StoreClient) -> str | None:
     """
     Test whether *command* is too large for *target*. Return the reason if so, and otherwise None.
 
@@ -138,9 +160,9 @@ def _refusal_of(command: Command, target: Store) -> str | None:
     the PING fails harmlessly for having too many arguments. Redis rejects an oversized request by
     closing the connection, and this function then raises DroppedError.
     """
-    if len(command) <= ORDINARY_WORDS and sum(map(len, command)) <= ORDINARY_BYTES:
+    if len(command) <= SAFE_REQUEST_ARGUMENTS and sum(map(len, command)) <= SAFE_REQUEST_BYTES:
         return None
-    (reply,) = target.replies([(b"PING", *command[1:])])
+    (reply,) = target.pipeline([(b"PING", *command[1:])])
     if is_error(reply) and str(reply).startswith("REFUSED"):
         return f"an element is too large for one request: {reply}"
     return None
@@ -155,20 +177,20 @@ def bytes_of_keys(keys: Sequence[bytes]) -> int:
     return ENTRY_BYTES * len(keys) + _stored_bytes(keys)
 
 
-def bytes_of_part(part: Part) -> int:
+def bytes_of_chunk(chunk: ValueChunk) -> int:
     """
-    Estimate how many bytes *part* counts against a cluster's memory limit.
+    Estimate how many bytes *chunk* counts against a cluster's memory limit.
 
     In Redis, the same data needs about as much memory.
     """
     # A cluster stores each member of a sorted set twice: by name and by score.
-    members = part.texts[::2] * 2 if type(part) is SortedSet else part.texts
-    return _stored_bytes(members) + part.overhead_bytes * len(part.texts)
+    members = chunk.strings[::2] * 2 if type(chunk) is SortedSetChunk else chunk.strings
+    return _stored_bytes(members) + chunk.overhead_bytes * len(chunk.strings)
 
 
-def _stored_bytes(texts: Sequence[bytes]) -> int:
-    """Return the size of *texts* in a cluster, which stores binary data in base64."""
-    whole = b"".join(texts)
-    if whole.isascii() and 0 not in whole:
-        return len(whole)
-    return sum(len(value_of(text).encode()) for text in texts)
+def _stored_bytes(strings: Sequence[bytes]) -> int:
+    """Return the size of *strings* in a cluster, which stores binary data in base64."""
+    joined = b"".join(strings)
+    if joined.isascii() and 0 not in joined:
+        return len(joined)
+    return sum(len(value_from_bytes(text).encode()) for text in strings)

@@ -22,30 +22,35 @@ from itertools import islice
 from math import inf
 from typing import TypeAlias, TypeVar
 
-from multipaxos.migration import compatibility, sides
-from multipaxos.migration.comparison import SLACK_SECONDS, Found, compare, is_explained_by_expiry
-from multipaxos.migration.large_keys import Size, too_large_for
-from multipaxos.migration.limits import Limits, bytes_of_keys, bytes_of_part
-from multipaxos.migration.parts import Elements, Hash
-from multipaxos.migration.reading import Entry, batches_of
-from multipaxos.migration.store import (
+from multipaxos.migration import compatibility, server_checks
+from multipaxos.migration.chunks import CollectionChunk, HashChunk
+from multipaxos.migration.comparison import (
+    EXPIRY_TOLERANCE_SECONDS,
+    TargetStatus,
+    compare,
+    is_explained_by_expiry,
+)
+from multipaxos.migration.large_keys import CollectionSize, commands_over_memory_limit
+from multipaxos.migration.limits import TargetLimits, bytes_of_chunk, bytes_of_keys
+from multipaxos.migration.reading import SourceEntry, read_batches
+from multipaxos.migration.store_client import (
     REFUSALS,
-    DroppedError,
+    ConnectionDroppedError,
     MigrationError,
     OutageError,
     RefusedError,
-    Store,
+    StoreClient,
     halves_of,
-    identity_in,
+    server_identity,
 )
-from multipaxos.migration.streams import Entries
-from multipaxos.migration.writing import STAGING_PATTERN, delete_staging_keys, write
+from multipaxos.migration.streams import EntriesChunk
+from multipaxos.migration.writing import STAGING_PATTERN, delete_staging_keys, write_batch
 from multipaxos.system.clock import boot_seconds
 
 T = TypeVar("T")
 
 SCAN_COUNT = b"4000"
-PAUSE_SECONDS = 0.2
+RETRY_DELAY_SECONDS = 0.2
 ATTEMPTS_PER_KEY = 3
 """
 How many times a key is tried before it is reported as a problem. One try is not enough, because a
@@ -59,12 +64,15 @@ in the future share a single count, which bounds the size of that counter.
 VALKEY_SUBEXPIRY = "keys_with_volatile_items"
 """The field of Valkey's INFO that counts hashes with expiring fields. Redis calls it subexpiry."""
 
-DIFFERS, LACKS = "the target has another value or expiry", "the target lacks it"
-DROPS = (
+DIFFERS_AT_TARGET, MISSING_AT_TARGET = (
+    "the target has another value or expiry",
+    "the target lacks it",
+)
+DROPPED_CONNECTION_HINT = (
     "It does so each time, so the key probably exceeds its proto-max-bulk-len, "
     "client-query-buffer-limit or client-output-buffer-limit"
 )
-START_AGAIN = "Then remove the copied keys from the target, and copy again"
+RESTART_HINT = "Then remove the copied keys from the target, and copy again"
 
 
 @dataclass(slots=True)
@@ -88,23 +96,23 @@ class Totals:
 
     def alive_at(self, seconds: float) -> int:
         """Return how many keys will still exist when ``boot_seconds()`` reaches *seconds*."""
-        return sum(count for end, count in self.expiries.items() if end >= seconds)
+        return sum(count for expires_at, count in self.expiries.items() if expires_at >= seconds)
 
 
-Step: TypeAlias = Callable[[Sequence[Entry]], int]
+BatchAction: TypeAlias = Callable[[Sequence[SourceEntry]], int]
 """What a pass does with a batch of keys. It returns the amount to add to :attr:`Totals.size`."""
 
 
 class Migration:
     """Copies databases of one store to another."""
 
-    limits: Limits
+    limits: TargetLimits
     """The target's limits, known after :meth:`begin`."""
 
     def __init__(
         self,
-        source: Store,
-        target: Store,
+        source: StoreClient,
+        target: StoreClient,
         *,
         replaces: bool,
         outage_seconds: float,
@@ -121,9 +129,9 @@ class Migration:
         of keys that the current pass has seen so far.
         """
         self._source, self._target = source, target
-        self._scanner = source.twin()
+        self._scanner = source.clone()
         """A second connection to the source, on which a thread reads the next batch."""
-        self._reading: Generator[list[Entry] | bytes] | None = None
+        self._batches: Generator[list[SourceEntry] | bytes] | None = None
         """The batches and cursors that the reading thread produces with :meth:`_read`."""
         self._replaces = replaces
         self._outage_seconds = outage_seconds
@@ -135,13 +143,13 @@ class Migration:
         """The keys that were reported as problems, by the source's database."""
         self.large_keys: dict[tuple[int, bytes], str] = {}
         """A warning for each key that is too large for some command, by its database and name."""
-        self._used: Collection[str] = ()
+        self._used_commands: Collection[str] = ()
         """The commands that the source has run."""
         self.source_is_replica = False
         self._copies_all_databases = True
         self._fields_expire = False
         """Whether the source has hashes whose fields expire."""
-        self._checked = Totals()
+        self._check_totals = Totals()
         """The totals of the first pass (the check). The last pass must see the same keys."""
         self._horizon = boot_seconds() + HORIZON_SECONDS
 
@@ -150,26 +158,32 @@ class Migration:
         """How many keys were reported as problems."""
         return sum(map(len, self._failed.values()))
 
-    def begin(self, only: tuple[int, int] | None) -> int:
+    def begin(self, database_pair: tuple[int, int] | None) -> int:
         """
         Examine the source and the target, and choose the databases to copy.
 
-        *only* is a pair of database numbers: the one to copy from, and the one to copy to. If it is
+        *database_pair* is a pair of database numbers: the one to copy from, and the one to copy to. If it is
         None, all databases that have keys are copied. Return the number of keys to copy.
         """
-        info = self._retrying(partial(sides.checked_info, self._source))
-        self._retrying(partial(sides.checked_info, self._target))
-        if self._source.identities & self._target.identities and (not only or only[0] == only[1]):
+        info = self._retry(partial(server_checks.checked_info, self._source))
+        self._retry(partial(server_checks.checked_info, self._target))
+        if self._source.identities & self._target.identities and (
+            not database_pair or database_pair[0] == database_pair[1]
+        ):
             raise MigrationError("the source and the target are the same server or cluster")
-        self.source_is_replica = sides.is_redis_replica(info)
-        counts = self._retrying(partial(sides.key_counts, self._source))
-        self._copies_all_databases = only is None
-        self.databases = {number: number for number in counts} if only is None else dict([only])
+        self.source_is_replica = server_checks.is_redis_replica(info)
+        counts = self._retry(partial(server_checks.key_counts, self._source))
+        self._copies_all_databases = database_pair is None
+        self.databases = (
+            {number: number for number in counts}
+            if database_pair is None
+            else dict([database_pair])
+        )
         self._fields_expire = any(
             number in self.databases and (fields.get("subexpiry") or fields.get(VALKEY_SUBEXPIRY))
-            for number, fields in sides.keyspace_in(info).items()
+            for number, fields in server_checks.parse_keyspace_info(info).items()
         )
-        self.limits = self._retrying(partial(Limits.of, self._target))
+        self.limits = self._retry(partial(TargetLimits.query, self._target))
         return sum(counts.get(number, 0) for number in self.databases)
 
     def close(self) -> None:
@@ -184,37 +198,37 @@ class Migration:
 
     def findings(self) -> list[compatibility.Finding]:
         """Return the problems that the source's applications may have if they use the target."""
-        return self._retrying(partial(compatibility.findings, self._source, self._target))
+        return self._retry(partial(compatibility.findings, self._source, self._target))
 
     def wait_for_master(self) -> None:
         """If the source is a replica, wait for proof that it still hears from its master."""
         if self.source_is_replica:
-            info = self._retrying(self._source.info)
-            self._retrying(partial(sides.require_news_from_master, self._source, info))
+            info = self._retry(self._source.info)
+            self._retry(partial(server_checks.require_replication_progress, self._source, info))
 
-    def tidy(self) -> None:
+    def clean_up(self) -> None:
         """Delete the temporary (staging) keys left by interrupted copies, and reread the limits."""
         for number in self.databases.values():
             # Ignore a refusal: a user without access to staging keys cannot have created any.
             with suppress(RefusedError):
-                self._retrying(partial(self._target.select, number))
-                self._retrying(partial(delete_staging_keys, self._target))
-        self.limits = self._retrying(partial(Limits.of, self._target))
+                self._retry(partial(self._target.select, number))
+                self._retry(partial(delete_staging_keys, self._target))
+        self.limits = self._retry(partial(TargetLimits.query, self._target))
 
     def check(self) -> Totals:
         """Report the keys that cannot be copied, and return the totals. Write nothing."""
-        self._used = self._retrying(partial(compatibility.successful_calls, self._source))
-        self._checked = self._pass(self._check)
-        return self._checked
+        self._used_commands = self._retry(partial(compatibility.successful_calls, self._source))
+        self._check_totals = self._run_pass(self._check)
+        return self._check_totals
 
     def copy(self) -> None:
         """Copy the keys that the target lacks. If replacing is on, also copy those that differ."""
-        connections = self._target.connections
-        self._pass(self._copy)
+        connections = self._target.connection_count
+        self._run_pass(self._copy)
         # Search for leftover temporary (staging) keys only after a reconnection. The search is
         # slow, and only a lost connection leaves such keys behind.
-        if self._target.connections > connections:
-            self.tidy()
+        if self._target.connection_count > connections:
+            self.clean_up()
 
     def compare(self) -> Totals:
         """
@@ -223,11 +237,11 @@ class Migration:
         Raises MigrationError if the copy as a whole cannot be trusted, for example because the
         target has restarted during the comparison.
         """
-        before = self._retrying(self._target_losses)
-        totals = self._pass(self._compare)
+        before = self._retry(self._target_loss_indicators)
+        totals = self._run_pass(self._compare)
         self.wait_for_master()
         self._require_all_keys_seen(totals)
-        if self._retrying(self._target_losses) != before:
+        if self._retry(self._target_loss_indicators) != before:
             raise MigrationError(
                 "the target has restarted, failed over or evicted keys during the comparison, so "
                 "it may have lost some. Run the command again"
@@ -236,22 +250,24 @@ class Migration:
 
     def keys_at_target(self) -> int:
         """Return how many keys the target has in the databases that this migration copies to."""
-        found = sides.keyspace_in(self._retrying(self._target.info))
-        return sum(found[number]["keys"] for number in self.databases.values() if number in found)
+        keyspace = server_checks.parse_keyspace_info(self._retry(self._target.info))
+        return sum(
+            keyspace[number]["keys"] for number in self.databases.values() if number in keyspace
+        )
 
     # -- changes that no single key shows ----------------------------------------------------------
 
-    def _target_losses(self) -> tuple[str | None, str | None]:
+    def _target_loss_indicators(self) -> tuple[str | None, str | None]:
         """Return a value that changes whenever the target may have lost keys."""
         info = self._target.info()
-        return identity_in(info), info.get("evicted_keys")
+        return server_identity(info), info.get("evicted_keys")
 
     def _require_same_source(self) -> None:
-        self._retrying(partial(sides.checked_info, self._source))
+        self._retry(partial(server_checks.checked_info, self._source))
         if len(self._source.identities) > 1:
             raise MigrationError(
                 "the source has restarted, failed over or been restored meanwhile, so it may have "
-                f"lost writes. Make sure that its data is right. {START_AGAIN}"
+                f"lost writes. Make sure that its data is right. {RESTART_HINT}"
             )
 
     def _require_all_keys_seen(self, compared: Totals) -> None:
@@ -266,22 +282,22 @@ class Migration:
             # The key counts cannot match if a database was skipped, and the migration fails anyway.
             return
         now = boot_seconds()
-        if self._checked.alive_at(now + SLACK_SECONDS) > compared.alive_at(now - 1):
+        if self._check_totals.alive_at(now + EXPIRY_TOLERANCE_SECONDS) > compared.alive_at(now - 1):
             raise MigrationError(
                 "keys were deleted or evicted at the source meanwhile, and the target may still "
-                f"have them. Stop all programs that write to the source. {START_AGAIN}"
+                f"have them. Stop all programs that write to the source. {RESTART_HINT}"
             )
-        counts = self._retrying(partial(sides.key_counts, self._source))
-        keyspace = sides.keyspace_in(self._retrying(self._source.info))
+        counts = self._retry(partial(server_checks.key_counts, self._source))
+        keyspace = server_checks.parse_keyspace_info(self._retry(self._source.info))
         # Count only the keys without a TTL. A server's key count includes expired keys that it has
         # not removed yet, and the comparison has not seen those.
-        lasting = sum(
+        persistent_keys = sum(
             count - keyspace.get(number, {}).get("expires", 0)
             for number, count in counts.items()
             if self._copies_all_databases or number in self.databases
         )
         is_database_new = self._copies_all_databases and counts.keys() - self.databases.keys()
-        if is_database_new or lasting > compared.expiries.total():
+        if is_database_new or persistent_keys > compared.expiries.total():
             raise MigrationError(
                 "the source has keys that the comparison has not seen. Either a program still "
                 "writes to it, or it hides keys from this user's SCAN"
@@ -289,24 +305,26 @@ class Migration:
 
     # -- the steps ---------------------------------------------------------------------------------
 
-    def _check(self, batch: Sequence[Entry]) -> int:
-        if self._fields_expire or not self.limits.surely_holds(batch):
+    def _check(self, batch: Sequence[SourceEntry]) -> int:
+        if self._fields_expire or not self.limits.surely_fits(batch):
             sizes = {entry.key: self._measure(entry) for entry in batch}
             return sum(sizes[entry.key] for entry in self._to_be_written(self._unreported(batch)))
         added = self._to_be_written(batch)
-        size = sum(bytes_of_part(entry.whole) for entry in added if entry.whole is not None)
+        size = sum(bytes_of_chunk(entry.value) for entry in added if entry.value is not None)
         return size + bytes_of_keys([entry.key for entry in added])
 
-    def _copy(self, batch: Sequence[Entry]) -> int:
-        write(batch, self._source, self._target, replaces=self._replaces)
+    def _copy(self, batch: Sequence[SourceEntry]) -> int:
+        write_batch(batch, self._source, self._target, replaces=self._replaces)
         return 0
 
-    def _compare(self, batch: Sequence[Entry]) -> int:
-        for entry, found in self._differences(batch):
-            self._report_difference(entry, LACKS if found is Found.NOTHING else DIFFERS)
+    def _compare(self, batch: Sequence[SourceEntry]) -> int:
+        for entry, status in self._differences(batch):
+            self._report_difference(
+                entry, MISSING_AT_TARGET if status is TargetStatus.MISSING else DIFFERS_AT_TARGET
+            )
         return 0
 
-    def _to_be_written(self, batch: Sequence[Entry]) -> list[Entry]:
+    def _to_be_written(self, batch: Sequence[SourceEntry]) -> list[SourceEntry]:
         """
         Return the entries of *batch* that the copy pass would write to the target.
 
@@ -314,98 +332,110 @@ class Migration:
         returned, but reported as a problem.
         """
         added = []
-        for entry, found in self._differences(batch):
-            if found is Found.NOTHING or self._replaces:
+        for entry, status in self._differences(batch):
+            if status is TargetStatus.MISSING or self._replaces:
                 added.append(entry)
             else:
-                self._report_difference(entry, DIFFERS)
+                self._report_difference(entry, DIFFERS_AT_TARGET)
         return added
 
-    def _differences(self, batch: Sequence[Entry]) -> list[tuple[Entry, Found]]:
+    def _differences(self, batch: Sequence[SourceEntry]) -> list[tuple[SourceEntry, TargetStatus]]:
         pairs = zip(batch, compare(batch, self._source, self._target), strict=True)
-        return [(entry, found) for entry, found in pairs if found is not Found.THE_SAME]
+        return [(entry, status) for entry, status in pairs if status is not TargetStatus.EQUAL]
 
-    def _measure(self, entry: Entry) -> int:
+    def _measure(self, entry: SourceEntry) -> int:
         """Return the bytes that *entry* needs at the target. Report it if it cannot go there."""
-        if obstacle := self.limits.obstacle(entry):
-            self._report(entry, obstacle)
+        if problem := self.limits.key_problem(entry):
+            self._report(entry, problem)
             return 0
-        size, elements, texts, characters = bytes_of_keys([entry.key]), 0, 0, 0
-        for part in entry.parts(self._source):
-            obstacle = self.limits.obstacle_in(entry, part, self._target)
-            if self._fields_expire and isinstance(part, Hash) and self._expires(entry.key, part):
-                obstacle = "some of its fields expire"
-            if obstacle:
-                self._report(entry, obstacle)
+        size, elements, strings, characters = bytes_of_keys([entry.key]), 0, 0, 0
+        for chunk in entry.read_chunks(self._source):
+            problem = self.limits.chunk_problem(entry, chunk, self._target)
+            if (
+                self._fields_expire
+                and isinstance(chunk, HashChunk)
+                and self._has_expiring_fields(entry.key, chunk)
+            ):
+                problem = "some of its fields expire"
+            if problem:
+                self._report(entry, problem)
                 return 0
-            size += bytes_of_part(part)
-            if isinstance(part, Elements | Entries):
-                elements += len(part.entries) if isinstance(part, Entries) else len(part)
-                texts, characters = texts + len(part.texts), characters + part.size
-        self._note_if_too_large(entry, Size(elements, texts, characters))
+            size += bytes_of_chunk(chunk)
+            if isinstance(chunk, CollectionChunk | EntriesChunk):
+                elements += len(chunk.entries) if isinstance(chunk, EntriesChunk) else len(chunk)
+                strings, characters = strings + len(chunk.strings), characters + chunk.size
+        self._warn_if_too_large(entry, CollectionSize(elements, strings, characters))
         return size
 
-    def _note_if_too_large(self, entry: Entry, size: Size) -> None:
-        kind, memory_bytes = entry.type.decode(), self.limits.memory_bytes
-        if self.limits.is_cluster and (
-            names := too_large_for(kind, size, self._used, memory_bytes)
+    def _warn_if_too_large(self, entry: SourceEntry, size: CollectionSize) -> None:
+        type_name, memory_bytes = entry.type.decode(), self.limits.memory_bytes
+        if self.limits.is_multipaxos and (
+            names := commands_over_memory_limit(type_name, size, self._used_commands, memory_bytes)
         ):
             self.large_keys[self._source.database, entry.key] = (
                 f"its {size.elements:,} elements are too many for one command at the target, and "
                 f"the source has run {', '.join(names)}. Take them in parts"
             )
 
-    def _expires(self, key: bytes, part: Hash) -> bool:
-        fields = part.texts[::2]
-        ttls = self._source.ask(b"HPTTL", key, b"FIELDS", b"%d" % len(fields), *fields)
-        return any(left >= 0 for left in ttls)
+    def _has_expiring_fields(self, key: bytes, chunk: HashChunk) -> bool:
+        fields = chunk.strings[::2]
+        ttls = self._source.execute(b"HPTTL", key, b"FIELDS", b"%d" % len(fields), *fields)
+        return any(ttl >= 0 for ttl in ttls)
 
     # -- keys that have a problem ------------------------------------------------------------------
 
-    def _isolating(self, step: Step, batch: Sequence[Entry], attempt: int = 1) -> int:
-        """Run *step* on *batch*. If a server refuses a request, report only the keys at fault."""
+    def _run_isolating_failures(
+        self, action: BatchAction, batch: Sequence[SourceEntry], attempt: int = 1
+    ) -> int:
+        """Run *action* on *batch*. If a server refuses a request, report only the keys at fault."""
         if not (batch := self._unreported(batch)):
             return 0
         entry = batch[0]
-        if entry.whole is None and (obstacle := entry.refusal or self.limits.obstacle(entry)):
-            self._report(entry, obstacle)
+        if entry.value is None and (
+            known_problem := entry.refusal or self.limits.key_problem(entry)
+        ):
+            self._report(entry, known_problem)
             return 0
         try:
-            return step(batch)
+            return action(batch)
         except REFUSALS as error:
-            problem = f"{error}. {DROPS}" if isinstance(error, DroppedError) else str(error)
+            problem = (
+                f"{error}. {DROPPED_CONNECTION_HINT}"
+                if isinstance(error, ConnectionDroppedError)
+                else str(error)
+            )
         if len(batch) > 1:
-            return sum(self._isolating(step, half) for half in halves_of(batch))
+            return sum(self._run_isolating_failures(action, half) for half in halves_of(batch))
         if attempt < ATTEMPTS_PER_KEY:
-            return self._isolating(step, [replace(entry, whole=None)], attempt + 1)
+            return self._run_isolating_failures(action, [replace(entry, value=None)], attempt + 1)
         # The key may have expired meanwhile. Report it only if the source may still have it.
-        if [*self._source.replies([(b"EXISTS", entry.key)])] != [0]:
+        if [*self._source.pipeline([(b"EXISTS", entry.key)])] != [0]:
             self._report(entry, problem)
         return 0
 
-    def _report_difference(self, entry: Entry, problem: str) -> None:
+    def _report_difference(self, entry: SourceEntry, problem: str) -> None:
         if not is_explained_by_expiry(entry, self._source, self._target):
             self._report(entry, problem)
 
-    def _report(self, entry: Entry, problem: str) -> None:
+    def _report(self, entry: SourceEntry, problem: str) -> None:
         self._failed[self._source.database].add(entry.key)
         self._on_problem(self._source.database, entry.key, problem)
 
-    def _unreported(self, batch: Sequence[Entry]) -> list[Entry]:
+    def _unreported(self, batch: Sequence[SourceEntry]) -> list[SourceEntry]:
         failed = self._failed[self._source.database]
         return [entry for entry in batch if entry.key not in failed]
 
     # -- scanning the source -----------------------------------------------------------------------
 
-    def _pass(self, step: Step) -> Totals:
+    def _run_pass(self, action: BatchAction) -> Totals:
         totals = Totals()
         for database in sorted(self.databases.keys() - self.failed_databases):
             cursor = None
             try:
                 while cursor != b"0":
-                    scan = partial(self._scan, database, cursor or b"0", step)
-                    cursor, more = self._retrying(scan)
-                    totals.add(more)
+                    scan = partial(self._scan, database, cursor or b"0", action)
+                    cursor, scan_totals = self._retry(scan)
+                    totals.add(scan_totals)
                     self._on_progress(totals.keys)
             except RefusedError as error:  # SELECT or SCAN has failed, not a single key.
                 self.failed_databases.add(database)
@@ -414,45 +444,47 @@ class Migration:
         self._require_same_source()
         return totals
 
-    def _scan(self, database: int, cursor: bytes, step: Step) -> tuple[bytes, Totals]:
-        """Run *step* on the keys of one SCAN at *cursor*. Return the next cursor and the totals."""
+    def _scan(self, database: int, cursor: bytes, action: BatchAction) -> tuple[bytes, Totals]:
+        """Run *action* on the keys of one SCAN at *cursor*. Return the next cursor and the totals."""
         self._source.select(database)
         self._target.select(self.databases[database])
-        self._reading = self._reading or _prefetched(self._read(database, cursor))
+        self._batches = self._batches or _prefetch(self._read(database, cursor))
         totals = Totals()
-        while isinstance(found := next(self._reading), list):
+        while isinstance(batch_or_cursor := next(self._batches), list):
             totals.expiries.update(
                 inf if entry.expires_at is None else int(min(entry.expires_at, self._horizon))
-                for entry in found
+                for entry in batch_or_cursor
             )
             # The source may once have been the target of another migration that was interrupted.
             # Skip any temporary (staging) keys that were left behind then.
-            batch = [entry for entry in found if not re.fullmatch(STAGING_PATTERN, entry.key)]
+            batch = [
+                entry for entry in batch_or_cursor if not re.fullmatch(STAGING_PATTERN, entry.key)
+            ]
             totals.keys += len(batch)
-            totals.size += self._isolating(step, batch)
-        return found, totals
+            totals.size += self._run_isolating_failures(action, batch)
+        return batch_or_cursor, totals
 
-    def _read(self, database: int, cursor: bytes) -> Iterator[list[Entry] | bytes]:
+    def _read(self, database: int, cursor: bytes) -> Iterator[list[SourceEntry] | bytes]:
         """Scan from *cursor* on. For each SCAN, yield its batches and then the next cursor."""
         self._scanner.select(database)
         previous: set[bytes] = set()
         while True:
-            cursor, found = self._scanner.ask(b"SCAN", cursor, b"COUNT", SCAN_COUNT)
+            cursor, scanned_keys = self._scanner.execute(b"SCAN", cursor, b"COUNT", SCAN_COUNT)
             # Skip the keys that the previous SCAN returned: Redis may repeat them if its hash table
             # has shrunk.
-            keys = [key for key in dict.fromkeys(found) if key not in previous]
-            previous = {*found}
-            yield from batches_of(self._scanner, keys)
+            keys = [key for key in dict.fromkeys(scanned_keys) if key not in previous]
+            previous = {*scanned_keys}
+            yield from read_batches(self._scanner, keys)
             yield cursor
             if cursor == b"0":
                 return
 
     def _stop_reading(self) -> None:
-        reading, self._reading = self._reading, None
-        if reading is not None:
-            reading.close()
+        batches, self._batches = self._batches, None
+        if batches is not None:
+            batches.close()
 
-    def _retrying(self, action: Callable[[], T]) -> T:
+    def _retry(self, action: Callable[[], T]) -> T:
         """Repeat *action* on new connections, until it succeeds or the outage lasts too long."""
         deadline = None
         while True:
@@ -464,10 +496,10 @@ class Migration:
                     raise
             # Drop all connections, since the one to the target may be in an unfinished transaction.
             self.close()
-            time.sleep(PAUSE_SECONDS)
+            time.sleep(RETRY_DELAY_SECONDS)
 
 
-def _prefetched(items: Iterator[T]) -> Generator[T]:
+def _prefetch(items: Iterator[T]) -> Generator[T]:
     """Yield *items*. A thread fetches the next items while the caller processes earlier ones."""
 
     def fetch() -> list[T]:
@@ -476,6 +508,6 @@ def _prefetched(items: Iterator[T]) -> Generator[T]:
 
     with ThreadPoolExecutor(1) as thread:
         fetched = thread.submit(fetch)
-        while some := fetched.result():
+        while ready := fetched.result():
             fetched = thread.submit(fetch)
-            yield from some
+            yield from ready

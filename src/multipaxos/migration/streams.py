@@ -12,37 +12,43 @@ from typing import Any
 
 from typing_extensions import override
 
-from multipaxos.migration.parts import ELEMENTS_MAX, FIRST_ELEMENTS, Part, next_count, read_at_most
-from multipaxos.migration.store import Command, Store, halves_of
+from multipaxos.migration.chunks import (
+    ELEMENTS_MAX,
+    FIRST_READ_ELEMENTS,
+    ValueChunk,
+    next_count,
+    read_at_most,
+)
+from multipaxos.migration.store_client import Command, StoreClient, halves_of
 
 STREAM, LENGTH_COMMAND = b"stream", b"XLEN"
 ID_MAX = b"%d-%d" % (2**64 - 1, 2**64 - 1)
 """The highest possible id of an entry."""
 
 
-def parts_of(store: Store, key: bytes) -> Iterator[Part]:
+def read_chunks(store: StoreClient, key: bytes) -> Iterator[ValueChunk]:
     """Yield all parts of the stream at *key*, in the order in which they must be written."""
 
-    def reading(start: bytes, count: int) -> Command:
+    def build_read(start: bytes, count: int) -> Command:
         return b"XRANGE", key, start, b"+", b"COUNT", b"%d" % count
 
-    start, count, is_empty = b"-", FIRST_ELEMENTS, True
-    while entries := read_at_most(count, store, partial(reading, start))[0]:
-        part, is_empty = Entries.of(entries), False
-        yield from part.split()
+    start, count, is_empty = b"-", FIRST_READ_ELEMENTS, True
+    while entries := read_at_most(count, store, partial(build_read, start))[0]:
+        chunk, is_empty = EntriesChunk.from_entries(entries), False
+        yield from chunk.split()
         if entries[-1][0] == ID_MAX:
             break
-        start, count = _id_after(entries[-1][0]), next_count(len(entries), part.size)
-    yield Metadata([], _fields(store.ask(b"XINFO", b"STREAM", key)), is_empty)
-    for group in map(_fields, store.ask(b"XINFO", b"GROUPS", key)):
+        start, count = _id_after(entries[-1][0]), next_count(len(entries), chunk.size)
+    yield MetadataChunk([], _pairs_to_dict(store.execute(b"XINFO", b"STREAM", key)), is_empty)
+    for group in map(_pairs_to_dict, store.execute(b"XINFO", b"GROUPS", key)):
         name = group[b"name"]
-        yield Group([name], group)
-        consumers = map(_fields, store.ask(b"XINFO", b"CONSUMERS", key, name))
-        yield Consumers([consumer[b"name"] for consumer in consumers], name)
-        yield from _pending_of(store, key, name)
+        yield GroupChunk([name], group)
+        consumers = map(_pairs_to_dict, store.execute(b"XINFO", b"CONSUMERS", key, name))
+        yield ConsumersChunk([consumer[b"name"] for consumer in consumers], name)
+        yield from _read_pending(store, key, name)
 
 
-def _pending_of(store: Store, key: bytes, group: bytes) -> Iterator[Part]:
+def _read_pending(store: StoreClient, key: bytes, group: bytes) -> Iterator[ValueChunk]:
     """
     Yield the pending entries of *group* in parts, each of which covers a range of ids.
 
@@ -50,17 +56,19 @@ def _pending_of(store: Store, key: bytes, group: bytes) -> Iterator[Part]:
     finds entries that are pending at the target but not at the source.
     """
 
-    def has_any(ids: list[bytes]) -> bool:
-        return any([*map(bool, store.replies((b"XRANGE", key, one, one) for one in ids))])
+    def source_has_any(ids: list[bytes]) -> bool:
+        return any(
+            [*map(bool, store.pipeline((b"XRANGE", key, entry_id, entry_id) for entry_id in ids))]
+        )
 
-    def reading(start: bytes, count: int) -> Command:
+    def build_read(start: bytes, count: int) -> Command:
         return b"XPENDING", key, group, start, b"+", b"%d" % count
 
     start, end = b"-", b""
     while end != ID_MAX:
-        rows, count = read_at_most(ELEMENTS_MAX, store, partial(reading, start))
+        rows, count = read_at_most(ELEMENTS_MAX, store, partial(build_read, start))
         end = rows[-1][0] if len(rows) == count else ID_MAX
-        yield Pending([row[0] for row in rows], group, (start, end), rows, has_any)
+        yield PendingChunk([row[0] for row in rows], group, (start, end), rows, source_has_any)
         start = _id_after(end)
 
 
@@ -74,12 +82,12 @@ def _id_after(entry_id: bytes) -> bytes:
     return b"%d-%d" % divmod(milliseconds * 2**64 + sequence + 1, 2**64)
 
 
-def _fields(reply: list[Any]) -> dict[bytes, Any]:
+def _pairs_to_dict(reply: list[Any]) -> dict[bytes, Any]:
     return dict(zip(reply[::2], reply[1::2], strict=True))
 
 
 @dataclass(slots=True)
-class Entries(Part):
+class EntriesChunk(ValueChunk):
     """Consecutive entries of a stream. The ``texts`` attribute lists their fields and values."""
 
     entries: list[Any]
@@ -88,30 +96,30 @@ class Entries(Part):
     overhead_bytes = 16
 
     @classmethod
-    def of(cls, entries: Sequence[Any]) -> "Entries":
+    def from_entries(cls, entries: Sequence[Any]) -> "EntriesChunk":
         """Build a part from *entries*, which are in the format that XRANGE returns."""
         return cls([text for _, fields in entries for text in fields], [*entries])
 
     @override
-    def halves(self) -> Sequence[Part]:
-        return [*map(self.of, halves_of(self.entries))] if len(self.entries) > 1 else ()
+    def halves(self) -> Sequence[ValueChunk]:
+        return [*map(self.from_entries, halves_of(self.entries))] if len(self.entries) > 1 else ()
 
     @override
-    def writes(self, key: bytes) -> list[Command]:
-        return [(b"XADD", key, number, *fields) for number, fields in self.entries]
+    def write_commands(self, key: bytes) -> list[Command]:
+        return [(b"XADD", key, entry_id, *fields) for entry_id, fields in self.entries]
 
     @override
-    def question(self, key: bytes) -> Command:
-        ends = self.entries[0][0], self.entries[-1][0]
-        return b"XRANGE", key, *ends, b"COUNT", b"%d" % len(self.entries)
+    def verify_command(self, key: bytes) -> Command:
+        id_range = self.entries[0][0], self.entries[-1][0]
+        return b"XRANGE", key, *id_range, b"COUNT", b"%d" % len(self.entries)
 
     @override
-    def is_shown_by(self, reply: Any) -> bool:
+    def matches_reply(self, reply: Any) -> bool:
         return bool(reply == self.entries)
 
 
 @dataclass(slots=True)
-class Metadata(Part):
+class MetadataChunk(ValueChunk):
     """A stream's last id and counters, which remain when its entries are deleted."""
 
     xinfo: dict[bytes, Any]
@@ -120,76 +128,80 @@ class Metadata(Part):
     """Whether the stream has no entries. If so, no XADD creates the key, and this part must."""
 
     @override
-    def writes(self, key: bytes) -> list[Command]:
-        words = [self.xinfo[b"last-generated-id"]]
+    def write_commands(self, key: bytes) -> list[Command]:
+        arguments = [self.xinfo[b"last-generated-id"]]
         if b"entries-added" in self.xinfo:  # Since Redis 7.0.
-            words += b"ENTRIESADDED", b"%d" % self.xinfo[b"entries-added"]
-            words += b"MAXDELETEDID", self.xinfo[b"max-deleted-entry-id"]
+            arguments += b"ENTRIESADDED", b"%d" % self.xinfo[b"entries-added"]
+            arguments += b"MAXDELETEDID", self.xinfo[b"max-deleted-entry-id"]
         # To create an empty stream, create a consumer group with MKSTREAM, then destroy the group.
         # The only alternative, XADD, would advance the stream's last id.
         creation: list[Command] = [
             (b"XGROUP", b"CREATE", key, b"", b"0", b"MKSTREAM"),
             (b"XGROUP", b"DESTROY", key, b""),
         ]
-        return [*(creation if self.is_empty else []), (b"XSETID", key, *words)]
+        return [*(creation if self.is_empty else []), (b"XSETID", key, *arguments)]
 
     @override
-    def question(self, key: bytes) -> Command:
+    def verify_command(self, key: bytes) -> Command:
         return b"XINFO", b"STREAM", key
 
     @override
-    def is_shown_by(self, reply: Any) -> bool:
-        found = _fields(reply) if type(reply) is list else {}
+    def matches_reply(self, reply: Any) -> bool:
+        actual = _pairs_to_dict(reply) if type(reply) is list else {}
         return all(
-            found.get(name) == self.xinfo[name] for name in (b"last-generated-id", b"groups")
+            actual.get(name) == self.xinfo[name] for name in (b"last-generated-id", b"groups")
         )
 
 
 @dataclass(slots=True)
-class Group(Part):
+class GroupChunk(ValueChunk):
     """A consumer group. The ``texts`` attribute holds only the group's name."""
 
     xinfo: dict[bytes, Any]
     """Its fields in XINFO GROUPS."""
 
     @override
-    def writes(self, key: bytes) -> list[Command]:
-        read = self.xinfo.get(b"entries-read")
-        words = () if read is None else (b"ENTRIESREAD", b"%d" % read)
-        return [(b"XGROUP", b"CREATE", key, *self.texts, self.xinfo[b"last-delivered-id"], *words)]
+    def write_commands(self, key: bytes) -> list[Command]:
+        entries_read = self.xinfo.get(b"entries-read")
+        arguments = () if entries_read is None else (b"ENTRIESREAD", b"%d" % entries_read)
+        return [
+            (b"XGROUP", b"CREATE", key, *self.strings, self.xinfo[b"last-delivered-id"], *arguments)
+        ]
 
     @override
-    def question(self, key: bytes) -> Command:
+    def verify_command(self, key: bytes) -> Command:
         return b"XINFO", b"GROUPS", key
 
     @override
-    def is_shown_by(self, reply: Any) -> bool:
+    def matches_reply(self, reply: Any) -> bool:
         names = b"name", b"last-delivered-id"
-        groups = map(_fields, reply if type(reply) is list else ())
+        groups = map(_pairs_to_dict, reply if type(reply) is list else ())
         return any(all(group[name] == self.xinfo[name] for name in names) for group in groups)
 
 
 @dataclass(slots=True)
-class Consumers(Part):
+class ConsumersChunk(ValueChunk):
     """The consumers of a group. The ``texts`` attribute lists their names."""
 
     group: bytes
 
     @override
-    def writes(self, key: bytes) -> list[Command]:
-        return [(b"XGROUP", b"CREATECONSUMER", key, self.group, name) for name in self.texts]
+    def write_commands(self, key: bytes) -> list[Command]:
+        return [(b"XGROUP", b"CREATECONSUMER", key, self.group, name) for name in self.strings]
 
     @override
-    def question(self, key: bytes) -> Command:
+    def verify_command(self, key: bytes) -> Command:
         return b"XINFO", b"CONSUMERS", key, self.group
 
     @override
-    def is_shown_by(self, reply: Any) -> bool:
-        return type(reply) is list and {_fields(one)[b"name"] for one in reply} == {*self.texts}
+    def matches_reply(self, reply: Any) -> bool:
+        return type(reply) is list and {
+            _pairs_to_dict(consumer)[b"name"] for consumer in reply
+        } == {*self.strings}
 
 
 @dataclass(slots=True)
-class Pending(Part):
+class PendingChunk(ValueChunk):
     """
     The pending entries of a group within a range of ids. The ``texts`` attribute lists their ids.
 
@@ -203,49 +215,49 @@ class Pending(Part):
     """The first and the last id of the range."""
     rows: list[Any]
     """The reply to XPENDING: each entry's id, consumer, idle time and number of deliveries."""
-    has_any: Callable[[list[bytes]], bool]
+    source_has_any: Callable[[list[bytes]], bool]
     """Tells whether the source's stream still has an entry with one of the given ids."""
 
     overhead_bytes = 64
 
     @override
-    def halves(self) -> Sequence[Part]:
+    def halves(self) -> Sequence[ValueChunk]:
         half, (start, end) = len(self.rows) // 2, self.bounds
         if not half:
             return ()
-        ids, rows = self.texts, self.rows
+        ids, rows = self.strings, self.rows
         return (
-            replace(self, texts=ids[:half], rows=rows[:half], bounds=(start, ids[half - 1])),
+            replace(self, strings=ids[:half], rows=rows[:half], bounds=(start, ids[half - 1])),
             replace(
-                self, texts=ids[half:], rows=rows[half:], bounds=(_id_after(ids[half - 1]), end)
+                self, strings=ids[half:], rows=rows[half:], bounds=(_id_after(ids[half - 1]), end)
             ),
         )
 
     @override
-    def writes(self, key: bytes) -> list[Command]:
+    def write_commands(self, key: bytes) -> list[Command]:
         # Idle times are rounded down to seconds, so that many entries can share one XCLAIM.
-        alike: dict[tuple[bytes, int, int], list[bytes]] = {}
-        for number, owner, idle, deliveries in self.rows:
-            alike.setdefault((owner, idle - idle % 1000, deliveries), []).append(number)
+        ids_by_claim: dict[tuple[bytes, int, int], list[bytes]] = {}
+        for entry_id, owner, idle, deliveries in self.rows:
+            ids_by_claim.setdefault((owner, idle - idle % 1000, deliveries), []).append(entry_id)
         return [
             (
                 *(b"XCLAIM", key, self.group, owner, b"0", *ids, b"FORCE", b"JUSTID"),
                 *(b"IDLE", b"%d" % idle, b"RETRYCOUNT", b"%d" % deliveries),
             )
-            for (owner, idle, deliveries), ids in alike.items()
+            for (owner, idle, deliveries), ids in ids_by_claim.items()
         ]
 
     @override
-    def question(self, key: bytes) -> Command:
+    def verify_command(self, key: bytes) -> Command:
         return b"XPENDING", key, self.group, *self.bounds, b"%d" % (len(self.rows) + 1)
 
     @override
-    def is_shown_by(self, reply: Any) -> bool:
+    def matches_reply(self, reply: Any) -> bool:
         if type(reply) is not list:
             return False
-        wanted, found = _without_times(self.rows), _without_times(reply)
-        return found <= wanted and not self.has_any([row[0] for row in wanted - found])
+        expected, actual = _without_times(self.rows), _without_times(reply)
+        return actual <= expected and not self.source_has_any([row[0] for row in expected - actual])
 
 
 def _without_times(rows: list[Any]) -> set[tuple[bytes, bytes, int]]:
-    return {(number, owner, deliveries) for number, owner, _, deliveries in rows}
+    return {(entry_id, owner, deliveries) for entry_id, owner, _, deliveries in rows}

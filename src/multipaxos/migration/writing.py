@@ -14,11 +14,17 @@ import secrets
 from collections.abc import Sequence
 from math import ceil
 
-from multipaxos.migration.comparison import Found, compare
-from multipaxos.migration.parts import PART_BYTES, Part
-from multipaxos.migration.reading import STRING, Entry
-from multipaxos.migration.store import REFUSALS, Command, RefusedError, Store, groups_of
-from multipaxos.migration.streams import Entries
+from multipaxos.migration.chunks import CHUNK_BYTES, ValueChunk
+from multipaxos.migration.comparison import TargetStatus, compare
+from multipaxos.migration.reading import STRING, SourceEntry
+from multipaxos.migration.store_client import (
+    REFUSALS,
+    Command,
+    RefusedError,
+    StoreClient,
+    groups_of,
+)
+from multipaxos.migration.streams import EntriesChunk
 from multipaxos.system.clock import boot_seconds
 
 STAGING_PREFIX = b"multipaxos:migrating:"
@@ -31,14 +37,16 @@ WATCHED_KEYS_MAX = 1500
 """The most keys watched at once. In Redis, the time for WATCH is quadratic in their number."""
 
 
-def write(batch: Sequence[Entry], source: Store, target: Store, *, replaces: bool) -> None:
+def write_batch(
+    batch: Sequence[SourceEntry], source: StoreClient, target: StoreClient, *, replaces: bool
+) -> None:
     """
     Write the keys of *batch* that *target* lacks.
 
     If *replaces* is true, also overwrite the keys that have a different value on *target*.
     """
-    if batch[0].whole is None:
-        _write_long(batch[0], source, target, replaces=replaces)
+    if batch[0].value is None:
+        _write_large(batch[0], source, target, replaces=replaces)
         return
     strings = [entry for entry in batch if entry.type == STRING]
     if strings and target.has_bulk_commands:
@@ -46,66 +54,80 @@ def write(batch: Sequence[Entry], source: Store, target: Store, *, replaces: boo
         # needs no transaction. Comparing them with the target beforehand is worthwhile in two
         # cases: if keys may be replaced, or if the first key already exists there, which suggests
         # that an earlier run has copied this batch.
-        is_new = not (replaces or target.ask(b"EXISTS", strings[0].key))
-        found = [Found.NOTHING] * len(strings) if is_new else compare(strings, source, target)
-        target.ask_each(
-            _writes_of_short_values(_entries_found_as(strings, found, Found.NOTHING), target)
+        is_new = not (replaces or target.execute(b"EXISTS", strings[0].key))
+        statuses = (
+            [TargetStatus.MISSING] * len(strings) if is_new else compare(strings, source, target)
         )
-        differing = _entries_found_as(strings, found, Found.ANOTHER) if replaces else []
+        target.execute_all(
+            _small_value_commands(
+                _entries_with_status(strings, statuses, TargetStatus.MISSING), target
+            )
+        )
+        differing = (
+            _entries_with_status(strings, statuses, TargetStatus.DIFFERENT) if replaces else []
+        )
         batch = [*differing, *(entry for entry in batch if entry.type != STRING)]
-    for some in groups_of(batch, WATCHED_KEYS_MAX):
-        _write_watched(some, source, target, replaces=replaces)
+    for group in groups_of(batch, WATCHED_KEYS_MAX):
+        _write_watched(group, source, target, replaces=replaces)
 
 
-def _entries_found_as(
-    batch: Sequence[Entry], found: Sequence[Found], *wanted: Found
-) -> list[Entry]:
+def _entries_with_status(
+    batch: Sequence[SourceEntry], statuses: Sequence[TargetStatus], *wanted: TargetStatus
+) -> list[SourceEntry]:
     """
     Return the entries of *batch* whose comparison result is in *wanted*.
 
-    *found* holds one result for each entry: what the target was found to have under that key.
+    *statuses* holds one result for each entry: what the target was found to have under that key.
     """
-    return [entry for entry, there in zip(batch, found, strict=True) if there in wanted]
+    return [entry for entry, status in zip(batch, statuses, strict=True) if status in wanted]
 
 
-def _write_watched(batch: Sequence[Entry], source: Store, target: Store, *, replaces: bool) -> None:
+def _write_watched(
+    batch: Sequence[SourceEntry], source: StoreClient, target: StoreClient, *, replaces: bool
+) -> None:
     if collections := [entry.key for entry in batch if entry.type != STRING]:
-        target.ask(b"WATCH", *collections)
-    found = compare(batch, source, target)
-    entries = _entries_found_as(batch, found, Found.NOTHING, *([Found.ANOTHER] if replaces else []))
-    commands = _writes_of_short_values(entries, target)
-    if replaces and Found.ANOTHER in found:
+        target.execute(b"WATCH", *collections)
+    statuses = compare(batch, source, target)
+    entries = _entries_with_status(
+        batch, statuses, TargetStatus.MISSING, *([TargetStatus.DIFFERENT] if replaces else [])
+    )
+    commands = _small_value_commands(entries, target)
+    if replaces and TargetStatus.DIFFERENT in statuses:
         commands.insert(0, (b"DEL", *(entry.key for entry in entries)))
     _commit(commands, target)
 
 
-def _write_long(entry: Entry, source: Store, target: Store, *, replaces: bool) -> None:
-    (found,) = compare([entry], source, target)
-    if found is Found.NOTHING or (replaces and found is Found.ANOTHER):
+def _write_large(
+    entry: SourceEntry, source: StoreClient, target: StoreClient, *, replaces: bool
+) -> None:
+    (status,) = compare([entry], source, target)
+    if status is TargetStatus.MISSING or (replaces and status is TargetStatus.DIFFERENT):
         staging_key = new_staging_key()
         try:
             commands = _build_staged(entry, staging_key, source, target)
             # WATCH is sent only now, after the value is built, because a multipaxos cluster does
             # not batch the commands of a client that watches a key.
-            target.ask(b"WATCH", entry.key)
-            _commit(commands if replaces or not target.ask(b"EXISTS", entry.key) else [], target)
+            target.execute(b"WATCH", entry.key)
+            _commit(
+                commands if replaces or not target.execute(b"EXISTS", entry.key) else [], target
+            )
         except REFUSALS:
             # Delete the temporary key, to make room for the keys that are still to be copied.
-            target.ask(b"DEL", staging_key)
+            target.execute(b"DEL", staging_key)
             raise
-        target.ask(b"DEL", staging_key)  # It still exists if it was not renamed.
+        target.execute(b"DEL", staging_key)  # It still exists if it was not renamed.
 
 
-def _commit(commands: Sequence[Command], target: Store) -> None:
+def _commit(commands: Sequence[Command], target: StoreClient) -> None:
     """Run *commands* in a transaction. If there are no commands, just send UNWATCH."""
     if not commands:
-        target.ask(b"UNWATCH")
+        target.execute(b"UNWATCH")
         return
-    results = target.ask_each([(b"MULTI",), *commands, (b"EXEC",)])[-1]
+    results = target.execute_all([(b"MULTI",), *commands, (b"EXEC",)])[-1]
     if results is None or (commands[-1][0], results[-1]) == (b"MSETNX", 0):
         raise RefusedError("somebody else keeps writing it at the target")
     for command, result in zip(commands, results, strict=True):
-        target.checked(result, command[0])
+        target.check_reply(result, command[0])
 
 
 def new_staging_key() -> bytes:
@@ -117,16 +139,18 @@ def new_staging_key() -> bytes:
     return STAGING_PREFIX + secrets.token_hex(8).encode()
 
 
-def delete_staging_keys(target: Store) -> None:
+def delete_staging_keys(target: StoreClient) -> None:
     """Delete the temporary keys that interrupted copies have left in the selected database."""
     cursor = None
     while cursor != b"0":
-        words = b"MATCH", STAGING_PATTERN, b"COUNT", b"10000"
-        cursor, staging_keys = target.ask(b"SCAN", cursor or b"0", *words)
-        target.ask_each([(b"DEL", staging_key) for staging_key in staging_keys])
+        arguments = b"MATCH", STAGING_PATTERN, b"COUNT", b"10000"
+        cursor, staging_keys = target.execute(b"SCAN", cursor or b"0", *arguments)
+        target.execute_all([(b"DEL", staging_key) for staging_key in staging_keys])
 
 
-def _build_staged(entry: Entry, staging_key: bytes, source: Store, target: Store) -> list[Command]:
+def _build_staged(
+    entry: SourceEntry, staging_key: bytes, source: StoreClient, target: StoreClient
+) -> list[Command]:
     """
     Copy the value of *entry* into the temporary key *staging_key* on the target.
 
@@ -134,58 +158,60 @@ def _build_staged(entry: Entry, staging_key: bytes, source: Store, target: Store
     value's length has changed at the source during the copy.
     """
     assert entry.length_command is not None, "keys of unknown types are not written"
-    for part in entry.parts(source):
-        _add(part, staging_key, target)
-    is_whole = target.ask(entry.length_command, staging_key) == source.ask(
+    for chunk in entry.read_chunks(source):
+        _append_chunk(chunk, staging_key, target)
+    is_complete = target.execute(entry.length_command, staging_key) == source.execute(
         entry.length_command, entry.key
     )
-    if is_whole and target.ask(b"EXISTS", staging_key):
-        return [(b"RENAME", staging_key, entry.key), *_expiry(entry)]
+    if is_complete and target.execute(b"EXISTS", staging_key):
+        return [(b"RENAME", staging_key, entry.key), *_expiry_commands(entry)]
     return []
 
 
-def _add(part: Part, staging_key: bytes, target: Store) -> None:
+def _append_chunk(chunk: ValueChunk, staging_key: bytes, target: StoreClient) -> None:
     """
-    Add *part*, a piece of a value, to the temporary key *staging_key*.
+    Add *chunk*, a piece of a value, to the temporary key *staging_key*.
 
     If *target* refuses the part, split it in two where possible and add each half separately.
     """
     try:
-        target.ask_each(part.writes(staging_key))
+        target.execute_all(chunk.write_commands(staging_key))
     except RefusedError:
         # Do not retry a stream's entries in halves: each has its own XADD already, and some may
         # have been added.
-        if isinstance(part, Entries) or not (halves := part.halves()):
+        if isinstance(chunk, EntriesChunk) or not (halves := chunk.halves()):
             raise
         for half in halves:
-            _add(half, staging_key, target)
+            _append_chunk(half, staging_key, target)
 
 
-def _writes_of_short_values(entries: Sequence[Entry], target: Store) -> list[Command]:
+def _small_value_commands(entries: Sequence[SourceEntry], target: StoreClient) -> list[Command]:
     """
     Return the commands that write *entries*, whose values must have been read whole.
 
     Where possible, small strings are combined into one command that sets many keys.
     """
     commands: list[Command] = []
-    shared: list[bytes] = []
+    bulk_arguments: list[bytes] = []
     for entry in entries:
-        assert entry.whole is not None, "a long value has a batch of its own"
+        assert entry.value is not None, "a long value has a batch of its own"
         if entry.type != STRING:
-            commands += *entry.whole.writes(entry.key), *_expiry(entry)
-        elif entry.whole.size > PART_BYTES or (entry.expires_at and not target.has_bulk_commands):
-            words = (b"PX", _milliseconds_until(entry.expires_at)) if entry.expires_at else ()
-            commands += [(*one, *words) for one in entry.whole.writes(entry.key)]
+            commands += *entry.value.write_commands(entry.key), *_expiry_commands(entry)
+        elif entry.value.size > CHUNK_BYTES or (entry.expires_at and not target.has_bulk_commands):
+            arguments = (b"PX", _milliseconds_until(entry.expires_at)) if entry.expires_at else ()
+            commands += [
+                (*command, *arguments) for command in entry.value.write_commands(entry.key)
+            ]
         elif target.has_bulk_commands:
-            left = _milliseconds_until(entry.expires_at) if entry.expires_at else b"0"
-            shared += entry.key, left, *entry.whole.texts
+            ttl_ms = _milliseconds_until(entry.expires_at) if entry.expires_at else b"0"
+            bulk_arguments += entry.key, ttl_ms, *entry.value.strings
         else:
-            shared += entry.key, *entry.whole.texts
+            bulk_arguments += entry.key, *entry.value.strings
     name = b"MFILL" if target.has_bulk_commands else b"MSETNX"
-    return [*commands, (name, *shared)] if shared else commands
+    return [*commands, (name, *bulk_arguments)] if bulk_arguments else commands
 
 
-def _expiry(entry: Entry) -> list[Command]:
+def _expiry_commands(entry: SourceEntry) -> list[Command]:
     expires_at = entry.expires_at
     return [] if expires_at is None else [(b"PEXPIRE", entry.key, _milliseconds_until(expires_at))]
 

@@ -5,7 +5,7 @@ Patroni looks for stores only in its own package, and has no entry points. So ou
 ``.pth`` file, by which Python calls :func:`register` when it starts one of Patroni's commands.
 That adds our store to Patroni's loader, validator and shutdown; none of its files changes.
 
-Reading order: ``section`` (the YAML), ``connection`` (deadlines), ``multipaxos`` (the store), and
+Reading order: ``config_section`` (the YAML), ``connection`` (deadlines), ``multipaxos`` (the store), and
 ``health`` (warnings).
 """
 
@@ -24,25 +24,25 @@ NAME = "multipaxos"
 
 def register() -> None:
     """Make the store known to Patroni, whether that is imported already or only later."""
-    if not any(isinstance(finder, _Finder) for finder in sys.meta_path):
-        sys.meta_path.insert(0, _Finder())
-        for name in _ADDITIONS.keys() & sys.modules.keys():
-            _ADDITIONS[name](sys.modules[name])
+    if not any(isinstance(finder, _PatchingFinder) for finder in sys.meta_path):
+        sys.meta_path.insert(0, _PatchingFinder())
+        for name in _PATCHES.keys() & sys.modules.keys():
+            _PATCHES[name](sys.modules[name])
 
 
-def _add_store(dcs: Any) -> None:
+def _patch_dcs_loader(dcs: Any) -> None:
     """List our module among Patroni's stores."""
     loader: Any = sys.modules["patroni.dynamic_loader"]
-    its_modules = loader.iter_modules
+    original_iter_modules = loader.iter_modules
 
     def iter_modules(package: str) -> list[str]:
-        ours = [f"{__name__}.{NAME}"] if package == dcs.__name__ else []
-        return [*its_modules(package), *ours]
+        extra_modules = [f"{__name__}.{NAME}"] if package == dcs.__name__ else []
+        return [*original_iter_modules(package), *extra_modules]
 
     loader.iter_modules = dcs.iter_modules = iter_modules
 
 
-def _add_section(validator: Any) -> None:
+def _patch_validator(validator: Any) -> None:
     """Let ``patroni --validate-config`` accept and check our section."""
     for choice, cases in validator.schema.validator.items():
         if isinstance(choice, validator.Or) and "etcd" in choice.args:
@@ -52,59 +52,66 @@ def _add_section(validator: Any) -> None:
 
 def _validate(schema: Any, section: object) -> None:
     """Check *section* as a start would; *schema* holds the rest of the file meanwhile."""
-    from multipaxos.patroni.section import check_host, read_section  # noqa: PLC0415 - if in use
+    from multipaxos.patroni.config_section import check_host, read_section  # noqa: PLC0415 - if in use
 
     if isinstance(section, dict):
         printed, section = section, section | {"name": schema.data.get("name", "")}
         # Patroni prints a section that fails. A URL among the hosts may have a password too.
-        secret = [key for key, value in printed.items() if key == "password" or "@" in str(value)]
-        printed.update(dict.fromkeys(secret, "(hidden)"))
+        secret_keys = [
+            key for key, value in printed.items() if key == "password" or "@" in str(value)
+        ]
+        printed.update(dict.fromkeys(secret_keys, "(hidden)"))
     postgresql = schema.data.get("postgresql")
     check_host(read_section(section), postgresql and postgresql.get("data_dir"))
 
 
-def _add_shutdown(daemon: Any) -> None:
+def _patch_shutdown(daemon: Any) -> None:
     """Tell our store when Patroni begins to shut down, which ``AbstractDCS`` has no method for."""
 
-    def announced(method: Callable[[Any], Any]) -> Callable[[Any], Any]:
-        def announcing(patroni: Any) -> Any:
-            if hurry := getattr(getattr(patroni, "dcs", None), "hurry_to_stop", None):
-                hurry()
+    def with_shutdown_notice(method: Callable[[Any], Any]) -> Callable[[Any], Any]:
+        def wrapper(patroni: Any) -> Any:
+            if prepare_for_shutdown := getattr(
+                getattr(patroni, "dcs", None), "prepare_for_shutdown", None
+            ):
+                prepare_for_shutdown()
             return method(patroni)
 
-        return announcing
+        return wrapper
 
     # After SIGTERM, the interrupted loop makes one more call before the shutdown proper.
     base = daemon.AbstractPatroniDaemon
-    base.api_sigterm, base.shutdown = announced(base.api_sigterm), announced(base.shutdown)
+    base.api_sigterm, base.shutdown = (
+        with_shutdown_notice(base.api_sigterm),
+        with_shutdown_notice(base.shutdown),
+    )
 
 
-_ADDITIONS: dict[str, Callable[[Any], None]] = {
-    "patroni.daemon": _add_shutdown,
-    "patroni.dcs": _add_store,
-    "patroni.validator": _add_section,
+_PATCHES: dict[str, Callable[[Any], None]] = {
+    "patroni.daemon": _patch_shutdown,
+    "patroni.dcs": _patch_dcs_loader,
+    "patroni.validator": _patch_validator,
 }
 """What to do with each of these modules once Patroni has imported it."""
 
 
-class _Finder:
-    """Finds the modules of :data:`_ADDITIONS` where Python would, and gives them our loader."""
+class _PatchingFinder:
+    """Finds the modules of :data:`_PATCHES` where Python would, and gives them our loader."""
 
     def find_spec(
         self, name: str, path: Sequence[str] | None, _: ModuleType | None = None
     ) -> ModuleSpec | None:
-        spec = PathFinder.find_spec(name, path) if name in _ADDITIONS else None
+        spec = PathFinder.find_spec(name, path) if name in _PATCHES else None
         if spec is not None and isinstance(spec.loader, SourceFileLoader):
-            spec.loader = _Loader(name, spec.loader.path)
+            spec.loader = _PatchingLoader(name, spec.loader.path)
         return spec
 
 
-class _Loader(SourceFileLoader):
+class _PatchingLoader(SourceFileLoader):
     @override
     def exec_module(self, module: ModuleType) -> None:
         super().exec_module(module)
         try:
-            _ADDITIONS[self.name](module)
+            _PATCHES[self.name](module)
         except (AttributeError, KeyError) as error:
             # Patroni may use another store, and must then run as if we were not installed.
             sys.stderr.write(f"multipaxos does not support this version of Patroni: {error!r}\n")

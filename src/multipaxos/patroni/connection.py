@@ -10,11 +10,11 @@ from multipaxos.client import ClientError, NotReachableError, OtherServerError, 
 from multipaxos.client.calls import Timeout, countdown
 from multipaxos.system.clock import boot_seconds
 
-MARGIN_SHARE = 0.5
+EXPIRY_MARGIN_FRACTION = 0.5
 """A leader stops waiting this share of ``retry_timeout`` before its key can expire."""
-LAST_SHARE = 0.1
+TIMEOUT_FRACTION_MIN = 0.1
 """Once a leader has stopped waiting, each call gets only this share of ``retry_timeout``."""
-STOPPING_SHARE = 0.3
+SHUTDOWN_TIMEOUT_FRACTION = 0.3
 """The share of a call while Patroni shuts down: enough for a new master to take over."""
 
 
@@ -30,17 +30,17 @@ class Connection:
     connect: Callable[..., Value]
     retry_seconds: float
     """Patroni's ``retry_timeout``."""
-    seconds: Callable[[], float] = boot_seconds
-    leads_until: float = -inf
+    clock: Callable[[], float] = boot_seconds
+    leader_key_expires_at: float = -inf
     """The earliest time at which the leader key that this Patroni wrote can expire."""
     is_stopping: bool = False
     """Whether Patroni is shutting down."""
     has_failed: bool = False
     """Whether the last call has failed."""
     _store: Value | None = None
-    _turn: threading.Lock = field(default_factory=threading.Lock)
+    _call_lock: threading.Lock = field(default_factory=threading.Lock)
 
-    def timeout_seconds(self, *, is_vital: bool = True) -> float:
+    def timeout_seconds(self, *, is_critical: bool = True) -> float:
         """
         Return how long a call may take if it begins now.
 
@@ -49,25 +49,25 @@ class Connection:
         Only reads and renewals are vital enough to wait for servers that have just failed a call:
         the last Patroni to stop has no majority for its farewells.
         """
-        if self.has_failed and (self.is_stopping or not is_vital):
-            return LAST_SHARE * self.retry_seconds
-        whole = self.retry_seconds * (STOPPING_SHARE if self.is_stopping else 1)
-        left = self.leads_until - self.seconds()
-        if left <= 0:
-            return whole
-        before_margin = left - MARGIN_SHARE * self.retry_seconds
-        return min(whole, max(before_margin, LAST_SHARE * self.retry_seconds))
+        if self.has_failed and (self.is_stopping or not is_critical):
+            return TIMEOUT_FRACTION_MIN * self.retry_seconds
+        full_timeout = self.retry_seconds * (SHUTDOWN_TIMEOUT_FRACTION if self.is_stopping else 1)
+        time_left = self.leader_key_expires_at - self.clock()
+        if time_left <= 0:
+            return full_timeout
+        before_margin = time_left - EXPIRY_MARGIN_FRACTION * self.retry_seconds
+        return min(full_timeout, max(before_margin, TIMEOUT_FRACTION_MIN * self.retry_seconds))
 
     @contextmanager
-    def call(self, *, is_vital: bool = True) -> Iterator[tuple[Value, Callable[[], Timeout]]]:
+    def call(self, *, is_critical: bool = True) -> Iterator[tuple[Value, Callable[[], Timeout]]]:
         """Yield the client, and a function that tells the time left. Raises ClientError."""
-        seconds = self.timeout_seconds(is_vital=is_vital)
-        left = countdown(seconds)
-        if not self._turn.acquire(timeout=seconds):
+        seconds = self.timeout_seconds(is_critical=is_critical)
+        time_left = countdown(seconds)
+        if not self._call_lock.acquire(timeout=seconds):
             raise NotReachableError("an earlier call is still waiting for the servers")
         try:
-            self._store = self._store or self.connect(timeout_seconds=left())
-            yield self._store, left
+            self._store = self._store or self.connect(timeout_seconds=time_left())
+            yield self._store, time_left
             self.has_failed = False
         except ClientError as error:
             self.has_failed = True
@@ -76,7 +76,7 @@ class Connection:
                 self.close()
             raise
         finally:
-            self._turn.release()
+            self._call_lock.release()
 
     def close(self) -> None:
         """Close the client; the next call makes a new one."""

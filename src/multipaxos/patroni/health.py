@@ -9,15 +9,19 @@ from threading import Event
 
 from multipaxos.client import ClientError, Value
 from multipaxos.client.member_list import MemberList
-from multipaxos.client.reconfiguration import absent_voters, charter_of, member_list
-from multipaxos.client.shell import finish
+from multipaxos.client.sessions.reconfiguration import (
+    fetch_member_list,
+    to_charter,
+    unavailable_voters,
+)
+from multipaxos.client.transport.backend import run_blocking
 from multipaxos.configuration.advice import with_options
-from multipaxos.patroni.section import Section
+from multipaxos.patroni.config_section import DcsSettings
 from multipaxos.system.clock import boot_seconds
 
 _log = logging.getLogger(__name__)
 
-PAUSE_SECONDS = 7.0
+CHECK_INTERVAL_SECONDS = 7.0
 PROBES = 3
 """A member is absent if it answers none of this many probes."""
 PROBE_SECONDS = 1.0
@@ -25,74 +29,91 @@ PROBE_SECONDS = 1.0
 CHECKS_PER_REMINDER = 3
 
 
-def watch_health(section: Section, key: str, ended: Event) -> None:
-    """Log each trouble, again while it lasts, until *ended* is set. Patroni may read *key*."""
-    logged = None
-    while not ended.wait(PAUSE_SECONDS):
+def watch_health(section: DcsSettings, key: str, stop_event: Event) -> None:
+    """Log each trouble, again while it lasts, until *stop_event* is set. Patroni may read *key*."""
+    last_warning = None
+    while not stop_event.wait(CHECK_INTERVAL_SECONDS):
         # Patroni's own calls log why no server can be used.
         with suppress(ClientError), section.connect() as store:
             for number in count():
-                trouble = _examine(store, key, ended, listed=section.config.servers)
-                if ended.is_set():
+                warning = _check_fault_tolerance(
+                    store, key, stop_event, configured_uids=section.config.servers
+                )
+                if stop_event.is_set():
                     return
-                if trouble and (trouble != logged or number % CHECKS_PER_REMINDER == 0):
-                    _log.warning("%s", with_options(trouble, {"--config": section.path or "FILE"}))
-                elif logged and not trouble:
+                if warning and (warning != last_warning or number % CHECKS_PER_REMINDER == 0):
+                    _log.warning("%s", with_options(warning, {"--config": section.path or "FILE"}))
+                elif last_warning and not warning:
                     _log.info("the multipaxos store can bear a failure again")
-                logged = trouble
-                ended.wait(PAUSE_SECONDS)
+                last_warning = warning
+                stop_event.wait(CHECK_INTERVAL_SECONDS)
 
 
-def _ask_members(store: Value, *, asks_around: bool = False) -> MemberList:
-    """Return what the connected server knows of the members; *asks_around* probes them too."""
-    return finish(store._run(partial(member_list, asks_around=asks_around)))  # noqa: SLF001
+def _fetch_members(store: Value, *, probes_peers: bool = False) -> MemberList:
+    """Return what the connected server knows of the members; *probes_peers* probes them too."""
+    return run_blocking(
+        store._run_in_session(partial(fetch_member_list, probes_peers=probes_peers))
+    )  # noqa: SLF001
 
 
-def _examine(store: Value, key: str, ended: Event, *, listed: Collection[str]) -> str:
+def _check_fault_tolerance(
+    store: Value, key: str, stop_event: Event, *, configured_uids: Collection[str]
+) -> str:
     """Probe the members, and say why the store can bear no failure; nothing if it can."""
     with suppress(ClientError):
         store.exists(key)  # This leaves a server that is cut off from the majority.
-    began, decided = boot_seconds(), _ask_members(store).link
+    started_at, link_before_probes = boot_seconds(), _fetch_members(store).link
     for _ in range(PROBES):
-        _ask_members(store, asks_around=True)
-        ended.wait(PROBE_SECONDS)
+        _fetch_members(store, probes_peers=True)
+        stop_event.wait(PROBE_SECONDS)
     # Servers of earlier releases count mere messages as answers, unless they are told to ask.
-    members = _ask_members(store, asks_around=True)
-    return why_fragile(members, boot_seconds() - began, listed=listed, decided_before=decided)
+    members = _fetch_members(store, probes_peers=True)
+    return fault_tolerance_warning(
+        members,
+        boot_seconds() - started_at,
+        configured_uids=configured_uids,
+        link_before_probes=link_before_probes,
+    )
 
 
-def why_fragile(
-    members: MemberList, asked_seconds: float, *, listed: Collection[str], decided_before: int = 0
+def fault_tolerance_warning(
+    members: MemberList,
+    probe_seconds: float,
+    *,
+    configured_uids: Collection[str],
+    link_before_probes: int = 0,
 ) -> str:
     """
     Say why the store can bear no failure, and what mends it; nothing if it can bear one.
 
-    The *members* were asked for *asked_seconds*, and a link was *decided before* that. The
-    configuration has the *listed* servers.
+    The *members* were asked for *probe_seconds*, and a link was *decided before* that. The
+    configuration has the *configured_uids* servers.
     """
-    charter = charter_of(members)
-    absent = dict(absent_voters(members, asked_seconds))
-    for one in members.members:
-        if one.votes and one.link is not None and one.link <= decided_before:
-            why = "is heard, but does not keep up: a firewall may block its peer port"
-            absent.setdefault(one.uid, f"{one.uid} {why}")
-    needed = max(charter.quorums.promise_size, charter.quorums.accept_size)
-    spare = len(charter.voters) - len(absent) - needed
-    if spare > 0:
+    membership = to_charter(members)
+    absent = dict(unavailable_voters(members, probe_seconds))
+    for member in members.members:
+        if member.votes and member.link is not None and member.link <= link_before_probes:
+            reason = "is heard, but does not keep up: a firewall may block its peer port"
+            absent.setdefault(member.uid, f"{member.uid} {reason}")
+    needed = max(membership.quorums.promise_size, membership.quorums.accept_size)
+    spare_voters = len(membership.voters) - len(absent) - needed
+    if spare_voters > 0:
         return ""
-    state = "has stopped" if spare < 0 else "stops at the next failure"
-    rule = f"the multipaxos store {state}: it needs {needed} of {', '.join(charter.voters)}"
+    state = "has stopped" if spare_voters < 0 else "stops at the next failure"
+    summary = f"the multipaxos store {state}: it needs {needed} of {', '.join(membership.voters)}"
     # A server that is listed or expected, and has no vote, is meant to get one.
-    known = (*(member.uid for member in charter.members), *listed)
-    new = next((uid for uid in known if uid not in charter.voters), "NEW")
+    known_uids = (*(member.uid for member in membership.members), *configured_uids)
+    new_uid = next((uid for uid in known_uids if uid not in membership.voters), "NEW")
     if not absent:
-        add = f"list and start another, and run 'multipaxos members add {new}'"
-        return f"{rule}. It takes three servers to bear a failure: {add}"
-    old = min(absent, key=lambda uid: uid in listed)
-    if spare < 0:
-        mend = "If they are gone for good, run 'multipaxos recover'"
-    elif (expected := charter.member(new)) and expected.replaces == old:
-        mend = f"Or start {new}, which is to replace {old}"
+        add_hint = f"list and start another, and run 'multipaxos members add {new_uid}'"
+        return f"{summary}. It takes three servers to bear a failure: {add_hint}"
+    old_uid = min(absent, key=lambda uid: uid in configured_uids)
+    if spare_voters < 0:
+        repair_hint = "If they are gone for good, run 'multipaxos recover'"
+    elif (joining_member := membership.member(new_uid)) and joining_member.replaces == old_uid:
+        repair_hint = f"Or start {new_uid}, which is to replace {old_uid}"
     else:
-        mend = f"If {old} is gone for good, run 'multipaxos members replace {old} {new}'"
-    return f"{rule}, and {'; '.join(absent.values())}. Bring back {', '.join(absent)}. {mend}"
+        repair_hint = (
+            f"If {old_uid} is gone for good, run 'multipaxos members replace {old_uid} {new_uid}'"
+        )
+    return f"{summary}, and {'; '.join(absent.values())}. Bring back {', '.join(absent)}. {repair_hint}"

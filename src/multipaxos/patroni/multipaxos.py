@@ -23,17 +23,17 @@ from typing_extensions import override
 
 import multipaxos
 from multipaxos.client import Change, ClientError, Value, Version
-from multipaxos.client.calls import Timeout, stamping
+from multipaxos.client.calls import Timeout, version_stamp_command
 from multipaxos.errors import MultipaxosError
+from multipaxos.patroni.config_section import DcsSettings, read_section
 from multipaxos.patroni.connection import Connection
 from multipaxos.patroni.health import watch_health
-from multipaxos.patroni.section import Section, read_section
 
 _log = logging.getLogger(__name__)
 
 TTL_SECONDS, RETRY_SECONDS = 30, 10
 """Patroni's defaults."""
-CLAIMANT = "claimant"
+BOOTSTRAP_CLAIMANT_KEY = "claimant"
 """A key of our own: the name of the Patroni that has claimed the first bootstrap."""
 RECONNECT_SECONDS = 1.0
 IDLE_SECONDS = 30.0
@@ -50,24 +50,24 @@ class Multipaxos(dcs.AbstractDCS):
         super().__init__(config, mpp)
         self._ttl = int(config.get("ttl") or TTL_SECONDS)
         self._is_bootstrapping = False
-        self._ended = threading.Event()
+        self._stop_event = threading.Event()
         try:
             section = read_section(config)
             retry_seconds = config.get("retry_timeout") or RETRY_SECONDS
             self._connection = Connection(section.connect, retry_seconds)
             if self._ctl:
                 # Only here does patronictl turn an error into a sentence.
-                with self._connection.call() as (store, left):
-                    store.exists(self.leader_path, timeout_seconds=left())
+                with self._connection.call() as (store, time_left):
+                    store.exists(self.leader_path, timeout_seconds=time_left())
                 return
             self._server = _start_server(section)
         except (MultipaxosError, ImportError) as error:
             if self._ctl:
                 raise PatroniFatalException(f"multipaxos: {error}") from None
             sys.exit(f"multipaxos: {error}")  # As Patroni does for a mistake in its own sections.
-        threading.Thread(target=self._follow, args=[section.connect], daemon=True).start()
+        threading.Thread(target=self._watch_changes, args=[section.connect], daemon=True).start()
         threading.Thread(
-            target=watch_health, args=[section, self.leader_path, self._ended], daemon=True
+            target=watch_health, args=[section, self.leader_path, self._stop_event], daemon=True
         ).start()
 
     # -- settings ----------------------------------------------------------------------------------
@@ -87,9 +87,9 @@ class Multipaxos(dcs.AbstractDCS):
     def set_retry_timeout(self, retry_timeout: int) -> None:
         self._connection.retry_seconds = retry_timeout
 
-    def hurry_to_stop(self) -> None:
+    def prepare_for_shutdown(self) -> None:
         """End our threads and shorten all further calls, because Patroni shuts down."""
-        self._ended.set()
+        self._stop_event.set()
         self._connection.is_stopping = True
 
     # -- reading -----------------------------------------------------------------------------------
@@ -100,7 +100,7 @@ class Multipaxos(dcs.AbstractDCS):
 
     @override
     def _postgresql_cluster_loader(self, path: str) -> dcs.Cluster:
-        return self._cluster_of(self._read(path))
+        return self._build_cluster(self._read(path))
 
     @override
     def _mpp_cluster_loader(self, path: str) -> dict[int, dcs.Cluster]:
@@ -109,30 +109,30 @@ class Multipaxos(dcs.AbstractDCS):
             group, _, name = key.partition("/")
             if name and self._mpp.group_re.match(group):
                 groups[int(group)][name] = version
-        return {group: self._cluster_of(keys) for group, keys in groups.items()}
+        return {group: self._build_cluster(keys) for group, keys in groups.items()}
 
     def _read(self, path: str) -> dict[str, Version]:
         """Return the keys below *path*; those that Patroni compares and sets have a stamp."""
-        compared = (self.config_path, self.failover_path, self.sync_path)
-        keys = [key for key in compared if key.startswith(path)]
-        with self._call("read the cluster") as (store, left):
+        versioned_keys = (self.config_path, self.failover_path, self.sync_path)
+        keys = [key for key in versioned_keys if key.startswith(path)]
+        with self._call("read the cluster") as (store, time_left):
             while True:
                 # In this order, a stamp is never newer than the rest of what Patroni sees.
-                stamped = store.get_versions(*keys, timeout_seconds=left())
-                values = store.get_prefix(path, timeout_seconds=left())
-                if all(values.get(key) == stamped[key].value for key in keys):
+                versions = store.get_versions(*keys, timeout_seconds=time_left())
+                values = store.get_prefix(path, timeout_seconds=time_left())
+                if all(values.get(key) == versions[key].value for key in keys):
                     break
         return {
-            key.removeprefix(path): stamped.get(key, Version(value, None))
+            key.removeprefix(path): versions.get(key, Version(value, None))
             for key, value in values.items()
         }
 
-    def _cluster_of(self, keys: Mapping[str, Version]) -> dcs.Cluster:
+    def _build_cluster(self, keys: Mapping[str, Version]) -> dcs.Cluster:
         def value(name: str) -> Any:
             return keys[name].value if name in keys else None
 
-        def parsed(name: str, kind: Any) -> Any:
-            return kind.from_node(keys[name], value(name)) if name in keys else None
+        def parsed(name: str, node_type: Any) -> Any:
+            return node_type.from_node(keys[name], value(name)) if name in keys else None
 
         members = {
             name: dcs.Member.from_node(keys[key], name, None, value(key))  # type: ignore[arg-type]
@@ -145,7 +145,7 @@ class Multipaxos(dcs.AbstractDCS):
         with suppress(TypeError, ValueError):
             failsafe = json.loads(value(self._FAILSAFE))
         return dcs.Cluster(
-            self._initialize_in(value),
+            self._effective_initialize_value(value),
             parsed(self._CONFIG, dcs.ClusterConfig),
             leader,
             dcs.Status.from_node(value(self._STATUS) or value(self._LEADER_OPTIME)),
@@ -160,34 +160,35 @@ class Multipaxos(dcs.AbstractDCS):
 
     @override
     def attempt_to_acquire_leader(self) -> bool:
-        return self._lead({self.leader_path: None})
+        return self._write_leader_key({self.leader_path: None})
 
     @override
     def _update_leader(self, leader: dcs.Leader) -> bool:
         # If the key has expired and nobody took it, this server is still the only primary.
-        return self._lead({self.leader_path: self._name}, {self.leader_path: None})
+        return self._write_leader_key({self.leader_path: self._name}, {self.leader_path: None})
 
     @override
     def take_leader(self) -> bool:
         with suppress(DCSError):
-            return self._lead({})
+            return self._write_leader_key({})
         return False
 
     @override
     def _delete_leader(self, leader: dcs.Leader) -> bool:
-        self._connection.leads_until = -inf
+        self._connection.leader_key_expires_at = -inf
         return bool(self._write({self.leader_path: self._name}, ("DEL", self.leader_path)))
 
-    def _lead(self, *alternatives: Mapping[str, str | None]) -> bool:
+    def _write_leader_key(self, *alternatives: Mapping[str, str | None]) -> bool:
         """Write the leader key if one of these conditions holds; tell whether one did."""
-        ttl, began = self._ttl, self._connection.seconds()
+        ttl, started_at = self._ttl, self._connection.clock()
         write = ("SET", self.leader_path, self._name, "EX", ttl)
-        with self._call("write the leader key") as (store, left):
-            leads = any(
-                store.transaction(one, write, timeout_seconds=left()) for one in alternatives
+        with self._call("write the leader key") as (store, time_left):
+            is_leader = any(
+                store.transaction(condition, write, timeout_seconds=time_left())
+                for condition in alternatives
             )
-        self._connection.leads_until = began + ttl if leads else -inf
-        return leads
+        self._connection.leader_key_expires_at = started_at + ttl if is_leader else -inf
+        return is_leader
 
     # -- the other keys ----------------------------------------------------------------------------
 
@@ -198,44 +199,49 @@ class Multipaxos(dcs.AbstractDCS):
 
     @override
     def initialize(self, create_new: bool = True, sysid: str = "") -> bool:
-        key, claimant = self.initialize_path, self.client_path(CLAIMANT)
+        key, claimant = self.initialize_path, self.client_path(BOOTSTRAP_CLAIMANT_KEY)
         conditions: list[dict[str, str | None]] = [{key: None} if create_new else {}]
         if create_new and not self._is_bootstrapping:
             conditions.append({key: "", claimant: self._name})
-        signature = ("DEL", claimant) if sysid else ("SET", claimant, self._name)
-        is_done = any(self._write(one, ("SET", key, sysid), signature) for one in conditions)
+        claimant_command = ("DEL", claimant) if sysid else ("SET", claimant, self._name)
+        is_done = any(
+            self._write(condition, ("SET", key, sysid), claimant_command)
+            for condition in conditions
+        )
         self._is_bootstrapping |= is_done and not sysid
         return is_done
 
-    def _initialize_in(self, value: Callable[[str], Any]) -> Any:
+    def _effective_initialize_value(self, value: Callable[[str], Any]) -> Any:
         """
         Return the key ``initialize``, which is empty while a Patroni claims the first bootstrap.
 
         A claim never expires, and its claimant may not know of it, after an unknown outcome or a
         restart. All would then wait for ever. So that Patroni is shown no claim, and claims again.
         """
-        found, claimant = value(self._INITIALIZE), value(CLAIMANT)
-        if found != "" or claimant is None:
-            return found
+        initialize_value, claimant = value(self._INITIALIZE), value(BOOTSTRAP_CLAIMANT_KEY)
+        if initialize_value != "" or claimant is None:
+            return initialize_value
         if claimant == self._name:
-            return found if self._is_bootstrapping else None
+            return initialize_value if self._is_bootstrapping else None
         if value(self._MEMBERS + claimant) is None:
             _log.warning(
                 "%s has claimed the first bootstrap, and is not running. Start it; if it is gone "
                 "for good, run 'patronictl remove' for this cluster",
                 claimant,
             )
-        return found
+        return initialize_value
 
     @override
     def cancel_initialization(self) -> bool:
         self._is_bootstrapping = False
-        return bool(self._write({}, ("DEL", self.initialize_path, self.client_path(CLAIMANT))))
+        return bool(
+            self._write({}, ("DEL", self.initialize_path, self.client_path(BOOTSTRAP_CLAIMANT_KEY)))
+        )
 
     @override
     def delete_cluster(self) -> bool:
-        with suppress(DCSError), self._call("delete the cluster") as (store, left):
-            store.delete_prefix(self.client_path(""), timeout_seconds=left())
+        with suppress(DCSError), self._call("delete the cluster") as (store, time_left):
+            store.delete_prefix(self.client_path(""), timeout_seconds=time_left())
             return True
         return False
 
@@ -250,12 +256,16 @@ class Multipaxos(dcs.AbstractDCS):
     @override
     def set_sync_state_value(self, value: str, version: Version | None = None) -> Version | bool:
         key = self.sync_path
-        results = self._write(_watching(key, version), ("SET", key, value), stamping(key))
+        results = self._write(
+            _version_condition(key, version), ("SET", key, value), version_stamp_command(key)
+        )
         return Version(value, results[-1]) if results else False
 
     @override
     def delete_sync_state(self, version: Version | None = None) -> bool:
-        return bool(self._write(_watching(self.sync_path, version), ("DEL", self.sync_path)))
+        return bool(
+            self._write(_version_condition(self.sync_path, version), ("DEL", self.sync_path))
+        )
 
     @override
     def set_history_value(self, value: str) -> bool:
@@ -274,21 +284,21 @@ class Multipaxos(dcs.AbstractDCS):
         return self._set(self.leader_optime_path, last_lsn)
 
     def _set(self, key: str, value: str, version: Version | None = None) -> bool:
-        return bool(self._write(_watching(key, version), ("SET", key, value)))
+        return bool(self._write(_version_condition(key, version), ("SET", key, value)))
 
     def _write(self, watched: Mapping[str, Any], *commands: tuple[Any, ...]) -> list[Any] | None:
         """Return the results of *commands*; None unless they were certainly applied."""
         purpose = f"write {commands[0][1]}"
-        with suppress(DCSError), self._call(purpose, is_vital=False) as (store, left):
-            return store.transaction(watched, *commands, timeout_seconds=left())
+        with suppress(DCSError), self._call(purpose, is_critical=False) as (store, time_left):
+            return store.transaction(watched, *commands, timeout_seconds=time_left())
         return None
 
     @contextmanager
     def _call(
-        self, purpose: str, *, is_vital: bool = True
+        self, purpose: str, *, is_critical: bool = True
     ) -> Iterator[tuple[Value, Callable[[], Timeout]]]:
         try:
-            with self._connection.call(is_vital=is_vital) as call:
+            with self._connection.call(is_critical=is_critical) as call:
                 yield call
         except ClientError as error:
             reason = f"multipaxos could not {purpose}: {error}"
@@ -304,10 +314,10 @@ class Multipaxos(dcs.AbstractDCS):
         finally:
             self.event.clear()
 
-    def _follow(self, connect: Callable[..., Value]) -> None:
+    def _watch_changes(self, connect: Callable[..., Value]) -> None:
         # A change that is missed here is seen within loop_wait, and other calls log the errors.
         has_waited = False
-        while not self._ended.is_set():
+        while not self._stop_event.is_set():
             with (
                 suppress(ClientError),
                 connect() as store,
@@ -315,24 +325,24 @@ class Multipaxos(dcs.AbstractDCS):
             ):
                 if has_waited:
                     self.event.set()  # Anything may have changed meanwhile.
-                while not self._ended.is_set():
-                    if (change := watch.next(IDLE_SECONDS)) and self._is_urgent(change):
+                while not self._stop_event.is_set():
+                    if (change := watch.next(IDLE_SECONDS)) and self._should_wake_loop(change):
                         self.event.set()
-            has_waited = not self._ended.wait(RECONNECT_SECONDS)
+            has_waited = not self._stop_event.wait(RECONNECT_SECONDS)
 
-    def _is_urgent(self, change: Change) -> bool:
+    def _should_wake_loop(self, change: Change) -> bool:
         if change.key == self.leader_path:
             return bool(change.value != self._name)
         if change.key in (self.status_path, self.sync_path):
-            return self._connection.leads_until < self._connection.seconds()
+            return self._connection.leader_key_expires_at < self._connection.clock()
         return change.missed or change.key == self.config_path
 
 
-def _watching(key: str, version: Version | None) -> dict[str, Version]:
+def _version_condition(key: str, version: Version | None) -> dict[str, Version]:
     return {} if version is None else {key: version}
 
 
-def _start_server(section: Section) -> Any:
+def _start_server(section: DcsSettings) -> Any:
     """Start the server that *section* embeds, if any; it stops when Patroni exits."""
     if section.directory is None:
         return None

@@ -9,21 +9,26 @@ from collections.abc import Callable
 from functools import partial
 from typing import TypeAlias
 
-from multipaxos.front_end.guessing import DELAY_SECONDS, Guessing, RefusalLog, host_of
 from multipaxos.front_end.log import Log
-from multipaxos.front_end.logins import STRANGER, Attempt, Login
+from multipaxos.front_end.login_throttle import (
+    DELAY_SECONDS,
+    FailedLoginLog,
+    LoginThrottle,
+    host_of,
+)
+from multipaxos.front_end.logins import UNAUTHENTICATED, Login, LoginAttempt
 from multipaxos.loop.reactor import Scheduler
-from multipaxos.proxy.account import Account
+from multipaxos.proxy.login_context import LoginContext
 from multipaxos.proxy.server_connection import Credentials
 
-TRIED_TOGETHER = 32
+CONCURRENT_CHECKS_MAX = 32
 """The most passwords that are being checked at a time. Each needs a connection to every server."""
 
-_Who: TypeAlias = tuple[str, str]
+_HostAndUser: TypeAlias = tuple[str, str]
 """A host and a user."""
 
 
-class Passwords:
+class PasswordChecker:
     """
     Checks passwords, one at a time for each pair of host and user.
 
@@ -34,86 +39,126 @@ class Passwords:
         self,
         clock: Scheduler,
         log: Log,
-        accounts: dict[Credentials, Account],
-        account_for: Callable[[Credentials], Account | None],
+        login_contexts: dict[Credentials, LoginContext],
+        login_context_for: Callable[[Credentials], LoginContext | None],
     ) -> None:
         """
         Check passwords by logging in to the servers with them.
 
-        *accounts* maps each pair of user name and password to an account. An account connects to
-        the servers and logs in with that pair. The function *account_for* finds or creates the
+        *login_contexts* maps each pair of user name and password to an account. An account connects to
+        the servers and logs in with that pair. The function *login_context_for* finds or creates the
         account for a pair; it returns None if there are too many accounts.
         """
-        self._clock, self._accounts, self.account_for = clock, accounts, account_for
-        self._guessing = Guessing(clock.seconds)
-        self._refusals = RefusalLog(clock, log.alert)
-        self._waiting: dict[_Who, dict[Attempt, None]] = {}
+        self._clock, self._login_contexts, self.login_context_for = (
+            clock,
+            login_contexts,
+            login_context_for,
+        )
+        self._throttle = LoginThrottle(clock.seconds)
+        self._failure_log = FailedLoginLog(clock, log.warning_event)
+        self._waiting: dict[_HostAndUser, dict[LoginAttempt, None]] = {}
         """The attempts that wait for their answers, by host and user."""
-        self._tried: set[_Who] = set()
+        self._in_progress: set[_HostAndUser] = set()
         """The hosts and users for which a password is being checked."""
 
-    def check(self, attempt: Attempt) -> None:
+    def check(self, attempt: LoginAttempt) -> None:
         """
-        Have the password of *attempt* checked, and call its ``on_verdict`` with the result.
+        Have the password of *attempt* checked, and call its ``on_checked`` with the result.
 
         The result is the login if the password is right, STRANGER if it is wrong, and None if it
         cannot be checked.
         """
-        who, account = _who_made(attempt), self._accounts.get((attempt.user, attempt.password))
-        if account is not None and account.is_admitted and self._guessing.knows(*who):
-            attempt.on_verdict(account.login)
+        host_and_user, login_context = (
+            _host_and_user(attempt),
+            self._login_contexts.get((attempt.user, attempt.password)),
+        )
+        if (
+            login_context is not None
+            and login_context.is_authenticated
+            and self._throttle.has_logged_in(*host_and_user)
+        ):
+            attempt.on_checked(login_context.login)
         else:
-            self._waiting.setdefault(who, {})[attempt] = None
-            self._try_next()
+            self._waiting.setdefault(host_and_user, {})[attempt] = None
+            self._start_waiting_checks()
 
-    def withdraw(self, attempt: Attempt) -> None:
+    def withdraw(self, attempt: LoginAttempt) -> None:
         """Remove *attempt* from the waiting attempts, so that it gets no answer."""
-        attempts = self._waiting.get(who := _who_made(attempt), {})
+        attempts = self._waiting.get(host_and_user := _host_and_user(attempt), {})
         attempts.pop(attempt, None)
         if not attempts:
-            self._waiting.pop(who, None)
+            self._waiting.pop(host_and_user, None)
 
-    def _try_next(self) -> None:
+    def _start_waiting_checks(self) -> None:
         """Start waiting checks, oldest first, but prefer hosts for which no check is running."""
-        while len(self._tried) < TRIED_TOGETHER and (
-            ready := [who for who in self._waiting if who not in self._tried]
+        while len(self._in_progress) < CONCURRENT_CHECKS_MAX and (
+            ready := [
+                host_and_user
+                for host_and_user in self._waiting
+                if host_and_user not in self._in_progress
+            ]
         ):
-            busy = {host for host, _ in self._tried}
-            who = next((who for who in ready if who[0] not in busy), ready[0])
-            self._waiting[who] = attempts = self._waiting.pop(who)
-            self._try(who, next(iter(attempts)).password)
+            busy_hosts = {host for host, _ in self._in_progress}
+            host_and_user = next(
+                (host_and_user for host_and_user in ready if host_and_user[0] not in busy_hosts),
+                ready[0],
+            )
+            self._waiting[host_and_user] = attempts = self._waiting.pop(host_and_user)
+            self._start_check(host_and_user, next(iter(attempts)).password)
 
-    def _try(self, who: _Who, password: bytes) -> None:
-        account, began = self.account_for((who[1], password)), self._clock.seconds()
+    def _start_check(self, host_and_user: _HostAndUser, password: bytes) -> None:
+        login_context, started_at = (
+            self.login_context_for((host_and_user[1], password)),
+            self._clock.seconds(),
+        )
 
-        def judged() -> None:
+        def on_checked() -> None:
             login = None
-            if account is not None:
-                account.asking.pop(judged, None)
-                login = account.login
-            waits = self._guessing.must_wait(*who, is_right=login not in (None, STRANGER))
-            left = began + DELAY_SECONDS - self._clock.seconds() if waits else 0
-            self._clock.callLater(max(0, left), partial(self._tell, who, password, login))
+            if login_context is not None:
+                login_context.login_callbacks.pop(on_checked, None)
+                login = login_context.login
+            should_delay = self._throttle.should_delay(
+                *host_and_user, is_correct=login not in (None, UNAUTHENTICATED)
+            )
+            delay_seconds = (
+                started_at + DELAY_SECONDS - self._clock.seconds() if should_delay else 0
+            )
+            self._clock.callLater(
+                max(0, delay_seconds),
+                partial(self._answer_attempts, host_and_user, password, login),
+            )
 
-        self._tried.add(who)
-        if account is not None and account.login is None:
-            account.asking[judged] = None
+        self._in_progress.add(host_and_user)
+        if login_context is not None and login_context.login is None:
+            login_context.login_callbacks[on_checked] = None
         else:
-            judged()
+            on_checked()
 
-    def _tell(self, who: _Who, password: bytes, login: Login | None) -> None:
-        """Answer each waiting attempt that offered *password* for the host and user in *who*."""
-        self._tried.remove(who)
-        for attempt in [one for one in self._waiting.get(who, ()) if one.password == password]:
-            if login is STRANGER:
-                known = {key[0] for key, one in self._accounts.items() if key and one.is_admitted}
-                self._refusals.note(who[1] if who[1] in known else None, attempt.address)
+    def _answer_attempts(
+        self, host_and_user: _HostAndUser, password: bytes, login: Login | None
+    ) -> None:
+        """Answer each waiting attempt that offered *password* for the host and user in *host_and_user*."""
+        self._in_progress.remove(host_and_user)
+        for attempt in [
+            candidate
+            for candidate in self._waiting.get(host_and_user, ())
+            if candidate.password == password
+        ]:
+            if login is UNAUTHENTICATED:
+                known_users = {
+                    key[0]
+                    for key, candidate in self._login_contexts.items()
+                    if key and candidate.is_authenticated
+                }
+                self._failure_log.record_failure(
+                    host_and_user[1] if host_and_user[1] in known_users else None, attempt.address
+                )
             elif login is not None:
-                self._guessing.logged_in(*who)
+                self._throttle.record_login(*host_and_user)
             self.withdraw(attempt)
-            attempt.on_verdict(login)
-        self._try_next()
+            attempt.on_checked(login)
+        self._start_waiting_checks()
 
 
-def _who_made(attempt: Attempt) -> _Who:
+def _host_and_user(attempt: LoginAttempt) -> _HostAndUser:
     return host_of(attempt.address), attempt.user

@@ -21,29 +21,33 @@ from multipaxos.configuration.address import Address
 from multipaxos.front_end.port.context import CONNECTIONS_MAX
 from multipaxos.front_end.port.file_limit import allowed_connections
 from multipaxos.front_end.port.io_worker import IoWorker
-from multipaxos.front_end.requests.ids import client_id
+from multipaxos.front_end.requests.ids import new_client_id
 from multipaxos.loop.garbage_collection import THRESHOLDS
 from multipaxos.loop.keepalive import Keepalive
 from multipaxos.loop.lean_reactor import import_reactor
-from multipaxos.loop.long_work import SWITCH_SECONDS
 from multipaxos.loop.timers import use_boot_time
-from multipaxos.proxy.access import REREAD_SECONDS, Access, AccessWatch
-from multipaxos.proxy.account import Guard
+from multipaxos.loop.worker_thread import GIL_SWITCH_SECONDS
+from multipaxos.proxy.connection_settings import (
+    REREAD_SECONDS,
+    ConnectionSettings,
+    SettingsReloader,
+)
+from multipaxos.proxy.login_context import ClientRestrictions
 from multipaxos.proxy.proxy import Proxy
-from multipaxos.proxy.server_connection import Receiver, Surroundings, Wire
-from multipaxos.proxy.wires import TcpWire, TlsWire
+from multipaxos.proxy.server_connection import ProxyEnvironment, Receiver, ServerSocket
+from multipaxos.proxy.sockets import TcpSocket, TlsSocket
 from multipaxos.runtime.node.operator_log import LOGGER, release
-from multipaxos.runtime.operations.failures import stop_at_failures
-from multipaxos.runtime.operations.printed_log import print_log
+from multipaxos.runtime.operations.console_log import start_console_log
 from multipaxos.runtime.operations.service_manager import ServiceManager
-from multipaxos.runtime.operations.standard_input import heed_input
-from multipaxos.runtime.peers.listening import BACKLOG, listen_tcp, why_not_listening
+from multipaxos.runtime.operations.standard_input import watch_stdin
+from multipaxos.runtime.operations.unhandled_errors import stop_on_unhandled_errors
+from multipaxos.runtime.peers.listening import BACKLOG, describe_listen_error, listen_tcp
 from multipaxos.runtime.peers.resolver import Resolver
 from multipaxos.runtime.ports import NotStartedError
-from multipaxos.system.platforms import HANG_UP, IS_WINDOWS
+from multipaxos.system.platforms import HANGUP_SIGNALS, IS_WINDOWS
 from multipaxos.trace import printable
 
-FINISHING_SECONDS_MAX = 10.0
+SHUTDOWN_SECONDS_MAX = 10.0
 """
 How long a stopping proxy waits for the requests that are under way. This is long enough for the
 servers to elect a new leader.
@@ -55,8 +59,8 @@ POLL_SECONDS = 0.02
 class ProxyOptions:
     """What ``multipaxos proxy`` was given."""
 
-    access: Access
-    reread: Callable[[], Access]
+    settings: ConnectionSettings
+    reread: Callable[[], ConnectionSettings]
     """
     Reads the addresses, the password and the certificates from their files again, or raises
     ConfigError.
@@ -66,16 +70,16 @@ class ProxyOptions:
     timeout_seconds: float
     log_format: str
     ends_with_input: bool
-    guard: Guard | None = None
+    restrictions: ClientRestrictions | None = None
     listener: socket.socket | None = None
     """A socket that already listens at the address."""
 
 
 class _Log:
-    def note(self, event: str, text: str, **fields: object) -> None:
+    def info_event(self, event: str, text: str, **fields: object) -> None:
         self._log(logging.INFO, event, text, fields)
 
-    def alert(self, event: str, text: str, **fields: object) -> None:
+    def warning_event(self, event: str, text: str, **fields: object) -> None:
         self._log(logging.WARNING, event, text, fields)
 
     def _log(self, level: int, event: str, text: str, fields: object) -> None:
@@ -90,7 +94,7 @@ class ProxyProcess:
     def __init__(self, options: ProxyOptions) -> None:
         """Open the sockets, or raise NotStartedError or ConfigError."""
         self.exit_code = 0
-        self._ends_at = 0.0
+        self._shutdown_deadline = 0.0
         """
         While the proxy is stopping: the time at which it exits even if requests are still under
         way.
@@ -98,38 +102,42 @@ class ProxyProcess:
         self._options, self._log = options, _Log()
         self._reactor = reactor = import_reactor()
         use_boot_time(reactor)
-        self._manager = ServiceManager(os.environ, os.getpid(), LOGGER.warning)
-        self._keepalive = Keepalive(reactor, self._log.alert)
+        self._service_manager = ServiceManager(os.environ, os.getpid(), LOGGER.warning)
+        self._keepalive = Keepalive(reactor, self._log.warning_event)
         self._resolver = Resolver(on_change=lambda: None)
         self._resolver.start(reactor, socket.AF_UNSPEC)
-        self._watch = AccessWatch(options.access, options.reread, self._log)
-        around = Surroundings(
-            name=client_id("proxy"),
-            servers=options.access.servers,
+        self._reloader = SettingsReloader(options.settings, options.reread, self._log)
+        environment = ProxyEnvironment(
+            name=new_client_id("proxy"),
+            servers=options.settings.servers,
             clock=reactor,
             dial=self._dial,
             log=self._log,
             timeout_seconds=options.timeout_seconds,
         )
         self._proxy = Proxy(
-            around,
-            own=options.access.own,
-            guard=options.guard,
+            environment,
+            own_credentials=options.settings.own_credentials,
+            restrictions=options.restrictions,
             connections_max=allowed_connections(CONNECTIONS_MAX),
-            make_worker=lambda at: IoWorker(at.port) if hasattr(select, "epoll") else None,
+            make_worker=lambda login_context: (
+                IoWorker(login_context.port) if hasattr(select, "epoll") else None
+            ),
         )
         if options.metrics is not None:
-            from multipaxos.proxy.readings import ProxyReadings  # noqa: PLC0415 - slow import
+            from multipaxos.proxy.metrics_and_health import ProxyMetricsAndHealth  # noqa: PLC0415 - slow import
             from multipaxos.runtime.monitoring.http_port import HttpPort  # noqa: PLC0415
 
-            readings: Any = ProxyReadings(self._proxy, self._watch)
-            self._listen(options.metrics, HttpPort(readings, reactor=reactor))
+            metrics: Any = ProxyMetricsAndHealth(self._proxy, self._reloader)
+            self._listen(options.metrics, HttpPort(metrics, reactor=reactor))
         if options.listener is None:
-            self._listening = self._listen(options.listen, self._proxy)
+            self._listening_port = self._listen(options.listen, self._proxy)
         else:
-            with options.listener as given:  # Twisted makes a copy.
-                given.setblocking(False)  # noqa: FBT003
-                self._listening = reactor.adoptStreamPort(given.fileno(), given.family, self._proxy)
+            with options.listener as listener:  # Twisted makes a copy.
+                listener.setblocking(False)  # noqa: FBT003
+                self._listening_port = reactor.adoptStreamPort(
+                    listener.fileno(), listener.family, self._proxy
+                )
 
     def run(self) -> None:
         """
@@ -140,49 +148,55 @@ class ProxyProcess:
         self._begin_log()
         self._proxy.internal_errors.start()
         # Under nohup, SIGHUP stays ignored.
-        hang_up = [number for number in HANG_UP if signal.getsignal(number) != signal.SIG_IGN]
+        hang_up = [
+            number for number in HANGUP_SIGNALS if signal.getsignal(number) != signal.SIG_IGN
+        ]
         for number in (signal.SIGINT, signal.SIGTERM, *hang_up):
-            signal.signal(number, lambda *_: self._reactor.callFromThread(self._finish))
+            signal.signal(number, lambda *_: self._reactor.callFromThread(self._begin_shutdown))
         if self._options.ends_with_input:
-            heed_input(self._reactor, lambda _: None, LOGGER.warning, self._finish)
-        self._manager.follow_proxy(self._proxy.why_not_ready, self._reactor)
+            watch_stdin(self._reactor, lambda _: None, LOGGER.warning, self._begin_shutdown)
+        self._service_manager.monitor_proxy(self._proxy.why_not_ready, self._reactor)
         self._reactor.callLater(REREAD_SECONDS, self._reread)
-        sys.setswitchinterval(SWITCH_SECONDS)
+        sys.setswitchinterval(GIL_SWITCH_SECONDS)
         gc.freeze()
         gc.set_threshold(THRESHOLDS[0])
         self._reactor.run(installSignalHandlers=False)
-        self._log.note("stop", "has stopped")
+        self._log.info_event("stop", "has stopped")
 
-    def _dial(self, server: Endpoint, receiver: Receiver) -> Wire:
+    def _dial(self, server: Endpoint, receiver: Receiver) -> ServerSocket:
         address = Address(host=server[0], port=server[1])
-        if address not in self._resolver.known:
-            self._resolver.track([*self._resolver.known, address])
-        if self._watch.tls is None:
-            return TcpWire(self._reactor, self._resolver, address, receiver)
-        return TlsWire(self._watch.tls, self._reactor, self._resolver, address, receiver)
+        if address not in self._resolver.resolved:
+            self._resolver.track([*self._resolver.resolved, address])
+        if self._reloader.tls is None:
+            return TcpSocket(self._reactor, self._resolver, address, receiver)
+        return TlsSocket(self._reloader.tls, self._reactor, self._resolver, address, receiver)
 
     def _reread(self) -> None:
         self._reactor.callLater(REREAD_SECONDS, self._reread)
-        self._watch.reload(self._proxy)
+        self._reloader.reload(self._proxy)
 
     def _begin_log(self) -> None:
-        print_log("proxy", self._options.log_format)
-        stop_at_failures(self._stop_for)
+        start_console_log("proxy", self._options.log_format)
+        stop_on_unhandled_errors(self._stop_on_error)
         address, allowed = str(self._options.listen), self._proxy.shared.connections_max
         text = f"listens at {address}, with release {release()}"
-        self._log.note("start", text, address=address, release=release())
-        if not ip_address(getattr(self._listening.getHost(), "host", "::1")).is_loopback:
-            self._log.alert("exposed", "takes passwords and data from other hosts without TLS")
+        self._log.info_event("start", text, address=address, release=release())
+        if not ip_address(getattr(self._listening_port.getHost(), "host", "::1")).is_loopback:
+            self._log.warning_event(
+                "exposed", "takes passwords and data from other hosts without TLS"
+            )
         if allowed < CONNECTIONS_MAX and not IS_WINDOWS:
-            self._log.alert("files", f"takes only {allowed} clients: raise the limit of open files")
+            self._log.warning_event(
+                "files", f"takes only {allowed} clients: raise the limit of open files"
+            )
 
-    def _stop_for(self, error: BaseException | None) -> None:
+    def _stop_on_error(self, error: BaseException | None) -> None:
         """Stop after an unexpected *error*, because replies could now go to the wrong client."""
         is_first, self.exit_code = not self.exit_code, 1
         if is_first:
             self._reactor.callLater(0, self._reactor.stop)
-        shown = "" if error is None else "".join(traceback.format_exception(error))
-        LOGGER.error("This is a bug, please report it:\n%s", shown)
+        stack_trace = "" if error is None else "".join(traceback.format_exception(error))
+        LOGGER.error("This is a bug, please report it:\n%s", stack_trace)
 
     def _listen(self, address: Address | Path, factory: Any) -> Any:
         if isinstance(address, Address):
@@ -194,28 +208,28 @@ class ProxyProcess:
             return self._reactor.listenUNIX(str(address), factory, BACKLOG, mode=0o660)
         except (OSError, CannotListenError) as error:
             raise NotStartedError(
-                f"cannot listen at {address}: {why_not_listening(error)}"
+                f"cannot listen at {address}: {describe_listen_error(error)}"
             ) from error
 
-    def _finish(self) -> None:
+    def _begin_shutdown(self) -> None:
         if self._proxy.is_stopping:
-            self._ends_at = 0.0
+            self._shutdown_deadline = 0.0
             return
-        self._ends_at = self._reactor.seconds() + FINISHING_SECONDS_MAX
-        self._manager.stop()
-        self._listening.stopListening()
-        self._proxy.finish()
-        self._await_end(was_finished=False)
+        self._shutdown_deadline = self._reactor.seconds() + SHUTDOWN_SECONDS_MAX
+        self._service_manager.stop()
+        self._listening_port.stopListening()
+        self._proxy.close_gracefully()
+        self._stop_when_idle(was_finished=False)
 
-    def _await_end(self, *, was_finished: bool) -> None:
+    def _stop_when_idle(self, *, was_finished: bool) -> None:
         # Wait until the proxy is idle at two checks in a row, because an answer may lead to another
         # request.
         is_finished = self._proxy.is_finished
-        if (was_finished and is_finished) or self._reactor.seconds() >= self._ends_at:
+        if (was_finished and is_finished) or self._reactor.seconds() >= self._shutdown_deadline:
             self._proxy.close()
             self._reactor.stop()
         else:
-            self._reactor.callLater(POLL_SECONDS, self._await_end, was_finished=is_finished)
+            self._reactor.callLater(POLL_SECONDS, self._stop_when_idle, was_finished=is_finished)
 
 
 def _remove_if_stale(path: Path) -> None:

@@ -15,35 +15,35 @@ from msgspec import Raw, msgpack
 from msgspec.structs import replace
 
 from multipaxos.chain.links import Chosen, Code, Outcome, Refused, RequestID, Unknown
-from multipaxos.chain.proxy_sessions import NO_ROOM, size_of
+from multipaxos.chain.proxy_sessions import NO_SPACE_FOR_RESULT, charged_size
 from multipaxos.front_end.commands import resp
-from multipaxos.front_end.commands.notes import NOTHING
-from multipaxos.front_end.commands.relayed import Submit
+from multipaxos.front_end.commands.broadcasts import NOOP_REQUEST
+from multipaxos.front_end.commands.proxy_protocol import Submit
 from multipaxos.front_end.requests.ids import RequestIDPool
 from multipaxos.front_end.requests.interface import OnOutcome
+from multipaxos.machines.chunking import chunks_of, count_characters
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution.pipelined import Pipelined
-from multipaxos.machines.pieces import characters_in, pieces_of
-from multipaxos.machines.pipelines import READS, LongRequest
+from multipaxos.machines.execution.pipelined import PipelinedMachine
+from multipaxos.machines.pipelines import READ_PIPELINE, LargeRequest
 from multipaxos.machines.state_machine import Command, Failure
-from multipaxos.proxy.long_reads import LongReads, length_in
-from multipaxos.proxy.server_connection import Surroundings
+from multipaxos.proxy.deferred_reads import DeferredReads, deferred_reply_length
+from multipaxos.proxy.server_connection import ProxyEnvironment
 from multipaxos.proxy.upstream import TICK_SECONDS, ServerCall, Upstream
 
-RELEASE_SECONDS = 0.1
+FREE_RESULT_DELAY_SECONDS = 0.1
 """
 The delay before the proxy frees a long result at the servers.
 
 The servers keep a result until its client id is used again. If no other request has used the id
 within this delay, the proxy sends an empty request under it.
 """
-GATHER_SECONDS = 0.001
+BATCH_DELAY_SECONDS = 0.001
 """
 The longest time that new commands are held back while a pipeline of reads is under way. Holding
 them back lets more of them be submitted together.
 """
 
-_MACHINE = Pipelined(Dictionary())
+_MACHINE = PipelinedMachine(Dictionary())
 _ERRORS = ("ERR ", "NOPERM ", "REFUSED ")
 
 
@@ -69,116 +69,122 @@ class Submission:
     """Whether its client has left, so that the command must not be sent to any further server."""
 
 
-class Sessions:
+class SessionPool:
     """Sends requests under ids from a pool. Each client id has one request under way at most."""
 
-    def __init__(self, name: str, upstream: Upstream, around: Surroundings) -> None:
+    def __init__(self, name: str, upstream: Upstream, environment: ProxyEnvironment) -> None:
         """Let all client ids begin with *name*."""
         numbers = count(1)
-        self._upstream, self._around = upstream, around
+        self._upstream, self._environment = upstream, environment
         self._ids = RequestIDPool(lambda: f"{name}.{next(numbers)}")
-        self._holding: list[RequestID] = []
+        self._ids_with_large_results: list[RequestID] = []
         """
         The last request id of each idle session whose last result is large and is still stored at
         the servers. New writes reuse these sessions first, because that frees the stored results.
         """
-        self._is_planned = False
+        self._is_release_scheduled = False
         """Whether a timer is set to free the long results that the servers still keep."""
-        self.pausing = 0
+        self.backing_off_count = 0
         """How many requests are waiting a moment before they are sent again under a new id."""
-        self._long_reads = LongReads(self._submit_own, upstream)
+        self._deferred_reads = DeferredReads(self._submit_internal, upstream)
 
     @property
     def is_idle(self) -> bool:
         """Whether all requests have ended, and no large result is left to free at the servers."""
-        return not (self._upstream.requests or self._is_planned or self.pausing)
+        return not (
+            self._upstream.pending_request_count
+            or self._is_release_scheduled
+            or self.backing_off_count
+        )
 
     def submit(self, submission: Submission) -> None:
         """Queue the command of *submission* under a new id. The next flush will send it."""
         command, sent = submission.command, list[Submit]()
 
         # It must not refer to the call: that reference cycle would keep the command in memory.
-        def make(number: int) -> Submit:
+        def build_message(number: int) -> Submit:
             if not sent:
-                sent.append(self._named(number, command))
+                sent.append(self._new_submit_message(number, command))
                 sent[0].is_divisible = submission.is_divisible
             if submission.is_withdrawn and is_write:
                 # The write is no longer wanted, so send an empty request under its id. That request
                 # changes nothing, and its answer shows whether an earlier attempt was applied.
-                return replace(sent[0], command=NOTHING, rest=())
+                return replace(sent[0], command=NOOP_REQUEST, rest=())
             return sent[0]
 
-        def ended(outcome: Outcome) -> None:
+        def on_outcome(outcome: Outcome) -> None:
             submission.call = None
-            for one in sent:
-                self._release(RequestID(one.client, one.sequence), call, outcome)
+            for message in sent:
+                self._release(RequestID(message.client, message.sequence), call, outcome)
             if type(outcome) is Chosen and type(outcome.result) is not Failure:
                 submission.on_outcome(outcome)
             else:
-                self._failed(submission, call, outcome)
+                self._retry_or_report(submission, call, outcome)
 
-        is_write, size = not _MACHINE.is_read(command), characters_in(command)
-        call = ServerCall(make, ended, is_write, size, on_overdue=submission.on_overdue)
+        is_write, size = not _MACHINE.is_read(command), count_characters(command)
+        call = ServerCall(
+            build_message, on_outcome, is_write, size, on_overdue=submission.on_overdue
+        )
         submission.call = self._upstream.add(call)
 
-    def _submit_own(self, command: Command, on_outcome: OnOutcome) -> None:
-        self.submit(Submission(command, on_outcome, self._around.clock.seconds()))
+    def _submit_internal(self, command: Command, on_outcome: OnOutcome) -> None:
+        self.submit(Submission(command, on_outcome, self._environment.clock.seconds()))
 
-    def _failed(self, submission: Submission, call: ServerCall, outcome: Outcome) -> None:
+    def _retry_or_report(self, submission: Submission, call: ServerCall, outcome: Outcome) -> None:
         """Retry a *submission* that did not succeed, or report the outcome to its callback."""
-        clock = self._around.clock
-        has_time = clock.seconds() - submission.began_at < self._around.timeout_seconds
+        clock = self._environment.clock
+        has_time = clock.seconds() - submission.began_at < self._environment.timeout_seconds
         if _needs_new_id(call, outcome) and has_time and not submission.is_withdrawn:
-            self.pausing += 1
+            self.backing_off_count += 1
             clock.callLater(TICK_SECONDS, partial(self._submit_again, submission))
-        elif length := length_in(outcome):
-            self._long_reads.add(submission.command, length, submission.on_outcome)
+        elif length := deferred_reply_length(outcome):
+            self._deferred_reads.add(submission.command, length, submission.on_outcome)
         elif isinstance(outcome, Refused) and outcome.reason.startswith(_ERRORS):
             submission.on_outcome(Chosen(link=0, result=Failure(outcome.reason)))
         else:
             submission.on_outcome(outcome)
 
     def _submit_again(self, submission: Submission) -> None:
-        self.pausing -= 1
+        self.backing_off_count -= 1
         if not submission.is_withdrawn:
             self.submit(submission)
             self._upstream.flush()
 
-    def _named(self, number: int, command: Command) -> Submit:
+    def _new_submit_message(self, number: int, command: Command) -> Submit:
         """Give *command* a new request id, and return the message that submits it."""
-        if self._holding and not _MACHINE.is_read(command):
-            self._ids.release(self._holding.pop())
+        if self._ids_with_large_results and not _MACHINE.is_read(command):
+            self._ids.release(self._ids_with_large_results.pop())
         # `since` is the number of the first entry of the replicated log that could hold this
         # request. The request has not been sent yet, so use the entry that is now being decided.
-        since = self._around.servers.progress.link
-        call = Submit(number, *self._ids.take(), since, command, is_divisible=False)
-        if type(command) is LongRequest:
-            call.command = command[:1]
-            call.rest = tuple(Raw(msgpack.encode(some)) for some in pieces_of(command[1:]))
-        return call
+        since = self._environment.servers.progress.link
+        message = Submit(number, *self._ids.take(), since, command, is_divisible=False)
+        if type(command) is LargeRequest:
+            message.command = command[:1]
+            message.rest = tuple(Raw(msgpack.encode(chunk)) for chunk in chunks_of(command[1:]))
+        return message
 
     def _release(self, request_id: RequestID, call: ServerCall, outcome: Outcome) -> None:
         result = outcome.result if call.is_write and isinstance(outcome, Chosen) else 0
-        if resp.is_short(result) and not size_of(result):
+        if resp.fits_one_chunk(result) and not charged_size(result):
             self._ids.release(request_id)
             return
-        self._holding.append(request_id)
-        if not self._is_planned:
-            self._is_planned = True
-            self._around.clock.callLater(RELEASE_SECONDS, self._release_results)
+        self._ids_with_large_results.append(request_id)
+        if not self._is_release_scheduled:
+            self._is_release_scheduled = True
+            self._environment.clock.callLater(FREE_RESULT_DELAY_SECONDS, self._release_results)
 
     def _release_results(self) -> None:
-        self._is_planned = False
-        for _ in self._holding:
-            self._submit_own(NOTHING, lambda _: None)
+        self._is_release_scheduled = False
+        for _ in self._ids_with_large_results:
+            self._submit_internal(NOOP_REQUEST, lambda _: None)
         self._upstream.flush()
 
 
 def _needs_new_id(call: ServerCall, outcome: Outcome) -> bool:
     """Tell whether *call* can never take effect under its id, but might under a new one."""
     if isinstance(outcome, Chosen):
-        return outcome.result == NO_ROOM
-    return outcome.code is Code.NOT_PROPOSED and not call.open
+        return outcome.result == NO_SPACE_FOR_RESULT
+    return outcome.code is Code.NOT_PROPOSED and not call.unresolved_attempts
 
 
 class ProxyRequests:
@@ -187,32 +193,32 @@ class ProxyRequests:
 
     It implements :class:`~multipaxos.front_end.requests.interface.Requests`. The request ids that
     callers pass to its methods are used only within the proxy. The servers see different ids, which
-    :class:`Sessions` assigns.
+    :class:`SessionPool` assigns.
     """
 
     def __init__(
         self,
         name: str,
         upstream: Upstream,
-        around: Surroundings,
-        on_open_write: Callable[[Command, str], None],
+        environment: ProxyEnvironment,
+        on_in_doubt_write: Callable[[Command, str], None],
     ) -> None:
         """
         Send requests through *upstream*, under client ids that begin with *name*.
 
-        *on_open_write* is called with each write that may take effect although its client will
+        *on_in_doubt_write* is called with each write that may take effect although its client will
         never learn the result, and with the reason for that.
         """
-        self._on_open_write = on_open_write
+        self._on_in_doubt_write = on_in_doubt_write
         self.on_ready: Callable[[], None] = lambda: None
-        self.on_held: Callable[[], None] = lambda: None
-        upstream.on_held = lambda: self.on_held()  # noqa: PLW0108 - the callback is set later
-        self.sessions = Sessions(name, upstream, around)
-        self._upstream, self._clock = upstream, around.clock
-        self._waiting: dict[RequestID, OnOutcome] = {}
+        self.on_blocked_by_script: Callable[[], None] = lambda: None
+        upstream.on_blocked_by_script = lambda: self.on_blocked_by_script()  # noqa: PLW0108 - the callback is set later
+        self.sessions = SessionPool(name, upstream, environment)
+        self._upstream, self._clock = upstream, environment.clock
+        self._callbacks: dict[RequestID, OnOutcome] = {}
         self._submissions: dict[RequestID, Submission] = {}
-        self._is_planned = self._is_gathering = False
-        self._reading: RequestID | None = None
+        self._is_flush_scheduled = self._is_batching = False
+        self._read_batch_id: RequestID | None = None
         """
         The id of a pipeline of reads that is under way, if any. Further commands wait for it, so
         that they can then be submitted together.
@@ -232,44 +238,44 @@ class ProxyRequests:
         on_overdue: OnOutcome | None = None,
     ) -> None:
         """Submit *command* to the cluster. It is applied at most once, even if it is resent."""
-        self._waiting[request_id] = on_outcome
-        tell, now = partial(self._tell, request_id), self._clock.seconds()
-        self._submissions[request_id] = one = Submission(
-            command, tell, now, on_overdue, is_divisible
+        self._callbacks[request_id] = on_outcome
+        deliver, now = partial(self._deliver_outcome, request_id), self._clock.seconds()
+        self._submissions[request_id] = submission = Submission(
+            command, deliver, now, on_overdue, is_divisible
         )
-        self.sessions.submit(one)
-        if will_flush and is_divisible and command[0] == READS:
-            self._reading = request_id
-        elif not (will_flush or self._is_planned):
-            self._is_planned = True
+        self.sessions.submit(submission)
+        if will_flush and is_divisible and command[0] == READ_PIPELINE:
+            self._read_batch_id = request_id
+        elif not (will_flush or self._is_flush_scheduled):
+            self._is_flush_scheduled = True
             self._clock.callLater(0, self.flush)
 
     def flush(self) -> None:
         """Send all that was submitted."""
-        self._is_planned = False
+        self._is_flush_scheduled = False
         self._upstream.send()
 
     def is_ready(self, *, for_reads: bool) -> bool:  # noqa: ARG002 - for a server
         """Tell whether more may be submitted now. If not, ``on_ready`` will be called soon."""
-        if self._reading is not None and not self._is_gathering:
-            self._is_gathering = True
-            self._clock.callLater(GATHER_SECONDS, self._end_gathering)
-        return self._reading is None
+        if self._read_batch_id is not None and not self._is_batching:
+            self._is_batching = True
+            self._clock.callLater(BATCH_DELAY_SECONDS, self._end_batching)
+        return self._read_batch_id is None
 
-    def is_held(self, request_id: RequestID) -> bool:
+    def is_blocked_by_script(self, request_id: RequestID) -> bool:
         """Tell whether a request waits for a slow script."""
         submission = self._submissions.get(request_id)
-        return submission is not None and submission.call in self._upstream.held
+        return submission is not None and submission.call in self._upstream.blocked_by_script
 
-    def forget(self, request_id: RequestID, on_outcome: OnOutcome) -> None:  # noqa: ARG002 - it has one
+    def remove_callback(self, request_id: RequestID, on_outcome: OnOutcome) -> None:  # noqa: ARG002 - it has one
         """Drop the callback of a request. The request itself goes on."""
-        self._waiting.pop(request_id, None)
+        self._callbacks.pop(request_id, None)
 
     def withdraw(self, request_id: RequestID) -> None:
         """Cancel a request. If it was already sent, it may still take effect."""
-        self.take_back(request_id, is_shared=False)
+        self.cancel_if_unsent(request_id, is_shared=False)
 
-    def take_back(self, request_id: RequestID, *, is_shared: bool) -> bool:
+    def cancel_if_unsent(self, request_id: RequestID, *, is_shared: bool) -> bool:
         """
         Drop a request if it has reached no server yet, and tell whether it was dropped.
 
@@ -282,7 +288,7 @@ class ProxyRequests:
         if self._drop_if_unsent(request_id, submission):
             return True
         submission.is_withdrawn = not is_shared
-        self._on_open_write(submission.command, "its client has left")
+        self._on_in_doubt_write(submission.command, "its client has left")
         return False
 
     def revoke(self, request_id: RequestID, since: int) -> None:  # noqa: ARG002 - as in submit
@@ -298,25 +304,25 @@ class ProxyRequests:
 
     def _drop_if_unsent(self, request_id: RequestID, submission: Submission) -> bool:
         call = submission.call
-        if call is not None and call.open:
+        if call is not None and call.unresolved_attempts:
             return False
         if call is not None:
             self._upstream.cancel(call)
         submission.call, submission.is_withdrawn = None, True
         del self._submissions[request_id]
-        self._waiting.pop(request_id, None)
+        self._callbacks.pop(request_id, None)
         return True
 
-    def _end_gathering(self) -> None:
-        self._is_gathering, self._reading = False, None
+    def _end_batching(self) -> None:
+        self._is_batching, self._read_batch_id = False, None
         self.on_ready()
 
-    def _tell(self, request_id: RequestID, outcome: Outcome) -> None:
+    def _deliver_outcome(self, request_id: RequestID, outcome: Outcome) -> None:
         submission = self._submissions.pop(request_id, None)
         if type(outcome) is Unknown and submission and not submission.is_withdrawn:
-            self._on_open_write(submission.command, "its client was told UNKNOWN")
-        if request_id == self._reading:
-            self._reading = None
+            self._on_in_doubt_write(submission.command, "its client was told UNKNOWN")
+        if request_id == self._read_batch_id:
+            self._read_batch_id = None
             self.on_ready()
-        if on_outcome := self._waiting.pop(request_id, None):
+        if on_outcome := self._callbacks.pop(request_id, None):
             on_outcome(outcome)

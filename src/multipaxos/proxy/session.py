@@ -14,58 +14,64 @@ from typing_extensions import override
 
 from multipaxos.chain.links import Refused
 from multipaxos.configuration.users import DEFAULT_USER
-from multipaxos.front_end.back_end import Session
+from multipaxos.front_end.back_end import BackEndSession
 from multipaxos.front_end.commands import resp
 from multipaxos.front_end.commands.actions import (
     Action,
-    Ask,
-    Become,
+    LocalCommand,
     LogIn,
     Propose,
-    Queued,
-    Relayed,
+    QueuedActions,
+    ServeProxyMessages,
+    SetClientState,
+    StreamChanges,
     Subscribe,
-    Watch,
     WatchKeys,
 )
-from multipaxos.front_end.commands.relayed import Changed
-from multipaxos.front_end.commands.request_reader import STRANGERS_ARGUMENT_BYTES_MAX
-from multipaxos.front_end.commands.transactions import in_order
-from multipaxos.front_end.logins import STRANGER, Attempt, Login
+from multipaxos.front_end.commands.proxy_protocol import Changed
+from multipaxos.front_end.commands.request_reader import UNAUTHENTICATED_ARGUMENT_BYTES_MAX
+from multipaxos.front_end.commands.transactions import queued_in_order
+from multipaxos.front_end.logins import UNAUTHENTICATED, Login, LoginAttempt
 from multipaxos.front_end.port.connection import ClientConnection
 from multipaxos.front_end.port.dispatch import WRONG_PASSWORD
-from multipaxos.front_end.requests.errors import not_done
+from multipaxos.front_end.requests.errors import failure_reply
 from multipaxos.front_end.requests.interface import OnOutcome
 from multipaxos.loop.reactor import Timeout
-from multipaxos.machines.commands.publishing import PUBLISHING
-from multipaxos.machines.keyspace.steps import Steps
-from multipaxos.proxy.account import ASK_A_SERVER, Account, Guard
-from multipaxos.proxy.feed import Change
-from multipaxos.proxy.passwords import Passwords
-from multipaxos.proxy.questions import forward, is_forwarded
+from multipaxos.machines.commands.publishing import PUBLISH_COMMANDS
+from multipaxos.machines.keyspace.incremental_scan import Steps
+from multipaxos.proxy.forwarded_commands import forward, is_forwarded
+from multipaxos.proxy.login_context import SERVER_ONLY_ERROR, ClientRestrictions, LoginContext
+from multipaxos.proxy.passwords import PasswordChecker
+from multipaxos.proxy.pubsub_feed import SubscriptionChange
 from multipaxos.proxy.upstream import ServerCall
 
-SUBSCRIBED = resp.error("ERR at a proxy, a subscriber cannot change its login: unsubscribe first")
+LOGIN_WHILE_SUBSCRIBED = resp.error(
+    "ERR at a proxy, a subscriber cannot change its login: unsubscribe first"
+)
 TOO_MANY_LOGINS = resp.error("REFUSED busy: this proxy has too many different logins")
-NO_VERDICT = resp.error("CLUSTERDOWN not done: no server has checked this password in time")
+LOGIN_TIMED_OUT = resp.error("CLUSTERDOWN not done: no server has checked this password in time")
 
 
-class ProxySession(Session):
+class ProxyClientSession(BackEndSession):
     """Serves one client of the proxy: handles its logins, and forwards commands such as INFO."""
 
     def __init__(
-        self, connection: ClientConnection, first: Account, passwords: Passwords, guard: Guard
+        self,
+        connection: ClientConnection,
+        initial_context: LoginContext,
+        password_checker: PasswordChecker,
+        restrictions: ClientRestrictions,
     ) -> None:
         """
         Prepare to serve the client on *connection*.
 
-        *first* is the account that the client uses until it logs in with a password. *passwords*
-        checks each login, and finds the account for it, unless *guard* has passwords.
+        *initial_context* is the account that the client uses until it logs in with a password. *password_checker*
+        checks each login, and finds the account for it, unless *restrictions* has passwords.
         """
-        self._connection, self._intake = connection, connection.intake
-        self._account = self._first_account = first
-        self._passwords, self._own_passwords = passwords, guard.passwords
-        self._switches = 0
+        self._connection, self._request_input = connection, connection.request_input
+        self._login_context = self._initial_context = initial_context
+        self._password_checker, self._proxy_passwords = password_checker, restrictions.passwords
+        self._server_switches_at_watch = 0
         """
         How often the account had switched servers at the time of this transaction's first WATCH.
         """
@@ -73,122 +79,136 @@ class ProxySession(Session):
     @property
     @override
     def is_without_server(self) -> bool:
-        return self._account.upstream.why_not is not None
+        return self._login_context.upstream.why_unavailable is not None
 
     @override
     def log_in_without_password(self, certificate: str | None) -> None:
         """Wait until a server has said whether clients need a password, then serve this client."""
-        account = self._account
+        login_context = self._login_context
 
-        def judged(error: resp.Reply) -> None:
-            login = STRANGER if self._own_passwords else account.login or STRANGER
-            self._intake.become(self._intake.caller._replace(login=login, first_login=login))
-            self._intake.use(account.port.rules)
+        def on_checked(error: resp.Reply) -> None:
+            login = (
+                UNAUTHENTICATED if self._proxy_passwords else login_context.login or UNAUTHENTICATED
+            )
+            self._request_input.set_client_state(
+                self._request_input.client_state._replace(login=login, initial_login=login)
+            )
+            self._request_input.set_config(login_context.port.command_config)
             self._reply(error)
             if error:
                 self._connection.close()
 
-        self._await_verdict(account, judged)
+        self._await_authentication(login_context, on_checked)
 
     @override
     def perform(self, action: Action) -> None:
-        account, caller = self._account, self._intake.caller
+        login_context, client_state = self._login_context, self._request_input.client_state
         dispatcher = self._connection.dispatcher
         match action:
-            case Propose(encoding=None) | Watch() | Relayed():
-                dispatcher.send(ASK_A_SERVER)
+            case Propose(encoding=None) | StreamChanges() | ServeProxyMessages():
+                dispatcher.send(SERVER_ONLY_ERROR)
             case Propose(command=command) if (
-                command[0] in PUBLISHING and account.feed.is_ending_some
+                command[0] in PUBLISH_COMMANDS and login_context.pubsub_feed.has_pending_unsubscribe
             ):
                 # Wait until the UNSUBSCRIBEs of other clients have taken effect. As at a server,
                 # PUBLISH must not count a client that has already unsubscribed.
                 job = self._perform_later(action)
-                dispatcher.end_waiting = job.close
-                account.feed.after_changes(job)
-            case Become():
-                self._become(action)
-            case Ask("EXEC"):
-                self._execute([*in_order(caller.queued)], 0)
-            case Ask() if is_forwarded(action):
-                dispatcher.end_waiting = forward(action, account, caller, self._reply)
+                dispatcher.cancel_wait = job.close
+                login_context.pubsub_feed.after_changes(job)
+            case SetClientState():
+                self._set_client_state(action)
+            case LocalCommand("EXEC"):
+                self._serve_exec([*queued_in_order(client_state.queued)], 0)
+            case LocalCommand() if is_forwarded(action):
+                dispatcher.cancel_wait = forward(action, login_context, client_state, self._reply)
             case Subscribe():
                 job = dispatcher.change_subscriptions(action)
-                account.feed.change(Change(action, job, lambda why: self._reply(not_done(why))))
+                login_context.pubsub_feed.queue_change(
+                    SubscriptionChange(action, job, lambda why: self._reply(failure_reply(why)))
+                )
             case LogIn():
                 self._log_in(action)
             case _:
-                if isinstance(action, WatchKeys) and not caller.watched:
-                    self._switches = account.switches
+                if isinstance(action, WatchKeys) and not client_state.watched:
+                    self._server_switches_at_watch = login_context.server_switches
                 dispatcher.perform(action)
 
     @override
     def check_watched(
         self, watched: Mapping[str, int], on_outcome: OnOutcome
     ) -> Callable[[], object]:
-        def ask(number: int) -> Changed:
-            return Changed(number, dict(watched), self._switches != self._account.switches)
+        def build_message(number: int) -> Changed:
+            return Changed(
+                number,
+                dict(watched),
+                self._server_switches_at_watch != self._login_context.server_switches,
+            )
 
-        upstream = self._account.upstream
-        return partial(upstream.cancel, upstream.add(ServerCall(ask, on_outcome)))
+        upstream = self._login_context.upstream
+        return partial(upstream.cancel, upstream.add(ServerCall(build_message, on_outcome)))
 
     @override
     def close(self) -> None:
-        self._account.name(self._intake.caller, "")
+        self._login_context.report_client_name(self._request_input.client_state, "")
 
     def _reply(self, reply: resp.Reply) -> None:
         self._connection.dispatcher.reply(reply)
 
     def _perform_later(self, action: Action) -> Steps[None]:
-        self._connection.dispatcher.end_waiting = None
+        self._connection.dispatcher.cancel_wait = None
         self._connection.dispatcher.perform(action)
         yield from ()
 
-    def _execute(self, actions: list[Action], begin: int) -> None:
+    def _serve_exec(self, actions: list[Action], begin: int) -> None:
         """
         Run EXEC. First get a server's reply to each queued command that must be forwarded.
 
         INFO is such a command. *actions* holds the transaction's commands, and each forwarded one
         is replaced there by its reply. Those before the index *begin* have already been handled.
         """
-        connection, caller = self._connection, self._intake.caller
+        connection, client_state = self._connection, self._request_input.client_state
 
-        def answered(place: int, reply: resp.Reply) -> None:
-            connection.dispatcher.end_waiting, actions[place] = None, reply
-            self._execute(actions, place + 1)
+        def on_reply(index: int, reply: resp.Reply) -> None:
+            connection.dispatcher.cancel_wait, actions[index] = None, reply
+            self._serve_exec(actions, index + 1)
 
-        for place in range(begin, len(actions)):
-            if isinstance(asked := actions[place], Ask) and is_forwarded(asked):
-                then = connection.proposals.guarded(partial(answered, place))
-                connection.dispatcher.end_waiting = forward(asked, self._account, caller, then)
+        for index in range(begin, len(actions)):
+            if isinstance(command := actions[index], LocalCommand) and is_forwarded(command):
+                callback = connection.submitter.catch_errors(partial(on_reply, index))
+                connection.dispatcher.cancel_wait = forward(
+                    command, self._login_context, client_state, callback
+                )
                 return
-        queued: Queued = ()
+        queued: QueuedActions = ()
         for action in actions:
             queued = queued, action
-        self._intake.become(caller._replace(queued=queued))
-        connection.dispatcher.perform(Ask("EXEC", ()))
+        self._request_input.set_client_state(client_state._replace(queued=queued))
+        connection.dispatcher.perform(LocalCommand("EXEC", ()))
 
-    def _become(self, action: Become) -> None:
-        before, after = self._intake.caller, action.caller
+    def _set_client_state(self, action: SetClientState) -> None:
+        before, after = self._request_input.client_state, action.client_state
         self._connection.dispatcher.perform(action)
         # RESET takes the client back to the login with which it began.
-        if after.login is not before.login and after.login is after.first_login:
-            self._move_to(self._first_account)
+        if after.login is not before.login and after.login is after.initial_login:
+            self._switch_context(self._initial_context)
         elif after.name != before.name:
-            self._account.name(after, after.name)
+            self._login_context.report_client_name(after, after.name)
 
     # -- logging in --------------------------------------------------------------------------------
 
-    def _log_in(self, asked: LogIn) -> None:
-        """Have the servers check the password in *asked*, and reply to the client."""
-        if self._own_passwords:
+    def _log_in(self, action: LogIn) -> None:
+        """Have the servers check the password in *action*, and reply to the client."""
+        if self._proxy_passwords:
             # These passwords are random and long, so guessing need not be slowed down.
-            is_right = any(compare_digest(asked.password, own) for own in self._own_passwords)
-            if is_right and asked.user == DEFAULT_USER:
-                self._enter(asked, self._first_account)
+            is_correct = any(
+                compare_digest(action.password, password) for password in self._proxy_passwords
+            )
+            if is_correct and action.user == DEFAULT_USER:
+                self._complete_login(action, self._initial_context)
             else:
                 self._reply(WRONG_PASSWORD)
             return
-        if len(asked.password) > STRANGERS_ARGUMENT_BYTES_MAX:
+        if len(action.password) > UNAUTHENTICATED_ARGUMENT_BYTES_MAX:
             # Refuse here, because a server would close the connection without answering such a long
             # password. The check would never end, and would block this user's later logins.
             self._reply(WRONG_PASSWORD)
@@ -196,71 +216,94 @@ class ProxySession(Session):
 
         def cancel() -> None:
             timeout.cancel()
-            self._passwords.withdraw(attempt)
+            self._password_checker.withdraw(attempt)
 
-        def give_up() -> None:
+        def on_timeout() -> None:
             cancel()
-            self._reply(NO_VERDICT)
+            self._reply(LOGIN_TIMED_OUT)
 
-        def checked(login: Login | None) -> None:
+        def on_checked(login: Login | None) -> None:
             timeout.cancel()
-            if login is STRANGER:
+            if login is UNAUTHENTICATED:
                 self._reply(WRONG_PASSWORD)
             else:
-                self._enter(asked, self._passwords.account_for((asked.user, asked.password)))
+                self._complete_login(
+                    action, self._password_checker.login_context_for((action.user, action.password))
+                )
 
-        around = self._account.around
-        attempt = Attempt(asked.user, asked.password, self._intake.caller.peer, checked)
-        self._connection.dispatcher.end_waiting, timeout = cancel, Timeout()
-        timeout.set(around.clock, around.timeout_seconds, give_up)
-        self._passwords.check(attempt)
+        environment = self._login_context.environment
+        attempt = LoginAttempt(
+            action.user, action.password, self._request_input.client_state.peer_address, on_checked
+        )
+        self._connection.dispatcher.cancel_wait, timeout = cancel, Timeout()
+        timeout.set(environment.clock, environment.timeout_seconds, on_timeout)
+        self._password_checker.check(attempt)
 
-    def _enter(self, asked: LogIn, account: Account | None) -> None:
+    def _complete_login(self, action: LogIn, login_context: LoginContext | None) -> None:
         """Move the client to the account of its login, once the servers have accepted the login."""
-        if account is None or (self._intake.caller.subscriptions and account is not self._account):
-            self._reply(TOO_MANY_LOGINS if account is None else SUBSCRIBED)
+        if login_context is None or (
+            self._request_input.client_state.subscription_count
+            and login_context is not self._login_context
+        ):
+            self._reply(TOO_MANY_LOGINS if login_context is None else LOGIN_WHILE_SUBSCRIBED)
             return
 
-        def judged(error: resp.Reply) -> None:
-            if account.login is None or account.login is STRANGER:
+        def on_checked(error: resp.Reply) -> None:
+            if login_context.login is None or login_context.login is UNAUTHENTICATED:
                 self._reply(error or WRONG_PASSWORD)
                 return
-            self._move_to(account)
-            self._become(
-                replace(asked.then, caller=asked.then.caller._replace(login=account.login))
+            self._switch_context(login_context)
+            self._set_client_state(
+                replace(
+                    action.on_success,
+                    client_state=action.on_success.client_state._replace(login=login_context.login),
+                )
             )
             self._reply(b"")
 
-        self._await_verdict(account, self._connection.proposals.guarded(judged))
+        self._await_authentication(
+            login_context, self._connection.submitter.catch_errors(on_checked)
+        )
 
-    def _move_to(self, account: Account) -> None:
-        """Let the client use *account* from now on. No request may be under way."""
-        if account is not self._account:
-            caller = self._intake.caller
-            self._account.name(caller, "")
-            account.name(caller, caller.name)
-            self._account = account
-            self._connection.move_to(account.port)
+    def _switch_context(self, login_context: LoginContext) -> None:
+        """Let the client use *login_context* from now on. No request may be under way."""
+        if login_context is not self._login_context:
+            client_state = self._request_input.client_state
+            self._login_context.report_client_name(client_state, "")
+            login_context.report_client_name(client_state, client_state.name)
+            self._login_context = login_context
+            self._connection.set_port_context(login_context.port)
 
-    def _await_verdict(self, account: Account, then: Callable[[resp.Reply], None]) -> None:
+    def _await_authentication(
+        self, login_context: LoginContext, callback: Callable[[resp.Reply], None]
+    ) -> None:
         """
-        Wait until the servers have accepted or refused the credentials of *account*.
+        Wait until the servers have accepted or refused the credentials of *login_context*.
 
-        The callback *then* is called with empty bytes once they have answered, or with an error
+        The callback *callback* is called with empty bytes once they have answered, or with an error
         reply if no server has answered in time.
         """
         timeout = Timeout()
 
         def cancel() -> None:
             timeout.cancel()
-            account.asking.pop(end, None)
+            login_context.login_callbacks.pop(end, None)
 
         def end() -> None:
             cancel()
-            then(b"" if account.login else not_done(Refused(reason=str(account.upstream.why_not))))
+            callback(
+                b""
+                if login_context.login
+                else failure_reply(Refused(reason=str(login_context.upstream.why_unavailable)))
+            )
 
-        if account.login is None:
-            self._connection.dispatcher.end_waiting, account.asking[end] = cancel, None
-            timeout.set(account.around.clock, account.around.timeout_seconds, end)
+        if login_context.login is None:
+            self._connection.dispatcher.cancel_wait, login_context.login_callbacks[end] = (
+                cancel,
+                None,
+            )
+            timeout.set(
+                login_context.environment.clock, login_context.environment.timeout_seconds, end
+            )
         else:
             end()

@@ -12,25 +12,35 @@ from itertools import chain, count
 from math import inf
 
 from multipaxos.chain.links import Chosen, Code, Outcome, Refused, Unknown
-from multipaxos.client.request_state import SETTLED, TEMPORARY
-from multipaxos.client.servers import Endpoint, shown
-from multipaxos.front_end.commands.relayed import NOT_UPGRADED, SUBMITTED_MAX, Answer, Message
-from multipaxos.front_end.requests.interface import NO_MAJORITY, REASONS
+from multipaxos.client.servers import Endpoint, format_endpoint
+from multipaxos.client.sessions.request_state import FINAL_UNKNOWN_CODES, RETRYABLE_CODES
+from multipaxos.front_end.commands.proxy_protocol import (
+    NOT_UPGRADED,
+    SUBMITS_IN_FLIGHT_MAX,
+    Answer,
+    ProxyMessage,
+)
+from multipaxos.front_end.requests.interface import NO_MAJORITY, UNAVAILABLE_REASONS
 from multipaxos.loop.reactor import Timeout
-from multipaxos.proxy.server_connection import Credentials, ServerConnection, Surroundings, Wire
-from multipaxos.thresholds import SHORT_CHARACTERS
+from multipaxos.proxy.server_connection import (
+    Credentials,
+    ProxyEnvironment,
+    ServerConnection,
+    ServerSocket,
+)
+from multipaxos.thresholds import SMALL_REQUEST_CHARACTERS
 
 TICK_SECONDS = 0.1
-SHUN_SECONDS = 1.0
+AVOID_SERVER_SECONDS = 1.0
 """How long the proxy avoids a server that was unable to serve a call, if another can be used."""
-WARY_SECONDS = 10.0
+NOT_PREFERRED_SECONDS = 10.0
 """
 How long a master that has stopped answering loses the preference that the proxy gives to masters.
 
 An answer to a ping is not enough to restore the preference. Pings are small, and may get through
 while the network still loses all large packets to that server.
 """
-RESUMED_SECONDS = 1.0
+OUTAGE_RESET_SECONDS = 1.0
 """
 The number of seconds after which an outage counts as over.
 
@@ -40,13 +50,13 @@ a blocked client's BLPOP, which may last through several outages.
 
 The rule does not apply to requests (calls that submit a command).
 """
-BYTES_UNDER_WAY = 4 * 2**20
+IN_FLIGHT_BYTES_MAX = 4 * 2**20
 """The limit on the total size of the requests under way. Further requests wait in a queue."""
-BYTES_BEHIND_SCRIPT = 64 * 2**20
+SCRIPT_BLOCKED_BYTES_MAX = 64 * 2**20
 """Up to this total size, the requests that wait for a slow script do not count as under way."""
-HELD_SECONDS = 0.02
+SCRIPT_BLOCKED_POLL_SECONDS = 0.02
 """How soon the proxy asks again after it has learned of such requests. More may be waiting."""
-WAITS_TOGETHER = 128
+BLOCKING_CALLS_PER_PING = 128
 """
 The maximum number of calls for blocked clients (as in BLPOP) that are sent to a server between two
 pings. Thousands at once would stall the server.
@@ -58,7 +68,7 @@ RESTORED = Unknown(reason="the cluster was restored or recovered meanwhile")
 class ServerCall:
     """A message to a server that needs an answer. It may be sent several times, to any server."""
 
-    make: Callable[[int], Message]
+    build_message: Callable[[int], ProxyMessage]
     """Builds the message for each attempt, given the call's number."""
     on_outcome: Callable[[Outcome], None]
     is_write: bool = False
@@ -67,7 +77,7 @@ class ServerCall:
     The number of characters in the command if the call is a request; otherwise 0. It counts against
     BYTES_UNDER_WAY.
     """
-    is_wait: bool = False
+    is_blocking: bool = False
     """Whether this call asks the server to wait on behalf of a blocked client, as for BLPOP."""
     on_overdue: Callable[[Unknown], None] | None = None
     """
@@ -77,7 +87,7 @@ class ServerCall:
     """
     is_overdue: bool = False
     number: int = 0
-    open: int = 0
+    unresolved_attempts: int = 0
     """The number of attempts that may still take effect: those that were sent and not refused."""
     deadline: float = inf
     """The time at which to give up; infinite while a server is working on the call."""
@@ -91,74 +101,85 @@ class Upstream:
     def __init__(
         self,
         credentials: Credentials,
-        around: Surroundings,
+        environment: ProxyEnvironment,
         *,
         on_change: Callable[[], None],
         on_switch: Callable[[], None],
-        notices: Callable[[], Iterable[Message]],
+        take_notifications: Callable[[], Iterable[ProxyMessage]],
     ) -> None:
         """
         Start connecting to the servers in the next turn of the event loop.
 
-        *on_change* is called whenever the state of a server may have changed. *notices* is a
+        *on_change* is called whenever the state of a server may have changed. *take_notifications* is a
         function that returns the notices to send before the next calls. *on_switch* is called when
-        the proxy switches servers. After a switch, *notices* must repeat all that the previous
+        the proxy switches servers. After a switch, *take_notifications* must repeat all that the previous
         server was told.
         """
-        self._credentials, self._around, self._clock = credentials, around, around.clock
-        self._on_change, self._on_switch, self._notices = on_change, on_switch, notices
+        self._credentials, self._environment, self._clock = (
+            credentials,
+            environment,
+            environment.clock,
+        )
+        self._on_change, self._on_switch, self._take_notifications = (
+            on_change,
+            on_switch,
+            take_notifications,
+        )
         self.connections: dict[Endpoint, ServerConnection] = {}
         self.current: ServerConnection | None = None
         """The connection that gets the calls."""
-        self.why_not: str | None = NO_MAJORITY
+        self.why_unavailable: str | None = NO_MAJORITY
         """Why no server can be used; None if one can."""
-        self.usable_at = self._clock.seconds()
+        self.last_usable_at = self._clock.seconds()
         """When a server was last known to be usable."""
         self.calls: dict[int, ServerCall] = {}
         """
         The calls that have no outcome yet, by number, except for those that wait in ``_queued``.
         """
         self.retries = self.timeouts = 0
-        self._wire: Wire | None = None
+        self._socket: ServerSocket | None = None
         """The socket on which the calls were sent. On a new socket they must all be sent again."""
         self._chain = ""
         """The name of the chain that the calls were sent to."""
-        self._numbers = count(1)
+        self._call_numbers = count(1)
         self._unsent: dict[ServerCall, None] = {}
         """The calls to be sent with the next flush."""
-        self._unsent_waits: OrderedDict[ServerCall, None] = OrderedDict()
+        self._unsent_blocking: OrderedDict[ServerCall, None] = OrderedDict()
         """The unsent calls for blocked clients. They are sent in batches: see WAITS_TOGETHER."""
-        self._retried: dict[ServerCall, Refused | Unknown] = {}
+        self._to_retry: dict[ServerCall, Refused | Unknown] = {}
         """
         The calls to be sent again at the next tick, each with the refusal or unknown outcome that
         it last got.
         """
-        self._sizes: dict[ServerCall, int] = {}
+        self._in_flight_sizes: dict[ServerCall, int] = {}
         """The size of each request that is under way."""
-        self.held: dict[ServerCall, int] = {}
+        self.blocked_by_script: dict[ServerCall, int] = {}
         """The size of each request that waits for a slow script, as the server has reported."""
-        self.on_held: Callable[[], None] = lambda: None
+        self.on_blocked_by_script: Callable[[], None] = lambda: None
         self._queued: OrderedDict[ServerCall, None] = OrderedDict()
         """The requests that wait because too many or too large ones are under way."""
-        self._is_planned = False
+        self._is_flush_scheduled = False
         self._timer = Timeout()
         self._timer.set(self._clock, 0, self._tick)
 
     @property
-    def requests(self) -> int:
+    def pending_request_count(self) -> int:
         """How many requests have no outcome yet."""
-        return len(self._sizes) + len(self.held) + len(self._queued)
+        return len(self._in_flight_sizes) + len(self.blocked_by_script) + len(self._queued)
 
-    def usable(self) -> list[ServerConnection]:
+    def usable_connections(self) -> list[ServerConnection]:
         """Return the connections whose servers can be used now."""
         return [
-            connection for connection in self.connections.values() if connection.why_not is None
+            connection
+            for connection in self.connections.values()
+            if connection.why_unusable is None
         ]
 
-    def reasons(self) -> str:
+    def describe_failures(self) -> str:
         """Return a text that lists each server with the reason why it cannot be used."""
         return "; ".join(
-            f"{shown(at)}: {connection.why_not}" for at, connection in self.connections.items()
+            f"{format_endpoint(endpoint)}: {connection.why_unusable}"
+            for endpoint, connection in self.connections.items()
         )
 
     def add(self, call: ServerCall) -> ServerCall:
@@ -168,7 +189,7 @@ class Upstream:
         A request is sent by the next :meth:`send` or :meth:`flush`. Any other call is sent in the
         next turn of the event loop.
         """
-        call.number = next(self._numbers)
+        call.number = next(self._call_numbers)
         if not call.size:
             self.calls[call.number] = call
             self._send_later([call])
@@ -181,10 +202,10 @@ class Upstream:
         """Forget *call*, which a server may still have. Tell whether it was still unanswered."""
         if not (self.calls.pop(call.number, None) or call in self._queued):
             return False
-        if self._sizes.pop(call, None) is None:
-            self.held.pop(call, None)
-        if self._unsent or self._unsent_waits or self._retried or self._queued:
-            for table in (self._unsent, self._unsent_waits, self._retried, self._queued):
+        if self._in_flight_sizes.pop(call, None) is None:
+            self.blocked_by_script.pop(call, None)
+        if self._unsent or self._unsent_blocking or self._to_retry or self._queued:
+            for table in (self._unsent, self._unsent_blocking, self._to_retry, self._queued):
                 table.pop(call, None)
         # Drop the callback, to break a reference cycle that could keep a large command in memory.
         call.on_outcome = lambda _: None
@@ -192,36 +213,39 @@ class Upstream:
 
     def flush_soon(self) -> None:
         """Call :meth:`flush` in the next turn of the event loop."""
-        if not self._is_planned:
-            self._is_planned = True
+        if not self._is_flush_scheduled:
+            self._is_flush_scheduled = True
             self._clock.callLater(0, self.flush)
 
     def flush(self) -> None:
         """Send the notices and the calls, if there is a server for them."""
-        self._is_planned = False
-        if self.current is None or self.why_not:
+        self._is_flush_scheduled = False
+        if self.current is None or self.why_unavailable:
             return
         while self._queued and self._admit(next(iter(self._queued))):
             self._queued.popitem(last=False)
-        while self._unsent_waits and self.current.waits < WAITS_TOGETHER:
-            self._unsent[self._unsent_waits.popitem(last=False)[0]] = None
-            self.current.waits += 1
-        self._send_unsent(self.current, [*self._notices()])
-        if self._unsent_waits:
+        while (
+            self._unsent_blocking
+            and self.current.blocking_calls_since_ping < BLOCKING_CALLS_PER_PING
+        ):
+            self._unsent[self._unsent_blocking.popitem(last=False)[0]] = None
+            self.current.blocking_calls_since_ping += 1
+        self._send_unsent(self.current, [*self._take_notifications()])
+        if self._unsent_blocking:
             self.current.ping()
 
     def send(self) -> None:
         """Send the requests now. Include the notices only if a :meth:`flush` is due anyway."""
-        if self._is_planned or self._queued or self.why_not or self.current is None:
+        if self._is_flush_scheduled or self._queued or self.why_unavailable or self.current is None:
             self.flush()
         else:
             self._send_unsent(self.current, [])
 
-    def shun(self) -> None:
+    def avoid_current_server(self) -> None:
         """Avoid the current server for a while, and switch to another if one can be used."""
         if self.current is not None:
-            self.current.shunned_until = self._clock.seconds() + SHUN_SECONDS
-            self._choose()
+            self.current.avoided_until = self._clock.seconds() + AVOID_SERVER_SECONDS
+            self._choose_server()
 
     def close(self) -> None:
         """Close all connections for good."""
@@ -232,17 +256,17 @@ class Upstream:
 
     def _admit(self, call: ServerCall) -> bool:
         """Add *call* to the requests under way and return True, or return False if at a limit."""
-        sizes = self._sizes
-        if fits := len(sizes) < SUBMITTED_MAX and sum(sizes.values()) < BYTES_UNDER_WAY:
+        sizes = self._in_flight_sizes
+        if fits := len(sizes) < SUBMITS_IN_FLIGHT_MAX and sum(sizes.values()) < IN_FLIGHT_BYTES_MAX:
             self.calls[call.number], self._unsent[call], sizes[call] = call, None, call.size
         return fits
 
-    def _send_unsent(self, connection: ServerConnection, messages: list[Message]) -> None:
+    def _send_unsent(self, connection: ServerConnection, messages: list[ProxyMessage]) -> None:
         calls, self._unsent = self._unsent, {}
         for call in calls:
-            call.open += 1
-            messages.append(call.make(call.number))
-            if call.size > SHORT_CHARACTERS or len(messages) >= SUBMITTED_MAX:
+            call.unresolved_attempts += 1
+            messages.append(call.build_message(call.number))
+            if call.size > SMALL_REQUEST_CHARACTERS or len(messages) >= SUBMITS_IN_FLIGHT_MAX:
                 connection.send(messages)
                 messages = []
         if messages:
@@ -250,13 +274,13 @@ class Upstream:
 
     def _send_later(self, calls: Iterable[ServerCall]) -> None:
         for call in calls:
-            (self._unsent_waits if call.is_wait else self._unsent)[call] = None
+            (self._unsent_blocking if call.is_blocking else self._unsent)[call] = None
 
     # -- which server ------------------------------------------------------------------------------
 
     def _tick(self) -> None:
         self._timer.set(self._clock, TICK_SECONDS, self._tick)
-        members = self._around.servers.endpoints
+        members = self._environment.servers.endpoints
         for server in [server for server in self.connections if server not in members]:
             self.connections.pop(server).close("it is no longer a member")
         for server in members:
@@ -264,43 +288,51 @@ class Upstream:
                 self.connections[server] = ServerConnection(
                     server,
                     self._credentials,
-                    self._around,
-                    on_answer=self._answered,
-                    on_change=self._choose,
+                    self._environment,
+                    on_answer=self._on_answer,
+                    on_change=self._choose_server,
                 )
             self.connections[server].tick()
-        self._choose()
+        self._choose_server()
         self._retry_or_give_up()
 
-    def _choose(self) -> None:
+    def _choose_server(self) -> None:
         """Switch to the best server that can be used, or note why there is none."""
-        best, was_down = max(self.usable(), key=self._rank, default=None), self.why_not
-        is_old = any(connection.why_not == NOT_UPGRADED for connection in self.connections.values())
-        self.why_not = None if best else NOT_UPGRADED if is_old else NO_MAJORITY
-        if best is not None and (best.wire is not self._wire or best.chain != self._chain):
+        best, was_down = (
+            max(self.usable_connections(), key=self._rank, default=None),
+            self.why_unavailable,
+        )
+        needs_upgrade = any(
+            connection.why_unusable == NOT_UPGRADED for connection in self.connections.values()
+        )
+        self.why_unavailable = None if best else NOT_UPGRADED if needs_upgrade else NO_MAJORITY
+        if best is not None and (best.socket is not self._socket or best.chain != self._chain):
             self._switch(best)
         if not was_down:
-            self.usable_at = self._clock.seconds()
+            self.last_usable_at = self._clock.seconds()
         elif best is not None:
             for call in chain(self.calls.values(), self._queued):
                 call.deadline = inf
-        if was_down or self._unsent_waits:
+        if was_down or self._unsent_blocking:
             self.flush_soon()
         if best is not None and best.status is not None and best.status.held:
-            self._set_aside(best.status.held)
+            self._mark_blocked_by_script(best.status.held)
         self._on_change()
 
-    def _set_aside(self, numbers: Iterable[int]) -> None:
+    def _mark_blocked_by_script(self, numbers: Iterable[int]) -> None:
         """Let other requests pass the calls with these *numbers*, which wait for a slow script."""
-        count, room = len(self.held), BYTES_BEHIND_SCRIPT - sum(self.held.values())
+        count, free_bytes = (
+            len(self.blocked_by_script),
+            SCRIPT_BLOCKED_BYTES_MAX - sum(self.blocked_by_script.values()),
+        )
         for call in filter(None, map(self.calls.get, numbers)):
-            if call in self._sizes and call.size <= room:
-                self.held[call] = self._sizes.pop(call)
-                room -= call.size
-        if len(self.held) > count:
-            self.on_held()
+            if call in self._in_flight_sizes and call.size <= free_bytes:
+                self.blocked_by_script[call] = self._in_flight_sizes.pop(call)
+                free_bytes -= call.size
+        if len(self.blocked_by_script) > count:
+            self.on_blocked_by_script()
             self.flush_soon()
-            self._clock.callLater(HELD_SECONDS, self._ping)
+            self._clock.callLater(SCRIPT_BLOCKED_POLL_SECONDS, self._ping)
 
     def _ping(self) -> None:
         if self.current is not None and self.current.status is not None:
@@ -314,96 +346,101 @@ class Upstream:
         """
         status, now = connection.status, self._clock.seconds()
         assert status is not None, "it can be used"
-        is_preferred = status.is_master and now >= connection.wary_until
+        is_preferred = status.is_master and now >= connection.not_preferred_until
         # A frozen server may still seem to be the master. So if two servers claim that role, prefer
         # the one that has reported the newer link.
-        reign = connection.link if is_preferred else -1
+        master_link = connection.link if is_preferred else -1
         return (
-            now >= connection.shunned_until,
-            reign,
+            now >= connection.avoided_until,
+            master_link,
             status.has_master,
-            connection.wire is self._wire,
+            connection.socket is self._socket,
         )
 
     def _switch(self, connection: ServerConnection) -> None:
         """Use *connection* from now on, and send it all calls that have no outcome yet."""
         if self.current is not None and self.current is not connection and self.current.status:
-            if self.current.is_silent:
-                self.current.wary_until = self._clock.seconds() + WARY_SECONDS
+            if self.current.is_unresponsive:
+                self.current.not_preferred_until = self._clock.seconds() + NOT_PREFERRED_SECONDS
             self.current.close("the proxy has just left it")
-        self.current, self._wire = connection, connection.wire
-        sent = [call for call in self.calls.values() if call.open]
+        self.current, self._socket = connection, connection.socket
+        sent = [call for call in self.calls.values() if call.unresolved_attempts]
         self.retries += sum(call.size > 0 for call in sent)
-        self._unsent, self._unsent_waits, self._retried = {}, OrderedDict(), {}
+        self._unsent, self._unsent_blocking, self._to_retry = {}, OrderedDict(), {}
         self._send_later(self.calls.values())
-        known, self._chain = self._chain, connection.chain
-        if known not in ("", connection.chain):
+        previous_chain, self._chain = self._chain, connection.chain
+        if previous_chain not in ("", connection.chain):
             # The cluster was restored, so end every call and report its outcome as unknown. A retry
             # is unsafe: the restored data may include a request's effect but no record of its id.
             for call in tuple(self.calls.values()):
-                self._end(call, RESTORED)
+                self._complete(call, RESTORED)
         self._on_switch()
         self.flush_soon()
 
     # -- outcomes ----------------------------------------------------------------------------------
 
-    def _answered(self, answer: Answer) -> None:
+    def _on_answer(self, answer: Answer) -> None:
         call, outcome = self.calls.get(answer.number), answer.outcome()
         if call is None or self.current is None:
             return
         if isinstance(outcome, Chosen):
-            self._around.servers.progress.hear(outcome.link + 1, self.current.server)
+            self._environment.servers.progress.observe(outcome.link + 1, self.current.server)
             # If this call was refused before, its success shows that the server takes requests
             # again. So retry the next refused call now, without waiting for the timer.
-            if self._retried and call.deadline < inf:
+            if self._to_retry and call.deadline < inf:
                 self._retry_oldest()
-            self._end(call, outcome)
+            self._complete(call, outcome)
             return
-        call.open -= isinstance(outcome, Refused) or outcome.code is Code.NOT_PROPOSED
-        is_temporary = outcome.code in TEMPORARY or outcome.reason in REASONS
+        call.unresolved_attempts -= (
+            isinstance(outcome, Refused) or outcome.code is Code.NOT_PROPOSED
+        )
+        is_temporary = outcome.code in RETRYABLE_CODES or outcome.reason in UNAVAILABLE_REASONS
         # Even if this attempt at a write was refused, an earlier attempt with the same id may still
         # take effect. In that case the outcome is still open, so the write is retried.
-        is_open = isinstance(outcome, Unknown) or (call.is_write and call.open)
-        if outcome.code in SETTLED or not (is_temporary or is_open):
-            self._end(call, outcome)
+        is_in_doubt = isinstance(outcome, Unknown) or (call.is_write and call.unresolved_attempts)
+        if outcome.code in FINAL_UNKNOWN_CODES or not (is_temporary or is_in_doubt):
+            self._complete(call, outcome)
             return
-        self._retried[call] = outcome
+        self._to_retry[call] = outcome
 
     def _retry_oldest(self) -> None:
-        oldest = next(iter(self._retried))
-        del self._retried[oldest]
+        oldest = next(iter(self._to_retry))
+        del self._to_retry[oldest]
         self._unsent[oldest] = None
         self.flush_soon()
 
     def _retry_or_give_up(self) -> None:
         """Send the refused calls again, and end those that have waited too long for a server."""
-        now, stuck = self._clock.seconds(), {c: why.reason for c, why in self._retried.items()}
-        self._send_later(self._retried)
-        self._retried.clear()
-        if self.why_not:
-            stuck = dict.fromkeys(chain(self.calls.values(), self._queued), self.why_not)
+        now, stuck = (
+            self._clock.seconds(),
+            {retried_call: why.reason for retried_call, why in self._to_retry.items()},
+        )
+        self._send_later(self._to_retry)
+        self._to_retry.clear()
+        if self.why_unavailable:
+            stuck = dict.fromkeys(chain(self.calls.values(), self._queued), self.why_unavailable)
         for call, reason in stuck.items():
-            if not call.size and now - call.stuck_at > RESUMED_SECONDS:
+            if not call.size and now - call.stuck_at > OUTAGE_RESET_SECONDS:
                 call.deadline = inf
             call.stuck_at = now
-            call.deadline = min(call.deadline, now + self._around.timeout_seconds)
+            call.deadline = min(call.deadline, now + self._environment.timeout_seconds)
             is_late = now >= call.deadline or (reason == NOT_UPGRADED and not self._chain)
             if is_late and not call.is_overdue:
-                self._time_up(call, reason)
+                self._time_out(call, reason)
         self.flush()
 
-    def _time_up(self, call: ServerCall, reason: str) -> None:
+    def _time_out(self, call: ServerCall, reason: str) -> None:
         self.timeouts += 1
         unknown = Unknown(reason=f"it may or may not take effect: {reason}")
-        if not (call.is_write and call.open):
-            self._end(call, Refused(reason=reason))
+        if not (call.is_write and call.unresolved_attempts):
+            self._complete(call, Refused(reason=reason))
         elif call.on_overdue is None:
-            self._end(call, unknown)
+            self._complete(call, unknown)
         else:
             call.is_overdue = True
             call.on_overdue(unknown)
 
-    def _end(self, call: ServerCall, outcome: Outcome) -> None:
+    def _complete(self, call: ServerCall, outcome: Outcome) -> None:
         on_outcome = call.on_outcome
         self.cancel(call)
         on_outcome(outcome)

@@ -1,10 +1,10 @@
 """
 Coordination recipes on a store: locks, elections, queues, shared settings and more.
 
-Reading order: ``calls`` (all that a recipe waits for), ``leases`` (keys that expire with their
-holder), ``line`` (waiting in order of arrival), ``ownership`` (callers and tokens), then ``lock``
-and the other recipes. ``succession`` only makes a busy lock faster, ``ties`` a large session
-cheaper, and ``crowds`` many callers. ``thread_runner`` and ``async_runner`` have what differs
+Reading order: ``execution.calls`` (all that a recipe waits for), ``leasing.leases`` (keys that expire with their
+holder), ``leasing.wait_queue`` (waiting in order of arrival), ``base.ownership`` (callers and tokens), then ``lock``
+and the other recipes. ``locking.lock_handoff`` only makes a busy lock faster, ``leasing.session_leases`` a large session
+cheaper, and ``execution.limiter`` many callers. ``execution.thread_runner`` and ``execution.async_runner`` have what differs
 between threads and asyncio.
 
 As in the client, a recipe's asyncio class has its methods, and the blocking class shares their

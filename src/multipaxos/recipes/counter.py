@@ -9,9 +9,9 @@ A counter that can reset after a fixed window, for example to limit requests per
 from math import ceil, inf
 
 from multipaxos.chain.outcomes import Chosen
-from multipaxos.client.calls import result_of
-from multipaxos.client.shell import blocking
-from multipaxos.recipes.recipe import KeyedRecipe, Source
+from multipaxos.client.calls import result_or_raise
+from multipaxos.client.transport.backend import blocking
+from multipaxos.recipes.base.recipe import KeyedRecipe, StoreOrSession
 
 
 class BaseCounter(KeyedRecipe):
@@ -19,7 +19,9 @@ class BaseCounter(KeyedRecipe):
 
     is_paced = False  # The more additions are under way, the more share a request.
 
-    def __init__(self, value: Source, *, key: str, window_seconds: float | None = None) -> None:
+    def __init__(
+        self, value: StoreOrSession, *, key: str, window_seconds: float | None = None
+    ) -> None:
         """Build on the store or session *value*; nothing is written before the first addition."""
         super().__init__(value, key=key)
         if window_seconds is not None and not 0 < window_seconds < inf:
@@ -34,19 +36,19 @@ class AsyncCounter(BaseCounter):
 
     async def add(self, amount: int = 1) -> int:
         """Add *amount* and return the total. Raises UnknownOutcomeError if in doubt."""
-        addition = ("INCRBY", self.key, str(amount))
-        with self._call() as call:
+        increment = ("INCRBY", self.key, str(amount))
+        with self._new_call() as call:
             if self.window_seconds is None:
-                return int((await call.execute(*addition)).result)
-            begin = ("SET", self.key, "0", "NX", "PX", str(ceil(self.window_seconds * 1000)))
-            link, (_, counted) = await call.transact({}, begin, addition)
+                return int((await call.execute(*increment)).result)
+            start_window = ("SET", self.key, "0", "NX", "PX", str(ceil(self.window_seconds * 1000)))
+            link, (_, total) = await call.transact({}, start_window, increment)
         # A command that fails inside a transaction has its error as its result.
-        result_of(Chosen(link=link, result=counted))
-        return int(counted)
+        result_or_raise(Chosen(link=link, result=total))
+        return int(total)
 
     async def read(self) -> int:
         """Return the current total."""
-        with self._call() as call:
+        with self._new_call() as call:
             return int((await call.execute("GET", self.key)).result or 0)
 
 

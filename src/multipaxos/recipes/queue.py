@@ -25,29 +25,29 @@ from weakref import finalize
 
 from typing_extensions import override
 
-from multipaxos.client.shell import blocking
+from multipaxos.client.transport.backend import blocking
 from multipaxos.errors import MultipaxosError
-from multipaxos.recipes.calls import Call, is_refusal
-from multipaxos.recipes.leases import Hold
-from multipaxos.recipes.line import Blocked, Line, ticket_key
-from multipaxos.recipes.recipe import KeyedRecipe
+from multipaxos.recipes.base.recipe import KeyedRecipe
+from multipaxos.recipes.execution.calls import RecipeCall, is_refusal
+from multipaxos.recipes.leasing.leases import HeldLease
+from multipaxos.recipes.leasing.wait_queue import Blocked, QueuedWaiter, queue_entry_key
 
-READ_TOGETHER = 32
+ITEMS_PER_MGET = 32
 """The most items whose texts one request reads."""
-COUNTED_TOGETHER = 2048
+ITEMS_PER_EXISTS = 2048
 """The most items whose existence one request checks."""
-CLAIMED_TOGETHER = 64
+CLAIM_WINDOW_ITEMS = 64
 """How many items at the front a worker considers while others are ahead of it."""
 SKIPPED_MAX = 8
 """A worker that has to skip this many finished items at the front moves the front."""
 
 
-class _Use:
-    """Lives as long as an item or any copy of that item, and then marks its *hold* as dropped."""
+class _ReferenceTracker:
+    """Lives as long as an item or any copy of that item, and then marks its *lease* as dropped."""
 
-    def __init__(self, hold: Hold) -> None:
+    def __init__(self, lease: HeldLease) -> None:
         # A finalizer may run in a thread that holds any lock, so it only sets a flag.
-        self._finalizer = finalize(self, setattr, hold, "is_dropped", True)  # noqa: FBT003
+        self._finalizer = finalize(self, setattr, lease, "is_unreferenced", True)  # noqa: FBT003
         self._finalizer.atexit = False
 
     @override
@@ -74,11 +74,11 @@ class Item:
     number: int
     text: str
     token: int
-    hold: Hold = field(repr=False)
-    _use: _Use | None = field(default=None, repr=False, compare=False)
+    hold: HeldLease = field(repr=False)
+    _use: _ReferenceTracker | None = field(default=None, repr=False, compare=False)
 
 
-class Extent(NamedTuple):
+class QueueBounds(NamedTuple):
     """The keys ``first``, ``last`` and ``token`` of a queue, as of *link*."""
 
     link: int
@@ -92,7 +92,7 @@ class Extent(NamedTuple):
         return range(int(self.first or 1), int(self.last or 0) + 1)
 
     @property
-    def is_older(self) -> bool:
+    def is_legacy(self) -> bool:
         """Whether an older library has begun the queue, or worked on it."""
         return self.first is None or self.token is not None
 
@@ -102,118 +102,131 @@ class BaseQueue(KeyedRecipe):
 
     shares_leases = True
 
-    async def _extent(self, call: Call) -> Extent:
+    async def _read_bounds(self, call: RecipeCall) -> QueueBounds:
         keys = (f"{self.key}/{name}" for name in ("first", "last", "token"))
-        link, texts = await call.execute("MGET", *keys)
-        return Extent(link, *texts)
+        link, values = await call.execute("MGET", *keys)
+        return QueueBounds(link, *values)
 
-    async def _tidy(self, extent: Extent, call: Call) -> None:
+    async def _delete_if_empty(self, bounds: QueueBounds, call: RecipeCall) -> None:
         """Delete the keys of the queue if it is empty."""
-        if extent.last is None or extent.is_older or len(extent.numbers) > COUNTED_TOGETHER:
+        if bounds.last is None or bounds.is_legacy or len(bounds.numbers) > ITEMS_PER_EXISTS:
             return
-        items = list(map(self._item_key, extent.numbers))
+        items = list(map(self._item_key, bounds.numbers))
         if not (items and (await call.execute("EXISTS", items[-1])).result):
-            ends = {f"{self.key}/first": extent.first, f"{self.key}/last": extent.last}
-            await call.transact(ends | dict.fromkeys(items), ("DEL", *ends))
+            bound_values = {f"{self.key}/first": bounds.first, f"{self.key}/last": bounds.last}
+            await call.transact(bound_values | dict.fromkeys(items), ("DEL", *bound_values))
 
-    async def _attempt(self, call: Call, ticket: Hold | None) -> Item | Blocked:
-        extent = await self._extent(call)
-        workers = await self._scan(extent.numbers, call)
-        free = [number for number, worker in workers.items() if worker is None]
-        if free:
-            return await self._claim_after(extent, min(workers), free[0], ticket, call)
+    async def _attempt(self, call: RecipeCall, queue_entry: HeldLease | None) -> Item | Blocked:
+        bounds = await self._read_bounds(call)
+        workers = await self._scan_claims(bounds.numbers, call)
+        unclaimed = [number for number, worker in workers.items() if worker is None]
+        if unclaimed:
+            return await self._claim_and_advance_head(
+                bounds, min(workers), unclaimed[0], queue_entry, call
+            )
         if not workers:
-            await self._tidy(extent, call)
-        seen = {self._worker_key(number): worker for number, worker in workers.items()}
-        return Blocked(extent.link, {f"{self.key}/last": extent.last, **seen})
+            await self._delete_if_empty(bounds, call)
+        observed_values = {self._worker_key(number): worker for number, worker in workers.items()}
+        return Blocked(bounds.link, {f"{self.key}/last": bounds.last, **observed_values})
 
-    async def _attempt_behind(
-        self, ahead: list[str], ticket: Hold | None, call: Call
+    async def _claim_behind_predecessors(
+        self, predecessors: list[str], queue_entry: HeldLease | None, call: RecipeCall
     ) -> Item | Blocked | None:
-        """Leave a free item to each waiter *ahead*, and claim the next; None if there is none."""
-        extent = await self._extent(call)
-        numbers = extent.numbers[:CLAIMED_TOGETHER]
-        if len(numbers) <= len(ahead):
+        """Leave a free item to each waiter *predecessors*, and claim the next; None if there is none."""
+        bounds = await self._read_bounds(call)
+        numbers = bounds.numbers[:CLAIM_WINDOW_ITEMS]
+        if len(numbers) <= len(predecessors):
             return None
         # One transaction, because a waiter that claims an item leaves the line at the same instant.
-        _, (waiting, workers, *exist) = await call.transact(
+        _, (waiter_count, workers, *exists_flags) = await call.transact(
             {},
-            ("EXISTS", *(ticket_key(self.key, name) for name in ahead)),
+            ("EXISTS", *(queue_entry_key(self.key, name) for name in predecessors)),
             ("MGET", *map(self._worker_key, numbers)),
             *(("EXISTS", self._item_key(number)) for number in numbers),
         )
-        items = dict(compress(zip(numbers, workers, strict=True), exist))
-        free = [number for number, worker in items.items() if worker is None]
-        if len(free) <= waiting:
+        items = dict(compress(zip(numbers, workers, strict=True), exists_flags))
+        unclaimed = [number for number, worker in items.items() if worker is None]
+        if len(unclaimed) <= waiter_count:
             return None
-        return await self._claim_after(extent, min(items), free[waiting], ticket, call)
+        return await self._claim_and_advance_head(
+            bounds, min(items), unclaimed[waiter_count], queue_entry, call
+        )
 
-    async def _claim_after(
-        self, extent: Extent, oldest: int, number: int, ticket: Hold | None, call: Call
+    async def _claim_and_advance_head(
+        self,
+        bounds: QueueBounds,
+        oldest: int,
+        number: int,
+        queue_entry: HeldLease | None,
+        call: RecipeCall,
     ) -> Item | Blocked:
         """Claim the item *number*; move the front to the *oldest* item if it lags."""
-        item = await self._claim(extent, number, ticket, call)
-        first, finished = extent.first, range(extent.numbers.start, oldest)
+        item = await self._claim(bounds, number, queue_entry, call)
+        first, finished = bounds.first, range(bounds.numbers.start, oldest)
         if isinstance(item, Item) and (first is None or len(finished) >= SKIPPED_MAX):
             try:
-                await self._move_front(finished[:COUNTED_TOGETHER], first, item, call)
+                await self._advance_head(finished[:ITEMS_PER_EXISTS], first, item, call)
             except BaseException:
-                self.leases.abandon(item.hold)
+                self.leases.release_in_background(item.hold)
                 raise
         return item
 
-    async def _scan(self, numbers: range, call: Call) -> dict[int, str | None]:
+    async def _scan_claims(self, numbers: range, call: RecipeCall) -> dict[int, str | None]:
         """Return the worker's text of each item, up to a free one; it is None for a free item."""
         workers: dict[int, str | None] = {}
         size = 2
         while numbers and None not in workers.values():
-            part = numbers[:size]
-            keys = list(map(self._item_key, part))
-            if size <= READ_TOGETHER:
-                keys += map(self._worker_key, part)
-                _, texts = await call.execute("MGET", *keys)
-                found = zip(part, texts, texts[len(part) :], strict=False)
-                workers |= {number: worker for number, text, worker in found if text is not None}
+            batch = numbers[:size]
+            keys = list(map(self._item_key, batch))
+            if size <= ITEMS_PER_MGET:
+                keys += map(self._worker_key, batch)
+                _, values = await call.execute("MGET", *keys)
+                rows = zip(batch, values, values[len(batch) :], strict=False)
+                workers |= {number: worker for number, text, worker in rows if text is not None}
             elif (await call.execute("EXISTS", *keys)).result:
                 size //= 2
                 continue
-            numbers, size = numbers[size:], min(2 * size, COUNTED_TOGETHER)
+            numbers, size = numbers[size:], min(2 * size, ITEMS_PER_EXISTS)
         return workers
 
     async def _claim(
-        self, extent: Extent, number: int, ticket: Hold | None, call: Call
+        self, bounds: QueueBounds, number: int, queue_entry: HeldLease | None, call: RecipeCall
     ) -> Item | Blocked:
         key, item_key, leases = self._worker_key(number), self._item_key(number), self.leases
-        hold = leases.new_hold(key, is_kept=self.session is None, on_lost=self.on_lost)
-        take = partial(leases.take, hold, {key: None}, ("GET", item_key), call=call)
-        counting = [("INCR", f"{self.key}/token")] if extent.is_older else []
+        lease = leases.new_lease(key, auto_renews=self.session is None, on_lost=self.on_lost)
+        take = partial(leases.acquire, lease, {key: None}, ("GET", item_key), call=call)
+        token_commands = [("INCR", f"{self.key}/token")] if bounds.is_legacy else []
         try:
-            reply = await take(*counting, ticket=ticket)
+            reply = await take(*token_commands, queue_entry=queue_entry)
         except MultipaxosError as error:
             if not is_refusal(error):
                 raise
             # The store is full, and only finished items make room.
             try:
-                reply = await take(by=("CLAIM", key, item_key, hold.text, leases.milliseconds))
-            except MultipaxosError as second:
-                raise error if is_refusal(second) else second from None
-            if reply is not None and ticket is not None:
-                leases.abandon(ticket)
+                reply = await take(set_command=("CLAIM", key, item_key, lease.value, leases.ttl_ms))
+            except MultipaxosError as claim_error:
+                raise error if is_refusal(claim_error) else claim_error from None
+            if reply is not None and queue_entry is not None:
+                leases.release_in_background(queue_entry)
         if reply is None:
             return Blocked()
-        text, *counted = reply.result
+        text, *legacy_tokens = reply.result
         if text is None:
-            leases.abandon(hold)  # Another worker finished the item after our read.
+            leases.release_in_background(lease)  # Another worker finished the item after our read.
             return Blocked()
-        return Item(number, text, max([reply.link, *counted]), hold, _Use(hold))
+        return Item(
+            number, text, max([reply.link, *legacy_tokens]), lease, _ReferenceTracker(lease)
+        )
 
-    async def _move_front(self, finished: range, first: str | None, item: Item, call: Call) -> None:
+    async def _advance_head(
+        self, finished: range, first: str | None, item: Item, call: RecipeCall
+    ) -> None:
         # The claim on a later item proves that these numbers are in use, even after a restore.
-        watched = {f"{self.key}/first": first, item.hold.key: item.hold.text}
+        watched = {f"{self.key}/first": first, item.hold.key: item.hold.value}
         watched |= dict.fromkeys(map(self._item_key, finished))
-        moving = ("SET", f"{self.key}/first", str(finished.stop))
+        set_head = ("SET", f"{self.key}/first", str(finished.stop))
         with suppress(MultipaxosError):  # The next worker tries again.
-            await call.transact(watched, moving)
+            await call.transact(watched, set_head)
 
     def _item_key(self, number: int) -> str:
         return f"{self.key}/item/{number}"
@@ -222,22 +235,24 @@ class BaseQueue(KeyedRecipe):
         return f"{self.key}/worker/{number}"
 
 
-class WorkerLine(Line[Item]):
+class QueuedWorker(QueuedWaiter[Item]):
     """A worker's way through the line of *queue*."""
 
-    _has_turns_side_by_side = True
+    _allows_parallel_attempts = True
 
-    def __init__(self, queue: BaseQueue, call: Call) -> None:
+    def __init__(self, queue: BaseQueue, call: RecipeCall) -> None:
         """Stand outside the line."""
         super().__init__(queue.leases, queue.key, queue._attempt, call)
         self._queue = queue
 
     @override
-    async def _look_from_behind(self, link: int) -> Item | Blocked:
-        found = await self._queue._attempt_behind(self._ahead, self._ticket, self._call)
-        if isinstance(found, Item):
-            self._ticket = None
-        return found or self._behind(link)
+    async def _attempt_behind_predecessors(self, link: int) -> Item | Blocked:
+        rows = await self._queue._claim_behind_predecessors(
+            self._predecessors, self._queue_entry, self._call
+        )
+        if isinstance(rows, Item):
+            self._queue_entry = None
+        return rows or self._blocked_by_predecessor(link)
 
 
 class AsyncQueue(BaseQueue):
@@ -253,15 +268,15 @@ class AsyncQueue(BaseQueue):
         If this raises UnknownOutcomeError, the item may or may not be in the queue.
         """
         last_key = f"{self.key}/last"
-        with self._call() as call:
+        with self._new_call() as call:
             while True:
                 link, last = await call.execute("GET", last_key)
                 # Each item takes a link, so numbers go on growing after the queue was empty.
                 number = int(last or link) + 1
-                puts = [("SET", self._item_key(number), text), ("SET", last_key, str(number))]
-                puts += [] if last else [("SET", f"{self.key}/first", str(number))]
+                commands = [("SET", self._item_key(number), text), ("SET", last_key, str(number))]
+                commands += [] if last else [("SET", f"{self.key}/first", str(number))]
                 # An unknown outcome is left to the caller: a retry could add the item twice.
-                if (await call.transact({last_key: last}, *puts)).result is not None:
+                if (await call.transact({last_key: last}, *commands)).result is not None:
                     return number
 
     async def take(self, *, timeout_seconds: float | None = None) -> Item | None:
@@ -270,8 +285,8 @@ class AsyncQueue(BaseQueue):
 
         Workers that have been waiting longer get their items first.
         """
-        with self._poll(timeout_seconds) as call:
-            return await WorkerLine(self, call).wait()
+        with self._outage_tolerant_call(timeout_seconds) as call:
+            return await QueuedWorker(self, call).wait()
         return None
 
     async def done(self, item: Item) -> bool:
@@ -282,27 +297,27 @@ class AsyncQueue(BaseQueue):
 
         In an outage this raises, and goes on trying in the background.
         """
-        item.hold.release = (
+        item.hold.release_commands = (
             ("DEL", item.hold.key, self._item_key(item.number)),
             ("CAS", f"{self.key}/first", str(item.number), str(item.number + 1)),
         )
-        with self._call() as call:
+        with self._new_call() as call:
             was_held = await self.leases.release_now([item.hold], call)
             with suppress(MultipaxosError):  # The next worker tries again.
-                await self._tidy(await self._extent(call), call)
+                await self._delete_if_empty(await self._read_bounds(call), call)
         return was_held
 
     async def give_back(self, item: Item) -> bool:
         """Return *item* to the queue for another worker; return False if the claim was lost."""
-        with self._call() as call:
+        with self._new_call() as call:
             return await self.leases.release(item.hold, call=call)
 
     async def length(self) -> int:
         """Return the number of items that are not done, including those being worked on."""
-        with self._call() as call:
-            numbers, length = (await self._extent(call)).numbers, 0
-            for at in range(0, len(numbers), COUNTED_TOGETHER):
-                keys = map(self._item_key, numbers[at : at + COUNTED_TOGETHER])
+        with self._new_call() as call:
+            numbers, length = (await self._read_bounds(call)).numbers, 0
+            for start in range(0, len(numbers), ITEMS_PER_EXISTS):
+                keys = map(self._item_key, numbers[start : start + ITEMS_PER_EXISTS])
                 length += (await call.execute("EXISTS", *keys)).result
         return length
 

@@ -22,37 +22,37 @@ from typing import Protocol, TypeVar, TypeVarTuple
 
 from multipaxos.chain.effects import Answer, LocalRead, Outbox, Save, Timer
 from multipaxos.chain.events import Event
-from multipaxos.chain.links import Chosen, RequestID, has_long_request
+from multipaxos.chain.links import Chosen, RequestID, has_large_request
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.state_machine import Command, Result
-from multipaxos.runtime.old_copies import OldCopyAlarm
-from multipaxos.runtime.ports import Clock, Host, Messenger, Storage, StorageError, Worker
+from multipaxos.runtime.ports import Clock, DriverHost, Messenger, SaveWorker, Storage, StorageError
+from multipaxos.runtime.rollback_detection import RollbackDetector
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
-SLOW_SECONDS = 0.01
+SLOW_SAVE_SECONDS = 0.01
 """
 A save to disk counts as slow if it takes at least this many seconds.
 
 After a slow save, the next save runs in the background. After a fast one, the next save runs in the
 event loop, which costs less processor time.
 """
-SLOW_FOR_READERS_SECONDS = 0.0015
+SLOW_SAVE_WITH_READS_SECONDS = 0.0015
 """
 The threshold that replaces SLOW_SECONDS if the server has answered reads since its last save.
 
 It is lower because a save that runs in the event loop delays reads.
 """
-PATIENCE_SECONDS = 1.0
+BACKGROUND_SAVE_SECONDS_MAX = 1.0
 """
 The number of seconds for which a background save may run before the server blocks to wait for it.
 
 Blocking limits the number of events that queue up. It also keeps a server with a hung disk from
 looking healthy.
 """
-LONG_PATIENCE_SECONDS = 10.0
+LARGE_SAVE_SECONDS_MAX = 10.0
 """
 The time limit that replaces PATIENCE_SECONDS for a large save, which may write about 1 GB.
 
@@ -60,7 +60,7 @@ A large save writes a big log entry, a checkpoint of the whole state, or a copy 
 that a peer has sent.
 """
 
-ASKS = 4
+ROLLBACK_PROBES_MAX = 4
 """
 The maximum number of times that a starting server asks a peer how many saves the server had made.
 
@@ -68,7 +68,7 @@ If the peer knows of more saves than the server's disk shows, the disk was repla
 If the last attempt goes unanswered, the protocol starts anyway.
 """
 
-SUSPECTING = frozenset(
+FAILURE_DETECTION_TIMERS = frozenset(
     {
         *(Timer.RETRANSMIT, Timer.FORWARD, Timer.CATCH_UP, Timer.SYNC, Timer.COMPARE),
         *(Timer.TAKEOVER, Timer.FOREIGN_LEASE, Timer.ELECTION),
@@ -79,12 +79,12 @@ The timers whose expiry makes the protocol assume that a message was lost or a p
 
 It is always safe to delay them, and the driver does so while peers are busy with a long message.
 """
-DELAY_SECONDS_MAX = 60.0
+TIMER_DELAY_SECONDS_MAX = 60.0
 """The maximum delay, in seconds, of a timer in SUSPECTING while servers are busy."""
 RECHECK_SECONDS = 0.1
 """How often, in seconds, a timer that is delayed by a slow log entry checks whether it may fire."""
 
-_START, _SAVE = object(), object()
+_START_TIMER, _SAVE_TIMER = object(), object()
 """
 The keys under which the driver registers its own two timers with the clock.
 
@@ -147,44 +147,44 @@ class Driver:
     - A large save that records no newly decided entry.
     - The save of a large or slow entry that was known to be decided before the current event.
 
-    Events also wait in the backlog before the protocol starts. During that time, *alarm* checks
+    Events also wait in the backlog before the protocol starts. During that time, *rollback_detector* checks
     with the peers whether this server's disk was replaced by an old copy.
     """
 
     replica: BaseReplicatedValue
     _: KW_ONLY
-    host: Host
+    host: DriverHost
     storage: Storage
     messenger: Messenger
     clock: Clock
     observer: Observer | None = None
-    worker: Worker | None = None
-    alarm: OldCopyAlarm | None = None
+    worker: SaveWorker | None = None
+    rollback_detector: RollbackDetector | None = None
 
     def __post_init__(self) -> None:
         """Nothing happens before :meth:`start`."""
         self.halted = False
         """Whether the driver has stopped, so that it neither handles nor causes events."""
-        self.halted_for_good = False
+        self.halted_permanently = False
         """Whether the protocol itself asked for the halt, so that a restart would not help."""
         self.is_starting = False
         """Whether the protocol's start is delayed while the peers are asked if our disk is old."""
         self.is_saving = False
         """Whether a save is under way. This includes performing the *before_save* effects."""
-        self.event_began = 0.0
+        self.event_started_at = 0.0
         """When the current event began; its timers count from then."""
         self._deadlines: dict[Timer, float] = {}
         """When each running timer is due."""
-        self._save_seconds = 0.0
+        self._last_save_seconds = 0.0
         """How long the last save took; infinite if the next one is expected to be long."""
-        self._slow_seconds = SLOW_SECONDS
-        self._background: Outbox | None = None
+        self._slow_save_seconds = SLOW_SAVE_SECONDS
+        self._saving_outbox: Outbox | None = None
         """The effects of the event whose save is running in the background, if there is one."""
-        self._chosen_earlier: int | None = None
+        self._slow_link_already_chosen: int | None = None
         """The number of a large or slow log entry if it was decided before this event, or None."""
         self._backlog: deque[Callable[[], None]] = deque()
         """The events that wait for a background save to end, or for the protocol to start."""
-        self._arrived: list[Envelope] = []
+        self._queued_messages: list[Envelope] = []
         """The messages that came during a background save. They are handled as one event."""
 
     @property
@@ -193,9 +193,9 @@ class Driver:
         return self.is_saving or bool(self.replica.paxos.asked_to_accept)
 
     @property
-    def expects_long_save(self) -> bool:
-        """Whether :meth:`expect_long_save` was called since the last save."""
-        return self._save_seconds == inf
+    def expects_slow_save(self) -> bool:
+        """Whether :meth:`expect_slow_save` was called since the last save."""
+        return self._last_save_seconds == inf
 
     def start(self) -> None:
         """
@@ -203,13 +203,13 @@ class Driver:
 
         If necessary, first ask the peers whether this server's disk was replaced by an old copy.
         """
-        alarm, charter = self.alarm, self.replica.snapshot.charter
-        if alarm is None or not alarm.awaits_answers:
-            self._begin()
+        detector, charter = self.rollback_detector, self.replica.snapshot.charter
+        if detector is None or not detector.awaits_replies:
+            self._start_protocol()
             return
         if charter is not None:
-            self.host.on_charter(charter)
-        self._ask(alarm, ASKS)
+            self.host.on_cluster_config(charter)
+        self._probe_for_rollback(detector, ROLLBACK_PROBES_MAX)
 
     def submit(self, request_id: RequestID, command: Command, since: int | None = None) -> None:
         """
@@ -219,9 +219,9 @@ class Driver:
         request. The protocol remembers only recent requests, and uses this number to tell whether
         it may have forgotten an earlier attempt; see :class:`Update`.
         """
-        found = self.read_at_once({request_id: command}) if self.is_busy else {}
-        if found:
-            outcome = Chosen(link=self.replica.instance - 1, result=found[request_id])
+        results = self.read_under_lease({request_id: command}) if self.is_busy else {}
+        if results:
+            outcome = Chosen(link=self.replica.instance - 1, result=results[request_id])
             self._answer(Answer(request_id=request_id, outcome=outcome))
         else:
             self.run(self.replica.propose_update, request_id, command, since)
@@ -233,22 +233,22 @@ class Driver:
         To the peers, this looks as if the network had delayed the first message until the last
         arrived. It lets a server with a slow disk keep up.
         """
-        if self._background is not None:
-            if not self._arrived:
-                self._backlog.append(self._receive_arrived)
-            self._arrived += envelopes
+        if self._saving_outbox is not None:
+            if not self._queued_messages:
+                self._backlog.append(self._receive_queued_messages)
+            self._queued_messages += envelopes
         elif not self.halted:
             if self.observer is not None:
                 for envelope in envelopes:
                     self.observer.delivered(envelope)
-            if alarm := self.alarm:
-                alarm.hear(envelopes)
-                if alarm.suspect or alarm.witness:
-                    self._follow_alarm(alarm, envelopes)
+            if detector := self.rollback_detector:
+                detector.record_peer_counts(envelopes)
+                if detector.unverified_count or detector.detected_by:
+                    self._check_for_rollback(detector, envelopes)
             if len(envelopes) == 1:
                 self.run(self.replica.receive, envelopes[0])
             else:
-                self.run(_each, self.replica.receive, envelopes)
+                self.run(_for_each, self.replica.receive, envelopes)
 
     def stop(self, reason: str | None = None) -> None:
         """
@@ -258,8 +258,8 @@ class Driver:
         to close.
         """
         self.halted = True
-        self._end_wait()
-        _each(self.clock.cancel, self._deadlines)
+        self._end_startup_wait()
+        _for_each(self.clock.cancel, self._deadlines)
         self._deadlines.clear()
         self.wait_for_save()
         if self.worker is not None:
@@ -281,21 +281,21 @@ class Driver:
         """Call *event*, a method of the protocol object, and perform its effects."""
         if self.halted:
             return
-        if self._background or self.is_starting:
+        if self._saving_outbox or self.is_starting:
             self._backlog.append(partial(self.run, event, *arguments))
             return
         assert not self.is_saving, "SavedBeforeSent: an event began during another's save"
         # Timers count from here, before the event's save and sends: a master's lease must start no
         # later than the moment its renewal is sent.
-        started_at = self.event_began = self.replica.now = self.clock.seconds()
+        started_at = self.event_started_at = self.replica.now = self.clock.seconds()
         try:
             event(*arguments)
-            self._perform(self.replica.take_outbox(), started_at)
+            self._perform_effects(self.replica.take_outbox(), started_at)
         except Exception:
-            self.stop_for_fault()
+            self.stop_after_exception()
             raise
 
-    def read_at_once(self, commands: Mapping[T, Command]) -> dict[T, Result]:
+    def read_under_lease(self, commands: Mapping[T, Command]) -> dict[T, Result]:
         """
         Return the results of the reads among *commands*, if this server holds the master's lease.
 
@@ -306,13 +306,13 @@ class Driver:
         if lease is None:
             return {}
         self.replica.now = self.clock.seconds()
-        found = self.replica.read_at_once(commands)
-        if not found:
+        results = self.replica.read_at_once(commands)
+        if not results:
             return {}
-        self._slow_seconds = SLOW_FOR_READERS_SECONDS
+        self._slow_save_seconds = SLOW_SAVE_WITH_READS_SECONDS
         # Check the lease only now, after reading the values. If it were checked first, the process
         # could be paused after the check, and then read the values when the lease has expired.
-        return found if self.seconds_left(lease) > 0 else {}
+        return results if self.seconds_left(lease) > 0 else {}
 
     def probe_disk(self) -> None:
         """Test the disk by saving the state again, unless the driver is busy; halt on failure."""
@@ -320,11 +320,11 @@ class Driver:
         if state is not None and not (self.halted or self.is_saving or self.is_starting):
             self._write(Save(state=state), self._timed_save)
 
-    def expect_long_save(self) -> None:
+    def expect_slow_save(self) -> None:
         """Mark the next save as slow. It will then run in the background if that is safe."""
-        self._save_seconds = inf
+        self._last_save_seconds = inf
 
-    def end_long_link(self, event: Callable[[T], None], effect: T) -> None:
+    def finish_slow_link(self, event: Callable[[T], None], effect: T) -> None:
         """
         Tell the protocol that a thread has finished applying a large or slow log entry.
 
@@ -334,29 +334,31 @@ class Driver:
         def learn() -> None:
             # Note whether the log entry was decided before this event. If so, the decision does not
             # depend on the next save, which may therefore run in the background.
-            self._chosen_earlier = self.replica.instance if self.replica.paxos.resolution else None
+            self._slow_link_already_chosen = (
+                self.replica.instance if self.replica.paxos.resolution else None
+            )
             event(effect)
 
         self.run(learn)
 
     def wait_for_save(self) -> None:
         """Block until no save is running in the background."""
-        while self._background is not None:
-            self._finish_save(self._background)
+        while self._saving_outbox is not None:
+            self._finish_save(self._saving_outbox)
 
-    def stop_for_fault(self) -> None:
+    def stop_after_exception(self) -> None:
         """Stop, because an exception has left an event half done and the state unreliable."""
         if not self.halted:
             self.stop()
-            self.host.on_fault()
+            self.host.on_exception()
 
-    def _perform(self, outbox: Outbox, started_at: float) -> None:
+    def _perform_effects(self, outbox: Outbox, started_at: float) -> None:
         if outbox.charter is not None:
-            self.host.on_charter(outbox.charter)
+            self.host.on_cluster_config(outbox.charter)
         for link in outbox.learned:
             self.host.on_learned(link)
         if outbox.save is None or self._save(outbox, outbox.save):
-            self._release(outbox, started_at)
+            self._perform_after_save(outbox, started_at)
 
     def _save(self, outbox: Outbox, save: Save) -> bool:
         """
@@ -372,34 +374,37 @@ class Driver:
                 self._answer(answer)
         if self.halted:
             return False  # An answer's callback stopped the server.
-        is_slow, self._slow_seconds = self._save_seconds >= self._slow_seconds, SLOW_SECONDS
+        is_slow, self._slow_save_seconds = (
+            self._last_save_seconds >= self._slow_save_seconds,
+            SLOW_SAVE_SECONDS,
+        )
         if self.worker and (
-            (self._is_for_long_link(save) if self.replica.save_decides else is_slow)
-            or (outbox.is_save_long and not save.decided)
+            (self._is_for_slow_link(save) if self.replica.save_decides else is_slow)
+            or (outbox.is_save_large and not save.decided)
         ):
             self._save_in_background(outbox, self.worker)
             return False
         return self._write(save, self._timed_save)
 
-    def _is_for_long_link(self, save: Save) -> bool:
+    def _is_for_slow_link(self, save: Save) -> bool:
         """
         Tell whether *save* is for a large or slow log entry, and is safe to run in the background.
 
         It is not safe if the decision of an entry relies on a vote that this save has yet to write.
         """
-        chosen_earlier, self._chosen_earlier = self._chosen_earlier, None
+        already_chosen, self._slow_link_already_chosen = self._slow_link_already_chosen, None
         if save.decided:
-            is_long = save.decided[-1].number == chosen_earlier
+            is_slow = save.decided[-1].number == already_chosen
         else:
-            is_long = self.expects_long_save and self.replica.is_applying
-            is_long = is_long or has_long_request(save.state.acceptor.accepted_value)
-        if is_long:
-            self.expect_long_save()
-        return is_long
+            is_slow = self.expects_slow_save and self.replica.is_applying
+            is_slow = is_slow or has_large_request(save.state.acceptor.accepted_value)
+        if is_slow:
+            self.expect_slow_save()
+        return is_slow
 
     def _write(self, save: Save, write: Callable[[Save], float]) -> bool:
         try:
-            self._save_seconds = write(save)
+            self._last_save_seconds = write(save)
         except StorageError as error:
             # The state in memory may now have changes that are not on disk. Halt, so that no client
             # or peer ever sees them.
@@ -407,20 +412,20 @@ class Driver:
                 self.halt(str(error))
             return False
         self.is_saving = False
-        if self.alarm is not None:
-            self.alarm.saved(save.state)
-        self.host.on_saved(self._save_seconds)
+        if self.rollback_detector is not None:
+            self.rollback_detector.record_save(save.state)
+        self.host.on_saved(self._last_save_seconds)
         return True
 
     def _timed_save(self, save: Save) -> float:
-        began = self.host.stopwatch()
+        started_at = self.host.stopwatch()
         self.storage.save(save)
-        return self.host.stopwatch() - began
+        return self.host.stopwatch() - started_at
 
-    def _release(self, outbox: Outbox, started_at: float) -> None:
+    def _perform_after_save(self, outbox: Outbox, started_at: float) -> None:
         """Perform the effects that had to wait for the save."""
         if self.observer is not None:
-            _report(outbox, self.observer)
+            _notify_observer(outbox, self.observer)
         if outbox.send:
             self._send(outbox.send)
         if outbox.timers:
@@ -432,17 +437,21 @@ class Driver:
         for answer in outbox.answers:
             self._answer(answer)
         if outbox.reads:
-            self._check_reads(outbox.reads)
+            self._finish_lease_reads(outbox.reads)
         if outbox.warning is not None:
             self.host.on_warning(outbox.warning)
         if outbox.halt is not None:
-            self.halted_for_good = True
+            self.halted_permanently = True
             self.halt(outbox.halt)
         if outbox.save and not (self.halted or self.is_saving):
             self.replica.work_ahead()
 
     def _send(self, envelopes: Iterable[Envelope]) -> None:
-        for envelope in envelopes if self.alarm is None else map(self.alarm.with_count, envelopes):
+        for envelope in (
+            envelopes
+            if self.rollback_detector is None
+            else map(self.rollback_detector.attach_save_count, envelopes)
+        ):
             if self.observer is not None:
                 self.observer.sent(envelope)
             self.messenger.send(envelope)
@@ -469,11 +478,11 @@ class Driver:
         # The clock may still have this timer scheduled, because _check_reads calls this method
         # directly when it finds that a lease has expired. Cancel it so that it does not fire twice.
         self.clock.cancel(timer)
-        if self._background is not None:
+        if self._saving_outbox is not None:
             self._backlog.append(partial(self._fire_if_unchanged, timer, self._deadlines[timer]))
             return
-        if timer in SUSPECTING and (seconds := self._busy_seconds()) > 0:
-            now, latest = self.clock.seconds(), self._deadlines[timer] + DELAY_SECONDS_MAX
+        if timer in FAILURE_DETECTION_TIMERS and (seconds := self._busy_seconds()) > 0:
+            now, latest = self.clock.seconds(), self._deadlines[timer] + TIMER_DELAY_SECONDS_MAX
             if now < latest:
                 self.clock.call_at(min(now + seconds, latest), self._fire, timer)
                 return
@@ -492,29 +501,45 @@ class Driver:
             return RECHECK_SECONDS
         return self.host.peers_busy_seconds()
 
-    def _check_reads(self, reads: Sequence[LocalRead]) -> None:
+    def _finish_lease_reads(self, reads: Sequence[LocalRead]) -> None:
         lease = reads[0].lease
         assert all(read.lease is lease for read in reads), "an event reads under one lease"
         if self.seconds_left(lease) > 0:
-            self.run(_each, self.replica.release_read, reads)
+            self.run(_for_each, self.replica.release_read, reads)
             return
         if lease in self._deadlines:
             self._fire(lease)
-        self.run(_each, self.replica.retry_read, reads)
+        self.run(_for_each, self.replica.retry_read, reads)
 
     # -- finding out whether the disk is an old copy -----------------------------------------------
 
-    def _ask(self, alarm: OldCopyAlarm, asks_left: int) -> None:
+    def _probe_for_rollback(self, detector: RollbackDetector, probes_left: int) -> None:
         now = self.clock.seconds()
-        self._send([alarm.question(uid, now) for uid in self.replica.peers if alarm.awaits(uid)])
-        if alarm.wait_seconds:
-            go_on = partial(self._ask, alarm, asks_left - 1) if asks_left > 1 else self._begin
+        self._send(
+            [
+                detector.make_probe(uid, now)
+                for uid in self.replica.peers
+                if detector.awaits_reply_from(uid)
+            ]
+        )
+        if detector.wait_seconds:
+            next_step = (
+                partial(self._probe_for_rollback, detector, probes_left - 1)
+                if probes_left > 1
+                else self._start_protocol
+            )
             self.is_starting = True
-            self.clock.call_at(now + alarm.wait_seconds / ASKS, lambda _: go_on(), _START)
+            self.clock.call_at(
+                now + detector.wait_seconds / ROLLBACK_PROBES_MAX,
+                lambda _: next_step(),
+                _START_TIMER,
+            )
         else:
-            self._begin()
+            self._start_protocol()
 
-    def _follow_alarm(self, alarm: OldCopyAlarm, envelopes: Sequence[Envelope]) -> None:
+    def _check_for_rollback(
+        self, detector: RollbackDetector, envelopes: Sequence[Envelope]
+    ) -> None:
         """
         Use the incoming *envelopes* to check whether this server's disk is an outdated copy.
 
@@ -522,58 +547,62 @@ class Driver:
         If the protocol has not started yet, it starts as soon as no more answers are needed. If it
         is running already and the disk turns out to be outdated, the protocol is told so.
         """
-        alarm.judge(envelopes)
+        detector.check_replies(envelopes)
         for envelope in envelopes:
             uid = envelope.sender
-            if alarm.awaits(uid) and alarm.is_due(uid, now := self.clock.seconds()):
-                self._send([alarm.question(uid, now)])
+            if detector.awaits_reply_from(uid) and detector.is_probe_due(
+                uid, now := self.clock.seconds()
+            ):
+                self._send([detector.make_probe(uid, now)])
         if self.is_starting:
-            if not alarm.awaits_answers:
-                self._begin()
-        elif alarm.witness is not None:
-            self.run(_each, call, (alarm.report, self.replica.become_stranger))
+            if not detector.awaits_replies:
+                self._start_protocol()
+        elif detector.detected_by is not None:
+            self.run(_for_each, call, (detector.report, self.replica.become_stranger))
 
-    def _begin(self) -> None:
+    def _start_protocol(self) -> None:
         """
         Start the protocol, and handle the events that have been waiting for it.
 
         If the disk was found to be an outdated copy, the server first drops its Paxos promises and
         acceptances, and takes a new identity.
         """
-        self._end_wait()
-        if self.alarm is not None and self.alarm.witness is not None:
+        self._end_startup_wait()
+        if self.rollback_detector is not None and self.rollback_detector.detected_by is not None:
             self.run(
-                _each, call, (self.alarm.report, self.replica.forget_votes, self.replica.start)
+                _for_each,
+                call,
+                (self.rollback_detector.report, self.replica.forget_votes, self.replica.start),
             )
         else:
             self.run(self.replica.start)
-        self._work_off_backlog()
+        self._drain_backlog()
 
-    def _end_wait(self) -> None:
+    def _end_startup_wait(self) -> None:
         self.is_starting = False
-        self.clock.cancel(_START)
+        self.clock.cancel(_START_TIMER)
 
     # -- saving in the background ------------------------------------------------------------------
 
-    def _save_in_background(self, outbox: Outbox, worker: Worker) -> None:
+    def _save_in_background(self, outbox: Outbox, worker: SaveWorker) -> None:
         assert outbox.save is not None
         finish = partial(self._finish_save, outbox)
-        is_long = outbox.is_save_long or self.expects_long_save
-        patience = LONG_PATIENCE_SECONDS if is_long else PATIENCE_SECONDS
-        self._background = outbox
-        self.clock.call_at(self.clock.seconds() + patience, lambda _: finish(), _SAVE)
+        is_large = outbox.is_save_large or self.expects_slow_save
+        timeout_seconds = LARGE_SAVE_SECONDS_MAX if is_large else BACKGROUND_SAVE_SECONDS_MAX
+        self._saving_outbox = outbox
+        self.clock.call_at(self.clock.seconds() + timeout_seconds, lambda _: finish(), _SAVE_TIMER)
         worker.begin(partial(self._timed_save, outbox.save), finish)
         # Report the changed keys now, not after the save. Clients can read the new state during the
         # save, so those that watch keys must already know what has changed.
         changes, outbox.changes = outbox.changes, ()
-        _each(self.host.on_changes, changes)
+        _for_each(self.host.on_changes, changes)
 
     def _finish_save(self, outbox: Outbox) -> None:
         """Wait for the background save, perform its event's effects, and handle queued events."""
-        if self._background is not outbox:
+        if self._saving_outbox is not outbox:
             return
-        worker, self._background = self.worker, None
-        self.clock.cancel(_SAVE)
+        worker, self._saving_outbox = self.worker, None
+        self.clock.cancel(_SAVE_TIMER)
         assert worker is not None, "only a worker saves in the background"
         assert outbox.save is not None
         try:
@@ -581,27 +610,27 @@ class Driver:
                 return
             if self.halted:
                 if self.observer is not None:
-                    _report(outbox, self.observer)
+                    _notify_observer(outbox, self.observer)
                 return
-            self._release(outbox, self.event_began)
+            self._perform_after_save(outbox, self.event_started_at)
         except Exception:
-            self.stop_for_fault()
+            self.stop_after_exception()
             raise
         if self.replica.paxos.asked_to_accept:
             # Submit the waiting client requests before handling the backlog. A message in the
             # backlog may decide the current log entry. The next entry is then proposed at once, and
             # can include these requests only if they have been submitted.
             self.host.on_idle()
-        self._work_off_backlog()
+        self._drain_backlog()
         self.host.on_idle()
 
-    def _work_off_backlog(self) -> None:
+    def _drain_backlog(self) -> None:
         while self._backlog and not (self.is_saving or self.halted):
             self._backlog.popleft()()
 
-    def _receive_arrived(self) -> None:
-        arrived, self._arrived = self._arrived, []
-        self.receive(*arrived)
+    def _receive_queued_messages(self) -> None:
+        envelopes, self._queued_messages = self._queued_messages, []
+        self.receive(*envelopes)
 
     def _fire_if_unchanged(self, timer: Timer, deadline: float) -> None:
         # While this call waited in the backlog, another event may have restarted or stopped the
@@ -610,13 +639,13 @@ class Driver:
             self._fire(timer)
 
 
-def _report(outbox: Outbox, observer: Observer) -> None:
+def _notify_observer(outbox: Outbox, observer: Observer) -> None:
     if outbox.save is not None:
         observer.saved(outbox)
     for event in outbox.events:
         observer.happened(event)
 
 
-def _each(action: Callable[[T], None], things: Iterable[T]) -> None:
-    for thing in things:
-        action(thing)
+def _for_each(action: Callable[[T], None], items: Iterable[T]) -> None:
+    for item in items:
+        action(item)

@@ -16,9 +16,9 @@ from multipaxos.composition import strategy_names
 from multipaxos.configuration.config import Address, Config
 from multipaxos.machines.register import Register
 from multipaxos.runtime.ports import NotStartedError
-from multipaxos.runtime.storage.base import SUFFIXES, kind_in
+from multipaxos.runtime.storage.base import SUFFIXES, detect_storage_kind
 
-KEEPS_UP = ("sync",)
+REQUIRED_STRATEGIES = ("sync",)
 """
 The strategies that ``--without`` cannot switch off.
 
@@ -26,17 +26,17 @@ They let a server catch up with the others. A server that is needed for a majori
 lag forever.
 """
 
-HOLD_VARIABLE = "MULTIPAXOS_HOLD_VERSION"
+HOLD_VERSION_VARIABLE = "MULTIPAXOS_HOLD_VERSION"
 """
 The environment variable that overrides the configuration key ``hold_version``.
 
 That key keeps a cluster at its current version of the state machine, so that servers can still be
 downgraded. The variable exists because releases up to 0.4.0 reject a configuration with that key.
 """
-ANSWERS = {"1": True, "true": True, "yes": True, "0": False, "false": False, "no": False}
+BOOLEAN_VALUES = {"1": True, "true": True, "yes": True, "0": False, "false": False, "no": False}
 """The values that the environment variable HOLD_VARIABLE may have, and what each means."""
 
-ALL_ADDRESSES = {4: "0.0.0.0", 6: "::"}  # noqa: S104 - only if the user asks for it
+WILDCARD_ADDRESSES = {4: "0.0.0.0", 6: "::"}  # noqa: S104 - only if the user asks for it
 """The wildcard address of each version of IP."""
 
 
@@ -104,7 +104,9 @@ class ServerOptions:
 
     def __post_init__(self) -> None:
         """Fill in a missing *storage*: the format of the existing state file, or the default."""
-        object.__setattr__(self, "storage", self.storage or kind_in(self.directory, self.uid))
+        object.__setattr__(
+            self, "storage", self.storage or detect_storage_kind(self.directory, self.uid)
+        )
 
     @property
     def peer_address(self) -> Address:
@@ -117,12 +119,14 @@ class ServerOptions:
         configured = self.config.server(self.uid).peer
         if self.listen is None:
             return configured
-        peers = tuple(it.peer.host for uid, it in self.config.servers.items() if uid != self.uid)
+        peers = tuple(
+            server.peer.host for uid, server in self.config.servers.items() if uid != self.uid
+        )
         listen, versions = ip_address(self.listen), _ip_versions(configured.host, peers)
         if listen.version in versions or not versions:
             return replace(configured, host=self.listen)
         if listen.is_unspecified:
-            return replace(configured, host=ALL_ADDRESSES[min(versions)])
+            return replace(configured, host=WILDCARD_ADDRESSES[min(versions)])
         if len(self.config.servers) > 1:
             raise NotStartedError(
                 f"--listen {listen} is an IPv{listen.version} address, but the servers use "
@@ -133,13 +137,13 @@ class ServerOptions:
     @property
     def client_address(self) -> Address:
         """Where the server listens for clients."""
-        return self._own(self.config.server(self.uid).client)
+        return self._listen_address(self.config.server(self.uid).client)
 
     @property
     def metrics_address(self) -> Address | None:
         """Where the server serves metrics; the command line overrides the configuration."""
         configured = self.config.server(self.uid).metrics
-        return self.metrics or (None if configured is None else self._own(configured))
+        return self.metrics or (None if configured is None else self._listen_address(configured))
 
     @property
     def is_https(self) -> bool:
@@ -154,10 +158,10 @@ class ServerOptions:
         The environment variable MULTIPAXOS_HOLD_VERSION overrides the configuration. Raises
         NotStartedError if that variable has an invalid value.
         """
-        said = os.environ.get(HOLD_VARIABLE, "").strip().lower()
-        if said and said not in ANSWERS:
-            raise NotStartedError(f"{HOLD_VARIABLE} must be 1 or 0, not {said!r}")
-        return ANSWERS.get(said, self.config.hold_version)
+        value = os.environ.get(HOLD_VERSION_VARIABLE, "").strip().lower()
+        if value and value not in BOOLEAN_VALUES:
+            raise NotStartedError(f"{HOLD_VERSION_VARIABLE} must be 1 or 0, not {value!r}")
+        return BOOLEAN_VALUES.get(value, self.config.hold_version)
 
     @property
     def strategies(self) -> tuple[str, ...]:
@@ -166,7 +170,7 @@ class ServerOptions:
 
         The ``without`` option cannot remove those that are listed in KEEPS_UP.
         """
-        without = tuple(name for name in self.without if name not in KEEPS_UP)
+        without = tuple(name for name in self.without if name not in REQUIRED_STRATEGIES)
         return strategy_names(master=self.is_master, without=without, extra=self.extra)
 
     @property
@@ -174,20 +178,22 @@ class ServerOptions:
         """The path of the server's state file."""
         return self.directory / f"{self.uid}{SUFFIXES[self.storage]}"
 
-    def _own(self, address: Address) -> Address:
+    def _listen_address(self, address: Address) -> Address:
         """Return the TCP *address*. If the ``listen`` option is set, it determines the host."""
         if self.listen is None:
             return address
         # If `listen` is 0.0.0.0, use the host of `peer_address`. That host is "::" if the peers use
         # IPv6, and a TCP socket on "::" accepts IPv4 connections too.
-        is_everywhere = self.listen == ALL_ADDRESSES[4]
-        return replace(address, host=self.peer_address.host if is_everywhere else self.listen)
+        is_wildcard = self.listen == WILDCARD_ADDRESSES[4]
+        return replace(address, host=self.peer_address.host if is_wildcard else self.listen)
 
 
-def network_versions(hosts: Iterable[str]) -> frozenset[int]:
+def external_ip_versions(hosts: Iterable[str]) -> frozenset[int]:
     """Return the versions of IP of the first of the *hosts* that has an address beyond loopback."""
     for host in hosts:
-        if versions := frozenset(it.version for it in _addresses_of(host) if not it.is_loopback):
+        if versions := frozenset(
+            address.version for address in _resolve(host) if not address.is_loopback
+        ):
             return versions
     return frozenset()
 
@@ -195,15 +201,19 @@ def network_versions(hosts: Iterable[str]) -> frozenset[int]:
 @cache
 def _ip_versions(host: str, peers: tuple[str, ...]) -> frozenset[int]:
     """Return the versions of IP by which the *peers* reach *host*; empty if that is unknown."""
-    own = _addresses_of(host)
+    local_addresses = _resolve(host)
     # A line such as Debian's "127.0.1.1 hostname" hides the address that the peers know.
-    if any(address.is_loopback for address in own) and (versions := network_versions(peers)):
+    if any(address.is_loopback for address in local_addresses) and (
+        versions := external_ip_versions(peers)
+    ):
         return versions
-    return frozenset(address.version for address in own)
+    return frozenset(address.version for address in local_addresses)
 
 
-def _addresses_of(host: str) -> list[IPv4Address | IPv6Address]:
+def _resolve(host: str) -> list[IPv4Address | IPv6Address]:
     try:
-        return [ip_address(where[0]) for *_, where in socket.getaddrinfo(host, None)]
+        return [
+            ip_address(socket_address[0]) for *_, socket_address in socket.getaddrinfo(host, None)
+        ]
     except OSError:
         return []

@@ -10,7 +10,7 @@ from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from typing import Protocol, TypeVar
 
-from multipaxos.chain.effects import Answer, Applied, Changes, Save
+from multipaxos.chain.effects import Answer, AppliedCommands, Changes, Save
 from multipaxos.chain.links import DecidedLink, DurableState, Link
 from multipaxos.chain.messages import Envelope
 from multipaxos.errors import MultipaxosError
@@ -23,7 +23,7 @@ class StorageError(MultipaxosError):
     """The state cannot be read or made durable; the message says what to do about it."""
 
 
-class HeldByOtherProcessError(StorageError):
+class LockedByOtherProcessError(StorageError):
     """Another process has locked the state."""
 
 
@@ -81,7 +81,7 @@ class Storage(Protocol):
         """Release the files and the lock."""
 
 
-class Worker(Protocol):
+class SaveWorker(Protocol):
     """Runs one save at a time in the background."""
 
     def begin(self, save: Callable[[], float], on_done: Callable[[], None]) -> None:
@@ -116,22 +116,22 @@ class Clock(Protocol):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Host:
+class DriverHost:
     """The callbacks through which a driver reports to the server that contains it."""
 
     on_answer: Callable[[Answer], None]
     """Receives the outcome of each request of this server's clients."""
     on_halt: Callable[[str], None]
     """Receives the reason if the driver stops by itself."""
-    on_changes: Callable[[Changes | Applied], None] = lambda _: None
+    on_changes: Callable[[Changes | AppliedCommands], None] = lambda _: None
     """Receives the changes that each log entry makes, so that watching clients can be notified."""
     on_warning: Callable[[str], None] = lambda _: None
     """Receives a sentence for the operator."""
     on_learned: Callable[[Link], None] = lambda _: None
     """Receives each log entry as it is applied. The entry has not been saved yet at that point."""
-    on_charter: Callable[[Charter], None] = lambda _: None
+    on_cluster_config: Callable[[Charter], None] = lambda _: None
     """Called with the cluster's members and rules, before any message is sent to a new member."""
-    on_fault: Callable[[], None] = lambda: None
+    on_exception: Callable[[], None] = lambda: None
     """Called when an exception stops the driver; the exception still propagates."""
     on_idle: Callable[[], None] = lambda: None
     """Called when a background save has finished and the driver can handle events again."""

@@ -22,12 +22,16 @@ from multipaxos.front_end.port.io_worker import IoWorker
 from multipaxos.loop.keepalive import Keepalive
 from multipaxos.machines.charter import version_of_machine
 from multipaxos.runtime.codec.notices import NOTICES_RELEASE, Subscribers
-from multipaxos.runtime.monitoring.observers import Observers, together
+from multipaxos.runtime.monitoring.observers import Observers, fan_out
 from multipaxos.runtime.node.node import Node
-from multipaxos.runtime.operations.cautions import differences, why_exposed, why_unreachable
-from multipaxos.runtime.options import KEEPS_UP, ServerOptions
+from multipaxos.runtime.operations.startup_warnings import (
+    configuration_drift,
+    security_warning,
+    why_unreachable,
+)
+from multipaxos.runtime.options import REQUIRED_STRATEGIES, ServerOptions
 from multipaxos.runtime.peers.listening import listen_tcp
-from multipaxos.runtime.scripting.threads import Threads, why_no_lua
+from multipaxos.runtime.scripting.threads import ScriptThreads, why_no_lua
 from multipaxos.runtime.serving.back_end import ServerBackEnd
 from multipaxos.runtime.serving.session import ServerSession
 from multipaxos.system.platforms import IS_WINDOWS
@@ -37,16 +41,16 @@ if TYPE_CHECKING:
     from multipaxos.runtime.monitoring.metrics import Metrics
 
 
-OPENING_POLL_SECONDS = 0.01
+BOOTSTRAP_POLL_SECONDS = 0.01
 """
 The interval at which the only server of a new cluster checks whether it is ready for clients.
 
 The server is ready when it has written the first entry of its replicated log.
 """
 
-FINISHING_SECONDS_MAX = 1.0
+DRAIN_SECONDS_MAX = 1.0
 """The grace period in which a stopping server finishes its clients' pending requests."""
-FINISHING_POLLS = 100
+DRAIN_POLLS = 100
 """How many times in that grace period the server checks whether all requests are finished."""
 
 
@@ -59,7 +63,7 @@ class Server(Node):
         *,
         metrics: "Metrics | None",
         observer: TraceObserver,
-        **parts: Any,
+        **node_arguments: Any,
     ) -> None:
         """
         Create the server. No socket is opened until :meth:`listen` is called.
@@ -67,86 +71,94 @@ class Server(Node):
         *parts* are further keyword arguments for :class:`Node`.
         """
         traces = [observer] if observer.sinks else []
-        watching = Observers(*traces, metrics) if metrics else None
-        super().__init__(options, observer=observer, watching=watching, **parts)
+        driver_observer = Observers(*traces, metrics) if metrics else None
+        super().__init__(
+            options, observer=observer, driver_observer=driver_observer, **node_arguments
+        )
         self.metrics = metrics
         if metrics:
-            on_saved = together([self.note_save, metrics.save_seconds.observe])
+            on_saved = fan_out([self.record_save, metrics.save_seconds.observe])
             self.driver.host = replace(self.driver.host, on_saved=on_saved)
         self.back_end = ServerBackEnd(
             self,
             self._make_script_threads(),
             ServerSession,
-            on_served=metrics.served if metrics else None,
+            on_served=metrics.record_requests if metrics else None,
             connections_max=allowed_connections(CONNECTIONS_MAX),
         )
         self.port = self.back_end.port
-        self.back_end.census.tell = self._tell_peers
-        self._keepalive = Keepalive(self.reactor, self.log.alert)
-        self._tcp: Any = None
-        self._http = ExitStack()
+        self.back_end.cluster_subscribers.broadcast = self._broadcast_subscribers
+        self._keepalive = Keepalive(self.reactor, self.log.warning_event)
+        self._client_listener: Any = None
+        self._http_cleanup = ExitStack()
 
     def listen(self) -> None:
         """Open the sockets. Raises NotStartedError if the server cannot listen on an address."""
         self.messenger.listen(self.reactor, self.options.peer_address)
-        self._keepalive.cover(self.messenger.stream_port.listening)
+        self._keepalive.watch_port(self.messenger.stream_port.listener)
         port = self.port
         if self.certificate is not None:
-            port = self._encrypted(port, resp.error("ERR this server takes clients with TLS only"))
-        self._tcp = self._listen_tcp(self.options.client_address, port)
+            port = self._wrap_in_tls(
+                port, resp.error("ERR this server takes clients with TLS only")
+            )
+        self._client_listener = self._listen_tcp(self.options.client_address, port)
         if self.metrics:
             self._serve_metrics(self.metrics)
-        is_open_to_epoll = hasattr(select, "epoll") and self.certificate is None
-        if is_open_to_epoll and self.options.owns_process and not self.is_plain:
+        can_use_epoll = hasattr(select, "epoll") and self.certificate is None
+        if can_use_epoll and self.options.owns_process and not self.is_unoptimized:
             self.port.io_worker = IoWorker(self.port)
 
-    def cautions(self) -> Iterator[str]:
+    def startup_warnings(self) -> Iterator[str]:
         """Yield warnings about settings that may be unintended, for whoever starts the server."""
         options = self.options
         if options.listen is None:
             yield from filter(None, [why_unreachable(options.config, options.uid)])
-        yield from filter(None, [why_exposed(options), why_no_lua()])
-        for name in KEEPS_UP:
+        yield from filter(None, [security_warning(options), why_no_lua()])
+        for name in REQUIRED_STRATEGIES:
             if name in options.without:
                 yield f"{name} stays on: without it, this server would fall behind the others"
-        yield from differences(options.config, self.replica.snapshot.charter)
-        if (allowed := self.port.rules.connections_max) < CONNECTIONS_MAX and not IS_WINDOWS:
+        yield from configuration_drift(options.config, self.replica.snapshot.charter)
+        if (
+            allowed := self.port.command_config.connections_max
+        ) < CONNECTIONS_MAX and not IS_WINDOWS:
             limit = f"{allowed} clients at a time, not {CONNECTIONS_MAX}"
             yield f"the limit of open files allows only {limit}"
 
     @override
     def start(self) -> None:
         super().start()
-        if self._is_about_to_found():
-            self._tcp.stopReading()  # Clients wait in the listen backlog.
-            self.when_open(lambda: self._tcp and self._tcp.startReading())
+        if self._is_bootstrapping_alone():
+            self._client_listener.stopReading()  # Clients wait in the listen backlog.
+            self.when_accepting_clients(
+                lambda: self._client_listener and self._client_listener.startReading()
+            )
 
-    def when_open(self, then: Callable[[], object]) -> None:
+    def when_accepting_clients(self, callback: Callable[[], object]) -> None:
         """
-        Call the function *then* as soon as the server accepts clients.
+        Call the function *callback* as soon as the server accepts clients.
 
         Usually that is at once. But the only server of a new cluster first writes the first entry
         of its replicated log, because a client's request could fail before that.
         """
-        if self._is_about_to_found():
-            self.reactor.callLater(OPENING_POLL_SECONDS, self.when_open, then)
+        if self._is_bootstrapping_alone():
+            self.reactor.callLater(BOOTSTRAP_POLL_SECONDS, self.when_accepting_clients, callback)
         else:
-            then()
+            callback()
 
-    def finish(self, then: Callable[[], None]) -> None:
+    def drain(self, callback: Callable[[], None]) -> None:
         """
         Stop accepting clients, and finish the pending requests.
 
-        The callback *then* is called when all requests are answered, or after
+        The callback *callback* is called when all requests are answered, or after
         FINISHING_SECONDS_MAX at the latest.
         """
-        if self._tcp is not None:
-            self._tcp.stopListening()
-            self._tcp = None
-        self.port.finish()
+        if self._client_listener is not None:
+            self._client_listener.stopListening()
+            self._client_listener = None
+        self.port.close_gracefully()
         self.driver.wait_for_save()
         self.driver.run(self.replica.prepare_to_stop)
-        self._await_clients(FINISHING_POLLS, then)
+        self._await_clients(DRAIN_POLLS, callback)
 
     # -- what the node reports ---------------------------------------------------------------------
 
@@ -155,58 +167,65 @@ class Server(Node):
         self.back_end.scripts.learn(update)
 
     @override
-    def found_cut_off(self, reason: str) -> None:
-        self.back_end.found_cut_off(reason)
+    def on_cut_off(self, reason: str) -> None:
+        self.back_end.on_cut_off(reason)
 
     @override
     def close_ports(self) -> None:
-        if self._tcp is not None:
-            self._tcp.stopListening()
+        if self._client_listener is not None:
+            self._client_listener.stopListening()
         self.back_end.close()
-        self._http.close()
+        self._http_cleanup.close()
         self._keepalive.close()
 
     # -- internals ---------------------------------------------------------------------------------
 
-    def _make_script_threads(self) -> Threads:
+    def _make_script_threads(self) -> ScriptThreads:
         """Create the thread pool for Lua scripts. The simulator overrides this method."""
-        return Threads(self.value_bytes_max)
+        return ScriptThreads(self.value_bytes_max)
 
     @override
-    def _greeted(self, envelope: Envelope) -> None:
+    def _on_peer_status(self, envelope: Envelope) -> None:
         if not isinstance(envelope.message, Subscribers):
-            super()._greeted(envelope)
+            super()._on_peer_status(envelope)
         elif envelope.chain_id == self.replica.chain_id and envelope.sender in self.replica.peers:
-            self.back_end.census.hear(envelope.sender, envelope.message)
+            self.back_end.cluster_subscribers.receive_report(envelope.sender, envelope.message)
 
-    def _tell_peers(self, subscribers: Subscribers) -> None:
+    def _broadcast_subscribers(self, subscribers: Subscribers) -> None:
         """
         Tell the peers how many *subscribers* this server has.
 
         Nothing is sent while the cluster may still have servers of an older release, which would
         reject that message.
         """
-        replica, gone = self.replica, self.contact.peers_gone()
+        replica, unresponsive = self.replica, self.connectivity.unresponsive_peers()
         if version_of_machine(replica.snapshot.charter) < NOTICES_RELEASE:
             return
-        for peer in sorted({*replica.peers} - gone):
-            self._notify(peer, subscribers)
+        for peer in sorted({*replica.peers} - unresponsive):
+            self._send_notice(peer, subscribers)
 
     def _serve_metrics(self, metrics: "Metrics") -> None:
-        from multipaxos.runtime.monitoring import http_port, readings  # noqa: PLC0415 - slow import
+        from multipaxos.runtime.monitoring import (
+            http_port,  # noqa: PLC0415 - slow import
+            metrics_and_health,  # noqa: PLC0415 - slow import
+        )
 
         port = http_port.HttpPort(
-            readings.Readings(self, self.back_end, metrics), reactor=self.reactor
+            metrics_and_health.ServerMonitor(self, self.back_end, metrics), reactor=self.reactor
         )
-        self._http.callback(port.close)
+        self._http_cleanup.callback(port.close)
         if self.options.is_https:
             # Do not require a client certificate, because few health checkers can present one.
-            port = self._encrypted(port, http_port.WITHOUT_TLS, is_for_anybody=True)
+            port = self._wrap_in_tls(port, http_port.TLS_REQUIRED_RESPONSE, skips_client_auth=True)
         assert self.options.metrics_address is not None, "otherwise nothing is measured"
-        self._http.callback(self._listen_tcp(self.options.metrics_address, port).stopListening)
+        self._http_cleanup.callback(
+            self._listen_tcp(self.options.metrics_address, port).stopListening
+        )
 
-    def _encrypted(self, port: Any, to_others: bytes, *, is_for_anybody: bool = False) -> Any:
-        """Wrap *port* in TLS; *to_others* is the reply to a client without TLS."""
+    def _wrap_in_tls(
+        self, port: Any, plaintext_reply: bytes, *, skips_client_auth: bool = False
+    ) -> Any:
+        """Wrap *port* in TLS; *plaintext_reply* is the reply to a client without TLS."""
         from multipaxos.runtime.tls.connections import TlsConnections  # noqa: PLC0415 - slow import
 
         assert self.certificate is not None, "encryption needs a certificate"
@@ -214,22 +233,22 @@ class Server(Node):
             port,
             self.certificate,
             clock=self.reactor,
-            to_others=to_others,
-            is_for_anybody=is_for_anybody,
+            plaintext_reply=plaintext_reply,
+            skips_client_auth=skips_client_auth,
         )
 
     def _listen_tcp(self, address: Address, factory: Any) -> Any:
         return listen_tcp(self.reactor, address, factory, self._keepalive)
 
-    def _await_clients(self, polls_left: int, then: Callable[[], None]) -> None:
+    def _await_clients(self, polls_left: int, callback: Callable[[], None]) -> None:
         is_busy = self.port.connections or not self.replica.is_ready_to_stop
         if is_busy and polls_left and not self.driver.halted:
-            seconds = FINISHING_SECONDS_MAX / FINISHING_POLLS
-            self.reactor.callLater(seconds, lambda: self._await_clients(polls_left - 1, then))
+            seconds = DRAIN_SECONDS_MAX / DRAIN_POLLS
+            self.reactor.callLater(seconds, lambda: self._await_clients(polls_left - 1, callback))
         else:
-            then()
+            callback()
 
-    def _is_about_to_found(self) -> bool:
+    def _is_bootstrapping_alone(self) -> bool:
         """Tell whether this is the only server of a new cluster, and has no replicated log yet."""
         replica = self.replica
         is_alone = not (replica.peers or replica.whereabouts)

@@ -17,9 +17,9 @@ DATAGRAM_CHARACTERS = 48 * 1024
 """A link of this size usually fits a datagram: some five hundred updates of a few words."""
 LINK_CHARACTERS_MAX = 2**20
 """The approximate size that links can grow to. Only a link with a single update is larger."""
-GROWTH = 4
+GROWTH_FACTOR_MAX = 4
 """A link is at most this many times as large as the one before it."""
-STREAM_CHARACTERS_MIN = 3 * DATAGRAM_CHARACTERS
+TCP_LINK_CHARACTERS_MIN = 3 * DATAGRAM_CHARACTERS
 """A smaller link does not repay the round trips that a TCP connection needs to get up to speed."""
 SLOW_START_ROUND_TRIPS = 8
 """A new TCP connection needs about this many to carry a window of large links."""
@@ -69,7 +69,7 @@ class Batching(SpeedHooks):
         link = super().next_link()
         if not isinstance(link, Updates):
             return link
-        if self.updates_linger():
+        if self.should_linger():
             return None
         batch = self.next_batch(self.waiting_updates())
         return replace(link, updates=batch) if len(self.queue) > len(link.updates) else link
@@ -87,7 +87,7 @@ class Batching(SpeedHooks):
         self._is_lingering, self._has_lingered = False, bool(self.queue)
         self.propose_next()
 
-    def updates_linger(self) -> bool:
+    def should_linger(self) -> bool:
         """Tell whether the queued updates get no link yet, and start or stop the timer for that."""
         lingers = (
             all(map(self._can_wait, self.queue.values()))
@@ -110,20 +110,27 @@ class Batching(SpeedHooks):
         """Return the updates of the next link, and remember its size."""
         batch, characters, characters_max = [], 0, self._batch_characters_max()
         for update in updates:
-            more = characters + update.characters
-            if characters and more > characters_max:
+            new_total = characters + update.characters
+            if characters and new_total > characters_max:
                 break
-            characters = more
+            characters = new_total
             batch.append(update)
-        matters = GROWTH * characters >= STREAM_CHARACTERS_MIN
-        self._previous_batch = (characters, self.now) if matters else None
+        may_grow = GROWTH_FACTOR_MAX * characters >= TCP_LINK_CHARACTERS_MIN
+        self._previous_batch = (characters, self.now) if may_grow else None
         return tuple(batch)
 
     def _batch_characters_max(self) -> int:
         characters, head_start = DATAGRAM_CHARACTERS, self.settings.renewal_head_start_seconds
         if self._previous_batch and SLOW_START_ROUND_TRIPS * self.round_trip_seconds <= head_start:
-            previous, proposed_at = self._previous_batch
-            took, may_take = self.now - proposed_at, head_start / 2
-            grown = int(previous * (GROWTH if GROWTH * took <= may_take else may_take / took))
-            characters = grown if grown >= STREAM_CHARACTERS_MIN else characters
+            previous_size, proposed_at = self._previous_batch
+            elapsed_seconds, budget_seconds = self.now - proposed_at, head_start / 2
+            grown_size = int(
+                previous_size
+                * (
+                    GROWTH_FACTOR_MAX
+                    if GROWTH_FACTOR_MAX * elapsed_seconds <= budget_seconds
+                    else budget_seconds / elapsed_seconds
+                )
+            )
+            characters = grown_size if grown_size >= TCP_LINK_CHARACTERS_MIN else characters
         return min(characters, self.link_characters_max, self.link_bytes_max // ESCAPE_BYTES_MAX)

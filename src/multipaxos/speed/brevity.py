@@ -14,7 +14,7 @@ from multipaxos.chain.links import (
     RequestID,
     Snapshot,
     Update,
-    keep_charter,
+    has_no_reconfiguration,
     updates_in,
 )
 from multipaxos.chain.messages import Envelope, Sync
@@ -22,7 +22,7 @@ from multipaxos.chain.replicated_value import MASTERS_NUMBER
 from multipaxos.chain.strategy import Strategy
 from multipaxos.speed.hooks import SpeedHooks
 
-LEARNERS_VOTES = 2
+VOTES_SEEN_BY_FOLLOWER = 2
 """How many votes a follower gets to count: the master's, and its own."""
 
 
@@ -52,16 +52,18 @@ class DistinguishedLearner(SpeedHooks):
         """The proposal that resolved the current link."""
         self._origins: dict[RequestID, PeerID] = {}
         """The server that each queued request came from, unless it is this one."""
-        self._untold: tuple[PeerID, ...] = ()
+        self._unnotified_peers: tuple[PeerID, ...] = ()
         """The peers that have yet to hear of the last decision, while the timer runs."""
-        self._masters_vote: Accepted | None = None
+        self._deferred_master_vote: Accepted | None = None
         """A vote that has overtaken its Accept, as it does if the link is large."""
 
     @override
     def is_steady(self) -> bool:
         """Also require that a server which is no longer the master owes no announcement."""
-        owes = (self._origins or self._untold or self.learners) and self.master != self.uid
-        return not (owes or self._masters_vote) and super().is_steady()
+        owes_announcement = (
+            self._origins or self._unnotified_peers or self.learners
+        ) and self.master != self.uid
+        return not (owes_announcement or self._deferred_master_vote) and super().is_steady()
 
     @override
     def tell_acceptance(self, accepted: Accepted) -> None:
@@ -76,12 +78,12 @@ class DistinguishedLearner(SpeedHooks):
                 self.send(uid, accepted)
             elif uid == accepted.proposal_id.uid:
                 self.send(uid, replace(accepted, value=None))
-        self.tell_learners(accepted)
-        if self._masters_vote is not None:
-            self.take_later(self._masters_vote)
-            self._masters_vote = None
+        self.send_vote_to_learners(accepted)
+        if self._deferred_master_vote is not None:
+            self.take_later(self._deferred_master_vote)
+            self._deferred_master_vote = None
 
-    def tell_learners(self, accepted: Accepted) -> None:
+    def send_vote_to_learners(self, accepted: Accepted) -> None:
         """Send this server's vote to its learners, if it is the master's for its own proposal."""
         if self.learners and accepted.proposal_id == (MASTERS_NUMBER, self.uid):
             vote = Accepted(acceptor=self.uid, proposal_id=accepted.proposal_id, value=None)
@@ -89,12 +91,12 @@ class DistinguishedLearner(SpeedHooks):
                 self.send(uid, vote)
 
     @override
-    def enlist_learners(self, number: int, link: Link) -> None:
+    def add_learners(self, number: int, link: Link) -> None:
         """Enlist the origins of ordinary updates, if two votes decide; super() enlists none."""
         if not self._origins:
             return
         updates = updates_in(link)
-        if self.quorums.accept_size == LEARNERS_VOTES and keep_charter(updates):
+        if self.quorums.accept_size == VOTES_SEEN_BY_FOLLOWER and has_no_reconfiguration(updates):
             for update in updates:
                 if self._origins.get(update.request_id) in self.may_learn_first:
                     uid = self._origins.pop(update.request_id)
@@ -116,7 +118,7 @@ class DistinguishedLearner(SpeedHooks):
             message = replace(message, value=self.paxos.value_of(number))
             if number == (MASTERS_NUMBER, message.acceptor):
                 if message.value is None:
-                    self._masters_vote = message
+                    self._deferred_master_vote = message
                 else:  # This server's own vote is not counted yet if it was cast early.
                     self.paxos.receive_accepted(replace(message, acceptor=self.uid))
         super().receive_accepted(message)
@@ -143,9 +145,9 @@ class DistinguishedLearner(SpeedHooks):
     def take_update(self, update: Update, *, origin: PeerID) -> None:
         super().take_update(update, origin=origin)
         if origin != self.uid and update.request_id in self.queue:
-            self.note_origin((update,), origin)
+            self.record_origin((update,), origin)
 
-    def note_origin(self, updates: Iterable[Update], origin: PeerID) -> None:
+    def record_origin(self, updates: Iterable[Update], origin: PeerID) -> None:
         """Note that clients of the server *origin* wait for *updates*."""
         for update in updates:
             self._origins[update.request_id] = origin
@@ -165,9 +167,9 @@ class DistinguishedLearner(SpeedHooks):
         # A chain that begins with a backup skips links, which no proposal has decided.
         self.decided_by = self._resolved_by if instance == self.instance + 1 else None
         self._resolved_by = None
-        self._masters_vote = None
+        self._deferred_master_vote = None
         self.cancel_announcement()
-        self._dismiss_learners(instance)
+        self._drop_finished_learners(instance)
         super().advance_instance(instance, snapshot, learned=learned)
         self._forget_origins()
 
@@ -175,13 +177,13 @@ class DistinguishedLearner(SpeedHooks):
     def send_accept(self, accept: Accept) -> None:
         self.cancel_announcement()
         if accept.proposal_id.number == MASTERS_NUMBER:
-            self.enlist_learners(self.instance, accept.value)
+            self.add_learners(self.instance, accept.value)
         super().send_accept(accept)
 
     def timeout_tell(self) -> None:
         """Tell the others what was decided, unless a later message did."""
-        untold, self._untold = self._untold, ()
-        self._tell_decision(untold)
+        unnotified, self._unnotified_peers = self._unnotified_peers, ()
+        self._notify_of_decision(unnotified)
 
     def _chain_of(self, link: Link) -> str:
         # A server may found a chain twice, if it lost its memory, and use one number in both.
@@ -190,39 +192,43 @@ class DistinguishedLearner(SpeedHooks):
     def _servers_waiting_for(self, link: Link) -> Collection[PeerID]:
         if not self._origins:
             return ()
-        asked = (update.request_id for update in updates_in(link))
-        return {self._origins[key] for key in asked if key in self._origins}
+        request_ids = (update.request_id for update in updates_in(link))
+        return {self._origins[key] for key in request_ids if key in self._origins}
 
     def _forget_origins(self) -> None:
         if self._origins:
             self._origins = {key: uid for key, uid in self._origins.items() if key in self.queue}
 
-    def _dismiss_learners(self, instance: int) -> None:
+    def _drop_finished_learners(self, instance: int) -> None:
         if self.learners:
-            self.learners = {uid: last for uid, last in self.learners.items() if last >= instance}
+            self.learners = {
+                uid: last_link for uid, last_link in self.learners.items() if last_link >= instance
+            }
 
-    def settle_origins(self, link: Link) -> Collection[PeerID]:
+    def pop_waiting_peers(self, link: Link) -> Collection[PeerID]:
         """Forget who waited for *link*, which was just applied; return those that must be told."""
         if not (self._origins or self.learners):
             return ()
         waiting = self._servers_waiting_for(link)
         self._forget_origins()
-        self._dismiss_learners(self.instance)
+        self._drop_finished_learners(self.instance)
         return waiting
 
     def announce_link(self, link: Link, waiting: Collection[PeerID]) -> None:
         """Tell the *waiting* servers of *link* now, and the rest soon, unless an Accept did."""
         if self.paxos.asked_to_accept:
             return
-        self._untold = self.peers
+        self._unnotified_peers = self.peers
         if waiting:
-            self._tell_decision([uid for uid in self._untold if uid in waiting])
-            self._untold = tuple(uid for uid in self._untold if uid not in waiting)
-        if self._untold:
+            self._notify_of_decision([uid for uid in self._unnotified_peers if uid in waiting])
+            self._unnotified_peers = tuple(
+                uid for uid in self._unnotified_peers if uid not in waiting
+            )
+        if self._unnotified_peers:
             seconds = self.settings.tell_seconds if waiting else self.seconds_to_tell(link)
             self.set_timer(Timer.TELL, seconds)
 
-    def _tell_decision(self, uids: Iterable[PeerID]) -> None:
+    def _notify_of_decision(self, uids: Iterable[PeerID]) -> None:
         for uid in uids:
             # A plain server counts acceptances itself. If it is ahead, it would read this as a call
             # for help.
@@ -231,6 +237,6 @@ class DistinguishedLearner(SpeedHooks):
 
     def cancel_announcement(self) -> None:
         """Leave the news of the last decision to the message that is about to be sent."""
-        if self._untold:
-            self._untold = ()
+        if self._unnotified_peers:
+            self._unnotified_peers = ()
             self.cancel_timer(Timer.TELL)

@@ -26,29 +26,29 @@ class PlainFallback(SpeedHooks):
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
-        self._plain: set[PeerID] = set()
+        self._textbook_peers: set[PeerID] = set()
 
     @override
     def take_hint(self, envelope: Envelope) -> None:
         message = envelope.message
         if envelope.decided_by is not None or envelope.sender not in self.voters:
-            self._plain.discard(envelope.sender)
+            self._textbook_peers.discard(envelope.sender)
         elif isinstance(message, Accepted) and message.value is not None:
-            if envelope.sender not in self._plain and envelope.instance == self.instance:
+            if envelope.sender not in self._textbook_peers and envelope.instance == self.instance:
                 self.found_plain(envelope.sender)
-            self._plain.add(envelope.sender)
+            self._textbook_peers.add(envelope.sender)
         super().take_hint(envelope)
 
     @override
     def is_steady(self) -> bool:
-        return not self._plain and super().is_steady()
+        return not self._textbook_peers and super().is_steady()
 
     @override
     def charter_changed(self) -> None:
-        self._plain.intersection_update(self.voters)
+        self._textbook_peers.intersection_update(self.voters)
         super().charter_changed()
 
     @override
     def speaks_plainly(self, uid: PeerID) -> bool:
         """Return whether *uid* is a plain peer, without super(), which returns False."""
-        return uid in self._plain
+        return uid in self._textbook_peers

@@ -20,7 +20,7 @@ from typing_extensions import override
 
 from composable_paxos import Accept, AcceptorState, Message, ProposalID
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.links import DurableState, Link, Snapshot, acceptor_on_entering, votes_beyond
+from multipaxos.chain.links import DurableState, Link, Snapshot, initial_acceptor_state, new_votes
 from multipaxos.chain.messages import ChainMessage
 from multipaxos.chain.replicated_value import MASTERS_NUMBER
 from multipaxos.chain.strategy import Strategy
@@ -49,36 +49,36 @@ class GroupCommit(SpeedHooks):
         super().__init__(**arguments)
         self.has_unsaved_vote = False
         """True if this server has left a link without saving its vote on it."""
-        self._is_settling = False
+        self._is_save_timer_running = False
         """True while the timer waits for the next vote."""
-        self._wait_is_over = False
+        self._is_save_overdue = False
         """True once that timer has fired, so that the next event saves."""
 
     @override
     def is_steady(self) -> bool:
         """Also require that all votes are saved, and that a decided link need not be."""
-        must_save = self.has_unsaved_vote or self._wait_is_over or not self.decided_links_max
+        must_save = self.has_unsaved_vote or self._is_save_overdue or not self.decided_links_max
         return not must_save and super().is_steady()
 
     @override
     def save_may_wait(self, saved: DurableState, state: DurableState) -> bool:
         """Return whether only decided links are new, without super(), which never defers."""
         if (
-            self._wait_is_over
+            self._is_save_overdue
             or self.has_unsaved_vote
-            or self.outbox.is_save_long
+            or self.outbox.is_save_large
             or state.instance - saved.instance > self.decided_links_max
-            or not _votes_alike(saved, state)
+            or not _have_same_votes(saved, state)
         ):
-            self._wait_is_over = self.has_unsaved_vote = False
+            self._is_save_overdue = self.has_unsaved_vote = False
             return False
         self.save_later()
         return True
 
     def save_later(self) -> None:
         """See to it that the decided links are saved even if no vote follows."""
-        if not self._is_settling:
-            self._is_settling = True
+        if not self._is_save_timer_running:
+            self._is_save_timer_running = True
             self.set_timer(Timer.SETTLE, self.settings.settle_seconds)
 
     @override
@@ -102,19 +102,21 @@ class GroupCommit(SpeedHooks):
     @override
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
         # A vote that was cast in this very event leaves memory here, and has not been saved.
-        saved, left = self.saved, self.instance
+        saved, old_instance = self.saved, self.instance
         if (
             saved is None
-            or self.paxos.state != _acceptor_at(saved, left, self.snapshot)
-            or any(v.link <= instance and v not in saved.early_votes for v in self.early_votes)
+            or self.paxos.state != _acceptor_at(saved, old_instance, self.snapshot)
+            or any(
+                vote.link <= instance and vote not in saved.early_votes for vote in self.early_votes
+            )
         ):
             self.has_unsaved_vote = True
         super().advance_instance(instance, snapshot, learned=learned)
 
     def timeout_settle(self) -> None:
         """Save the decided links, since no vote has triggered a save."""
-        self._is_settling = False
-        self._wait_is_over = self.durable is not self.saved
+        self._is_save_timer_running = False
+        self._is_save_overdue = self.durable is not self.saved
 
     def _is_promised(self, proposal_id: ProposalID) -> bool:
         """Return whether no later life of this server can use *proposal_id* in this instance."""
@@ -124,11 +126,11 @@ class GroupCommit(SpeedHooks):
         )
 
 
-def _votes_alike(saved: DurableState, state: DurableState) -> bool:
+def _have_same_votes(saved: DurableState, state: DurableState) -> bool:
     """Return whether going back from *state* to *saved* takes no vote back."""
     return (
         state.acceptor == _acceptor_at(saved, state.instance, state.snapshot)
-        and not votes_beyond(saved.early_votes, state.early_votes)
+        and not new_votes(saved.early_votes, state.early_votes)
         and state.votes_from == saved.votes_from
         and state.founding == saved.founding
         and state.founders == saved.founders
@@ -140,4 +142,4 @@ def _acceptor_at(saved: DurableState, instance: int, snapshot: Snapshot) -> Acce
     """Return the votes in *saved* on *instance*, which begins with *snapshot*."""
     if saved.instance == instance:
         return saved.acceptor
-    return acceptor_on_entering(instance, snapshot, saved.early_votes)
+    return initial_acceptor_state(instance, snapshot, saved.early_votes)

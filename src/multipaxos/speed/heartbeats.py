@@ -25,8 +25,8 @@ from typing_extensions import override
 from composable_paxos import Accept, PeerID, Prepare, ProposalID
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.events import Reason, Refusal
-from multipaxos.chain.fields import Natural
-from multipaxos.chain.links import Link, NewMaster, Snapshot, keep_charter, updates_in
+from multipaxos.chain.links import Link, NewMaster, Snapshot, has_no_reconfiguration, updates_in
+from multipaxos.chain.message_fields import Natural
 from multipaxos.chain.messages import (
     HEARTBEAT_RELEASE,
     LEARNER_RELEASE,
@@ -95,28 +95,28 @@ class Heartbeats(SpeedHooks):
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
-        self._willing: set[PeerID] = set()
-        self._present: set[PeerID] = set()
-        self._requests = self._asked_in = 0
-        self._request: RenewLease | None = None
+        self._granting_peers: set[PeerID] = set()
+        self._responding_peers: set[PeerID] = set()
+        self._renewal_count = self._renewal_instance = 0
+        self._renewal_request: RenewLease | None = None
         self._grants: set[PeerID] = set()
-        self._next_lease: Timer | None = None
-        self._is_unlinked = False
-        self._busy_at: int | None = None
-        self._renewed: NewMaster | None = None
-        self._rivals: dict[PeerID, int] = {}
-        self._granted: RenewLease | None = None
+        self._next_lease_timer: Timer | None = None
+        self._is_heartbeat_lease = False
+        self._in_flight_at_renewal: int | None = None
+        self._renewed_bid: NewMaster | None = None
+        self._refused_proposers: dict[PeerID, int] = {}
+        self._last_granted_renewal: RenewLease | None = None
         self._bid_at_start = self.snapshot.master
-        self._free_since = self.instance
+        self._no_promise_since = self.instance
 
     # -- asking ------------------------------------------------------------------------------------
 
     @override
     def timeout(self, timer: Timer) -> None:
         """Ask for grants when a renewal is due; super() would bid."""
-        if timer is self._next_lease:
-            self._next_lease = None
-        if timer is Timer.RENEWAL and self._may_skip_link():
+        if timer is self._next_lease_timer:
+            self._next_lease_timer = None
+        if timer is Timer.RENEWAL and self._may_renew_by_heartbeat():
             self._ask_for_grants()
         else:
             super().timeout(timer)
@@ -124,47 +124,49 @@ class Heartbeats(SpeedHooks):
                 self.set_timer(Timer.RENEWAL, self.settings.renewal_head_start_seconds)
                 self.ask_around()
         if timer is Timer.RENEWAL:
-            self._willing, self._present = set(), set()
-            self._busy_at = self.instance if self.links_in_flight() else None
+            self._granting_peers, self._responding_peers = set(), set()
+            self._in_flight_at_renewal = self.instance if self.links_in_flight() else None
 
-    def _may_skip_link(self) -> bool:
+    def _may_renew_by_heartbeat(self) -> bool:
         return (
             self._may_renew()
-            and self._next_lease is None
+            and self._next_lease_timer is None
             # A master that gets no link decided must not keep the others from trying.
-            and (self._busy_at != self.instance or self.is_patient_at(self.now))
-            and self._present.intersection(self.peers) <= self._willing
-            and self.quorums.have_accepted([self.uid, *self._willing.intersection(self.peers)])
+            and (self._in_flight_at_renewal != self.instance or self.is_patient_at(self.now))
+            and self._responding_peers.intersection(self.peers) <= self._granting_peers
+            and self.quorums.have_accepted(
+                [self.uid, *self._granting_peers.intersection(self.peers)]
+            )
         )
 
     def _may_renew(self) -> bool:
         """Tell whether this server is the master, and proposes nothing that would end that."""
         return (
             (self.lease is not None or self.awaits_own_link)
-            and self._may_back_renewal()
+            and self._may_grant_renewal()
             and not any(isinstance(link, NewMaster) for link in self.links_in_flight())
-            and all(keep_charter(updates_in(link)) for link in self.links_in_flight())
+            and all(has_no_reconfiguration(updates_in(link)) for link in self.links_in_flight())
         )
 
-    def _may_back_renewal(self) -> bool:
+    def _may_grant_renewal(self) -> bool:
         """Tell whether members are named, the bid is new to this run, and nothing is promised."""
-        is_free = self.paxos.state.promised_id.number < LOWEST_ORDINARY_NUMBER
-        is_new = self.snapshot.master != self._bid_at_start
-        return is_free and is_new and self.snapshot.charter is not None
+        has_no_promise = self.paxos.state.promised_id.number < LOWEST_ORDINARY_NUMBER
+        is_new_bid = self.snapshot.master != self._bid_at_start
+        return has_no_promise and is_new_bid and self.snapshot.charter is not None
 
     def _ask_for_grants(self) -> None:
         assert self.snapshot.master is not None
-        self._requests += 1
-        self._request = RenewLease(
+        self._renewal_count += 1
+        self._renewal_request = RenewLease(
             bid=self.snapshot.master.bid,
-            count=self._requests,
+            count=self._renewal_count,
             members_since=self._members_since(),
         )
-        self._is_unlinked, self._grants, self._asked_in = True, set(), self.instance
-        self._next_lease = self._time_next_lease()
+        self._is_heartbeat_lease, self._grants, self._renewal_instance = True, set(), self.instance
+        self._next_lease_timer = self._start_next_lease_timer()
         for uid in self.peers:
-            if uid in self._willing:
-                self.send(uid, self._request)
+            if uid in self._granting_peers:
+                self.send(uid, self._renewal_request)
             else:
                 self.ask_where(uid)
         self._count_grant(self.uid)
@@ -172,33 +174,35 @@ class Heartbeats(SpeedHooks):
     def receive_lease_renewed(self, envelope: Envelope, message: LeaseRenewed) -> None:
         """Count a grant. A peer that refuses is behind, or has a rival: a link settles both."""
         if message.is_granted:
-            self._willing.add(envelope.sender)
-        if self._request is None or message.bid != self._request.bid:
+            self._granting_peers.add(envelope.sender)
+        if self._renewal_request is None or message.bid != self._renewal_request.bid:
             return
-        if self.lease is None and not (self._asked_in == self.instance and self._may_renew()):
+        if self.lease is None and not (
+            self._renewal_instance == self.instance and self._may_renew()
+        ):
             return
         if not message.is_granted:
             super().timeout(Timer.RENEWAL)
-        elif message.count == self._request.count:
+        elif message.count == self._renewal_request.count:
             self._count_grant(envelope.sender)
 
     def _count_grant(self, uid: PeerID) -> None:
         """Count the grant of *uid*, and trust the next lease if it completes a quorum."""
         self._grants.add(uid)
-        if self._next_lease is not None and self.quorums.have_accepted(self._grants):
-            lease, self._next_lease = self._next_lease, None
+        if self._next_lease_timer is not None and self.quorums.have_accepted(self._grants):
+            lease, self._next_lease_timer = self._next_lease_timer, None
             self._trust_lease(lease)
             self.outbox.reads = tuple(replace(read, lease=lease) for read in self.outbox.reads)
             self.lease_renewed()
 
-    def counts_on(self, uid: PeerID) -> bool:
+    def must_respect_lease(self, uid: PeerID) -> bool:
         """Tell whether *uid* must respect the lease: that of a link binds all who know of it."""
-        return not self._is_unlinked or uid in self._grants
+        return not self._is_heartbeat_lease or uid in self._grants
 
     @override
     def receive_i_am_at(self, envelope: Envelope, message: IAmAt) -> None:
         super().receive_i_am_at(envelope, message)
-        self._present.add(envelope.sender)
+        self._responding_peers.add(envelope.sender)
         # An older release refuses a renewal when it is beyond the master's link.
         if message.release >= LEARNER_RELEASE:
             self.may_learn_first.add(envelope.sender)
@@ -209,14 +213,14 @@ class Heartbeats(SpeedHooks):
 
     @override
     def vote_refusal(self, proposal_id: ProposalID) -> Refusal | None:
-        if self._is_unlinked and self.lease is not None and proposal_id.uid != self.uid:
+        if self._is_heartbeat_lease and self.lease is not None and proposal_id.uid != self.uid:
             return Refusal(Reason.LEASE, "its own lease still runs", {"master": self.uid})
         return super().vote_refusal(proposal_id)
 
     @override
     def send_accept(self, accept: Accept) -> None:
-        amends = not keep_charter(updates_in(accept.value))
-        if amends and self._is_unlinked and self.lease is not None:
+        reconfigures = not has_no_reconfiguration(updates_in(accept.value))
+        if reconfigures and self._is_heartbeat_lease and self.lease is not None:
             self.timeout(self.lease)
         super().send_accept(accept)
 
@@ -224,38 +228,38 @@ class Heartbeats(SpeedHooks):
     def next_link(self) -> Link | None:
         link = super().next_link()
         if isinstance(link, NewMaster):
-            self._request = self._next_lease = None  # The bid needs that timer.
+            self._renewal_request = self._next_lease_timer = None  # The bid needs that timer.
         return link
 
     @override
     def instance_began(self, *, learned: Link | None) -> None:
-        before = self.lease
+        old_lease = self.lease
         super().instance_began(learned=learned)
-        if self.lease not in (None, before):  # A bid has won.
-            self._is_unlinked = False
-            if before is None:
-                self._willing = set()
+        if self.lease not in (None, old_lease):  # A bid has won.
+            self._is_heartbeat_lease = False
+            if old_lease is None:
+                self._granting_peers = set()
             if self.snapshot.charter is not None:
                 self.ask_around()
-        if self._rivals and isinstance(learned, NewMaster):
-            rivals, self._rivals = self._rivals, {}
-            for uid in sorted(rivals.keys() - {self.master}):
-                self.help_peer(uid, rivals[uid])
+        if self._refused_proposers and isinstance(learned, NewMaster):
+            refused, self._refused_proposers = self._refused_proposers, {}
+            for uid in sorted(refused.keys() - {self.master}):
+                self.help_peer(uid, refused[uid])
 
     # -- a server that the requests do not reach ---------------------------------------------------
 
     @override
     def lease_renewed(self) -> None:
         super().lease_renewed()
-        self._renewed = self.snapshot.master
+        self._renewed_bid = self.snapshot.master
 
     @override
     def leave_unanswered(self, message: Prepare | Accept, refusal: Refusal) -> None:
         """Ask the master for a link: only that can show a rival, by any route, that it lives."""
         super().leave_unanswered(message, refusal)
         bid = self.snapshot.master
-        if refusal.reason is Reason.LEASE and bid is not None and bid == self._renewed:
-            self._rivals[message.proposal_id.uid] = self.instance
+        if refusal.reason is Reason.LEASE and bid is not None and bid == self._renewed_bid:
+            self._refused_proposers[message.proposal_id.uid] = self.instance
             self.send(bid.uid, LeaseRenewed(bid=bid.bid, count=0, is_granted=False))
 
     # -- granting ----------------------------------------------------------------------------------
@@ -277,10 +281,10 @@ class Heartbeats(SpeedHooks):
             and master is not None
             and (message.bid, message.members_since) == (master.bid, self._members_since())
             # A learner is beyond the master's link. It must have helped no rival on the way.
-            and self._free_since <= envelope.instance
+            and self._no_promise_since <= envelope.instance
         )
         if is_granted:
-            self._granted = message
+            self._last_granted_renewal = message
             self.lease_renewed()
         reply = LeaseRenewed(bid=message.bid, count=message.count, is_granted=is_granted)
         self.send(envelope.sender, reply)
@@ -290,14 +294,14 @@ class Heartbeats(SpeedHooks):
     @override
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
         if self.paxos.state.promised_id.number >= LOWEST_ORDINARY_NUMBER:
-            self._free_since = self.instance + 1
+            self._no_promise_since = self.instance + 1
         super().advance_instance(instance, snapshot, learned=learned)
 
     def _is_repeated(self, request: RenewLease) -> bool:
-        last = self._granted
+        last = self._last_granted_renewal
         return last is not None and request.bid == last.bid and request.count <= last.count
 
     def _is_following(self) -> bool:
         """Tell whether this server votes, respects the master's lease, and has promised nothing."""
         refusal = self.vote_refusal(ProposalID(LOWEST_ORDINARY_NUMBER, self.uid))
-        return refusal is not None and refusal.reason is Reason.LEASE and self._may_back_renewal()
+        return refusal is not None and refusal.reason is Reason.LEASE and self._may_grant_renewal()

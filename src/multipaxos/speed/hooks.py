@@ -11,15 +11,15 @@ from typing_extensions import override
 
 from composable_paxos import Accept, Message, PeerID
 from multipaxos.chain.effects import Outbox, Save
-from multipaxos.chain.links import DurableState, EarlyVote, Link, Update, keep_charter
+from multipaxos.chain.links import DurableState, EarlyVote, Link, Update, has_no_reconfiguration
 from multipaxos.chain.messages import ChainMessage, Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.machines.pieces import ManyKeys
+from multipaxos.machines.chunking import IndexedKeyTuple
 from multipaxos.machines.requests import keys_read_by
 from multipaxos.machines.state_machine import Command
 from multipaxos.speed.transfer import OutgoingSnapshot
 
-Changing: TypeAlias = frozenset[str] | ManyKeys | None
+ChangedKeys: TypeAlias = frozenset[str] | IndexedKeyTuple | None
 """The keys that a link may change; None if it may change anything."""
 
 
@@ -30,19 +30,21 @@ class SpeedHooks(BaseReplicatedValue):
     By itself it changes nothing.
     """
 
-    _hurries: ClassVar = False
+    _reorders_saves: ClassVar = False
     """Whether a strategy overrides one of the hooks that defer a save or send before it."""
 
     @override
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
         hooks = ("save_may_wait", "may_overtake_save", "answers_may_overtake_save")
-        cls._hurries = any(getattr(cls, hook) is not getattr(SpeedHooks, hook) for hook in hooks)
+        cls._reorders_saves = any(
+            getattr(cls, hook) is not getattr(SpeedHooks, hook) for hook in hooks
+        )
 
     def __init__(self, **arguments: Any) -> None:
         """Begin without a transfer."""
         super().__init__(**arguments)
-        self.outgoing: OutgoingSnapshot | None = None
+        self.outgoing_snapshot: OutgoingSnapshot | None = None
         """The snapshot that is being sent to another server in parts; None if there is none."""
         self.has_open_window = False
         """Whether this server, as master, may have several undecided links in flight."""
@@ -95,21 +97,23 @@ class SpeedHooks(BaseReplicatedValue):
         saved, state = self.saved, self.durable
         if state is saved:
             return None
-        if not self._hurries:
+        if not self._reorders_saves:
             return super().take_save()
         # The hooks are asked before the save is taken, because taking it changes what they return.
         outbox = self.outbox
-        first: list[Envelope] = []
-        rest: list[Envelope] = []
+        before_save: list[Envelope] = []
+        after_save: list[Envelope] = []
         for envelope in outbox.send:
-            (first if self.may_overtake_save(envelope.message) else rest).append(envelope)
+            (before_save if self.may_overtake_save(envelope.message) else after_save).append(
+                envelope
+            )
         answers = outbox.answers if self.answers_may_overtake_save() else ()
         if saved is not None and self.save_may_wait(saved, state):
             return None
         save = super().take_save()
-        if save is not None and (first or answers):
-            outbox.before_save = Outbox(send=tuple(first), answers=answers)
-            outbox.send = tuple(rest)
+        if save is not None and (before_save or answers):
+            outbox.before_save = Outbox(send=tuple(before_save), answers=answers)
+            outbox.send = tuple(after_save)
             outbox.answers = () if answers else outbox.answers
         return save
 
@@ -123,7 +127,7 @@ class SpeedHooks(BaseReplicatedValue):
         """
         return self.settings.tell_seconds
 
-    def enlist_learners(self, number: int, link: Link) -> None:
+    def add_learners(self, number: int, link: Link) -> None:
         """
         Add to ``learners`` the peers whose clients wait for *link*.
 
@@ -139,25 +143,25 @@ class SpeedHooks(BaseReplicatedValue):
 
     # -- reads that need not wait ------------------------------------------------------------------
 
-    def keys_changed_by(self, updates: Sequence[Update]) -> Changing:
+    def keys_changed_by(self, updates: Sequence[Update]) -> ChangedKeys:
         """Return the keys that *updates* may change; None if they may change anything."""
-        if not (self.machine.is_keyed and keep_charter(updates)):
+        if not (self.machine.is_keyed and has_no_reconfiguration(updates)):
             return None
         keys = self.machine.keys_of_all([update.command for update in updates])
-        return keys if keys is None or type(keys) is ManyKeys else frozenset(keys)
+        return keys if keys is None or type(keys) is IndexedKeyTuple else frozenset(keys)
 
-    def avoids(self, read: Command, changing: Changing) -> bool:
+    def is_read_unaffected(self, read: Command, changed_keys: ChangedKeys) -> bool:
         """
-        Return whether *read* touches none of the *changing* keys.
+        Return whether *read* touches none of the *changed_keys* keys.
 
         A read that names no keys counts as reading all of them.
         """
         keys = keys_read_by(self.machine, read)
-        return changing is not None and keys is not None and changing.isdisjoint(keys)
+        return changed_keys is not None and keys is not None and changed_keys.isdisjoint(keys)
 
     # -- helping -----------------------------------------------------------------------------------
 
-    def repeat_request(self, uid: PeerID) -> None:
+    def resend_accept(self, uid: PeerID) -> None:
         """Resend the Accept in flight, if there is one, to *uid* alone."""
         request = self.paxos.request_in_flight()
         # A Prepare is never resent here: it may still be waiting for its backoff, and this server

@@ -8,8 +8,8 @@ from typing_extensions import override
 
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.fields import Natural
 from multipaxos.chain.links import Founding, Snapshot
+from multipaxos.chain.message_fields import Natural
 from multipaxos.chain.messages import CatchUp, Envelope, Sync
 from multipaxos.chain.strategy import Strategy
 from multipaxos.speed.hooks import SpeedHooks
@@ -17,22 +17,22 @@ from multipaxos.speed.transfer import (
     PART_CHARACTERS,
     IncomingSnapshot,
     OutgoingSnapshot,
-    goes_in_parts,
+    needs_chunking,
 )
 
 TRIES_MAX = 5
 """How often a receiver asks for a part before it gives up on its helper."""
 OFFERS_MAX = 3
 """A server that ignores this many offers of part 0 probably runs without this strategy."""
-PINNED_TRIES = 3 * TRIES_MAX
+PIN_RETRANSMIT_INTERVALS = 3 * TRIES_MAX
 """How long a helper holds a snapshot after the last progress, in *retransmit_seconds*."""
-PATIENCE_MAX = 16
+TIMEOUT_FACTOR_MAX = 16
 """The largest factor by which a slow transfer stretches TRIES_MAX and PINNED_TRIES."""
 PAUSE_SECONDS = 0.001
 """The pause between two steps of cutting a snapshot, in which the server does its other work."""
 
-CUT = Timer("cut")
-OFFER = Timer("offer")
+CHUNKING_TIMER = Timer("cut")
+OFFER_TIMER = Timer("offer")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -90,27 +90,29 @@ class ChunkedSnapshots(SpeedHooks):
         """The snapshot that is being fetched; None if there is none."""
         self._offers: dict[PeerID, tuple[int, int]] = {}
         """For each server, the link of the snapshot offered to it, and how often it was in vain."""
-        self._requested: dict[PeerID, int] = {}
+        self._requested_chunks: dict[PeerID, int] = {}
         """The part that each server has asked for, if it is not cut yet."""
-        self._given_up: set[tuple[PeerID, int, int]] = set()
+        self._timed_out_chunks: set[tuple[PeerID, int, int]] = set()
         """The parts that this server stopped waiting for, as peer, link and number."""
-        self._patience = 1
+        self._transfer_timeout_factor = 1
         """The factor by which this server waits longer than at first."""
 
-    def _notice_if_late(self, uid: PeerID, message: FetchPart | SnapshotPart) -> None:
+    def _extend_timeouts_if_late(self, uid: PeerID, message: FetchPart | SnapshotPart) -> None:
         """Double the timeouts if this server gave up waiting for *message*."""
-        if (uid, message.at, message.number) in self._given_up:
-            self._given_up.clear()
-            self._patience = min(2 * self._patience, PATIENCE_MAX)
+        if (uid, message.at, message.number) in self._timed_out_chunks:
+            self._timed_out_chunks.clear()
+            self._transfer_timeout_factor = min(
+                2 * self._transfer_timeout_factor, TIMEOUT_FACTOR_MAX
+            )
 
     # -- helping -----------------------------------------------------------------------------------
 
     @override
     def help_peer(self, uid: PeerID, instance: int) -> None:
         """Offer part 0 of a large state; otherwise super() sends the state at once."""
-        outgoing = self.outgoing
-        if outgoing is None or outgoing.at <= instance:
-            if not goes_in_parts(self.snapshot, self.part_characters):
+        outgoing = self.outgoing_snapshot
+        if outgoing is None or outgoing.at_link <= instance:
+            if not needs_chunking(self.snapshot, self.part_characters):
                 super().help_peer(uid, instance)
                 return
             outgoing = OutgoingSnapshot(self.instance, self.snapshot, self.part_characters)
@@ -121,13 +123,13 @@ class ChunkedSnapshots(SpeedHooks):
             del self._offers[uid]
             super().help_peer(uid, instance)
             return
-        if outgoing is not self.outgoing:
-            self._requested.clear()
-        self.outgoing = outgoing
+        if outgoing is not self.outgoing_snapshot:
+            self._requested_chunks.clear()
+        self.outgoing_snapshot = outgoing
         self._offers[uid] = (instance, offers + 1)
-        self._send_part(uid, outgoing, 0)
+        self._send_snapshot_chunk(uid, outgoing, 0)
         if offers < OFFERS_MAX:
-            self.set_timer(OFFER, self.settings.retransmit_seconds)
+            self.set_timer(OFFER_TIMER, self.settings.retransmit_seconds)
 
     def timeout_offer(self) -> None:
         """
@@ -141,60 +143,70 @@ class ChunkedSnapshots(SpeedHooks):
     def receive_fetch_part(self, envelope: Envelope, message: FetchPart) -> None:
         """Send the requested part."""
         self._offers.pop(envelope.sender, None)
-        self._notice_if_late(envelope.sender, message)
-        outgoing = self.outgoing
-        if outgoing is not None and outgoing.at == message.at:
-            self._send_part(envelope.sender, outgoing, message.number)
+        self._extend_timeouts_if_late(envelope.sender, message)
+        outgoing = self.outgoing_snapshot
+        if outgoing is not None and outgoing.at_link == message.at:
+            self._send_snapshot_chunk(envelope.sender, outgoing, message.number)
         elif envelope.instance < self.instance:
             # The snapshot was released, or this server was restarted: begin again.
             self.help_peer(envelope.sender, envelope.instance)
 
-    def _send_part(self, uid: PeerID, outgoing: OutgoingSnapshot, number: int) -> None:
+    def _send_snapshot_chunk(self, uid: PeerID, outgoing: OutgoingSnapshot, number: int) -> None:
         assert self.founding is not None, "a server beyond link 0 knows it"
         if not outgoing.prepare(number):
-            self._requested[uid] = number
-            self.set_timer(CUT, PAUSE_SECONDS)
-            self._hold()
+            self._requested_chunks[uid] = number
+            self.set_timer(CHUNKING_TIMER, PAUSE_SECONDS)
+            self._keep_snapshot_pinned()
             return
-        if outgoing.is_progress(uid, number):
-            self._hold()
-        found = outgoing.part(number)
-        if found is None:
+        if outgoing.record_sent(uid, number):
+            self._keep_snapshot_pinned()
+        prepared = outgoing.chunk(number)
+        if prepared is None:
             return
-        part, is_last = found
+        chunk, is_last = prepared
         message = SnapshotPart(
-            founding=self.founding, at=outgoing.at, number=number, is_last=is_last, snapshot=part
+            founding=self.founding,
+            at=outgoing.at_link,
+            number=number,
+            is_last=is_last,
+            snapshot=chunk,
         )
         self.send(uid, message)
         if is_last:
-            self._patience = 1
+            self._transfer_timeout_factor = 1
         elif number > 0 and outgoing.is_large:
-            self.set_timer(CUT, PAUSE_SECONDS)
+            self.set_timer(CHUNKING_TIMER, PAUSE_SECONDS)
 
     def timeout_cut(self) -> None:
         """Continue with the requested parts, or cut the next one while the receiver is busy."""
-        outgoing, requested, self._requested = self.outgoing, self._requested, {}
+        outgoing, requested, self._requested_chunks = (
+            self.outgoing_snapshot,
+            self._requested_chunks,
+            {},
+        )
         if outgoing is None:
             return
         for uid, number in requested.items():
-            self._send_part(uid, outgoing, number)
+            self._send_snapshot_chunk(uid, outgoing, number)
         if not requested:
-            outgoing.prepare(max(outgoing.furthest.values()) + 1)
+            outgoing.prepare(max(outgoing.highest_sent.values()) + 1)
 
-    def _hold(self) -> None:
-        tries = self._patience * PINNED_TRIES
-        self.set_timer(Timer.PINNED, tries * self.settings.retransmit_seconds)
+    def _keep_snapshot_pinned(self) -> None:
+        intervals = self._transfer_timeout_factor * PIN_RETRANSMIT_INTERVALS
+        self.set_timer(Timer.PINNED, intervals * self.settings.retransmit_seconds)
 
     def timeout_pinned_snapshot(self) -> None:
         """Release the snapshot: no receiver made progress."""
-        outgoing, self.outgoing = self.outgoing, None
+        outgoing, self.outgoing_snapshot = self.outgoing_snapshot, None
         assert outgoing is not None, "the timer runs only while a snapshot is held"
-        self._given_up = {(uid, outgoing.at, sent + 1) for uid, sent in outgoing.furthest.items()}
+        self._timed_out_chunks = {
+            (uid, outgoing.at_link, sent + 1) for uid, sent in outgoing.highest_sent.items()
+        }
 
     @override
     def go_on_alone(self) -> None:
         # The snapshot names the members of the old chain.
-        self.outgoing = None
+        self.outgoing_snapshot = None
         self.cancel_timer(Timer.PINNED)
         super().go_on_alone()
 
@@ -203,7 +215,7 @@ class ChunkedSnapshots(SpeedHooks):
     @override
     def ask_for_help(self, uid: PeerID) -> None:
         """Ask, unless a transfer is under way."""
-        if self._incoming() is None:
+        if self._active_incoming_snapshot() is None:
             super().ask_for_help(uid)
 
     def receive_snapshot_part(self, envelope: Envelope, message: SnapshotPart) -> None:
@@ -212,59 +224,61 @@ class ChunkedSnapshots(SpeedHooks):
 
     def receive_part(self, envelope: Envelope, message: SnapshotPart) -> None:
         """Add a part to the incoming snapshot, and ask for the next one."""
-        self._notice_if_late(envelope.sender, message)
-        incoming = self._incoming()
+        self._extend_timeouts_if_late(envelope.sender, message)
+        incoming = self._active_incoming_snapshot()
         if not isinstance(message.snapshot.value, Map) or message.at <= self.instance:
             return
-        if incoming is not None and incoming.helper != envelope.sender:
+        if incoming is not None and incoming.sender != envelope.sender:
             return
-        if incoming is None or incoming.at != message.at:
-            self._begin(envelope.sender, message)
-        elif message.number == incoming.number and incoming.add(message.snapshot.value):
+        if incoming is None or incoming.at_link != message.at:
+            self._begin_incoming_snapshot(envelope.sender, message)
+        elif message.number == incoming.next_chunk and incoming.add(message.snapshot.value):
             if message.is_last:
-                self._finish(envelope, incoming)
+                self._install_incoming_snapshot(envelope, incoming)
             else:
-                self._fetch(incoming)
+                self._request_next_chunk(incoming)
 
-    def _begin(self, helper: PeerID, message: SnapshotPart) -> None:
+    def _begin_incoming_snapshot(self, sender: PeerID, message: SnapshotPart) -> None:
         # Any other part belongs to a transfer that is over.
         if message.number == 0:
             self.incoming = IncomingSnapshot(
-                message.at, helper, message.founding, message.snapshot, self.snapshot.value
+                message.at, sender, message.founding, message.snapshot, self.snapshot.value
             )
-            self._fetch(self.incoming)
+            self._request_next_chunk(self.incoming)
 
-    def _incoming(self) -> IncomingSnapshot | None:
+    def _active_incoming_snapshot(self) -> IncomingSnapshot | None:
         """Return the transfer that is under way, unless it has been overtaken."""
-        if self.incoming is not None and self.incoming.at <= self.instance:
+        if self.incoming is not None and self.incoming.at_link <= self.instance:
             self._end_transfer()
         return self.incoming
 
-    def _fetch(self, incoming: IncomingSnapshot) -> None:
-        self.send(incoming.helper, FetchPart(at=incoming.at, number=incoming.number))
+    def _request_next_chunk(self, incoming: IncomingSnapshot) -> None:
+        self.send(incoming.sender, FetchPart(at=incoming.at_link, number=incoming.next_chunk))
         self.set_timer(Timer.PART, self.settings.retransmit_seconds)
 
     def timeout_part(self) -> None:
         """Ask again for the missing part; after a while, look for another helper."""
-        incoming = self._incoming()
+        incoming = self._active_incoming_snapshot()
         if incoming is None:
             return
-        incoming.asked += 1
-        if incoming.asked < self._patience * TRIES_MAX:
-            self._fetch(incoming)
+        incoming.retries += 1
+        if incoming.retries < self._transfer_timeout_factor * TRIES_MAX:
+            self._request_next_chunk(incoming)
         else:
-            self._given_up = {(incoming.helper, incoming.at, incoming.number)}
+            self._timed_out_chunks = {(incoming.sender, incoming.at_link, incoming.next_chunk)}
             self._end_transfer()
-            self.ask_for_help(self.rng.choice(self.peers or (incoming.helper,)))
+            self.ask_for_help(self.rng.choice(self.peers or (incoming.sender,)))
 
-    def _finish(self, envelope: Envelope, incoming: IncomingSnapshot) -> None:
+    def _install_incoming_snapshot(self, envelope: Envelope, incoming: IncomingSnapshot) -> None:
         self._end_transfer()
-        self._patience = 1
-        whole = CatchUp(founding=incoming.founding, snapshot=incoming.finish())
-        self.receive_catch_up(replace(envelope, instance=incoming.at, message=whole), whole)
+        self._transfer_timeout_factor = 1
+        catch_up = CatchUp(founding=incoming.founding, snapshot=incoming.finish())
+        self.receive_catch_up(
+            replace(envelope, instance=incoming.at_link, message=catch_up), catch_up
+        )
         # A refused snapshot would be refused again, so ask for the rest only after a success.
-        if incoming.at <= self.instance:
-            self.outbox.is_save_long = True
+        if incoming.at_link <= self.instance:
+            self.outbox.is_save_large = True
             if self.instance < envelope.instance:
                 self.ask_for_help(envelope.sender)
 

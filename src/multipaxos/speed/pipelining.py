@@ -27,7 +27,6 @@ from typing_extensions import override
 from composable_paxos import LOWEST, Accept, Accepted, Message, PeerID, ProposalID
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.events import EventKind, Reason, Refusal
-from multipaxos.chain.fields import Natural
 from multipaxos.chain.links import (
     EarlyVote,
     Link,
@@ -35,18 +34,19 @@ from multipaxos.chain.links import (
     Snapshot,
     Update,
     Updates,
-    keep_charter,
+    has_no_reconfiguration,
     tag_of,
     updates_in,
 )
+from multipaxos.chain.message_fields import Natural
 from multipaxos.chain.messages import ChainMessage, Envelope, Sync
 from multipaxos.chain.replicated_value import MASTERS_NUMBER
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.charter import MULTIPAXOS, quota_mib_of
 from multipaxos.machines.state_machine import Command
-from multipaxos.speed.hooks import Changing, SpeedHooks
+from multipaxos.speed.hooks import ChangedKeys, SpeedHooks
 
-DISTANT_SECONDS = 0.001
+ROUND_TRIP_SECONDS_MIN = 0.001
 """A shorter round trip takes no longer than the work for a link, so larger batches pay more."""
 LINKS_PER_ROUND_TRIP = 30
 """A write waits for at most this fraction of a round trip before its link leaves."""
@@ -65,12 +65,12 @@ PROBES_KEPT = 16
 A peer's round trip is the shortest one measured, until this many probes in a row have taken longer
 by at least BUSY_SECONDS.
 """
-BUSY_SECONDS = 0.01
+LOAD_JITTER_SECONDS = 0.01
 """A probe's delay below this is put down to load, because a busy server answers late."""
 FIRST_PROBES = 5
 """In doubt, a new master sends this many in a row: the first one waits behind its election."""
 
-PACE = Timer("pace")
+PACING_TIMER = Timer("pace")
 
 _TAG = re.compile(r"[A-Za-z0-9_.:-]{1,32}")
 
@@ -154,10 +154,10 @@ class Pipelining(SpeedHooks):
         self._early_voters: dict[str, dict[PeerID, bool]] = {}
         self._round_trips: dict[PeerID, tuple[float, ...]] = {}
         self._probed_at: dict[PeerID, float] = {}
-        self._tagged_at: dict[str, float] = {}
-        self._slow_links = 0
+        self._sent_at_by_tag: dict[str, float] = {}
+        self._consecutive_slow_links = 0
         self._is_pausing = False
-        self._keys_by_link: dict[int, Changing] = {}
+        self._keys_by_link: dict[int, ChangedKeys] = {}
 
     # -- proposing early ---------------------------------------------------------------------------
 
@@ -194,10 +194,10 @@ class Pipelining(SpeedHooks):
             return ()
         in_flight = [update for link in links for update in updates_in(link)]
         proposed = {update.request_id for update in in_flight}
-        rest = [update for update in waiting if update.request_id not in proposed]
-        if rest and sum(update.characters for update in in_flight) >= WINDOW_CHARACTERS_MAX:
+        unproposed = [update for update in waiting if update.request_id not in proposed]
+        if unproposed and sum(update.characters for update in in_flight) >= WINDOW_CHARACTERS_MAX:
             return ()
-        return takewhile(lambda update: update.command[0] != MULTIPAXOS, rest)
+        return takewhile(lambda update: update.command[0] != MULTIPAXOS, unproposed)
 
     @override
     def next_link(self) -> Link | None:
@@ -205,25 +205,25 @@ class Pipelining(SpeedHooks):
         link = super().next_link()
         if not (self.has_open_window and isinstance(link, Updates)):
             return link
-        return replace(link, tag=self.draw_tag()) if keep_charter(link.updates) else link
+        return replace(link, tag=self.draw_tag()) if has_no_reconfiguration(link.updates) else link
 
     @override
     def draw_tag(self) -> str:
         """Also start the pause before the next link."""
         tag = super().draw_tag()
         if self.sends_probes:
-            self._tagged_at[tag], self._is_pausing = self.now, True
-            if self._slow_links < SLOW_LINKS_MAX:
-                share = self.round_trip_seconds / LINKS_PER_ROUND_TRIP
-                self.set_timer(PACE, max(share, DISTANT_SECONDS))
+            self._sent_at_by_tag[tag], self._is_pausing = self.now, True
+            if self._consecutive_slow_links < SLOW_LINKS_MAX:
+                pause_seconds = self.round_trip_seconds / LINKS_PER_ROUND_TRIP
+                self.set_timer(PACING_TIMER, max(pause_seconds, ROUND_TRIP_SECONDS_MIN))
         return tag
 
     @override
     def tag_decided(self, tag: str) -> None:
         super().tag_decided(tag)
-        if tag in self._tagged_at:
-            is_slow = self.now - self._tagged_at.pop(tag) > 2 * self.round_trip_seconds
-            self._slow_links = self._slow_links + 1 if is_slow else 0
+        if tag in self._sent_at_by_tag:
+            is_slow = self.now - self._sent_at_by_tag.pop(tag) > 2 * self.round_trip_seconds
+            self._consecutive_slow_links = self._consecutive_slow_links + 1 if is_slow else 0
 
     def timeout_pace(self) -> None:
         """Propose the updates that have gathered since the last link."""
@@ -236,7 +236,7 @@ class Pipelining(SpeedHooks):
         if timer is Timer.RETRANSMIT:
             for vote in self.window:
                 if vote.link > self.instance:
-                    self._ask_early(vote)
+                    self._send_accept_early(vote)
 
     @override
     def may_overtake_save(self, message: Message | ChainMessage) -> bool:
@@ -245,9 +245,11 @@ class Pipelining(SpeedHooks):
 
         So they leave in order. A follower would refuse an Accept that came before that news.
         """
-        own = ProposalID(MASTERS_NUMBER, self.uid)
-        if isinstance(message, AcceptEarly) or (type(message) is Sync and self.decided_by == own):
-            message = Accept(proposal_id=own, value=None)
+        own_id = ProposalID(MASTERS_NUMBER, self.uid)
+        if isinstance(message, AcceptEarly) or (
+            type(message) is Sync and self.decided_by == own_id
+        ):
+            message = Accept(proposal_id=own_id, value=None)
         return super().may_overtake_save(message)
 
     def _propose_early(self, link: Link) -> None:
@@ -259,30 +261,30 @@ class Pipelining(SpeedHooks):
             value=link,
         )
         self.window.append(vote)
-        asked = self._probed_at if self.sends_probes else self.peers
-        self._early_voters[tag_of(link)] = dict.fromkeys(asked, False)
+        recipients = self._probed_at if self.sends_probes else self.peers
+        self._early_voters[tag_of(link)] = dict.fromkeys(recipients, False)
         self._vote_early(vote)
-        self._ask_early(vote)
-        self._share_votes(vote)
+        self._send_accept_early(vote)
+        self._send_early_votes_to_learners(vote)
 
-    def _share_votes(self, newest: EarlyVote) -> None:
+    def _send_early_votes_to_learners(self, newest: EarlyVote) -> None:
         """Send each learner of the *newest* link the votes that it lacks: it counts in turn."""
-        before = dict(self.learners)
-        self.enlist_learners(newest.link, newest.value)
+        old_learners = dict(self.learners)
+        self.add_learners(newest.link, newest.value)
         for uid in self._early_voters[tag_of(newest.value)]:
-            sent = before.get(uid, self.instance - 1)
-            if self.learners.get(uid, sent) == sent:
+            sent_until = old_learners.get(uid, self.instance - 1)
+            if self.learners.get(uid, sent_until) == sent_until:
                 continue
             # A vote that this event has yet to cast goes to the learners when it is cast.
-            if sent < self.instance and self.paxos.state.accepted_id == newest.proposal_id:
+            if sent_until < self.instance and self.paxos.state.accepted_id == newest.proposal_id:
                 self.send(
                     uid, Accepted(acceptor=self.uid, proposal_id=newest.proposal_id, value=None)
                 )
             for vote in self.window:
-                if vote.link > max(sent, self.instance):
+                if vote.link > max(sent_until, self.instance):
                     self.send(uid, AcceptedEarly(link=vote.link, tag=tag_of(vote.value)))
 
-    def _ask_early(self, vote: EarlyVote) -> None:
+    def _send_accept_early(self, vote: EarlyVote) -> None:
         request = AcceptEarly(
             link=vote.link, after=vote.after, value=vote.value, members_since=self._members_since()
         )
@@ -292,8 +294,8 @@ class Pipelining(SpeedHooks):
 
     def _is_in_masters_round(self) -> bool:
         """Tell whether this server proposes under number 1 here, and has promised nothing above."""
-        own = (MASTERS_NUMBER, self.uid)
-        return self.paxos.proposal_id == own and self.paxos.state.promised_id <= own
+        own_id = (MASTERS_NUMBER, self.uid)
+        return self.paxos.proposal_id == own_id and self.paxos.state.promised_id <= own_id
 
     def _is_early_link(self) -> bool:
         """Tell whether this server proposed the link in progress early."""
@@ -353,7 +355,7 @@ class Pipelining(SpeedHooks):
     def receive_accepted_early(self, envelope: Envelope, message: AcceptedEarly) -> None:
         """Keep a vote that equals one of this server's until its link is reached, as learner."""
         if message.link == self.instance:
-            self._count_beside_own([envelope.sender], message.tag)
+            self._count_early_votes([envelope.sender], message.tag)
         elif any(tag_of(vote.value) == message.tag for vote in self.early_votes):
             self._early_voters.setdefault(message.tag, {})[envelope.sender] = True
 
@@ -372,18 +374,22 @@ class Pipelining(SpeedHooks):
         self.tag_decided(snapshot.tag)
         # The updates of a void window are still queued, and are proposed again.
         window = [vote for vote in self.window if vote.link >= instance]
-        self.window = window if window and self.window_holds(window[0], snapshot) else []
+        self.window = window if window and self.is_window_valid(window[0], snapshot) else []
         tags = {tag_of(vote.value) for vote in self.early_votes if vote.link >= instance}
-        self._early_voters = {tag: by for tag, by in self._early_voters.items() if tag in tags}
-        known = self._keys_by_link
-        self._keys_by_link = {v.link: known[v.link] for v in self.window if v.link in known}
+        self._early_voters = {
+            tag: votes for tag, votes in self._early_voters.items() if tag in tags
+        }
+        cached_keys = self._keys_by_link
+        self._keys_by_link = {
+            vote.link: cached_keys[vote.link] for vote in self.window if vote.link in cached_keys
+        }
         super().advance_instance(instance, snapshot, learned=learned)
         if self._early_voters and not self.window and self.paxos.state.accepted_id != LOWEST:
             tag = tag_of(self.paxos.state.accepted_value)
             voters = self._early_voters.pop(tag, {})
-            self._count_beside_own([uid for uid in voters if voters[uid]], tag)
+            self._count_early_votes([uid for uid in voters if voters[uid]], tag)
 
-    def window_holds(self, first: EarlyVote, snapshot: Snapshot) -> bool:
+    def is_window_valid(self, first: EarlyVote, snapshot: Snapshot) -> bool:
         """Tell whether the *first* proposal's condition is true. If not, all behind it are void."""
         return snapshot.follows(first.after)
 
@@ -403,13 +409,13 @@ class Pipelining(SpeedHooks):
                 self.send(uid, accept)
             elif uid not in self.learners:
                 self.send(uid, Sync(votes_from=self.votes_from))
-        own = Accepted(acceptor=self.uid, proposal_id=vote.proposal_id, value=vote.value)
-        self.tell_acceptance(own)
+        own_vote = Accepted(acceptor=self.uid, proposal_id=vote.proposal_id, value=vote.value)
+        self.tell_acceptance(own_vote)
         for uid, has_voted in voters.items():
             if has_voted:
-                self.take_later(replace(own, acceptor=uid))
+                self.take_later(replace(own_vote, acceptor=uid))
 
-    def _count_beside_own(self, voters: Sequence[PeerID], tag: str) -> None:
+    def _count_early_votes(self, voters: Sequence[PeerID], tag: str) -> None:
         """Count early votes for *tag* if this server has accepted it, so their condition holds."""
         number, value = self.paxos.state.accepted_id, self.paxos.state.accepted_value
         if voters and number.number == MASTERS_NUMBER and tag_of(value) == tag:
@@ -430,22 +436,26 @@ class Pipelining(SpeedHooks):
         last = self.instance + len(links) - 1
         if not self._is_in_masters_round():
             return max(last, super().last_link_ahead_of(read))
-        is_avoided = all(
-            self.avoids(read, self._keys_in(number, link))
+        is_unaffected = all(
+            self.is_read_unaffected(read, self._keys_changed_in_link(number, link))
             for number, link in enumerate(links, self.instance)
             if isinstance(link, Updates)
         )
-        return self.instance - 1 if is_avoided and not self.lags_behind(read, links) else last
+        return (
+            self.instance - 1
+            if is_unaffected and not self.is_read_time_stale(read, links)
+            else last
+        )
 
-    def lags_behind(self, read: Command, links: Sequence[Link]) -> bool:
+    def is_read_time_stale(self, read: Command, links: Sequence[Link]) -> bool:
         """Tell whether *read* would see expiring keys at an earlier time than *links* record."""
         # That happens because the time of a read stops short of an expiry until a link applies it.
-        time = self.snapshot.time + sum(one.passed for one in links if isinstance(one, Updates))
+        time = self.snapshot.time + sum(link.passed for link in links if isinstance(link, Updates))
         return self.time_to_read_at() < time and bool(
             self.machine.ends(self.snapshot.value, self.machine.keys(read))
         )
 
-    def _keys_in(self, number: int, link: Updates) -> Changing:
+    def _keys_changed_in_link(self, number: int, link: Updates) -> ChangedKeys:
         if number not in self._keys_by_link:
             self._keys_by_link[number] = self.keys_changed_by(link.updates)
         return self._keys_by_link[number]
@@ -467,8 +477,8 @@ class Pipelining(SpeedHooks):
         if self.sends_probes:
             self._forget_silent_peers()
             # Only servers that know of tags and early votes can follow a chain with a quota.
-            is_known = quota_mib_of(self.snapshot.charter) > 0
-            if self.master == self.uid and is_known:
+            is_supported = quota_mib_of(self.snapshot.charter) > 0
+            if self.master == self.uid and is_supported:
                 for uid in self.peers:
                     self.send(uid, Probe(sent_at=self.now))
 
@@ -481,28 +491,35 @@ class Pipelining(SpeedHooks):
         uid, seconds = envelope.sender, self.now - message.sent_at
         if seconds >= 0 and uid in self.peers and self.master == self.uid:
             recent = self._round_trips.get(uid, (seconds,))
-            if seconds < min(recent) + BUSY_SECONDS:
+            if seconds < min(recent) + LOAD_JITTER_SECONDS:
                 seconds = min(seconds, *recent)
             self._round_trips[uid] = (*recent, seconds)[-PROBES_KEPT:]
             self._probed_at[uid] = self.now
             self._adjust_window()
-            if len(recent) < FIRST_PROBES and DISTANT_SECONDS <= seconds < BUSY_SECONDS:
+            if (
+                len(recent) < FIRST_PROBES
+                and ROUND_TRIP_SECONDS_MIN <= seconds < LOAD_JITTER_SECONDS
+            ):
                 self.send(uid, Probe(sent_at=self.now))
 
     def _forget_silent_peers(self) -> None:
         since = self.now - 2 * self.settings.lease_seconds
         peers = self.peers if self.master == self.uid else ()
-        heard = {uid: at for uid, at in self._probed_at.items() if at >= since and uid in peers}
+        responsive = {
+            uid: time for uid, time in self._probed_at.items() if time >= since and uid in peers
+        }
         tags = set(map(tag_of, self.links_in_flight()))
-        self._tagged_at = {tag: at for tag, at in self._tagged_at.items() if tag in tags}
-        if len(heard) < len(self._probed_at):
-            self._probed_at = heard
-            self._round_trips = {uid: self._round_trips[uid] for uid in heard}
+        self._sent_at_by_tag = {
+            tag: time for tag, time in self._sent_at_by_tag.items() if tag in tags
+        }
+        if len(responsive) < len(self._probed_at):
+            self._probed_at = responsive
+            self._round_trips = {uid: self._round_trips[uid] for uid in responsive}
             self._adjust_window()
 
     def _adjust_window(self) -> None:
         """Open or close the window, by the round trip to the nearest quorum that votes early."""
-        nearest = sorted([0.0, *map(min, self._round_trips.values())])
+        round_trips = sorted([0.0, *map(min, self._round_trips.values())])
         needed = self.quorums.accept_size
-        self.round_trip_seconds = nearest[needed - 1] if needed <= len(nearest) else 0.0
-        self.has_open_window = self.round_trip_seconds >= DISTANT_SECONDS
+        self.round_trip_seconds = round_trips[needed - 1] if needed <= len(round_trips) else 0.0
+        self.has_open_window = self.round_trip_seconds >= ROUND_TRIP_SECONDS_MIN

@@ -7,7 +7,7 @@ from typing_extensions import override
 
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.events import EventKind, literally
+from multipaxos.chain.events import EventKind, escape_template
 from multipaxos.chain.links import Link
 from multipaxos.chain.messages import Envelope, Sync
 from multipaxos.chain.replicated_value import BaseReplicatedValue
@@ -35,9 +35,9 @@ class Comparison(BaseReplicatedValue):
         super().__init__(**arguments)
         self.digests = deque([self.snapshot.digest], maxlen=self.digests_max)
         """This server's digests after the newest links."""
-        self.differ: dict[PeerID, tuple[int, int]] = {}
+        self.mismatches: dict[PeerID, tuple[int, int]] = {}
         """The link and the digest of each peer that disagrees."""
-        self._last_sent = self.instance
+        self._last_digest_link = self.instance
 
     @override
     def joined(self) -> None:
@@ -47,8 +47,8 @@ class Comparison(BaseReplicatedValue):
     def timeout_compare(self) -> None:
         """Send a digest if links were decided since the last one, or if there is a master."""
         # A master's cluster may rest for days, in which a server can come back with another state.
-        if self._last_sent < self.instance or self.master is not None:
-            self._tell_digest(self.instance)
+        if self._last_digest_link < self.instance or self.master is not None:
+            self._broadcast_digest(self.instance)
         self.set_timer(Timer.COMPARE, self.settings.compare_seconds)
 
     @override
@@ -60,7 +60,9 @@ class Comparison(BaseReplicatedValue):
 
     @override
     def charter_changed(self) -> None:
-        self.differ = {uid: told for uid, told in self.differ.items() if uid in self.voters}
+        self.mismatches = {
+            uid: reported for uid, reported in self.mismatches.items() if uid in self.voters
+        }
         super().charter_changed()
 
     @override
@@ -69,37 +71,41 @@ class Comparison(BaseReplicatedValue):
         if message.digest is not None:
             self._compare(envelope.sender, *message.digest)
 
-    def _compare(self, uid: PeerID, instance: int, theirs: int) -> None:
-        ours = self._digest_before(instance)
-        if ours is None:
+    def _compare(self, uid: PeerID, instance: int, peer_digest: int) -> None:
+        local_digest = self._digest_before(instance)
+        if local_digest is None:
             return
-        if ours == theirs:
-            self.differ.pop(uid, None)
+        if local_digest == peer_digest:
+            self.mismatches.pop(uid, None)
             return
-        others_know = any(at == instance for at, _ in self.differ.values())
-        self.differ[uid] = (instance, theirs)
-        alike = sorted(u for u, told in self.differ.items() if told == (instance, theirs))
-        words = f"the state after link {instance - 1} differs from that of {', '.join(alike)}"
-        self.note(EventKind.DIFFERS, literally(words), others=tuple(alike))
+        was_broadcast = any(link == instance for link, _ in self.mismatches.values())
+        self.mismatches[uid] = (instance, peer_digest)
+        alike = sorted(
+            peer
+            for peer, reported in self.mismatches.items()
+            if reported == (instance, peer_digest)
+        )
+        explanation = f"the state after link {instance - 1} differs from that of {', '.join(alike)}"
+        self.note(EventKind.DIFFERS, escape_template(explanation), others=tuple(alike))
         if self.quorums.can_decide(alike):
             self.halt(
-                f"{words[0].upper()}{words[1:]}, though all applied the same links. This server's "
+                f"{explanation[0].upper()}{explanation[1:]}, though all applied the same links. This server's "
                 "program, its state machine or its memory differs from theirs: fix that, move the "
                 "state file away, and start the server again, to take the state from the others"
             )
-        elif not others_know:
-            self._tell_digest(instance)
+        elif not was_broadcast:
+            self._broadcast_digest(instance)
 
     def _digest_before(self, instance: int) -> int | None:
         """Return the digest of the state before link *instance*; None if it is not kept."""
-        place = len(self.digests) - 1 - (self.instance - instance)
-        return self.digests[place] if 0 <= place < len(self.digests) else None
+        index = len(self.digests) - 1 - (self.instance - instance)
+        return self.digests[index] if 0 <= index < len(self.digests) else None
 
-    def _tell_digest(self, instance: int) -> None:
+    def _broadcast_digest(self, instance: int) -> None:
         digest = self._digest_before(instance)
         if digest is None or self.snapshot.charter is None:
             return
-        self._last_sent = instance
+        self._last_digest_link = instance
         message = Sync(votes_from=self.votes_from, digest=(instance, digest))
         for uid in self.peers:
             self.send(uid, message)
@@ -107,4 +113,4 @@ class Comparison(BaseReplicatedValue):
 
 def differing_peers(server: BaseReplicatedValue) -> tuple[PeerID, ...]:
     """Return the peers whose state differs from that of *server*; none unless it compares."""
-    return tuple(server.differ) if isinstance(server, Comparison) else ()
+    return tuple(server.mismatches) if isinstance(server, Comparison) else ()

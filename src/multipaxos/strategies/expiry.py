@@ -8,31 +8,31 @@ from typing import Any
 from typing_extensions import override
 
 from composable_paxos import Accept, PeerID
-from multipaxos.chain.deadlines import Deadlines
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.evaluation import Work
-from multipaxos.chain.ledger import Effect
+from multipaxos.chain.evaluation import ComputeEffect
+from multipaxos.chain.expiry_index import ExpiryIndex
+from multipaxos.chain.ledger import LinkEffect
 from multipaxos.chain.links import Link, RequestID, Snapshot, Update, Updates
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
-from multipaxos.machines.keyspace.databases import Flushed, has_garbage, split_name
+from multipaxos.machines.keyspace.databases import FlushChanges, has_garbage, split_qualified_key
 from multipaxos.machines.keyspace.entries import SECOND
 from multipaxos.machines.state_machine import EXPIRED
 
-REMOVED_TOGETHER = 500
+REMOVALS_PER_LINK_MAX = 500
 """The most keys that one link removes, so that it does not delay other updates."""
-FOLLOWED_AT_ONCE = 8192
+INLINE_INDEX_KEYS_MAX = 8192
 """If a long link may change the expiry of more keys, they are tracked in the background."""
-SILENCE_SECONDS = 10.0
+IDLE_TICK_SECONDS = 10.0
 """
 How often an idle chain records the time while it has expiring keys.
 
 The time since the last link is in memory only. An orderly stop records it; a crash loses it, and
 keys then live that much longer.
 """
-FIRST_SILENCE_SECONDS = 1.0
+FIRST_IDLE_TICK_SECONDS = 1.0
 """The first interval after a start. It then doubles, so that time passes between crashes too."""
-MOMENT_SECONDS = 0.005
+REMOVAL_DELAY_SECONDS = 0.005
 """How long a removal waits, so that keys that expire together share a link."""
 
 
@@ -62,36 +62,43 @@ class Expiring(BaseReplicatedValue):
         """When this server first saw the link that it has accepted."""
         self._proposed_at: dict[int, float] = {}
         """When this server made each link that it proposes, by number."""
-        self._last_at = inf  # Scripts may read the time before the start; none has passed then.
+        self._last_updates_at = (
+            inf  # Scripts may read the time before the start; none has passed then.
+        )
         """When this server first saw the updates that were decided last."""
-        self._ends = Deadlines()
+        self._expiries = ExpiryIndex()
         """The expiry time of each key."""
-        self._ends_ahead: tuple[Snapshot, Deadlines] | None = None
+        self._prebuilt_expiries: tuple[Snapshot, ExpiryIndex] | None = None
         """The snapshot that was loaded or follows a long link, with its expiry times."""
-        self._awaited: int | None = None
+        self._scheduled_expiry: int | None = None
         """The expiry time that the timer is set for."""
-        self._removal: RequestID | None = None
+        self._removal_request_id: RequestID | None = None
         """The newest request to remove keys."""
         if self.machine.keeps_time:  # This is part of loading: at the start, clients would wait.
-            self._ends_ahead = self.snapshot, Deadlines.of(self.machine, self.snapshot.value)
+            self._prebuilt_expiries = (
+                self.snapshot,
+                ExpiryIndex.from_state(self.machine, self.snapshot.value),
+            )
 
     @override
     def start(self) -> None:
-        self._started_at = self._last_at = self._accepted_at = self.now
-        self._find_ends()
+        self._started_at = self._last_updates_at = self._accepted_at = self.now
+        self._rebuild_expiry_index()
         super().start()
 
     @property
     def expiring_keys(self) -> Counter[int]:
         """How many keys of each database have an expiry, or are tied to another."""
-        ending = Counter({number: len(one.by_key) for number, one in self._ends.databases.items()})
-        return ending + Counter(split_name(key)[0] for key in self._ends.tied)
+        with_ttl = Counter(
+            {number: len(database.by_key) for number, database in self._expiries.databases.items()}
+        )
+        return with_ttl + Counter(split_qualified_key(key)[0] for key in self._expiries.attached_to)
 
     # -- the chain's time --------------------------------------------------------------------------
 
-    def _passed(self, since: float | None = None) -> int:
+    def _elapsed_microseconds(self, since: float | None = None) -> int:
         """Return a lower bound for the microseconds since the last updates, or *since* then."""
-        seconds = (self.now - (self._last_at if since is None else since)) / (
+        seconds = (self.now - (self._last_updates_at if since is None else since)) / (
             1 + self.settings.clock_rate_error
         )
         return int(max(0.0, seconds) * SECOND)
@@ -101,25 +108,25 @@ class Expiring(BaseReplicatedValue):
         link = super().next_link()
         if not isinstance(link, Updates):
             return link
-        passed = self.time_proposal(after=self.links_in_flight())
+        elapsed = self.record_proposal_time(after=self.links_in_flight())
         # Servers of the first release, which know no charter, know no time either.
         knows_time = self.machine.keeps_time and self.snapshot.charter is not None
-        return Updates(updates=link.updates, passed=passed, tag=link.tag) if knows_time else link
+        return Updates(updates=link.updates, passed=elapsed, tag=link.tag) if knows_time else link
 
     @override
     def receive_accept(self, message: Accept) -> None:
         if message.value is not self.paxos.state.accepted_value:
-            self.time_vote()
+            self.record_vote_time()
         super().receive_accept(message)
 
-    def time_proposal(self, *, after: Sequence[Link]) -> int:
+    def record_proposal_time(self, *, after: Sequence[Link]) -> int:
         """Note that updates are proposed now, *after* some links; return the time to record."""
-        since = self._last_at
+        since = self._last_updates_at
         for number, link in enumerate(after, self.instance):
             if isinstance(link, Updates):
                 since = self._proposed_at.get(number, self.now)
         self._proposed_at[self.instance + len(after)] = self.now
-        return self._passed(since)
+        return self._elapsed_microseconds(since)
 
     @override
     def backdate_proposal(self, number: int, microseconds: int) -> None:
@@ -127,31 +134,31 @@ class Expiring(BaseReplicatedValue):
         super().backdate_proposal(number, microseconds)
         self._proposed_at[number] -= microseconds / SECOND
 
-    def time_vote(self) -> None:
+    def record_vote_time(self) -> None:
         """Note that this server sees the link that it accepts for the first time."""
         self._accepted_at = self.now
 
-    def follow_accepted_updates(self, *, are_own: bool) -> None:
+    def track_applied_updates(self, *, are_own: bool) -> None:
         """Count time from the accepted updates, which were just applied, and track their keys."""
         proposed_at = self._proposed_at.pop(self.instance - 1, self.now)
-        self._last_at = proposed_at if are_own else self._accepted_at
+        self._last_updates_at = proposed_at if are_own else self._accepted_at
         if self.snapshot.retimed != ():
-            self._follow_ends()
+            self._update_expiry_index()
 
     @override
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
         # instance_began comes too late: new members may make this server propose before it.
         proposed_at = self._proposed_at.pop(self.instance, self.now)
         if learned is None:
-            self._last_at, self._proposed_at = self.now, {}
+            self._last_updates_at, self._proposed_at = self.now, {}
         elif isinstance(learned, Updates):
             # Counting from a later instant is safe: it only loses time.
             if learned == self.paxos.wish:
-                self._last_at = proposed_at
+                self._last_updates_at = proposed_at
             elif learned == self.paxos.state.accepted_value:
-                self._last_at = self._accepted_at
+                self._last_updates_at = self._accepted_at
             else:
-                self._last_at = self.now
+                self._last_updates_at = self.now
         if self.early_votes:
             self._accepted_at = self.now  # One of them may become an acceptance.
         super().advance_instance(instance, snapshot, learned=learned)
@@ -159,127 +166,160 @@ class Expiring(BaseReplicatedValue):
     @override
     def time_to_read_at(self) -> int:
         """Return the current time, but stop short of any expiry that no link has applied."""
-        first, last = self._ends.first, super().time_to_read_at()
-        now = last + self._passed()
-        return now if first is None or now < first else max(last, first - 1)
+        next_expiry, link_time = self._expiries.earliest_time, super().time_to_read_at()
+        now = link_time + self._elapsed_microseconds()
+        return now if next_expiry is None or now < next_expiry else max(link_time, next_expiry - 1)
 
     def time_unless_expired(self) -> int | None:
         """Return the current time; None if a key has expired that no link has removed yet."""
-        now = self.snapshot.time + self._passed()
-        return None if self._ends.first is not None and self._ends.first <= now else now
+        now = self.snapshot.time + self._elapsed_microseconds()
+        return (
+            None
+            if self._expiries.earliest_time is not None and self._expiries.earliest_time <= now
+            else now
+        )
 
     # -- removing keys -----------------------------------------------------------------------------
 
     @override
     def instance_began(self, *, learned: Link | None) -> None:
         if learned is None:
-            self._last_at = self.now
-            self._find_ends()
+            self._last_updates_at = self.now
+            self._rebuild_expiry_index()
         elif isinstance(learned, Updates):
-            self._follow_ends()
+            self._update_expiry_index()
         super().instance_began(learned=learned)
 
     @override
     def take_update(self, update: Update, *, origin: PeerID) -> None:
         if (
-            self._ends.first is not None
+            self._expiries.earliest_time is not None
             and self.lease is not None
             and self.machine.is_read(update.command)
         ):
-            self._remove()
+            self._propose_key_removal()
         super().take_update(update, origin=origin)
 
     def timeout_expiry(self) -> None:
         """Propose the removal of expired keys, and set the timer again."""
-        self._remove()
-        self._await_end()
+        self._propose_key_removal()
+        self._schedule_next_expiry()
 
     @override
     def prepare_to_stop(self) -> None:
         super().prepare_to_stop()
-        if self._ends.first is not None and self.is_member:
-            self._remove(records_time=True)
+        if self._expiries.earliest_time is not None and self.is_member:
+            self._propose_key_removal(records_time=True)
 
-    def _silence_seconds(self) -> float:
+    def _idle_tick_seconds(self) -> float:
         """Return how long after the last updates this server records the time."""
-        return min(SILENCE_SECONDS, max(FIRST_SILENCE_SECONDS, self._last_at - self._started_at))
+        return min(
+            IDLE_TICK_SECONDS,
+            max(FIRST_IDLE_TICK_SECONDS, self._last_updates_at - self._started_at),
+        )
 
-    def _remove(self, *, records_time: bool = False) -> None:
-        if self._removal in self.queue:
+    def _propose_key_removal(self, *, records_time: bool = False) -> None:
+        if self._removal_request_id in self.queue:
             return
-        now = super().time_to_read_at() + self._passed()
-        over = self._ends.due(now, REMOVED_TOGETHER)
-        is_due = self._leads() and self._passed() >= self._silence_seconds() * SECOND
-        if not over and self._ends.first is not None and (records_time or is_due):
+        now = super().time_to_read_at() + self._elapsed_microseconds()
+        expired_keys = self._expiries.expired_keys(now, REMOVALS_PER_LINK_MAX)
+        is_due = (
+            self._is_expiry_leader()
+            and self._elapsed_microseconds() >= self._idle_tick_seconds() * SECOND
+        )
+        if (
+            not expired_keys
+            and self._expiries.earliest_time is not None
+            and (records_time or is_due)
+        ):
             # This removes nothing, but records the time, which a restart would lose.
-            over = [self._ends.first_key]
-        if not over and has_garbage(self.snapshot.value):
-            over = [""]  # Any key will do.
-        if over:
-            self._removal = RequestID(f"{self.birth}.expiry", self.instance)
-            command = (EXPIRED, *over)
-            update = Update(request_id=self._removal, command=command, since=self.instance)
+            expired_keys = [self._expiries.earliest_key]
+        if not expired_keys and has_garbage(self.snapshot.value):
+            expired_keys = [""]  # Any key will do.
+        if expired_keys:
+            self._removal_request_id = RequestID(f"{self.birth}.expiry", self.instance)
+            command = (EXPIRED, *expired_keys)
+            update = Update(
+                request_id=self._removal_request_id, command=command, since=self.instance
+            )
             self.take_update(update, origin=self.uid)
             self.propose_next()
 
-    def _find_ends(self) -> None:
-        ahead, self._ends, self._ends_ahead = self._ends_ahead, Deadlines(), None
+    def _rebuild_expiry_index(self) -> None:
+        prebuilt, self._expiries, self._prebuilt_expiries = (
+            self._prebuilt_expiries,
+            ExpiryIndex(),
+            None,
+        )
         if not self.machine.keeps_time:
             return
-        if ahead and ahead[0] is self.snapshot:
-            self._ends = ahead[1]
+        if prebuilt and prebuilt[0] is self.snapshot:
+            self._expiries = prebuilt[1]
         else:
-            self._ends = Deadlines.of(self.machine, self.snapshot.value)
+            self._expiries = ExpiryIndex.from_state(self.machine, self.snapshot.value)
         self._adjust_timer()
 
-    def _follow_ends(self) -> None:
+    def _update_expiry_index(self) -> None:
         """Track the expiry of the newest link's keys."""
-        keys, ahead, self._ends_ahead = self.snapshot.retimed, self._ends_ahead, None
+        keys, prebuilt, self._prebuilt_expiries = (
+            self.snapshot.retimed,
+            self._prebuilt_expiries,
+            None,
+        )
         if keys == () or not self.machine.keeps_time:
             return
         if keys is None:
-            self._ends = Deadlines.of(self.machine, self.snapshot.value)
-        elif ahead and ahead[0] is self.snapshot:
-            self._ends = ahead[1]
+            self._expiries = ExpiryIndex.from_state(self.machine, self.snapshot.value)
+        elif prebuilt and prebuilt[0] is self.snapshot:
+            self._expiries = prebuilt[1]
         else:
-            self._ends.follow(self.machine, self.snapshot.value, keys)
+            self._expiries.update_keys(self.machine, self.snapshot.value, keys)
         self._adjust_timer()
 
     @override
-    def _with_indexes(self, work: Work) -> Work:
+    def _with_index_updates(self, work: ComputeEffect) -> ComputeEffect:
         """Follow many keys in a copy of the index, which no other link can change meanwhile."""
-        apply, ends, machine = super()._with_indexes(work), self._ends, self.machine
+        apply, expiries, machine = super()._with_index_updates(work), self._expiries, self.machine
 
-        def apply_and_follow() -> Effect:
+        def apply_and_index() -> LinkEffect:
             effect = apply()
             after, keys = effect.snapshot, effect.snapshot.retimed or ()
-            if len(keys.names if isinstance(keys, Flushed) else keys) > FOLLOWED_AT_ONCE:
-                ahead = ends.copy()
-                ahead.follow(machine, after.value, keys)
-                self._ends_ahead = after, ahead
+            if (
+                len(keys.qualified_keys if isinstance(keys, FlushChanges) else keys)
+                > INLINE_INDEX_KEYS_MAX
+            ):
+                prebuilt = expiries.copy()
+                prebuilt.update_keys(machine, after.value, keys)
+                self._prebuilt_expiries = after, prebuilt
             return effect
 
-        return apply_and_follow
+        return apply_and_index
 
     def _adjust_timer(self) -> None:
-        if self._ends.first != self._awaited or has_garbage(self.snapshot.value):
-            self._await_end()
+        if self._expiries.earliest_time != self._scheduled_expiry or has_garbage(
+            self.snapshot.value
+        ):
+            self._schedule_next_expiry()
 
-    def _await_end(self) -> None:
+    def _schedule_next_expiry(self) -> None:
         """Set the timer for the next expiry."""
-        self._awaited = first = 0 if has_garbage(self.snapshot.value) else self._ends.first
-        if first is None:
+        self._scheduled_expiry = next_expiry = (
+            0 if has_garbage(self.snapshot.value) else self._expiries.earliest_time
+        )
+        if next_expiry is None:
             self.cancel_timer(Timer.EXPIRY)
             return
-        left_seconds = (first - super().time_to_read_at() - self._passed()) / SECOND
-        delay_seconds = max(0.0, left_seconds) * (1 + self.settings.clock_rate_error)
-        if self._removal in self.queue:
-            self._awaited = None  # Its link may leave keys with the same expiry time.
-        if self._removal in self.queue or not self._leads():
+        remaining_seconds = (
+            next_expiry - super().time_to_read_at() - self._elapsed_microseconds()
+        ) / SECOND
+        delay_seconds = max(0.0, remaining_seconds) * (1 + self.settings.clock_rate_error)
+        if self._removal_request_id in self.queue:
+            self._scheduled_expiry = None  # Its link may leave keys with the same expiry time.
+        if self._removal_request_id in self.queue or not self._is_expiry_leader():
             delay_seconds += self.settings.retransmit_seconds
-        silence_seconds = self._silence_seconds() * (1 + self.settings.clock_rate_error)
-        self.set_timer(Timer.EXPIRY, min(delay_seconds, silence_seconds) + MOMENT_SECONDS)
+        tick_seconds = self._idle_tick_seconds() * (1 + self.settings.clock_rate_error)
+        self.set_timer(Timer.EXPIRY, min(delay_seconds, tick_seconds) + REMOVAL_DELAY_SECONDS)
 
-    def _leads(self) -> bool:
+    def _is_expiry_leader(self) -> bool:
         """Tell whether this server is responsible for removing keys."""
         return (self.leader() or self.voters[0]) == self.uid

@@ -26,22 +26,24 @@ class FixedOrder(BaseReplicatedValue):
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
-        self.passed_over: set[PeerID] = set()
+        self.suspected: set[PeerID] = set()
 
     @override
     def whose_turn(self) -> PeerID | None:
         """Return the first live server, without super(), which names none."""
-        there = (uid for uid in self.voters if uid not in self.passed_over and self.takes_part(uid))
-        return next(there, None)
+        candidates = (
+            uid for uid in self.voters if uid not in self.suspected and self.takes_part(uid)
+        )
+        return next(candidates, None)
 
     @override
     def leader_is_late(self, uid: PeerID) -> None:
         super().leader_is_late(uid)
-        self.passed_over.add(uid)
+        self.suspected.add(uid)
         self.propose_next()
 
     @override
     def receive(self, envelope: Envelope) -> None:
         if isinstance(envelope.message, Message):
-            self.passed_over.discard(envelope.sender)
+            self.suspected.discard(envelope.sender)
         super().receive(envelope)

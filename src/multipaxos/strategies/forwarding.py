@@ -14,16 +14,16 @@ from multipaxos.chain.links import Link, NewMaster, RequestID, Snapshot, Update,
 from multipaxos.chain.messages import Answered, Envelope, Forward
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
-from multipaxos.machines.execution.pipelined import has_one_bound
-from multipaxos.machines.requests import is_evaluated
+from multipaxos.machines.execution.pipelined import has_uniform_cost_limit
+from multipaxos.machines.requests import is_script
 
 FORWARDS_AT_ONCE_MAX = 64
 """The most updates in one message."""
 FORWARD_CHARACTERS_MAX = 48 * 1024
 """Roughly the most characters after a message's first update, so it usually fits a datagram."""
-REPEATED_CHARACTERS_MAX = 2**20
+RESENT_CHARACTERS_MAX = 2**20
 """The most characters that are sent again at once, unless the oldest update alone has more."""
-LOSSES_TO_SHARE = 3
+LOST_LINKS_PER_BROADCAST = 3
 """Without a leader, a script goes to all peers each time that it has lost this many links."""
 
 
@@ -56,29 +56,29 @@ class Forwarding(BaseReplicatedValue):
         """The updates to send at the end of this event."""
         self._oldest_waiting: RequestID | None = None
         """The head of the queue when the retransmission timer was set."""
-        self._relays: dict[RequestID, PeerID] = {}
+        self._relayed_from: dict[RequestID, PeerID] = {}
         """The server that each relayed update came from."""
         self._is_master_new = False
         """True while this server enters the instance after a change of master."""
-        self._losses: dict[RequestID, int] = {}
+        self._lost_link_counts: dict[RequestID, int] = {}
         """How many links each script of this server's clients has lost."""
 
     @override
     def is_steady(self) -> bool:
-        return not self._relays and super().is_steady()
+        return not self._relayed_from and super().is_steady()
 
     @override
     def take_update(self, update: Update, *, origin: PeerID) -> None:
         request_id = update.request_id
-        is_known = request_id in self.queue
+        was_queued = request_id in self.queue
         super().take_update(update, origin=origin)
         if request_id not in self.queue:
             return
         if origin == self.uid:
             if self.leader() not in (None, self.uid):
                 self._to_be_forwarded.append(update)
-        elif not is_known and self.leader() not in (origin, self.uid):
-            self._relays[request_id] = origin
+        elif not was_queued and self.leader() not in (origin, self.uid):
+            self._relayed_from[request_id] = origin
             self._to_be_forwarded.append(update)
 
     @override
@@ -88,28 +88,35 @@ class Forwarding(BaseReplicatedValue):
         if is_behind and any(self._is_done(update) for update in message.updates):
             self.help_peer(envelope.sender, envelope.instance)
         if self.held:
-            repeated = [one.request_id for one in message.updates if one.request_id in self.held]
-            self._tell_held([envelope.sender], repeated)
+            repeated = [
+                update.request_id for update in message.updates if update.request_id in self.held
+            ]
+            self._report_held_updates([envelope.sender], repeated)
 
     @override
     def updates_held(self, request_ids: Sequence[RequestID]) -> None:
         super().updates_held(request_ids)
-        self._tell_held(self.peers, [one for one in request_ids if one not in self._waiting])
+        self._report_held_updates(
+            self.peers,
+            [request_id for request_id in request_ids if request_id not in self._awaiting_answer],
+        )
 
     def receive_held(self, envelope: Envelope, message: Held) -> None:  # noqa: ARG002 - as all do
         """Make room for the updates that can pass those of *message*."""
         self.mark_held(message.request_ids)
 
-    def _tell_held(self, receivers: Sequence[PeerID], request_ids: Sequence[RequestID]) -> None:
+    def _report_held_updates(
+        self, receivers: Sequence[PeerID], request_ids: Sequence[RequestID]
+    ) -> None:
         # Only the servers that know this version of the machine know the message.
-        if request_ids and self.leader() == self.uid and has_one_bound(self.machine):
+        if request_ids and self.leader() == self.uid and has_uniform_cost_limit(self.machine):
             for uid in receivers:
                 self.send(uid, Held(request_ids=tuple(request_ids)))
 
     @override
     def receive_answered(self, message: Answered) -> None:
         super().receive_answered(message)
-        origin = self._relays.pop(message.request_id, None)
+        origin = self._relayed_from.pop(message.request_id, None)
         if origin is not None and self.lists(origin):
             self.send(origin, message)
 
@@ -117,7 +124,7 @@ class Forwarding(BaseReplicatedValue):
     def propose_next(self) -> None:
         super().propose_next()
         if self._to_be_forwarded:
-            self._forward(self._take_new())
+            self._forward(self._pop_unforwarded())
         elif (
             # A master's links announce that it leads. Without one, the leader may change any time.
             self.queue
@@ -131,33 +138,37 @@ class Forwarding(BaseReplicatedValue):
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
         # A new master has none of the waiting updates, so it gets them all, not just the oldest.
         self._is_master_new = isinstance(learned, NewMaster) and learned.uid != self.master
-        wish = self.paxos.wish
+        own_proposal = self.paxos.wish
         super().advance_instance(instance, snapshot, learned=learned)
-        if wish is not None and self.leader() is None:
-            self._share_lost_scripts(wish)
+        if own_proposal is not None and self.leader() is None:
+            self._broadcast_starved_scripts(own_proposal)
 
-    def _share_lost_scripts(self, wish: Link) -> None:
-        losses = self._losses = {one: n for one, n in self._losses.items() if one in self.queue}
-        due = []
-        for proposed in updates_in(wish):
+    def _broadcast_starved_scripts(self, own_proposal: Link) -> None:
+        losses = self._lost_link_counts = {
+            script_id: count
+            for script_id, count in self._lost_link_counts.items()
+            if script_id in self.queue
+        }
+        starved = []
+        for proposed in updates_in(own_proposal):
             request_id = proposed.request_id
             update = self.queue.get(request_id)
-            if update and is_evaluated(update.command) and request_id not in self._relays:
+            if update and is_script(update.command) and request_id not in self._relayed_from:
                 losses[request_id] = losses.get(request_id, 0) + 1
-                if losses[request_id] % LOSSES_TO_SHARE == 0:
-                    due.append(update)
-        if due:
-            self._send_updates(self.peers, due)
+                if losses[request_id] % LOST_LINKS_PER_BROADCAST == 0:
+                    starved.append(update)
+        if starved:
+            self._send_updates(self.peers, starved)
 
     @override
     def instance_began(self, *, learned: Link | None) -> None:
         super().instance_began(learned=learned)
-        if self._relays:
-            done = [request_id for request_id in self._relays if request_id not in self.queue]
-            for uid in sorted({self._relays.pop(request_id) for request_id in done}):
+        if self._relayed_from:
+            done = [request_id for request_id in self._relayed_from if request_id not in self.queue]
+            for uid in sorted({self._relayed_from.pop(request_id) for request_id in done}):
                 self.help_peer(uid, self.instance - 1)
         if self._is_master_new:
-            self._forward_unsettled(tuple(self.queue.values()))
+            self._forward_undecided(tuple(self.queue.values()))
         elif isinstance(learned, NewMaster):
             self._forward_again()
         self._is_master_new = False
@@ -183,9 +194,9 @@ class Forwarding(BaseReplicatedValue):
     def forward_new(self, leader: PeerID) -> None:
         """Send the updates that this event has queued to *leader*, whose lease runs here."""
         if self._to_be_forwarded:
-            self._send_to_leader(leader, self._take_new())
+            self._send_to_leader(leader, self._pop_unforwarded())
 
-    def _take_new(self) -> list[Update]:
+    def _pop_unforwarded(self) -> list[Update]:
         new, self._to_be_forwarded = self._to_be_forwarded, []
         return [update for update in new if update.request_id in self.queue]
 
@@ -198,10 +209,10 @@ class Forwarding(BaseReplicatedValue):
             waiting = sorted(waiting, key=lambda update: update.request_id in self.held)
         oldest = tuple(islice(waiting, self.forwards_at_once_max))
         totals = accumulate(update.characters for update in oldest)
-        count = sum(total <= REPEATED_CHARACTERS_MAX for total in totals)
-        self._forward_unsettled(oldest[: max(at_least, count)])
+        count = sum(total <= RESENT_CHARACTERS_MAX for total in totals)
+        self._forward_undecided(oldest[: max(at_least, count)])
 
-    def _forward_unsettled(self, updates: Sequence[Update]) -> None:
+    def _forward_undecided(self, updates: Sequence[Update]) -> None:
         # There is no need to ask the master for an outcome that is known here.
         self._forward([update for update in updates if not self.settle(update, self.snapshot)])
 
@@ -221,18 +232,18 @@ class Forwarding(BaseReplicatedValue):
             self.set_timer(Timer.FORWARD, self.settings.retransmit_seconds)
 
     def _send_updates(self, receivers: Sequence[PeerID], updates: Sequence[Update]) -> None:
-        for together in self._messages_of(updates):
+        for batch in self._split_into_forwards(updates):
             for uid in receivers:
-                self.send(uid, Forward(updates=together))
+                self.send(uid, Forward(updates=batch))
 
-    def _messages_of(self, updates: Iterable[Update]) -> Iterator[tuple[Update, ...]]:
-        together: list[Update] = []
+    def _split_into_forwards(self, updates: Iterable[Update]) -> Iterator[tuple[Update, ...]]:
+        batch: list[Update] = []
         characters = 0
         for update in updates:
             characters += update.characters
-            is_full = len(together) >= self.forwards_at_once_max
-            if together and (is_full or characters > FORWARD_CHARACTERS_MAX):
-                yield tuple(together)
-                together, characters = [], update.characters
-            together.append(update)
-        yield tuple(together)
+            is_full = len(batch) >= self.forwards_at_once_max
+            if batch and (is_full or characters > FORWARD_CHARACTERS_MAX):
+                yield tuple(batch)
+                batch, characters = [], update.characters
+            batch.append(update)
+        yield tuple(batch)

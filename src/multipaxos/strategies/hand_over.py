@@ -12,7 +12,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
 
 HAND_OVER = Timer("hand over")
-ASKS = 5
+POLLS_MAX = 5
 """How often a master asks for a successor, within half a lease, before it gives up."""
 
 
@@ -35,19 +35,19 @@ class HandingOver(BaseReplicatedValue):
         super().__init__(**arguments)
         self._candidates: tuple[PeerID, ...] = ()
         """The servers that are being asked where they are."""
-        self._asked_since = 0
+        self._polling_since_link = 0
         """The link that was in progress when they were first asked."""
-        self._asks_left = 0
+        self._candidate_polls_left = 0
         """How many more times they will be asked."""
         self._successor: PeerID | None = None
         """The candidate that has answered first."""
-        self._naming: NewMaster | None = None
+        self._hand_over_link: NewMaster | None = None
         """The link that names the successor, until the successor's own bid wins."""
 
     @property
     @override
     def is_handing_over(self) -> bool:
-        return bool(self._candidates or self._successor or self._naming)
+        return bool(self._candidates or self._successor or self._hand_over_link)
 
     @override
     def prepare_to_stop(self) -> None:
@@ -59,24 +59,24 @@ class HandingOver(BaseReplicatedValue):
         super().hand_over(*candidates)
         if self.master == self.uid:
             self._candidates = tuple(uid for uid in candidates if uid in self.peers)
-            self._asked_since, self._asks_left = self.instance, ASKS
+            self._polling_since_link, self._candidate_polls_left = self.instance, POLLS_MAX
             self.timeout_hand_over()
 
     def timeout_hand_over(self) -> None:
         """Ask the candidates where they are, or give up and remain master."""
-        if not (self._candidates and self._asks_left):
-            self._stop_asking()
+        if not (self._candidates and self._candidate_polls_left):
+            self._stop_polling_candidates()
             return
-        self._asks_left -= 1
+        self._candidate_polls_left -= 1
         for uid in self._candidates:
             self.ask_where(uid)
-        self.set_timer(HAND_OVER, self.settings.lease_seconds / 2 / ASKS)
+        self.set_timer(HAND_OVER, self.settings.lease_seconds / 2 / POLLS_MAX)
 
     @override
     def receive_i_am_at(self, envelope: Envelope, message: IAmAt) -> None:
         super().receive_i_am_at(envelope, message)
-        if envelope.sender in self._candidates and self._can_succeed(envelope, message):
-            self._stop_asking()
+        if envelope.sender in self._candidates and self._is_eligible_successor(envelope, message):
+            self._stop_polling_candidates()
             self._successor = envelope.sender
             self.propose_next()
 
@@ -85,41 +85,41 @@ class HandingOver(BaseReplicatedValue):
         """Return the link that names the successor, if there is one; super() has all others."""
         if self._successor is None:
             return super().next_link()
-        self._naming = NewMaster(
+        self._hand_over_link = NewMaster(
             uid=self._successor, lease_seconds=self.settings.lease_seconds, bid=self.draw_name()
         )
         self._successor = None
-        return self._naming
+        return self._hand_over_link
 
     @override
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
         # instance_began comes too late: new members may make this server propose before it.
         master, charter = snapshot.master, snapshot.charter
-        if master != self._naming:
-            self._naming = None
+        if master != self._hand_over_link:
+            self._hand_over_link = None
         # Only the master knows that no lease runs, and only a member can succeed it.
         if master is None or master.uid != self.uid or charter is not self.snapshot.charter:
-            self._stop_asking()
+            self._stop_polling_candidates()
             self._successor = None
         super().advance_instance(instance, snapshot, learned=learned)
 
     @override
     def instance_began(self, *, learned: Link | None) -> None:
         super().instance_began(learned=learned)
-        if self._naming is not None and learned == self._naming:
+        if self._hand_over_link is not None and learned == self._hand_over_link:
             # Everybody waits for the successor now, and it may not know that yet.
-            self.send(self._naming.uid, Sync(votes_from=self.votes_from))
+            self.send(self._hand_over_link.uid, Sync(votes_from=self.votes_from))
 
-    def _can_succeed(self, envelope: Envelope, message: IAmAt) -> bool:
+    def _is_eligible_successor(self, envelope: Envelope, message: IAmAt) -> bool:
         """Tell whether the sender votes in this chain, and was at most one link behind."""
         charter = self.snapshot.charter
         return (
             envelope.chain_id == self.chain_id
-            and envelope.instance >= self._asked_since - 1
-            and (charter is None or charter.names(envelope.sender, message.birth))
+            and envelope.instance >= self._polling_since_link - 1
+            and (charter is None or charter.has_voter(envelope.sender, message.birth))
         )
 
-    def _stop_asking(self) -> None:
-        if self._asked_since:
-            self._candidates, self._asked_since, self._asks_left = (), 0, 0
+    def _stop_polling_candidates(self) -> None:
+        if self._polling_since_link:
+            self._candidates, self._polling_since_link, self._candidate_polls_left = (), 0, 0
             self.cancel_timer(HAND_OVER)

@@ -36,89 +36,94 @@ class LeaseRespect(BaseReplicatedValue):
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
-        self.respected = False
+        self.respects_lease = False
         """True while another server's lease runs here."""
-        self.counts_for: NewMaster | None = None
+        self.respected_bid: NewMaster | None = None
         """The bid that the timer was last started for."""
-        self.rivals: dict[PeerID, Prepare] = {}
+        self.deferred_prepares: dict[PeerID, Prepare] = {}
         """The newest refused Prepare of each rival in this instance."""
 
     @override
     def joined(self) -> None:
-        self._respect()
+        self._respect_current_master()
         super().joined()
 
     @override
     def is_steady(self) -> bool:
-        return not self.rivals and super().is_steady()
+        return not self.deferred_prepares and super().is_steady()
 
     @override
     def leave_unanswered(self, message: Prepare | Accept, refusal: Refusal) -> None:
         super().leave_unanswered(message, refusal)
         if refusal.reason is Reason.LEASE and isinstance(message, Prepare):
-            self.rivals[message.proposal_id.uid] = message
+            self.deferred_prepares[message.proposal_id.uid] = message
 
     @override
     def foreign_lease_ended(self) -> None:
-        rivals, self.rivals = self.rivals, {}
-        for prepare in rivals.values():
+        deferred, self.deferred_prepares = self.deferred_prepares, {}
+        for prepare in deferred.values():
             self.send(self.uid, prepare)
         super().foreign_lease_ended()
 
     @override
     def instance_began(self, *, learned: Link | None) -> None:
-        self.rivals = {}
+        self.deferred_prepares = {}
         # After a catch-up a renewal may be among the links that were skipped.
         may_name_master = learned is None or isinstance(learned, NewMaster)
         if may_name_master:
-            self._respect()
+            self._respect_current_master()
         super().instance_began(learned=learned)
-        if may_name_master and self.master not in (None, self.uid) and not self.respected:
+        if may_name_master and self.master not in (None, self.uid) and not self.respects_lease:
             # A dead master's last renewal, which expired before it was known to be chosen.
             self.foreign_lease_ended()
 
     @override
     def charter_changed(self) -> None:
         super().charter_changed()
-        if self.respected and self.master is None:
+        if self.respects_lease and self.master is None:
             # It gave up its lease before it asked for the link that removed it.
-            self._respect()
+            self._respect_current_master()
             self.foreign_lease_ended()
 
     @override
     def receive_accept(self, message: Accept) -> None:
         super().receive_accept(message)
-        self._count_from_vote(self.paxos.state.accepted_value)
+        self._extend_lease_on_vote(self.paxos.state.accepted_value)
 
     @override
     def voted_early(self, link: Link) -> None:
         super().voted_early(link)
-        self._count_from_vote(link)
+        self._extend_lease_on_vote(link)
 
     @override
     def lease_renewed(self) -> None:
         super().lease_renewed()
-        if self.respected and self.snapshot.master is not None:
-            self._count_for(self.snapshot.master)
+        if self.respects_lease and self.snapshot.master is not None:
+            self._start_foreign_lease_timer(self.snapshot.master)
 
-    def _count_from_vote(self, bid: Link | None) -> None:
+    def _extend_lease_on_vote(self, bid: Link | None) -> None:
         """Respect the lease anew if this server has just voted for a renewal."""
-        last = self.counts_for
-        if not (self.respected and last and isinstance(bid, NewMaster) and bid.uid == self.master):
+        previous_bid = self.respected_bid
+        if not (
+            self.respects_lease
+            and previous_bid
+            and isinstance(bid, NewMaster)
+            and bid.uid == self.master
+        ):
             return
         # A late bid of an earlier run, with other settings, must not shorten the wait.
-        if bid != last and bid.lease_seconds >= last.lease_seconds:
-            self._count_for(bid)
+        if bid != previous_bid and bid.lease_seconds >= previous_bid.lease_seconds:
+            self._start_foreign_lease_timer(bid)
 
     def timeout_foreign_lease(self) -> None:
         """Stop respecting the master's lease."""
-        self.respected = False
+        self.respects_lease = False
         self.foreign_lease_ended()
 
     @override
     def vote_refusal(self, proposal_id: ProposalID) -> Refusal | None:
         refusal = super().vote_refusal(proposal_id)
-        if refusal is None and self.respected and proposal_id.uid != self.master:
+        if refusal is None and self.respects_lease and proposal_id.uid != self.master:
             return Refusal(
                 Reason.LEASE,
                 f"the lease of {self.master} still runs",
@@ -126,17 +131,17 @@ class LeaseRespect(BaseReplicatedValue):
             )
         return refusal
 
-    def _respect(self) -> None:
+    def _respect_current_master(self) -> None:
         master = self.snapshot.master
         if master is None or master.uid == self.uid:
-            self.respected = False
+            self.respects_lease = False
             self.cancel_timer(Timer.FOREIGN_LEASE)
-        elif master != self.counts_for:
-            self.respected = True
-            self._count_for(master)
+        elif master != self.respected_bid:
+            self.respects_lease = True
+            self._start_foreign_lease_timer(master)
 
-    def _count_for(self, bid: NewMaster) -> None:
-        self.counts_for = bid
+    def _start_foreign_lease_timer(self, bid: NewMaster) -> None:
+        self.respected_bid = bid
         self.note(
             EventKind.FOREIGN_LEASE,
             "respects the lease of {master}",

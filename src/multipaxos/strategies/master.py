@@ -9,7 +9,7 @@ from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Link, NewMaster, updates_in
 from multipaxos.chain.replicated_value import MASTERS_NUMBER, BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
-from multipaxos.machines.charter import MULTIPAXOS, amend
+from multipaxos.machines.charter import MULTIPAXOS, apply_charter_command
 
 
 class MasterLease(BaseReplicatedValue):
@@ -33,22 +33,22 @@ class MasterLease(BaseReplicatedValue):
     def __init__(self, **arguments: Any) -> None:
         """Begin as a follower."""
         super().__init__(**arguments)
-        self.wanted = False
+        self.should_bid = False
         """True if the next link should be a bid."""
         self.bid: NewMaster | None = None
         """This server's pending bid."""
-        self._won: str | None = None
+        self._winning_bid_id: str | None = None
         """The name of the last bid that this server has made since its start and has seen win."""
-        self._is_clients_turn = False
+        self._updates_have_priority = False
         """True right after a bid has won, so that updates go before the next bid."""
         self._bid_timer: Timer | None = None
         """The timer that measures the lease of the pending bid, once that has been sent."""
 
     @property
-    def in_office(self) -> bool:
+    def is_elected(self) -> bool:
         """Whether the chain's master is a bid that this server has made since its last start."""
         master = self.snapshot.master
-        return master is not None and master.bid == self._won
+        return master is not None and master.bid == self._winning_bid_id
 
     @override
     def joined(self) -> None:
@@ -65,11 +65,11 @@ class MasterLease(BaseReplicatedValue):
     def next_link(self) -> Link | None:
         # If a link takes longer than a renewal's head start, the next renewal is always due. A
         # master that only renewed would keep its lease and answer no client.
-        is_due = self.wanted and not self._has_bid_in_flight()
-        updates = super().next_link() if self._is_clients_turn or not is_due else None
+        is_due = self.should_bid and not self._has_bid_in_flight()
+        updates = super().next_link() if self._updates_have_priority or not is_due else None
         if updates is not None or not is_due:
             return updates
-        self.wanted = False
+        self.should_bid = False
         # The bid's name distinguishes this proposal from one made before a crash, whose timer
         # is gone.
         self.bid = NewMaster(
@@ -85,9 +85,9 @@ class MasterLease(BaseReplicatedValue):
     @override
     def start_round(self) -> None:
         # If the instance is untouched, this life has not used number 1 in it.
-        if self.in_office and self.is_untouched:
-            number_one = ProposalID(MASTERS_NUMBER, self.uid)
-            self.send_accept(self.paxos.skip_prepare(number_one, self.paxos.wish))
+        if self.is_elected and self.is_untouched:
+            master_proposal_id = ProposalID(MASTERS_NUMBER, self.uid)
+            self.send_accept(self.paxos.skip_prepare(master_proposal_id, self.paxos.wish))
         else:
             super().start_round()
 
@@ -95,16 +95,16 @@ class MasterLease(BaseReplicatedValue):
     def charter_changed(self) -> None:
         super().charter_changed()
         if not self.is_member:
-            self.wanted = False
+            self.should_bid = False
             self._end_lease()
             for timer in (Timer.ELECTION, Timer.RENEWAL):
                 self.cancel_timer(timer)
         elif self.master == self.uid:
-            self.wanted |= not self.in_office  # The chain may name an earlier life.
+            self.should_bid |= not self.is_elected  # The chain may name an earlier life.
         elif self.master is None and self.instance > 1:
             # The master has left, or this server is new. The first voter skips the random wait.
             self._end_lease()
-            self.wanted |= self.uid == self.voters[0]
+            self.should_bid |= self.uid == self.voters[0]
             self._wait_for_election()
 
     @override
@@ -112,60 +112,60 @@ class MasterLease(BaseReplicatedValue):
         if self.lease is not None and self._deposes_us(accept.value):
             # Servers that learn this link stop respecting the lease, perhaps before we learn it.
             self._end_lease()
-        self._time_bid(accept.value)
+        self._start_bid_timer(accept.value)
         super().send_accept(accept)
 
     @override
     def voted_early(self, link: Link) -> None:
         super().voted_early(link)
-        self._time_bid(link)
+        self._start_bid_timer(link)
 
-    def _time_bid(self, link: Link) -> None:
+    def _start_bid_timer(self, link: Link) -> None:
         """Start to measure the lease if *link*, which is about to be sent, is the new bid."""
         if link == self.bid and self._bid_timer is None:
             # The others learn of the bid's success later, and respect the lease from then on, so
             # ours ends first. Retransmission does not restart the timer.
-            self._bid_timer = self._time_next_lease()
+            self._bid_timer = self._start_next_lease_timer()
 
     @override
     def instance_began(self, *, learned: Link | None) -> None:
         may_name_master = learned is None or isinstance(learned, NewMaster)
-        self._is_clients_turn = may_name_master and self.master == self.uid
+        self._updates_have_priority = may_name_master and self.master == self.uid
         if isinstance(learned, NewMaster) and learned == self.bid:
-            self._won = learned.bid
-            self._elected()
+            self._winning_bid_id = learned.bid
+            self._on_bid_won()
         else:
             if self.bid not in self.links_in_flight():
                 self._drop_bid()
             if may_name_master:
-                self._named()
+                self._on_master_named()
         super().instance_began(learned=learned)
 
-    def end_clients_turn(self) -> None:
+    def end_update_priority(self) -> None:
         """Let a bid go first again, since a link of updates has been decided."""
-        self._is_clients_turn = False
+        self._updates_have_priority = False
 
     def timeout_election(self) -> None:
         """Bid for mastership."""
-        self._want()
+        self._seek_mastership()
 
     def timeout_renewal(self) -> None:
         """Bid for the next lease."""
-        self._want()
+        self._seek_mastership()
 
     def timeout_left_hourglass(self) -> None:
         """End the lease, or the bid, that it measures."""
-        self._run_out(Timer.LEASE_LEFT)
+        self._on_lease_timer_expired(Timer.LEASE_LEFT)
 
     def timeout_right_hourglass(self) -> None:
         """End the lease, or the bid, that it measures."""
-        self._run_out(Timer.LEASE_RIGHT)
+        self._on_lease_timer_expired(Timer.LEASE_RIGHT)
 
-    def _run_out(self, timer: Timer) -> None:
+    def _on_lease_timer_expired(self, timer: Timer) -> None:
         if timer is self.lease:
             self._end_lease()
             if self.bid is None:
-                self._want()
+                self._seek_mastership()
         elif timer is self._bid_timer:
             # If this bid still wins, its lease has already expired.
             self._drop_bid()
@@ -179,38 +179,40 @@ class MasterLease(BaseReplicatedValue):
             return False
         for update in updates_in(link):
             if update.command[0] == MULTIPAXOS:
-                charter = amend(charter, self.instance, update.command)[0] or charter
+                charter = (
+                    apply_charter_command(charter, self.instance, update.command)[0] or charter
+                )
         return charter.member(self.uid) is None
 
     def _wait_for_election(self) -> None:
         # The lease ends everywhere at about the same time; a random wait lets one go first.
         self.set_timer(Timer.ELECTION, self.rng.uniform(0, self.settings.election_seconds_max))
 
-    def _want(self) -> None:
-        self.wanted = True
+    def _seek_mastership(self) -> None:
+        self.should_bid = True
         self.propose_next()
 
-    def _elected(self) -> None:
+    def _on_bid_won(self) -> None:
         assert self._bid_timer is not None, "OneReader: a bid outlived its timer"
         self._trust_lease(self._bid_timer)
         self._bid_timer = self.bid = None
         self.cancel_timer(Timer.ELECTION)
 
-    def _named(self) -> None:
+    def _on_master_named(self) -> None:
         # Being named by the chain is not enough: a master needs a bid of this life whose timer
         # still runs. A server named without a live bid bids again.
-        self._won = None
+        self._winning_bid_id = None
         if self.master == self.uid:
-            self.wanted = True
+            self.should_bid = True
         elif self.master is not None:
-            self.wanted = False
+            self.should_bid = False
             self.cancel_timer(Timer.ELECTION)
             self.cancel_timer(Timer.RENEWAL)
             self._end_lease()
 
     def _drop_bid(self) -> None:
         if self.bid is not None:
-            self.wanted = True
+            self.should_bid = True
         if self._bid_timer is not None:
             self.cancel_timer(self._bid_timer)
         self._bid_timer = None

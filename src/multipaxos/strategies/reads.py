@@ -6,10 +6,10 @@ from typing_extensions import override
 
 from composable_paxos import PeerID
 from multipaxos.chain.effects import LocalRead, Timer
-from multipaxos.chain.links import Chosen, Link, RequestID, Update, busy
+from multipaxos.chain.links import Chosen, Link, RequestID, Update, busy_refusal
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
-from multipaxos.machines.execution.pipelined import for_brief_reads
+from multipaxos.machines.execution.pipelined import for_quick_reads
 from multipaxos.machines.state_machine import StateMachine, apply_safely
 from multipaxos.machines.texts.sizes import fits_message
 
@@ -34,29 +34,35 @@ class LocalReads(BaseReplicatedValue):
     def __init__(self, **arguments: Any) -> None:
         """Begin with no read waiting."""
         super().__init__(**arguments)
-        self.reads: dict[tuple[RequestID, PeerID], tuple[Update, int]] = {}
+        self.pending_reads: dict[tuple[RequestID, PeerID], tuple[Update, int]] = {}
 
     @override
     def take_update(self, update: Update, *, origin: PeerID) -> None:
         """Keep a read for a local answer; everything else goes to super()."""
-        command, is_reader = update.command, self.lease or self.awaits_own_link
-        if not (is_reader and self.machine.is_read(command)) or self.takes_link(command):
+        command, may_read_locally = update.command, self.lease or self.awaits_own_link
+        if not (may_read_locally and self.machine.is_read(command)) or self.takes_link(command):
             super().take_update(update, origin=origin)
-        elif (update.request_id, origin) in self.reads:
+        elif (update.request_id, origin) in self.pending_reads:
             return  # A Forward was retransmitted or duplicated.
-        elif len(self.reads) >= self.settings.queue_max:
-            self.answer(update.request_id, busy(f"{len(self.reads)} reads wait already"))
-        elif (awaited := self.last_link_ahead_of(update.command)) < self.instance and self.lease:
-            self._read(update, origin, for_brief_reads(self.machine, self.time_to_read_at()))
+        elif len(self.pending_reads) >= self.settings.queue_max:
+            self.answer(
+                update.request_id, busy_refusal(f"{len(self.pending_reads)} reads wait already")
+            )
+        elif (
+            awaited_link := self.last_link_ahead_of(update.command)
+        ) < self.instance and self.lease:
+            self._read(update, origin, for_quick_reads(self.machine, self.time_to_read_at()))
         else:
-            self.reads[update.request_id, origin] = update, awaited
+            self.pending_reads[update.request_id, origin] = update, awaited_link
 
     @override
     def release_read(self, read: LocalRead) -> None:
         """Send a result that fits a message. Otherwise each server finds it in a link."""
         outcome = read.outcome
-        sent = outcome.result if read.origin != self.uid and isinstance(outcome, Chosen) else None
-        if sent is not None and not fits_message(sent, self.link_bytes_max):
+        remote_result = (
+            outcome.result if read.origin != self.uid and isinstance(outcome, Chosen) else None
+        )
+        if remote_result is not None and not fits_message(remote_result, self.link_bytes_max):
             super().take_update(read.update, origin=read.origin)
             self.propose_next()
         else:
@@ -65,14 +71,16 @@ class LocalReads(BaseReplicatedValue):
     @override
     def retry_read(self, read: LocalRead) -> None:
         """Send *read* through the chain, instead of super(): it might outlast every lease."""
-        take = self.take_update if self.awaits_own_link and not self.lease else super().take_update
-        take(read.update, origin=read.origin)
+        take_update = (
+            self.take_update if self.awaits_own_link and not self.lease else super().take_update
+        )
+        take_update(read.update, origin=read.origin)
         self.propose_next()
 
     @override
     def lease_renewed(self) -> None:
         super().lease_renewed()
-        if self.reads and self.lease:
+        if self.pending_reads and self.lease:
             self.answer_due_reads()
 
     @override
@@ -81,7 +89,7 @@ class LocalReads(BaseReplicatedValue):
         if self.lease is None:
             self._requeue_reads()
         else:
-            self._take_back_reads()
+            self._redo_reads_of_old_lease()
             self.answer_due_reads()
 
     @override
@@ -90,19 +98,26 @@ class LocalReads(BaseReplicatedValue):
         if self.lease is None:
             self._requeue_reads()
 
-    def _take_back_reads(self) -> None:
+    def _redo_reads_of_old_lease(self) -> None:
         """Read again what this event read under the last lease: its timer may soon time a bid."""
         if self.outbox.reads and self.outbox.reads[0].lease is not self.lease:
             for read in self.outbox.reads:
-                self.reads[read.update.request_id, read.origin] = read.update, self.instance - 1
+                self.pending_reads[read.update.request_id, read.origin] = (
+                    read.update,
+                    self.instance - 1,
+                )
             self.outbox.reads = ()
 
     def answer_due_reads(self) -> None:
         """Answer all reads whose link is decided."""
-        due = [key for key, (_, awaited) in self.reads.items() if awaited < self.instance]
-        machine = for_brief_reads(self.machine, self.time_to_read_at()) if due else self.machine
+        due = [
+            key
+            for key, (_, awaited_link) in self.pending_reads.items()
+            if awaited_link < self.instance
+        ]
+        machine = for_quick_reads(self.machine, self.time_to_read_at()) if due else self.machine
         for request_id, origin in due:
-            self._read(self.reads.pop((request_id, origin))[0], origin, machine)
+            self._read(self.pending_reads.pop((request_id, origin))[0], origin, machine)
 
     def _read(self, update: Update, origin: PeerID, machine: StateMachine) -> None:
         assert self.lease is not None, "only a master reads alone"
@@ -113,6 +128,6 @@ class LocalReads(BaseReplicatedValue):
         )
 
     def _requeue_reads(self) -> None:
-        reads, self.reads = self.reads, {}
+        reads, self.pending_reads = self.pending_reads, {}
         for (_, origin), (update, _) in reads.items():
             self.take_update(update, origin=origin)

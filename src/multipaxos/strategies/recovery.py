@@ -6,12 +6,17 @@ from typing import Any
 from typing_extensions import override
 
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.joining_hooks import how_to_join
+from multipaxos.chain.joining_hooks import rejoin_instructions
 from multipaxos.chain.links import Founding, Link, Nothing, Updates, tag_of
 from multipaxos.chain.messages import Envelope, OtherChain
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
-from multipaxos.chain.succession import first_link_after, is_copy, successor_name, successor_of
+from multipaxos.chain.successor_chains import (
+    as_successor,
+    first_link_after,
+    is_copy,
+    successor_name,
+)
 from multipaxos.machines.charter import Charter, Member
 
 
@@ -24,7 +29,7 @@ class Recovering(BaseReplicatedValue):
         super().__init__(**arguments)
         self._is_checking_chain = False
         """True while this server asks its peers whether its own chain continues."""
-        self._rescued: list[Link] = []
+        self._links_to_repropose: list[Link] = []
         """The updates that it had voted for early, until it proposes them in the new chain."""
 
     @override
@@ -38,14 +43,14 @@ class Recovering(BaseReplicatedValue):
         """
         super().go_on_alone()
         assert self.founding is not None, "recovery needs a chain"
-        before, others, votes = self.snapshot.charter, self.peers, self.paxos.state
-        rescued = self._updates_ahead()
-        rules = self.first_rules() if before is None else before.rules
+        old_charter, old_peers, votes = self.snapshot.charter, self.peers, self.paxos.state
+        to_repropose = self._early_voted_updates()
+        rules = self.first_rules() if old_charter is None else old_charter.rules
         rules = replace(rules, promise_size=0, accept_size=0)
-        first = first_link_after(self.instance, self.wall_microseconds)
-        self._begin_incarnation(votes_from=first)
-        known = None if before is None else before.member(self.uid)
-        member = replace(known or Member(uid=self.uid), birth=self.birth, replaces="")
+        first_link = first_link_after(self.instance, self.wall_microseconds)
+        self._begin_incarnation(votes_from=first_link)
+        old_member = None if old_charter is None else old_charter.member(self.uid)
+        member = replace(old_member or Member(uid=self.uid), birth=self.birth, replaces="")
         founding = Founding(
             chain_id=successor_name(self.chain_id, self.draw_name()),
             machine_kind=self.founding.machine_kind,
@@ -53,21 +58,21 @@ class Recovering(BaseReplicatedValue):
             rules=rules,
             succeeds=self.chain_id,
         )
-        users = None if before is None else before.users
-        charter = Charter(members=(member,), rules=rules, since=first - 1, users=users)
+        users = None if old_charter is None else old_charter.users
+        charter = Charter(members=(member,), rules=rules, since=first_link - 1, users=users)
         self.is_replaying = True  # No round begins before the accepted updates are back.
-        self.install(first, founding, replace(self.snapshot, charter=charter, master=None))
+        self.install(first_link, founding, replace(self.snapshot, charter=charter, master=None))
         self.is_replaying = False
         if isinstance(votes.accepted_value, Updates):
-            self._carry_over(votes)
+            self._carry_over_votes(votes)
             self.paxos.propose_value(Nothing())
-        self._rescued = rescued
-        for uid in others:
+        self._links_to_repropose = to_repropose
+        for uid in old_peers:
             # A peer that is alive after all asks for the details, and halts.
             self.send(uid, OtherChain())
         self.propose_next()
 
-    def _updates_ahead(self) -> list[Link]:
+    def _early_voted_updates(self) -> list[Link]:
         """Return the updates in the early votes that follow the accepted value without a gap."""
         links: list[Link] = [self.paxos.state.accepted_value]
         for vote in sorted(self.early_votes, key=lambda vote: vote.link):
@@ -77,18 +82,18 @@ class Recovering(BaseReplicatedValue):
 
     @override
     def is_steady(self) -> bool:
-        return not (self._is_checking_chain or self._rescued) and super().is_steady()
+        return not (self._is_checking_chain or self._links_to_repropose) and super().is_steady()
 
     @override
     def propose_next(self) -> None:
-        if self._rescued and self.paxos.wish is None:
-            self.paxos.propose_value(self._rescued.pop(0))
+        if self._links_to_repropose and self.paxos.wish is None:
+            self.paxos.propose_value(self._links_to_repropose.pop(0))
         super().propose_next()
 
     def timeout_doubt(self) -> None:
         """Evaluate the peers' replies."""
         self._is_checking_chain = False
-        self._give_way_to_quorum()
+        self._halt_if_quorum_on_other_chain()
 
     @override
     def instance_began(self, *, learned: Link | None) -> None:
@@ -106,20 +111,26 @@ class Recovering(BaseReplicatedValue):
             self.ask_around()
             self.set_timer(Timer.DOUBT, self.settings.rejoin_seconds)
 
-    def _give_way_to_quorum(self) -> None:
+    def _halt_if_quorum_on_other_chain(self) -> None:
         """Halt if a quorum has answered with one other chain, unless that is earlier, or a copy."""
-        own = successor_of(self.founding, self.instance)
-        told = {uid: at.founding.chain_id for uid, at in self.whereabouts.items() if at.founding}
-        for uid, theirs in told.items():
+        own_chain = as_successor(self.founding, self.instance)
+        chain_by_peer = {
+            uid: position.founding.chain_id
+            for uid, position in self.whereabouts.items()
+            if position.founding
+        }
+        for uid, peer_chain_id in chain_by_peer.items():
             link = self.whereabouts[uid].may_have_voted_on
-            is_harmless = is_copy(theirs) or (own and own.supersedes(theirs, link))
-            is_rival = self.chain_id not in ("", theirs) and not is_harmless
-            others = [each for each in self.peers if told.get(each) == theirs]
+            is_harmless = is_copy(peer_chain_id) or (
+                own_chain and own_chain.supersedes(peer_chain_id, link)
+            )
+            is_rival = self.chain_id not in ("", peer_chain_id) and not is_harmless
+            others = [peer for peer in self.peers if chain_by_peer.get(peer) == peer_chain_id]
             if is_rival and self.quorums.can_decide(others):
                 self.halt(
-                    f"The other servers keep chain {theirs}, at link {link}; this server's state "
+                    f"The other servers keep chain {peer_chain_id}, at link {link}; this server's state "
                     f"is of chain {self.chain_id}, at link {self.instance}. A majority must have "
                     "lost its state and begun a new chain: this server may hold the only copy of "
-                    f"values that clients were told are chosen. {how_to_join(self.uid)}."
+                    f"values that clients were told are chosen. {rejoin_instructions(self.uid)}."
                 )
                 return

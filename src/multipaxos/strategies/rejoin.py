@@ -9,8 +9,8 @@ from typing_extensions import override
 
 from composable_paxos import Accepted, Nack, PeerID, Promise, ProposalID
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.events import EventKind, Reason, Refusal, literally
-from multipaxos.chain.ledger import charter_of
+from multipaxos.chain.events import EventKind, Reason, Refusal, escape_template
+from multipaxos.chain.ledger import initial_charter
 from multipaxos.chain.links import Founding, Link, Nothing, RequestID, Update
 from multipaxos.chain.messages import (
     BACKUP_RELEASE,
@@ -27,12 +27,12 @@ from multipaxos.chain.messages import (
 )
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
-from multipaxos.chain.succession import is_superseded, successor_name
-from multipaxos.machines.charter import Rules, is_name_command, name_command
+from multipaxos.chain.successor_chains import is_superseded, successor_name
+from multipaxos.machines.charter import Rules, admit_command, is_admit_command
 
-NEAR_LINKS = 64
+JOIN_LAG_LINKS_MAX = 64
 """A server that is further behind must catch up before it becomes a member."""
-FOUNDING_NUMBERS = 2**16
+SKIPPED_NUMBERS_MAX = 2**16
 """Each round for link 0 skips a random count of proposal numbers below this."""
 _WAITS_TO_BE_ADDED = "is not a member of the cluster yet: it waits to be added"
 
@@ -68,21 +68,21 @@ class Rejoining(BaseReplicatedValue):
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
-        self.may_found = False
-        self._could_found = False
-        self._last_wait = ""
+        self.may_propose_founding = False
+        self._is_ready_to_found = False
+        self._last_wait_reason = ""
 
     # -- finding a place ---------------------------------------------------------------------------
 
     @override
     def start(self) -> None:
         super().start()
-        self._find_place()
+        self._seek_membership()
 
     def timeout_rejoin(self) -> None:
         """Ask again; if the first founder takes too long, found the chain."""
-        self.may_found |= self._could_found
-        self._find_place()
+        self.may_propose_founding |= self._is_ready_to_found
+        self._seek_membership()
 
     @override
     def charter_changed(self) -> None:
@@ -91,9 +91,9 @@ class Rejoining(BaseReplicatedValue):
             self._begin_voting()
             text = "is a member, and votes from link {votes_from} on"
             self.note(EventKind.REJOINED, text, votes_from=self.votes_from)
-        self._find_place()
+        self._seek_membership()
 
-    def _find_place(self) -> None:
+    def _seek_membership(self) -> None:
         """Take the next step towards membership and schedule a retry; halt if replaced."""
         charter = self.snapshot.charter
         if self.founding is None:
@@ -101,7 +101,7 @@ class Rejoining(BaseReplicatedValue):
         elif charter is None or self.is_member:
             return
         elif (member := charter.member(self.uid)) is None:
-            self._follow()
+            self._follow_as_non_member()
         elif charter.since + 1 < self.votes_from:
             # These members are older than this life, so they belong to the chain before.
             self.warn(
@@ -118,32 +118,32 @@ class Rejoining(BaseReplicatedValue):
             )
             return
         else:
-            self._ask_to_be_named(member.birth, charter.since)
+            self._request_admission(member.birth, charter.since)
         self.set_timer(Timer.REJOIN, self.settings.rejoin_seconds)
         self._consider_founding()
 
-    def _follow(self) -> None:
+    def _follow_as_non_member(self) -> None:
         self.give_up_requests()
         if self.was_member:
-            self._note_wait("is no member of the cluster any more: it votes no longer")
+            self._trace_wait_reason("is no member of the cluster any more: it votes no longer")
         else:
-            self._note_wait(_WAITS_TO_BE_ADDED)
+            self._trace_wait_reason(_WAITS_TO_BE_ADDED)
         for uid in self.peers:
             self.send(uid, Sync(votes_from=self.votes_from))
 
-    def _ask_to_be_named(self, before: str, since: int) -> None:
+    def _request_admission(self, old_incarnation: str, since: int) -> None:
         update = Update(
             request_id=RequestID(self.birth, since + 1),
-            command=name_command(self.uid, self.birth, before),
+            command=admit_command(self.uid, self.birth, old_incarnation),
             since=self.instance,
         )
         for uid in self.peers:
             self.send(uid, Forward(updates=(update,)))
 
-    def _note_wait(self, text: str) -> None:
-        if text != self._last_wait:
-            self._last_wait = text
-            self.note(EventKind.WAITING, literally(text), waits_for=self.waits_for())
+    def _trace_wait_reason(self, text: str) -> None:
+        if text != self._last_wait_reason:
+            self._last_wait_reason = text
+            self.note(EventKind.WAITING, escape_template(text), waits_for=self.waits_for())
 
     # -- telling where the servers are -------------------------------------------------------------
 
@@ -185,7 +185,7 @@ class Rejoining(BaseReplicatedValue):
             self.whereabouts[envelope.sender] = self.whereabouts.pop(envelope.sender)
             self._consider_founding()
         is_ahead = envelope.chain_id == self.chain_id and envelope.instance > self.instance
-        if is_ahead and message.turns_away(self.uid):
+        if is_ahead and message.excludes(self.uid):
             self.learn_of_removal(envelope.instance)
 
     # -- link 0 ------------------------------------------------------------------------------------
@@ -194,10 +194,10 @@ class Rejoining(BaseReplicatedValue):
         """Decide, after each reply, whether there is a chain to join or one to found."""
         if self.founding is not None:
             return
-        known = self._with_chain()
-        foundings = {founding.chain_id: founding for founding in known.values()}
+        by_peer = self._foundings_by_peer()
+        foundings = {founding.chain_id: founding for founding in by_peer.values()}
         if len(foundings) > 1:
-            self._note_wait("hears of different chains: end the wrong servers")
+            self._trace_wait_reason("hears of different chains: end the wrong servers")
         elif foundings:
             (founding,) = foundings.values()
             if self.backup is not None:
@@ -208,60 +208,68 @@ class Rejoining(BaseReplicatedValue):
                     "directory, and it takes the newest state from the others; or restore into a "
                     "new cluster: stop all servers, and start them without state"
                 )
-            elif not self._is_of_another_kind(founding):
-                self._fetch_chain([*known])
+            elif not self._halt_if_other_machine(founding):
+                self._fetch_chain([*by_peer])
         elif self.waits_for():
-            self._note_wait(f"knows no chain: waits for word of {', '.join(self.waits_for())}")
-        elif older := self._too_old_to_found():
-            self._note_wait(f"founds no chain with servers of an older version: {', '.join(older)}")
-        elif holders := [uid for uid, at in self.whereabouts.items() if at.has_backup]:
-            names = ", ".join(holders)
-            self._note_wait(
+            self._trace_wait_reason(
+                f"knows no chain: waits for word of {', '.join(self.waits_for())}"
+            )
+        elif outdated_peers := self._peers_too_old_to_found():
+            self._trace_wait_reason(
+                f"founds no chain with servers of an older version: {', '.join(outdated_peers)}"
+            )
+        elif backup_holders := [
+            uid for uid, position in self.whereabouts.items() if position.has_backup
+        ]:
+            names = ", ".join(backup_holders)
+            self._trace_wait_reason(
                 f"waits for {names} to begin a chain with its backup"
                 if self.backup is None
                 else f"founds no chain, for {names} was given a backup, too: leave one of them"
             )
         elif self.may_found_yet():
-            self._found()
+            self._found_new_chain()
 
-    def _fetch_chain(self, helpers: Sequence[PeerID]) -> None:
+    def _fetch_chain(self, sources: Sequence[PeerID]) -> None:
         # Of the furthest, the one that answered last: another may have died since.
-        links = {uid: self.whereabouts[uid].may_have_voted_on for uid in reversed(helpers)}
+        links = {uid: self.whereabouts[uid].may_have_voted_on for uid in reversed(sources)}
         furthest = max(links, key=links.__getitem__)
-        if self.whereabouts[furthest].turns_away(self.uid):
-            self._note_wait(_WAITS_TO_BE_ADDED)
+        if self.whereabouts[furthest].excludes(self.uid):
+            self._trace_wait_reason(_WAITS_TO_BE_ADDED)
         else:
             self.ask_for_help(furthest)
 
-    def _too_old_to_found(self) -> Sequence[PeerID]:
+    def _peers_too_old_to_found(self) -> Sequence[PeerID]:
         """Return the servers that would not understand link 0 as this one would write it."""
         # A backup's state is converted to the newest version of its machine, unless that is held.
-        needed = CHARTER_RELEASE if self.backup is None else self.backup.held_at or RELEASE
-        return [uid for uid, at in self.whereabouts.items() if at.release < needed]
+        release_min = (
+            CHARTER_RELEASE if self.backup is None else self.backup.pinned_version or RELEASE
+        )
+        return [uid for uid, position in self.whereabouts.items() if position.release < release_min]
 
-    def _with_chain(self) -> dict[PeerID, Founding]:
+    def _foundings_by_peer(self) -> dict[PeerID, Founding]:
         """Return link 0 of each peer that knows it, except for superseded chains."""
         answers = self.whereabouts.values()
         return {
-            uid: at.founding
-            for uid, at in self.whereabouts.items()
-            if at.founding is not None
+            uid: position.founding
+            for uid, position in self.whereabouts.items()
+            if position.founding is not None
             and not any(
-                is_superseded(at.founding.chain_id, at.may_have_voted_on, by=other)
+                is_superseded(position.founding.chain_id, position.may_have_voted_on, by=other)
                 for other in answers
             )
         }
 
-    def _found(self) -> None:
+    def _found_new_chain(self) -> None:
         founders = self.newborn()
-        if not self._could_found:
-            self._could_found = True
+        if not self._is_ready_to_found:
+            self._is_ready_to_found = True
             # If all founders proposed at once, they would duel for link 0.
-            self.may_found = self.backup is not None or founders[0][0] == self.uid
+            self.may_propose_founding = self.backup is not None or founders[0][0] == self.uid
             names = ", ".join(uid for uid, _ in founders)
-            text = literally(f"founds a chain with {names}")
+            text = escape_template(f"founds a chain with {names}")
             self.note(EventKind.FOUNDED, text, founders=founders)
-        if self.may_found and self.paxos.wish is None:
+        if self.may_propose_founding and self.paxos.wish is None:
             name, succeeds = self.draw_name(), self.chain_to_succeed()
             link = Founding(
                 chain_id=successor_name(succeeds, name) if succeeds else name,
@@ -280,7 +288,9 @@ class Rejoining(BaseReplicatedValue):
         if self.founding is None and self.backup is not None:
             quota_mib = self.backup.quota_mib or rules.quota_mib
             rules = replace(rules, sessions_max=self.backup.sessions_max, quota_mib=quota_mib)
-            return replace(rules, machine_version=self.backup.held_at or rules.machine_version)
+            return replace(
+                rules, machine_version=self.backup.pinned_version or rules.machine_version
+            )
         return rules
 
     @override
@@ -296,10 +306,14 @@ class Rejoining(BaseReplicatedValue):
         if not isinstance(link, Founding) or not link.succeeds:
             super().learn_link(link)
         elif self.backup is None:
-            self._note_wait("the chain begins with a backup: waits for the server that has it")
+            self._trace_wait_reason(
+                "the chain begins with a backup: waits for the server that has it"
+            )
         else:
             backup, self.backup = self.backup, None
-            self.install(backup.instance, link, replace(backup.snapshot, charter=charter_of(link)))
+            self.install(
+                backup.instance, link, replace(backup.snapshot, charter=initial_charter(link))
+            )
 
     @override
     def start_round(self) -> None:
@@ -307,7 +321,7 @@ class Rejoining(BaseReplicatedValue):
             # This server may have asked for votes on link 0 before it lost its memory. It must not
             # use one number for two values (OneValuePerNumber).
             # (The number comes from a drawn name, because the explorer keeps count of these.)
-            skipped = crc32(self.draw_name().encode()) % FOUNDING_NUMBERS
+            skipped = crc32(self.draw_name().encode()) % SKIPPED_NUMBERS_MAX
             number = self.paxos.highest_seen.number + skipped
             self.paxos.note_proposal(ProposalID(number, self.uid))
         super().start_round()
@@ -316,33 +330,35 @@ class Rejoining(BaseReplicatedValue):
     def receive_promise(self, message: Promise) -> None:
         """Ignore a promise that would oblige this server to propose a link 0 of other founders."""
         link = message.accepted_value
-        if not isinstance(link, Founding) or self._may_finish(link):
+        if not isinstance(link, Founding) or self._founders_match_voters(link):
             super().receive_promise(message)
         else:
             names = ", ".join(uid for uid, _ in link.founders)
-            self._note_wait(
+            self._trace_wait_reason(
                 f"founds no chain, for {message.acceptor} has voted for one with {names}"
             )
 
-    def _may_finish(self, founding: Founding) -> bool:
+    def _founders_match_voters(self, founding: Founding) -> bool:
         """Tell whether its founders are this server's voters, whose votes it would count."""
         return {uid for uid, _ in founding.founders} == {*self.voters}
 
     @override
     def receive_accepted(self, message: Accepted) -> None:
-        number, own = message.proposal_id, self.paxos.proposal_id
-        if self.founding is None and number > own:
+        accepted_id, own_id = message.proposal_id, self.paxos.proposal_id
+        if self.founding is None and accepted_id > own_id:
             # The learner will ignore this acceptor's lower numbers. If the vote is of an earlier
             # life, the present one would accept our round in vain, and never refuse it.
-            self.receive_nack(Nack(acceptor=message.acceptor, proposal_id=own, promised_id=number))
+            self.receive_nack(
+                Nack(acceptor=message.acceptor, proposal_id=own_id, promised_id=accepted_id)
+            )
         super().receive_accepted(message)
 
     @override
     def receive_catch_up(self, envelope: Envelope, message: CatchUp) -> None:
         if self.founding is None:
-            if self._is_of_another_kind(message.founding):
+            if self._halt_if_other_machine(message.founding):
                 return
-            if not self._has_heard_of(message.founding):
+            if not self._knows_founding(message.founding):
                 # It may be meant for an earlier life, and be of a chain that has ended since.
                 self.ask_where(envelope.sender)
                 return
@@ -352,12 +368,12 @@ class Rejoining(BaseReplicatedValue):
                 self._begin_incarnation(votes_from=0)
         super().receive_catch_up(envelope, message)
 
-    def _has_heard_of(self, founding: Founding) -> bool:
+    def _knows_founding(self, founding: Founding) -> bool:
         """Tell whether this life has voted for *founding*, or a peer has answered it with that."""
-        known = (at.founding for at in self.whereabouts.values())
-        return founding in (self.paxos.state.accepted_value, *known)
+        reported = (position.founding for position in self.whereabouts.values())
+        return founding in (self.paxos.state.accepted_value, *reported)
 
-    def _is_of_another_kind(self, founding: Founding) -> bool:
+    def _halt_if_other_machine(self, founding: Founding) -> bool:
         """Halt and return True if the chain of *founding* uses another state machine."""
         kind = founding.machine_kind
         if kind != self.machine.kind:
@@ -372,11 +388,11 @@ class Rejoining(BaseReplicatedValue):
     @override
     def receive_forward(self, envelope: Envelope, message: Forward) -> None:
         """Accept updates, but none of an outsider, and no request to join from far behind."""
-        is_far_behind = envelope.instance < self.instance - NEAR_LINKS
+        is_far_behind = envelope.instance < self.instance - JOIN_LAG_LINKS_MAX
         # A sender that is ahead may be a member that this server does not know of yet.
         if envelope.instance <= self.instance and not self.lists(envelope.sender):
             self.help_outsider(envelope.sender, envelope.instance)
-        elif is_far_behind and any(is_name_command(update.command) for update in message.updates):
+        elif is_far_behind and any(is_admit_command(update.command) for update in message.updates):
             self.help_peer(envelope.sender, envelope.instance)
         else:
             super().receive_forward(envelope, message)
@@ -398,6 +414,6 @@ class Rejoining(BaseReplicatedValue):
         """
         link, charter = super().next_link(), self.snapshot.charter
         if link is None and charter is not None and 0 < charter.since == self.instance - 1:
-            closer = self.master if self.master in self.voters else self.voters[0]
-            return Nothing() if self.uid == closer else None
+            proposer = self.master if self.master in self.voters else self.voters[0]
+            return Nothing() if self.uid == proposer else None
         return link

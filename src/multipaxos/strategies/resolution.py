@@ -11,7 +11,7 @@ from multipaxos.chain.links import Link, Nothing, Snapshot
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
 
-_OF_INSTANCE = (Timer.RETRANSMIT, Timer.BACKOFF, Timer.TAKEOVER)
+_PER_INSTANCE_TIMERS = (Timer.RETRANSMIT, Timer.BACKOFF, Timer.TAKEOVER)
 
 
 class Resolving(BaseReplicatedValue):
@@ -21,7 +21,7 @@ class Resolving(BaseReplicatedValue):
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
-        self.driving = False
+        self.is_proposing = False
         """True while this server runs rounds in this instance."""
         self.backoff_seconds = self.settings.backoff_seconds_min
         """
@@ -35,18 +35,18 @@ class Resolving(BaseReplicatedValue):
     @override
     def joined(self) -> None:
         super().joined()
-        self._watch_for_silence()
+        self._arm_takeover_timer()
 
     @override
     def propose_next(self) -> None:
         super().propose_next()
-        if self.paxos.wish is not None and not self.driving:
+        if self.paxos.wish is not None and not self.is_proposing:
             self._begin_round()
 
     @override
     def vote(self, message: Prepare | Accept) -> Promise | Accepted | Nack | None:
         reply = super().vote(message)
-        self._watch_for_silence()
+        self._arm_takeover_timer()
         return reply
 
     @override
@@ -59,17 +59,17 @@ class Resolving(BaseReplicatedValue):
     @override
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
         # No timer outlives its instance: what it would repeat is decided.
-        for timer in _OF_INSTANCE:
+        for timer in _PER_INSTANCE_TIMERS:
             self.cancel_timer(timer)
-        self.driving = False
+        self.is_proposing = False
         self.backoff_seconds = self.settings.backoff_seconds_min
         super().advance_instance(instance, snapshot, learned=learned)
-        self._watch_for_silence()  # An early vote may have become an acceptance.
+        self._arm_takeover_timer()  # An early vote may have become an acceptance.
 
     def _begin_round(self) -> None:
         # It may have lost the right to propose since the last round.
-        self.driving = self.may_propose()
-        if self.driving:
+        self.is_proposing = self.may_propose()
+        if self.is_proposing:
             self.cancel_timer(Timer.TAKEOVER)
             self.set_timer(Timer.RETRANSMIT, self.settings.retransmit_seconds)
             self.start_round()
@@ -81,7 +81,7 @@ class Resolving(BaseReplicatedValue):
     def timeout_retransmit(self) -> None:
         """Repeat the request, or begin another round if a server refused this one."""
         if not self.may_propose():
-            self.driving = False
+            self.is_proposing = False
             return
         request = self.paxos.request_in_flight()
         if self.paxos.refused_by:
@@ -92,16 +92,16 @@ class Resolving(BaseReplicatedValue):
             self.broadcast(request)
             self.set_timer(Timer.RETRANSMIT, self.settings.retransmit_seconds)
 
-    def _watch_for_silence(self) -> None:
+    def _arm_takeover_timer(self) -> None:
         # A value accepted here may be chosen and its proposer dead, so the acceptor finds out.
         # Without an acceptance there is nothing to rescue.
-        if not self.driving and self.paxos.state.accepted_id > LOWEST:
+        if not self.is_proposing and self.paxos.state.accepted_id > LOWEST:
             self.set_timer(Timer.TAKEOVER, self.settings.takeover_seconds)
 
     def timeout_takeover(self) -> None:
         """Take over the link from its silent proposer."""
         if not self.may_propose():
-            self._watch_for_silence()
+            self._arm_takeover_timer()
             return
         self.note(
             EventKind.TAKEOVER,

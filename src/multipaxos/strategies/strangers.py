@@ -9,9 +9,9 @@ from multipaxos.chain.effects import Timer
 from multipaxos.chain.messages import Envelope, IAmAt, WhereAreYou
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
-from multipaxos.chain.succession import is_copy, is_superseded, predecessor_of
+from multipaxos.chain.successor_chains import is_copy, is_superseded, predecessor_of
 
-GREETINGS = 2
+GREETINGS_PER_GRACE_PERIOD = 2
 """How often a member greets the others within *founding_grace_seconds*."""
 GREETING_SECONDS_MIN = 0.1
 
@@ -41,27 +41,27 @@ class MeetingStrangers(BaseReplicatedValue):
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
-        self.listens = self.founding is None and self.settings.founding_grace_seconds > 0
-        self._alone_at: int | None = self.instance
+        self.is_in_grace_period = self.founding is None and self.settings.founding_grace_seconds > 0
+        self._isolated_at_link: int | None = self.instance
 
     # -- being heard -------------------------------------------------------------------------------
 
     @override
     def start(self) -> None:
-        if self.listens:
+        if self.is_in_grace_period:
             self.set_timer(Timer.GRACE, self.settings.founding_grace_seconds)
         super().start()
-        self._plan_greeting()
+        self._schedule_next_greeting()
 
     @override
     def charter_changed(self) -> None:
         super().charter_changed()
-        self._plan_greeting()
+        self._schedule_next_greeting()
 
     def timeout_greeting(self) -> None:
         """Let the others hear of this server, and of its chain."""
-        self._plan_greeting()
-        for uid in (*self._members_to_greet(), *self._others_to_ask()):
+        self._schedule_next_greeting()
+        for uid in (*self._members_to_greet(), *self._non_voters_to_poll()):
             self.ask_where(uid)
 
     def _members_to_greet(self) -> list[PeerID]:
@@ -69,82 +69,86 @@ class MeetingStrangers(BaseReplicatedValue):
         charter = self.snapshot.charter
         if charter is None or not self.is_member or not self.settings.founding_grace_seconds:
             return []
-        own = charter.member(self.uid)
-        was_added = own is not None and bool(own.peer) and self.votes_from > 0
-        return [member.uid for member in charter.members if member is not own and was_added]
+        own_member = charter.member(self.uid)
+        was_added = own_member is not None and bool(own_member.peer) and self.votes_from > 0
+        return [member.uid for member in charter.members if member is not own_member and was_added]
 
-    def _others_to_ask(self) -> list[PeerID]:
+    def _non_voters_to_poll(self) -> list[PeerID]:
         """Return the configured servers that may know of newer members, or of a rival chain."""
-        may_be_left_behind = self.peers and (not self.is_member or self._alone_at == self.instance)
+        may_be_left_behind = self.peers and (
+            not self.is_member or self._isolated_at_link == self.instance
+        )
         if not (may_be_left_behind or predecessor_of(self.founding)):
             return []
         return [uid for uid in self.membership.servers if uid not in (self.uid, *self.voters)]
 
-    def _plan_greeting(self) -> None:
-        if self._members_to_greet() or self._others_to_ask():
-            seconds = self.settings.founding_grace_seconds / GREETINGS
+    def _schedule_next_greeting(self) -> None:
+        if self._members_to_greet() or self._non_voters_to_poll():
+            seconds = self.settings.founding_grace_seconds / GREETINGS_PER_GRACE_PERIOD
             self.set_timer(Timer.GREETING, max(seconds, GREETING_SECONDS_MIN))
 
     # -- listening ---------------------------------------------------------------------------------
 
     def timeout_founding_grace(self) -> None:
         """Allow founding."""
-        self.listens = False
+        self.is_in_grace_period = False
 
     @override
     def may_found_yet(self) -> bool:
-        return super().may_found_yet() and not self.listens
+        return super().may_found_yet() and not self.is_in_grace_period
 
     @override
     def is_steady(self) -> bool:
-        return not self._alone_at and super().is_steady()
+        return not self._isolated_at_link and super().is_steady()
 
     @override
     def receive(self, envelope: Envelope) -> None:
         if envelope.sender in self.voters:
-            self._alone_at = None
+            self._isolated_at_link = None
         elif envelope.chain_id:
-            self._meet(envelope)
+            self._handle_unknown_peer(envelope)
         super().receive(envelope)
 
-    def _meet(self, envelope: Envelope) -> None:
+    def _handle_unknown_peer(self, envelope: Envelope) -> None:
         """Handle any message from a server that keeps a chain, and is not a voter here."""
-        stranger, message = envelope.sender, envelope.message
+        unknown_peer, message = envelope.sender, envelope.message
         if envelope.chain_id == self.chain_id:
             if envelope.instance > self.instance and isinstance(message, WhereAreYou | IAmAt):
-                self.ask_for_help(stranger)
+                self.ask_for_help(unknown_peer)
         elif isinstance(message, IAmAt) and message.asked_in == self.birth:
             if self._founded_by_mistake(envelope, message):
-                self._give_way(envelope)
+                self._abandon_duplicate_chain(envelope)
         elif self.founding is None or not self._has_answered(envelope):
-            self.ask_where(stranger)
+            self.ask_where(unknown_peer)
 
-    def _give_way(self, envelope: Envelope) -> None:
+    def _abandon_duplicate_chain(self, envelope: Envelope) -> None:
         """Give up the vote and halt, so that not even a restart lets the second chain go on."""
-        stranger = envelope.sender
+        unknown_peer = envelope.sender
         self.become_stranger()
         self.halt(
-            f"Server {stranger} keeps chain {envelope.chain_id}, at link {envelope.instance}, and "
+            f"Server {unknown_peer} keeps chain {envelope.chain_id}, at link {envelope.instance}, and "
             f"counts {self.uid} as a member. This server has lost that state and founded chain "
             f"{self.chain_id}, because its configuration does not list all members. To let it "
             "rejoin, move its state file to a safe place, keep it for any writes that it "
-            f"acknowledged, and start the server again. If instead {stranger} is left over from an "
-            f"earlier cluster, stop {stranger} and start this server; if it then lacks a majority, "
+            f"acknowledged, and start the server again. If instead {unknown_peer} is left over from an "
+            f"earlier cluster, stop {unknown_peer} and start this server; if it then lacks a majority, "
             "run 'multipaxos recover'"
         )
 
     def _has_answered(self, envelope: Envelope) -> bool:
-        at = self.whereabouts.get(envelope.sender)
-        return bool(at and at.founding and at.founding.chain_id == envelope.chain_id)
+        position = self.whereabouts.get(envelope.sender)
+        return bool(
+            position and position.founding and position.founding.chain_id == envelope.chain_id
+        )
 
-    def _founded_by_mistake(self, envelope: Envelope, at: IAmAt) -> bool:
+    def _founded_by_mistake(self, envelope: Envelope, position: IAmAt) -> bool:
         """Tell whether this server's chain began empty, with a minority of the stranger's."""
         if self.founding is None or self.founding.succeeds or is_copy(envelope.chain_id):
             return False
-        if is_superseded(self.chain_id, self.instance, by=at):
+        if is_superseded(self.chain_id, self.instance, by=position):
             return False  # An operator has recovered this chain elsewhere.
         # An older version does not name its voters.
-        theirs = at.voters or (envelope.sender, self.uid)
-        are_both_voters = envelope.sender in theirs and self.uid in theirs
+        peer_voters = position.voters or (envelope.sender, self.uid)
+        are_both_voters = envelope.sender in peer_voters and self.uid in peer_voters
         # If a majority has started over, it is the stranger that halts.
-        return are_both_voters and not Quorums.majority(theirs).can_decide(self.voters)
+        return are_both_voters and not Quorums.majority(peer_voters).can_decide(self.voters)

@@ -30,11 +30,11 @@ class Synchronization(BaseReplicatedValue):
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
-        self.asked = False
+        self.is_catch_up_pending = False
 
     @override
     def is_steady(self) -> bool:
-        return not self.asked and super().is_steady()
+        return not self.is_catch_up_pending and super().is_steady()
 
     # -- telling where we are ----------------------------------------------------------------------
 
@@ -42,29 +42,29 @@ class Synchronization(BaseReplicatedValue):
     def joined(self) -> None:
         super().joined()
         for uid in self.peers:
-            self._tell(uid)
-        self._wait()
+            self._send_sync_to(uid)
+        self._schedule_next_sync()
 
     def timeout_sync(self) -> None:
         """Send this server's position to a random peer."""
         if self.peers:
-            self._tell(self.rng.choice(self.peers))
-        self._wait()
+            self._send_sync_to(self.rng.choice(self.peers))
+        self._schedule_next_sync()
 
     def timeout_catch_up(self) -> None:
         """Allow another request for help: the last one got no answer."""
-        self.asked = False
+        self.is_catch_up_pending = False
 
     @override
     def charter_changed(self) -> None:
         super().charter_changed()
         # A server that was alone may have peers now.
-        self._wait()
+        self._schedule_next_sync()
 
-    def _tell(self, uid: PeerID) -> None:
+    def _send_sync_to(self, uid: PeerID) -> None:
         self.send(uid, Sync(votes_from=self.votes_from))
 
-    def _wait(self) -> None:
+    def _schedule_next_sync(self) -> None:
         if self.peers:
             self.set_timer(Timer.SYNC, self.settings.sync_seconds)
 
@@ -79,16 +79,16 @@ class Synchronization(BaseReplicatedValue):
     @override
     def ask_for_help(self, uid: PeerID) -> None:
         super().ask_for_help(uid)
-        if not (self.asked or self.is_applying):
-            self.asked = True
-            self._tell(uid)
+        if not (self.is_catch_up_pending or self.is_applying):
+            self.is_catch_up_pending = True
+            self._send_sync_to(uid)
             self.set_timer(Timer.CATCH_UP, self.settings.catch_up_seconds)
 
     @override
     def instance_began(self, *, learned: Link | None) -> None:
         super().instance_began(learned=learned)
-        if self.asked:
-            self.asked = False
+        if self.is_catch_up_pending:
+            self.is_catch_up_pending = False
             self.cancel_timer(Timer.CATCH_UP)
 
     # -- being helped ------------------------------------------------------------------------------
@@ -96,15 +96,15 @@ class Synchronization(BaseReplicatedValue):
     @override
     def receive_catch_up(self, envelope: Envelope, message: CatchUp) -> None:
         super().receive_catch_up(envelope, message)
-        links = envelope.instance - self.instance
+        links_ahead = envelope.instance - self.instance
         if self.founding not in (None, message.founding):
             self._refuse_other_chain(envelope, message, message.founding.chain_id)
-        elif self.founding is not None and links > self.settings.instance_jump_max:
+        elif self.founding is not None and links_ahead > self.settings.instance_jump_max:
             # (A server that is new to the chain cannot tell how far it should be.)
-            words = f"{links} links ahead is not plausible"
-            refusal = Refusal(Reason.TOO_FAR, words, {"links": links})
+            explanation = f"{links_ahead} links ahead is not plausible"
+            refusal = Refusal(Reason.TOO_FAR, explanation, {"links": links_ahead})
             self.note_refusal(message, refusal, sender=envelope.sender)
-        elif links > 0:
+        elif links_ahead > 0:
             self.install(envelope.instance, message.founding, message.snapshot)
 
     @override

@@ -22,8 +22,8 @@ class Thrifty(BaseReplicatedValue):
     @override
     def send_accept(self, accept: Accept) -> None:
         """Ask this server and just enough others, without super(), which asks all."""
-        there = sorted(self.paxos.promised_by, key=lambda uid: (uid != self.uid, uid))
-        quorum = there[: self.quorums.accept_size]
+        promisers = sorted(self.paxos.promised_by, key=lambda uid: (uid != self.uid, uid))
+        quorum = promisers[: self.quorums.accept_size]
         if not self.quorums.have_accepted(quorum):
             super().send_accept(accept)
             return

@@ -11,16 +11,20 @@ from multipaxos.chain.messages import CHARTER_RELEASE, QUOTA_RELEASE, Envelope, 
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.charter import (
-    begin_command,
+    first_charter_command,
     first_quota_command,
     quota_mib_of,
     version_command,
 )
-from multipaxos.machines.keyspace.entries import by_key
+from multipaxos.machines.keyspace.entries import as_entries
 from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.machines.state_machine import Command
-from multipaxos.machines.version_gates import Since
-from multipaxos.machines.versions.conversions import VISIT_SECONDS, cost_of_packing, is_unpacked
+from multipaxos.machines.version_gates import SinceVersion
+from multipaxos.machines.versions.conversions import (
+    VISIT_SECONDS,
+    base64_conversion_cost,
+    predates_base64,
+)
 
 
 class Upgrading(BaseReplicatedValue):
@@ -40,29 +44,29 @@ class Upgrading(BaseReplicatedValue):
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
-        self._releases: dict[PeerID, int] = {}
+        self._peer_releases: dict[PeerID, int] = {}
 
     @override
     def start(self) -> None:
         super().start()
-        self._ask()
-        self._warn_of_packing()
+        self._poll_peer_releases()
+        self._warn_of_base64_conversion()
 
     @override
     def charter_changed(self) -> None:
         super().charter_changed()
-        self._ask()
+        self._poll_peer_releases()
 
     def timeout_upgrade(self) -> None:
         """Ask the peers for their versions again."""
-        self._ask()
+        self._poll_peer_releases()
 
     @override
     def receive_i_am_at(self, envelope: Envelope, message: IAmAt) -> None:
         super().receive_i_am_at(envelope, message)
         if message.asked_in == self.birth and message.founding in (None, self.founding):
-            self._releases[envelope.sender] = message.release
-            self._take_step()
+            self._peer_releases[envelope.sender] = message.release
+            self._propose_upgrade_step()
 
     @property
     def _is_outdated(self) -> bool:
@@ -72,25 +76,25 @@ class Upgrading(BaseReplicatedValue):
             charter is None or not charter.rules.quota_mib or is_behind
         )
 
-    def _warn_of_packing(self) -> None:
+    def _warn_of_base64_conversion(self) -> None:
         """Warn if the switch from a version that packs nothing could do harm."""
-        if not is_unpacked(self.machine):
+        if not predates_base64(self.machine):
             return
-        entries = by_key(self.snapshot.value)
-        seconds, growth = cost_of_packing(entries)
+        entries = as_entries(self.snapshot.value)
+        seconds, growth = base64_conversion_cost(entries)
         size, quota_mib = self.snapshot.tally().bytes, quota_mib_of(self.snapshot.charter)
-        harms = []
+        risks = []
         if seconds > self.settings.lease_seconds / 2:
-            harms.append(f"stop all servers for about {seconds:.1f} s, so that locks are lost")
+            risks.append(f"stop all servers for about {seconds:.1f} s, so that locks are lost")
         if growth > 0 and 0 < quota_mib * MIB < size + growth:
-            harms.append(
+            risks.append(
                 f"take the state to {(size + growth) / MIB:.1f} MiB, over its quota of {quota_mib} "
                 "MiB, so that no lock is granted"
             )
-        if harms:
+        if risks:
             self.warn(
                 "if a member runs release 0.4.0, it may switch the chain to version 4, which would "
-                f"convert all binary values and {', and '.join(harms)}. Upgrade such members to "
+                f"convert all binary values and {', and '.join(risks)}. Upgrade such members to "
                 "this release before the older ones: its version needs no such conversion"
             )
         elif (seconds := VISIT_SECONDS * len(entries)) > self.settings.lease_seconds / 2:
@@ -99,17 +103,17 @@ class Upgrading(BaseReplicatedValue):
                 f"servers for about {seconds:.1f} s, and locks may be lost: choose a quiet time"
             )
 
-    def _ask(self) -> None:
-        self._releases = {}
+    def _poll_peer_releases(self) -> None:
+        self._peer_releases = {}
         if self._is_outdated:
-            self._take_step()
+            self._propose_upgrade_step()
             self.ask_around()
             self.set_timer(Timer.UPGRADE, self.settings.sync_seconds)
 
-    def _take_step(self) -> None:
+    def _propose_upgrade_step(self) -> None:
         if not (self._is_outdated and self.is_member and self.master in (None, self.uid)):
             return
-        command = self._next_step()
+        command = self._next_upgrade_command()
         if command is not None:
             charter = self.snapshot.charter
             step = 0 if charter is None else charter.since + 1
@@ -118,19 +122,21 @@ class Upgrading(BaseReplicatedValue):
             self.take_update(update, origin=self.uid)
             self.propose_next()
 
-    def _next_step(self) -> Command | None:
+    def _next_upgrade_command(self) -> Command | None:
         """Return the next step; None if some server might not understand it."""
         charter = self.snapshot.charter
-        releases = [self._releases.get(uid, 0) for uid in self.peers]
+        releases = [self._peer_releases.get(uid, 0) for uid in self.peers]
         release = min([self.release_for(self.chain_id), *releases])
         if charter is None:
-            is_known = release >= CHARTER_RELEASE
-            return begin_command(self.newborn(), self.first_rules()) if is_known else None
+            is_supported = release >= CHARTER_RELEASE
+            return (
+                first_charter_command(self.newborn(), self.first_rules()) if is_supported else None
+            )
         # An expected member applies links too, but is not asked.
         if len(charter.voters) < len(charter.members) or release < QUOTA_RELEASE:
             return None
         version = self.version_known_in(release)
-        if version == Since.PACKED_VALUES:
+        if version == SinceVersion.BASE64_VALUES:
             version -= 1  # It packs all binary values at once; a later one does not.
         if self.newest_machine.is_built_in and charter.rules.machine_version < version:
             return version_command(charter, version)

@@ -23,7 +23,7 @@ with suppress(ImportError):
     FULL_SYNC = getattr(fcntl, "F_FULLFSYNC", None)
 
 
-def patiently(call: Callable[..., T], *arguments: object) -> T:
+def retry_while_locked(call: Callable[..., T], *arguments: object) -> T:
     """Make the *call*. On Windows, wait a while for a virus scanner that has its file open."""
     for _ in range(SCANNER_POLLS if IS_WINDOWS else 0):
         with suppress(PermissionError):
@@ -42,29 +42,29 @@ def atomic_file(
     If it *is_durable*, its content and its name then survive a power cut. Raises OSError, which is
     FileExistsError if *path* exists by then and *replaces* is false.
     """
-    unfinished = path.with_name(f".{path.name}.{os.urandom(4).hex()}")
+    temporary = path.with_name(f".{path.name}.{os.urandom(4).hex()}")
     try:
-        with open(unfinished, "x+b", opener=partial(os.open, mode=mode)) as file:
+        with open(temporary, "x+b", opener=partial(os.open, mode=mode)) as file:
             yield file
             if is_durable:
                 file.flush()
                 sync_file(file.fileno())
-        patiently(os.replace if replaces else _give_unused_name, unfinished, path)
+        retry_while_locked(os.replace if replaces else _rename_without_replacing, temporary, path)
     finally:
         with suppress(OSError):
-            unfinished.unlink()
+            temporary.unlink()
     if is_durable:
         sync_directory(path.parent)
 
 
-def _give_unused_name(unfinished: Path, path: Path) -> None:
+def _rename_without_replacing(temporary: Path, path: Path) -> None:
     try:
         # Unlike a rename, a hard link never replaces a file that was created meanwhile.
-        path.hardlink_to(unfinished)
+        path.hardlink_to(temporary)
     except OSError:
         if path.exists():
             raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(path)) from None
-        unfinished.replace(path)  # Some file systems have no hard links.
+        temporary.replace(path)  # Some file systems have no hard links.
 
 
 def make_directory(directory: Path, mode: int = 0o777) -> None:
@@ -92,7 +92,7 @@ def sync_file(descriptor: int) -> None:
 
 def sync_path(path: Path) -> None:
     """Flush the file at *path* to disk, including what other processes wrote to it."""
-    descriptor = patiently(os.open, path, os.O_RDWR if IS_WINDOWS else os.O_RDONLY)
+    descriptor = retry_while_locked(os.open, path, os.O_RDWR if IS_WINDOWS else os.O_RDONLY)
     try:
         sync_file(descriptor)
     finally:

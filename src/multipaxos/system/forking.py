@@ -6,7 +6,7 @@ parent. So objects that own a connection, an id or a lock register here to be re
 before anything else runs there.
 
 A fork in C, as uWSGI makes, skips Python's hooks. So whatever is about to use such an object calls
-:func:`notice_fork` first.
+:func:`check_for_fork` first.
 """
 
 import os
@@ -18,43 +18,43 @@ from typing import Protocol
 from weakref import WeakSet
 
 
-class Forked(Protocol):
+class ForkAware(Protocol):
     """An object that must be reset in a forked process."""
 
     def after_fork(self) -> None:
         """Drop the parent's resources without affecting the parent."""
 
 
-_registered: WeakSet[Forked] = WeakSet()
-_restarts: list[Callable[[], None]] = []
-_process = os.getpid()
+_registered: WeakSet[ForkAware] = WeakSet()
+_restart_callbacks: list[Callable[[], None]] = []
+_owner_pid = os.getpid()
 """The process to which the registered objects belong."""
-_reset_began_in = _process
+_resetting_pid = _owner_pid
 """Keeps a finalizer or a signal handler from beginning a second reset within the first."""
-_resetting: dict[int, threading.RLock] = {}
+_reset_locks: dict[int, threading.RLock] = {}
 """A lock for each process, because the lock of the parent may have been held at the fork."""
 
 
-def tell_after_fork(one: Forked) -> None:
-    """Call ``one.after_fork()`` in each child process, for as long as *one* exists."""
-    notice_fork()  # An object that the child has made must not be reset with the inherited objects.
-    _registered.add(one)
+def reset_after_fork(resource: ForkAware) -> None:
+    """Call ``one.after_fork()`` in each child process, for as long as *resource* exists."""
+    check_for_fork()  # An object that the child has made must not be reset with the inherited objects.
+    _registered.add(resource)
 
 
 def restart_after_fork(restart: Callable[[], None]) -> None:
     """Call *restart* in each child process, once all objects are reset and may be used again."""
-    _restarts.append(restart)
+    _restart_callbacks.append(restart)
 
 
-def notice_fork() -> None:
+def check_for_fork() -> None:
     """Reset all objects, if this process was forked without Python's hooks and has not done so."""
-    if os.getpid() != _process:
-        with _resetting.setdefault(os.getpid(), threading.RLock()):
-            if os.getpid() != _reset_began_in:
+    if os.getpid() != _owner_pid:
+        with _reset_locks.setdefault(os.getpid(), threading.RLock()):
+            if os.getpid() != _resetting_pid:
                 _reset_all()
 
 
-def let_go(descriptor: int) -> None:
+def release_descriptor(descriptor: int) -> None:
     """
     Point the inherited *descriptor* at the null device, keeping its number.
 
@@ -62,13 +62,13 @@ def let_go(descriptor: int) -> None:
     use after the parent has released it. An inherited asyncio loop could also unregister it from
     the epoll set that parent and child share.
     """
-    nothing = os.open(os.devnull, os.O_RDWR)
+    null_device = os.open(os.devnull, os.O_RDWR)
     with suppress(OSError):  # Already closed.
-        os.dup2(nothing, descriptor, inheritable=False)
-    os.close(nothing)
+        os.dup2(null_device, descriptor, inheritable=False)
+    os.close(null_device)
 
 
-class Children:
+class ForkedChildren:
     """
     Tells whether all processes that were forked since its creation have let go of their sockets.
 
@@ -77,28 +77,28 @@ class Children:
     """
 
     def __init__(self) -> None:
-        ours, theirs = os.pipe()
-        os.set_blocking(ours, False)
-        self._ours, self._theirs = FileIO(ours), FileIO(theirs, "w")
+        read_end, write_end = os.pipe()
+        os.set_blocking(read_end, False)
+        self._read_end, self._write_end = FileIO(read_end), FileIO(write_end, "w")
 
-    def have_let_go(self) -> bool:
+    def have_released_sockets(self) -> bool:
         """Tell whether no child holds the pipe. Those forked from now on are ignored."""
-        self._theirs.close()
-        return self._ours.read(1) is not None
+        self._write_end.close()
+        return self._read_end.read(1) is not None
 
     def close(self) -> None:
         """Close this process's copy of the pipe."""
-        self._theirs.close()
-        self._ours.close()
+        self._write_end.close()
+        self._read_end.close()
 
 
 def _reset_all() -> None:
-    global _process, _reset_began_in  # noqa: PLW0603 - they describe the process
-    _reset_began_in = os.getpid()
-    for one in tuple(_registered):
-        one.after_fork()
-    _process = os.getpid()
-    for restart in _restarts:
+    global _owner_pid, _resetting_pid  # noqa: PLW0603 - they describe the process
+    _resetting_pid = os.getpid()
+    for resource in tuple(_registered):
+        resource.after_fork()
+    _owner_pid = os.getpid()
+    for restart in _restart_callbacks:
         restart()
 
 

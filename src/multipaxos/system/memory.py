@@ -10,7 +10,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import NamedTuple
 
-from multipaxos.machines.pieces import pieces_with_quotes
+from multipaxos.machines.chunking import chunks_with_quotes
 from multipaxos.system.platforms import IS_WINDOWS
 
 with suppress(ImportError):  # Windows lacks it, so memory is not measured there.
@@ -18,25 +18,25 @@ with suppress(ImportError):  # Windows lacks it, so memory is not measured there
 
 ASSUMED_BYTES = 4 * 2**30
 """The memory that is assumed if the system does not report its own."""
-STATE_SHARE = 1 / 4
+STATE_FRACTION = 1 / 4
 """The part of the memory that the state may take. Saving and sending it need memory too."""
-RESTORED_SHARE = 3 / 4
+RESTORED_FRACTION = 3 / 4
 """The part that a backup may take. The server can then at least be read, and trimmed."""
-CLIENTS_SHARE = 1 / 4
+CLIENTS_FRACTION = 1 / 4
 """The part that all clients' requests, transactions and unread replies may take together."""
-READ_SHARE = 1 / 3
+READ_FRACTION = 1 / 3
 """The part of a server's memory that one read may hold while it runs."""
-USED_SHARE = 2 / 3
+HIGH_WATER_FRACTION = 2 / 3
 """While the process uses more than this part, the state does not grow."""
-LAST_RESERVE_SHARE = 1 / 8
+REDUCED_RESERVE_FRACTION = 1 / 8
 """While the process uses too much, the reserve is only this part of what the state may take."""
-WIDEST = 5
+BYTES_PER_CHARACTER_MAX = 5
 """A text with one emoji takes four bytes for each character, and one for its copy in UTF-8."""
-MEASURE_BYTES = 2**20
+MEASURE_EVERY_BYTES = 2**20
 """The process is measured whenever the size of the state has changed by this much."""
-RESERVE_BYTES = 32 * 2**20
+DECODE_RESERVE_BYTES = 32 * 2**20
 """What must remain free beside a text that is decoded: enough for short ones, and to stop."""
-WORD_BYTES = 64
+STRING_OVERHEAD_BYTES = 64
 """What a decoded text takes beside its characters."""
 
 OUT_OF_MEMORY = (
@@ -59,39 +59,39 @@ def is_out_of_memory(error: BaseException | None) -> bool:
 
 def check_memory_to_decode(text: bytes) -> None:
     """Raise MemoryError unless there is memory to decode the JSON *text*: msgspec would crash."""
-    words = count_strings(text) if len(text) >= MEASURE_BYTES else 0
+    string_count = count_strings(text) if len(text) >= MEASURE_EVERY_BYTES else 0
     # This takes addresses only: the pages are never touched.
-    bytes(RESERVE_BYTES + len(text) + WORD_BYTES * words)
+    bytes(DECODE_RESERVE_BYTES + len(text) + STRING_OVERHEAD_BYTES * string_count)
 
 
 def count_strings(text: bytes) -> int:
     """Return about how many strings precede a comma in the JSON *text*, whatever they hold."""
     count = 0
-    for piece in pieces_with_quotes(text):
-        count += piece.count(b'",')
-        if b"\\" in piece:
+    for chunk in chunks_with_quotes(text):
+        count += chunk.count(b'",')
+        if b"\\" in chunk:
             # Without the escaped backslashes, one before a quote always escapes it.
-            count -= piece.replace(b"\\\\", b"").count(b'\\",')
+            count -= chunk.replace(b"\\\\", b"").count(b'\\",')
     return count
 
 
-def save_addresses() -> None:
+def limit_malloc_arenas() -> None:
     """Under ``ulimit -v``, let all threads share one heap: glibc reserves 64 MiB for each."""
     if sys.platform == "linux" and resource.getrlimit(resource.RLIMIT_AS)[0] > 0:
         with suppress(ImportError, AttributeError):  # Not every C library has the setting.
             import_module("ctypes").CDLL(None).mallopt(_M_ARENA_MAX, 1)
 
 
-def memory_bytes(root: Path = Path("/")) -> int:
+def memory_limit_bytes(root: Path = Path("/")) -> int:
     """Return the lowest of the machine's memory, this process's limits, and its control group's."""
     if not hasattr(os, "sysconf"):
         return ASSUMED_BYTES
-    machine = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    own = (resource.getrlimit(kind)[0] for kind in (resource.RLIMIT_AS, resource.RLIMIT_DATA))
-    return min(limit for limit in (machine, *own, *_group_limits(root)) if limit > 0)
+    physical_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    rlimits = (resource.getrlimit(kind)[0] for kind in (resource.RLIMIT_AS, resource.RLIMIT_DATA))
+    return min(limit for limit in (physical_bytes, *rlimits, *_cgroup_limits(root)) if limit > 0)
 
 
-class Limit(NamedTuple):
+class StateLimit(NamedTuple):
     """The *bytes* of a state that is full, and the *reserve* beyond them for workers of queues."""
 
     bytes: int
@@ -111,13 +111,13 @@ class Headroom:
 
     def __init__(self, limit_bytes: int, used_bytes: Callable[[int], int] | None = None) -> None:
         """Divide *limit_bytes*; *used_bytes* tells how much of such a limit the process uses."""
-        self.state_bytes_max = self._share = int(STATE_SHARE * limit_bytes)
+        self.state_bytes_max = self._state_budget = int(STATE_FRACTION * limit_bytes)
         """The present limit on the size of the state."""
-        self._jobs_bytes_max = 2 * self._share
+        self._bytes_max_with_reserve = 2 * self._state_budget
         """The present limit for the writes of workers, which may use the reserve."""
         self._limit_bytes = limit_bytes
-        self._used_bytes = used_bytes or _used_of
-        self._measured_sizes = range(min(MEASURE_BYTES, self._share))
+        self._used_bytes = used_bytes or _usage_against_limit
+        self._measured_sizes = range(min(MEASURE_EVERY_BYTES, self._state_budget))
         """
         The sizes of the state for which the last measurement of the process still holds.
 
@@ -127,27 +127,36 @@ class Headroom:
     def free_bytes(self, state_bytes: int) -> int:
         """Return by how many bytes a state of *state_bytes* may grow; 0 or less if it may not."""
         if state_bytes not in self._measured_sizes:
-            if self._used_bytes(self._limit_bytes) < USED_SHARE * self._limit_bytes:
-                self.state_bytes_max, self._jobs_bytes_max = self._share, 2 * self._share
-            elif self._jobs_bytes_max == 2 * self._share:
-                # A state that is smaller than this is not what fills the memory.
-                self.state_bytes_max = min(self._share, max(state_bytes, self._share // WIDEST))
-                ahead = max(state_bytes, self.state_bytes_max) + int(
-                    LAST_RESERVE_SHARE * self._share
+            if self._used_bytes(self._limit_bytes) < HIGH_WATER_FRACTION * self._limit_bytes:
+                self.state_bytes_max, self._bytes_max_with_reserve = (
+                    self._state_budget,
+                    2 * self._state_budget,
                 )
-                self._jobs_bytes_max = min(ahead, self._jobs_bytes_max)
-            until = min(state_bytes + MEASURE_BYTES, self.state_bytes_max)
-            self._measured_sizes = range(state_bytes - MEASURE_BYTES + 1, until)
+            elif self._bytes_max_with_reserve == 2 * self._state_budget:
+                # A state that is smaller than this is not what fills the memory.
+                self.state_bytes_max = min(
+                    self._state_budget,
+                    max(state_bytes, self._state_budget // BYTES_PER_CHARACTER_MAX),
+                )
+                with_reserve = max(state_bytes, self.state_bytes_max) + int(
+                    REDUCED_RESERVE_FRACTION * self._state_budget
+                )
+                self._bytes_max_with_reserve = min(with_reserve, self._bytes_max_with_reserve)
+            range_end = min(state_bytes + MEASURE_EVERY_BYTES, self.state_bytes_max)
+            self._measured_sizes = range(state_bytes - MEASURE_EVERY_BYTES + 1, range_end)
         return self.state_bytes_max - state_bytes
 
     def can_hold(self, size: int) -> bool:
         """Tell whether texts of *size* bytes fit beside all that the process uses now."""
-        return self._used_bytes(self._limit_bytes) + WIDEST * size < USED_SHARE * self._limit_bytes
+        return (
+            self._used_bytes(self._limit_bytes) + BYTES_PER_CHARACTER_MAX * size
+            < HIGH_WATER_FRACTION * self._limit_bytes
+        )
 
-    def limit(self, state_bytes: int) -> Limit:
+    def limit(self, state_bytes: int) -> StateLimit:
         """Return the present limit for a state of *state_bytes*."""
-        full = state_bytes + self.free_bytes(state_bytes)
-        return Limit(full, self._jobs_bytes_max - full)
+        bytes_max = state_bytes + self.free_bytes(state_bytes)
+        return StateLimit(bytes_max, self._bytes_max_with_reserve - bytes_max)
 
 
 def resident_bytes() -> int:
@@ -167,7 +176,7 @@ def peak_bytes() -> int:
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * unit_bytes
 
 
-def _used_of(limit_bytes: int) -> int:
+def _usage_against_limit(limit_bytes: int) -> int:
     """Return this process's use of whatever *limit_bytes* limits; 0 unless it runs on Linux."""
     if IS_WINDOWS:
         return 0
@@ -183,7 +192,7 @@ def _used_of(limit_bytes: int) -> int:
 
 
 @cache  # A simulation starts thousands of servers.
-def _group_limits(root: Path) -> list[int]:
+def _cgroup_limits(root: Path) -> list[int]:
     """Return the limits of this process's control group and its parents, as Linux reports them."""
     lines, limits = [], []
     with suppress(OSError, ValueError):
@@ -194,7 +203,7 @@ def _group_limits(root: Path) -> list[int]:
         tree, file = ("memory", "memory.limit_in_bytes") if controllers else ("", "memory.max")
         if tree in controllers.split(","):
             group = Path(name.lstrip("/"))
-            for each in (group, *group.parents):
+            for cgroup in (group, *group.parents):
                 with suppress(OSError, ValueError):  # There is no such file, or it says "max".
-                    limits.append(int((root / "sys/fs/cgroup" / tree / each / file).read_bytes()))
+                    limits.append(int((root / "sys/fs/cgroup" / tree / cgroup / file).read_bytes()))
     return limits

@@ -5,7 +5,7 @@ import sys
 from importlib import import_module
 
 IS_WINDOWS: bool = sys.platform == "win32"
-HANG_UP = (signal.SIGHUP,) if hasattr(signal, "SIGHUP") else ()
+HANGUP_SIGNALS = (signal.SIGHUP,) if hasattr(signal, "SIGHUP") else ()
 
 
 def why_lua_fails() -> str | None:

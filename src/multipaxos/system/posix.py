@@ -17,7 +17,7 @@ from typing import TypeVar
 
 T = TypeVar("T")
 
-SELECTED_SOCKETS = 1024
+SELECT_SOCKETS_MAX = 1024
 """select() takes only the descriptors below this number."""
 
 # -------------------------------------------------------------------------------------------- files
@@ -34,7 +34,7 @@ def open_private(path: Path, *, is_new: bool = False) -> int:
 def allow_open_files(wanted: int) -> int:
     """Raise the limit on open files towards *wanted*, and return how many of them it allows."""
     if not hasattr(select, "poll"):  # Some builds of Python for macOS lack it.
-        wanted = min(wanted, SELECTED_SOCKETS)
+        wanted = min(wanted, SELECT_SOCKETS_MAX)
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY or soft >= wanted:
         return wanted
@@ -99,7 +99,7 @@ def is_first_byte_locked(descriptor: int) -> bool:
 # ----------------------------------------------------------------------------- background processes
 
 
-def spawn(words: Sequence[str], variables: Mapping[str, str], log: Path) -> int:
+def spawn(arguments: Sequence[str], environment: Mapping[str, str], log: Path) -> int:
     """Start a process that appends its output to *log*, and return its id. Raises OSError."""
     streams = [
         (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
@@ -107,7 +107,7 @@ def spawn(words: Sequence[str], variables: Mapping[str, str], log: Path) -> int:
         (os.POSIX_SPAWN_DUP2, 1, 2),
     ]
     # Popen would wait for a pipe to close, which a worker that is forked meanwhile keeps open.
-    return posix_spawn(words[0], [*words], variables, file_actions=streams, setsigmask=())
+    return posix_spawn(arguments[0], [*arguments], environment, file_actions=streams, setsigmask=())
 
 
 def has_ended(child: int) -> bool:
@@ -127,8 +127,8 @@ def as_orphan(claim: Callable[[], T]) -> T | None:
     """
     if os.getppid() == 1:
         return claim()  # A program that is process 1 would adopt an orphan, and never reap it.
-    reading, writing = os.pipe()
-    with os.fdopen(reading, "rb") as from_child, os.fdopen(writing, "wb") as to_parent:
+    read_end, write_end = os.pipe()
+    with os.fdopen(read_end, "rb") as from_child, os.fdopen(write_end, "wb") as to_parent:
         if os.fork():
             to_parent.close()
             if not from_child.read():
@@ -141,7 +141,7 @@ def as_orphan(claim: Callable[[], T]) -> T | None:
         return claimed
 
 
-def leave_the_program() -> None:
+def detach_from_parent() -> None:
     """Leave the program's terminal, and close the sockets and pipes that it has passed on."""
     with suppress(PermissionError):  # It already leads a session.
         os.setsid()

@@ -14,7 +14,7 @@ from collections.abc import Callable
 
 POLLS, POLL_SECONDS = 200, 0.005
 
-_starting: list[int] = []
+_starting_thread_pids: list[int] = []
 """The id of the process for each thread that has yet to run."""
 _exiting = threading.Event()
 
@@ -23,17 +23,17 @@ def start_daemon(work: Callable[[], object]) -> None:
     """Do *work* in a new thread. Raises RuntimeError while Python exits, as Python 3.12 does."""
 
     def run() -> None:
-        _starting.remove(process)
+        _starting_thread_pids.remove(pid)
         work()
 
-    _starting.append(process := os.getpid())
+    _starting_thread_pids.append(pid := os.getpid())
     try:
         if _exiting.is_set():
             raise RuntimeError("no thread can start while Python exits")  # noqa: TRY301
         # Thread.start would wait, and under gevent that runs other code in the middle of a fork.
         _thread.start_new_thread(run, ())
     except RuntimeError:
-        _starting.remove(process)
+        _starting_thread_pids.remove(pid)
         raise
 
 
@@ -58,5 +58,5 @@ def may_gevent_patch() -> bool:
 def _await_starts() -> None:
     _exiting.set()
     for _ in range(POLLS):
-        if os.getpid() in _starting:
+        if os.getpid() in _starting_thread_pids:
             time.sleep(POLL_SECONDS)

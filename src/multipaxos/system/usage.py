@@ -11,7 +11,7 @@ with suppress(ImportError):  # Windows lacks it.
     import resource
 
 
-class Usage(NamedTuple):
+class ProcessUsage(NamedTuple):
     """The figures that INFO reports."""
 
     resident_bytes: int
@@ -20,9 +20,9 @@ class Usage(NamedTuple):
     system_seconds: float
 
 
-def process_usage() -> Usage:
+def process_usage() -> ProcessUsage:
     """Return the figures for this process."""
     if IS_WINDOWS:
-        return Usage(0, 0, *os.times()[:2])
+        return ProcessUsage(0, 0, *os.times()[:2])
     used, resident = resource.getrusage(resource.RUSAGE_SELF), resident_bytes()
-    return Usage(resident, max(resident, peak_bytes()), used.ru_utime, used.ru_stime)
+    return ProcessUsage(resident, max(resident, peak_bytes()), used.ru_utime, used.ru_stime)

@@ -21,13 +21,13 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import TypeVar
 
-from multipaxos.system.files import patiently
+from multipaxos.system.files import retry_while_locked
 
 T = TypeVar("T")
 
 _kernel = ctypes.WinDLL("kernel32", use_last_error=True)
 _kernel.CreateFileW.restype = HANDLE
-_between_threads = threading.RLock()
+_thread_lock = threading.RLock()
 
 # -------------------------------------------------------------------------------------------- files
 
@@ -37,7 +37,7 @@ APPEND = 0x0010_0084
 SHARE_ALL = 7
 """Unlike a file from ``os.open``, such a file can be renamed or deleted while it is open."""
 CREATE_NEW, OPEN_ALWAYS = 1, 4
-SELECTED_SOCKETS = 512
+SELECT_SOCKETS_MAX = 512
 """Python's ``select`` takes no more sockets."""
 
 
@@ -50,13 +50,13 @@ def _open(path: Path, access: int, creation: int) -> int:
 
 
 def _pread(descriptor: int, size: int, offset: int) -> bytes:
-    with _between_threads:
+    with _thread_lock:
         os.lseek(descriptor, offset, os.SEEK_SET)
         return os.read(descriptor, size)
 
 
 def _pwrite(descriptor: int, content: bytes, offset: int) -> int:
-    with _between_threads:
+    with _thread_lock:
         os.lseek(descriptor, offset, os.SEEK_SET)
         return os.write(descriptor, content)
 
@@ -72,29 +72,29 @@ file_calls = SimpleNamespace(write=_write, pread=_pread, pwrite=_pwrite, fdatasy
 
 def open_private(path: Path, *, is_new: bool = False) -> int:
     """Open *path*. The permissions of its folder apply."""
-    return patiently(_open, path, READ_AND_WRITE, CREATE_NEW if is_new else OPEN_ALWAYS)
+    return retry_while_locked(_open, path, READ_AND_WRITE, CREATE_NEW if is_new else OPEN_ALWAYS)
 
 
 def allow_open_files(wanted: int) -> int:
     """Return how many of the *wanted* sockets the reactor can serve."""
-    return min(wanted, SELECTED_SOCKETS)
+    return min(wanted, SELECT_SOCKETS_MAX)
 
 
 # -------------------------------------------------------------------------------------------- locks
 
 FAIL_IMMEDIATELY, EXCLUSIVE = 1, 2
 ERROR_LOCK_VIOLATION = 33
-BEYOND_CONTENT = 2**32
+LOCK_OFFSET = 2**32
 """A lock also keeps others from reading its bytes, so all locks lie this much further on."""
 POLL_SECONDS = 0.02
 
-_held: set[tuple[int, int, int]] = set()
+_held_locks: set[tuple[int, int, int]] = set()
 """The locks of this process. Windows would refuse to take them again, or would count them."""
 
 
-def _range(start: int, count: int) -> tuple[object, ...]:
+def _lock_range_arguments(start: int, count: int) -> tuple[object, ...]:
     """Return the last four arguments of LockFileEx and UnlockFileEx."""
-    fields = struct.pack("PPQP", 0, 0, BEYOND_CONTENT + start, 0)  # An OVERLAPPED.
+    fields = struct.pack("PPQP", 0, 0, LOCK_OFFSET + start, 0)  # An OVERLAPPED.
     return 0, DWORD(count % 2**32), DWORD(count >> 32), ctypes.create_string_buffer(fields)
 
 
@@ -102,26 +102,30 @@ def lock_bytes(descriptor: int, start: int, count: int = 1, *, is_shared: bool =
     """Try to lock *count* bytes."""
     handle, lock = HANDLE(msvcrt.get_osfhandle(descriptor)), (descriptor, start, count)
     flags = FAIL_IMMEDIATELY if is_shared else FAIL_IMMEDIATELY | EXCLUSIVE
-    with _between_threads:
-        if lock in _held or _kernel.LockFileEx(handle, flags, *_range(start, count)):
-            _held.add(lock)
+    with _thread_lock:
+        if lock in _held_locks or _kernel.LockFileEx(
+            handle, flags, *_lock_range_arguments(start, count)
+        ):
+            _held_locks.add(lock)
         elif (code := ctypes.get_last_error()) != ERROR_LOCK_VIOLATION:
             raise ctypes.WinError(code)
-        return lock in _held
+        return lock in _held_locks
 
 
 def unlock_bytes(descriptor: int, start: int, count: int = 1) -> None:
     """Undo :func:`lock_bytes` for exactly these bytes. Call this before the file is closed."""
-    with _between_threads:
-        if (descriptor, start, count) in _held:
-            _held.remove((descriptor, start, count))
-            _kernel.UnlockFileEx(HANDLE(msvcrt.get_osfhandle(descriptor)), *_range(start, count))
+    with _thread_lock:
+        if (descriptor, start, count) in _held_locks:
+            _held_locks.remove((descriptor, start, count))
+            _kernel.UnlockFileEx(
+                HANDLE(msvcrt.get_osfhandle(descriptor)), *_lock_range_arguments(start, count)
+            )
 
 
 def is_first_byte_locked(descriptor: int) -> bool:
     """Find that out by sharing the byte for a moment. So whoever wants it must try repeatedly."""
-    with _between_threads:
-        if (descriptor, 0, 1) in _held:
+    with _thread_lock:
+        if (descriptor, 0, 1) in _held_locks:
             return False
         is_free = lock_bytes(descriptor, 0, is_shared=True)
         unlock_bytes(descriptor, 0)
@@ -157,16 +161,16 @@ def locked_directory(directory: Path) -> Iterator[None]:
 _children: dict[int, subprocess.Popen[bytes]] = {}
 
 
-def spawn(words: Sequence[str], variables: Mapping[str, str], log: Path) -> int:
+def spawn(arguments: Sequence[str], environment: Mapping[str, str], log: Path) -> int:
     """Start a process with a hidden console of its own, which the program's Ctrl+C misses."""
-    output = patiently(_open, log, APPEND, OPEN_ALWAYS)
+    output = retry_while_locked(_open, log, APPEND, OPEN_ALWAYS)
     try:
         child = subprocess.Popen(  # noqa: S603 - our own server or proxy
-            words,
+            arguments,
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=output,
-            env=variables,
+            env=environment,
             creationflags=subprocess.CREATE_NO_WINDOW | subprocess.CREATE_NEW_PROCESS_GROUP,
         )
     finally:
@@ -187,7 +191,7 @@ def as_orphan(claim: Callable[[], T]) -> T | None:
     return claim()
 
 
-def leave_the_program() -> None:
+def detach_from_parent() -> None:
     """Do nothing, because :func:`spawn` has passed on nothing."""
 
 

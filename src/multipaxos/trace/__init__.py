@@ -7,6 +7,7 @@ hands them to sinks. Read it in this order: plain, unplain, events, schema, file
 
 from typing import TYPE_CHECKING
 
+from multipaxos.trace.descriptions.values import describe_link, describe_state, printable, quoted
 from multipaxos.trace.events import VERSION, Silence, Sink, TraceEvent, TraceObserver
 from multipaxos.trace.file import FileSink, parse_line, read_trace, write_trace
 from multipaxos.trace.plain import plain
@@ -19,7 +20,6 @@ from multipaxos.trace.unplain import (
     parse_request,
     unplain,
 )
-from multipaxos.trace.words.values import describe_link, describe_state, printable, quoted
 
 if TYPE_CHECKING:
     from multipaxos.trace.console import ConsoleSink

@@ -12,7 +12,7 @@ BLUE, ORANGE, GREEN, PURPLE, AMBER, RED, VIOLET, SKY = (
 )
 """Each has equal contrast on white and on black, and a hue that most people can distinguish."""
 
-ERROR_STYLE, SERVES_STYLE, WAITS_STYLE = RED, GREEN, AMBER
+ERROR_STYLE, SERVING_STYLE, WAITING_STYLE = RED, GREEN, AMBER
 
 UID_STYLES = (BLUE, ORANGE, GREEN, PURPLE, AMBER)
 

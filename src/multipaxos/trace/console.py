@@ -9,19 +9,19 @@ from rich.text import Text
 from typing_extensions import override
 
 from multipaxos.trace.colours import STYLES, uid_style
+from multipaxos.trace.descriptions.events import EVENT_WORDINGS, how_resolved
+from multipaxos.trace.descriptions.messages import describe_message
+from multipaxos.trace.descriptions.values import describe_link, printable
 from multipaxos.trace.events import TraceEvent
-from multipaxos.trace.words.events import EVENTS, how_resolved
-from multipaxos.trace.words.messages import describe_message
-from multipaxos.trace.words.values import describe_link, printable
 
-NO_PROGRESS = frozenset(
+NO_PROGRESS_KINDS = frozenset(
     {"sent", "delivered", "refused", "datagram refused", "waiting", "round lost"}
 )
 """Kinds whose repetitions are only counted until another kind comes."""
 STACK_INDENT = 4
 STACK_NAME_WIDTH = 20
 STACK_WIDTH_MIN = 40
-REMEMBERED_MAX = 100
+REMEMBERED_LINES_MAX = 100
 REMINDER_SECONDS = 10.0
 REMINDER_SECONDS_MAX = 300.0
 
@@ -79,10 +79,10 @@ class ConsoleSink:
         """Print to *stream*."""
         self.console: Console = LiteralConsole(stream)
         self._on_closed = on_closed
-        self._open = True
-        self._shown: set[str] = set()
+        self._is_open = True
+        self._printed_lines: set[str] = set()
         """The lines that were printed since the last progress."""
-        self._repeated = 0
+        self._suppressed_count = 0
         """How many repetitions of those lines were suppressed."""
         self._reminder_pause = REMINDER_SECONDS
         self._remind_at = 0.0
@@ -98,36 +98,38 @@ class ConsoleSink:
         if event.kind in HIDDEN:
             return
         line = line_of(event)
-        if line.plain in self._shown:
+        if line.plain in self._printed_lines:
             self._count_repetition(event)
             return
         self._print_repetitions(event.server)
         self._reminder_pause = REMINDER_SECONDS
-        if event.kind not in NO_PROGRESS:
-            self._shown.clear()
-        if len(self._shown) < REMEMBERED_MAX:
-            self._shown.add(line.plain)
+        if event.kind not in NO_PROGRESS_KINDS:
+            self._printed_lines.clear()
+        if len(self._printed_lines) < REMEMBERED_LINES_MAX:
+            self._printed_lines.add(line.plain)
         self.print(line)
 
     def _count_repetition(self, event: TraceEvent) -> None:
-        if self._repeated == 0:
+        if self._suppressed_count == 0:
             self._remind_at = event.seconds + self._reminder_pause
-        self._repeated += 1
+        self._suppressed_count += 1
         if event.seconds >= self._remind_at:
             self._print_repetitions(event.server)
             self._reminder_pause = min(2 * self._reminder_pause, REMINDER_SECONDS_MAX)
 
     def _print_repetitions(self, server: str) -> None:
-        if self._repeated == 0:
+        if self._suppressed_count == 0:
             return
-        times = "one line" if self._repeated == 1 else f"{self._repeated} lines"
-        said = Text(f"  ... the same again: {times} not shown", style="dim")
-        self._repeated = 0
-        self.print(Text.assemble((printable(server), uid_style(server)), said))
+        count_text = (
+            "one line" if self._suppressed_count == 1 else f"{self._suppressed_count} lines"
+        )
+        notice = Text(f"  ... the same again: {count_text} not shown", style="dim")
+        self._suppressed_count = 0
+        self.print(Text.assemble((printable(server), uid_style(server)), notice))
 
     def print(self, text: Text) -> None:
         """Print one line."""
-        if not self._open:
+        if not self._is_open:
             return
         try:
             if self.console.color_system is None:
@@ -137,30 +139,32 @@ class ConsoleSink:
             else:
                 self.console.print(text)
         except OSError as error:
-            self._open = False
+            self._is_open = False
             self._on_closed(error)
 
     def close(self) -> None:
         """Do nothing: the stream belongs to whoever opened it."""
 
 
-def more_with_verbose() -> Text:
+def verbose_hint() -> Text:
     """Return the line that stands in for the strategies and the routine traffic."""
     return Text("  --verbose also shows the strategies, lease renewals and syncs", style="dim")
 
 
-def stack_lines(description: str, console: Console) -> list[Text]:
+def strategy_lines(description: str, console: Console) -> list[Text]:
     """Format the strategies in *description* for *console*, wrapping only on a terminal."""
-    shown = [Text("  strategies, outermost first:", style="dim")]
+    lines = [Text("  strategies, outermost first:", style="dim")]
     for line in description.splitlines():
         parts = [line]
         if console.is_terminal:
-            name, _, says = line.partition(" ")
-            head = f"{name:<{STACK_NAME_WIDTH}} "
+            name, _, summary = line.partition(" ")
+            prefix = f"{name:<{STACK_NAME_WIDTH}} "
             width = max(STACK_WIDTH_MIN, console.width - STACK_INDENT)
-            parts = textwrap.wrap(head + says.strip(), width, subsequent_indent=" " * len(head))
-        shown += [Text(" " * STACK_INDENT + part, style="dim") for part in parts]
-    return shown
+            parts = textwrap.wrap(
+                prefix + summary.strip(), width, subsequent_indent=" " * len(prefix)
+            )
+        lines += [Text(" " * STACK_INDENT + part, style="dim") for part in parts]
+    return lines
 
 
 def line_of(event: TraceEvent) -> Text:
@@ -169,25 +173,25 @@ def line_of(event: TraceEvent) -> Text:
     line = Text.assemble((printable(event.server), uid_style(event.server)))
     match event.kind:
         case "sent" | "delivered":
-            there = event.kind == "sent"
-            other = fields["receiver"] if there else fields["sender"]
-            line.append(" -> " if there else " <- ", style="dim")
-            line.append(printable(other), style=uid_style(other))
+            is_outgoing = event.kind == "sent"
+            peer = fields["receiver"] if is_outgoing else fields["sender"]
+            line.append(" -> " if is_outgoing else " <- ", style="dim")
+            line.append(printable(peer), style=uid_style(peer))
             line.append(f"  link {fields['instance']}  ", style="dim")
             style = STYLES.get(fields["message"]["type"], "dim")
             line.append(describe_message(fields["message"]), style=style)
         case _:
-            line.append(f"  {_words(event)}", style=STYLES.get(event.kind, "dim"))
+            line.append(f"  {_describe_event(event)}", style=STYLES.get(event.kind, "dim"))
     return line
 
 
-def _words(event: TraceEvent) -> str:
+def _describe_event(event: TraceEvent) -> str:
     fields = event.fields
     match event.kind:
         case "resolved" | "learned":
             how = how_resolved(fields)
             return f"link {fields['instance']} = {describe_link(fields['link'])}  ({how})"
         case "refused" | "datagram refused":
-            return EVENTS[event.kind].line(fields)
+            return EVENT_WORDINGS[event.kind].line(fields)
         case _:
             return printable(fields.get("text") or fields.get("reason") or event.kind)

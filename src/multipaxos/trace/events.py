@@ -66,10 +66,10 @@ class TraceObserver:
         self.seconds = seconds
         self.sinks = tuple(sinks)
         self.began = began or seconds
-        self._instant = instant
+        self._to_trace_time = instant
         self._lease: Event | None = None
         """The event that has begun the lease which the server trusts."""
-        self._running: dict[Timer, tuple[float, float]] = {}
+        self._running_timers: dict[Timer, tuple[float, float]] = {}
         """Each running timer's start in trace time, and its deadline on the server's clock."""
 
     def record(self, kind: str, fields: Mapping[str, object], at: float | None = None) -> None:
@@ -113,7 +113,7 @@ class TraceObserver:
 
     def started(self, *, memory: bool) -> None:
         """Record ``started``: with a state, or without *memory*."""
-        self._running.clear()
+        self._running_timers.clear()
         self.record("started", {"memory": memory})
 
     def stopped(self) -> None:
@@ -182,49 +182,51 @@ class TraceObserver:
         """Record a protocol event under its own kind."""
         if event.kind in (EventKind.LEASE_BEGAN, EventKind.LEASE_ENDED):
             self._lease = event if event.kind is EventKind.LEASE_BEGAN else None
-        self.record(event.kind.value, {**event.details, **self._claim(event), "text": event.text})
+        self.record(
+            event.kind.value, {**event.details, **self._lease_interval(event), "text": event.text}
+        )
 
     def timer_set(self, timer: Timer, seconds: float) -> None:
         """Record ``timer set``. If that extends the server's lease, record the new end too."""
-        began, was_running = self.began(), timer in self._running
-        self._running[timer] = (self._instant(began), began + seconds)
+        began, was_running = self.began(), timer in self._running_timers
+        self._running_timers[timer] = (self._to_trace_time(began), began + seconds)
         self.record("timer set", {"timer": timer.value, "after": seconds})
         if was_running and self._lease is not None and self._lease.details["lease"] is timer:
             self.happened(self._lease)
 
     def timer_cancelled(self, timer: Timer) -> None:
         """Record ``timer cancelled``."""
-        self._running.pop(timer, None)
+        self._running_timers.pop(timer, None)
         self.record("timer cancelled", {"timer": timer.value})
 
     def timer_fired(self, timer: Timer) -> None:
         """Record ``timer fired``."""
-        self._running.pop(timer, None)
+        self._running_timers.pop(timer, None)
         self.record("timer fired", {"timer": timer.value})
 
     def answered(self, answer: Answer) -> None:
         """Record ``answered``."""
         self.record("answered", {"request": answer.request_id, "outcome": answer.outcome})
 
-    def _claim(self, event: Event) -> dict[str, float]:
+    def _lease_interval(self, event: Event) -> dict[str, float]:
         """Return the interval in which a lease is considered valid, if *event* starts one."""
-        if event.kind not in _CLAIMS:
+        if event.kind not in _LEASE_START_KINDS:
             return {}
         began, seconds = self.began(), event.details["seconds"]
         assert isinstance(seconds, float | int)
         # A timer set in this same event is not reported yet; it counts from the event's start.
-        since, end = self._instant(began), began + seconds
+        since, end = self._to_trace_time(began), began + seconds
         if event.kind is EventKind.LEASE_BEGAN:
             lease_timer = event.details["lease"]
             assert isinstance(lease_timer, Timer)
-            since, end = self._running.get(lease_timer, (since, end))
-        return {"from": round(since, DECIMALS), "until": round(self._instant(end), DECIMALS)}
+            since, end = self._running_timers.get(lease_timer, (since, end))
+        return {"from": round(since, DECIMALS), "until": round(self._to_trace_time(end), DECIMALS)}
 
     # -- clients -----------------------------------------------------------------------------------
 
     def called(self, request_id: RequestID, command: Command, at: float | None = None) -> None:
         """Record ``called``: a client asked this server for *command*, *at* that time or now."""
-        self.record("called", _call(request_id, command), at)
+        self.record("called", _call_fields(request_id, command), at)
 
     def returned(self, request_id: RequestID, command: Command, outcome: Outcome) -> None:
         """Record ``returned``: the client's answer to *command*, or that it will get none."""
@@ -232,7 +234,7 @@ class TraceObserver:
         self.record(
             "returned",
             {
-                **_call(request_id, command),
+                **_call_fields(request_id, command),
                 "status": _STATUS[type(outcome)],
                 "result": chosen and chosen.result,
                 "link": chosen and chosen.link,
@@ -253,11 +255,11 @@ class Silence(TraceObserver):
         """Do nothing."""
 
 
-_CLAIMS = frozenset({EventKind.LEASE_BEGAN, EventKind.FOREIGN_LEASE})
+_LEASE_START_KINDS = frozenset({EventKind.LEASE_BEGAN, EventKind.FOREIGN_LEASE})
 _STATUS = {Chosen: "ok", Refused: "refused", Unknown: "unknown"}
 
 
-def _call(request_id: RequestID, command: Command) -> dict[str, object]:
+def _call_fields(request_id: RequestID, command: Command) -> dict[str, object]:
     return {
         "client": request_id.client,
         "request": request_id,

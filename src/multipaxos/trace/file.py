@@ -8,9 +8,9 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from multipaxos.text_file import TextFileError, read_lines, with_name
+from multipaxos.text_file import TextFileError, error_with_path, read_lines
 from multipaxos.trace.events import DECIMALS, TraceEvent
-from multipaxos.trace.schema import EMPTY, TraceError, check_next
+from multipaxos.trace.schema import EMPTY_TRACE_ERROR, TraceError, check_next
 
 
 class FileSink:
@@ -30,7 +30,7 @@ class FileSink:
         """
         self.path = path
         if path.is_file() and path.stat().st_size:
-            _end_last_line(path)
+            _repair_last_line(path)
         # One write per line: a killed process rarely leaves a partial line, and processes that
         # share a file do not interleave within lines.
         self._file = path.open("ab", buffering=0)
@@ -78,8 +78,8 @@ def parse_line(line: str) -> TraceEvent:
         fields = json.loads(line)
         seconds, server, kind = (fields.pop(name) for name in ("time", "server", "kind"))
     except (ValueError, KeyError, AttributeError, TypeError, RecursionError) as error:
-        shown = line.rstrip("\n")
-        raise TraceError(f"not a trace event: {shown[:80]!r}") from error
+        stripped = line.rstrip("\n")
+        raise TraceError(f"not a trace event: {stripped[:80]!r}") from error
     return TraceEvent(seconds=seconds, server=server, kind=kind, fields=fields)
 
 
@@ -104,7 +104,7 @@ def read_trace(path: Path, *, leaves_out_half_line: bool = False) -> Iterator[Tr
             elif not leaves_out_half_line:
                 raise TraceError(f"line {number}: the line is cut off; remove it to read the rest")  # noqa: TRY301
     except (TextFileError, TraceError) as error:
-        raise TraceError(with_name(path, error)) from error
+        raise TraceError(error_with_path(path, error)) from error
 
 
 def numbered_events(lines: Iterable[str]) -> Iterator[tuple[int, TraceEvent | None]]:
@@ -129,7 +129,7 @@ def numbered_events(lines: Iterable[str]) -> Iterator[tuple[int, TraceEvent | No
         is_first = False
         yield number, event
     if is_first:
-        raise TraceError(EMPTY)
+        raise TraceError(EMPTY_TRACE_ERROR)
 
 
 def _is_truncated(line: str | bytes) -> bool:
@@ -141,19 +141,19 @@ def _is_truncated(line: str | bytes) -> bool:
     return False
 
 
-def _end_last_line(path: Path) -> None:
+def _repair_last_line(path: Path) -> None:
     with path.open("r+b") as file:
-        if not _LINE_BEGINS.startswith(file.read(len(_LINE_BEGINS))):
+        if not _LINE_PREFIX.startswith(file.read(len(_LINE_PREFIX))):
             raise FileExistsError(errno.EEXIST, "the file exists and is not a trace", str(path))
         with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as contents:
-            whole = contents.rfind(b"\n") + 1
-            if whole == len(contents):
+            last_line_start = contents.rfind(b"\n") + 1
+            if last_line_start == len(contents):
                 return
-        file.seek(whole)
+        file.seek(last_line_start)
         if _is_truncated(file.read()):
-            file.truncate(whole)
+            file.truncate(last_line_start)
         else:
             file.write(b"\n")
 
 
-_LINE_BEGINS = b'{"time": '
+_LINE_PREFIX = b'{"time": '

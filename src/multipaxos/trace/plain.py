@@ -12,7 +12,7 @@ from composable_paxos import ProposalID
 from multipaxos.chain.links import RequestID, Snapshot, Updates
 from multipaxos.machines.charter import SHARE_USERS, Charter, UsersFile
 
-PLAIN_ALREADY: Final = frozenset({str, int, float, bool, type(None)})
+JSON_SCALARS: Final = frozenset({str, int, float, bool, type(None)})
 """The most common types in a message, checked first as a fast path."""
 LEFT_OUT_IF_EMPTY: Final[Mapping[type, tuple[str, ...]]] = {
     Updates: ("tag",),
@@ -20,7 +20,7 @@ LEFT_OUT_IF_EMPTY: Final[Mapping[type, tuple[str, ...]]] = {
     Charter: ("users",),
 }
 """The fields that most runs never set, by class."""
-HIDDEN: Final = "(hidden)"
+REDACTED: Final = "(hidden)"
 """Stands for the text of a users' file, so that neither a trace nor the history shows a hash."""
 
 
@@ -32,23 +32,23 @@ def plain(value: object) -> Any:
     its fields with its class's name as ``type``. Sets are sorted, so that equal values look equal.
     """
     kind: type = type(value)
-    if kind in PLAIN_ALREADY or isinstance(value, (str, int, float)):
+    if kind in JSON_SCALARS or isinstance(value, (str, int, float)):
         return value
     if kind is ProposalID or kind is RequestID:
         return str(value)
     names = names_of_fields(kind)
     if names is not None:
-        named: dict[str, object] = {"type": kind.__name__}
+        by_field: dict[str, object] = {"type": kind.__name__}
         for name in names:
             item = getattr(value, name)
-            named[name] = item if type(item) in PLAIN_ALREADY else plain(item)
+            by_field[name] = item if type(item) in JSON_SCALARS else plain(item)
         for name in LEFT_OUT_IF_EMPTY.get(kind, ()):
-            if not named[name]:
-                del named[name]
-        return named | {"text": HIDDEN} if kind is UsersFile else named
+            if not by_field[name]:
+                del by_field[name]
+        return by_field | {"text": REDACTED} if kind is UsersFile else by_field
     if isinstance(value, (list, tuple)):
         items = [plain(item) for item in value]
-        return [*items[:-1], HIDDEN] if tuple(items[:2]) == SHARE_USERS else items
+        return [*items[:-1], REDACTED] if tuple(items[:2]) == SHARE_USERS else items
     if isinstance(value, Mapping):
         # A Map iterates in hash order, which differs from run to run.
         keys = sorted(value) if isinstance(value, Map) else value

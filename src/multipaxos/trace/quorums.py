@@ -9,14 +9,14 @@ from multipaxos.trace.events import TraceEvent
 from multipaxos.trace.plain import voters_in
 
 
-def told_quorums(quorums: Quorums) -> Mapping[str, object]:
+def quorums_for_header(quorums: Quorums) -> Mapping[str, object]:
     """Return the header's *about* entry for *quorums*; it is empty for plain majorities."""
     if type(quorums) is not Quorums or quorums == Quorums.majority(quorums.acceptors):
         return {}
     return {"quorums": [quorums.promise_size, quorums.accept_size]}
 
 
-def quorums_of(header: Mapping[str, Any]) -> Quorums:
+def quorums_from_header(header: Mapping[str, Any]) -> Quorums:
     """Return the quorums stated in *header*. Raises ValueError if they are invalid."""
     servers = header["servers"]
     match header["about"].get("quorums"):
@@ -45,28 +45,30 @@ class QuorumsByLink:
         headers = [event.fields for event in events if event.kind == "trace"]
         # Some servers may know fewer than all.
         largest = max(headers, key=lambda header: len(header["servers"]), default=None)
-        usual = self._usual = quorums_of(largest) if largest else Quorums.majority(servers)
+        default = self._default = (
+            quorums_from_header(largest) if largest else Quorums.majority(servers)
+        )
         has_sizes = any("quorums" in header["about"] for header in headers)
-        self._sizes = (usual.promise_size, usual.accept_size) if has_sizes else (0, 0)
-        known: dict[int, Quorums] = {}
+        self._sizes = (default.promise_size, default.accept_size) if has_sizes else (0, 0)
+        by_first_link: dict[int, Quorums] = {}
         for event in events:
             if event.kind == "members":
                 charter = event.fields["charter"]
                 voters = voters_in(charter)
                 if charter["since"] == 0:
-                    known[0] = _all_of(voters)
-                known[charter["since"] + 1] = self._quorums(voters, charter["rules"])
-            elif not known and _tells_of_founding_by_all(event):
-                known[0] = _all_of(usual.acceptors)
-                known[1] = usual
-        self.tells_members = bool(known)
-        self._first_links = sorted(known)
-        self._known = [known[link] for link in self._first_links]
+                    by_first_link[0] = _unanimous(voters)
+                by_first_link[charter["since"] + 1] = self._quorums(voters, charter["rules"])
+            elif not by_first_link and _implies_unanimous_founding(event):
+                by_first_link[0] = _unanimous(default.acceptors)
+                by_first_link[1] = default
+        self.has_membership = bool(by_first_link)
+        self._first_links = sorted(by_first_link)
+        self._quorums_in_order = [by_first_link[link] for link in self._first_links]
 
-    def of(self, link: int) -> Quorums:
+    def for_link(self, link: int) -> Quorums:
         """Return the quorums of *link*, as far as the trace shows its voters."""
-        place = bisect_right(self._first_links, link)
-        return self._known[place - 1] if place else self._usual
+        index = bisect_right(self._first_links, link)
+        return self._quorums_in_order[index - 1] if index else self._default
 
     def _quorums(self, voters: Sequence[str], rules: Mapping[str, int]) -> Quorums:
         try:
@@ -77,16 +79,16 @@ class QuorumsByLink:
                 accept_size=self._sizes[1] or rules["accept_size"] or majority.accept_size,
             )
         except ValueError:
-            return self._usual
+            return self._default
 
 
-def _all_of(voters: Iterable[str]) -> Quorums:
-    everybody = frozenset(voters)
-    size = len(everybody)
-    return Quorums(acceptors=everybody, promise_size=size, accept_size=size)
+def _unanimous(voters: Iterable[str]) -> Quorums:
+    acceptors = frozenset(voters)
+    size = len(acceptors)
+    return Quorums(acceptors=acceptors, promise_size=size, accept_size=size)
 
 
-def _tells_of_founding_by_all(event: TraceEvent) -> bool:
+def _implies_unanimous_founding(event: TraceEvent) -> bool:
     """Return whether *event* is from a version that needs all servers' votes to found a chain."""
     message = event.fields.get("message")
     return isinstance(message, Mapping) and bool(message.get("release"))

@@ -15,7 +15,7 @@ from multipaxos.chain.links import DecidedLink, Outcome, RequestID
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.charter import Charter
 from multipaxos.trace.events import VERSION, TraceEvent
-from multipaxos.trace.quorums import quorums_of
+from multipaxos.trace.quorums import quorums_from_header
 from multipaxos.trace.unplain import TRACED_VALUE, parse_message, unplain
 
 _Check: TypeAlias = Callable[[object], bool]
@@ -33,7 +33,7 @@ _MESSAGE = {
     "message": "message",
 }
 _CALL = {"client": "text", "request": "request", "operation": "text", "arguments": "list"}
-_SAID = {"instance": "count", "text": "text"}
+_PROTOCOL_EVENT = {"instance": "count", "text": "text"}
 
 KINDS: Mapping[str, Mapping[str, str]] = {
     "trace": {
@@ -74,11 +74,21 @@ KINDS: Mapping[str, Mapping[str, str]] = {
         "reason": "text",
     },
     # Protocol events.
-    "promised": {**_SAID, "proposal_id": "proposal", "accepted_id": "proposal"},
-    "accepted": {**_SAID, "proposal_id": "proposal", "value": "value", "was_early?": "boolean"},
-    "accepted early": {**_SAID, "proposal_id": "proposal", "after": "text", "value": "value"},
+    "promised": {**_PROTOCOL_EVENT, "proposal_id": "proposal", "accepted_id": "proposal"},
+    "accepted": {
+        **_PROTOCOL_EVENT,
+        "proposal_id": "proposal",
+        "value": "value",
+        "was_early?": "boolean",
+    },
+    "accepted early": {
+        **_PROTOCOL_EVENT,
+        "proposal_id": "proposal",
+        "after": "text",
+        "value": "value",
+    },
     "refused": {
-        **_SAID,
+        **_PROTOCOL_EVENT,
         "sender": "uid",
         "message": "message",
         "reason": "text",
@@ -89,33 +99,38 @@ KINDS: Mapping[str, Mapping[str, str]] = {
         "links?": "count",
         "asked?": "count",
     },
-    "resolved": {**_SAID, "link": "value", "proposal_id": "proposal", "acceptors": "uids"},
-    "learned": {**_SAID, "link": "value", "told_by": "uid"},
-    "caught up": {**_SAID, "value": "plain"},
-    "round lost": {**_SAID, "proposal_id": "proposal", "promised_id": "proposal"},
-    "takeover": {**_SAID, "accepted_id": "proposal"},
-    "forwarded": {**_SAID, "request_id": "request", "master": "uid"},
+    "resolved": {
+        **_PROTOCOL_EVENT,
+        "link": "value",
+        "proposal_id": "proposal",
+        "acceptors": "uids",
+    },
+    "learned": {**_PROTOCOL_EVENT, "link": "value", "told_by": "uid"},
+    "caught up": {**_PROTOCOL_EVENT, "value": "plain"},
+    "round lost": {**_PROTOCOL_EVENT, "proposal_id": "proposal", "promised_id": "proposal"},
+    "takeover": {**_PROTOCOL_EVENT, "accepted_id": "proposal"},
+    "forwarded": {**_PROTOCOL_EVENT, "request_id": "request", "master": "uid"},
     "lease began": {
-        **_SAID,
+        **_PROTOCOL_EVENT,
         "lease": "text",
         "seconds": "seconds",
         "from": "seconds",
         "until": "seconds",
     },
-    "lease ended": {**_SAID, "lease": "text"},
+    "lease ended": {**_PROTOCOL_EVENT, "lease": "text"},
     "foreign lease": {
-        **_SAID,
+        **_PROTOCOL_EVENT,
         "master": "uid",
         "seconds": "seconds",
         "from": "seconds",
         "until": "seconds",
     },
-    "waiting": {**_SAID, "waits_for": "uids"},
-    "founded": {**_SAID, "founders": "list"},
-    "rejoined": {**_SAID, "votes_from": "count"},
-    "members": {**_SAID, "charter": "charter"},
-    "forgot": {**_SAID, "witness": "uid", "voted": "count"},
-    "differs": {**_SAID, "others": "uids"},
+    "waiting": {**_PROTOCOL_EVENT, "waits_for": "uids"},
+    "founded": {**_PROTOCOL_EVENT, "founders": "list"},
+    "rejoined": {**_PROTOCOL_EVENT, "votes_from": "count"},
+    "members": {**_PROTOCOL_EVENT, "charter": "charter"},
+    "forgot": {**_PROTOCOL_EVENT, "witness": "uid", "voted": "count"},
+    "differs": {**_PROTOCOL_EVENT, "others": "uids"},
     # Events from engines that see all servers.
     "chosen": {
         "instance": "count",
@@ -142,14 +157,14 @@ KINDS: Mapping[str, Mapping[str, str]] = {
 """The fields of each kind and the type of each field; a field with a ``?`` may be missing."""
 
 
-EMPTY = "the trace is empty"
+EMPTY_TRACE_ERROR = "the trace is empty"
 
 
 class TraceError(MultipaxosError, ValueError):
     """The input is not a valid trace of this version; the message says where and why."""
 
 
-REFUSAL_DATA: Mapping[str, str] = {
+REFUSAL_FIELDS: Mapping[str, str] = {
     Reason.PROMISED: "promised_id",
     Reason.LEASE: "master",
     Reason.NUMBER_ONE: "master",
@@ -172,18 +187,18 @@ def check_event(event: TraceEvent) -> None:
     if event.kind not in KINDS:
         raise TraceError(f"{event.kind!r} is not a kind of event")
     fields = KINDS[event.kind]
-    known = 0
-    for name, holds in fields.items():
+    matched_count = 0
+    for name, field_type in fields.items():
         key = name.removesuffix("?")
         if key not in event.fields:
             if key == name:
                 raise TraceError(f"{event.kind!r} without its field {key!r}")
             continue
-        known += 1
-        check, wanted = _CHECKS[holds]
+        matched_count += 1
+        check, expected = _CHECKS[field_type]
         if not check(event.fields[key]):
-            raise TraceError(f"field {key!r} of {event.kind!r} is not {wanted}")
-    if known < len(event.fields):
+            raise TraceError(f"field {key!r} of {event.kind!r} is not {expected}")
+    if matched_count < len(event.fields):
         unknown_fields = [name for name in event.fields if not {name, f"{name}?"} & fields.keys()]
         raise TraceError(f"{event.kind!r} has no field {unknown_fields[0]!r}")
     if event.kind in _CONSTRAINTS:
@@ -194,16 +209,16 @@ def _check_quorums(fields: Mapping[str, Any]) -> None:
     if not fields["servers"]:
         raise TraceError("the header lists no servers")
     try:
-        quorums_of(fields)
+        quorums_from_header(fields)
     except ValueError as error:
         raise TraceError(f"the header's quorums are invalid: {error}") from error
 
 
 def _check_refusal(fields: Mapping[str, Any]) -> None:
     reason = fields["reason"]
-    wanted = REFUSAL_DATA.get(reason)
-    if wanted is not None and wanted not in fields:
-        raise TraceError(f"'refused' for {reason!r} without its field {wanted!r}")
+    required_field = REFUSAL_FIELDS.get(reason)
+    if required_field is not None and required_field not in fields:
+        raise TraceError(f"'refused' for {reason!r} without its field {required_field!r}")
     if reason == Reason.PROMISED and "proposal_id" not in fields["message"]:
         raise TraceError(f"'refused' for {reason!r} is about a message without a proposal")
 
@@ -218,15 +233,15 @@ def check_trace(events: Iterable[TraceEvent]) -> Iterator[TraceEvent]:
 
     Raises TraceError with the position of the invalid event, counted from 1.
     """
-    place = 0
-    for place, event in enumerate(events, start=1):
+    line_number = 0
+    for line_number, event in enumerate(events, start=1):
         try:
-            check_next(event, is_first=place == 1)
+            check_next(event, is_first=line_number == 1)
         except TraceError as error:
-            raise TraceError(f"line {place}: {error}") from error
+            raise TraceError(f"line {line_number}: {error}") from error
         yield event
-    if place == 0:
-        raise TraceError(EMPTY)
+    if line_number == 0:
+        raise TraceError(EMPTY_TRACE_ERROR)
 
 
 def check_next(event: TraceEvent, *, is_first: bool) -> None:

@@ -30,7 +30,7 @@ def unplain(value: object, hint: Any) -> Any:
     try:
         return _reader(hint)(value)
     except (TypeError, KeyError, AttributeError) as error:
-        raise ValueError(f"{_shown(value)} is not a valid {_named(hint)}") from error
+        raise ValueError(f"{_short_repr(value)} is not a valid {_type_name(hint)}") from error
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,11 +49,11 @@ def parse_message(message: object) -> Message | ChainMessage:
     match message:
         case {"type": str(name)} if name in MESSAGES:
             return unplain(message, MESSAGES[name])  # type: ignore[no-any-return]
-        case {"type": str(name), **named} if name.isidentifier():
-            _check_records(named.values())
-            return UsersMessage(name, {str(key): item for key, item in named.items()})
+        case {"type": str(name), **fields} if name.isidentifier():
+            _check_records(fields.values())
+            return UsersMessage(name, {str(key): item for key, item in fields.items()})
         case _:
-            raise ValueError(f"{_shown(message)} is not a message")
+            raise ValueError(f"{_short_repr(message)} is not a message")
 
 
 def _check_records(values: Iterable[object]) -> None:
@@ -81,7 +81,7 @@ def parse_proposal(text: object) -> ProposalID:
         number, dot, uid = text.partition(".")
         if dot and number.isascii() and number.isdigit():
             return ProposalID(int(number), uid)
-    raise ValueError(f"{_shown(text)} is not a proposal id such as 2.A")
+    raise ValueError(f"{_short_repr(text)} is not a proposal id such as 2.A")
 
 
 def parse_request(text: object) -> RequestID:
@@ -90,7 +90,7 @@ def parse_request(text: object) -> RequestID:
         client, slash, sequence = text.rpartition("/")
         if slash and sequence.isascii() and sequence.isdigit():
             return RequestID(client, int(sequence))
-    raise ValueError(f"{_shown(text)} is not a request id such as client/7")
+    raise ValueError(f"{_short_repr(text)} is not a request id such as client/7")
 
 
 # ------------------------------------------------------------------------------------------ readers
@@ -99,8 +99,8 @@ def parse_request(text: object) -> RequestID:
 @cache
 def _reader(hint: Any) -> _Reader:
     """Return the parser for the type *hint*."""
-    if hint in _SPECIAL:
-        return _SPECIAL[hint]
+    if hint in _LEAF_READERS:
+        return _LEAF_READERS[hint]
     origin, arguments = get_origin(hint), get_args(hint)
     if origin in (Union, UnionType):
         return _read_union(arguments)
@@ -117,7 +117,7 @@ def _reader(hint: Any) -> _Reader:
 
 def _read_union(hints: Sequence[Any]) -> _Reader:
     records = {hint.__name__: _reader(hint) for hint in hints if names_of_fields(hint) is not None}
-    others = [hint for hint in hints if hint in _SPECIAL or get_origin(hint) is tuple]
+    others = [hint for hint in hints if hint in _LEAF_READERS or get_origin(hint) is tuple]
     readers = [_reader(hint) for hint in others]
 
     def read(value: Any) -> Any:
@@ -125,9 +125,9 @@ def _read_union(hints: Sequence[Any]) -> _Reader:
             return records[value["type"]](value)
         if value is None and NoneType in hints:
             return None
-        for read_one in readers:
+        for read_item in readers:
             with suppress(TypeError):
-                return read_one(value)
+                return read_item(value)
         raise TypeError
 
     return read
@@ -135,32 +135,34 @@ def _read_union(hints: Sequence[Any]) -> _Reader:
 
 def _read_tuple(hints: Sequence[Any]) -> _Reader:
     if hints[-1] is Ellipsis:
-        read_one = _reader(hints[0])
-        return lambda value: tuple(read_one(item) for item in _as_list(value))
+        read_item = _reader(hints[0])
+        return lambda value: tuple(read_item(item) for item in _as_list(value))
     readers = [_reader(hint) for hint in hints]
 
     def read(value: Any) -> Any:
         if len(_as_list(value)) != len(readers):
             raise TypeError
-        return tuple(read_one(item) for read_one, item in zip(readers, value, strict=True))
+        return tuple(read_item(item) for read_item, item in zip(readers, value, strict=True))
 
     return read
 
 
-def _read_class(named: Any) -> _Reader:
-    hints = get_type_hints(named)
+def _read_class(cls: Any) -> _Reader:
+    hints = get_type_hints(cls)
     # Only its state machine knows the shape of a state.
     readers = {
-        name: freeze if (named, name) == (Snapshot, "value") else _reader(hints[name])
-        for name in names_of_fields(named) or ()
+        name: freeze if (cls, name) == (Snapshot, "value") else _reader(hints[name])
+        for name in names_of_fields(cls) or ()
     }
-    later = _LATER.get(named.__name__, set())
+    optional = _FIELDS_ADDED_LATER.get(cls.__name__, set())
 
     def read(value: Any) -> Any:
-        told = readers if later <= value.keys() else readers.keys() - (later - value.keys())
-        if value["type"] != named.__name__ or len(value) != len(told) + 1:
+        expected_fields = (
+            readers if optional <= value.keys() else readers.keys() - (optional - value.keys())
+        )
+        if value["type"] != cls.__name__ or len(value) != len(expected_fields) + 1:
             raise TypeError
-        return named(**{name: readers[name](value[name]) for name in told})
+        return cls(**{name: readers[name](value[name]) for name in expected_fields})
 
     return read
 
@@ -171,28 +173,28 @@ def _as_list(value: Any) -> Any:
     return value
 
 
-def _read_scalar(*wanted: type) -> _Reader:
+def _read_scalar(*types: type) -> _Reader:
     def read(value: Any) -> Any:
-        if not isinstance(value, wanted) or (isinstance(value, bool) and bool not in wanted):
+        if not isinstance(value, types) or (isinstance(value, bool) and bool not in types):
             raise TypeError
         return value
 
     return read
 
 
-def _shown(value: object) -> str:
-    shown = repr(value)
-    return shown if len(shown) <= _SHOWN_MAX else f"{shown[:_SHOWN_MAX]}..."
+def _short_repr(value: object) -> str:
+    text = repr(value)
+    return text if len(text) <= _REPR_LENGTH_MAX else f"{text[:_REPR_LENGTH_MAX]}..."
 
 
-def _named(hint: Any) -> str:
+def _type_name(hint: Any) -> str:
     names = [getattr(part, "__name__", str(part)) for part in get_args(hint) or (hint,)]
     return " or ".join(names)
 
 
-_SHOWN_MAX = 80
+_REPR_LENGTH_MAX = 80
 
-_LATER = {
+_FIELDS_ADDED_LATER = {
     "Snapshot": {"charter", "digest", "time", "tag", "proxies"},
     "Updates": {"passed", "tag"},
     "Founding": {"rules", "succeeds"},
@@ -204,7 +206,7 @@ _LATER = {
 }
 """The fields, by class, that are missing in traces of older versions."""
 
-_SPECIAL: dict[Any, _Reader] = {
+_LEAF_READERS: dict[Any, _Reader] = {
     ProposalID: parse_proposal,
     RequestID: parse_request,
     str: _read_scalar(str),
@@ -212,4 +214,4 @@ _SPECIAL: dict[Any, _Reader] = {
     float: _read_scalar(int, float),
     bool: _read_scalar(bool),
 }
-_SPECIAL[Any] = _reader(TRACED_VALUE)
+_LEAF_READERS[Any] = _reader(TRACED_VALUE)

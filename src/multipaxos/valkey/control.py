@@ -13,23 +13,37 @@ from typing import Any, NoReturn
 import hiredis
 from typing_extensions import override
 
-from multipaxos.client.wire import pack
+from multipaxos.client.wire import encode_resp
+from multipaxos.valkey.deterministic_writes import (
+    FIELD_EXPIRY_COMMAND,
+    SORT,
+    WRAPPERS,
+    ScriptPermissions,
+    allows_script,
+)
 from multipaxos.valkey.errors import ValkeyError
-from multipaxos.valkey.replication import Dump, Feed, Link, RdbFile, Stream, connect_to, link_errors
-from multipaxos.valkey.results import FIELDS_EXPIRE, REMEDIES, SORT, Rights, allows_script
-from multipaxos.valkey.settings import NO_PINGS, PING_PERIOD, USER
+from multipaxos.valkey.replication import (
+    RdbDownload,
+    RdbFile,
+    ReplicaFeed,
+    ReplicationConnection,
+    ReplicationStream,
+    connect_to,
+    connection_errors,
+)
+from multipaxos.valkey.settings import KEEPER_USER, NO_PINGS, PING_PERIOD
 
-SILENCE_SECONDS_MAX = 30
+UNRESPONSIVE_SECONDS_MAX = 30
 """A Valkey that neither answers nor computes for this long counts as hung."""
 RETRY_SECONDS = 0.02
 NOTIFICATIONS = "notify-keyspace-events"
-NOT_REPLAYED = ("read", "admin", "connection", "pubsub", "scripting", "transaction")
+UNREPLAYED_CATEGORIES = ("read", "admin", "connection", "pubsub", "scripting", "transaction")
 """The categories whose time a replay does not take. The writes of a script count by themselves."""
-MORE_CLIENTS = (2, 100, 10_000)
+MAXCLIENTS_INCREMENTS = (2, 100, 10_000)
 """By how much ``maxclients`` is raised for a moment, until the keeper gets a connection."""
 
 
-class Control(asyncio.Protocol):
+class ControlConnection(asyncio.Protocol):
     """A connection for the keeper's own commands."""
 
     transport: asyncio.Transport
@@ -38,10 +52,10 @@ class Control(asyncio.Protocol):
         self._replies: Any = hiredis.Reader(encoding="utf-8", errors="replace")
         self._waiting: deque[asyncio.Future[Any]] = deque()
 
-    def ask(self, *words: str | bytes | int) -> asyncio.Future[Any]:
+    def request(self, *arguments: str | bytes | int) -> asyncio.Future[Any]:
         """Send a command. The result is its reply, or None if the connection ends first."""
         self._waiting.append(asyncio.get_running_loop().create_future())
-        self.transport.write(pack(*words))
+        self.transport.write(encode_resp(*arguments))
         return self._waiting[-1]
 
     @override
@@ -52,14 +66,14 @@ class Control(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         self._replies.feed(data)
         while self._waiting and (reply := self._replies.gets()) is not False:
-            self._answer(reply)
+            self._resolve_next(reply)
 
     @override
     def connection_lost(self, exc: Exception | None) -> None:
         while self._waiting:
-            self._answer(None)
+            self._resolve_next(None)
 
-    def _answer(self, reply: Any) -> None:
+    def _resolve_next(self, reply: Any) -> None:
         if not (future := self._waiting.popleft()).done():
             future.set_result(reply)
 
@@ -68,36 +82,36 @@ class Valkey:
     """A running Valkey. It is first a replica of the keeper, and may then become its primary."""
 
     def __init__(
-        self, socket: Path, *, info_command: str, check: Callable[[RdbFile], Awaitable[None]]
+        self, socket: Path, *, info_command: str, check_rdb: Callable[[RdbFile], Awaitable[None]]
     ) -> None:
-        """*check* raises ValkeyError unless another Valkey like this one can load a file."""
-        self.socket, self.check = socket, check
-        self.silent_seconds = 0
+        """*check_rdb* raises ValkeyError unless another Valkey like this one can load a file."""
+        self.socket, self.check_rdb = socket, check_rdb
+        self.unresponsive_seconds = 0
         """For how long it has not answered. Whoever watches its process counts this up."""
-        self.rights: Rights = {}
-        """The answers of :meth:`read_right`. Clients may change users, so clear this often."""
-        self._verdicts: dict[tuple[bytes, bytes], tuple[list[str], bool | None]] = {}
+        self.script_permissions: ScriptPermissions = {}
+        """The answers of :meth:`load_script_permission`. Clients may change users, so clear this often."""
+        self._permission_cache: dict[tuple[bytes, bytes], tuple[list[str], bool | None]] = {}
         """The last answer for each user and command, after the rules that the user had then."""
         self._info_command = info_command
         self._not_replayed = {"info"}
         self.password = secrets.token_hex(16)
-        self._control: Control | None = None
+        self._control: ControlConnection | None = None
         self._connecting = asyncio.Lock()
-        self._feed = Feed()
-        self._link: Link | None = None
+        self._feed = ReplicaFeed()
+        self._replication: ReplicationConnection | None = None
         """The connection on which the keeper is the replica."""
-        self._own_notifications = ""
+        self._configured_notifications = ""
         """That setting as the user's file has it."""
 
     @property
     def is_primary(self) -> bool:
         """Whether it was promoted."""
-        return self._link is not None
+        return self._replication is not None
 
     async def prepare(self) -> None:
         """Wait until it answers."""
-        self._own_notifications = (await self.settings(NOTIFICATIONS))[NOTIFICATIONS]
-        for category in NOT_REPLAYED:
+        self._configured_notifications = (await self.settings(NOTIFICATIONS))[NOTIFICATIONS]
+        for category in UNREPLAYED_CATEGORIES:
             self._not_replayed.update(await self._call("ACL", "CAT", category))
 
     async def ping(self) -> NoReturn:
@@ -110,32 +124,34 @@ class Valkey:
 
     async def settings(self, *names: str) -> dict[str, str]:
         """Return the values of these settings."""
-        words = await self._call("CONFIG", "GET", *names)
-        return dict(zip(words[::2], words[1::2], strict=True))
+        reply = await self._call("CONFIG", "GET", *names)
+        return dict(zip(reply[::2], reply[1::2], strict=True))
 
     async def configure(self, values: dict[str, str]) -> None:
         """Change some settings, all at once."""
-        await self._call("CONFIG", "SET", *(word for pair in values.items() for word in pair))
+        await self._call(
+            "CONFIG", "SET", *(argument for pair in values.items() for argument in pair)
+        )
 
-    async def dump(self) -> Dump:
+    async def dump(self) -> RdbDownload:
         """Return a new RDB file."""
         await self._call("ROLE")  # During a script, Valkey would refuse.
-        return await Dump.request(await self._open_link())
+        return await RdbDownload.request(await self._open_replication())
 
     def close(self) -> None:
         """End the keeper's connections."""
         self._feed.close()
-        if self._link is not None:
-            self._link.close()
+        if self._replication is not None:
+            self._replication.close()
         if self._control is not None:
             self._control.transport.abort()
 
     # -- as a standby ------------------------------------------------------------------------------
 
-    async def load(self, parts: AsyncIterator[bytes], *, size: int, offset: int) -> None:
-        """Send it the *parts* of an RDB file of *size* bytes, which ends at *offset*."""
+    async def load(self, chunks: AsyncIterator[bytes], *, size: int, offset: int) -> None:
+        """Send it the *chunks* of an RDB file of *size* bytes, which ends at *offset*."""
         feed = self._feed
-        server = await asyncio.start_server(feed.greet, "127.0.0.1", 0)
+        server = await asyncio.start_server(feed.accept, "127.0.0.1", 0)
         try:
             await self._call("CONFIG", "SET", "masterauth", feed.password)
             await self._call("REPLICAOF", *server.sockets[0].getsockname())
@@ -143,8 +159,8 @@ class Valkey:
         finally:
             server.close()
         await feed.send(f"+FULLRESYNC {feed.id} {offset}\r\n${size}\r\n".encode())
-        async for part in parts:
-            await feed.send(part)
+        async for chunk in chunks:
+            await feed.send(chunk)
 
     async def feed(self, stream: bytes) -> None:
         """Send it the next bytes of the replication stream."""
@@ -169,17 +185,17 @@ class Valkey:
         statistics = await self._call(self._info_command, "stats")
         return int(re.findall(r"unexpected_error_replies:(\d+)", statistics)[0])
 
-    async def promote(self, offset: int, notifications: str | None) -> Stream:
+    async def promote(self, offset: int, notifications: str | None) -> ReplicationStream:
         """Make it a primary, and return its stream after *offset*, up to which it was fed."""
         # No key may expire before we are its replica, or the deletions could overrun the backlog.
-        await self._call("CLIENT", "PAUSE", 1000 * SILENCE_SECONDS_MAX, "WRITE")
+        await self._call("CLIENT", "PAUSE", 1000 * UNRESPONSIVE_SECONDS_MAX, "WRITE")
         await self._call("REPLICAOF", "NO", "ONE")
-        self._link = await self._open_link()
-        await self._link.ask("PSYNC", self._feed.id, offset + 1, expected="+CONTINUE")
+        self._replication = await self._open_replication()
+        await self._replication.request("PSYNC", self._feed.id, offset + 1, expected="+CONTINUE")
         if notifications is not None:
             await self._call("CONFIG", "SET", NOTIFICATIONS, notifications)
         await self._call("CLIENT", "UNPAUSE")
-        return Stream(self._link, offset)
+        return ReplicationStream(self._replication, offset)
 
     # -- as the primary ----------------------------------------------------------------------------
 
@@ -209,100 +225,100 @@ class Valkey:
         mode = await self.settings("protected-mode")
         return "nopass" in flags and mode["protected-mode"] == "yes"
 
-    async def read_right(self, user: bytes, name: bytes) -> None:
-        """Note in :attr:`rights` whether *user* may run the script of the command *name*."""
-        words = await self._call("ACL", "GETUSER", user) or []
-        fields = dict(zip(words[::2], words[1::2], strict=True))
+    async def load_script_permission(self, user: bytes, name: bytes) -> None:
+        """Note in :attr:`script_permissions` whether *user* may run the script of the command *name*."""
+        reply = await self._call("ACL", "GETUSER", user) or []
+        fields = dict(zip(reply[::2], reply[1::2], strict=True))
         rules = " ".join(fields.get(kind, "") for kind in ("commands", "keys", "databases")).split()
         rules += [f"({selector})" for selector in fields.get("selectors", ())]
-        verdict = self._verdicts.get((user, name))
-        if verdict is None or verdict[0] != rules:
-            verdict = rules, await self._may_use_script(user, name, rules)
-        self._verdicts[user, name], self.rights[user, name] = verdict, verdict[1]
+        cached = self._permission_cache.get((user, name))
+        if cached is None or cached[0] != rules:
+            cached = rules, await self._may_use_script(user, name, rules)
+        self._permission_cache[user, name], self.script_permissions[user, name] = cached, cached[1]
 
     async def _may_use_script(self, user: bytes, name: bytes, rules: list[str]) -> bool | None:
         # In a database that the user may not use, Valkey would object only to the database.
         databases = (rule[3:].split(",")[0] for rule in rules if rule.startswith("db="))
-        ask = partial(self._call, "ACL", "DRYRUN", database=next(databases, "0"))
+        dry_run = partial(self._call, "ACL", "DRYRUN", database=next(databases, "0"))
 
-        async def may_run(*words: str | bytes) -> bool:
+        async def may_run(*arguments: str | bytes) -> bool:
             with suppress(ValkeyError):  # It has no such command, or no such user.
-                return "to run" not in await ask(*words)
+                return "to run" not in await dry_run(*arguments)
             return False
 
-        is_needed = name == SORT or await may_run(USER, FIELDS_EXPIRE, *"00000")
+        is_needed = name == SORT or await may_run(KEEPER_USER, FIELD_EXPIRY_COMMAND, *"00000")
         if not (is_needed and await may_run(user, name, *"000000")):
             return None
         return allows_script(rules, name) and all(
-            [await may_run(user, *sample.split()) for sample in REMEDIES[name].needs]
+            [await may_run(user, *sample.split()) for sample in WRAPPERS[name].required_commands]
         )
 
     async def changed_notifications(self) -> str | None:
         """Return which keyspace events it publishes, if a client has changed that."""
         events = (await self.settings(NOTIFICATIONS))[NOTIFICATIONS]
-        return None if events == self._own_notifications else events
+        return None if events == self._configured_notifications else events
 
     # -- connections -------------------------------------------------------------------------------
 
-    async def _call(self, name: str, *words: str | bytes | int, database: str = "") -> Any:
+    async def _call(self, name: str, *arguments: str | bytes | int, database: str = "") -> Any:
         """Return the reply to a command that may be repeated. Raises ValkeyError."""
         while True:
             control = self._control
             if control is None or control.transport.is_closing():
-                control = await self._connected()
+                control = await self._ensure_connected()
             if database:
-                control.ask("SELECT", database)
-            if (reply := await control.ask(name, *words)) is None:
+                control.request("SELECT", database)
+            if (reply := await control.request(name, *arguments)) is None:
                 continue
-            self.silent_seconds = 0
+            self.unresponsive_seconds = 0
             if not isinstance(reply, hiredis.ReplyError):
                 return reply
             if not str(reply).startswith(("BUSY", "LOADING")):
                 raise ValkeyError(f"Valkey has answered {name} with: {reply}")
             await asyncio.sleep(RETRY_SECONDS)
 
-    async def _connected(self) -> Control:
+    async def _ensure_connected(self) -> ControlConnection:
         """Return the connection for commands. A client may have ended it, with CLIENT KILL."""
         async with self._connecting:
             while self._control is None or self._control.transport.is_closing():
                 with suppress(OSError):
                     connect = asyncio.get_running_loop().create_unix_connection
-                    _, control = await connect(Control, sock=connect_to(self.socket))
-                    if await control.ask("AUTH", USER, self.password) == "OK":
-                        control.ask("CLIENT", "NO-EVICT", "ON")
+                    _, control = await connect(ControlConnection, sock=connect_to(self.socket))
+                    if await control.request("AUTH", KEEPER_USER, self.password) == "OK":
+                        control.request("CLIENT", "NO-EVICT", "ON")
                         self._control = control
                         break
                     control.transport.abort()
                 await asyncio.sleep(RETRY_SECONDS)
             return self._control
 
-    async def _open_link(self) -> Link:
+    async def _open_replication(self) -> ReplicationConnection:
         """Return a new connection, even if clients use all of ``maxclients``."""
         with suppress(ValkeyError):
             return await self._log_in()
-        own = await self.settings("maxclients")
-        for more in MORE_CLIENTS:
-            raised = {"maxclients": str(int(own["maxclients"]) + more)}
+        original = await self.settings("maxclients")
+        for increment in MAXCLIENTS_INCREMENTS:
+            raised = {"maxclients": str(int(original["maxclients"]) + increment)}
             await self.configure(raised)
-            link = None
+            connection = None
             with suppress(ValkeyError):
-                link = await self._log_in()
+                connection = await self._log_in()
             if await self.settings("maxclients") == raised:
-                await self.configure(own)
-            if link is not None:
-                return link
+                await self.configure(original)
+            if connection is not None:
+                return connection
         return await self._log_in()
 
-    async def _log_in(self) -> Link:
-        with link_errors():
-            link = Link(
+    async def _log_in(self) -> ReplicationConnection:
+        with connection_errors():
+            connection = ReplicationConnection(
                 *await asyncio.open_unix_connection(sock=connect_to(self.socket), limit=2**20)
             )
         try:
-            await link.ask("AUTH", USER, self.password, expected="+OK")
+            await connection.request("AUTH", KEEPER_USER, self.password, expected="+OK")
             # Otherwise INFO would give the socket's path as the replica's address.
-            await link.ask("REPLCONF", "ip-address", "127.0.0.1", expected="+OK")
+            await connection.request("REPLCONF", "ip-address", "127.0.0.1", expected="+OK")
         except BaseException:
-            link.close()
+            connection.close()
             raise
-        return link
+        return connection

@@ -2,7 +2,7 @@
 
 from multipaxos.errors import MultipaxosError
 
-HOW_TO_MAKE_ROOM = (
+HOW_TO_FREE_SPACE = (
     "delete keys, or raise the quota with 'multipaxos rules set quota_mib', and give each server "
     "four times as much memory"
 )
@@ -20,14 +20,14 @@ class FencedError(KeeperError):
     """Somebody else has changed the log, so this keeper may not write to it."""
 
 
-class FullError(KeeperError):
+class ClusterFullError(KeeperError):
     """A write fits neither into the cluster's quota nor into its reserve."""
 
     def __init__(self, cause: str = "the cluster is full, and so is its reserve") -> None:
-        super().__init__(f"{cause}: {HOW_TO_MAKE_ROOM}")
+        super().__init__(f"{cause}: {HOW_TO_FREE_SPACE}")
 
 
-class DamagedError(KeeperError):
+class MissingKeyError(KeeperError):
     """Somebody has deleted a key that the head names."""
 
 

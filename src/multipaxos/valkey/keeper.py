@@ -8,19 +8,19 @@ from typing import NoReturn
 
 from multipaxos.configuration.address import ConfigError
 from multipaxos.front_end.log import Log
+from multipaxos.valkey.client_port import KeeperPort
 from multipaxos.valkey.control import Valkey
-from multipaxos.valkey.errors import DamagedError, FullError, KeeperError, ValkeyError
-from multipaxos.valkey.port import Port
-from multipaxos.valkey.primary import Gate
-from multipaxos.valkey.records import Head, Report
-from multipaxos.valkey.rescue import Rescue
-from multipaxos.valkey.room import Room
-from multipaxos.valkey.snapshots import Snapshots
+from multipaxos.valkey.deletion_recovery import DeletionRecovery
+from multipaxos.valkey.errors import ClusterFullError, KeeperError, MissingKeyError, ValkeyError
+from multipaxos.valkey.head_monitor import POLL_SECONDS, HeadMonitor
+from multipaxos.valkey.primary import OutputGate
+from multipaxos.valkey.quota_guard import QuotaGuard
+from multipaxos.valkey.snapshots import Snapshotter
 from multipaxos.valkey.standby import Standby
+from multipaxos.valkey.stored_format import KeeperReport, LogHead
 from multipaxos.valkey.stored_log import StoredLog
 from multipaxos.valkey.tasks import until_one_ends
 from multipaxos.valkey.term import Term
-from multipaxos.valkey.witness import POLL_SECONDS, Witness
 
 RESIGN_SECONDS = 2.0
 DRAIN_SECONDS = 20.0
@@ -40,18 +40,18 @@ class Keeper:
     """Keeps the *port* pointed at the primary, and runs a Valkey that can become that."""
 
     def __init__(
-        self, stored: StoredLog, port: Port, log: Log, *, command: str, uses_lease: bool
+        self, stored_log: StoredLog, port: KeeperPort, log: Log, *, command: str, uses_lease: bool
     ) -> None:
         """*command* is the command line that names this Valkey, for the advice in messages."""
-        self.stored, self.port = stored, port
+        self.stored_log, self.port = stored_log, port
         self.standby: Standby | None = None
         self.counts = Counter[str]()
         self._log, self._command, self._uses_lease = log, command, uses_lease
-        self._witness = Witness(stored)
-        self.rescue = Rescue(stored, self._witness, log, command)
+        self._monitor = HeadMonitor(stored_log)
+        self.recovery = DeletionRecovery(stored_log, self._monitor, log, command)
         self._term: Term | None = None
         """The term that its present Valkey has begun, even if that has ended."""
-        self._snapshots: Snapshots | None = None
+        self._snapshots: Snapshotter | None = None
         """None unless this keeper is the primary."""
         self._failed_snapshot: int | None = None
         """As in the report. It counts until a Valkey has caught up."""
@@ -65,7 +65,9 @@ class Keeper:
     @property
     def is_frozen(self) -> bool:
         """Whether its Valkey has stopped answering."""
-        return self.standby is not None and self.standby.valkey.silent_seconds > FROZEN_SECONDS
+        return (
+            self.standby is not None and self.standby.valkey.unresponsive_seconds > FROZEN_SECONDS
+        )
 
     @property
     def lag_bytes(self) -> int | None:
@@ -77,7 +79,7 @@ class Keeper:
         return max(0, self.port.head.offset - self.standby.applied_offset)
 
     @property
-    def _last_head(self) -> Head | None:
+    def _last_head(self) -> LogHead | None:
         """The last head that its Valkey has followed or written; None unless it has data."""
         if self.standby is None or self.standby.applied_offset < 0:
             return None
@@ -85,74 +87,77 @@ class Keeper:
 
     def why_not_ready(self) -> str | None:
         """Return None if clients are served, and this keeper could take over if it has a Valkey."""
-        if self.stored.trouble:
-            return f"it cannot use the cluster: {self.stored.trouble}"
-        return self.rescue.trouble or self._why_valkey_not_ready() or self.port.why_not_serving()
+        if self.stored_log.last_error:
+            return f"it cannot use the cluster: {self.stored_log.last_error}"
+        return self.recovery.problem or self._why_valkey_not_ready() or self.port.why_not_serving()
 
     async def watch_primary(self) -> NoReturn:
         """Tell the port who the primary is."""
-        known = None
+        logged_term = None
         while True:
-            head = await self._witness.look()
-            is_erased = self._has_valkey and (self._witness.is_erased or self.rescue.trouble)
-            self.port.follow(head, has_primary=self._witness.has_primary and not is_erased)
-            if head and head.term != known and (primary := self.port.other_primary):
-                known, address = head.term, primary.address
-                self._log.note("follows", f"passes clients on to {address}", primary=address)
+            head = await self._monitor.poll()
+            is_erased = self._has_valkey and (self._monitor.is_erased or self.recovery.problem)
+            self.port.follow(head, has_primary=self._monitor.has_primary and not is_erased)
+            if head and head.term != logged_term and (primary := self.port.other_primary):
+                logged_term, address = head.term, primary.address
+                self._log.info_event("follows", f"passes clients on to {address}", primary=address)
             await asyncio.sleep(POLL_SECONDS)
 
-    async def keep(self, run_valkey: Callable[[], Awaitable[None]]) -> None:
+    async def supervise(self, run_valkey: Callable[[], Awaitable[None]]) -> None:
         """
         Run one Valkey after the other. Raises ConfigError if the very first does not start.
 
-        *run_valkey* starts one, and calls :meth:`live` with it.
+        *run_valkey* starts one, and calls :meth:`run_roles` with it.
         """
         self._has_valkey = True
-        await until_one_ends(self._restart(run_valkey), self._report())
+        await until_one_ends(self._restart_loop(run_valkey), self._report_loop())
 
     async def stop(self) -> None:
         """Hand over. Unless the cluster surely has the data, wait until a copy is saved."""
         self._is_stopping = True
         await self._hand_over()
-        if (standby := self.standby) is None or await self.rescue.is_stored():
+        if (standby := self.standby) is None or await self.recovery.is_stored():
             return
-        while self._witness.is_erased and self.standby is not None:
+        while self._monitor.is_erased and self.standby is not None:
             await asyncio.sleep(POLL_SECONDS)
         if head := self._last_head:
-            await self.rescue.save_in_doubt(standby.valkey, head)
+            await self.recovery.save_as_precaution(standby.valkey, head)
 
-    async def live(self, valkey: Valkey) -> None:
+    async def run_roles(self, valkey: Valkey) -> None:
         """Make a new *valkey* a standby, and then the primary, until a KeeperError ends that."""
         await valkey.prepare()
         self.counts["starts"] += 1
-        await self.rescue.wait_for_data()
-        self.standby = standby = Standby(self.stored, valkey, self._witness)
+        await self.recovery.wait_for_data()
+        self.standby = standby = Standby(self.stored_log, valkey, self._monitor)
         self._term = None
         try:
-            following = standby.follow(self.port.own, on_ready=self.rescue.forget_files)
+            following = standby.follow(self.port.advertised, on_ready=self.recovery.forget_files)
             self._term = term = await until_one_ends(following, valkey.watch_feed())
             try:
-                await self._lead(term, valkey)
+                await self._serve_as_primary(term, valkey)
             finally:
                 self._snapshots = None
                 await self._resign(term)
         except KeeperError:
             if head := self._last_head:
-                await self.rescue.save_if_last_copy(valkey, head)
+                await self.recovery.save_if_last_copy(valkey, head)
             raise
 
-    async def _lead(self, term: Term, valkey: Valkey) -> None:
+    async def _serve_as_primary(self, term: Term, valkey: Valkey) -> None:
         term.uses_lease = self._uses_lease
-        room = Room(term, valkey, self._log)
-        await room.prepare()
+        quota = QuotaGuard(term, valkey, self._log)
+        await quota.prepare()
         stream = await valkey.promote(term.head.offset, term.head.notifications)
-        gate = Gate(term, valkey, stream, room)
-        self._snapshots = Snapshots(term, valkey, room, self._log, self.counts)
+        gate = OutputGate(term, valkey, stream, quota)
+        self._snapshots = Snapshotter(term, valkey, quota, self._log, self.counts)
         self.port.lead(gate)
         self.counts["terms"] += 1
-        self._log.note("primary", "is the primary", term=term.head.term)
+        self._log.info_event("primary", "is the primary", term=term.head.term)
         await until_one_ends(
-            stream.receive(), gate.run(self.port.timeout_seconds), room.run(), self._snapshots.run()
+            stream.receive(),
+            gate.run(self.port.timeout_seconds),
+            quota.run(),
+            self._snapshots.run(),
         )
 
     async def _hand_over(self) -> None:
@@ -180,7 +185,7 @@ class Keeper:
                 return True
         return False
 
-    async def _restart(self, run_valkey: Callable[[], Awaitable[None]]) -> None:
+    async def _restart_loop(self, run_valkey: Callable[[], Awaitable[None]]) -> None:
         pause = RESTART_SECONDS
         while True:
             try:
@@ -191,26 +196,28 @@ class Keeper:
                 if self._is_stopping:
                     self.standby = None
                     return
-                self._note_failure(error)
+                self._record_failure(error)
             pause = RESTART_SECONDS if self.has_caught_up else min(2 * pause, RESTART_SECONDS_MAX)
             self.standby = None
             await asyncio.sleep(pause)
 
-    def _note_failure(self, error: KeeperError) -> None:
+    def _record_failure(self, error: KeeperError) -> None:
         standby, self._failed_snapshot = self.standby, None
-        self.stored.overflows += isinstance(error, FullError)
+        self.stored_log.overflows += isinstance(error, ClusterFullError)
         is_following = standby and not standby.valkey.is_primary
         if (
             standby
             and standby.head
             and is_following
-            and isinstance(error, ValkeyError | DamagedError)
+            and isinstance(error, ValkeyError | MissingKeyError)
         ):
             self._failed_snapshot = standby.head.parts.first
-        advice = "" if self._failed_snapshot is None or self.has_caught_up else self._way_out()
-        self._log.alert("restart", f"starts a new Valkey from the log: {error}{advice}")
+        advice = (
+            "" if self._failed_snapshot is None or self.has_caught_up else self._recovery_advice()
+        )
+        self._log.warning_event("restart", f"starts a new Valkey from the log: {error}{advice}")
 
-    def _way_out(self) -> str:
+    def _recovery_advice(self) -> str:
         if self.port.has_primary:
             return ". If a new snapshot does not help, give it the primary's version and settings"
         return (
@@ -223,23 +230,23 @@ class Keeper:
             return "its Valkey does not answer" if self.is_frozen else None
         if self._failed_snapshot is None:
             return "its Valkey has yet to load the data"
-        return f"its Valkey has failed, and has yet to load the data again{self._way_out()}"
+        return f"its Valkey has failed, and has yet to load the data again{self._recovery_advice()}"
 
-    async def _report(self) -> NoReturn:
+    async def _report_loop(self) -> NoReturn:
         while True:
             await asyncio.sleep(1)
             gate = self.port.gate
-            own = Report(
-                address=self.port.own.address,
+            own_report = KeeperReport(
+                address=self.port.advertised.address,
                 is_primary=gate is not None,
                 lag_bytes=self.lag_bytes,
-                trouble=self.why_not_ready() or (gate.room.refusal if gate else None),
+                trouble=self.why_not_ready() or (gate.quota.refusal if gate else None),
                 failed_snapshot=None if self.has_caught_up else self._failed_snapshot,
             )
-            for report in await self.stored.exchange_reports(own):
+            for report in await self.stored_log.exchange_reports(own_report):
                 if (
                     gate
                     and self._snapshots
                     and report.failed_snapshot == gate.term.head.parts.first
                 ):
-                    self._snapshots.help_standby(report.address)
+                    self._snapshots.request_for_standby(report.address)

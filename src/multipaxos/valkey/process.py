@@ -15,28 +15,28 @@ from typing import Any, NoReturn
 from twisted.internet.asyncioreactor import AsyncioSelectorReactor
 
 from multipaxos.client import AsyncValue
-from multipaxos.client.tls import RenewedContext
+from multipaxos.client.transport.tls import ReloadingTlsConnector
 from multipaxos.configuration.address import Address, ConfigError
-from multipaxos.configuration.pem import read_pair
+from multipaxos.configuration.pem import read_certificate_and_key
 from multipaxos.configuration.tls_files import TlsFiles
 from multipaxos.front_end.port.context import CONNECTIONS_MAX
 from multipaxos.front_end.port.file_limit import allowed_connections
 from multipaxos.loop.keepalive import Keepalive
 from multipaxos.runtime.monitoring.http_port import HttpPort
 from multipaxos.runtime.node.operator_log import LOGGER, release
-from multipaxos.runtime.operations.printed_log import print_log
+from multipaxos.runtime.operations.console_log import start_console_log
 from multipaxos.runtime.operations.service_manager import ServiceManager
-from multipaxos.runtime.operations.standard_input import heed_input
-from multipaxos.runtime.peers.listening import BACKLOG, listen_tcp, why_not_listening
-from multipaxos.runtime.peers.resolver import look_up_own
+from multipaxos.runtime.operations.standard_input import watch_stdin
+from multipaxos.runtime.peers.listening import BACKLOG, describe_listen_error, listen_tcp
+from multipaxos.runtime.peers.resolver import look_up_listen_address
 from multipaxos.runtime.ports import NotStartedError
 from multipaxos.trace import printable
 from multipaxos.valkey.access import OBEYED_WITH_TLS, restrict_tls
-from multipaxos.valkey.child import Launch, with_valkey
+from multipaxos.valkey.child_process import LaunchOptions, with_valkey
+from multipaxos.valkey.client_port import ClientConnection, KeeperPort
 from multipaxos.valkey.keeper import Keeper
-from multipaxos.valkey.port import Client, Port
-from multipaxos.valkey.readings import KeeperReadings
-from multipaxos.valkey.records import Primary
+from multipaxos.valkey.metrics_and_health import KeeperMetrics
+from multipaxos.valkey.stored_format import PrimaryEndpoint
 from multipaxos.valkey.stored_log import StoredLog
 from multipaxos.valkey.tasks import until_one_ends
 
@@ -55,7 +55,7 @@ class KeeperOptions:
     command: str
     """The command line that names this Valkey and its settings, for the advice in messages."""
     uses_lease: bool
-    launch: Launch | None
+    launch: LaunchOptions | None
     """None if this keeper only passes clients on."""
     listen: Address
     advertised: Address
@@ -73,20 +73,20 @@ class PrintedLog:
     """The operator's log of the Valkey called *name*."""
 
     def __init__(self, name: str, log_format: str) -> None:
-        self._who = f"valkey {name}"
-        print_log(self._who, log_format)
+        self._prefix = f"valkey {name}"
+        start_console_log(self._prefix, log_format)
 
-    def note(self, event: str, text: str, **fields: object) -> None:
+    def info_event(self, event: str, text: str, **fields: object) -> None:
         """Log something that is part of normal operation."""
         self._log(logging.INFO, event, text, fields)
 
-    def alert(self, event: str, text: str, **fields: object) -> None:
+    def warning_event(self, event: str, text: str, **fields: object) -> None:
         """Log something that may need the operator's attention."""
         self._log(logging.WARNING, event, text, fields)
 
     def _log(self, level: int, event: str, text: str, fields: object) -> None:
         extra = {"event": event, "text": text, "fields": fields}
-        LOGGER.log(level, "%s: %s", self._who, printable(text, length_max=2000), extra=extra)
+        LOGGER.log(level, "%s: %s", self._prefix, printable(text, length_max=2000), extra=extra)
 
 
 class KeeperProcess:
@@ -96,24 +96,24 @@ class KeeperProcess:
         """Read the certificates, or raise ConfigError."""
         self._options, self._log = options, log
         host, port = options.advertised.endpoint
-        own = Primary(host=host, port=port, uses_tls=options.certificate is not None)
+        advertised = PrimaryEndpoint(host=host, port=port, uses_tls=options.certificate is not None)
         self._tls = None if options.certificate is None else _server_context(options.certificate)
         if self._tls and options.launch:
             restrict_tls(self._tls, options.launch.settings)
         # Twisted's parts of the proxy are reused here. They run on asyncio's loop.
         self._reactor: Any = AsyncioSelectorReactor(asyncio.get_running_loop())
-        self._keepalive = Keepalive(self._reactor, log.alert)
-        self._port = Port(
-            own,
-            trust=RenewedContext(options.trusted).current,
-            watch=self._keepalive.add,
+        self._keepalive = Keepalive(self._reactor, log.warning_event)
+        self._port = KeeperPort(
+            advertised,
+            tls_context=ReloadingTlsConnector(options.trusted).ssl_context,
+            watch_socket=self._keepalive.add,
             timeout_seconds=options.timeout_seconds,
         )
-        stored = StoredLog(options.connect, options.name, log)
+        stored_log = StoredLog(options.connect, options.name, log)
         self._keeper = Keeper(
-            stored, self._port, log, command=options.command, uses_lease=options.uses_lease
+            stored_log, self._port, log, command=options.command, uses_lease=options.uses_lease
         )
-        self._manager = ServiceManager(os.environ, os.getpid(), LOGGER.warning)
+        self._service_manager = ServiceManager(os.environ, os.getpid(), LOGGER.warning)
 
     async def run(self) -> None:
         """
@@ -124,73 +124,79 @@ class KeeperProcess:
         options, keeper = self._options, self._keeper
         server = await self._listen()
         self._log_start(server)
-        self._manager.follow_proxy(keeper.why_not_ready, self._reactor)
+        self._service_manager.monitor_proxy(keeper.why_not_ready, self._reactor)
         gc.freeze()
-        work = [
+        coroutines = [
             self._until_stopped(server),
             keeper.watch_primary(),
             self._port.probe(),
             self._renew_certificate(),
-            self._follow_servers(),
+            self._watch_server_list(),
         ]
         if options.launch is not None:
-            work.append(keeper.keep(partial(with_valkey, options.launch, keeper.live, self._relay)))
+            coroutines.append(
+                keeper.supervise(
+                    partial(with_valkey, options.launch, keeper.run_roles, self._log_valkey_output)
+                )
+            )
         try:
-            await until_one_ends(*work)
+            await until_one_ends(*coroutines)
         finally:
             await self._port.close()
-            await keeper.stored.close()
-        self._log.note("stop", "has stopped")
+            await keeper.stored_log.close()
+        self._log.info_event("stop", "has stopped")
 
     def log_settings(self) -> None:
         """Say which settings are overridden, and what is known against this Valkey."""
         log, launch = self._log, self._options.launch
         for name, reason in launch.settings.ignored.items() if launch else ():
             if not (self._tls and name in OBEYED_WITH_TLS):
-                log.note(
+                log.info_event(
                     "overridden", f"ignores the setting {name}, because {reason}", setting=name
                 )
-        if launch and launch.program.defect:
-            log.alert("defect", launch.program.defect)
+        if launch and launch.program.known_bug:
+            log.warning_event("defect", launch.program.known_bug)
 
     async def _listen(self) -> asyncio.Server:
         options = self._options
         if options.metrics is not None:
-            readings: Any = KeeperReadings(self._keeper, options.name)
-            pages = HttpPort(readings, reactor=self._reactor)
-            listen_tcp(self._reactor, options.metrics, pages, self._keepalive)
+            metrics: Any = KeeperMetrics(self._keeper, options.name)
+            http_port = HttpPort(metrics, reactor=self._reactor)
+            listen_tcp(self._reactor, options.metrics, http_port, self._keepalive)
         try:
-            _, (host, port) = look_up_own(options.listen)
+            _, (host, port) = look_up_listen_address(options.listen)
             return await asyncio.get_running_loop().create_server(
-                lambda: Client(self._port), host, port, backlog=BACKLOG, ssl=self._tls
+                lambda: ClientConnection(self._port), host, port, backlog=BACKLOG, ssl=self._tls
             )
         except OSError as error:
-            said = f"cannot listen on TCP {options.listen}: {why_not_listening(error)}"
-            raise NotStartedError(said) from error
+            message = f"cannot listen on TCP {options.listen}: {describe_listen_error(error)}"
+            raise NotStartedError(message) from error
 
     def _log_start(self, server: asyncio.Server) -> None:
         log, launch, address = self._log, self._options.launch, str(self._options.listen)
         text = f"listens at {address}, with release {release()}"
         if launch is not None:
             text += f" and version {launch.program.version} of {launch.program.path}"
-        log.note("start", text, address=address, release=release())
+        log.info_event("start", text, address=address, release=release())
         self.log_settings()
         if not (self._tls or ip_address(server.sockets[0].getsockname()[0]).is_loopback):
-            log.alert("exposed", "takes passwords and data from other hosts without TLS")
+            log.warning_event("exposed", "takes passwords and data from other hosts without TLS")
         # Each client takes two connections.
         if (allowed := allowed_connections(2 * CONNECTIONS_MAX) // 2) < CONNECTIONS_MAX:
-            log.alert("files", f"can take only {allowed} clients: raise the limit of open files")
+            log.warning_event(
+                "files", f"can take only {allowed} clients: raise the limit of open files"
+            )
             self._port.clients_max = allowed
 
-    def _relay(self, said: str) -> None:
-        self._log.note("valkey", f"Valkey says: {said}")
+    def _log_valkey_output(self, message: str) -> None:
+        self._log.info_event("valkey", f"Valkey says: {message}")
 
-    async def _follow_servers(self) -> NoReturn:
+    async def _watch_server_list(self) -> NoReturn:
         while True:
             await asyncio.sleep(REREAD_SECONDS)
             if self._options.has_new_servers():
-                self._log.note("reloaded", "has new addresses of the servers")
-                await self._keeper.stored.close()
+                self._log.info_event("reloaded", "has new addresses of the servers")
+                await self._keeper.stored_log.close()
 
     async def _until_stopped(self, server: asyncio.Server) -> None:
         is_stopped = asyncio.Event()
@@ -199,25 +205,25 @@ class KeeperProcess:
         for number in (signal.SIGINT, signal.SIGTERM, *hang_up):
             asyncio.get_running_loop().add_signal_handler(number, is_stopped.set)
         if self._options.ends_with_input:
-            heed_input(self._reactor, lambda _: None, LOGGER.warning, is_stopped.set)
+            watch_stdin(self._reactor, lambda _: None, LOGGER.warning, is_stopped.set)
         await is_stopped.wait()
-        self._manager.stop()
+        self._service_manager.stop()
         server.close()
         await self._keeper.stop()
 
     async def _renew_certificate(self) -> NoReturn:
         files = self._options.certificate
-        loaded = files and files.stamp()
+        loaded = files and files.file_signatures()
         while True:
             await asyncio.sleep(REREAD_SECONDS)
-            if files and self._tls and (stamp := files.stamp()) != loaded:
-                loaded = stamp
+            if files and self._tls and (signatures := files.file_signatures()) != loaded:
+                loaded = signatures
                 try:
                     _load_certificate(self._tls, files)
                 except ConfigError as error:
-                    self._log.alert("files refused", f"keeps its old certificate: {error}")
+                    self._log.warning_event("files refused", f"keeps its old certificate: {error}")
                 else:
-                    self._log.note("reloaded", "has reloaded its certificate")
+                    self._log.info_event("reloaded", "has reloaded its certificate")
 
 
 def _server_context(files: TlsFiles) -> ssl.SSLContext:
@@ -229,7 +235,7 @@ def _server_context(files: TlsFiles) -> ssl.SSLContext:
 def _load_certificate(context: ssl.SSLContext, files: TlsFiles) -> None:
     assert files.certificate_file is not None
     key_file = files.key_file or files.certificate_file
-    read_pair(files.certificate_file, key_file)
+    read_certificate_and_key(files.certificate_file, key_file)
     try:
         context.load_cert_chain(files.certificate_file, key_file)
     except OSError as error:

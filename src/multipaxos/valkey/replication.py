@@ -16,15 +16,15 @@ from typing import IO, Any, NamedTuple, NoReturn, Self
 
 import hiredis
 
-from multipaxos.client.wire import pack
+from multipaxos.client.wire import encode_resp
 from multipaxos.valkey.errors import ValkeyError
-from multipaxos.valkey.records import CHUNK_BYTES
+from multipaxos.valkey.stored_format import CHUNK_BYTES
 
 HANDSHAKE_BYTES_MAX = 4096
 
 
 @contextmanager
-def link_errors() -> Iterator[None]:
+def connection_errors() -> Iterator[None]:
     """Turn the errors of a connection to Valkey into ValkeyError."""
     try:
         yield
@@ -38,34 +38,34 @@ def connect_to(path: Path) -> socket.socket:
 
     If too many connections wait there, asyncio's own method returns one that is not connected.
     """
-    with socket.socket(socket.AF_UNIX) as opened:
-        opened.setblocking(False)  # noqa: FBT003 - it takes no keyword
-        opened.connect(str(path))
-        return socket.socket(fileno=opened.detach())
+    with socket.socket(socket.AF_UNIX) as unix_socket:
+        unix_socket.setblocking(False)  # noqa: FBT003 - it takes no keyword
+        unix_socket.connect(str(path))
+        return socket.socket(fileno=unix_socket.detach())
 
 
-class Link:
+class ReplicationConnection:
     """A connection with Valkey on which one side is a replica."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader, self.writer = reader, writer
 
-    def send(self, *words: str | int) -> None:
+    def send(self, *arguments: str | int) -> None:
         """Send a command, unless the connection has ended."""
         if not self.writer.is_closing():
-            self.writer.write(pack(*words))
+            self.writer.write(encode_resp(*arguments))
 
-    async def ask(self, *words: str | int, expected: str) -> list[str]:
+    async def request(self, *arguments: str | int, expected: str) -> list[str]:
         """Send a command, and return the words of its reply after the *expected* one."""
-        self.send(*words)
-        first, *rest = (line := await self.line()).split()
+        self.send(*arguments)
+        first, *rest = (line := await self.read_line()).split()
         if first != expected:
-            raise ValkeyError(f"Valkey has answered {words[0]} with: {line}")
+            raise ValkeyError(f"Valkey has answered {arguments[0]} with: {line}")
         return rest
 
-    async def line(self) -> str:
+    async def read_line(self) -> str:
         """Return the next line. A primary sends empty ones while it writes an RDB file."""
-        with link_errors():
+        with connection_errors():
             while not (line := (await self.reader.readuntil()).strip()):
                 pass
         return line.decode(errors="replace")
@@ -75,13 +75,13 @@ class Link:
         self.writer.transport.abort()
 
 
-class Stream:
+class ReplicationStream:
     """The replication stream that a primary Valkey has sent, and that is not in the log yet."""
 
-    def __init__(self, link: Link, offset: int) -> None:
-        """Receive from *link*, on which the stream continues after *offset*."""
-        self._link = link
-        self._received = offset
+    def __init__(self, connection: ReplicationConnection, offset: int) -> None:
+        """Receive from *connection*, on which the stream continues after *offset*."""
+        self._connection = connection
+        self._received_offset = offset
         self._buffer = bytearray()
         self._has_grown = asyncio.Event()
 
@@ -90,10 +90,10 @@ class Stream:
 
     async def receive(self) -> NoReturn:
         """Fill the buffer. Raises ValkeyError when the connection ends."""
-        with link_errors():
-            while received := await self._link.reader.read(CHUNK_BYTES):
+        with connection_errors():
+            while received := await self._connection.reader.read(CHUNK_BYTES):
                 self._buffer += received
-                self._received += len(received)
+                self._received_offset += len(received)
                 self._has_grown.set()
                 if b"GETACK" in received:
                     self.acknowledge()
@@ -110,7 +110,7 @@ class Stream:
 
     def acknowledge(self) -> None:
         """Let ``WAIT`` count us as a replica. Its reply is held like any other, so this is true."""
-        self._link.send("REPLCONF", "ACK", self._received)
+        self._connection.send("REPLCONF", "ACK", self._received_offset)
 
 
 class RdbFile(NamedTuple):
@@ -119,7 +119,7 @@ class RdbFile(NamedTuple):
     file: IO[bytes]
     size: int
 
-    async def parts(self) -> AsyncIterator[bytes]:
+    async def chunks(self) -> AsyncIterator[bytes]:
         """Yield the file."""
         self.file.seek(0)
         for start in range(0, self.size, CHUNK_BYTES):
@@ -127,93 +127,95 @@ class RdbFile(NamedTuple):
             await asyncio.sleep(0)
 
 
-class Dump:
+class RdbDownload:
     """An RDB file of *size* bytes that Valkey is sending, with all writes before *offset*."""
 
-    def __init__(self, link: Link, *, size: int, offset: int) -> None:
-        self._link, self.size, self.offset = link, size, offset
+    def __init__(self, connection: ReplicationConnection, *, size: int, offset: int) -> None:
+        self._connection, self.size, self.offset = connection, size, offset
 
     @classmethod
-    async def request(cls, link: Link) -> Self:
+    async def request(cls, connection: ReplicationConnection) -> Self:
         """Let Valkey write the file, in a process of its own, and wait until it has."""
         try:
-            await link.ask("REPLCONF", "rdb-only", 1, expected="+OK")
-            _, offset = await link.ask("PSYNC", "?", -1, expected="+FULLRESYNC")
-            if not (size := await link.line()).removeprefix("$").isdecimal():
+            await connection.request("REPLCONF", "rdb-only", 1, expected="+OK")
+            _, offset = await connection.request("PSYNC", "?", -1, expected="+FULLRESYNC")
+            if not (size := await connection.read_line()).removeprefix("$").isdecimal():
                 raise ValkeyError(f"Valkey has sent no RDB file, but: {size}")  # noqa: TRY301
         except BaseException:
-            link.close()
+            connection.close()
             raise
-        return cls(link, size=int(size[1:]), offset=int(offset))
+        return cls(connection, size=int(size[1:]), offset=int(offset))
 
     async def save(self, file: IO[bytes]) -> RdbFile:
         """Write it into the empty *file*."""
         for start in range(0, self.size, CHUNK_BYTES):
-            with link_errors():
-                part = await self._link.reader.readexactly(min(CHUNK_BYTES, self.size - start))
-            file.write(part)
+            with connection_errors():
+                chunk = await self._connection.reader.readexactly(
+                    min(CHUNK_BYTES, self.size - start)
+                )
+            file.write(chunk)
         file.flush()
         return RdbFile(file, self.size)
 
     async def aclose(self) -> None:
         """End the connection."""
-        self._link.close()
+        self._connection.close()
 
 
-class Feed:
+class ReplicaFeed:
     """Poses as the primary of one Valkey. A replica connects by TCP, so it needs a password."""
 
     def __init__(self) -> None:
         self.id = secrets.token_hex(20)
         """The replication id. It may be any, because this Valkey meets no other."""
         self.password = secrets.token_hex(16)
-        self._link: asyncio.Future[Link] = asyncio.get_running_loop().create_future()
+        self._connection: asyncio.Future[ReplicationConnection] = (
+            asyncio.get_running_loop().create_future()
+        )
 
-    async def greet(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Answer a new connection, and keep it if it logs in and asks for the stream."""
         with suppress(OSError, hiredis.ProtocolError):
-            if await self._shake_hands(reader, writer) and not self._link.done():
-                self._link.set_result(Link(reader, writer))
+            if await self._handshake(reader, writer) and not self._connection.done():
+                self._connection.set_result(ReplicationConnection(reader, writer))
                 return
         writer.transport.abort()
 
     async def connected(self) -> None:
         """Wait until Valkey has asked for the stream."""
-        await asyncio.shield(self._link)
+        await asyncio.shield(self._connection)
 
     async def send(self, stream: bytes) -> None:
         """Send *stream*, and wait while Valkey is behind."""
-        writer = self._link.result().writer
-        with link_errors():
+        writer = self._connection.result().writer
+        with connection_errors():
             writer.write(stream)
             await writer.drain()
 
     async def watch(self) -> NoReturn:
         """Discard Valkey's acknowledgements. Raises ValkeyError when it ends the connection."""
-        link = await asyncio.shield(self._link)
-        with link_errors():
-            while await link.reader.read(CHUNK_BYTES):
+        connection = await asyncio.shield(self._connection)
+        with connection_errors():
+            while await connection.reader.read(CHUNK_BYTES):
                 pass
         raise ValkeyError("Valkey has refused the snapshot or the log; its own message says why")
 
     def close(self) -> None:
         """End the connection, if there is one."""
-        if self._link.done():
-            self._link.result().close()
+        if self._connection.done():
+            self._connection.result().close()
 
-    async def _shake_hands(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
-    ) -> bool:
+    async def _handshake(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> bool:
         commands: Any = hiredis.Reader()
-        is_known, size = False, 0
+        is_authenticated, size = False, 0
         while size < HANDSHAKE_BYTES_MAX and (received := await reader.read(HANDSHAKE_BYTES_MAX)):
             size += len(received)
             commands.feed(received)
             while (command := commands.gets()) is not False:
                 match command:
                     case [b"PSYNC", *_]:
-                        return is_known
+                        return is_authenticated
                     case [b"AUTH", bytes(password)]:
-                        is_known = hmac.compare_digest(password, self.password.encode())
+                        is_authenticated = hmac.compare_digest(password, self.password.encode())
                 writer.write(b"+PONG\r\n" if command == [b"PING"] else b"+OK\r\n")
         return False

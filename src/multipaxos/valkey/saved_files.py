@@ -17,15 +17,15 @@ from msgspec import Struct
 
 from multipaxos.system.files import atomic_file, make_directory
 from multipaxos.valkey.control import Valkey
-from multipaxos.valkey.records import Head
-from multipaxos.valkey.witness import Witness
+from multipaxos.valkey.head_monitor import HeadMonitor
+from multipaxos.valkey.stored_format import LogHead
 
 SAVED_NAME = re.compile(r".+-\d{8}T\d{6}Z-(\d+)\.rdb")
 """The name of a saved file. It ends with the offset."""
-CLAIM = ".claim"
+METADATA_SUFFIX = ".claim"
 
 
-class Claim(Struct, frozen=True, kw_only=True):
+class SavedFileMetadata(Struct, frozen=True, kw_only=True):
     """What is known of one saved file of the Valkey called *name*."""
 
     name: str
@@ -43,56 +43,63 @@ class Claim(Struct, frozen=True, kw_only=True):
     is_erased: bool
     """Whether the keys were seen to be deleted. Otherwise the keeper could not check them."""
 
-    def is_missing(self, chain: str, head: Head | None) -> bool:
+    def is_missing(self, chain: str, head: LogHead | None) -> bool:
         """Tell whether *chain* lacks this data, if it has no *head* or that of an empty start."""
         if head is None or head.snapshot is None:
             return self.is_erased or chain == self.chain
         # In another chain, the operator has chosen to go back to a backup.
         return chain == self.chain and (self.is_erased or head.writes < self.writes)
 
-    def is_needless(self, chain: str, head: Head) -> bool:
+    def is_redundant(self, chain: str, head: LogHead) -> bool:
         """Tell whether the data has survived in *chain*, given that Valkey could load *head*."""
         is_same_log = (chain, head.parts.first) == (self.chain, self.snapshot)
         return not self.is_erased and is_same_log and head.offset >= self.offset
 
 
-async def save(valkey: Valkey, name: str, head: Head, witness: Witness) -> tuple[Path, Claim]:
+async def save(
+    valkey: Valkey, name: str, head: LogHead, monitor: HeadMonitor
+) -> tuple[Path, SavedFileMetadata]:
     """Save the data of *valkey*, which was fed or has written the log up to *head* at most."""
-    folder = _lasting_folder()
+    folder = _state_directory()
     make_directory(folder, 0o700)
     async with aclosing(await valkey.dump()) as dump:
         offset = min(dump.offset, head.offset)
-        moment = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
-        path = folder / f"{name}-{head.writes}-{moment}-{offset}.rdb"
+        timestamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+        path = folder / f"{name}-{head.writes}-{timestamp}-{offset}.rdb"
         # Another keeper on this host may have saved the same data.
         with suppress(FileExistsError), atomic_file(path, replaces=False) as file:
             await dump.save(file)
-    return path, Claim(
+    return path, SavedFileMetadata(
         name=name,
         offset=offset,
         writes=head.writes,
         snapshot=head.parts.first,
-        chain=witness.chain,
-        is_erased=witness.is_erased,
+        chain=monitor.chain,
+        is_erased=monitor.is_erased,
     )
 
 
-def remember(path: Path, claim: Claim) -> None:
-    """Put the *claim* beside the saved file at *path*."""
-    with suppress(FileExistsError), atomic_file(path.with_suffix(CLAIM), replaces=False) as file:
-        file.write(msgspec.json.encode(claim))
+def write_metadata(path: Path, metadata: SavedFileMetadata) -> None:
+    """Put the *metadata* beside the saved file at *path*."""
+    with (
+        suppress(FileExistsError),
+        atomic_file(path.with_suffix(METADATA_SUFFIX), replaces=False) as file,
+    ):
+        file.write(msgspec.json.encode(metadata))
 
 
-def claims(name: str) -> Iterator[tuple[Path, Claim]]:
+def list_saved(name: str) -> Iterator[tuple[Path, SavedFileMetadata]]:
     """Yield the saved files of the Valkey called *name* that still exist, and have a claim."""
     with suppress(OSError):
-        for path in sorted(_lasting_folder().glob(f"{name}-*.rdb")):
+        for path in sorted(_state_directory().glob(f"{name}-*.rdb")):
             with suppress(OSError, msgspec.DecodeError):
-                claim = msgspec.json.decode(path.with_suffix(CLAIM).read_bytes(), type=Claim)
-                if claim.name == name:
-                    yield path, claim
+                metadata = msgspec.json.decode(
+                    path.with_suffix(METADATA_SUFFIX).read_bytes(), type=SavedFileMetadata
+                )
+                if metadata.name == name:
+                    yield path, metadata
 
 
-def _lasting_folder() -> Path:
+def _state_directory() -> Path:
     home = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")  # noqa: PTH111 - it never raises
     return Path(home, "multipaxos-valkey").absolute()

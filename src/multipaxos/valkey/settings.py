@@ -8,11 +8,17 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from multipaxos.valkey.config_file import Directive, directives_in, matches, quoted, users_in
+from multipaxos.valkey.config_file import (
+    Directive,
+    expand_include,
+    quote_argument,
+    read_acl_file,
+    read_directives,
+)
 
-USER = "multipaxos-keeper"
+KEEPER_USER = "multipaxos-keeper"
 """The user as which the keeper logs in at its Valkey."""
-SOCKET = "valkey.sock"
+SOCKET_NAME = "valkey.sock"
 FOREVER_SECONDS = 2_000_000
 """Longer than anything waits. Valkey counts it in milliseconds, which must fit into 32 bits."""
 PING_PERIOD, NO_PINGS = "repl-ping-replica-period", str(FOREVER_SECONDS // 2)
@@ -23,7 +29,7 @@ PROPAGATED_COMMANDS = """del unlink set pexpireat persist select multi exec ping
     xtrim xsetid xidmprecord""".split()  # noqa: SIM905 - a list would take a line for each
 """Valkey writes these names into its replication stream, even if the commands were renamed."""
 
-_OWNED: dict[str, dict[str, object]] = {
+_MANAGED_SETTINGS: dict[str, dict[str, object]] = {
     "clients connect through multipaxos": {
         "port": 0,
         "unixsocketperm": 700,
@@ -72,9 +78,14 @@ _OWNED: dict[str, dict[str, object]] = {
 }
 """The settings that are not the user's, by reason. Those with None keep Valkey's default."""
 
-REASONS = {name: reason for reason, names in _OWNED.items() for name in names}
+FIXED_REASONS = {name: reason for reason, names in _MANAGED_SETTINGS.items() for name in names}
 """Why a user cannot change each of those settings."""
-FIXED = {name: str(to) for names in _OWNED.values() for name, to in names.items() if to is not None}
+FIXED_VALUES = {
+    name: str(to)
+    for names in _MANAGED_SETTINGS.values()
+    for name, to in names.items()
+    if to is not None
+}
 """The values that the keeper gives to them."""
 
 _WITHOUT_EFFECT = {
@@ -92,12 +103,12 @@ _DEFAULTS = (
 
 
 @dataclass(kw_only=True)
-class Settings:
+class ValkeySettings:
     """The user's configuration."""
 
-    given: list[Directive] = field(default_factory=list)
+    directives: list[Directive] = field(default_factory=list)
     """All its directives, with those of the included files in their place."""
-    passed: list[Directive] = field(default_factory=list)
+    effective_directives: list[Directive] = field(default_factory=list)
     """The directives that Valkey gets."""
     ignored: dict[str, str] = field(default_factory=dict)
     """The user's settings that are overridden, each with the reason."""
@@ -106,99 +117,121 @@ class Settings:
     info_command: str = "INFO"
     """The name under which the keeper can call INFO."""
 
-    def last(self, name: str) -> Directive | None:
+    def last_directive(self, name: str) -> Directive | None:
         """Return the user's directive that counts for the setting *name*."""
-        return next((one for one in reversed(self.given) if one.name == name), None)
+        return next(
+            (directive for directive in reversed(self.directives) if directive.name == name), None
+        )
 
     def text(self, *, socket: Path, password: str) -> str:
         """Return the whole configuration of a Valkey at which the keeper has this *password*."""
         digest = hashlib.sha256(password.encode()).hexdigest()
         lines = [
             *_DEFAULTS,
-            *(directive.text() for directive in self.passed),
-            *(f"{name} {quoted(value)}" for name, value in FIXED.items()),
+            *(directive.text() for directive in self.effective_directives),
+            *(f"{name} {quote_argument(value)}" for name, value in FIXED_VALUES.items()),
             "client-output-buffer-limit replica 0 0 0",
-            f"unixsocket {quoted(socket)}",
-            f"user {USER} on #{digest} ~* &* +@all",
+            f"unixsocket {quote_argument(socket)}",
+            f"user {KEEPER_USER} on #{digest} ~* &* +@all",
         ]
         return "\n".join(lines) + "\n"
 
-    def retold(self, said: str) -> str:
-        """Return a line that Valkey has *said*, with the user's file in it, and no password."""
-        if said.startswith("Reading the configuration file, at line"):
+    def rewrite_log_line(self, line: str) -> str:
+        """Return a line that Valkey has *line*, with the user's file in it, and no password."""
+        if line.startswith("Reading the configuration file, at line"):
             return ""  # That number is not the user's, and the next line quotes the directive.
-        if found := re.search(r">>> '(.*)'|Unused Module Configuration: (\S+)", said):
-            return self._place_of(found[1] or found[2] or "")
-        found = re.search(r"user declaration '(.*)':", said) or re.search(
-            r"ACL rule '(.*)' for the user", said
+        if match := re.search(r">>> '(.*)'|Unused Module Configuration: (\S+)", line):
+            return self._locate_directive(match[1] or match[2] or "")
+        match = re.search(r"user declaration '(.*)':", line) or re.search(
+            r"ACL rule '(.*)' for the user", line
         )
-        if found is None:
-            return said
+        if match is None:
+            return line
         # A mistyped rule may be a password, unless it is about commands or keys.
-        rule, is_public = found[1], found[1].startswith(("+", "-", "~", "%", "&"))
-        places = [one.place for one in self.passed if one.name == "user" and rule in one.arguments]
-        return ": ".join([*places[:1], said if is_public else said.replace(f"'{rule}'", "'...'")])
+        rule, is_public = match[1], match[1].startswith(("+", "-", "~", "%", "&"))
+        locations = [
+            directive.location
+            for directive in self.effective_directives
+            if directive.name == "user" and rule in directive.arguments
+        ]
+        return ": ".join(
+            [*locations[:1], line if is_public else line.replace(f"'{rule}'", "'...'")]
+        )
 
-    def _place_of(self, text: str) -> str:
-        same = [one for one in self.passed if one.text() == text]
-        for one in same or [one for one in self.passed if one.name == text.partition(" ")[0]]:
-            value = " ".join(one.arguments)
-            shown = value if re.fullmatch(r"\d+[kmg]b?|yes|no", value) else "..."
-            return f"{one.place}: {one.name} {shown}" if value else f"{one.place}:"
+    def _locate_directive(self, text: str) -> str:
+        identical = [
+            directive for directive in self.effective_directives if directive.text() == text
+        ]
+        for directive in identical or [
+            directive
+            for directive in self.effective_directives
+            if directive.name == text.partition(" ")[0]
+        ]:
+            value = " ".join(directive.arguments)
+            safe_value = value if re.fullmatch(r"\d+[kmg]b?|yes|no", value) else "..."
+            return (
+                f"{directive.location}: {directive.name} {safe_value}"
+                if value
+                else f"{directive.location}:"
+            )
         return "a line of the configuration is wrong:"
 
 
-def read_settings(path: Path | None) -> Settings:
+def read_settings(path: Path | None) -> ValkeySettings:
     """Read the file at *path* and those that it names. Raises ConfigError."""
-    settings = Settings()
+    settings = ValkeySettings()
     if path is not None:
-        settings.given += _with_includes(settings, path, depth=0)
+        settings.directives += _with_includes(settings, path, depth=0)
     # Valkey takes users from an aclfile or from its configuration, where ours is, not from both.
-    if (aclfile := settings.last("aclfile")) and aclfile.value:
-        settings.given += users_in(_existing(settings.directory / aclfile.value, aclfile))
-    for directive in settings.given:
+    if (aclfile := settings.last_directive("aclfile")) and aclfile.value:
+        settings.directives += read_acl_file(
+            _require_readable(settings.directory / aclfile.value, aclfile)
+        )
+    for directive in settings.directives:
         if reason := _why_ignored(directive.name):
             settings.ignored[directive.name] = reason
         elif directive.name != "aclfile":
-            settings.passed.append(_translated(settings, directive))
+            settings.effective_directives.append(_adapt_directive(settings, directive))
     return settings
 
 
-def _with_includes(settings: Settings, path: Path, *, depth: int) -> Iterator[Directive]:
-    for directive in directives_in(path, depth=depth):
+def _with_includes(settings: ValkeySettings, path: Path, *, depth: int) -> Iterator[Directive]:
+    for directive in read_directives(path, depth=depth):
         if directive.name == "dir":
             settings.directory /= directive.value
         if directive.name == "include":
-            for included in matches(settings.directory, directive.value):
-                yield from _with_includes(settings, _existing(included, directive), depth=depth + 1)
+            for included in expand_include(settings.directory, directive.value):
+                yield from _with_includes(
+                    settings, _require_readable(included, directive), depth=depth + 1
+                )
         else:
             yield directive
 
 
-def _existing(path: Path, named_by: Directive) -> Path:
+def _require_readable(path: Path, named_by: Directive) -> Path:
     if not os.access(path, os.R_OK):
-        raise named_by.refused(f"cannot read {path}")
+        raise named_by.error(f"cannot read {path}")
     return path
 
 
 def _why_ignored(name: str) -> str | None:
     reasons = (why for pattern, why in _WITHOUT_EFFECT.items() if re.fullmatch(pattern, name))
-    return REASONS.get(name) or next(reasons, None)
+    return FIXED_REASONS.get(name) or next(reasons, None)
 
 
-def _translated(settings: Settings, directive: Directive) -> Directive:
+def _adapt_directive(settings: ValkeySettings, directive: Directive) -> Directive:
     """Return the directive that does the same in a Valkey under a keeper, or raise ConfigError."""
     match directive.name, *directive.arguments:
         case "loadmodule", module, *options:
             return directive._replace(arguments=(str(settings.directory / module), *options))
-        case "user", name, *_ if name == USER:
-            raise directive.refused(f"multipaxos needs the user {USER} for itself")
+        case "user", name, *_ if name == KEEPER_USER:
+            raise directive.error(f"multipaxos needs the user {KEEPER_USER} for itself")
         case "maxclients", "1" | "2":
-            raise directive.refused("maxclients must be higher: multipaxos takes two connections")
-        case "client-output-buffer-limit", *words if {"replica", "slave"} & {*words}:
-            settings.ignored[f"{directive.name} replica"] = REASONS["replicaof"]
+            raise directive.error("maxclients must be higher: multipaxos takes two connections")
+        case "client-output-buffer-limit", *arguments if {"replica", "slave"} & {*arguments}:
+            settings.ignored[f"{directive.name} replica"] = FIXED_REASONS["replicaof"]
         case "rename-command", old, _ if old.lower() in (*NEEDED_COMMANDS, *PROPAGATED_COMMANDS):
-            raise directive.refused(
+            raise directive.error(
                 f"multipaxos needs the command {old}. To forbid it to clients, take it from "
                 f"their users, as in 'user default on ... -{old.lower()}'"
             )

@@ -15,9 +15,14 @@ from typing import IO, NoReturn
 
 from multipaxos.front_end.log import Log
 from multipaxos.valkey.control import Valkey
-from multipaxos.valkey.errors import FullError, ValkeyError
-from multipaxos.valkey.records import CHUNK_BYTES, QUOTA_SHARE_MAX, Snapshot, cost_of_file
-from multipaxos.valkey.room import CHECK_SECONDS, Room
+from multipaxos.valkey.errors import ClusterFullError, ValkeyError
+from multipaxos.valkey.quota_guard import CHECK_SECONDS, QuotaGuard
+from multipaxos.valkey.stored_format import (
+    CHUNK_BYTES,
+    QUOTA_FRACTION_MAX,
+    ValkeySnapshot,
+    snapshot_quota_cost,
+)
 from multipaxos.valkey.stored_log import KEYS_PER_CALL
 from multipaxos.valkey.tasks import until_one_ends
 from multipaxos.valkey.term import Term
@@ -27,33 +32,33 @@ LOG_BYTES_MIN = 8 * 2**20
 REPLAY_SECONDS_MIN = 5.0
 """It is also replaced when its writes took longer than storing a snapshot would, and than this."""
 STORED_BYTES_PER_SECOND = 5 * 2**20
-PEAK_SHARE = 2 * QUOTA_SHARE_MAX
+PEAK_QUOTA_FRACTION = 2 * QUOTA_FRACTION_MAX
 """The share of the quota that a snapshot, its log and the next snapshot may take together."""
 GRACE_SECONDS = 1.0
 """Obsolete pieces stay this long, for the standbys that have yet to read them."""
 RETRY_SECONDS_MAX = 30.0
 REQUEST_BACKOFF = 4
 """Each snapshot for a failing standby waits this many times as long as the one before."""
-CALM_SECONDS = 300.0
+BACKOFF_RESET_SECONDS = 300.0
 """The waits begin anew when no standby has failed for this long."""
 
 
-class Snapshots:
+class Snapshotter:
     """Stores the snapshots of one *term*."""
 
     def __init__(
-        self, term: Term, valkey: Valkey, room: Room, log: Log, counts: Counter[str]
+        self, term: Term, valkey: Valkey, quota: QuotaGuard, log: Log, counts: Counter[str]
     ) -> None:
         """Take snapshots of *valkey*, and add them to the *counts* for the metrics."""
-        self._term, self._valkey, self._room = term, valkey, room
+        self._term, self._valkey, self._quota = term, valkey, quota
         self._log, self._counts = log, counts
         self._clock = asyncio.get_running_loop().time
-        self._wanted_from: int | None = None
+        self._requested_from_chunk: int | None = None
         """A snapshot is due until one begins with this part, or a later one."""
         self._replay_seconds = 0.0
-        self._unfit = -1, inf
+        self._last_overflow = -1, inf
         """The end of the log and the cluster's free bytes, when a snapshot last did not fit."""
-        self._asked_at = self._granted_at = -inf
+        self._standby_failed_at = self._granted_at = -inf
         self._request_pause_seconds = 1.0
 
     @property
@@ -69,97 +74,109 @@ class Snapshots:
 
     async def run(self) -> None:
         """Work until a KeeperError ends the term."""
-        await until_one_ends(self._renew(), self._watch_replay_time(), self._watch_keys())
+        await until_one_ends(self._snapshot_loop(), self._watch_replay_time(), self._watch_keys())
 
     async def replace_log(self) -> None:
         """Wait until a snapshot has all writes so far, or one has failed."""
         end, failures = self._term.head.offset, self._counts["failed_snapshots"]
-        self._unfit = -1, inf
+        self._last_overflow = -1, inf
         while (snapshot := self._term.head.snapshot) and snapshot.offset < end:
             if self._counts["failed_snapshots"] > failures:
                 return
-            self._want()
+            self._request_snapshot()
             await asyncio.sleep(CHECK_SECONDS)
 
-    def help_standby(self, address: str) -> None:
+    def request_for_standby(self, address: str) -> None:
         """Make a snapshot due, ever more rarely: the standby's own settings may be at fault."""
         now = self._clock()
-        if now > self._asked_at + CALM_SECONDS:
+        if now > self._standby_failed_at + BACKOFF_RESET_SECONDS:
             self._request_pause_seconds = 1.0
-        self._asked_at = now
-        if now >= self._granted_at + self._request_pause_seconds and not self._is_wanted():
+        self._standby_failed_at = now
+        if now >= self._granted_at + self._request_pause_seconds and not self._is_requested():
             self._granted_at = now
             self._request_pause_seconds *= REQUEST_BACKOFF
-            said = f"replaces the log, because the standby {address} has failed to apply it"
-            self._log.alert("standby failed", said, standby=address)
-            self._want()
+            message = f"replaces the log, because the standby {address} has failed to apply it"
+            self._log.warning_event("standby failed", message, standby=address)
+            self._request_snapshot()
 
-    def _want(self) -> None:
-        self._wanted_from = self._term.head.parts.end
+    def _request_snapshot(self) -> None:
+        self._requested_from_chunk = self._term.head.parts.end
 
-    def _is_wanted(self) -> bool:
-        return self._wanted_from is not None and self._term.head.parts.first < self._wanted_from
+    def _is_requested(self) -> bool:
+        return (
+            self._requested_from_chunk is not None
+            and self._term.head.parts.first < self._requested_from_chunk
+        )
 
     def _is_due(self) -> bool:
-        head, room = self._term.head, self._room
+        head, quota = self._term.head, self._quota
         assert head.snapshot is not None
-        offset, free_bytes = self._unfit
-        if head.offset == offset and room.space.free_bytes < free_bytes + CHUNK_BYTES:
+        offset, free_bytes = self._last_overflow
+        if head.offset == offset and quota.space.free_bytes < free_bytes + CHUNK_BYTES:
             return False
         # The less room there is, the more often the log must give its share back.
-        limit = min(max(head.snapshot_cost, LOG_BYTES_MIN), room.free_bytes)
+        limit = min(max(head.snapshot_cost, LOG_BYTES_MIN), quota.free_bytes)
         is_long = head.offset > head.snapshot.log_start.offset and head.log_cost > limit
         is_slow = self._replay_seconds > max(REPLAY_SECONDS_MIN, self.storing_seconds)
-        return is_long or (is_slow and self.has_log) or self._is_wanted()
+        return is_long or (is_slow and self.has_log) or self._is_requested()
 
-    async def _renew(self) -> NoReturn:
+    async def _snapshot_loop(self) -> NoReturn:
         pause = GRACE_SECONDS
         while True:
             await asyncio.sleep(pause)
             await self._term.delete_obsolete()
             while not self._is_due():
                 await asyncio.sleep(CHECK_SECONDS)
-            before = self._term.head.offset, self._room.space.free_bytes
+            before = self._term.head.offset, self._quota.space.free_bytes
             try:
                 with TemporaryFile() as file:
                     await self._store_snapshot(file)
-                self._room.is_oversized, pause = False, GRACE_SECONDS
-            except FullError as error:
-                self._room.is_oversized, self._unfit = True, before
-                await self._give_up(error)
+                self._quota.is_oversized, pause = False, GRACE_SECONDS
+            except ClusterFullError as error:
+                self._quota.is_oversized, self._last_overflow = True, before
+                await self._abandon_snapshot(error)
             except (ValkeyError, OSError) as error:
                 pause = min(2 * pause, max(RETRY_SECONDS_MAX, self.storing_seconds))
-                await self._give_up(error)
+                await self._abandon_snapshot(error)
 
-    async def _give_up(self, error: Exception) -> None:
-        self._log.alert(
+    async def _abandon_snapshot(self, error: Exception) -> None:
+        self._log.warning_event(
             "snapshot failed", f"cannot store a new snapshot, and keeps the log: {error}"
         )
         await self._term.abandon_snapshot()
         self._counts["failed_snapshots"] += 1
 
     async def _store_snapshot(self, spool: IO[bytes]) -> None:
-        term, before, replay_seconds = self._term, self._term.head, self._replay_seconds
+        term, old_head, replay_seconds = self._term, self._term.head, self._replay_seconds
         async with aclosing(await self._valkey.dump()) as dump:
-            if dump.offset < before.offset:
+            if dump.offset < old_head.offset:
                 # The writes between that file and the start of the new log would be lost.
                 raise ValkeyError("Valkey has offered an older file, which a client had asked for")
-            cost, stored = cost_of_file(dump.size), before.snapshot_cost + before.log_cost
-            if cost > max(stored, PEAK_SHARE * self._room.space.limit_bytes - stored):
-                raise FullError(f"its {dump.size:,} bytes do not fit into the cluster's quota")
+            cost, stored_cost = (
+                snapshot_quota_cost(dump.size),
+                old_head.snapshot_cost + old_head.log_cost,
+            )
+            if cost > max(
+                stored_cost, PEAK_QUOTA_FRACTION * self._quota.space.limit_bytes - stored_cost
+            ):
+                raise ClusterFullError(
+                    f"its {dump.size:,} bytes do not fit into the cluster's quota"
+                )
             file = await dump.save(spool)
-        await self._valkey.check(file)
-        async for part in file.parts():
-            await term.add_part(part)
+        await self._valkey.check_rdb(file)
+        async for chunk in file.chunks():
+            await term.add_snapshot_chunk(chunk)
         while term.head.offset < dump.offset:
-            if self._room.pauses_at is not None:
-                raise FullError
+            if self._quota.pause_offset is not None:
+                raise ClusterFullError
             await asyncio.sleep(CHECK_SECONDS)
-        snapshot = Snapshot(size=dump.size, offset=dump.offset, log_start=before.end)
+        snapshot = ValkeySnapshot(size=dump.size, offset=dump.offset, log_start=old_head.end)
         await term.complete_snapshot(snapshot)
         self._replay_seconds -= replay_seconds
         self._counts["snapshots"] += 1
-        self._log.note("snapshot", f"has stored a snapshot of {dump.size:,} bytes", size=dump.size)
+        self._log.info_event(
+            "snapshot", f"has stored a snapshot of {dump.size:,} bytes", size=dump.size
+        )
 
     async def _watch_replay_time(self) -> NoReturn:
         total = 0.0
@@ -170,17 +187,24 @@ class Snapshots:
 
     async def _watch_keys(self) -> NoReturn:
         """Go through the stored keys again and again, a few each second."""
-        stored, places = self._term.stored, Counter[str]()
+        stored_log, cursors = self._term.stored_log, Counter[str]()
         while True:
             await asyncio.sleep(1)
             head, keys = self._term.head, list[bytes]()
-            for field, key_of in (("parts", stored.keys.part), ("pieces", stored.keys.piece)):
+            for field, key_of in (
+                ("parts", stored_log.keys.snapshot_chunk),
+                ("pieces", stored_log.keys.log_chunk),
+            ):
                 live = getattr(head, field).live
-                start = places[field] if places[field] in live else live.start
+                start = cursors[field] if cursors[field] in live else live.start
                 keys += map(key_of, range(start, live.stop)[:KEYS_PER_CALL])
-                places[field] = start + KEYS_PER_CALL
-            is_whole = await stored.has_all(keys) or self._term.head.parts.first != head.parts.first
-            if not (is_whole or self._is_wanted()):
+                cursors[field] = start + KEYS_PER_CALL
+            is_intact = (
+                await stored_log.has_all(keys) or self._term.head.parts.first != head.parts.first
+            )
+            if not (is_intact or self._is_requested()):
                 self._counts["deletions"] += 1
-                self._log.alert("keys deleted", "stores its data again: some of its keys are gone")
-                self._want()
+                self._log.warning_event(
+                    "keys deleted", "stores its data again: some of its keys are gone"
+                )
+                self._request_snapshot()

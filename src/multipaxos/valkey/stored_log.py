@@ -23,22 +23,22 @@ from multipaxos.client import (
 )
 from multipaxos.front_end.log import Log
 from multipaxos.valkey.errors import (
-    DamagedError,
+    ClusterFullError,
     FencedError,
     ForeignHeadError,
-    FullError,
     KeeperError,
+    MissingKeyError,
 )
-from multipaxos.valkey.records import (
-    Head,
-    Keys,
-    Piece,
-    Position,
-    Report,
-    cost_of,
+from multipaxos.valkey.stored_format import (
+    KeeperReport,
+    LogChunk,
+    LogHead,
+    LogPosition,
+    StorageKeys,
     decode_head,
     decode_report,
     encode_head,
+    quota_cost,
 )
 
 A = TypeVar("A")
@@ -52,19 +52,19 @@ So the primary leaves a frozen server well before a standby would take over.
 """
 TRY_SECONDS_MAX = 20.0
 RETRY_PAUSE_SECONDS = 0.1
-PIECES_PER_READ_MAX = 64
+CHUNKS_PER_READ_MAX = 64
 READ_BYTES = 2**20
 """A read asks for fewer pieces if they would be longer than this together, on average."""
 KEYS_PER_CALL = 500
 PROBE_BYTES = 64 * 1024
 """The cluster counts as full until this much fits below its quota."""
-USES_RESERVE = ("EX", 100 * 365 * 24 * 3600)
+RESERVE_TTL_OPTION = ("EX", 100 * 365 * 24 * 3600)
 """Only keys with an expiry may use the reserve beyond the quota. This one is a century away."""
-SPARE_BYTES = 128 * 1024
+BALLAST_BYTES = 128 * 1024
 """The size of the spare key. When the reserve is used up too, a write shrinks it to make room."""
-FENCES_BYTES = SPARE_BYTES // 4
+FENCING_BALLAST_BYTES = BALLAST_BYTES // 4
 """This much of the spare key is only for new terms, and for the head."""
-REPORT_SECONDS = 4
+REPORT_TTL_SECONDS = 4
 """A keeper's report expires after this time."""
 
 
@@ -73,93 +73,114 @@ class StoredLog:
 
     def __init__(self, connect: Callable[[], Awaitable[AsyncValue]], name: str, log: Log) -> None:
         """Use the client that *connect* returns, and a new one whenever a login is refused."""
-        self.name, self.keys = name, Keys(name)
-        self.trouble = ""
+        self.name, self.keys = name, StorageKeys(name)
+        self.last_error = ""
         """Why the last call has failed; empty if it has succeeded."""
         self.is_at_quota = False
         """Whether the cluster has refused a write for its quota, so that we use the reserve."""
-        self.spare_bytes = 0
+        self.ballast_bytes = 0
         """The size of the spare key, as far as this keeper knows."""
         self.overflows = 0
         """How many terms have ended for lack of room, since the cluster last had some."""
-        self.was_ours = False
+        self.has_seen_valid_head = False
         """Whether a valid head was read in this chain. A foreign one then counts as deleted."""
         self._connecting = asyncio.Lock()
         self._connect, self._log = connect, log
         self._store: AsyncValue | None = None
 
-    async def head(self) -> Head | None:
+    async def head(self) -> LogHead | None:
         """Return the head; None if this Valkey has never been stored."""
-        return (await self._read())[0]
+        return (await self._read_with_head())[0]
 
     async def status(self) -> dict[str, Any]:
         """Return the status of a server."""
-        return await self._ask(lambda store, limit: store.status(timeout_seconds=limit))
+        return await self._call_with_retries(
+            lambda store, timeout: store.status(timeout_seconds=timeout)
+        )
 
     async def chain(self) -> str:
         """Return the chain that our reads come from. A status may be another server's."""
-        return (await self._ask(lambda store, _: store._member_list())).chain  # noqa: SLF001
+        return (await self._call_with_retries(lambda store, _: store._member_list())).chain  # noqa: SLF001
 
     async def get(self, *keys: bytes) -> list[Any]:
         """Return the values of some *keys*."""
-        return [*await self._ask(lambda store, limit: store.get_many(*keys, timeout_seconds=limit))]
+        return [
+            *await self._call_with_retries(
+                lambda store, timeout: store.get_many(*keys, timeout_seconds=timeout)
+            )
+        ]
 
     async def has_all(self, keys: Sequence[bytes]) -> bool:
         """Tell whether all these *keys* exist."""
-        found = await self._ask(lambda store, limit: store.exists(*keys, timeout_seconds=limit))
-        return found == len(keys)
+        count = await self._call_with_retries(
+            lambda store, timeout: store.exists(*keys, timeout_seconds=timeout)
+        )
+        return count == len(keys)
 
-    async def note(self, key: bytes, value: bytes, *options: str | int) -> None:
+    async def set_if_space(self, key: bytes, value: bytes, *options: str | int) -> None:
         """Write a key that is no part of the log, if there is room."""
-        with suppress(FullError):
-            await self._ask(
-                lambda store, limit: store.transaction(
-                    {}, ("SET", key, value, *options), timeout_seconds=limit
+        with suppress(ClusterFullError):
+            await self._call_with_retries(
+                lambda store, timeout: store.transaction(
+                    {}, ("SET", key, value, *options), timeout_seconds=timeout
                 )
             )
 
-    async def exchange_reports(self, own: Report) -> list[Report]:
-        """Store our *own* report, and return all. Of two that take one free key, one moves on."""
+    async def exchange_reports(self, own_report: KeeperReport) -> list[KeeperReport]:
+        """Store our *own_report* report, and return all. Of two that take one free key, one moves on."""
         reports = [*map(decode_report, await self.get(*self.keys.reports))]
         addresses = [report.address if report else None for report in reports]
-        if (wanted := own.address if own.address in addresses else None) in addresses:
-            key = self.keys.reports[addresses.index(wanted)]
-            await self.note(key, msgspec.json.encode(own), "EX", REPORT_SECONDS)
+        if (
+            slot_owner := own_report.address if own_report.address in addresses else None
+        ) in addresses:
+            key = self.keys.reports[addresses.index(slot_owner)]
+            await self.set_if_space(key, msgspec.json.encode(own_report), "EX", REPORT_TTL_SECONDS)
         return [*filter(None, reports)]
 
-    async def parts(self, head: Head) -> AsyncIterator[bytes]:
+    async def snapshot_chunks(self, head: LogHead) -> AsyncIterator[bytes]:
         """Yield the parts of the snapshot that *head* names."""
         for number in head.parts.live:
-            now, (part,) = await self._read(self.keys.part(number))
-            if now is None or (now.snapshot, now.parts.live) != (head.snapshot, head.parts.live):
+            current_head, (chunk,) = await self._read_with_head(self.keys.snapshot_chunk(number))
+            if current_head is None or (current_head.snapshot, current_head.parts.live) != (
+                head.snapshot,
+                head.parts.live,
+            ):
                 raise KeeperError("the snapshot was replaced while it was being read")
-            if part is None:
-                raise DamagedError(f"the key {self.keys.part(number).decode()} is missing")
-            yield part
+            if chunk is None:
+                raise MissingKeyError(
+                    f"the key {self.keys.snapshot_chunk(number).decode()} is missing"
+                )
+            yield chunk
 
-    async def read_on(self, position: Position, head: Head) -> tuple[bytes, Position]:
+    async def read_log(self, position: LogPosition, head: LogHead) -> tuple[bytes, LogPosition]:
         """Return some of the stream between *position* and the end of *head*, and where it ends."""
         numbers = range(position.piece, head.pieces.end)
-        fitting = len(numbers) * READ_BYTES // max(1, head.offset - position.offset)
-        numbers = numbers[: min(max(1, fitting), PIECES_PER_READ_MAX)]
-        now, values = await self._read(*map(self.keys.piece, numbers))
+        chunk_count = len(numbers) * READ_BYTES // max(1, head.offset - position.offset)
+        numbers = numbers[: min(max(1, chunk_count), CHUNKS_PER_READ_MAX)]
+        current_head, values = await self._read_with_head(*map(self.keys.log_chunk, numbers))
         if None in values:
             count = values.index(None)
             if not count:
-                kind = DamagedError if now and numbers[0] in now.pieces.live else KeeperError
-                raise kind("the log that it needs next is gone")
+                error_class = (
+                    MissingKeyError
+                    if current_head and numbers[0] in current_head.pieces.live
+                    else KeeperError
+                )
+                raise error_class("the log that it needs next is gone")
             numbers, values = numbers[:count], values[:count]
-        pieces = [Piece.decoded(value) for value in values]
-        terms = [position.term, *(piece.term for piece in pieces)]
+        chunks = [LogChunk.decode(value) for value in values]
+        terms = [position.term, *(chunk.term for chunk in chunks)]
         # A term writes each piece once, so equal terms mean equal logs (Raft's log matching).
-        is_continued = [piece.follows for piece in pieces] == terms[:-1]
-        if not (now and numbers and numbers.stop <= now.pieces.end and is_continued):
+        is_continued = [chunk.previous_term for chunk in chunks] == terms[:-1]
+        if not (
+            current_head and numbers and numbers.stop <= current_head.pieces.end and is_continued
+        ):
             raise KeeperError("the log has gone back, as after a restore of the cluster")
-        stream = b"".join(piece.stream for piece in pieces)
+        stream = b"".join(chunk.stream for chunk in chunks)
         offset = position.offset + len(stream)
-        return stream, Position(piece=numbers.stop, offset=offset, term=terms[-1])
+        return stream, LogPosition(piece=numbers.stop, offset=offset, term=terms[-1])
 
-    async def replace_head(self, old: Head | None, new: Head, *commands: Command) -> None:
+    async def replace_head(self, old: LogHead | None, new: LogHead, *commands: Command) -> None:
         """
         Run *commands* and write the *new* head atomically, if the head is still *old*.
 
@@ -169,9 +190,9 @@ class StoredLog:
         writes = [*commands, ("SET", self.keys.head, encode_head(new) or b"")]
         try:
             is_done = await self._transact_with_reserve(expected, writes)
-        except FullError:
+        except ClusterFullError:
             is_vital = old is None or old.term != new.term or not commands
-            is_done = await self._transact_with_spare(expected, writes, is_vital=is_vital)
+            is_done = await self._transact_with_ballast(expected, writes, is_vital=is_vital)
         # If the condition has failed, an earlier try of this very write may have succeeded.
         if not is_done and await self.head() != new:
             raise FencedError("another keeper has taken over, or the cluster was restored")
@@ -179,9 +200,13 @@ class StoredLog:
     async def probe_quota(self) -> None:
         """Find out whether there is room below the quota again."""
         key, filler = self.keys.probe, b"." * PROBE_BYTES
-        with suppress(FullError):
-            await self._ask(lambda store, limit: store.set(key, filler, timeout_seconds=limit))
-            await self._ask(lambda store, limit: store.delete(key, timeout_seconds=limit))
+        with suppress(ClusterFullError):
+            await self._call_with_retries(
+                lambda store, timeout: store.set(key, filler, timeout_seconds=timeout)
+            )
+            await self._call_with_retries(
+                lambda store, timeout: store.delete(key, timeout_seconds=timeout)
+            )
             self.is_at_quota, self.overflows = False, 0
 
     async def close(self) -> None:
@@ -190,15 +215,15 @@ class StoredLog:
         if store is not None:
             await store.close()
 
-    async def _read(self, *keys: bytes) -> tuple[Head | None, list[Any]]:
-        text, *values = await self.get(self.keys.head, *keys)
+    async def _read_with_head(self, *keys: bytes) -> tuple[LogHead | None, list[Any]]:
+        raw_head, *values = await self.get(self.keys.head, *keys)
         try:
-            head = decode_head(text, self.keys.head)
+            head = decode_head(raw_head, self.keys.head)
         except ForeignHeadError:
-            if self.was_ours:
+            if self.has_seen_valid_head:
                 return None, values
             raise
-        self.was_ours |= head is not None
+        self.has_seen_valid_head |= head is not None
         return head, values
 
     async def _transact_with_reserve(
@@ -206,69 +231,75 @@ class StoredLog:
     ) -> bool:
         """Write below the quota if there may be room, and otherwise into the reserve."""
         if not self.is_at_quota:
-            with suppress(FullError):
+            with suppress(ClusterFullError):
                 return await self._transact(expected, writes)
             self.is_at_quota = True
-        expiring = [(*one, *USES_RESERVE) if one[0] == "SET" else one for one in writes]
+        expiring = [
+            (*write, *RESERVE_TTL_OPTION) if write[0] == "SET" else write for write in writes
+        ]
         return await self._transact(expected, expiring)
 
-    async def _transact_with_spare(
+    async def _transact_with_ballast(
         self, expected: dict[bytes, Any], writes: Sequence[Command], *, is_vital: bool
     ) -> bool:
         """Shrink the spare key by as much as is added: the cluster refuses only growth."""
-        *added, head = (len(one[2]) for one in writes if one[0] == "SET")  # type: ignore[arg-type]
-        growth = sum(added) + max(0, head - len(expected[self.keys.head] or b"")) + 3
-        self.spare_bytes = len((await self.get(self.keys.spare))[0] or b"")
-        left = self.spare_bytes - cost_of(growth, keys=len(added))
-        if left < (0 if is_vital else FENCES_BYTES):
-            raise FullError
-        is_done = await self._transact(expected, [("SET", self.keys.spare, b"." * left), *writes])
-        self.spare_bytes = left
+        *added, head_bytes = (len(write[2]) for write in writes if write[0] == "SET")  # type: ignore[arg-type]
+        growth = sum(added) + max(0, head_bytes - len(expected[self.keys.head] or b"")) + 3
+        self.ballast_bytes = len((await self.get(self.keys.ballast))[0] or b"")
+        ballast_left = self.ballast_bytes - quota_cost(growth, keys=len(added))
+        if ballast_left < (0 if is_vital else FENCING_BALLAST_BYTES):
+            raise ClusterFullError
+        is_done = await self._transact(
+            expected, [("SET", self.keys.ballast, b"." * ballast_left), *writes]
+        )
+        self.ballast_bytes = ballast_left
         return is_done
 
     async def _transact(self, expected: dict[bytes, Any], commands: Sequence[Command]) -> bool:
-        results = await self._ask(
-            lambda store, limit: store.transaction(expected, *commands, timeout_seconds=limit)
+        results = await self._call_with_retries(
+            lambda store, timeout: store.transaction(expected, *commands, timeout_seconds=timeout)
         )
         return results is not None
 
-    async def _ask(self, call: Callable[[AsyncValue, float], Awaitable[A]]) -> A:
+    async def _call_with_retries(self, call: Callable[[AsyncValue, float], Awaitable[A]]) -> A:
         """Repeat *call*, with a client and a timeout, until it succeeds. Raises FullError."""
         seconds = FIRST_TRY_SECONDS
         while True:
             pause = RETRY_PAUSE_SECONDS
             try:
-                result = await call(self._store or await self._connected(), seconds)
+                result = await call(self._store or await self._ensure_connected(), seconds)
             except ClosedError:
                 pass  # We have closed that client ourselves.
             except ClientError as error:
-                if _is_out_of_room(error):
-                    self._note_trouble("")
-                    raise FullError from error
+                if _is_out_of_space(error):
+                    self._record_error("")
+                    raise ClusterFullError from error
                 if isinstance(error, AuthenticationError):
                     await self.close()
                     pause = FIRST_TRY_SECONDS / 2
-                self._note_trouble(str(error))
+                self._record_error(str(error))
             else:
-                self._note_trouble("")
+                self._record_error("")
                 return result
             seconds = min(2 * seconds, TRY_SECONDS_MAX)
             await asyncio.sleep(pause)
 
-    async def _connected(self) -> AsyncValue:
+    async def _ensure_connected(self) -> AsyncValue:
         async with self._connecting:
             self._store = self._store or await self._connect()
             return self._store
 
-    def _note_trouble(self, trouble: str) -> None:
-        if trouble and not self.trouble:
-            self._log.alert("cluster lost", f"cannot use the cluster, and keeps trying: {trouble}")
-        elif self.trouble and not trouble:
-            self._log.note("cluster found", "can use the cluster again")
-        self.trouble = trouble
+    def _record_error(self, error: str) -> None:
+        if error and not self.last_error:
+            self._log.warning_event(
+                "cluster lost", f"cannot use the cluster, and keeps trying: {error}"
+            )
+        elif self.last_error and not error:
+            self._log.info_event("cluster found", "can use the cluster again")
+        self.last_error = error
 
 
-def _is_out_of_room(error: ClientError) -> bool:
+def _is_out_of_space(error: ClientError) -> bool:
     if isinstance(error, RefusedError):
         return error.code == "NO_MEMORY"
     return isinstance(error, CommandError) and str(error).startswith("OOM")

@@ -17,20 +17,20 @@ from typing import Any
 from msgspec.structs import replace
 
 from multipaxos.system.clock import boot_seconds
-from multipaxos.valkey.errors import FencedError, FullError, KeeperError
-from multipaxos.valkey.records import (
-    CHUNK_BYTES,
-    SILENCE_SECONDS,
-    TERM_LENGTH,
-    Head,
-    Piece,
-    Primary,
-    Snapshot,
-)
+from multipaxos.valkey.errors import ClusterFullError, FencedError, KeeperError
 from multipaxos.valkey.replication import RdbFile
-from multipaxos.valkey.stored_log import KEYS_PER_CALL, SPARE_BYTES, Command, StoredLog
+from multipaxos.valkey.stored_format import (
+    CHUNK_BYTES,
+    FAILOVER_SECONDS,
+    TERM_LENGTH,
+    LogChunk,
+    LogHead,
+    PrimaryEndpoint,
+    ValkeySnapshot,
+)
+from multipaxos.valkey.stored_log import BALLAST_BYTES, KEYS_PER_CALL, Command, StoredLog
 
-LEASE_SECONDS = 0.75 * SILENCE_SECONDS
+LEASE_SECONDS = 0.75 * FAILOVER_SECONDS
 
 
 class Term:
@@ -40,23 +40,25 @@ class Term:
     Each method raises FencedError once that has happened. Writes take turns, in order of arrival.
     """
 
-    def __init__(self, stored: StoredLog, head: Head) -> None:
+    def __init__(self, stored_log: StoredLog, head: LogHead) -> None:
         """Continue after *head*. Only :meth:`begin` calls this."""
-        self.stored = stored
+        self.stored_log = stored_log
         self.head = head
         """What this term has last written."""
         self.written_at = asyncio.get_running_loop().time()
         self._writes = head.writes
         """Also counts the writes that have failed, because their earlier tries may still arrive."""
-        self._turn = asyncio.Lock()
+        self._write_lock = asyncio.Lock()
         self.uses_lease = False
         self._sent_at = -inf
         """When the last successful write was first sent, by a clock that counts a suspend."""
 
     @classmethod
-    async def begin(cls, stored: StoredLog, seen: Head | None, primary: Primary | None) -> "Term":
-        """End the term of the head that was *seen*, if nothing was written since. This *fences*."""
-        old, keys = seen or Head(), stored.keys
+    async def begin(
+        cls, stored_log: StoredLog, seen_head: LogHead | None, primary: PrimaryEndpoint | None
+    ) -> "Term":
+        """End the term of the head that was *seen_head*, if nothing was written since. This *fences*."""
+        old, keys = seen_head or LogHead(), stored_log.keys
         term = secrets.token_hex(TERM_LENGTH // 2)
         head = replace(
             old,
@@ -66,11 +68,14 @@ class Term:
             pieces=old.pieces.abandoned().with_one_more().completed(),
             parts=old.parts.abandoned(),
         )
-        leftovers = [*map(keys.piece, old.pieces.incomplete), *map(keys.part, old.parts.incomplete)]
-        leftovers += [keys.erased] if primary else []
-        fence = ("SET", keys.piece(old.pieces.end), Piece(old.term, term, b"").encoded())
-        await stored.replace_head(seen, head, ("DEL", keys.probe, *leftovers), fence)
-        return cls(stored, head)
+        leftovers = [
+            *map(keys.log_chunk, old.pieces.incomplete),
+            *map(keys.snapshot_chunk, old.parts.incomplete),
+        ]
+        leftovers += [keys.deletion_notice] if primary else []
+        fence = ("SET", keys.log_chunk(old.pieces.end), LogChunk(old.term, term, b"").encode())
+        await stored_log.replace_head(seen_head, head, ("DEL", keys.probe, *leftovers), fence)
+        return cls(stored_log, head)
 
     async def append(self, chunk: bytes, *, end: int | None) -> None:
         """
@@ -80,10 +85,10 @@ class Term:
         may end within a command or a transaction, and only counts together with a later one.
         """
         assert len(chunk) <= CHUNK_BYTES
-        async with self._turn:
+        async with self._write_lock:
             head = self.head
-            value = Piece(head.term, head.term, chunk).encoded()
-            write = ("SET", self.stored.keys.piece(head.pieces.staged), value)
+            value = LogChunk(head.term, head.term, chunk).encode()
+            write = ("SET", self.stored_log.keys.log_chunk(head.pieces.staged), value)
             pieces = head.pieces.with_one_more()
             if end is None:
                 await self._write(write, pieces=pieces)
@@ -94,19 +99,19 @@ class Term:
         """Check that the term had not ended when this call began."""
         if self.uses_lease and boot_seconds() < self._sent_at + LEASE_SECONDS:
             return
-        known = self.head
-        head = await self.stored.head()
-        if head is None or head.term != known.term or head.writes < known.writes:
+        written_head = self.head
+        head = await self.stored_log.head()
+        if head is None or head.term != written_head.term or head.writes < written_head.writes:
             raise FencedError("another keeper has taken over, or the cluster was restored")
 
-    async def announce(self) -> None:
+    async def heartbeat(self) -> None:
         """Write the head, as a sign of life."""
-        async with self._turn:
+        async with self._write_lock:
             await self._write()
 
-    async def share(self, *, is_protected: bool, notifications: str | None) -> None:
+    async def publish_settings(self, *, is_protected: bool, notifications: str | None) -> None:
         """Put these two settings into the head, if they have changed."""
-        async with self._turn:
+        async with self._write_lock:
             head = self.head
             primary = head.primary and replace(head.primary, is_protected=is_protected)
             if (primary, notifications) != (head.primary, head.notifications):
@@ -115,43 +120,47 @@ class Term:
     async def resign(self) -> None:
         """Let a standby take over at once. A write of this term may just have been cancelled."""
         self.uses_lease = False
-        async with self._turn:
+        async with self._write_lock:
             while (
-                (head := await self.stored.head()) and head.term == self.head.term and head.primary
+                (head := await self.stored_log.head())
+                and head.term == self.head.term
+                and head.primary
             ):
                 with suppress(FencedError):
                     self.head = head
                     await self._write(primary=None)
 
-    async def set_room_aside(self) -> None:
+    async def refill_ballast(self) -> None:
         """Fill up the spare key, if the cluster has room for that."""
-        stored = self.stored
-        async with self._turn:
-            with suppress(FullError):
-                await self._write(("SET", stored.keys.spare, b"." * SPARE_BYTES))
-                stored.spare_bytes = SPARE_BYTES
+        stored_log = self.stored_log
+        async with self._write_lock:
+            with suppress(ClusterFullError):
+                await self._write(("SET", stored_log.keys.ballast, b"." * BALLAST_BYTES))
+                stored_log.ballast_bytes = BALLAST_BYTES
 
     async def replace_all(self, file: RdbFile) -> None:
         """Make *file* the snapshot, with no log after it. Only for a term without a primary."""
         try:
-            async for part in file.parts():
-                await self.add_part(part)
+            async for chunk in file.chunks():
+                await self.add_snapshot_chunk(chunk)
         except KeeperError:
             await self.abandon_snapshot()
             raise
         end = self.head.end
-        await self.complete_snapshot(Snapshot(size=file.size, offset=end.offset, log_start=end))
+        await self.complete_snapshot(
+            ValkeySnapshot(size=file.size, offset=end.offset, log_start=end)
+        )
 
-    async def add_part(self, chunk: bytes) -> None:
+    async def add_snapshot_chunk(self, chunk: bytes) -> None:
         """Stage the next part of a new snapshot."""
-        async with self._turn:
+        async with self._write_lock:
             parts = self.head.parts
-            write = ("SET", self.stored.keys.part(parts.staged), chunk)
+            write = ("SET", self.stored_log.keys.snapshot_chunk(parts.staged), chunk)
             await self._write(write, parts=parts.with_one_more())
 
-    async def complete_snapshot(self, snapshot: Snapshot) -> None:
+    async def complete_snapshot(self, snapshot: ValkeySnapshot) -> None:
         """Make the staged parts the *snapshot*. The one before and its log become obsolete."""
-        async with self._turn:
+        async with self._write_lock:
             head = self.head
             assert snapshot.offset <= head.offset, "the snapshot has writes that the log lacks"
             assert snapshot.offset >= snapshot.log_start.offset, "a gap follows the snapshot"
@@ -163,25 +172,28 @@ class Term:
 
     async def abandon_snapshot(self) -> None:
         """Delete the staged parts."""
-        async with self._turn:
+        async with self._write_lock:
             parts = self.head.parts
-            if keys := [*map(self.stored.keys.part, parts.incomplete)]:
+            if keys := [*map(self.stored_log.keys.snapshot_chunk, parts.incomplete)]:
                 await self._write(("DEL", *keys), parts=parts.abandoned())
 
     async def delete_obsolete(self) -> None:
         """Delete the obsolete parts and pieces, a few at a time."""
-        for field, key_of in (("parts", self.stored.keys.part), ("pieces", self.stored.keys.piece)):
+        for field, key_of in (
+            ("parts", self.stored_log.keys.snapshot_chunk),
+            ("pieces", self.stored_log.keys.log_chunk),
+        ):
             while getattr(self.head, field).oldest < getattr(self.head, field).first:
-                async with self._turn:
+                async with self._write_lock:
                     span = getattr(self.head, field)
                     numbers = range(span.oldest, span.first)[:KEYS_PER_CALL]
-                    left = replace(span, oldest=numbers.stop)
-                    await self._write(("DEL", *map(key_of, numbers)), **{field: left})
+                    remaining = replace(span, oldest=numbers.stop)
+                    await self._write(("DEL", *map(key_of, numbers)), **{field: remaining})
 
     async def _write(self, *commands: Command, **fields: Any) -> None:
         self._writes += 1
         head = replace(self.head, writes=self._writes, **fields)
         sent_at = boot_seconds()
-        await self.stored.replace_head(self.head, head, *commands)
+        await self.stored_log.replace_head(self.head, head, *commands)
         self._sent_at = sent_at
         self.head, self.written_at = head, asyncio.get_running_loop().time()

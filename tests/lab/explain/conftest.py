@@ -5,18 +5,18 @@ from collections.abc import Callable
 import pytest
 
 from multipaxos.instruments.lab.explain import Explanation, explain
-from multipaxos.instruments.lab.play import play
+from multipaxos.instruments.lab.script_runner import run_script
 from multipaxos.trace import TraceEvent
 
-Told = tuple[list[TraceEvent], Explanation]
+ExplainedRun = tuple[list[TraceEvent], Explanation]
 
 
 @pytest.fixture
-def told() -> Callable[[str], Told]:
+def told() -> Callable[[str], ExplainedRun]:
     """Return what plays a script and explains its trace."""
 
-    def play_and_explain(script: str) -> Told:
-        events = list(play(script).stage.events)
+    def run_and_explain(script: str) -> ExplainedRun:
+        events = list(run_script(script).stage.events)
         return events, explain(events)
 
-    return play_and_explain
+    return run_and_explain

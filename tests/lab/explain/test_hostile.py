@@ -8,9 +8,9 @@ import pytest
 
 from multipaxos.instruments.lab.explain import Explanation, explain
 from multipaxos.trace import TraceEvent
-from multipaxos.trace.words.values import PARAGRAPH_LENGTH_MAX, SENTENCE_LENGTH_MAX
+from multipaxos.trace.descriptions.values import PARAGRAPH_LENGTH_MAX, SENTENCE_LENGTH_MAX
 
-Told = tuple[list[TraceEvent], Explanation]
+ExplainedRun = tuple[list[TraceEvent], Explanation]
 MARKUP = "<script>alert(1)</script>"
 
 
@@ -27,21 +27,21 @@ def header(*servers: str) -> TraceEvent:
     return TraceEvent(seconds=0.0, server="", kind="trace", fields=fields)
 
 
-def all_texts(explanation: Explanation) -> list[str]:
+def displayed_strings(explanation: Explanation) -> list[str]:
     """Return everything that is shown as words."""
-    plain = explanation.plain()
+    as_json = explanation.plain()
     return [
-        *plain["said"],
-        *(why[1] for why in plain["why"] if why),
-        *(str(message["text"]) for message in plain["messages"]),
-        *(str(message["reason"]) for message in plain["messages"]),
-        *(str(proposal["text"]) for proposal in plain["proposals"]),
-        *(str(proposal["value"]) for proposal in plain["proposals"]),
-        *(str(violation["text"]) for violation in plain["violations"]),
+        *as_json["said"],
+        *(why[1] for why in as_json["why"] if why),
+        *(str(message["text"]) for message in as_json["messages"]),
+        *(str(message["reason"]) for message in as_json["messages"]),
+        *(str(proposal["text"]) for proposal in as_json["proposals"]),
+        *(str(proposal["value"]) for proposal in as_json["proposals"]),
+        *(str(violation["text"]) for violation in as_json["violations"]),
     ]
 
 
-def renamed(event: TraceEvent, names: dict[str, str]) -> TraceEvent:
+def with_names_replaced(event: TraceEvent, names: dict[str, str]) -> TraceEvent:
     """Return *event* with other names and values wherever they stand."""
 
     def rename(value: object) -> object:
@@ -66,7 +66,9 @@ def renamed(event: TraceEvent, names: dict[str, str]) -> TraceEvent:
     )
 
 
-def test_long_names_and_values_are_cut(told: Callable[[str], Told]) -> None:
+def test_long_names_and_values_are_truncated_and_printable(
+    told: Callable[[str], ExplainedRun],
+) -> None:
     """A thousand characters, line breaks and escapes end in a few that can be shown."""
     events, _ = told(
         "master\npropose A x\nread B\nfire A election\ndeliver all\npropose C y\ncrash A\nwipe "
@@ -78,35 +80,39 @@ def test_long_names_and_values_are_cut(told: Callable[[str], Told]) -> None:
         "client-1": "\u202e" * 1000,
     }
 
-    explanation = explain([renamed(event, names) for event in events])
+    explanation = explain([with_names_replaced(event, names) for event in events])
 
-    texts = all_texts(explanation)
+    texts = displayed_strings(explanation)
     assert max(map(len, texts)) <= PARAGRAPH_LENGTH_MAX
     assert max(map(len, explanation.said)) <= SENTENCE_LENGTH_MAX
     assert all(text.isprintable() for text in texts)
     assert any(MARKUP in text for text in texts)
 
 
-def test_a_value_cannot_say_that_a_rule_is_broken(told: Callable[[str], Told]) -> None:
+def test_a_value_cannot_forge_the_marker_of_a_broken_rule(
+    told: Callable[[str], ExplainedRun],
+) -> None:
     """The mark for that is escaped where it stands in a trace."""
     events, _ = told("propose A x\ndeliver all\n")
 
-    explanation = explain([renamed(event, {"x": "\ue000"}) for event in events])
+    explanation = explain([with_names_replaced(event, {"x": "\ue000"}) for event in events])
 
-    assert not any("breaks the rule" in text for text in all_texts(explanation))
+    assert not any("breaks the rule" in text for text in displayed_strings(explanation))
 
 
 def test_a_server_that_is_cut_off_from_itself_is_no_partition() -> None:
     """A trace may say so; its own messages travel on no wire."""
-    wires = TraceEvent(seconds=1.0, server="", kind="wires", fields={"blocked": [["A", "A"]]})
+    partition_event = TraceEvent(
+        seconds=1.0, server="", kind="wires", fields={"blocked": [["A", "A"]]}
+    )
 
-    explanation = explain([header("A", "B", "C"), wires])
+    explanation = explain([header("A", "B", "C"), partition_event])
 
     assert explanation.said[1] == "The partition is healed: everybody reaches everybody."
-    assert "All servers can reach each other" in all_texts(explanation)[2]
+    assert "All servers can reach each other" in displayed_strings(explanation)[2]
 
 
-def accepted(number: int, server: str, value: object = "x") -> TraceEvent:
+def accepted_event(number: int, server: str, value: object = "x") -> TraceEvent:
     """Return an acceptance of proposal *number* by *server*."""
     return TraceEvent(
         seconds=1.0,
@@ -116,7 +122,7 @@ def accepted(number: int, server: str, value: object = "x") -> TraceEvent:
     )
 
 
-def sent(number: int) -> TraceEvent:
+def prepare_event(number: int) -> TraceEvent:
     """Return a request under proposal *number*."""
     return TraceEvent(
         seconds=1.0,
@@ -132,10 +138,10 @@ def sent(number: int) -> TraceEvent:
     )
 
 
-FLOODS: dict[str, Callable[[int], TraceEvent]] = {
-    "numbers": lambda n: accepted(n + 2, "A"),
-    "servers": lambda n: accepted(2, f"server-{n}"),
-    "requests": lambda n: sent(n + 2),
+EVENT_FACTORIES: dict[str, Callable[[int], TraceEvent]] = {
+    "numbers": lambda n: accepted_event(n + 2, "A"),
+    "servers": lambda n: accepted_event(2, f"server-{n}"),
+    "requests": lambda n: prepare_event(n + 2),
     "choices": lambda n: TraceEvent(
         seconds=1.0,
         server="A",
@@ -176,7 +182,7 @@ FLOODS: dict[str, Callable[[int], TraceEvent]] = {
 }
 
 
-def calls_of(action: Callable[[], object]) -> int:
+def count_function_calls(action: Callable[[], object]) -> int:
     """
     Return how many functions *action* calls: its work, whatever else the machine does.
 
@@ -191,20 +197,24 @@ def calls_of(action: Callable[[], object]) -> int:
     return sum(entry.callcount for entry in profile.getstats())
 
 
-@pytest.mark.parametrize("flood", FLOODS)
-def test_work_is_linear_in_a_flood_of_one_kind(flood: str) -> None:
+@pytest.mark.parametrize("flood", EVENT_FACTORIES)
+def test_cost_is_linear_in_the_number_of_events_of_one_kind(flood: str) -> None:
     """Four times as many of them are about four times the work."""
-    many = [header("A", "B", "C"), *(FLOODS[flood](n) for n in range(1_000))]
+    many = [header("A", "B", "C"), *(EVENT_FACTORIES[flood](n) for n in range(1_000))]
     few = many[:251]
     explain(few)  # The rules' own code is looked up once.
 
-    assert calls_of(lambda: explain(many)) < 5 * calls_of(lambda: explain(few))
+    assert count_function_calls(lambda: explain(many)) < 5 * count_function_calls(
+        lambda: explain(few)
+    )
 
 
-def test_work_is_linear_in_the_length_of_a_run(told: Callable[[str], Told]) -> None:
+def test_cost_is_linear_in_the_length_of_a_run(told: Callable[[str], ExplainedRun]) -> None:
     """Each event of it costs the same."""
     events, _ = told("seed 3\nfaults calm 4s\nclients 3 20 4s\nadvance 5s\n")
     few = events[: len(events) // 4]
 
     assert len(events) > 3_000
-    assert calls_of(lambda: explain(events)) < 6 * calls_of(lambda: explain(few))
+    assert count_function_calls(lambda: explain(events)) < 6 * count_function_calls(
+        lambda: explain(few)
+    )

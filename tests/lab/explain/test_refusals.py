@@ -42,7 +42,7 @@ DETAILS: dict[Reason, tuple[dict[str, object], str]] = {
 }
 
 
-def refused(reason: Reason, details: dict[str, object]) -> TraceEvent:
+def refusal_event(reason: Reason, details: dict[str, object]) -> TraceEvent:
     """Return the event in which B refuses an Accept of A."""
     return TraceEvent(
         seconds=1.0,
@@ -64,19 +64,19 @@ def test_a_refusal_is_explained_by_its_own_rule(reason: Reason) -> None:
     """The paragraph has the names and the numbers of this very refusal."""
     details, expected = DETAILS[reason]
 
-    explanation = explain([HEADER, refused(reason, details)])
+    explanation = explain([HEADER, refusal_event(reason, details)])
 
     why = explanation.why[1]
     assert why is not None
-    own = f"refuse-{reason.value.replace(' ', '-')}"
-    assert why[0] == ("forgot" if reason is Reason.UNSURE else own)
+    rule_id = f"refuse-{reason.value.replace(' ', '-')}"
+    assert why[0] == ("forgot" if reason is Reason.UNSURE else rule_id)
     assert why[0] in RULES
     assert expected in why[1]
 
 
-def test_number_one_belongs_to_nobody_while_the_chain_names_no_master() -> None:
+def test_proposal_number_1_is_refused_while_there_is_no_master() -> None:
     """Nobody may use it then."""
-    explanation = explain([HEADER, refused(Reason.NUMBER_ONE, {"master": None})])
+    explanation = explain([HEADER, refusal_event(Reason.NUMBER_ONE, {"master": None})])
 
     why = explanation.why[1]
     assert why is not None

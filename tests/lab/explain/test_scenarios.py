@@ -9,22 +9,22 @@ import pytest
 from multipaxos.instruments.lab.explain import Explanation, explain
 from multipaxos.instruments.simulation.scenario import read_scenario
 from multipaxos.trace import TraceEvent
-from multipaxos.trace.words.values import PARAGRAPH_LENGTH_MAX, SENTENCE_LENGTH_MAX
+from multipaxos.trace.descriptions.values import PARAGRAPH_LENGTH_MAX, SENTENCE_LENGTH_MAX
 
 FILES = sorted((Path(__file__).parents[3] / "src/multipaxos/instruments/scenarios").glob("*.txt"))
-WRONG = "breaks the rule"
+BROKEN_RULE_PHRASE = "breaks the rule"
 
-Told = tuple[list[TraceEvent], Explanation]
+ExplainedRun = tuple[list[TraceEvent], Explanation]
 
 
 @pytest.fixture(scope="module", params=FILES, ids=[path.stem for path in FILES])
-def explained(request: pytest.FixtureRequest) -> Told:
+def explained(request: pytest.FixtureRequest) -> ExplainedRun:
     """Play and explain each scenario, once for all tests."""
     events = list(read_scenario(request.param).play().events)
     return events, explain(events)
 
 
-def test_every_event_of_a_scenario_has_a_sentence_and_a_reason(explained: Told) -> None:
+def test_every_event_of_a_scenario_has_a_sentence_and_a_reason(explained: ExplainedRun) -> None:
     """A reader may click on anything; only the header, which nobody decided, has no rule."""
     events, explanation = explained
 
@@ -37,30 +37,36 @@ def test_every_event_of_a_scenario_has_a_sentence_and_a_reason(explained: Told) 
     assert max(len(why[1]) for why in explanation.why if why) <= PARAGRAPH_LENGTH_MAX
 
 
-def test_a_rule_is_said_to_be_broken_only_where_a_bug_is_switched_on(explained: Told) -> None:
+def test_a_rule_is_said_to_be_broken_only_where_a_bug_is_switched_on(
+    explained: ExplainedRun,
+) -> None:
     """The paragraphs look at what was promised, saved and reported before they say so."""
     events, explanation = explained
 
-    said = [why[1] for why in explanation.why if why] + [p.text for p in explanation.proposals]
+    paragraphs = [why[1] for why in explanation.why if why] + [
+        p.text for p in explanation.proposals
+    ]
     if "bug" not in events[0].fields["about"]:
-        assert not [paragraph for paragraph in said if WRONG in paragraph]
+        assert not [paragraph for paragraph in paragraphs if BROKEN_RULE_PHRASE in paragraph]
 
 
-def test_an_explanation_is_whole_and_plain(explained: Told) -> None:
+def test_an_explanation_is_json_without_dangling_references(explained: ExplainedRun) -> None:
     """Each rule that is named is there; each place is one of the trace; JSON can hold all of it."""
     events, explanation = explained
 
-    plain = explanation.plain()
+    as_json = explanation.plain()
 
-    assert json.loads(json.dumps(plain)) == plain
-    assert {why[0] for why in plain["why"] if why} == set(plain["rules"])
-    places = [d["event"] for d in plain["decisions"]] + [p["event"] for p in plain["proposals"]]
-    assert all(isinstance(place, int) and place < len(events) for place in places)
-    chosen = [place for place, event in enumerate(events) if event.kind == "chosen"]
-    assert [decision["event"] for decision in plain["decisions"]] == chosen
+    assert json.loads(json.dumps(as_json)) == as_json
+    assert {why[0] for why in as_json["why"] if why} == set(as_json["rules"])
+    event_indexes = [d["event"] for d in as_json["decisions"]] + [
+        p["event"] for p in as_json["proposals"]
+    ]
+    assert all(isinstance(index, int) and index < len(events) for index in event_indexes)
+    chosen = [index for index, event in enumerate(events) if event.kind == "chosen"]
+    assert [decision["event"] for decision in as_json["decisions"]] == chosen
 
 
-def test_every_message_is_tracked_from_departure_to_end(explained: Told) -> None:
+def test_every_message_is_tracked_from_departure_to_end(explained: ExplainedRun) -> None:
     """Each copy is one entry; what was refused has the reason in words."""
     events, explanation = explained
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 from click.testing import CliRunner
-from tests.lab.traces import as_servers_write
+from tests.lab.traces import write_per_server_traces
 
 from multipaxos.cli import main
 from multipaxos.errors import MultipaxosError
@@ -16,7 +16,7 @@ from multipaxos.instruments.lab.trace_files import read_and_check
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.trace import TraceError, TraceEvent, check_trace, write_trace
 
-Told = tuple[list[TraceEvent], Explanation]
+ExplainedRun = tuple[list[TraceEvent], Explanation]
 
 
 @pytest.fixture
@@ -32,9 +32,9 @@ def worked() -> list[TraceEvent]:
     return list(cluster.trace.events)
 
 
-def test_traces_of_several_servers_become_one(worked: list[TraceEvent], tmp_path: Path) -> None:
+def test_traces_of_several_servers_are_merged(worked: list[TraceEvent], tmp_path: Path) -> None:
     """With the instants of choice, which no server could see; nothing is left unexplained."""
-    paths = as_servers_write(worked, tmp_path)
+    paths = write_per_server_traces(worked, tmp_path)
 
     events, title, *_ = read_and_check(paths)
 
@@ -52,7 +52,7 @@ def test_traces_of_several_servers_become_one(worked: list[TraceEvent], tmp_path
 
 def test_the_trace_of_one_server_is_explained(worked: list[TraceEvent], tmp_path: Path) -> None:
     """What it has counted was chosen; what others had promised to whom is unknown."""
-    path = as_servers_write(worked, tmp_path)[1]
+    path = write_per_server_traces(worked, tmp_path)[1]
 
     events, *_ = read_and_check([path])
 
@@ -61,68 +61,72 @@ def test_the_trace_of_one_server_is_explained(worked: list[TraceEvent], tmp_path
     chosen = [event for event in events if event.kind == "chosen"]
     assert len(chosen) >= 6
     assert "unknown" in {proposal.choice for proposal in explanation.proposals}
-    whys = [w for e, w in zip(events, explanation.why, strict=True) if e.kind == "chosen" and w]
-    assert all("at this instant at the latest" in paragraph for _, paragraph in whys)
+    reasons = [w for e, w in zip(events, explanation.why, strict=True) if e.kind == "chosen" and w]
+    assert all("at this instant at the latest" in paragraph for _, paragraph in reasons)
 
 
-def leave_half_a_line(path: Path) -> None:
+def append_truncated_line(path: Path) -> None:
     """Append to the trace at *path* what a killed process leaves."""
     with path.open("a", encoding="ascii") as file:
         file.write('{"time": 9.0, "serv')
 
 
-def test_the_limits_of_the_check_are_reported(worked: list[TraceEvent], tmp_path: Path) -> None:
+def test_missing_servers_and_truncated_traces_are_reported(
+    worked: list[TraceEvent], tmp_path: Path
+) -> None:
     """A missing server, and the half line that a killed one left: it is left out."""
-    path = as_servers_write(worked, tmp_path)[1]
-    whole = read_and_check([path])
-    leave_half_a_line(path)
+    path = write_per_server_traces(worked, tmp_path)[1]
+    intact = read_and_check([path])
+    append_truncated_line(path)
 
-    cut = read_and_check([path])
+    truncated = read_and_check([path])
 
-    assert cut.events == whole.events
-    assert any("no trace of A and C" in remark for remark in cut.remarks)
-    assert any("B.ndjson is cut off" in remark for remark in cut.remarks)
-    assert not any("cut off" in remark for remark in whole.remarks)
+    assert truncated.events == intact.events
+    assert any("no trace of A and C" in remark for remark in truncated.remarks)
+    assert any("B.ndjson is cut off" in remark for remark in truncated.remarks)
+    assert not any("cut off" in remark for remark in intact.remarks)
 
 
 @pytest.mark.usefixtures("search_gives_up")
 def test_a_search_that_gave_up_is_remarked(worked: list[TraceEvent], tmp_path: Path) -> None:
     """I11 is not among what was judged, and a sentence says why."""
-    judged = read_and_check(as_servers_write(worked, tmp_path))
+    checked = read_and_check(write_per_server_traces(worked, tmp_path))
 
-    assert "I11 Linearizable" not in judged.judged
-    assert any(r.startswith("I11 Linearizable: cannot tell") for r in judged.remarks)
+    assert "I11 Linearizable" not in checked.checked_invariants
+    assert any(r.startswith("I11 Linearizable: cannot tell") for r in checked.remarks)
 
 
-def test_half_a_line_of_a_simulation_is_left_out(worked: list[TraceEvent], tmp_path: Path) -> None:
+def test_a_truncated_line_of_a_simulator_trace_is_ignored(
+    worked: list[TraceEvent], tmp_path: Path
+) -> None:
     """As it is of a server: what stands before it is shown."""
     path = tmp_path / "run.ndjson"
     write_trace(path, worked)
-    whole = read_and_check([path])
-    leave_half_a_line(path)
+    intact = read_and_check([path])
+    append_truncated_line(path)
 
-    cut = read_and_check([path])
+    truncated = read_and_check([path])
 
-    assert cut.events == whole.events
-    assert any("run.ndjson is cut off" in remark for remark in cut.remarks)
+    assert truncated.events == intact.events
+    assert any("run.ndjson is cut off" in remark for remark in truncated.remarks)
 
 
-def test_a_broken_rule_is_marked_where_it_shows(
-    told: Callable[[str], Told], tmp_path: Path
+def test_a_violation_is_inserted_after_the_event_that_reveals_it(
+    told: Callable[[str], ExplainedRun], tmp_path: Path
 ) -> None:
     """The checkers of `conform` find it; the choices after it are there as well."""
-    played, _ = told(
+    original_events, _ = told(
         "bug own-value\npropose A x\ndeliver A->B Prepare, B->A Promise, A->B Accept\ncrash "
         "A\ndrop all\npropose C z\ndeliver C->B Prepare, B->C Promise, C->B Accept, B->C "
         "Accepted\ndeliver all\n"
     )
-    paths = as_servers_write(played, tmp_path)
+    paths = write_per_server_traces(original_events, tmp_path)
 
     events, *_ = read_and_check(paths)
 
-    (place,) = (place for place, event in enumerate(events) if event.kind == "violated")
-    assert events[place].fields["name"] == "I4 ValueIsSafe"
-    assert events[place - 1].kind in ("accepted", "sent", "saved")
+    (index,) = (index for index, event in enumerate(events) if event.kind == "violated")
+    assert events[index].fields["name"] == "I4 ValueIsSafe"
+    assert events[index - 1].kind in ("accepted", "sent", "saved")
     assert list(check_trace(events)) == events
     (broken,) = explain(events).violations
     assert broken.proposals == ("2.A", "2.C")
@@ -130,33 +134,37 @@ def test_a_broken_rule_is_marked_where_it_shows(
     assert chosen == [(1, "2.A"), (1, "2.C")]
 
 
-def test_a_trace_of_an_engine_stays_as_it_is(told: Callable[[str], Told], tmp_path: Path) -> None:
+def test_a_simulator_trace_is_read_unchanged(
+    told: Callable[[str], ExplainedRun], tmp_path: Path
+) -> None:
     """It has all already; also what broke while it ran."""
-    played, _ = told("bug own-value\npropose A x\ndeliver all\n")
+    original_events, _ = told("bug own-value\npropose A x\ndeliver all\n")
     path = tmp_path / "play.trace"
-    write_trace(path, played)
+    write_trace(path, original_events)
 
     events, title, *_ = read_and_check([path])
 
     assert title == "Trace play.trace"
     assert [(event.kind, event.server) for event in events] == [
-        (event.kind, event.server) for event in played
+        (event.kind, event.server) for event in original_events
     ]
 
 
-def test_a_traced_violation_is_not_added_again(told: Callable[[str], Told], tmp_path: Path) -> None:
+def test_a_traced_violation_is_not_added_again(
+    told: Callable[[str], ExplainedRun], tmp_path: Path
+) -> None:
     """A tolerant run marks it itself."""
-    played, _ = told(
+    original_events, _ = told(
         "bug own-value\npropose A x\ndeliver A->B Prepare, B->A Promise, A->B Accept\ncrash "
         "A\ndrop all\npropose C z\ndeliver C->B Prepare, B->C Promise\n"
     )
     path = tmp_path / "play.trace"
-    write_trace(path, played)
+    write_trace(path, original_events)
 
     events, *_ = read_and_check([path])
 
     violated = [event for event in events if event.kind == "violated"]
-    assert len(violated) == sum(event.kind == "violated" for event in played) > 0
+    assert len(violated) == sum(event.kind == "violated" for event in original_events) > 0
 
 
 def test_a_trace_that_is_too_long_gives_a_clear_error(
@@ -171,7 +179,7 @@ def test_a_trace_that_is_too_long_gives_a_clear_error(
         read_and_check([path])
 
     monkeypatch.setattr(traces, "EVENTS_MAX", 10**6)
-    monkeypatch.setattr(traces, "LENGTH_MAX", 1000)
+    monkeypatch.setattr(traces, "CHARACTERS_MAX", 1000)
     with pytest.raises(TraceError, match="more than 1,000 characters"):
         read_and_check([path])
 
@@ -197,7 +205,7 @@ def test_a_missing_file_gives_a_clear_error(tmp_path: Path) -> None:
         read_and_check([tmp_path / "absent"])
 
 
-def test_an_exploration_ends_with_what_it_broke(tmp_path: Path) -> None:
+def test_a_model_checker_trace_ends_with_its_violation(tmp_path: Path) -> None:
     """Its steps are no seconds; its lowest number belongs to nobody."""
     path = tmp_path / "found.trace"
     result = CliRunner().invoke(main, ["explore", "--bug", "own-value", "--trace", str(path)])

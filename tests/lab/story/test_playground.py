@@ -6,21 +6,23 @@ from random import Random
 from typing import Any
 
 import pytest
-from tests.lab.story.truth import untruths
+from tests.lab.story.caption_checks import false_captions
 
-from multipaxos.instruments.lab.play import play
-from multipaxos.instruments.lab.story import reading
+from multipaxos.instruments.lab.script_runner import run_script
+from multipaxos.instruments.lab.story import chapter_parser
 from multipaxos.instruments.lab.story.chapter import StoryError
-from multipaxos.instruments.lab.story.telling import told, touched
+from multipaxos.instruments.lab.story.chapter_json import apply_reader_moves, load_chapter_json
 
 
-def frame_saying(words: str) -> Mapping[str, Any]:
+def frame_with_caption(words: str) -> Mapping[str, Any]:
     """Return the first frame with these *words*."""
     frames = (
-        one for number in range(1, len(reading.chapters()) + 1) for one in told(number)["frames"]
+        frame
+        for number in range(1, len(chapter_parser.chapters()) + 1)
+        for frame in load_chapter_json(number)["frames"]
     )
-    found: Mapping[str, Any] = next(frame for frame in frames if words in frame["words"])
-    return found
+    match: Mapping[str, Any] = next(frame for frame in frames if words in frame["words"])
+    return match
 
 
 @pytest.mark.parametrize(
@@ -64,23 +66,23 @@ def frame_saying(words: str) -> Mapping[str, Any]:
         ),
     ],
 )
-def test_the_protocol_goes_on_from_a_move(
+def test_the_protocol_continues_after_a_reader_s_move(
     words: str, moves: list[str], step: str, verdict: str
 ) -> None:
     """Each step and the verdict say why. Timers run too: a server takes over from a dead one."""
-    answer = touched(frame_saying(words)["name"], moves)
+    answer = apply_reader_moves(frame_with_caption(words)["name"], moves)
 
-    assert step in [beat.get("words") for beat in answer["beats"]]
+    assert step in [transition.get("words") for transition in answer["beats"]]
     assert answer["words"] == verdict
 
 
 def test_a_held_message_waits_while_the_rest_goes_on() -> None:
     """It stays in the picture, and can still be delivered."""
-    frame = frame_saying("B promises, and adds")
+    frame = frame_with_caption("B promises, and adds")
     (promise,) = frame["beats"][-1]["scene"]["under_way"]
     number = f"#{promise['id']}"
 
-    answer = touched(frame["name"], [f"hold {number}, run"])
+    answer = apply_reader_moves(frame["name"], [f"hold {number}, run"])
 
     scene = answer["beats"][-1]["scene"]
     assert scene["under_way"] == [promise | {"held": True}]
@@ -88,53 +90,59 @@ def test_a_held_message_waits_while_the_rest_goes_on() -> None:
     assert ["Deliver it", f"deliver {number}"] in answer["offers"][number]
 
 
-def test_until_there_are_slots_the_loser_gets_no_ticket() -> None:
+def test_single_decree_chapters_reject_the_losing_request() -> None:
     """The servers would give z the next slot, which the reader would take for a second sale."""
-    answer = touched(frame_saying("C has never heard of x")["name"], ["run"])
+    answer = apply_reader_moves(frame_with_caption("C has never heard of x")["name"], ["run"])
 
     scene = answer["beats"][-1]["scene"]
     assert [order.get("told") for order in scene["orders"]] == [None, "sold out"]
     assert scene["servers"]["C"]["list"] == [[1, "x"]]
 
 
-def test_the_first_dare_explains_a_refusal_without_numbers() -> None:
+def test_the_first_challenge_explains_a_refusal_without_proposal_numbers() -> None:
     """The story introduces them only in the next chapter."""
-    frame = frame_saying("nobody asks before selling")
-    under_way = frame["beats"][-1]["scene"]["under_way"]
-    (accept,) = (m for m in under_way if (m["kind"], m["from"], m["to"]) == ("Accept", "A", "C"))
+    frame = frame_with_caption("nobody asks before selling")
+    in_flight = frame["beats"][-1]["scene"]["under_way"]
+    (accept,) = (m for m in in_flight if (m["kind"], m["from"], m["to"]) == ("Accept", "A", "C"))
     moves = [f"deliver #{accept['id']}"]
 
-    refused, afterwards = touched(frame["name"], moves), touched(frame["name"], [*moves, "run"])
+    refused, afterwards = (
+        apply_reader_moves(frame["name"], moves),
+        apply_reader_moves(frame["name"], [*moves, "run"]),
+    )
 
     assert refused["words"] == "C said no, because another request has priority."
-    for beat in afterwards["beats"]:
-        assert not re.search(r"number|promise|question|slot|\d", beat.get("words", ""))
+    for transition in afterwards["beats"]:
+        assert not re.search(r"number|promise|question|slot|\d", transition.get("words", ""))
 
 
 def test_a_move_starts_from_where_the_slider_stands() -> None:
     """A's clock is right at the first stop, and 10 % slow at the last."""
-    name = frame_saying("Slow down A")["name"]
+    name = frame_with_caption("Slow down A")["name"]
 
     trusts = [
-        touched(name, ["pause C"], stop=stop)["since"]["servers"]["A"]["trusts"] for stop in (0, 10)
+        apply_reader_moves(name, ["pause C"], slider_position=stop)["since"]["servers"]["A"][
+            "trusts"
+        ]
+        for stop in (0, 10)
     ]
 
     assert trusts == [False, True]
 
 
-@pytest.mark.parametrize("chapter", range(1, len(reading.chapters()) + 1))
+@pytest.mark.parametrize("chapter", range(1, len(chapter_parser.chapters()) + 1))
 def test_any_move_that_is_offered_can_be_made(chapter: int) -> None:
     """The lab plays the same run, and servers that keep the rules never disagree in it."""
     rng = Random(chapter)
-    for frame in rng.sample(told(chapter)["frames"], 3):
+    for frame in rng.sample(load_chapter_json(chapter)["frames"], 3):
         answer, moves = frame, []
         for _ in range(3):
             _, move = rng.choice(rng.choice(list(answer["offers"].values())))
             moves.append(move + rng.choice(["", ", run"]))
-            answer = touched(frame["name"], moves)
-            assert list(untruths(answer)) == [], (frame["name"], moves)
+            answer = apply_reader_moves(frame["name"], moves)
+            assert list(false_captions(answer)) == [], (frame["name"], moves)
 
-        stage = play(answer["script"]).stage
+        stage = run_script(answer["script"]).stage
         assert stage.setup.bug or not re.search(
             "(sold|filled) twice|two tickets", answer["words"]
         ), moves
@@ -158,4 +166,4 @@ def test_an_impossible_move_gives_a_clear_error(
 ) -> None:
     """Only what the picture offers is played."""
     with pytest.raises(StoryError, match=sentence):
-        touched(name, moves, stop=stop)
+        apply_reader_moves(name, moves, slider_position=stop)

@@ -5,33 +5,41 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from tests.lab.pages import Parsed
+from tests.lab.pages import ParsedPage
 
 from multipaxos.cli import main
 from multipaxos.instruments.lab.gallery import scenarios
 from multipaxos.instruments.lab.in_browser.pyodide import VERSION, PyodideError, fetch_pyodide
-from multipaxos.instruments.lab.story import reading
-from multipaxos.instruments.lab.story.site import write_site
-from multipaxos.instruments.lab.story.telling import told
+from multipaxos.instruments.lab.story import chapter_parser
+from multipaxos.instruments.lab.story.chapter_json import load_chapter_json
+from multipaxos.instruments.lab.story.static_site import write_site
 
 
 def test_the_story_is_written_as_files_that_need_no_server(tmp_path: Path) -> None:
     """The first one holds all chapters, and fetches nothing; each run has a page of its own."""
     count = write_site(tmp_path / "site")
 
-    page = Parsed((tmp_path / "site/index.html").read_text(encoding="utf-8"))
-    held = next(text for attributes, text in page.scripts if attributes.get("id") == "story")
-    chapters = [told(number) for number in range(1, len(reading.chapters()) + 1)]
-    assert json.loads(held) == chapters
-    assert page.fetched == []
+    page = ParsedPage((tmp_path / "site/index.html").read_text(encoding="utf-8"))
+    embedded_json = next(
+        text for attributes, text in page.scripts if attributes.get("id") == "story"
+    )
+    chapters = [
+        load_chapter_json(number) for number in range(1, len(chapter_parser.chapters()) + 1)
+    ]
+    assert json.loads(embedded_json) == chapters
+    assert page.external_urls == []
     assert "default-src 'none'" in page.policy
-    runs = {f"{one['number']}-{run}.html" for one in chapters for run in range(len(one["runs"]))}
-    runs |= {f"{story.name}.html" for story in scenarios()}
+    runs = {
+        f"{chapter['number']}-{run}.html"
+        for chapter in chapters
+        for run in range(len(chapter["runs"]))
+    }
+    runs |= {f"{scenario.name}.html" for scenario in scenarios()}
     assert {path.name for path in (tmp_path / "site/runs").iterdir()} == runs
     assert count == 2 + len(runs)
 
 
-def test_without_npm_the_site_can_be_looked_at(
+def test_without_npm_the_exported_site_is_read_only(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """And the command says so."""
@@ -43,7 +51,9 @@ def test_without_npm_the_site_can_be_looked_at(
     assert 'name="worker"' not in (tmp_path / "lab.html").read_text(encoding="utf-8")
 
 
-def test_a_changed_package_is_not_unpacked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_package_with_the_wrong_hash_is_not_unpacked(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Whatever npm gives is held against the hash that is known."""
     npm = tmp_path / "npm"
     npm.write_text(f"#!/bin/sh\necho other >pyodide-{VERSION}.tgz\n", encoding="utf-8")

@@ -8,61 +8,65 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.lab.pages import Parsed, use_pages
-from tests.runtime.http import Answer, Asker, nothing_critical_logged
+from tests.lab.pages import ParsedPage, use_fake_static_files
+from tests.runtime.http import HttpClient, ParsedResponse, nothing_critical_logged
 from twisted.internet.error import ConnectionDone
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from twisted.web import http
 
-from multipaxos.instruments.lab.json_api import Reply
-from multipaxos.instruments.lab.service import Service
-from multipaxos.instruments.lab.web.guard import Guard
-from multipaxos.instruments.lab.web.pages import BODY_BYTES_MAX, Pages
-from multipaxos.instruments.lab.web.port import BOUNDS, CONNECTIONS_MAX
-from multipaxos.runtime.monitoring.bounded_http import BoundedConnections
+from multipaxos.instruments.lab.json_api import HttpResponse
+from multipaxos.instruments.lab.service import LabService
+from multipaxos.instruments.lab.web.guard import RequestGuard
+from multipaxos.instruments.lab.web.pages import BODY_BYTES_MAX, LabResource
+from multipaxos.instruments.lab.web.server import CONNECTIONS_MAX, HTTP_LIMITS
+from multipaxos.runtime.monitoring.bounded_http import BoundedHttpFactory
 
-OWN = "Host: 127.0.0.1:7800\r\n"
+LOCAL_HOST_HEADER = "Host: 127.0.0.1:7800\r\n"
 SCRIPT = "propose A <b>x</b>\ndeliver all\n"
 
 
-class Lab(Asker):
+class LabClient(HttpClient):
     """A lab of which a test opens connections."""
 
-    def __init__(self, service: Service | None = None) -> None:
+    def __init__(self, service: LabService | None = None) -> None:
         """Answer at once, in the same thread."""
 
-        def defer(answer: Callable[[], Reply], finish: Callable[[Reply], None]) -> None:
-            self.finishes.append(lambda: finish(answer()))
-            if not self.is_slow:
-                self.finishes.pop()()
+        def defer(
+            answer: Callable[[], HttpResponse], finish: Callable[[HttpResponse], None]
+        ) -> None:
+            self.pending_responses.append(lambda: finish(answer()))
+            if not self.defers_responses:
+                self.pending_responses.pop()()
 
-        self.is_slow = False
-        self.finishes: list[Callable[[], None]] = []
-        self.guard = Guard(port=7800)
-        pages = Pages(service or Service(), self.guard, defer)
-        super().__init__(BoundedConnections(pages, reactor=Clock(), bounds=BOUNDS))
+        self.defers_responses = False
+        self.pending_responses: list[Callable[[], None]] = []
+        self.guard = RequestGuard(port=7800)
+        pages = LabResource(service or LabService(), self.guard, defer)
+        super().__init__(BoundedHttpFactory(pages, reactor=Clock(), limits=HTTP_LIMITS))
 
-    def get(self, path: str, *, headers: str = OWN, method: str = "GET") -> Answer:
+    def get(
+        self, path: str, *, headers: str = LOCAL_HOST_HEADER, method: str = "GET"
+    ) -> ParsedResponse:
         """Ask for a file."""
         head = f"{method} {path} HTTP/1.1\r\n{headers}\r\n"
-        return Answer(self.send(head.encode("latin-1")).value())
+        return ParsedResponse(self.send(head.encode("latin-1")).value())
 
-    def request(
-        self, name: str, body: object, *, headers: str = OWN, token: str | None = None
+    def encode_request(
+        self, name: str, body: object, *, headers: str = LOCAL_HOST_HEADER, token: str | None = None
     ) -> bytes:
         """Return the bytes that ask for *name*."""
         sent = body if isinstance(body, bytes) else json.dumps(body).encode()
-        known = self.guard.token if token is None else token
+        sent_token = self.guard.token if token is None else token
         head = (
-            f"POST /api/{name} HTTP/1.1\r\n{headers}X-Lab-Token: {known}\r\n"
+            f"POST /api/{name} HTTP/1.1\r\n{headers}X-Lab-Token: {sent_token}\r\n"
             f"Content-Length: {len(sent)}\r\n\r\n"
         )
         return head.encode("latin-1") + sent
 
-    def ask(self, name: str, body: object, **options: Any) -> Answer:
+    def post(self, name: str, body: object, **options: Any) -> ParsedResponse:
         """Ask as the page does."""
-        return Answer(self.send(self.request(name, body, **options)).value())
+        return ParsedResponse(self.send(self.encode_request(name, body, **options)).value())
 
 
 @pytest.fixture(autouse=True)
@@ -75,59 +79,63 @@ def _log() -> Iterator[None]:
 # ------------------------------------------------------------------------------------------ answers
 
 
-def test_a_script_is_played_and_markup_in_it_stays_text() -> None:
+def test_a_script_is_run_and_markup_in_it_stays_text() -> None:
     """What comes back is JSON: it cannot be taken for a page."""
-    answer = Lab().ask("play", {"script": SCRIPT})
+    answer = LabClient().post("play", {"script": SCRIPT})
 
     assert answer.status == 200
     assert answer.headers["Content-Type"] == "application/json"
-    assert answer.told["script"] == SCRIPT
-    assert answer.told["decisions"][0]["value"] == '"<b>x</b>"'
+    assert answer.json_body["script"] == SCRIPT
+    assert answer.json_body["decisions"][0]["value"] == '"<b>x</b>"'
 
 
 def test_a_run_is_forked() -> None:
     """The page says where, and what is done otherwise."""
-    lab = Lab()
+    lab = LabClient()
 
-    answer = lab.ask("fork", {"script": SCRIPT, "at": 30, "commands": ["crash B"]})
+    answer = lab.post("fork", {"script": SCRIPT, "at": 30, "commands": ["crash B"]})
 
-    assert answer.told["forked_at"] >= 30
-    assert answer.told["script"].endswith("crash B\n")
-    assert answer.told["events"][-1]["kind"] == "crashed"
+    assert answer.json_body["forked_at"] >= 30
+    assert answer.json_body["script"].endswith("crash B\n")
+    assert answer.json_body["events"][-1]["kind"] == "crashed"
 
 
 def test_the_gallery_is_listed_and_each_scenario_opens() -> None:
     """With its title, and what to look at."""
-    lab = Lab()
+    lab = LabClient()
 
-    stories = lab.ask("scenarios", {}).told
-    for story in stories:
-        run = lab.ask("scenario", {"name": story["name"]}).told
-        assert run["scenario"] == story
+    scenarios = lab.post("scenarios", {}).json_body
+    for scenario in scenarios:
+        run = lab.post("scenario", {"name": scenario["name"]}).json_body
+        assert run["scenario"] == scenario
         assert run["decisions"]
 
 
 def test_the_first_run_is_the_one_that_the_lab_was_opened_with() -> None:
     """By default, the gallery's first scenario."""
-    run = Lab().ask("scenario", {"name": "04_value_survives_its_proposer"}).told
+    run = LabClient().post("scenario", {"name": "04_value_survives_its_proposer"}).json_body
 
-    assert Lab().ask("opened", {}).told["scenario"]["name"] == "01_happy_path"
-    assert Lab(Service(opened=run)).ask("opened", {}).told == run
+    assert LabClient().post("opened", {}).json_body["scenario"]["name"] == "01_happy_path"
+    assert LabClient(LabService(initial_run=run)).post("opened", {}).json_body == run
 
 
-def test_the_catalogue_the_test_and_the_file_are_handed_out(
+def test_the_catalogue_and_the_exports_are_served(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """What the page's panels need."""
-    use_pages(monkeypatch)
-    lab = Lab()
-    frame = lab.ask("export", {}).told
+    use_fake_static_files(monkeypatch)
+    lab = LabClient()
+    template = lab.post("export", {}).json_body
 
-    assert lab.ask("catalogue", {}).told["bugs"]
-    assert "def test_" in lab.ask("test", {"script": SCRIPT}).told["text"]
-    assert lab.ask("as_scenario", {"script": SCRIPT}).told["text"].startswith(f"{SCRIPT}----\n> ")
-    assert Parsed(f"{frame['before']}{{}}{frame['after']}").scripts[0][1] == "{}"
-    assert lab.ask("catalogue", {}).told["live"] is False
+    assert lab.post("catalogue", {}).json_body["bugs"]
+    assert "def test_" in lab.post("test", {"script": SCRIPT}).json_body["text"]
+    assert (
+        lab.post("as_scenario", {"script": SCRIPT})
+        .json_body["text"]
+        .startswith(f"{SCRIPT}----\n> ")
+    )
+    assert ParsedPage(f"{template['before']}{{}}{template['after']}").scripts[0][1] == "{}"
+    assert lab.post("catalogue", {}).json_body["live"] is False
 
 
 # ----------------------------------------------------------------------------------------- refusals
@@ -155,19 +163,19 @@ def test_an_invalid_request_gives_a_clear_error(
     name: str, body: object, status: int, sentence: str
 ) -> None:
     """Whatever arrives, the answer is JSON with one."""
-    answer = Lab().ask(name, body)
+    answer = LabClient().post(name, body)
 
     assert answer.status == status
-    assert sentence in answer.told["error"]
+    assert sentence in answer.json_body["error"]
 
 
 @pytest.mark.parametrize("token", ["", "wrong", "ü"])
 def test_a_request_without_the_token_is_refused(token: str) -> None:
     """Any page in the browser can send requests to this machine."""
-    answer = Lab().ask("play", {"script": SCRIPT}, token=token)
+    answer = LabClient().post("play", {"script": SCRIPT}, token=token)
 
     assert answer.status == 403
-    assert "Open the link" in answer.told["error"]
+    assert "Open the link" in answer.json_body["error"]
 
 
 @pytest.mark.parametrize(
@@ -181,16 +189,16 @@ def test_a_request_without_the_token_is_refused(token: str) -> None:
         "Host: localhost:8000\r\nOrigin: http://evil.example:8000\r\n",
         "Host: 127.0.0.1:7800\r\nHost: evil.example\r\n",
         "",
-        OWN + "Origin: http://evil.example\r\n",
-        OWN + "Origin: null\r\n",
-        OWN + "Origin: https://127.0.0.1:7800\r\n",
+        LOCAL_HOST_HEADER + "Origin: http://evil.example\r\n",
+        LOCAL_HOST_HEADER + "Origin: null\r\n",
+        LOCAL_HOST_HEADER + "Origin: https://127.0.0.1:7800\r\n",
     ],
 )
-def test_another_host_and_another_page_are_refused(headers: str) -> None:
+def test_a_foreign_host_or_origin_is_refused(headers: str) -> None:
     """Even with the token: it may have leaked."""
-    lab = Lab()
+    lab = LabClient()
 
-    assert lab.ask("catalogue", {}, headers=headers).status in (400, 403)
+    assert lab.post("catalogue", {}, headers=headers).status in (400, 403)
     assert lab.get("/", headers=headers).status in (400, 403)
 
 
@@ -205,23 +213,25 @@ def test_another_host_and_another_page_are_refused(headers: str) -> None:
         "http://localhost",
     ],
 )
-def test_its_own_page_is_served(origin: str) -> None:
+def test_a_loopback_origin_is_served_at_any_port(origin: str) -> None:
     """Under all names of this machine, and at whatever port a tunnel begins."""
     host = origin.removeprefix("http://")
 
-    answer = Lab().ask("catalogue", {}, headers=f"Host: {host}\r\nOrigin: {origin}\r\n")
+    answer = LabClient().post("catalogue", {}, headers=f"Host: {host}\r\nOrigin: {origin}\r\n")
 
     assert answer.status == 200
 
 
-def test_the_service_is_asked_with_post_only_and_files_are_only_read() -> None:
+def test_the_api_refuses_get_and_pages_refuse_post() -> None:
     """A link, or a picture's address, must not be able to ask for anything."""
-    lab = Lab()
+    lab = LabClient()
 
-    asked = lab.get("/api/catalogue", headers=f"{OWN}X-Lab-Token: {lab.guard.token}\r\n")
-    written = lab.get("/lab", method="POST", headers=f"{OWN}Content-Length: 0\r\n")
+    api_get = lab.get(
+        "/api/catalogue", headers=f"{LOCAL_HOST_HEADER}X-Lab-Token: {lab.guard.token}\r\n"
+    )
+    page_post = lab.get("/lab", method="POST", headers=f"{LOCAL_HOST_HEADER}Content-Length: 0\r\n")
 
-    assert asked.status == written.status == 405
+    assert api_get.status == page_post.status == 405
 
 
 @pytest.mark.parametrize(
@@ -236,77 +246,77 @@ def test_the_service_is_asked_with_post_only_and_files_are_only_read() -> None:
         "/static/api.js",
     ],
 )
-def test_only_the_pages_are_handed_out(path: str) -> None:
+def test_no_file_besides_the_pages_is_served(path: str) -> None:
     """And no file beside them."""
-    assert Lab().get(path).status == 404
+    assert LabClient().get(path).status == 404
 
 
 @pytest.mark.parametrize("path", ["/story", "/lab"])
 def test_a_page_is_one_file_with_its_policy(path: str) -> None:
     """No script but the page's own runs, and it asks nobody but the lab."""
-    answer = Lab().get(path)
+    answer = LabClient().get(path)
 
-    page = Parsed(answer.body.decode())
-    rules = dict(rule.split(" ", 1) for rule in page.policy.split("; "))
+    page = ParsedPage(answer.body.decode())
+    directives = dict(rule.split(" ", 1) for rule in page.policy.split("; "))
     assert answer.headers["Content-Type"] == "text/html; charset=utf-8"
     assert answer.headers["Content-Security-Policy"] == "frame-ancestors 'none'"
     assert answer.headers["X-Content-Type-Options"] == "nosniff"
-    assert (rules["default-src"], rules["connect-src"]) == ("'none'", "'self'")
-    assert re.fullmatch(r"'sha256-\S+'", rules["script-src"])
-    assert page.fetched == []
+    assert (directives["default-src"], directives["connect-src"]) == ("'none'", "'self'")
+    assert re.fullmatch(r"'sha256-\S+'", directives["script-src"])
+    assert page.external_urls == []
 
 
-def test_the_page_opens_with_the_story_unless_there_is_something_else_to_see() -> None:
+def test_the_root_serves_the_story_unless_there_is_an_initial_run() -> None:
     """Each of the two pages has an address of its own as well."""
-    story, lab = Lab().get("/story").body, Lab().get("/lab").body
-    run = Service().first()
+    story, lab = LabClient().get("/story").body, LabClient().get("/lab").body
+    run = LabService().initial_run()
 
     assert b"The secret life of Paxos" in story
     assert b"Space-time diagram" in lab
-    assert Lab().get("/").body == story
-    assert Lab(Service(opened=run)).get("/").body == lab
+    assert LabClient().get("/").body == story
+    assert LabClient(LabService(initial_run=run)).get("/").body == lab
 
 
 def test_too_large_a_body_is_refused_before_it_is_read() -> None:
     """Its length is enough to see that."""
-    lab = Lab()
-    head = f"POST /api/play HTTP/1.1\r\n{OWN}Content-Length: {BODY_BYTES_MAX + 1}\r\n\r\n"
+    lab = LabClient()
+    head = f"POST /api/play HTTP/1.1\r\n{LOCAL_HOST_HEADER}Content-Length: {BODY_BYTES_MAX + 1}\r\n\r\n"
 
-    answer = Answer(lab.send(head.encode()).value())
+    answer = ParsedResponse(lab.send(head.encode()).value())
 
     assert answer.status == 413
-    assert "too large" in answer.told["error"]
+    assert "too large" in answer.json_body["error"]
 
 
 def test_a_body_without_a_length_is_refused() -> None:
     """It would be read as long as it comes."""
-    head = f"POST /api/play HTTP/1.1\r\n{OWN}Transfer-Encoding: chunked\r\n\r\n"
+    head = f"POST /api/play HTTP/1.1\r\n{LOCAL_HOST_HEADER}Transfer-Encoding: chunked\r\n\r\n"
 
-    assert Answer(Lab().send(head.encode()).value()).status == 413
+    assert ParsedResponse(LabClient().send(head.encode()).value()).status == 413
 
 
 def test_a_cross_site_form_is_not_parsed(monkeypatch: pytest.MonkeyPatch) -> None:
     """Any page can send one, of any size: it would keep the lab busy for seconds."""
-    lab = Lab()
-    taken: list[bytes] = []
+    lab = LabClient()
+    parsed: list[bytes] = []
 
-    def take(text: bytes, *_: object) -> dict[bytes, list[bytes]]:
-        taken.append(text)
+    def parse_form(text: bytes, *_: object) -> dict[bytes, list[bytes]]:
+        parsed.append(text)
         return {}
 
-    monkeypatch.setattr(http, "parse_qs", take)
+    monkeypatch.setattr(http, "parse_qs", parse_form)
     head = "POST /api/play HTTP/1.1\r\nHost: 127.0.0.1:7800\r\nOrigin: http://evil.example\r\n"
     form = "Content-Type: application/x-www-form-urlencoded\r\nContent-Length: 3\r\n\r\na&b"
 
-    answer = Answer(lab.send(f"{head}{form}".encode()).value())
+    answer = ParsedResponse(lab.send(f"{head}{form}".encode()).value())
 
     assert answer.status == 403
-    assert b"a&b" not in taken
+    assert b"a&b" not in parsed
 
 
 def test_the_number_of_connections_is_bounded() -> None:
     """Whoever opens more is closed at once."""
-    lab = Lab()
+    lab = LabClient()
     for _ in range(CONNECTIONS_MAX):
         lab.connect()
 
@@ -315,45 +325,45 @@ def test_the_number_of_connections_is_bounded() -> None:
 
 def test_a_client_that_disconnects_gets_no_reply() -> None:
     """And nothing raises."""
-    lab = Lab()
-    lab.is_slow = True
+    lab = LabClient()
+    lab.defers_responses = True
     connection, transport = lab.connect()
-    connection.dataReceived(lab.request("play", {"script": SCRIPT}))
+    connection.dataReceived(lab.encode_request("play", {"script": SCRIPT}))
 
     connection.connectionLost(Failure(ConnectionDone()))  # type: ignore[no-untyped-call]
-    lab.finishes.pop()()
+    lab.pending_responses.pop()()
 
     assert transport.value() == b""
 
 
 def test_an_internal_error_is_reported_and_the_lab_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
     """The next question is answered."""
-    service = Service()
-    lab = Lab(service)
+    service = LabService()
+    lab = LabClient(service)
 
     def fail(name: str, body: object) -> object:
         raise RuntimeError(f"a bug in {name}: {body}")
 
     monkeypatch.setattr(service, "call", fail)
-    broken = lab.ask("catalogue", {})
+    broken = lab.post("catalogue", {})
     monkeypatch.undo()
 
     assert broken.status == 500
-    assert "a fault in the program" in broken.told["error"]
-    assert lab.ask("catalogue", {}).status == 200
+    assert "a fault in the program" in broken.json_body["error"]
+    assert lab.post("catalogue", {}).status == 200
 
 
 @given(st.binary(max_size=300))
 def test_arbitrary_input_never_raises(data: bytes) -> None:
     """Not even in the reactor, where it would end the lab."""
-    Lab().send(data)
-    Lab().send(f"POST /api/play HTTP/1.1\r\n{OWN}".encode() + data)
+    LabClient().send(data)
+    LabClient().send(f"POST /api/play HTTP/1.1\r\n{LOCAL_HOST_HEADER}".encode() + data)
 
 
-def test_a_link_has_a_token_of_its_own_each_time() -> None:
+def test_each_start_generates_a_new_url_token() -> None:
     """Nobody can guess it."""
-    one, other = Guard(port=1), Guard(port=1)
+    first, second = RequestGuard(port=1), RequestGuard(port=1)
 
-    assert one.token != other.token
-    assert len(one.token) >= 32
-    assert one.link == f"http://127.0.0.1:1/?token={one.token}"
+    assert first.token != second.token
+    assert len(first.token) >= 32
+    assert first.url == f"http://127.0.0.1:1/?token={first.token}"

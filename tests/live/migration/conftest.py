@@ -42,9 +42,9 @@ def ours() -> Iterator[Any]:
 def proxy(ours: Any) -> Iterator[str]:
     """Return the URL of a proxy in front of that cluster."""
     (port,) = free_ports(1, socket.SOCK_STREAM)
-    words = [sys.executable, "-m", "multipaxos", "proxy", "--listen", f"127.0.0.1:{port}"]
-    words += ["--via", "{}:{}".format(*endpoint_of(ours))]
-    with subprocess.Popen(words, stdout=subprocess.DEVNULL) as process:
+    command = [sys.executable, "-m", "multipaxos", "proxy", "--listen", f"127.0.0.1:{port}"]
+    command += ["--via", "{}:{}".format(*endpoint_of(ours))]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
         try:
             with Redis("127.0.0.1", port, protocol=2) as client:
                 wait_for(client.ping)

@@ -17,10 +17,10 @@ from redis.retry import Retry
 
 from multipaxos.cli import main
 from multipaxos.instruments.cli.processes import free_ports, wait_until
-from multipaxos.migration import parts
+from multipaxos.migration import chunks
 from multipaxos.migration.passes import Migration
 
-MARKS = [
+PYTEST_MARKS = [
     pytest.mark.live,
     pytest.mark.skipif(
         not shutil.which("redis-server"),
@@ -28,10 +28,10 @@ MARKS = [
     ),
 ]
 
-DAY = 86_400
+DAY_SECONDS = 86_400
 BINARY = bytes(range(256))
-ODD = [b"", b"\0mpx64:", BINARY, "é\r\n".encode()]
-LONG = parts.FIRST_ELEMENTS + parts.ELEMENTS_MAX + 1
+EDGE_CASE_VALUES = [b"", b"\0mpx64:", BINARY, "é\r\n".encode()]
+LARGE_ELEMENT_COUNT = chunks.FIRST_READ_ELEMENTS + chunks.ELEMENTS_MAX + 1
 """So many elements take three reads."""
 
 
@@ -52,9 +52,9 @@ def running_redis(
 ) -> Iterator[Any]:
     """Run an empty Redis with these *options*, and yield its client."""
     (port,) = free_ports(1, socket.SOCK_STREAM)
-    words = ["redis-server", *options, "--port", str(port), "--bind", "127.0.0.1", "--save", ""]
+    command = ["redis-server", *options, "--port", str(port), "--bind", "127.0.0.1", "--save", ""]
     with (
-        subprocess.Popen(words, stdout=subprocess.DEVNULL, cwd=directory) as process,
+        subprocess.Popen(command, stdout=subprocess.DEVNULL, cwd=directory) as process,
         Redis("127.0.0.1", port, protocol=2, retry=Retry(NoBackoff(), 0)) as client,
     ):
         try:
@@ -75,39 +75,41 @@ def url_of(client: Any) -> str:
     return "redis://{}:{}".format(*endpoint_of(client))
 
 
-def database(client: Any, number: int) -> Any:
+def database_client(client: Any, number: int) -> Any:
     """Return a client of another database of the same server."""
     return Redis(*endpoint_of(client), db=number, protocol=2)
 
 
 def migrate(source: Any, target: Any, *options: str) -> Result:
     """Run the command; each side is a client or an address."""
-    urls = [one if isinstance(one, str) else url_of(one) for one in (source, target)]
+    urls = [server if isinstance(server, str) else url_of(server) for server in (source, target)]
     return CliRunner().invoke(main, ["migrate", *urls, *options], catch_exceptions=False)
 
 
-def fill(client: Any, count: int = LONG) -> None:
+def fill_with_all_types(client: Any, count: int = LARGE_ELEMENT_COUNT) -> None:
     """Write each type, short and long, with odd bytes, and with and without an expiry."""
     for size, suffix in itertools.product((0, count), (b"", b":ends:\xff")):
-        texts = [*ODD, *(b"%d" % number for number in range(size))]
-        end = b"%d" % size + suffix
-        client.set(b"string" + end, b"".join(texts))
-        client.rpush(b"list" + end, *texts, *ODD)
-        client.sadd(b"set" + end, *texts)
-        client.hset(b"hash" + end, mapping=dict(zip(texts, reversed(texts), strict=True)))
+        elements = [*EDGE_CASE_VALUES, *(b"%d" % number for number in range(size))]
+        key_suffix = b"%d" % size + suffix
+        client.set(b"string" + key_suffix, b"".join(elements))
+        client.rpush(b"list" + key_suffix, *elements, *EDGE_CASE_VALUES)
+        client.sadd(b"set" + key_suffix, *elements)
+        client.hset(
+            b"hash" + key_suffix, mapping=dict(zip(elements, reversed(elements), strict=True))
+        )
         scores = itertools.cycle(["0.1", "-inf", "1e300", "3"])
-        client.zadd(b"zset" + end, dict(zip(texts, scores, strict=False)))
+        client.zadd(b"zset" + key_suffix, dict(zip(elements, scores, strict=False)))
     client.set(b"", b"")
     for key in client.keys("*:ends:*"):
-        client.expire(key, DAY)
+        client.expire(key, DAY_SECONDS)
 
 
-def contents(client: Any) -> dict[bytes, Any]:
+def read_all_keys(client: Any) -> dict[bytes, Any]:
     """Read everything without the code under test; expiries in hours."""
 
-    def stream(key: bytes) -> Any:
+    def read_stream(key: bytes) -> Any:
         groups = client.xinfo_groups(key)
-        pending = [client.xpending_range(key, one["name"], "-", "+", 9999) for one in groups]
+        pending = [client.xpending_range(key, group["name"], "-", "+", 9999) for group in groups]
         for row in itertools.chain(*pending):
             row["time_since_delivered"] //= 3_600_000
         return client.xrange(key), client.xinfo_stream(key)["last-generated-id"], groups, pending
@@ -118,7 +120,7 @@ def contents(client: Any) -> dict[bytes, Any]:
         b"set": client.smembers,
         b"hash": client.hgetall,
         b"zset": lambda key: client.zrange(key, 0, -1, withscores=True),
-        b"stream": stream,
+        b"stream": read_stream,
     }
     return {
         key: (readers[client.type(key)](key), round(client.ttl(key) / 3600))
@@ -126,18 +128,20 @@ def contents(client: Any) -> dict[bytes, Any]:
     }
 
 
-def user_of(client: Any, *rules: str) -> str:
+def create_user_url(client: Any, *rules: str) -> str:
     """Give *client*'s Redis a user with these ACL *rules*, and return that user's URL."""
     client.execute_command("ACL", "SETUSER", "ann", "on", ">sesame", *rules)
     return "redis://ann:sesame@{}:{}".format(*endpoint_of(client))
 
 
-def before_pass(monkeypatch: pytest.MonkeyPatch, name: str, action: Callable[[], object]) -> None:
+def run_before_phase(
+    monkeypatch: pytest.MonkeyPatch, name: str, action: Callable[[], object]
+) -> None:
     """Have *action* happen just before the method of Migration with this *name*."""
     method = getattr(Migration, name)
 
-    def preceded(*arguments: Any) -> Any:
+    def wrapper(*arguments: Any) -> Any:
         action()
         return method(*arguments)
 
-    monkeypatch.setattr(Migration, name, preceded)
+    monkeypatch.setattr(Migration, name, wrapper)

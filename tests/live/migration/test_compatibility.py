@@ -5,19 +5,19 @@ from typing import Any
 import pytest
 from redis import ResponseError
 from tests.live.migration.servers import (
-    MARKS,
+    PYTEST_MARKS,
+    create_user_url,
     migrate,
-    user_of,
 )
 
 from multipaxos.migration import compatibility
 
-pytestmark = MARKS
+pytestmark = PYTEST_MARKS
 
-LIBRARY = "#!lua name=shop\nredis.register_function('total', function() return 1 end)"
+FUNCTION_LIBRARY = "#!lua name=shop\nredis.register_function('total', function() return 1 end)"
 
 
-def test_an_application_that_needs_nothing_missing_passes(redis: Any, ours: Any) -> None:
+def test_check_passes_if_the_target_supports_all_commands_in_use(redis: Any, ours: Any) -> None:
     """Neither a failed call, nor a tool's, nor an earlier check counts against it."""
     redis.xgroup_create("jobs", "workers", mkstream=True)
     redis.client_setname("shop")
@@ -48,11 +48,11 @@ def test_a_command_that_the_target_lacks_fails_only_the_check(
     """The target is asked, so another Redis passes."""
     redis.execute_command(*command)
 
-    checked, done = migrate(redis, ours, "--check"), migrate(redis, ours)
+    check, migration = migrate(redis, ours, "--check"), migrate(redis, ours)
 
-    assert (checked.exit_code, done.exit_code) == (1, 0)
-    assert said in checked.output
-    assert said in done.output
+    assert (check.exit_code, migration.exit_code) == (1, 0)
+    assert said in check.output
+    assert said in migration.output
     assert migrate(redis, other, "--check").exit_code == 0
 
 
@@ -60,21 +60,21 @@ def test_a_command_that_the_target_lacks_fails_only_the_check(
     "command, code, said",
     [
         (("CONFIG", "SET", "notify-keyspace-events", "Ex"), 1, "publishes keyspace notifications"),
-        (("FUNCTION", "LOAD", LIBRARY), 1, "the source has functions"),
+        (("FUNCTION", "LOAD", FUNCTION_LIBRARY), 1, "the source has functions"),
         (("CLIENT", "TRACKING", "ON"), 1, "use client-side caching"),
         (("CONFIG", "SET", "maxmemory-policy", "allkeys-lru"), 0, "Warning: the source evicts"),
     ],
 )
-def test_a_feature_is_found_without_any_statistics_of_it(
+def test_check_detects_unsupported_features_after_statistics_were_reset(
     command: Any, code: int, said: str, redis: Any, ours: Any
 ) -> None:
     """It may have been set up in a file, or before the statistics were reset."""
     redis.execute_command(*command)
     redis.config_resetstat()
 
-    checked = migrate(redis, ours, "--check")
+    check = migrate(redis, ours, "--check")
 
-    assert (checked.exit_code, said in checked.output) == (code, True), checked.output
+    assert (check.exit_code, said in check.output) == (code, True), check.output
 
 
 def test_a_source_that_has_evicted_keys_fails_the_check(redis: Any, ours: Any) -> None:
@@ -83,35 +83,35 @@ def test_a_source_that_has_evicted_keys_fails_the_check(redis: Any, ours: Any) -
     redis.config_set("maxmemory-policy", "allkeys-random", "maxmemory", 1)
     redis.config_set("maxmemory", 0)
 
-    checked = migrate(redis, ours, "--check")
+    check = migrate(redis, ours, "--check")
 
-    assert (checked.exit_code, "Will not work: the source evicts" in checked.output) == (1, True)
-    assert "multipaxos valkey has all of Redis" in checked.output
+    assert (check.exit_code, "Will not work: the source evicts" in check.output) == (1, True)
+    assert "multipaxos valkey has all of Redis" in check.output
 
 
-def test_a_hosted_source_is_not_said_to_work(
+def test_check_is_inconclusive_if_the_source_hides_statistics_and_settings(
     redis: Any, ours: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It hides its statistics and settings, but names its modules."""
     sections = {("source", b"modules"): [("module", "name=ReJSON,ver=20609,api=1")]}
     monkeypatch.setattr(
-        compatibility, "_section", lambda store, name: sections.get((store.role, name), [])
+        compatibility, "_info_section", lambda store, name: sections.get((store.role, name), [])
     )
 
-    checked = migrate(user_of(redis, "~*", "+@all", "-config", "-command"), ours, "--check")
+    check = migrate(create_user_url(redis, "~*", "+@all", "-config", "-command"), ours, "--check")
 
-    assert checked.exit_code == 0
-    assert "Not checked: the source hides its command statistics" in checked.output
-    assert "Not checked: the source hides its settings" in checked.output
-    assert "Warning: the target lacks these modules of the source: ReJSON." in checked.output
-    assert "Whether the application will work is not known." in checked.output
+    assert check.exit_code == 0
+    assert "Not checked: the source hides its command statistics" in check.output
+    assert "Not checked: the source hides its settings" in check.output
+    assert "Warning: the target lacks these modules of the source: ReJSON." in check.output
+    assert "Whether the application will work is not known." in check.output
 
 
-def test_a_key_that_is_too_large_for_a_command_in_use_is_named(
+def test_check_warns_of_a_key_too_large_for_a_command_in_use(
     redis: Any, ours: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A command that the source has never run, and a small key, cause no warning."""
-    monkeypatch.setattr("multipaxos.migration.large_keys.HELD_BYTES_MAX", 10_000)
+    monkeypatch.setattr("multipaxos.migration.large_keys.COMMAND_MEMORY_BYTES_MAX", 10_000)
     redis.sadd("large", *range(5000))
     redis.sadd("small", 1)
     unused = migrate(redis, ours, "--check")

@@ -18,23 +18,23 @@ from pathlib import Path
 import redis
 
 STORAGES = {"A": "log", "B": "sqlite"}
-NAMES = [f"n{number}" for number in range(600)]
+ELEMENTS = [f"n{number}" for number in range(600)]
 
 
 @contextmanager
-def running(multipaxos: str, directory: Path, db: int) -> Iterator[redis.Redis]:
+def running_servers(multipaxos: str, directory: Path, db: int) -> Iterator[redis.Redis]:
     """Run the servers in *directory*, and yield a client."""
     options = ["--config", "cluster.toml", "--state-dir", "state", "--state-machine", "dictionary"]
     servers = [
         subprocess.Popen(
-            [multipaxos, "server", uid, "--storage-format", kind, "--quiet", *options],
+            [multipaxos, "server", uid, "--storage-format", storage_format, "--quiet", *options],
             cwd=directory,
         )
-        for uid, kind in STORAGES.items()
+        for uid, storage_format in STORAGES.items()
     ]
     try:
-        ask = [multipaxos, "set", "--config", "cluster.toml", "text", "plain"]
-        while subprocess.run(ask, cwd=directory, check=False).returncode:
+        set_command = [multipaxos, "set", "--config", "cluster.toml", "text", "plain"]
+        while subprocess.run(set_command, cwd=directory, check=False).returncode:
             time.sleep(0.2)
         yield redis.Redis(port=18001, db=db)
         redis.Redis(port=18002, db=db).set("text", "last")
@@ -56,16 +56,16 @@ def main(multipaxos: str, commit: str, database: str = "0") -> None:
                 for n, uid in enumerate(STORAGES, 1)
             )
         )
-        with running(multipaxos, directory, int(database)) as client:
-            client.rpush("list", *NAMES)
-            client.hset("hash", mapping={name: name.upper() for name in NAMES})
-            client.sadd("set", *NAMES)
-            client.zadd("zset", {name: -place / 4 for place, name in enumerate(NAMES)})
+        with running_servers(multipaxos, directory, int(database)) as client:
+            client.rpush("list", *ELEMENTS)
+            client.hset("hash", mapping={name: name.upper() for name in ELEMENTS})
+            client.sadd("set", *ELEMENTS)
+            client.zadd("zset", {name: -index / 4 for index, name in enumerate(ELEMENTS)})
             client.rpush("small", b"\xff\x00", "two\nlines\t", "")
             client.expire("small", 10**9)
             for _ in range(8):  # Enough for a checkpoint of the database.
                 client.delete(*(["missing" * 100] * 200))
-        with running(multipaxos, directory, int(database)) as client:
+        with running_servers(multipaxos, directory, int(database)) as client:
             client.lmove("list", "list")
             client.hdel("hash", "n7")
             client.smove("set", "single", "n7")

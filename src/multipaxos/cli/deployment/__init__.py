@@ -9,11 +9,11 @@ Read the files in this order:
 
 1. :mod:`.setup`: the command that makes or changes a set-up.
 2. :mod:`.folder`: which files are originals, and how a set-up is saved.
-3. :mod:`.plan`: the contents of the files, many of them from ``templates``.
+3. :mod:`.file_contents`: the contents of the files, many of them from ``templates``.
 4. :mod:`.config` and :mod:`.proxies`: ``cluster.toml`` and ``proxies.toml``.
 5. :mod:`.valkey` and :mod:`.kubernetes`: the files for keepers, and for pods.
 6. :mod:`.install`: the command that updates one host after another.
-7. :mod:`.checks` and :mod:`.origin`: what it asks the servers before and after each step.
+7. :mod:`.checks` and :mod:`.data_loss_guard`: what it asks the servers before and after each step.
 8. :mod:`.hosts`: how it reaches a host, where ``templates/install.sh`` does the work.
 9. :mod:`.revisions`: how a host recognizes an outdated copy of the set-up.
 """

@@ -4,13 +4,22 @@ import re
 import time
 from collections.abc import Callable, Sequence
 
-from multipaxos.cli.alarms import names, why_users_ignored, witnesses_of
-from multipaxos.cli.deployment.folder import SetUp
-from multipaxos.cli.entry import FailedError
-from multipaxos.cli.statuses import Found, answered, newest_of, voters_of
+from multipaxos.cli.cluster_access.alarms import (
+    format_names,
+    peers_in_contact_with,
+    why_users_ignored,
+)
+from multipaxos.cli.cluster_access.statuses import (
+    StatusResponses,
+    newest_status,
+    successful_statuses,
+    voters_and_quorums,
+)
+from multipaxos.cli.deployment.folder import Deployment
+from multipaxos.cli.framework.entry_point import CommandFailedError
 from multipaxos.client import ClientError
-from multipaxos.configuration.advice import quoted
-from multipaxos.configuration.cluster_key import names_of, read_keys
+from multipaxos.configuration.advice import shell_quote
+from multipaxos.configuration.cluster_key import fingerprints_of, read_keys
 from multipaxos.machines import MACHINES
 from multipaxos.trace import printable
 
@@ -37,60 +46,65 @@ FAILING_ALARMS = ("MultipaxosServerMissing", "MultipaxosFilesRefused")
 # ------------------------------------------------------------------------------------------- before
 
 
-def refuse_unknown_keys(set_up: SetUp, found: Found) -> None:
+def refuse_unknown_keys(deployment: Deployment, responses: StatusResponses) -> None:
     """Refuse a key file that would cut a host off from the serving servers."""
-    path = set_up.config.cluster_key_file
-    if path is None or path.parent != set_up.folder:
+    path = deployment.config.cluster_key_file
+    if path is None or path.parent != deployment.folder:
         return
-    serving = [status for status in answered(found).values() if status["phase"] == "serving"]
+    serving = [
+        status for status in successful_statuses(responses).values() if status["phase"] == "serving"
+    ]
     used = {name for status in serving for name in status.get("cluster_keys", ())}
-    if used and used.isdisjoint(names_of(read_keys(path))):
-        raise FailedError(
+    if used and used.isdisjoint(fingerprints_of(read_keys(path))):
+        raise CommandFailedError(
             f"{path} has none of the keys that the servers use, so this may be an old copy of the "
             "set-up. Change a key with 'multipaxos keygen --next'; --force installs it anyway."
         )
 
 
-def check_release(wheel: str, found: Found) -> bool:
+def check_release(wheel: str, responses: StatusResponses) -> bool:
     """Refuse a *wheel* that cannot run the chain. Return whether it is known that it can."""
     release = re.match(r"multipaxos-(\d+)\.(\d+)", wheel)
-    has = release and MACHINE_VERSIONS.get((int(release[1]), int(release[2])))
-    told = [status for status in answered(found).values() if status.get("rules")]
-    if not (has and told):
+    wheel_version = release and MACHINE_VERSIONS.get((int(release[1]), int(release[2])))
+    statuses = [status for status in successful_statuses(responses).values() if status.get("rules")]
+    if not (wheel_version and statuses):
         return False
     # A user's own machine has versions of its own, which no wheel decides.
-    needed = max(s["rules"]["machine_version"] if s["state"] in MACHINES else 0 for s in told)
-    if has < needed:
-        raise FailedError(
-            f"Nothing was changed: {wheel} cannot read the cluster's state. It has version {has} "
-            f"of the state machine, and the chain has switched to version {needed} for good. Give "
+    chain_version = max(
+        reported["rules"]["machine_version"] if reported["state"] in MACHINES else 0
+        for reported in statuses
+    )
+    if wheel_version < chain_version:
+        raise CommandFailedError(
+            f"Nothing was changed: {wheel} cannot read the cluster's state. It has version {wheel_version} "
+            f"of the state machine, and the chain has switched to version {chain_version} for good. Give "
             "'multipaxos setup' a newer --wheel, or restore a backup from before the switch."
         )
     return True
 
 
-def listed_members(set_up: SetUp, found: Found) -> tuple[str, ...]:
-    """Return the servers of *set_up* that are members; all of them if no server tells."""
-    members = _members_in(found)
-    return tuple(uid for uid in set_up.config.servers if not members or uid in members)
+def listed_members(deployment: Deployment, responses: StatusResponses) -> tuple[str, ...]:
+    """Return the servers of *deployment* that are members; all of them if no server tells."""
+    members = _member_uids(responses)
+    return tuple(uid for uid in deployment.config.servers if not members or uid in members)
 
 
-def refuse_unlisted_members(set_up: SetUp, found: Found) -> None:
+def refuse_unlisted_members(deployment: Deployment, responses: StatusResponses) -> None:
     """Refuse a set-up that lacks a member, which would then miss new keys and certificates."""
-    for uid in _members_in(found):
-        if uid not in set_up.config.servers:
-            setup = f"multipaxos setup {quoted(set_up.folder)} {uid}=HOST"
-            raise FailedError(
+    for uid in _member_uids(responses):
+        if uid not in deployment.config.servers:
+            setup = f"multipaxos setup {shell_quote(deployment.folder)} {uid}=HOST"
+            raise CommandFailedError(
                 f"The set-up lacks the member {uid}. Use its newest copy, or run '{setup}'."
             )
 
 
-def why_needed(uid: str, found: Found) -> str | None:
+def why_unsafe_to_stop(uid: str, responses: StatusResponses) -> str | None:
     """Say why the server *uid* must not stop now; None if it may."""
-    statuses = answered(found)
+    statuses = successful_statuses(responses)
     if not statuses:
-        return f"no server can be asked ({found[uid]}); --force restarts it anyway"
-    voters, quorums = voters_of(statuses.values())
+        return f"no server can be asked ({responses[uid]}); --force restarts it anyway"
+    voters, quorums = voters_and_quorums(statuses.values())
     serving = {name for name, status in statuses.items() if status["phase"] == "serving"}
     others = [name for name in voters if name != uid]
     missing = [name for name in others if name not in serving]
@@ -98,35 +112,47 @@ def why_needed(uid: str, found: Found) -> str | None:
     # If nobody is missing, as in a cluster of one, no better moment will come.
     if is_idle or not missing or quorums.can_decide([*serving.intersection(others)]):
         return None
-    return f"without it and {names(missing)}, nothing could be decided; --force restarts it anyway"
+    return f"without it and {format_names(missing)}, nothing could be decided; --force restarts it anyway"
 
 
-def _members_in(found: Found) -> list[str]:
-    told = [status for status in answered(found).values() if status.get("members")]
-    return [member["uid"] for member in newest_of(told)["members"]] if told else []
+def _member_uids(responses: StatusResponses) -> list[str]:
+    statuses = [
+        status for status in successful_statuses(responses).values() if status.get("members")
+    ]
+    return [member["uid"] for member in newest_status(statuses)["members"]] if statuses else []
 
 
 # -------------------------------------------------------------------------------------------- after
 
 
-def why_unwell(uid: str, found: Found) -> str | None:
+def why_unhealthy(uid: str, responses: StatusResponses) -> str | None:
     """Say why the server *uid* does not serve; None if it does, or only waits to be added."""
-    status, members = found[uid], _members_in(found)
+    status, members = responses[uid], _member_uids(responses)
     if isinstance(status, ClientError):
-        return None if witnesses_of(uid, found) else f"cannot be asked: {printable(str(status))}"
+        return (
+            None
+            if peers_in_contact_with(uid, responses)
+            else f"cannot be asked: {printable(str(status))}"
+        )
     if "given_up_for" in status:
-        said = f"keeps a chain that was given up for {status['given_up_for']}"
-        return printable(said + status.get("advice", ""))
+        message = f"keeps a chain that was given up for {status['given_up_for']}"
+        return printable(message + status.get("advice", ""))
     if members and uid not in members:
         return None
-    alarms = [said for name, said in status.get("alarms", {}).items() if name in FAILING_ALARMS]
+    alarms = [
+        message for name, message in status.get("alarms", {}).items() if name in FAILING_ALARMS
+    ]
     if alarms or status["phase"] != "serving":
         return printable(alarms[0] if alarms else f"does not serve ({status['phase']})")
     return why_users_ignored(status) or None
 
 
-def watch(
-    uids: Sequence[str], ask: Callable[[], Found], *, wait_seconds: float, steady_seconds: float
+def wait_until_healthy(
+    uids: Sequence[str],
+    fetch_statuses: Callable[[], StatusResponses],
+    *,
+    wait_seconds: float,
+    steady_seconds: float,
 ) -> dict[str, str]:
     """
     Wait until the servers *uids* serve, and see that they go on for *steady_seconds*.
@@ -134,16 +160,18 @@ def watch(
     Return what is wrong with each of those that fail to.
     """
     deadline = time.monotonic() + wait_seconds
-    while (unwell := _unwell(uids, ask())) and time.monotonic() < deadline:
+    while (unhealthy := _unhealthy_servers(uids, fetch_statuses())) and time.monotonic() < deadline:
         time.sleep(POLL_SECONDS)
-    if unwell:
-        return unwell
+    if unhealthy:
+        return unhealthy
     deadline = time.monotonic() + steady_seconds
     while True:
         time.sleep(POLL_SECONDS)
-        if (unwell := _unwell(uids, ask())) or time.monotonic() >= deadline:
-            return {uid: f"did not stay up: it {why}" for uid, why in unwell.items()}
+        if (
+            unhealthy := _unhealthy_servers(uids, fetch_statuses())
+        ) or time.monotonic() >= deadline:
+            return {uid: f"did not stay up: it {why}" for uid, why in unhealthy.items()}
 
 
-def _unwell(uids: Sequence[str], found: Found) -> dict[str, str]:
-    return {uid: why for uid in uids if (why := why_unwell(uid, found))}
+def _unhealthy_servers(uids: Sequence[str], responses: StatusResponses) -> dict[str, str]:
+    return {uid: why for uid in uids if (why := why_unhealthy(uid, responses))}

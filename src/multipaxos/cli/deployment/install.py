@@ -7,27 +7,37 @@ from pathlib import Path
 
 import click
 
-from multipaxos.chain.succession import origin_of
-from multipaxos.cli.alarms import names, why_not_founded
-from multipaxos.cli.connections import login_options
-from multipaxos.cli.deployment import checks, origin
-from multipaxos.cli.deployment.folder import SetUp
+from multipaxos.chain.successor_chains import origin_of
+from multipaxos.cli.cluster_access.alarms import format_names, why_not_bootstrapped
+from multipaxos.cli.cluster_access.connections import login_options
+from multipaxos.cli.cluster_access.statuses import (
+    StatusResponses,
+    successful_statuses,
+    successor_chain,
+)
+from multipaxos.cli.deployment import checks, data_loss_guard
+from multipaxos.cli.deployment.folder import Deployment
 from multipaxos.cli.deployment.hosts import (
     EXIT_NEEDS_RESTART,
-    EXIT_OF_SSH,
     EXIT_OLD_FOLDER,
-    OLD_FOLDER,
-    UNCHANGED,
+    EXIT_SSH_FAILED,
+    NOTHING_CHANGED_PREFIX,
+    OLD_FOLDER_MESSAGE,
     Hosts,
     apply_to_pods,
 )
-from multipaxos.cli.entry import BadInputError, FailedError
-from multipaxos.cli.parameters import FilePath, option, refuse_options, seconds_option, server_of
-from multipaxos.cli.statuses import Found, answered, successor_in
-from multipaxos.cli.whole_file import taking_turns
-from multipaxos.configuration.advice import quoted
+from multipaxos.cli.framework.atomic_files import lock_folder
+from multipaxos.cli.framework.entry_point import BadInputError, CommandFailedError
+from multipaxos.cli.framework.parameters import (
+    FilePath,
+    option,
+    refuse_options,
+    require_server,
+    seconds_option,
+)
+from multipaxos.configuration.advice import shell_quote
 
-UNWELL = -1
+UNHEALTHY = -1
 """Stands among the exit codes for a server that was installed, but does not serve."""
 RELOAD_SECONDS = 2.0
 """A server loads changed users and keys within this time."""
@@ -65,33 +75,39 @@ def install(
     Exit code 1: some are not; fix the cause, and repeat it.
     """
     if folder.is_dir():
-        click.get_current_context().with_resource(taking_turns(folder))
-    set_up = SetUp.open(folder)
-    proxies = [name for name in dict.fromkeys(uids or set_up.proxies) if name in set_up.proxies]
+        click.get_current_context().with_resource(lock_folder(folder))
+    deployment = Deployment.open(folder)
+    proxies = [
+        name for name in dict.fromkeys(uids or deployment.proxies) if name in deployment.proxies
+    ]
     servers = [uid for uid in dict.fromkeys(uids) if uid not in proxies]
     for uid in servers:
-        server_of(set_up.config, uid)
-    set_up.save()
-    if problem := set_up.certificate_problem(servers):
+        require_server(deployment.config, uid)
+    deployment.save()
+    if problem := deployment.certificate_problem(servers):
         raise BadInputError(problem)
-    if set_up.is_for_kubernetes:
+    if deployment.is_for_kubernetes:
         why = "For Kubernetes, name only the folder."
         refuse_options(("uids", "ssh_user", "wait_seconds"), why)
-        apply_to_pods(set_up, force=force)
+        apply_to_pods(deployment, force=force)
         return
-    hosts = Hosts(set_up, ssh_user, ("--force",) * force)
-    found = hosts.statuses()
+    hosts = Hosts(deployment, ssh_user, ("--force",) * force)
+    responses = hosts.statuses()
     if not force:
-        checks.refuse_unknown_keys(set_up, found)
-    if checks.check_release(set_up.wheel, found):
+        checks.refuse_unknown_keys(deployment, responses)
+    if checks.check_release(deployment.wheel, responses):
         hosts = replace(hosts, options=(*hosts.options, "--may-go-back"))
-    servers = servers if uids else _all_members(set_up, found)
-    work = Installation(hosts, wait_seconds, force)
+    servers = servers if uids else _all_members(deployment, responses)
+    installation = Installation(hosts, wait_seconds, force)
     if not force:
-        work.refuse_old_folder([*checks.listed_members(set_up, found), *servers, *proxies])
-    work.update_all(servers, proxies, found, are_named=bool(uids))
-    if left := [name for name in (*servers, *proxies) if work.codes[name]]:
-        raise FailedError(f"Not up to date: {names(left)}. Fix the cause above, and repeat this.")
+        installation.refuse_old_folder(
+            [*checks.listed_members(deployment, responses), *servers, *proxies]
+        )
+    installation.update_all(servers, proxies, responses, are_named=bool(uids))
+    if failed := [name for name in (*servers, *proxies) if installation.exit_codes[name]]:
+        raise CommandFailedError(
+            f"Not up to date: {format_names(failed)}. Fix the cause above, and repeat this."
+        )
 
 
 @dataclass
@@ -101,128 +117,146 @@ class Installation:
     hosts: Hosts
     wait_seconds: float
     force: bool
-    codes: dict[str, int] = field(default_factory=dict)
+    exit_codes: dict[str, int] = field(default_factory=dict)
     """The newest exit code of each host's script; 0 means that all is well."""
 
-    def refuse_old_folder(self, everybody: Sequence[str]) -> None:
-        """Ask *everybody* first: a host that has missed the last change would take the folder."""
-        codes = {name: self.hosts.update(name, "--check") for name in dict.fromkeys(everybody)}
+    def refuse_old_folder(self, host_names: Sequence[str]) -> None:
+        """Ask *host_names* first: a host that has missed the last change would take the folder."""
+        codes = {
+            name: self.hosts.run_installer(name, "--check") for name in dict.fromkeys(host_names)
+        }
         if newer := [name for name, code in codes.items() if code == EXIT_OLD_FOLDER]:
-            said = OLD_FOLDER.format(folder=self.hosts.set_up.folder, who=names(newer))
-            raise FailedError(UNCHANGED + said)
-        self.codes = {name: code for name, code in codes.items() if code == EXIT_OF_SSH}
+            message = OLD_FOLDER_MESSAGE.format(
+                folder=self.hosts.deployment.folder, who=format_names(newer)
+            )
+            raise CommandFailedError(NOTHING_CHANGED_PREFIX + message)
+        self.exit_codes = {name: code for name, code in codes.items() if code == EXIT_SSH_FAILED}
 
     def update_all(
-        self, servers: Sequence[str], proxies: Sequence[str], before: Found, *, are_named: bool
+        self,
+        servers: Sequence[str],
+        proxies: Sequence[str],
+        before: StatusResponses,
+        *,
+        are_named: bool,
     ) -> None:
         """Update *servers*, then *proxies*. Only force may begin again with an empty cluster."""
-        set_up, guards_data = self.hosts.set_up, not (are_named or self.force)
-        if guards_data:
-            origin.refuse_empty_cluster(set_up, before)
-        if servers and not self.force and (why := origin.why_not_to_start(self.hosts, before)):
+        deployment, prevents_data_loss = self.hosts.deployment, not (are_named or self.force)
+        if prevents_data_loss:
+            data_loss_guard.refuse_empty_cluster(deployment, before)
+        if (
+            servers
+            and not self.force
+            and (why := data_loss_guard.why_not_to_start(self.hosts, before))
+        ):
             if proxies or not are_named:
-                raise FailedError(UNCHANGED + why)
+                raise CommandFailedError(NOTHING_CHANGED_PREFIX + why)
             for uid in servers:  # A restore needs the program on their hosts.
                 self._update(uid, "--no-start")
             click.echo(f"No server was started: {why}", err=True)
             return
-        origin.note_cluster(set_up, before, may_begin_again=False)
-        set_up.save()
+        data_loss_guard.record_cluster(deployment, before, allows_empty_cluster=False)
+        deployment.save()
         self.update_servers(servers, before)
         after = self.hosts.statuses()
-        if guards_data:
-            origin.refuse_empty_cluster(set_up, after)
-        if advice := why_not_founded(after):
+        if prevents_data_loss:
+            data_loss_guard.refuse_empty_cluster(deployment, after)
+        if advice := why_not_bootstrapped(after):
             click.echo(advice, err=True)
-        origin.note_cluster(set_up, after, may_begin_again=self.force)
+        data_loss_guard.record_cluster(deployment, after, allows_empty_cluster=self.force)
         self.update_proxies(proxies, after)
 
-    def update_servers(self, uids: Sequence[str], before: Found) -> None:
+    def update_servers(self, uids: Sequence[str], before: StatusResponses) -> None:
         """Give the servers their files, restart those that need it, and see that all serve."""
         if not uids:
             return
         for uid in uids:
             self._update(uid, "--keep-running")
         time.sleep(RELOAD_SECONDS)
-        for uid in [uid for uid in uids if self.codes[uid] == EXIT_NEEDS_RESTART]:
-            if {*self.codes.values()} - {0, EXIT_NEEDS_RESTART, EXIT_OF_SSH}:
+        for uid in [uid for uid in uids if self.exit_codes[uid] == EXIT_NEEDS_RESTART]:
+            if {*self.exit_codes.values()} - {0, EXIT_NEEDS_RESTART, EXIT_SSH_FAILED}:
                 break  # The same change might stop this server too.
             self._restart(uid)
-        done = [uid for uid in uids if not self.codes[uid]]
-        were_started = any(checks.why_unwell(uid, before) for uid in done)
-        self._watch(done, STEADY_SECONDS if were_started else 0.0)
+        done = [uid for uid in uids if not self.exit_codes[uid]]
+        were_started = any(checks.why_unhealthy(uid, before) for uid in done)
+        self._wait_until_healthy(done, STEADY_SECONDS if were_started else 0.0)
 
-    def update_proxies(self, proxies: Sequence[str], found: Found) -> None:
+    def update_proxies(self, proxies: Sequence[str], responses: StatusResponses) -> None:
         """Tell the clients' folder and the *proxies* of the newest chain, and update these."""
-        set_up = self.hosts.set_up
-        statuses = answered(found).values()
-        for successor in filter(None, map(successor_in, statuses)):
-            set_up.follow(successor)
-        set_up.save()
+        deployment = self.hosts.deployment
+        statuses = successful_statuses(responses).values()
+        for successor in filter(None, map(successor_chain, statuses)):
+            deployment.record_successor(successor)
+        deployment.save()
         origins = {origin_of(status["chain"]) for status in statuses if status.get("chain")}
         served = "several" if len(origins) > 1 else "".join(origins) or "unknown"
         self.hosts = replace(self.hosts, options=(*self.hosts.options, f"--origin={served}"))
         # A proxy gets a new program only when the servers have shown that it works.
-        are_servers_done = not any(self.codes.get(uid) for uid in set_up.config.servers)
+        are_servers_done = not any(self.exit_codes.get(uid) for uid in deployment.config.servers)
         # The keepers that are down come first, so that they can take over from the others.
         for name in sorted(
-            proxies, key=lambda name: name not in set_up.valkeys or self._serves(name)
+            proxies,
+            key=lambda name: name not in deployment.valkey_host_names or self._is_serving(name),
         ):
-            is_needed = name in set_up.valkeys and self._is_needed(name)
+            is_needed = name in deployment.valkey_host_names and self._must_keep_running(name)
             may_restart = self.force or (are_servers_done and not is_needed)
             self._update(name, *() if may_restart else ("--keep-running",))
-            if self.codes[name] == EXIT_NEEDS_RESTART:
-                what = (
+            if self.exit_codes[name] == EXIT_NEEDS_RESTART:
+                awaited = (
                     "the other keepers to serve, or for --force"
                     if is_needed
                     else "the servers to restart"
                 )
-                click.echo(f"{name}: has its files, but waits for {what}.", err=True)
+                click.echo(f"{name}: has its files, but waits for {awaited}.", err=True)
 
-    def _is_needed(self, keeper: str) -> bool:
+    def _must_keep_running(self, keeper: str) -> bool:
         """Tell whether *keeper* serves, while the others are down or one has just failed."""
-        others = [name for name in self.hosts.set_up.valkeys if name != keeper]
-        has_failed = any(self.codes.get(name, 0) not in (0, EXIT_OF_SSH) for name in others)
+        others = [name for name in self.hosts.deployment.valkey_host_names if name != keeper]
+        has_failed = any(
+            self.exit_codes.get(name, 0) not in (0, EXIT_SSH_FAILED) for name in others
+        )
         return (
             bool(others)
-            and self._serves(keeper)
-            and (has_failed or not any(map(self._serves, others)))
+            and self._is_serving(keeper)
+            and (has_failed or not any(map(self._is_serving, others)))
         )
 
-    def _serves(self, name: str) -> bool:
-        is_reached = self.codes.get(name) != EXIT_OF_SSH
-        return is_reached and self.hosts.update(name, "--check", "--serves") == 0
+    def _is_serving(self, name: str) -> bool:
+        is_reached = self.exit_codes.get(name) != EXIT_SSH_FAILED
+        return is_reached and self.hosts.run_installer(name, "--check", "--serves") == 0
 
     def _update(self, name: str, *options: str) -> None:
-        if self.codes.get(name) != EXIT_OF_SSH:
-            self.codes[name] = self.hosts.update(name, *options)
-        if self.codes[name] == EXIT_OLD_FOLDER:
+        if self.exit_codes.get(name) != EXIT_SSH_FAILED:
+            self.exit_codes[name] = self.hosts.run_installer(name, *options)
+        if self.exit_codes[name] == EXIT_OLD_FOLDER:
             # Another copy has got there since the check. Going on would split the hosts.
-            raise FailedError(OLD_FOLDER.format(folder=self.hosts.set_up.folder, who=name))
+            raise CommandFailedError(
+                OLD_FOLDER_MESSAGE.format(folder=self.hosts.deployment.folder, who=name)
+            )
 
     def _restart(self, uid: str) -> None:
-        if not self.force and (why := checks.why_needed(uid, self.hosts.statuses())):
+        if not self.force and (why := checks.why_unsafe_to_stop(uid, self.hosts.statuses())):
             click.echo(f"{uid}: has the users and keys, but was not restarted: {why}.", err=True)
             return
         self._update(uid)
-        if not self.codes[uid]:
-            self._watch([uid], STEADY_SECONDS)
+        if not self.exit_codes[uid]:
+            self._wait_until_healthy([uid], STEADY_SECONDS)
 
-    def _watch(self, uids: Sequence[str], steady_seconds: float) -> None:
+    def _wait_until_healthy(self, uids: Sequence[str], steady_seconds: float) -> None:
         if uids:
             seconds = {"wait_seconds": self.wait_seconds, "steady_seconds": steady_seconds}
-            for uid, why in checks.watch(uids, self.hosts.statuses, **seconds).items():
+            for uid, why in checks.wait_until_healthy(uids, self.hosts.statuses, **seconds).items():
                 click.echo(f"{uid}: {why}.", err=True)
-                self.codes[uid] = UNWELL
+                self.exit_codes[uid] = UNHEALTHY
 
 
-def _all_members(set_up: SetUp, found: Found) -> list[str]:
+def _all_members(deployment: Deployment, responses: StatusResponses) -> list[str]:
     """Return the listed servers that are members, so that a removed one gets no new secrets."""
-    checks.refuse_unlisted_members(set_up, found)
-    members = checks.listed_members(set_up, found)
-    for uid in set_up.config.servers:
+    checks.refuse_unlisted_members(deployment, responses)
+    members = checks.listed_members(deployment, responses)
+    for uid in deployment.config.servers:
         if uid not in members:
-            remove = f"multipaxos setup {quoted(set_up.folder)} --remove {uid}"
+            remove = f"multipaxos setup {shell_quote(deployment.folder)} --remove {uid}"
             advice = f"Name it to install it, or run '{remove}'."
             click.echo(f"{uid}: is no member, and was left out. {advice}", err=True)
     return [*members]

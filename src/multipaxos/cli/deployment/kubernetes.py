@@ -9,10 +9,10 @@ from typing import Self
 
 import yaml
 
-from multipaxos.cli.deployment.config import DERIVED, Servers
-from multipaxos.cli.deployment.plan import CLIENTS, Files, template
-from multipaxos.cli.entry import BadInputError
-from multipaxos.cli.parameters import must_be
+from multipaxos.cli.deployment.config import GENERATED_HEADER, ServerConfigs
+from multipaxos.cli.deployment.file_contents import CLIENTS, Files, read_template
+from multipaxos.cli.framework.entry_point import BadInputError
+from multipaxos.cli.framework.parameters import invalid_value_error
 
 KUSTOMIZATION = "kustomization.yaml"
 """The operator's own file. The other manifests are derived."""
@@ -23,7 +23,7 @@ STATE_DIRECTORY = "/var/lib/multipaxos/state"
 
 
 @dataclass(frozen=True)
-class Place:
+class KubernetesTarget:
     """The *namespace* of the servers, and the *image* that they run."""
 
     namespace: str
@@ -31,19 +31,25 @@ class Place:
 
     def __post_init__(self) -> None:
         if not re.fullmatch(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?", self.namespace):
-            raise must_be("The namespace", "up to 63 small letters, digits or '-'", self.namespace)
+            raise invalid_value_error(
+                "The namespace", "up to 63 small letters, digits or '-'", self.namespace
+            )
         if not re.fullmatch(r"\w[\w./:@-]*", self.image, re.ASCII):
-            raise must_be("The image", "like registry.example.org/multipaxos:1", self.image)
+            raise invalid_value_error(
+                "The image", "like registry.example.org/multipaxos:1", self.image
+            )
 
     @classmethod
-    def named_in(cls, kustomization: bytes) -> Self:
+    def from_kustomization(cls, kustomization: bytes) -> Self:
         """Return the place that the operator's *kustomization* names."""
         try:
-            found = yaml.safe_load(kustomization)
-            (image,) = (each for each in found["images"] if each["name"] == "multipaxos")
+            document = yaml.safe_load(kustomization)
+            (image,) = (entry for entry in document["images"] if entry["name"] == "multipaxos")
             parts = {"newName": "", "newTag": ":", "digest": "@"}
-            name = "".join(f"{sign}{image[key]}" for key, sign in parts.items() if key in image)
-            return cls(found["namespace"], name)
+            name = "".join(
+                f"{separator}{image[key]}" for key, separator in parts.items() if key in image
+            )
+            return cls(document["namespace"], name)
         except (yaml.YAMLError, KeyError, TypeError, ValueError) as error:
             raise BadInputError(
                 f"{KUSTOMIZATION} must be YAML with a namespace, and with multipaxos under images."
@@ -66,22 +72,26 @@ class Place:
         name = re.sub(r":[^:/]*$", "", tagged)
         parts = {"newName": name, "newTag": tagged[len(name) + 1 :], "digest": digest}
         fields = ", ".join(f'{key}: "{text}"' for key, text in parts.items() if text)
-        return self.filled(KUSTOMIZATION, image_fields=fields)
+        return self.render_template(KUSTOMIZATION, image_fields=fields)
 
-    def filled(self, name: str, **more: object) -> str:
+    def render_template(self, name: str, **variables: object) -> str:
         """Return the template *name* for this place."""
-        return Template(template(name)).safe_substitute(vars(self), **more)
+        return Template(read_template(name)).safe_substitute(vars(self), **variables)
 
 
 def manifests(
-    place: Place, servers: Servers, reloaded: Files, read_at_start: Files, clients: Files
+    target: KubernetesTarget,
+    servers: ServerConfigs,
+    reloaded: Files,
+    read_at_start: Files,
+    clients: Files,
 ) -> Files:
     """Return the manifests for *servers* with their files, and for *clients* with theirs."""
     for uid, server in servers.items():
-        if not re.fullmatch(r"multipaxos-\d", uid) or server.peer.host != place.host_of(uid):
-            wanted = f"like multipaxos-3={place.host_of('multipaxos-3')}"
-            raise must_be("A server in Kubernetes", wanted, f"{uid}={server.peer.host}")
-    pods = place.filled(
+        if not re.fullmatch(r"multipaxos-\d", uid) or server.peer.host != target.host_of(uid):
+            wanted = f"like multipaxos-3={target.host_of('multipaxos-3')}"
+            raise invalid_value_error("A server in Kubernetes", wanted, f"{uid}={server.peer.host}")
+    pods = target.render_template(
         "servers.yaml",
         replicas=1 + max(int(uid[-1]) for uid in servers),
         digest=sha256(b"".join(read_at_start.values())).hexdigest()[:16],
@@ -89,14 +99,14 @@ def manifests(
     texts = {
         f"{PODS}/servers.yaml": pods,
         f"{PODS}/secret.yaml": _secret("multipaxos", reloaded | read_at_start),
-        f"{PODS}/restore.yaml": place.filled("restore.yaml"),
+        f"{PODS}/restore.yaml": target.render_template("restore.yaml"),
         f"{CLIENTS}/secret.yaml": _secret("multipaxos-client", clients),
-        f"{CLIENTS}/sidecar.yaml": place.filled("sidecar.yaml"),
+        f"{CLIENTS}/sidecar.yaml": target.render_template("sidecar.yaml"),
     }
-    return {name: (DERIVED + text).encode() for name, text in texts.items()}
+    return {name: (GENERATED_HEADER + text).encode() for name, text in texts.items()}
 
 
 def _secret(name: str, files: Files) -> str:
-    encoded = {each: b64encode(contents).decode() for each, contents in files.items()}
+    encoded = {file_name: b64encode(contents).decode() for file_name, contents in files.items()}
     secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": encoded}
     return str(yaml.safe_dump(secret, sort_keys=False))

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, fields
 from typing import TypeAlias
 
-from multipaxos.cli.toml_edits import edited
+from multipaxos.cli.framework.toml_edits import edit_toml
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.limits import is_uid
 from multipaxos.configuration.toml_values import read_table
@@ -17,8 +17,8 @@ LISTEN = "127.0.0.1:6379"
 METRICS_PORT = 9121
 PROXY, VALKEY, FORWARDER = ROLES = "proxy", "valkey", "forwarder"
 """What a host may run: ``proxy``, ``valkey``, or ``valkey --forward-only``."""
-CONFIRMED, LEASE = "confirmed", "lease"
-DEFAULTS = {"role": PROXY, "reads": CONFIRMED}
+CONFIRMED_READS, LEASE_READS = "confirmed", "lease"
+DEFAULTS = {"role": PROXY, "reads": CONFIRMED_READS}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,7 +29,7 @@ class ProxyHost:
     listen: str
     metrics: str
     role: str = PROXY
-    reads: str = CONFIRMED
+    reads: str = CONFIRMED_READS
     """How a keeper answers reads."""
 
 
@@ -40,7 +40,7 @@ Proxies: TypeAlias = Mapping[str, ProxyHost]
 def parse_proxies(text: str) -> Proxies:
     """Return the proxies in *text*, or raise ConfigError."""
     try:
-        return {name: _proxy_in(table, name) for name, table in tomllib.loads(text).items()}
+        return {name: _parse_proxy(table, name) for name, table in tomllib.loads(text).items()}
     except (ConfigError, ValueError) as error:
         raise ConfigError(f"in {PROXIES}: {error}") from error
 
@@ -51,23 +51,23 @@ def with_proxies(text: str, proxies: Proxies) -> str:
     for name, proxy in proxies.items():
         if name not in listed:
             # Earlier releases refuse the keys that they do not know.
-            values = [each for each in asdict(proxy).items() if each not in DEFAULTS.items()]
-            text = edited(text, (name,), dict(values))
+            values = [item for item in asdict(proxy).items() if item not in DEFAULTS.items()]
+            text = edit_toml(text, (name,), dict(values))
     for name in listed:
         if name not in proxies:
-            text = edited(text, (name,), None)
+            text = edit_toml(text, (name,), None)
     return text
 
 
-def _proxy_in(value: object, name: str) -> ProxyHost:
+def _parse_proxy(value: object, name: str) -> ProxyHost:
     if not is_uid(name):
         raise ConfigError(f"{name!r} is not a name of 1 to 16 letters, digits, '_' or '-'")
-    keys = [each.name for each in fields(ProxyHost)]
+    keys = [field.name for field in fields(ProxyHost)]
     table = {**DEFAULTS, **read_table(value, name, keys)}
     if table["role"] not in ROLES:
         raise ConfigError(f"{name}.role must be one of {', '.join(ROLES)}")
-    if table["reads"] not in (CONFIRMED, LEASE):
-        raise ConfigError(f"{name}.reads must be {CONFIRMED} or {LEASE}")
+    if table["reads"] not in (CONFIRMED_READS, LEASE_READS):
+        raise ConfigError(f"{name}.reads must be {CONFIRMED_READS} or {LEASE_READS}")
     for key in keys:
         # The values go into a unit and to ssh as they are.
         if not re.fullmatch(r"[\w/\[:][\w./:\[\]-]*", str(table.get(key, "")), re.ASCII):

@@ -9,28 +9,32 @@ revision's name depends on all earlier ones, so editing an old copy does not mak
 from datetime import UTC, datetime
 from hashlib import sha256
 
-from multipaxos.cli.deployment.plan import REQUIREMENTS, Files
+from multipaxos.cli.deployment.file_contents import REQUIREMENTS, Files
 
 DIGITS = 16
-NOT_COUNTED = (".sh", ".service", ".chain", ".chains", ".old", REQUIREMENTS)
+IGNORED_SUFFIXES = (".sh", ".service", ".chain", ".chains", ".old", REQUIREMENTS)
 """These files depend on the command's release or on the cluster, and not on the operator."""
 
 
-def revised(revisions: bytes, files: Files) -> bytes:
+def append_revision(revisions: bytes, files: Files) -> bytes:
     """Return the list *revisions*, with a new line if its last one is not for these *files*."""
-    counted = sorted(name for name in files if not name.endswith(NOT_COUNTED))
-    contents = _digest(*(_digest(name.encode(), files[name]) for name in counted))
+    tracked = sorted(name for name in files if not name.endswith(IGNORED_SUFFIXES))
+    contents_digest = _digest(*(_digest(name.encode(), files[name]) for name in tracked))
     lines = revisions.strip().splitlines()
     last = lines[-1] if lines else b""
-    if contents in last.split():
+    if contents_digest in last.split():
         return revisions
     now = f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}".encode()
     return b"\n".join(
-        [*lines, b" ".join([_digest(*last.split()[:1], contents), contents, now]), b""]
+        [
+            *lines,
+            b" ".join([_digest(*last.split()[:1], contents_digest), contents_digest, now]),
+            b"",
+        ]
     )
 
 
-def follows(revisions: bytes, installed: bytes) -> bool:
+def descends_from(revisions: bytes, installed: bytes) -> bool:
     """Tell whether the list *revisions* has the newest revision of the *installed* list."""
     lines = installed.strip().splitlines()
     return not lines or lines[-1].split()[0] in revisions.split()

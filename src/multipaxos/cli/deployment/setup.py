@@ -11,14 +11,17 @@ from typing import Any
 
 import click
 
-from multipaxos.chain.succession import origin_of
-from multipaxos.cli.connections import client_config
-from multipaxos.cli.deployment import kubernetes, plan
-from multipaxos.cli.deployment.config import Servers
-from multipaxos.cli.deployment.folder import SetUp, read_file
+from multipaxos.chain.successor_chains import origin_of
+from multipaxos.cli.cluster_access.connections import client_config
+from multipaxos.cli.cluster_access.liveness_probes import accepts_connections
+from multipaxos.cli.cluster_access.statuses import StatusResponses, fetch_target_statuses
+from multipaxos.cli.cluster_access.targets import Targets
+from multipaxos.cli.deployment import file_contents, kubernetes
+from multipaxos.cli.deployment.config import ServerConfigs
+from multipaxos.cli.deployment.folder import Deployment, read_file
 from multipaxos.cli.deployment.proxies import (
-    CONFIRMED,
-    LEASE,
+    CONFIRMED_READS,
+    LEASE_READS,
     LISTEN,
     METRICS_PORT,
     PROXY,
@@ -27,30 +30,27 @@ from multipaxos.cli.deployment.proxies import (
     Proxies,
     ProxyHost,
 )
-from multipaxos.cli.entry import BadInputError
-from multipaxos.cli.old_servers import is_open
-from multipaxos.cli.parameters import (
+from multipaxos.cli.framework.entry_point import BadInputError
+from multipaxos.cli.framework.parameters import (
     CONFIG_VARIABLE,
     FilePath,
     file_option,
-    must_be,
+    invalid_value_error,
     number_option,
     option,
     refuse_options,
 )
-from multipaxos.cli.statuses import Found, ask_all
-from multipaxos.cli.targets import Targets
 from multipaxos.client import OtherServerError
 from multipaxos.configuration.address import PORT_MAX, Address, ConfigError, parse_address
-from multipaxos.configuration.advice import exported, quoted
-from multipaxos.configuration.config import ServerConfig, tables_of
-from multipaxos.configuration.former_servers import UNKNOWN
+from multipaxos.configuration.advice import export_command, shell_quote
+from multipaxos.configuration.config import ServerConfig, format_server_tables
+from multipaxos.configuration.former_servers import UNKNOWN_ORIGIN
 from multipaxos.configuration.limits import is_cluster_name, is_uid
-from multipaxos.trace.words.values import phrase
+from multipaxos.trace.descriptions.values import join_with_and
 
 PORTS = ("peer", "client", "metrics")
 REDIS_PORT = 6379
-ASKING_SECONDS = 2.0
+STATUS_TIMEOUT_SECONDS = 2.0
 STILL_SERVING = (
     "Warning: this folder no longer lists {who}, but the cluster still serves there. A restore "
     "from this folder needs --copy for a drill, or --force to stop those servers. To retire a "
@@ -106,37 +106,42 @@ def setup(
 
     Exit code 0: the files are written. Otherwise none is.
     """
-    hosts, path = _hosts_in(typed), folder / plan.CONFIG
+    hosts, path = _parse_hosts(typed), folder / file_contents.CONFIG
     if os.path.lexists(path):
         why = f"{{option}} is for a new cluster, but {path} exists."
         refuse_options(["cluster", "namespace", "image"], why)
-        set_up = SetUp.open(folder)
-        known = set_up.config.servers
-        set_up.add(_with_hosts(known, hosts, options))
+        deployment = Deployment.open(folder)
+        existing = deployment.config.servers
+        deployment.add_servers(_with_hosts(existing, hosts, options))
     else:
         refuse_options(["renew", "remove"], f"{{option}} needs a set-up, but {folder} has none.")
-        set_up, known = _begin(folder, hosts, options), {}
-    if set_up.is_for_kubernetes:
+        deployment, existing = _new_deployment(folder, hosts, options), {}
+    if deployment.is_for_kubernetes:
         refuse_options(["wheel", *ROLES, *PORTS], "{option} is for hosts, not for Kubernetes.")
-    serving = _serving_among(remove, set_up)
-    retired = [_how_to_retire(uid, set_up.proxies[uid]) for uid in remove if uid in set_up.proxies]
+    serving = _serving_among(remove, deployment)
+    retirement_advice = [
+        _how_to_retire(uid, deployment.proxies[uid]) for uid in remove if uid in deployment.proxies
+    ]
     for uid in remove:
-        set_up.remove(uid, serves=serving.get(uid, ""))
+        deployment.remove(uid, served_origin=serving.get(uid, ""))
     for role in filter(options.get, ROLES):
-        set_up.list_proxies(_with_proxies(set_up.proxies, _hosts_in(options[role]), role))
+        deployment.set_proxies(_with_proxies(deployment.proxies, _parse_hosts(options[role]), role))
     if wheel is not None:
-        _take_wheel(set_up, wheel)
-    hosts = _hosts_in(options[VALKEY]) | hosts
-    for uid, needed in (set_up.valkeys | set_up.hosts).items():
-        had, given = set_up.certified(uid), [name.rstrip(".") for name in hosts.get(uid, ())]
-        if renew or {*given} - {*had}:
-            set_up.certify(uid, [*needed, *had, *given])
-    click.echo(_instructions(set_up, known, set_up.save()))
-    for advice in retired:
+        _add_wheel(deployment, wheel)
+    hosts = _parse_hosts(options[VALKEY]) | hosts
+    for uid, needed in (deployment.valkey_host_names | deployment.server_host_names).items():
+        certified_names, requested_names = (
+            deployment.certificate_hosts(uid),
+            [name.rstrip(".") for name in hosts.get(uid, ())],
+        )
+        if renew or {*requested_names} - {*certified_names}:
+            deployment.issue_certificate(uid, [*needed, *certified_names, *requested_names])
+    click.echo(_instructions(deployment, existing, deployment.save()))
+    for advice in retirement_advice:
         click.echo(advice)
     if serving:
-        click.echo(STILL_SERVING.format(who=phrase([*serving])), err=True)
-    _warn_of_risks(set_up)
+        click.echo(STILL_SERVING.format(who=join_with_and([*serving])), err=True)
+    _warn_of_risks(deployment)
 
 
 def _how_to_retire(name: str, host: ProxyHost) -> str:
@@ -148,114 +153,128 @@ def _how_to_retire(name: str, host: ProxyHost) -> str:
     )
 
 
-def _warn_of_risks(set_up: SetUp) -> None:
-    if problem := set_up.certificate_problem():
+def _warn_of_risks(deployment: Deployment) -> None:
+    if problem := deployment.certificate_problem():
         click.echo(f"Warning: {problem}", err=True)
-    servers = set_up.config.servers.values()
+    servers = deployment.config.servers.values()
     if len({server.peer.host for server in servers}) < len(servers):
         click.echo("Warning: some of the servers share a host, and fail together.", err=True)
 
 
-def _begin(folder: Path, hosts: Mapping[str, list[str]], options: Mapping[str, Any]) -> SetUp:
+def _new_deployment(
+    folder: Path, hosts: Mapping[str, list[str]], options: Mapping[str, Any]
+) -> Deployment:
     """Return a new set-up."""
-    cluster, state_dir, files = options["cluster"], plan.STATE_DIRECTORY, {}
+    cluster, state_dir, files = options["cluster"], file_contents.STATE_DIRECTORY, {}
     if not is_cluster_name(cluster):
-        raise must_be("--cluster", "1 to 32 letters, digits, '_', '-' or '.'", cluster)
+        raise invalid_value_error("--cluster", "1 to 32 letters, digits, '_', '-' or '.'", cluster)
     if bool(hosts) == (options["namespace"] is not None):
         raise BadInputError("Give a new cluster either hosts, like A=10.0.0.1, or --kubernetes.")
     if hosts:
         refuse_options(["image"], "{option} goes with --kubernetes.")
     else:
-        place = kubernetes.Place(options["namespace"], options["image"])
+        place = kubernetes.KubernetesTarget(options["namespace"], options["image"])
         hosts = {pod: [place.host_of(pod)] for pod in kubernetes.FIRST_PODS}
         state_dir = kubernetes.STATE_DIRECTORY
         files[kubernetes.KUSTOMIZATION] = place.kustomization().encode()
     servers = _with_hosts({}, hosts, options).values()
-    has_host_names = not all(_is_numeric(server.peer.host) for server in servers)
-    text = plan.new_config(cluster, state_dir=state_dir, has_host_names=has_host_names)
-    return SetUp(folder, text + tables_of(servers), files | plan.new_files(cluster, servers))
+    has_host_names = not all(_is_ip_address(server.peer.host) for server in servers)
+    text = file_contents.new_config(cluster, state_dir=state_dir, has_host_names=has_host_names)
+    return Deployment(
+        folder,
+        text + format_server_tables(servers),
+        files | file_contents.new_files(cluster, servers),
+    )
 
 
-def _serving_among(uids: Sequence[str], set_up: SetUp) -> dict[str, str]:
+def _serving_among(uids: Sequence[str], deployment: Deployment) -> dict[str, str]:
     """Return those servers among *uids* that serve, each with the origin of its chain."""
-    servers = {uid: server for uid, server in set_up.config.servers.items() if uid in uids}
-    found: Found = {}
+    servers = {uid: server for uid, server in deployment.config.servers.items() if uid in uids}
+    responses: StatusResponses = {}
     if servers:
         with suppress(ConfigError):  # Without the password, no server can be asked.
-            config = client_config(set_up.folder / plan.CONFIG)
-            found = ask_all(Targets.of(config, ASKING_SECONDS, ",".join(servers)))
+            config = client_config(deployment.folder / file_contents.CONFIG)
+            responses = fetch_target_statuses(
+                Targets.from_config(config, STATUS_TIMEOUT_SECONDS, ",".join(servers))
+            )
     serving = {}
     for uid, server in servers.items():
-        if isinstance(status := found.get(uid), dict):
+        if isinstance(status := responses.get(uid), dict):
             if status["phase"] == "serving":
                 serving[uid] = origin_of(status["chain"])
-        elif not isinstance(status, OtherServerError) and is_open(server.client.endpoint):
-            serving[uid] = UNKNOWN  # It refuses the login, or is too busy to answer.
+        elif not isinstance(status, OtherServerError) and accepts_connections(
+            server.client.endpoint
+        ):
+            serving[uid] = UNKNOWN_ORIGIN  # It refuses the login, or is too busy to answer.
     return serving
 
 
-def _take_wheel(set_up: SetUp, wheel: Path) -> None:
-    set_up.pending[wheel.name] = read_file(wheel)
-    if not plan.WHEEL.fullmatch(wheel.name):
-        raise must_be("--wheel", "like multipaxos-VERSION-py3-none-any.whl", wheel.name)
+def _add_wheel(deployment: Deployment, wheel: Path) -> None:
+    deployment.pending_files[wheel.name] = read_file(wheel)
+    if not file_contents.WHEEL.fullmatch(wheel.name):
+        raise invalid_value_error("--wheel", "like multipaxos-VERSION-py3-none-any.whl", wheel.name)
 
 
-def _hosts_in(typed: Sequence[str]) -> dict[str, list[str]]:
+def _parse_hosts(arguments: Sequence[str]) -> dict[str, list[str]]:
     """Return the names of each server's host, beginning with the one that the others use."""
     hosts: dict[str, list[str]] = {}
-    for word in typed:
-        uid, _, names = word.partition("=")
+    for argument in arguments:
+        uid, _, names = argument.partition("=")
         if not (is_uid(uid) and names):
             wanted = "like A=10.0.0.1, with a name of 1 to 16 letters, digits, '_' or '-'"
-            raise must_be("Each server", wanted, word)
-        if uid.lower() in (plan.CLIENTS, *map(str.lower, hosts)):
+            raise invalid_value_error("Each server", wanted, argument)
+        if uid.lower() in (file_contents.CLIENTS, *map(str.lower, hosts)):
             raise BadInputError(f"Two folders would be called {uid}: choose another name.")
-        hosts[uid] = [_host(name.strip(), uid) for name in names.split(",")]
+        hosts[uid] = [_parse_host(name.strip(), uid) for name in names.split(",")]
     return hosts
 
 
-def _host(name: str, uid: str) -> str:
+def _parse_host(name: str, uid: str) -> str:
     if name.count(":") == 1 or "]:" in name:
-        raise must_be(f"The host of {uid}", "without a port; see --client-port", name)
+        raise invalid_value_error(f"The host of {uid}", "without a port; see --client-port", name)
     bare = name.removeprefix("[").removesuffix("]")
     return parse_address(str(Address(host=bare or "?", port=1)), f"the host of {uid}").host
 
 
-def _is_numeric(host: str) -> bool:
+def _is_ip_address(host: str) -> bool:
     with suppress(ValueError):
         return bool(ip_address(host))
     return False
 
 
 def _with_hosts(
-    known: Servers, hosts: Mapping[str, list[str]], ports: Mapping[str, int]
-) -> Servers:
-    """Return the *known* servers and the new ones. On a shared host, the *ports* count up."""
-    servers = dict(known)
+    existing: ServerConfigs, hosts: Mapping[str, list[str]], ports: Mapping[str, int]
+) -> ServerConfigs:
+    """Return the *existing* servers and the new ones. On a shared host, the *ports* count up."""
+    servers = dict(existing)
     for uid, (host, *_) in hosts.items():
-        if uid not in known:
+        if uid not in existing:
             offset = sum(server.peer.host == host for server in servers.values())
             addresses = {key: Address(host=host, port=ports[key] + offset) for key in PORTS}
             servers[uid] = ServerConfig(uid=uid, **addresses)
-        elif host != known[uid].peer.host:
-            raise BadInputError(f"{uid} is at {known[uid].peer.host}: give {host} another name.")
+        elif host != existing[uid].peer.host:
+            raise BadInputError(f"{uid} is at {existing[uid].peer.host}: give {host} another name.")
     return servers
 
 
-def _with_proxies(known: Proxies, hosts: Mapping[str, list[str]], role: str) -> Proxies:
-    """Return the *known* proxies, and new ones in this *role*."""
-    proxies = dict(known)
+def _with_proxies(existing: Proxies, hosts: Mapping[str, list[str]], role: str) -> Proxies:
+    """Return the *existing* proxies, and new ones in this *role*."""
+    proxies = dict(existing)
     # Keepers that were set up without leases may still run a release that does not respect them.
-    have_leases = all(each.reads == LEASE for each in known.values() if each.role == VALKEY)
-    reads = LEASE if role == VALKEY and have_leases else CONFIRMED
+    have_leases = all(
+        existing_proxy.reads == LEASE_READS
+        for existing_proxy in existing.values()
+        if existing_proxy.role == VALKEY
+    )
+    reads = LEASE_READS if role == VALKEY and have_leases else CONFIRMED_READS
     for name, (host, *_) in hosts.items():
-        if name in known and host != known[name].host:
-            raise BadInputError(f"{name} is at {known[name].host}: give {host} another name.")
+        if name in existing and host != existing[name].host:
+            raise BadInputError(f"{name} is at {existing[name].host}: give {host} another name.")
         for other, proxy in proxies.items():
             if proxy.host == host and (other, proxy.role) != (name, role):
                 raise BadInputError(f"{host} has a {proxy.role} already, and can have only one.")
         # A host may resolve its own name to a loopback address.
-        metrics = Address(host=host if _is_numeric(host) else "0.0.0.0", port=METRICS_PORT)  # noqa: S104
+        metrics = Address(host=host if _is_ip_address(host) else "0.0.0.0", port=METRICS_PORT)  # noqa: S104
         listen = str(replace(metrics, port=REDIS_PORT)) if role == VALKEY else LISTEN
         proxies.setdefault(
             name, ProxyHost(host=host, listen=listen, metrics=str(metrics), role=role, reads=reads)
@@ -263,27 +282,29 @@ def _with_proxies(known: Proxies, hosts: Mapping[str, list[str]], role: str) -> 
     return proxies
 
 
-def _instructions(set_up: SetUp, known: Servers, changed: Sequence[str]) -> str:
-    """Say which files *changed*, and what to do next in a cluster that had the *known* servers."""
-    folder, has_hosts = set_up.folder, not set_up.is_for_kubernetes
-    new = [server for uid, server in set_up.config.servers.items() if uid not in known]
-    names = phrase(sorted({"".join(name.partition("/")[:2]) for name in changed}) or ["nothing"])
+def _instructions(deployment: Deployment, existing: ServerConfigs, changed: Sequence[str]) -> str:
+    """Say which files *changed*, and what to do next in a cluster that had the *existing* servers."""
+    folder, has_hosts = deployment.folder, not deployment.is_for_kubernetes
+    new = [server for uid, server in deployment.config.servers.items() if uid not in existing]
+    names = join_with_and(
+        sorted({"".join(name.partition("/")[:2]) for name in changed}) or ["nothing"]
+    )
     lines = [f"Changed {names} in {folder}."]
-    if not known:
+    if not existing:
         lines = [
             f"Wrote {folder}. Keep it, and keep it secret: all later changes start from there.",
-            f"Give {folder / plan.CLIENTS} to your programs: the user app may change all keys.",
+            f"Give {folder / file_contents.CLIENTS} to your programs: the user app may change all keys.",
         ]
-    commands = [f"multipaxos install {quoted(folder)}"]
+    commands = [f"multipaxos install {shell_quote(folder)}"]
     if new and has_hosts:
         for server in new:
             ports = f"{server.peer.port} (UDP and TCP) and {server.client.port} (TCP)"
             lines.append(f"Open the ports {ports} on {server.peer.host}.")
         install_new = f"{commands[0]} {' '.join(server.uid for server in new)}"
-        export = exported(CONFIG_VARIABLE, (folder / plan.CONFIG).absolute())
-        if not known:
+        export = export_command(CONFIG_VARIABLE, (folder / file_contents.CONFIG).absolute())
+        if not existing:
             commands = [export, *commands, "multipaxos status"]
-        elif known.keys() & set_up.config.servers:
+        elif existing.keys() & deployment.config.servers:
             adding = [f"multipaxos members add {server.uid}" for server in new]
             commands = [export, install_new, *adding, *commands, "multipaxos status"]
         else:

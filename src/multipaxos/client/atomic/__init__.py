@@ -7,6 +7,6 @@ values, and each absence, to be the same still, so the run could have happened a
 run that writes nothing happened at its read. The client's request id makes a resent commit count
 once. An unknown outcome is raised, and never answered by running the function again.
 
-Reading order: ``run`` (what a function sees), ``call``, ``requests`` (what is sent), ``runner``
-(read, run, commit), and then ``threads`` and ``tasks``, which decide whose turn it is.
+Reading order: ``attempt`` (what a function sees), ``call``, ``requests`` (what is sent), ``runner``
+(read, run, commit), and then ``thread_runner`` and ``async_runner``, which decide whose turn it is.
 """

@@ -13,14 +13,20 @@ from contextlib import suppress
 from itertools import chain, groupby
 from typing import Any, TypeAlias
 
-from multipaxos.client.atomic.run import Snapshot, Texts, Write
-from multipaxos.client.calls import milliseconds
-from multipaxos.client.coalescing import together
+from multipaxos.client.atomic.attempt import BufferedWrite, JsonByKey, ReadSnapshot
+from multipaxos.client.calls import to_ttl_ms
 from multipaxos.client.errors import CommandError, RefusedError, UnknownOutcomeError
-from multipaxos.machines.keyspace.entries import NO_END
-from multipaxos.machines.pipelines import ALONE, expect, expect_value, pack_conditional, stepwise
+from multipaxos.client.multiplexing.coalescing import pack_batch
+from multipaxos.machines.keyspace.entries import TTL_NO_EXPIRY
+from multipaxos.machines.pipelines import (
+    RESEND_ALONE,
+    expect,
+    expect_value,
+    mark_stepwise,
+    pack_conditional,
+)
 from multipaxos.machines.state_machine import Command, Failure
-from multipaxos.machines.texts.sizes import RESULT_LOST, TOO_LARGE
+from multipaxos.machines.texts.sizes import RESULT_LOST, RESULT_TOO_LARGE
 
 Send: TypeAlias = Callable[[Command], Awaitable[Any]]
 """
@@ -29,8 +35,8 @@ Sends a request, and returns its result or raises the store's error.
 The result is TOO_LARGE if the request was applied, but its reply was lost and too long to be kept.
 """
 
-CLAIM_SUFFIX = ":multipaxos-claim"
-CLAIM_CHARACTERS_MAX = 1000
+RESERVATION_SUFFIX = ":multipaxos-claim"
+RESERVED_KEY_CHARACTERS_MAX = 1000
 """A claim's name has only this much of its key, so that it is never too long."""
 COMPARED_CHARACTERS_MAX = 256
 """For a longer value, a commit sends a hash to compare with."""
@@ -38,110 +44,129 @@ SEPARATE_CONDITIONS_MAX = 8
 """For more missing keys than this, one condition that counts them is cheaper."""
 
 
-async def read(send: Send, keys: Collection[str], prefixes: tuple[str, ...]) -> Snapshot:
+async def read_snapshot(
+    send: Send, keys: Collection[str], prefixes: tuple[str, ...]
+) -> ReadSnapshot:
     """Read *keys*, and all keys with *prefixes*, at one moment."""
     keys = [key for key in keys if not key.startswith(prefixes)]
     if len(keys) == 1 and not prefixes:
         with suppress(CommandError):  # The batch below gives an error that names the key.
-            return Snapshot({keys[0]: await send(("GET", keys[0]))})
+            return ReadSnapshot({keys[0]: await send(("GET", keys[0]))})
     reads: list[Command] = [("EXISTS", *keys), ("MGET", *keys)] if keys else []
     reads += [("GETPREFIX", prefix) for prefix in prefixes]
-    results: Any = await _results_of(send, reads) if reads else ()
+    results: Any = await _execute_reads(send, reads) if reads else ()
     for result in results:
         if isinstance(result, Failure):
             raise CommandError(result.text.removeprefix("ERR "))
     count, values = results[:2] if keys else (0, ())
-    texts: Texts = dict(zip(keys, values, strict=True))
+    json_by_key: JsonByKey = dict(zip(keys, values, strict=True))
     if count + values.count(None) > len(keys):
-        suspects = " or ".join([repr(key) for key in keys if texts[key] is None][-10:])
+        suspects = " or ".join([repr(key) for key in keys if json_by_key[key] is None][-10:])
         raise CommandError(f"WRONGTYPE a key holds a collection instead of JSON: see {suspects}")
-    for listing in results[len(reads) - len(prefixes) :]:
-        texts.update(zip(listing[::2], listing[1::2], strict=True))
-    return Snapshot(texts, prefixes)
+    for prefix_result in results[len(reads) - len(prefixes) :]:
+        json_by_key.update(zip(prefix_result[::2], prefix_result[1::2], strict=True))
+    return ReadSnapshot(json_by_key, prefixes)
 
 
-async def _results_of(send: Send, reads: list[Command]) -> Any:
+async def _execute_reads(send: Send, reads: list[Command]) -> Any:
     with suppress(RefusedError, CommandError, UnicodeEncodeError):
-        if ALONE not in (results := await send(together(reads))):
+        if RESEND_ALONE not in (results := await send(pack_batch(reads))):
             return results
     # A batch is limited in length, and leaves out what is invalid or follows a long reply. A
     # transaction costs a write, but is answered in full or refused with the reason.
     results = await send(pack_conditional((), reads))
-    if results == TOO_LARGE or TOO_LARGE in results:
+    if results == RESULT_TOO_LARGE or RESULT_TOO_LARGE in results:
         raise UnknownOutcomeError(RESULT_LOST)  # It was resent. The next attempt reads again.
     return results
 
 
-def commit(
-    seen: Texts, writes: Sequence[Write], claims: Collection[str], ignored: Collection[str] = ()
+def commit_command(
+    read_set: JsonByKey,
+    writes: Sequence[BufferedWrite],
+    reservations: Collection[str],
+    ignored: Collection[str] = (),
 ) -> Command:
     """
-    Return a request that makes *writes* and ends our *claims*, if all is as it was *seen*.
+    Return a request that makes *writes* and ends our *reservations*, if all is as it was *read_set*.
 
     It also requires that nobody else claims a key that it replaces. *ignored* are false claims.
     """
-    conditions = [_unchanged(key, text) for key, text in seen.items() if text is not None]
-    missing = [key for key, text in seen.items() if text is None]
+    conditions = [
+        _unchanged_condition(key, value) for key, value in read_set.items() if value is not None
+    ]
+    missing = [key for key, value in read_set.items() if value is None]
     keys = dict.fromkeys(write.key for write in writes)
     # Creating a key ignores its claim. That can cost the claim's holder only one more attempt.
-    replaced = [claim_on(key) for key in keys if seen.get(key, "") is not None]
-    foreign = [name for name in replaced if name not in claims and name not in ignored]
-    conditions += _absent(missing + foreign)
+    reservation_keys = [reservation_key(key) for key in keys if read_set.get(key, "") is not None]
+    other_reservations = [
+        name for name in reservation_keys if name not in reservations and name not in ignored
+    ]
+    conditions += _absence_conditions(missing + other_reservations)
     if len(keys) == len(writes):
-        commands = [*_merged(writes)]
+        commands = [*_merge_writes(writes)]
     else:
         # Several calls write one key, and watchers must see each of its values.
-        commands = stepwise([*map(_command, writes)])
-    return pack_conditional(conditions, commands + [("DEL", *sorted(claims))] * bool(claims))
+        commands = mark_stepwise([*map(_write_command, writes)])
+    return pack_conditional(
+        conditions, commands + [("DEL", *sorted(reservations))] * bool(reservations)
+    )
 
 
-def _command(write: Write) -> Command:
-    if write.text is None:
+def _write_command(write: BufferedWrite) -> Command:
+    if write.json_value is None:
         return "DEL", write.key
-    expiry = () if write.milliseconds is None else ("PX", write.milliseconds)
-    return "SET", write.key, write.text, *expiry
+    expiry = () if write.ttl_ms is None else ("PX", write.ttl_ms)
+    return "SET", write.key, write.json_value, *expiry
 
 
-def _merged(writes: Sequence[Write]) -> Iterator[Command]:
+def _merge_writes(writes: Sequence[BufferedWrite]) -> Iterator[Command]:
     """Yield few commands that make *writes* in their order."""
-    for (is_deleted, expiry), alike in groupby(writes, lambda w: (w.text is None, w.milliseconds)):
-        commands = map(_command, alike)
+    for (is_deleted, expiry), group in groupby(
+        writes, lambda write: (write.json_value is None, write.ttl_ms)
+    ):
+        commands = map(_write_command, group)
         if expiry is None:
-            words = chain.from_iterable(command[1:] for command in commands)
-            yield "DEL" if is_deleted else "MSET", *words
+            arguments = chain.from_iterable(command[1:] for command in commands)
+            yield "DEL" if is_deleted else "MSET", *arguments
         else:
             yield from commands
 
 
-def claim(names: Collection[str], seconds: float) -> Command:
+def reserve_command(names: Collection[str], seconds: float) -> Command:
     """Return a request that takes the claims *names* for *seconds*, if all of them are free."""
     commands: list[Command] = []
     for name in names:
-        commands += ("SADD", name, "1"), ("PEXPIRE", name, milliseconds(seconds))
-    return pack_conditional(_absent(names), commands)
+        commands += ("SADD", name, "1"), ("PEXPIRE", name, to_ttl_ms(seconds))
+    return pack_conditional(_absence_conditions(names), commands)
 
 
-async def false_claims(send: Send, keys: Collection[str]) -> set[str]:
+async def find_invalid_reservations(send: Send, keys: Collection[str]) -> set[str]:
     """Return the names of those claims on *keys* that exist, but are not sets that expire."""
-    names = [*map(claim_on, keys)]
-    results = await _results_of(send, [(read, name) for name in names for read in ("TYPE", "PTTL")])
+    names = [*map(reservation_key, keys)]
+    results = await _execute_reads(
+        send, [(read, name) for name in names for read in ("TYPE", "PTTL")]
+    )
     states = zip(names, results[::2], results[1::2], strict=True)
-    return {name for name, kind, left in states if kind not in ("none", "set") or left == NO_END}
+    return {
+        name
+        for name, key_type, ttl_ms in states
+        if key_type not in ("none", "set") or ttl_ms == TTL_NO_EXPIRY
+    }
 
 
-def claim_on(key: str) -> str:
+def reservation_key(key: str) -> str:
     """Return the name of the claim on *key*."""
-    return key[:CLAIM_CHARACTERS_MAX] + CLAIM_SUFFIX
+    return key[:RESERVED_KEY_CHARACTERS_MAX] + RESERVATION_SUFFIX
 
 
-def _absent(keys: Collection[str]) -> list[Command]:
+def _absence_conditions(keys: Collection[str]) -> list[Command]:
     if len(keys) > SEPARATE_CONDITIONS_MAX:
         return [expect(("EXISTS", *keys), 0)]
     return [expect_value(key, None) for key in keys]
 
 
-def _unchanged(key: str, text: str) -> Command:
+def _unchanged_condition(key: str, value: str) -> Command:
     # The servers keep unprintable text in another form, whose hash would differ from ours.
-    if len(text) > COMPARED_CHARACTERS_MAX and text.isprintable():
-        return expect(("GET", key), text)
-    return expect_value(key, text)
+    if len(value) > COMPARED_CHARACTERS_MAX and value.isprintable():
+        return expect(("GET", key), value)
+    return expect_value(key, value)

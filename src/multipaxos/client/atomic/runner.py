@@ -12,9 +12,19 @@ from typing import Any
 
 from multipaxos.chain.outcomes import Chosen
 from multipaxos.client.atomic import requests
-from multipaxos.client.atomic.call import NOT_PLAIN, Call, copier_of
-from multipaxos.client.atomic.run import Run, Snapshot, Texts, Write, current_run
-from multipaxos.client.calls import SECONDS_MIN, result_of
+from multipaxos.client.atomic.attempt import (
+    Attempt,
+    BufferedWrite,
+    JsonByKey,
+    ReadSnapshot,
+    current_attempt,
+)
+from multipaxos.client.atomic.call import (
+    NOT_PLAIN_FUNCTION_MESSAGE,
+    AtomicCall,
+    make_argument_copier,
+)
+from multipaxos.client.calls import TIMEOUT_SECONDS_MIN, result_or_raise
 from multipaxos.client.errors import (
     ClientError,
     CommandError,
@@ -24,62 +34,66 @@ from multipaxos.client.errors import (
 )
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.state_machine import Command
-from multipaxos.machines.texts.sizes import TOO_LARGE
+from multipaxos.machines.texts.sizes import RESULT_TOO_LARGE
 from multipaxos.system.clock import boot_seconds
-from multipaxos.system.forking import notice_fork, tell_after_fork
+from multipaxos.system.forking import check_for_fork, reset_after_fork
 
-COMMIT_SHARE = 0.1
+COMMIT_TIME_FRACTION = 0.1
 """The last part of a call's time is left for the answer to its commit."""
-PAUSE_ATTEMPTS, PAUSE_SECONDS_MAX = 8, 0.1
+CONFLICT_BACKOFF_FACTOR, CONFLICT_BACKOFF_SECONDS_MAX = 8, 0.1
 """
 After a lost race, a caller pauses for up to this many times as long as its attempt has taken. The
 winner goes on undisturbed meanwhile.
 """
-BACKOFF_ATTEMPTS = 48
+RESERVATION_BACKOFF_FACTOR = 48
 """A failed claim shows a crowd, so the caller then pauses for up to this many attempts."""
-BACKOFF_SHARE_MAX = 0.4
+BACKOFF_FRACTION_MAX = 0.4
 """The longest pause after a failed claim, as a part of the timeout."""
 OUTAGE_PAUSE_SECONDS = 0.05
-CLAIM_SECONDS_MIN = 0.1
+RESERVATION_SECONDS_MIN = 0.1
 """A claim lasts this long, plus twice the time of the last attempt."""
-READS_PER_CLAIM = 8
+READS_PER_RESERVATION = 8
 """How often an attempt reads if a call that claims keys keeps needing another key."""
 
 
 @dataclass(slots=True)
-class Batch:
-    """The *calls* that share a commit, with all that they have *seen*, and their *writes*."""
+class CommitBatch:
+    """The *calls* that share a commit, with all that they have *read_set*, and their *writes*."""
 
-    calls: list[Call] = field(default_factory=list)
-    seen: Texts = field(default_factory=dict)
-    writes: list[Write] = field(default_factory=list)
+    calls: list[AtomicCall] = field(default_factory=list)
+    read_set: JsonByKey = field(default_factory=dict)
+    writes: list[BufferedWrite] = field(default_factory=list)
 
 
-class Runner(ABC):
+class AtomicRunner(ABC):
     """What the atomic functions of *store* share. A subclass decides who waits for whom."""
 
     def __init__(self, store: Any) -> None:
         self.store = store
         self.after_fork()
-        tell_after_fork(self)
+        reset_after_fork(self)
 
     def after_fork(self) -> None:
         """Forget the parent's calls."""
         self._rng = Random()
-        self._popular: list[str] = []
+        self._prefetch_keys: list[str] = []
         """The keys that the last batch of calls had in common. The next one reads them at once."""
 
     def wrap(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """Return *function* as an atomic function."""
-        kinds = inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction
-        if any(is_kind(function) for is_kind in kinds) and not self._is_atomic(function):
-            raise TypeError(NOT_PLAIN)
+        predicates = (
+            inspect.iscoroutinefunction,
+            inspect.isgeneratorfunction,
+            inspect.isasyncgenfunction,
+        )
+        if any(predicate(function) for predicate in predicates) and not self._is_atomic(function):
+            raise TypeError(NOT_PLAIN_FUNCTION_MESSAGE)
 
         @wraps(function)
         def atomic(*arguments: Any, **options: Any) -> Any:
-            if current_run(self.store) is not None:
+            if current_attempt(self.store) is not None:
                 return function(*arguments, **options)
-            return self._call(partial(self._begin, function, arguments, options))
+            return self._call(partial(self._start_call, function, arguments, options))
 
         return atomic
 
@@ -88,8 +102,8 @@ class Runner(ABC):
         return False
 
     @abstractmethod
-    def _call(self, begin: Callable[[], Call]) -> Any:
-        """Make the call that *begin* returns; return its result, or a coroutine for it."""
+    def _call(self, start_call: Callable[[], AtomicCall]) -> Any:
+        """Make the call that *start_call* returns; return its result, or a coroutine for it."""
 
     @abstractmethod
     async def _sleep(self, seconds: float) -> None:
@@ -98,159 +112,169 @@ class Runner(ABC):
     def _now(self) -> float:
         return boot_seconds()
 
-    def _begin(
+    def _start_call(
         self, function: Callable[..., Any], arguments: tuple[Any, ...], options: dict[str, Any]
-    ) -> Call:
+    ) -> AtomicCall:
         """Begin a call with a run on no data, which shows what to read first."""
-        notice_fork()
+        check_for_fork()
         seconds = self.store.timeout_seconds
         deadline = self._now() + seconds
-        call = Call(
+        call = AtomicCall(
             function=function,
-            arguments=copier_of([*arguments, *options.values()]),
+            copy_arguments=make_argument_copier([*arguments, *options.values()]),
             keywords=tuple(options),
             timeout_seconds=seconds,
             deadline=deadline,
-            commit_by=deadline - COMMIT_SHARE * seconds,
+            commit_deadline=deadline - COMMIT_TIME_FRACTION * seconds,
         )
-        self._run_all([call], Snapshot())
+        self._run_all([call], ReadSnapshot())
         return call
 
-    async def _attempt(self, calls: Sequence[Call]) -> None:
+    async def _run_round(self, calls: Sequence[AtomicCall]) -> None:
         """Try once to finish *calls* together. Those that are not done need another attempt."""
-        if not (calls := self._still_open(calls)):
+        if not (calls := self._drop_expired_calls(calls)):
             return
         try:
-            await self._claim_and_attempt(calls)
+            await self._reserve_run_and_commit(calls)
         except (RefusedError, CommandError) as error:
-            self._popular = []
+            self._prefetch_keys = []
             if len(calls) == 1:
                 calls[0].finish(error)
             else:
                 # Nothing was written, possibly because of one call's keys or values.
-                await self._attempt(calls[: len(calls) // 2])
-                await self._attempt(calls[len(calls) // 2 :])
+                await self._run_round(calls[: len(calls) // 2])
+                await self._run_round(calls[len(calls) // 2 :])
         except (NotReachableError, UnknownOutcomeError) as error:
             # Any call whose writes may have been made has ended in _commit.
             for call in calls:
-                call.silence = str(error)
+                call.read_failure = str(error)
             await self._sleep(OUTAGE_PAUSE_SECONDS)
         except Exception as error:  # noqa: BLE001 - the callers get it
             for call in calls:
                 call.finish(copy(error))
 
-    async def _claim_and_attempt(self, calls: Sequence[Call]) -> None:
+    async def _reserve_run_and_commit(self, calls: Sequence[AtomicCall]) -> None:
         send = partial(self._send, max(call.deadline for call in calls))
-        claims = await self._claim(calls, send)
-        if claims is None:
+        reservations = await self._reserve_keys(calls, send)
+        if reservations is None:
             for call in calls:
-                call.failed_claims += 1
+                call.failed_reservations += 1
         else:
-            began, is_committed = self._now(), False
-            batch = await self._prepare(calls, send)
+            started_at, is_committed = self._now(), False
+            batch = await self._read_and_run(calls, send)
             # A call may have run out of time during the runs, and later ones may rest on it.
-            if batch.calls and self._still_open(batch.calls) == batch.calls:
-                is_committed = await self._commit(batch, claims, send)
+            if batch.calls and self._drop_expired_calls(batch.calls) == batch.calls:
+                is_committed = await self._commit(batch, reservations, send)
             for call in calls:
-                call.attempt_seconds = self._now() - began
-            if claims and not is_committed:
+                call.round_seconds = self._now() - started_at
+            if reservations and not is_committed:
                 with suppress(ClientError):
-                    await send(("DEL", *sorted(claims)))
+                    await send(("DEL", *sorted(reservations)))
             if is_committed or not batch.calls:
                 return
-        await self._pause(calls, send)
+        await self._handle_conflict(calls, send)
 
-    async def _pause(self, calls: Sequence[Call], send: requests.Send) -> None:
+    async def _handle_conflict(self, calls: Sequence[AtomicCall], send: requests.Send) -> None:
         """Wait after a lost race, and check that the claims in the way of *calls* are real."""
-        if any(call.suspects_false_claim for call in calls):
-            await self._find_false_claims(calls, send)
-        await self._back_off(calls, self._pause_seconds(calls))
+        if any(call.should_verify_reservations for call in calls):
+            await self._find_invalid_reservations(calls, send)
+        await self._back_off(calls, self._backoff_seconds(calls))
 
-    def _pause_seconds(self, calls: Sequence[Call]) -> float:
-        attempt_seconds = min(max(call.attempt_seconds for call in calls), PAUSE_SECONDS_MAX)
-        if any(call.failed_claims for call in calls):
+    def _backoff_seconds(self, calls: Sequence[AtomicCall]) -> float:
+        round_seconds = min(max(call.round_seconds for call in calls), CONFLICT_BACKOFF_SECONDS_MAX)
+        if any(call.failed_reservations for call in calls):
             oldest = min(calls, key=lambda call: call.deadline)
-            longest = BACKOFF_SHARE_MAX * oldest.timeout_seconds
-            backoff = min(BACKOFF_ATTEMPTS * attempt_seconds, longest)
+            backoff_max = BACKOFF_FRACTION_MAX * oldest.timeout_seconds
+            backoff = min(RESERVATION_BACKOFF_FACTOR * round_seconds, backoff_max)
             # New calls stand back and old calls try often, so they finish roughly in order.
-            share_left = (oldest.deadline - self._now()) / oldest.timeout_seconds
-            backoff *= max(0, share_left) ** 4
-            return self._rng.uniform(backoff / 2, backoff + attempt_seconds)
-        if any(call.keys_to_claim for call in calls):
+            fraction_left = (oldest.deadline - self._now()) / oldest.timeout_seconds
+            backoff *= max(0, fraction_left) ** 4
+            return self._rng.uniform(backoff / 2, backoff + round_seconds)
+        if any(call.keys_to_reserve for call in calls):
             # Whoever claims next has waited long enough.
-            return self._rng.uniform(0, attempt_seconds)
-        return self._rng.uniform(0, min(PAUSE_ATTEMPTS * attempt_seconds, PAUSE_SECONDS_MAX))
+            return self._rng.uniform(0, round_seconds)
+        return self._rng.uniform(
+            0, min(CONFLICT_BACKOFF_FACTOR * round_seconds, CONFLICT_BACKOFF_SECONDS_MAX)
+        )
 
-    async def _back_off(self, calls: Sequence[Call], seconds: float) -> None:  # noqa: ARG002 - for the subclass
+    async def _back_off(self, calls: Sequence[AtomicCall], seconds: float) -> None:  # noqa: ARG002 - for the subclass
         """Let *calls* wait for *seconds* before their next attempt."""
         await self._sleep(seconds)
 
-    async def _find_false_claims(self, calls: Sequence[Call], send: requests.Send) -> None:
+    async def _find_invalid_reservations(
+        self, calls: Sequence[AtomicCall], send: requests.Send
+    ) -> None:
         keys = {write.key for call in calls for write in call.writes}
-        if keys := keys.union(*(call.keys_to_claim for call in calls)):
+        if keys := keys.union(*(call.keys_to_reserve for call in calls)):
             with suppress(RefusedError, CommandError):  # The user may lack the right to look.
-                found = await requests.false_claims(send, sorted(keys))
+                invalid = await requests.find_invalid_reservations(send, sorted(keys))
                 for call in calls:
-                    call.false_claims = found
+                    call.invalid_reservations = invalid
 
-    async def _claim(self, calls: Sequence[Call], send: requests.Send) -> set[str] | None:
+    async def _reserve_keys(
+        self, calls: Sequence[AtomicCall], send: requests.Send
+    ) -> set[str] | None:
         """Take and return the claims that *calls* need; None if another caller has one of them."""
-        names = {requests.claim_on(key) for call in calls for key in call.keys_to_claim}
-        if not (names := names.difference(*(call.false_claims for call in calls))):
+        names = {requests.reservation_key(key) for call in calls for key in call.keys_to_reserve}
+        if not (names := names.difference(*(call.invalid_reservations for call in calls))):
             return names
-        seconds = CLAIM_SECONDS_MIN + 2 * max(call.attempt_seconds for call in calls)
-        request = requests.claim(sorted(names), min(seconds, self.store.timeout_seconds / 2))
+        seconds = RESERVATION_SECONDS_MIN + 2 * max(call.round_seconds for call in calls)
+        request = requests.reserve_command(
+            sorted(names), min(seconds, self.store.timeout_seconds / 2)
+        )
         try:
             return None if await send(request) is None else names
         except (RefusedError, CommandError) as error:
             # The store is full, or the user may only read one of the keys.
             for call in calls:
-                call.claim_refusal = str(error)
+                call.reservation_error = str(error)
             return set()
 
-    async def _prepare(self, calls: Sequence[Call], send: requests.Send) -> Batch:
+    async def _read_and_run(self, calls: Sequence[AtomicCall], send: requests.Send) -> CommitBatch:
         """Read what *calls* have needed so far, and run them on it."""
-        batch = Batch()
-        for _ in range(READS_PER_CLAIM):
-            keys = {key: None for call in calls for key in call.keys}
-            keys |= dict.fromkeys(self._popular if len(calls) > 1 else ())
+        batch = CommitBatch()
+        for _ in range(READS_PER_RESERVATION):
+            keys = {key: None for call in calls for key in call.read_set}
+            keys |= dict.fromkeys(self._prefetch_keys if len(calls) > 1 else ())
             # No commit checks a listing, so only a call that is alone gets one.
             prefixes = sorted(calls[0].prefixes) if len(calls) == 1 else ()
-            snapshot = await requests.read(send, keys, tuple(prefixes))
+            snapshot = await requests.read_snapshot(send, keys, tuple(prefixes))
             for call in calls:
-                call.silence = ""
-            batch = self._run_all(self._still_open(calls), snapshot)
-            if all(call.is_done or call in batch.calls for call in calls if call.keys_to_claim):
+                call.read_failure = ""
+            batch = self._run_all(self._drop_expired_calls(calls), snapshot)
+            if all(call.is_done or call in batch.calls for call in calls if call.keys_to_reserve):
                 break
         if len(calls) > 1:
-            self._popular = [key for key in calls[0].keys if key in calls[-1].keys]
+            self._prefetch_keys = [key for key in calls[0].read_set if key in calls[-1].read_set]
         return batch
 
-    def _run_all(self, calls: Sequence[Call], snapshot: Snapshot) -> Batch:
+    def _run_all(self, calls: Sequence[AtomicCall], snapshot: ReadSnapshot) -> CommitBatch:
         """Run *calls* one after the other, and finish those that need no commit."""
-        batch = Batch()
-        written: Texts = {}
+        batch = CommitBatch()
+        written: JsonByKey = {}
         # Known writers go last, so that readers need not wait for their commit.
         for call in sorted(calls, key=lambda call: bool(call.writes)):
-            run = Run(self.store, snapshot, written)
-            call.run(run)
-            if call.is_done or not run.is_complete:
+            attempt = Attempt(self.store, snapshot, written)
+            call.run_attempt(attempt)
+            if call.is_done or not attempt.has_all_reads:
                 continue
-            seen = {key: text for key, text in run.keys.items() if key not in written}
-            if call.writes or len(seen) < len(run.keys):
+            read_set = {key: value for key, value in attempt.read_set.items() if key not in written}
+            if call.writes or len(read_set) < len(attempt.read_set):
                 batch.calls.append(call)
-                batch.seen |= seen
+                batch.read_set |= read_set
                 batch.writes += call.writes
-                written |= {write.key: write.text for write in call.writes}
+                written |= {write.key: write.json_value for write in call.writes}
             else:
                 call.finish()
         return batch
 
-    async def _commit(self, batch: Batch, claims: set[str], send: requests.Send) -> bool:
+    async def _commit(
+        self, batch: CommitBatch, reservations: set[str], send: requests.Send
+    ) -> bool:
         """Make the writes of *batch* and finish its calls; return False if it has lost a race."""
         writers = [call for call in batch.calls if call.writes]
-        ignored = {name for call in writers for name in call.false_claims}
-        request = requests.commit(batch.seen, batch.writes, claims, ignored)
+        ignored = {name for call in writers for name in call.invalid_reservations}
+        request = requests.commit_command(batch.read_set, batch.writes, reservations, ignored)
         for call in writers:
             call.is_committing = True
         try:
@@ -259,31 +283,31 @@ class Runner(ABC):
             # Only the store's own errors can promise that nothing was written. After any other
             # interruption, such as a cancellation, these calls must never run again.
             is_unknown = isinstance(error, UnknownOutcomeError)
-            said = str(error) if is_unknown else f"the commit was interrupted by {error!r}"
+            message = str(error) if is_unknown else f"the commit was interrupted by {error!r}"
             for call in writers:
                 if isinstance(error, MultipaxosError) and not is_unknown:
                     call.is_committing = False
                 else:
-                    call.finish(UnknownOutcomeError(said))
+                    call.finish(UnknownOutcomeError(message))
             raise
         for call in batch.calls:
             call.is_committing = False
             if results is None:
-                call.losses += 1
+                call.conflict_count += 1
             else:
                 call.finish()
         return results is not None
 
     async def _send(self, deadline: float, command: Command) -> Any:
-        seconds = max(deadline - self._now(), SECONDS_MIN)
+        seconds = max(deadline - self._now(), TIMEOUT_SECONDS_MIN)
         outcome = await self.store._execute(command, seconds)  # noqa: SLF001 - part of the store
-        is_lost = isinstance(outcome, Chosen) and outcome.result == TOO_LARGE
-        return TOO_LARGE if is_lost else result_of(outcome)
+        is_result_lost = isinstance(outcome, Chosen) and outcome.result == RESULT_TOO_LARGE
+        return RESULT_TOO_LARGE if is_result_lost else result_or_raise(outcome)
 
-    def _still_open(self, calls: Sequence[Call]) -> list[Call]:
+    def _drop_expired_calls(self, calls: Sequence[AtomicCall]) -> list[AtomicCall]:
         """End those *calls* whose time is up, and return the ones that have not ended."""
         now = self._now()
         for call in calls:
-            if now >= call.commit_by:
+            if now >= call.commit_deadline:
                 call.give_up()
         return [call for call in calls if not call.is_done]

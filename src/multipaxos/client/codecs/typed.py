@@ -8,41 +8,43 @@ from typing import Any
 import msgspec
 from typing_extensions import override
 
-from multipaxos.client.codecs import models, rules
-from multipaxos.client.codecs.memory import MEMORY
-from multipaxos.client.codecs.objects import Contents
-from multipaxos.client.codecs.origins import Origin
-from multipaxos.client.codecs.pairing import origins_in
-from multipaxos.client.codecs.plain import Codec, Reading
+from multipaxos.client.codecs import pydantic_models, pydantic_validation
+from multipaxos.client.codecs.introspection import StructuralCopy
+from multipaxos.client.codecs.origin_matching import find_origins
+from multipaxos.client.codecs.origin_registry import ORIGIN_REGISTRY
+from multipaxos.client.codecs.origins import StoredOrigin
+from multipaxos.client.codecs.untyped import Codec, DecodedValue
 
-_MASK = '"**********"'
+_SECRET_MASK = '"**********"'
 """What pydantic writes in place of a SecretStr."""
 
-_encode = msgspec.json.Encoder(enc_hook=models.model_to_json).encode
+_encode = msgspec.json.Encoder(enc_hook=pydantic_models.model_to_json).encode
 
 
 class TypedCodec(Codec):
     """The codec for a type that msgspec knows. It may be, or contain, a pydantic model."""
 
-    def __init__(self, kind: object) -> None:
-        """Raise TypeError if msgspec refuses the type *kind*."""
-        self.type = kind
+    def __init__(self, value_type: object) -> None:
+        """Raise TypeError if msgspec refuses the type *value_type*."""
+        self.type = value_type
         self._load: Callable[[str], Any]
         self._dump: Callable[[Any], bytes] = _encode
-        if rules.is_for_pydantic(kind):
-            adapter = models.Adapter(kind)
+        if pydantic_validation.needs_pydantic(value_type):
+            adapter = pydantic_models.PydanticAdapter(value_type)
             self._load, self._dump = adapter.load, adapter.dump
             return
         try:
-            self._load = load = msgspec.json.Decoder(kind, dec_hook=models.model_from_plain).decode
+            self._load = load = msgspec.json.Decoder(
+                value_type, dec_hook=pydantic_models.model_from_builtins
+            ).decode
         except TypeError as error:
             if not ("pydantic" in sys.modules and "custom type" in str(error)):
                 raise
             # Only pydantic can tell the models of a union apart.
-            self._load = models.Adapter(kind).load
+            self._load = pydantic_models.PydanticAdapter(value_type).load
         else:
-            if checks := rules.Rules.within(kind):
-                self._load = lambda text: checks.apply(kind, load(text), {})
+            if validator := pydantic_validation.FieldValidator.for_type(value_type):
+                self._load = lambda text: validator.validate(value_type, load(text), {})
 
     @override
     def decode(self, key: str, text: str) -> Any:
@@ -57,70 +59,74 @@ class TypedCodec(Codec):
         return self._dump(value).decode()
 
     @override
-    def lend(self, key: str, text: str) -> Any:
+    def decode_and_track(self, key: str, text: str) -> Any:
         value = self.decode(key, text)
         dumped = self._dump(value)
         if self._dump(value) != dumped:
             # pydantic decodes an Iterable lazily, and the first dump has used it up.
             value = self.decode(key, text)
-        if origins := origins_in(value, self, key=key, text=text, dumped=dumped.decode()):
-            MEMORY.remember(origins, len(text))
+        if origins := find_origins(value, self, key=key, text=text, dumped=dumped.decode()):
+            ORIGIN_REGISTRY.remember(origins, len(text))
         return value
 
     @override
-    def read(self, key: str, text: str) -> Reading:
+    def decode_for_update(self, key: str, text: str) -> DecodedValue:
         value = self.decode(key, text)
         dumped = self.dump(value)
-        origins = origins_in(value, self, key=key, text=text, dumped=dumped)
-        return Reading(value, dumped, _contents(key, value), origins)
+        origins = find_origins(value, self, key=key, text=text, dumped=dumped)
+        return DecodedValue(value, dumped, _structural_copy(key, value), origins)
 
     @override
-    def has_changed(self, key: str, reading: Reading) -> bool:
-        if self.dump(reading.value) != reading.dumped:
+    def has_changed(self, key: str, decoded: DecodedValue) -> bool:
+        if self.dump(decoded.value) != decoded.initial_json:
             return True
-        if reading.contents and _contents(key, reading.value).differs_from(reading.contents):
+        if decoded.initial_copy and _structural_copy(key, decoded.value).differs_from(
+            decoded.initial_copy
+        ):
             warnings.warn(f"a change to {key!r} is lost, since JSON does not show it", stacklevel=3)
         return False
 
     @override
     def encode(self, key: str, value: Any) -> str:
         text = self.dump(value)
-        decoded, written = self.decode(key, text), _contents(key, value)
-        read_back = _contents(key, decoded, with_attributes=bool(written.attributes))
+        decoded, written = self.decode(key, text), _structural_copy(key, value)
+        read_back = _structural_copy(key, decoded, with_attributes=bool(written.attributes))
         if read_back.fields != written.fields:
-            if origin := self.origin_of(key, text):
+            if origin := self.find_origin(key, text):
                 raise ValueError(
-                    f"writing the value of {key!r} would drop {origin.first_field()}, "
+                    f"writing the value of {key!r} would drop {origin.first_unknown_field_path()}, "
                     "because the value does not fit the type"
                 )
-            if _MASK in text:
+            if _SECRET_MASK in text:
                 raise ValueError(
                     f"the value of {key!r} has a secret that pydantic would write as asterisks: "
                     "give that field a serializer that returns get_secret_value()"
                 )
-        lost = read_back.differing_attributes(written) if written.attributes else None
-        if lost:
+        lost_attributes = read_back.differing_attributes(written) if written.attributes else None
+        if lost_attributes:
             # An attribute that each decoding makes anew, such as a time stamp, need not last.
-            lost -= read_back.differing_attributes(_contents(key, self.decode(key, text)))
-        if lost or read_back.fields != written.fields:
+            lost_attributes -= read_back.differing_attributes(
+                _structural_copy(key, self.decode(key, text))
+            )
+        if lost_attributes or read_back.fields != written.fields:
             warnings.warn(
                 f"the value of {key!r} comes back from JSON as another value", stacklevel=3
             )
         return text
 
     @override
-    def origin_of(self, key: str, text: str) -> Origin | None:
+    def find_origin(self, key: str, text: str) -> StoredOrigin | None:
         try:
             value = self.decode(key, text)
         except ValueError:
             return None  # An assignment may repair a value that does not fit.
-        origins = origins_in(value, self, key=key, text=text, dumped=self.dump(value))
+        origins = find_origins(value, self, key=key, text=text, dumped=self.dump(value))
         return origins[0][1] if origins else None
 
 
-def _contents(key: str, value: Any, *, with_attributes: bool = True) -> Contents:
+def _structural_copy(key: str, value: Any, *, with_attributes: bool = True) -> StructuralCopy:
     try:
-        return Contents(value, with_attributes=with_attributes)
+        return StructuralCopy(value, with_attributes=with_attributes)
     except RecursionError:
         warnings.warn(f"the value of {key!r} is nested too deeply to be checked", stacklevel=4)
-        return Contents(None)
+        return StructuralCopy(None)

@@ -16,39 +16,39 @@ from immutables import Map
 
 from multipaxos.chain.links import RequestID
 from multipaxos.front_end.commands import resp
-from multipaxos.front_end.commands.request_reader import Limits, limits_for
+from multipaxos.front_end.commands.request_reader import RequestLimits, request_limits
 from multipaxos.front_end.commands.resp import Encoding
-from multipaxos.front_end.commands.script_tasks import Compile, ScriptCall
-from multipaxos.front_end.logins import ANYBODY, Login
+from multipaxos.front_end.commands.script_protocol import Compile, ScriptCall
+from multipaxos.front_end.logins import PASSWORDLESS_LOGIN, Login
 from multipaxos.front_end.rights import NO_RIGHTS
-from multipaxos.machines.commands.waits import BLOCKING
-from multipaxos.machines.declaring.declarations import Commands
-from multipaxos.machines.declaring.reply_shapes import PLAIN, Shape
-from multipaxos.machines.declaring.syntax import VALUES
-from multipaxos.machines.keyed import COMMANDS, declared_in
-from multipaxos.machines.pipelines import is_bounded
+from multipaxos.machines.commands.waits import BLOCKING_COMMANDS
+from multipaxos.machines.declaring.command_parser import VALUE_ARGUMENTS
+from multipaxos.machines.declaring.declarations import Declarations
+from multipaxos.machines.declaring.reply_shapes import PLAIN, ReplyShape
+from multipaxos.machines.keyed_machine import COMMANDS, built_in_declarations
+from multipaxos.machines.pipelines import has_cost_limit
 from multipaxos.machines.state_machine import Command, StateMachine
-from multipaxos.system.memory import memory_bytes
+from multipaxos.system.memory import memory_limit_bytes
 
 
 class ConnectionState(NamedTuple):
     """The immutable state of a client's connection. Variables of this type are named *caller*."""
 
-    number: int = 0
+    connection_id: int = 0
     """The client's id. Connections are counted from 1 since the process started."""
-    peer: str = ""
+    peer_address: str = ""
     """The client's address."""
-    own: str = ""
+    local_address: str = ""
     """The address that the client has connected to."""
-    login: Login = ANYBODY
-    first_login: Login = ANYBODY
+    login: Login = PASSWORDLESS_LOGIN
+    initial_login: Login = PASSWORDLESS_LOGIN
     """The login that the client had before any AUTH. RESET returns to it."""
     encoding: Encoding = Encoding()
-    queued: "Queued | None" = None
+    queued: "QueuedActions | None" = None
     """The actions that wait for EXEC; None outside a transaction."""
     is_aborted: bool = False
     """Whether an invalid command has aborted the transaction, so that EXEC will do nothing."""
-    at_exec: "ConnectionState | None" = None
+    state_after_exec: "ConnectionState | None" = None
     """
     The state that the connection will have after EXEC. It is None unless a queued command, such as
     SELECT or HELLO, changes the connection's state.
@@ -70,49 +70,49 @@ class ConnectionState(NamedTuple):
     The memory that the queued commands take beyond their size as JSON. It is included in
     *transaction_bytes*, but does not count towards the size limit of a transaction.
     """
-    channels: int = 0
+    channel_count: int = 0
     """
     The number of channels that the client subscribes to. The next two fields count its patterns and
     its shard channels.
     """
-    patterns: int = 0
-    shard_channels: int = 0
+    pattern_count: int = 0
+    shard_channel_count: int = 0
     name: str = ""
     library_name: str = ""
     library_version: str = ""
-    is_packed: bool = False
+    accepts_base64: bool = False
     """Whether the client can read binary values in base64 within JSON replies."""
-    wants_codes: bool = False
+    wants_error_codes: bool = False
     """Whether the client has asked for a machine-readable code in each refusal."""
     database: int = 0
 
     @property
-    def is_trusted(self) -> bool:
+    def is_authenticated(self) -> bool:
         """Whether the client has logged in, or needs no login."""
         return self.login.rights is not NO_RIGHTS
 
     @property
     def is_revoked(self) -> bool:
         """Whether the connection must end, because its user has lost a password or a right."""
-        return self.login.is_revoked or self.first_login.is_revoked
+        return self.login.is_revoked or self.initial_login.is_revoked
 
     @property
-    def subscriptions(self) -> int:
+    def subscription_count(self) -> int:
         """The number of channels and patterns."""
-        return self.channels + self.patterns + self.shard_channels
+        return self.channel_count + self.pattern_count + self.shard_channel_count
 
     @property
-    def is_only_listening(self) -> bool:
+    def is_resp2_subscriber(self) -> bool:
         """Whether the client has subscriptions and uses RESP2, so most commands are forbidden."""
-        is_listening = bool(self.channels or self.patterns or self.shard_channels)
-        return is_listening and self.encoding.version < resp.NEWER_VERSION
+        is_subscribed = bool(self.channel_count or self.pattern_count or self.shard_channel_count)
+        return is_subscribed and self.encoding.version < resp.RESP3
 
     def without_transaction(self) -> "ConnectionState":
         """Return the state after EXEC or DISCARD: nothing is queued, and nothing watched."""
         return self._replace(
             queued=None,
             is_aborted=False,
-            at_exec=None,
+            state_after_exec=None,
             watched=Map(),
             conditions=(),
             transaction_bytes=0,
@@ -121,18 +121,18 @@ class ConnectionState(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class CommandRules:
+class CommandConfig:
     """The state machine and the limits that are used to interpret every client's requests."""
 
     machine: StateMachine
     value_bytes_max: int
     """The size limit of each argument of a command of the state machine."""
     connections_max: int = 0
-    refused: Mapping[str, str] = field(default_factory=dict)
+    forbidden_commands: Mapping[str, str] = field(default_factory=dict)
     """The error for each command of the state machine that no client may send."""
-    names: Mapping[bytes, tuple[str, int, bool, bool]] = field(init=False, repr=False)
+    fast_path_table: Mapping[bytes, tuple[str, int, bool, bool]] = field(init=False, repr=False)
     """
-    The table in which the fast path, :func:`plain_command`, looks up a command's name. Each name is
+    The table in which the fast path, :func:`fast_path_command`, looks up a command's name. Each name is
     listed in upper case and in lower case.
 
     Each value has four items:
@@ -143,55 +143,77 @@ class CommandRules:
     - Whether a value follows the key.
     - Whether the command only reads.
     """
-    shaped: Commands = field(init=False, repr=False)
+    typed_reply_commands: Declarations = field(init=False, repr=False)
     """The commands whose replies need a special encoding, such as a map or a double in RESP3."""
-    blocking: frozenset[str] = field(init=False, repr=False)
+    blocking_commands: frozenset[str] = field(init=False, repr=False)
     """The names of the commands that may wait, such as BLPOP."""
-    limits: Limits = field(init=False, repr=False)
+    limits: RequestLimits = field(init=False, repr=False)
     """The limits on the size of a request from a client that has logged in."""
 
     def __post_init__(self) -> None:
         """Build the lookup tables from the commands of the state machine."""
-        object.__setattr__(self, "limits", limits_for(self.value_bytes_max, memory_bytes()))
-        declared = COMMANDS if self.machine.is_built_in else {}
-        plain = {
-            name: (one.plain_words, one.syntax.needed[-1] in VALUES and is_bounded(self.machine))
-            for name, one in declared.items()
-            if one.plain_words and not one.syntax.supplied
+        object.__setattr__(
+            self, "limits", request_limits(self.value_bytes_max, memory_limit_bytes())
+        )
+        built_in_commands = COMMANDS if self.machine.is_built_in else {}
+        simple_forms = {
+            name: (
+                declaration.fast_path_length,
+                declaration.syntax.required[-1] in VALUE_ARGUMENTS and has_cost_limit(self.machine),
+            )
+            for name, declaration in built_in_commands.items()
+            if declaration.fast_path_length and not declaration.syntax.injected
         }
-        ours = declared_in(self.machine)
-        drawn = {name for name, one in ours.items() if one.syntax.draws}
-        blocking = frozenset(ours.keys() & BLOCKING)
-        object.__setattr__(self, "blocking", blocking)
-        cases = {
-            written.encode(): (name, *plain.get(name, (0, False)), self.machine.is_read((name,)))
-            for name in self.machine.forms.keys() - drawn - blocking - self.refused.keys()
-            for written in (name, name.lower())
+        declarations = built_in_declarations(self.machine)
+        randomized = {
+            name for name, declaration in declarations.items() if declaration.syntax.needs_seed
         }
-        object.__setattr__(self, "names", cases)
-        shaped = {name: one for name, one in ours.items() if one.shape_with or one.shape != PLAIN}
-        object.__setattr__(self, "shaped", shaped)
+        blocking = frozenset(declarations.keys() & BLOCKING_COMMANDS)
+        object.__setattr__(self, "blocking_commands", blocking)
+        fast_path_table = {
+            spelling.encode(): (
+                name,
+                *simple_forms.get(name, (0, False)),
+                self.machine.is_read((name,)),
+            )
+            for name in self.machine.forms.keys()
+            - randomized
+            - blocking
+            - self.forbidden_commands.keys()
+            for spelling in (name, name.lower())
+        }
+        object.__setattr__(self, "fast_path_table", fast_path_table)
+        typed_replies = {
+            name: declaration
+            for name, declaration in declarations.items()
+            if declaration.shape_by_option or declaration.reply_shape != PLAIN
+        }
+        object.__setattr__(self, "typed_reply_commands", typed_replies)
 
-    def shape_of(self, command: Command) -> Shape:
+    def reply_shape(self, command: Command) -> ReplyShape:
         """Return the RESP types, such as map or double, of the reply to the valid *command*."""
-        declared = self.shaped.get(command[0])
-        return PLAIN if declared is None else declared.shape_of(command)
+        declaration = self.typed_reply_commands.get(command[0])
+        return PLAIN if declaration is None else declaration.reply_shape_for(command)
 
-    def encoding_of(self, command: Command, usual: Encoding) -> Encoding:
+    def reply_encoding(self, command: Command, client_encoding: Encoding) -> Encoding:
         """
         Return the encoding for the reply to *command*, which must be valid.
 
-        That is the client's *usual* encoding, plus any special RESP types that this reply needs.
+        That is the client's *client_encoding* encoding, plus any special RESP types that this reply needs.
         """
-        return usual.shaped(self.shape_of(command)) if command[0] in self.shaped else usual
+        return (
+            client_encoding.with_shape(self.reply_shape(command))
+            if command[0] in self.typed_reply_commands
+            else client_encoding
+        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Become:
-    """Make *caller* the connection's new state, and send *reply* in the new state's encoding."""
+class SetClientState:
+    """Make *client_state* the connection's new state, and send *reply* in the new state's encoding."""
 
-    caller: ConnectionState
-    reply: "resp.Reply | Ask"
+    client_state: ConnectionState
+    reply: "resp.Reply | LocalCommand"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -200,7 +222,7 @@ class LogIn:
 
     user: str
     password: bytes = field(repr=False)
-    then: Become
+    on_success: SetClientState
 
 
 class Propose(NamedTuple):
@@ -216,22 +238,22 @@ class Propose(NamedTuple):
     How to encode the result. If None, the reply holds the result as JSON, and the number of the
     replicated log's entry that the result reflects.
     """
-    since: int | None = None
+    earliest_link: int | None = None
     """
     The number of the earliest entry of the replicated log that could hold a previous attempt with
     the same request id. The client supplies this number.
     """
-    is_packed: bool = False
+    accepts_base64: bool = False
     """Whether a reply in JSON may have binary values in base64."""
 
 
-class Block(NamedTuple):
+class BlockOnKeys(NamedTuple):
     """Wait until the blocking command in *propose* finds something, or its time is up."""
 
     propose: Propose
 
 
-class Evaluate(NamedTuple):
+class RunScript(NamedTuple):
     """
     Run a script if *step* is a ScriptCall, or only load it if *step* is a Compile.
 
@@ -242,7 +264,7 @@ class Evaluate(NamedTuple):
     source: bytes | None
 
     @property
-    def size(self) -> int:
+    def size_bytes(self) -> int:
         """About how many bytes the request has."""
         arguments = self.step.arguments if isinstance(self.step, ScriptCall) else ()
         return len(self.source or b"") + len(arguments) + sum(map(len, arguments))
@@ -264,7 +286,7 @@ class ReadStale:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Watch:
+class StreamChanges:
     """
     Dedicate the connection to a stream of the changes in *database*, for MULTIPAXOS WATCH.
 
@@ -279,21 +301,21 @@ class Watch:
     key: str | None
     prefix: str = ""
     database: int = 0
-    is_of_register: bool = False
+    uses_register_machine: bool = False
     """
     Whether the cluster runs the "register" state machine, whose commands may omit the key. Such
     commands use the empty string as their key, and the stream reports that key as null.
     """
-    hides_keyless: bool = False
+    hides_keyless_changes: bool = False
     """
     Whether the stream leaves out changes that are not tied to one key. It does so for a user who is
     allowed to read only some keys.
     """
-    is_packed: bool = False
+    accepts_base64: bool = False
     """Whether the client can read binary values in base64."""
 
 
-class NameKind(StrEnum):
+class SubscriptionKind(StrEnum):
     """
     The kind of a subscription.
 
@@ -310,32 +332,32 @@ class Subscribe:
     """Subscribe to *names* of this *kind*, or unsubscribe from them."""
 
     names: tuple[str, ...]
-    kind: NameKind
-    ends: bool
+    kind: SubscriptionKind
+    is_unsubscribe: bool
     """Whether to unsubscribe. If so, and *names* is empty, all subscriptions of this kind end."""
 
 
-class Relayed(NamedTuple):
-    """Serve a list of messages from a proxy. *packed* is that list, encoded in MessagePack."""
+class ServeProxyMessages(NamedTuple):
+    """Serve a list of messages from a proxy. *encoded_messages* is that list, encoded in MessagePack."""
 
-    packed: bytes
+    encoded_messages: bytes
 
 
-class InterpretLong(NamedTuple):
+class InterpretInThread(NamedTuple):
     """Turn a long *request* into an action in a background thread, and then perform that action."""
 
     request: list[bytes]
 
 
-class Ask(NamedTuple):
+class LocalCommand(NamedTuple):
     """
     Answer a command such as INFO or ROLE locally, without the cluster.
 
-    *name* is the command's name, and *words* holds its arguments.
+    *name* is the command's name, and *arguments* holds its arguments.
     """
 
     name: str
-    words: tuple[str, ...]
+    arguments: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -352,33 +374,33 @@ class Quit:
     reply: resp.Reply
 
 
-Question: TypeAlias = resp.Reply | ReadStale | Ask
+LocalAction: TypeAlias = resp.Reply | ReadStale | LocalCommand
 """
 An action that is answered without the cluster. If it is bytes, it is the encoded reply itself.
 """
 
 Action: TypeAlias = (
-    Question
-    | Become
+    LocalAction
+    | SetClientState
     | LogIn
     | Propose
-    | Block
-    | Evaluate
+    | BlockOnKeys
+    | RunScript
     | Subscribe
-    | Watch
+    | StreamChanges
     | WatchKeys
     | Quit
-    | Relayed
-    | InterpretLong
+    | ServeProxyMessages
+    | InterpretInThread
 )
 
-Queued: TypeAlias = tuple[()] | tuple["Queued", Action]
+QueuedActions: TypeAlias = tuple[()] | tuple["QueuedActions", Action]
 """Queued actions as a linked list, newest first, so that adding one takes constant time."""
 
 
-class RefusedError(Exception):
+class InvalidCommandError(Exception):
     """The request is invalid; the message is the error reply."""
 
 
-class ArgumentCountError(RefusedError):
+class ArgumentCountError(InvalidCommandError):
     """The request has too few arguments, or too many."""

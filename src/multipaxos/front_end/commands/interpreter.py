@@ -9,7 +9,7 @@ features are subcommands of ``MULTIPAXOS``.
 from collections.abc import Mapping, Sequence
 
 from multipaxos.front_end.commands import (
-    own_commands,
+    multipaxos_commands,
     redis_commands,
     resp,
     script_commands,
@@ -19,70 +19,101 @@ from multipaxos.front_end.commands import (
 from multipaxos.front_end.commands.actions import (
     Action,
     ArgumentCountError,
-    Block,
-    CommandRules,
+    BlockOnKeys,
+    CommandConfig,
     ConnectionState,
+    InvalidCommandError,
     Propose,
     Quit,
-    RefusedError,
 )
-from multipaxos.front_end.commands.command_table import Request, Table, check_few, name_of, shown
-from multipaxos.front_end.commands.permission import permitted
-from multipaxos.front_end.commands.transactions import AT_ONCE, queue
-from multipaxos.front_end.rights import ALL_RIGHTS, LOGIN, Rights
-from multipaxos.machines.commands.waits import wait_of
-from multipaxos.machines.declaring.outlines import Outline, outline_of_form, outlines_of
-from multipaxos.machines.declaring.syntax import KEY_CHARACTERS_MAX, capitals
-from multipaxos.machines.execution.arguments import command_from, in_database
-from multipaxos.machines.keyed import COMMANDS
-from multipaxos.machines.keyspace.databases import TAGS, split_name
+from multipaxos.front_end.commands.command_table import (
+    CommandRequest,
+    CommandTable,
+    check_argument_count,
+    command_name,
+    decode_truncated,
+)
+from multipaxos.front_end.commands.permission import authorize
+from multipaxos.front_end.commands.transactions import NEVER_QUEUED, queue_in_transaction
+from multipaxos.front_end.rights import ALL_RIGHTS, ANY_USER, Rights
+from multipaxos.machines.commands.waits import parse_wait
+from multipaxos.machines.declaring.command_info import (
+    CommandInfo,
+    info_by_subcommand,
+    info_from_form,
+)
+from multipaxos.machines.declaring.command_parser import KEY_CHARACTERS_MAX, ascii_upper
+from multipaxos.machines.execution.arguments import bind_to_database, decode_command
+from multipaxos.machines.keyed_machine import COMMANDS
+from multipaxos.machines.keyspace.databases import DATABASE_PREFIXES, split_qualified_key
 from multipaxos.machines.state_machine import Command, CommandForm
-from multipaxos.machines.texts import spelled, text_of, value_of
+from multipaxos.machines.texts import as_latin1, text_of, value_from_bytes
 from multipaxos.machines.texts.patterns import matcher
 from multipaxos.system.clock import wall_milliseconds
 
-_LATER = script_commands.COMMANDS | subscriptions.COMMANDS
-TABLE = Table(redis_commands.COMMANDS | transactions.COMMANDS | _LATER | own_commands.COMMANDS)
+_SCRIPT_AND_PUBSUB_COMMANDS = script_commands.COMMANDS | subscriptions.COMMANDS
+COMMAND_TABLE = CommandTable(
+    redis_commands.COMMANDS
+    | transactions.COMMANDS
+    | _SCRIPT_AND_PUBSUB_COMMANDS
+    | multipaxos_commands.COMMANDS
+)
 """The commands available with every state machine. They take precedence over the machine's."""
-YIELDING = frozenset({"SENTINEL", "TIME", "UNWATCH", "WATCH", *_LATER})
+OVERRIDABLE_COMMANDS = frozenset(
+    {"SENTINEL", "TIME", "UNWATCH", "WATCH", *_SCRIPT_AND_PUBSUB_COMMANDS}
+)
 """
 The commands in TABLE that give way to a custom state machine's command of the same name.
 
 They were added after the first release, when custom machines may already have used these names.
 """
 
-_DATED_FIRST = frozenset(name for name, one in COMMANDS.items() if one.syntax.is_dated_first)
+_TIMESTAMP_BEFORE_VALIDATION = frozenset(
+    name for name, one in COMMANDS.items() if one.syntax.has_time_after_key
+)
 """The commands, such as XADD, to which the current time must be added before they are validated."""
-_UNKNOWN = "", 0, False, False
-_OF_BROWSERS = frozenset({"POST", "HOST:"})
+_NO_FAST_PATH = "", 0, False, False
+_HTTP_KEYWORDS = frozenset({"POST", "HOST:"})
 
 
-def interpret(request: Sequence[bytes], *, caller: ConnectionState, rules: CommandRules) -> Action:
+def interpret(
+    request: Sequence[bytes], *, client_state: ConnectionState, config: CommandConfig
+) -> Action:
     """
     Return the action for *request*; an invalid request gets an error reply.
 
-    *caller* describes the client, and *rules* the available commands.
+    *client_state* describes the client, and *config* the available commands.
     """
-    rights = caller.login.rights
+    rights = client_state.login.rights
     command = (
-        None if caller.is_only_listening else plain_command(request, rules, rights, caller.database)
+        None
+        if client_state.is_resp2_subscriber
+        else fast_path_command(request, config, rights, client_state.database)
     )
-    if command is not None and caller.at_exec is None:
-        propose = Propose(None, command, rules.encoding_of(command, caller.encoding))
-        return propose if caller.queued is None else queue(propose, caller)
-    known = name_of(request[0])
-    is_queued = caller.queued is not None and known not in AT_ONCE
-    as_of = caller.at_exec if is_queued and caller.at_exec else caller
+    if command is not None and client_state.state_after_exec is None:
+        propose = Propose(None, command, config.reply_encoding(command, client_state.encoding))
+        return (
+            propose if client_state.queued is None else queue_in_transaction(propose, client_state)
+        )
+    upper_name = command_name(request[0])
+    is_queued = client_state.queued is not None and upper_name not in NEVER_QUEUED
+    effective_state = (
+        client_state.state_after_exec
+        if is_queued and client_state.state_after_exec
+        else client_state
+    )
     try:
-        action = permitted(_interpret(known, request, as_of, rules), rights, rules.machine)
-    except RefusedError as refused:
-        action = resp.error(str(refused))
-        is_queued |= caller.queued is not None and isinstance(refused, ArgumentCountError)
-    return queue(action, caller) if is_queued else action
+        action = authorize(
+            _interpret(upper_name, request, effective_state, config), rights, config.machine
+        )
+    except InvalidCommandError as error:
+        action = resp.error(str(error))
+        is_queued |= client_state.queued is not None and isinstance(error, ArgumentCountError)
+    return queue_in_transaction(action, client_state) if is_queued else action
 
 
-def plain_command(
-    request: Sequence[bytes], rules: CommandRules, rights: Rights, database: int
+def fast_path_command(
+    request: Sequence[bytes], config: CommandConfig, rights: Rights, database: int
 ) -> Command | None:
     """
     Convert *request* to a command of the state machine. This is a fast path for the usual cases.
@@ -94,162 +125,193 @@ def plain_command(
 
     The caller must then use :func:`interpret`, which also produces the error replies.
     """
-    name, words, has_value, reads = rules.names.get(request[0], _UNKNOWN)
-    if not name or name in TABLE:
+    name, simple_arity, has_value, is_read = config.fast_path_table.get(request[0], _NO_FAST_PATH)
+    if not name or name in COMMAND_TABLE:
         return None
-    whole = b"".join(request)
+    joined = b"".join(request)
     # Leave the request to interpret() if it might exceed a size limit. The factor is the worst
     # case: escaping for JSON can turn one byte into six.
-    if 6 * len(whole) > rules.value_bytes_max:
+    if 6 * len(joined) > config.value_bytes_max:
         return None
     # Nearly all requests are plain ASCII, which is decoded faster.
-    if whole.isascii() and 0 not in whole:
+    if joined.isascii() and 0 not in joined:
         command = (name, *map(bytes.decode, request[1:]))
-    elif has_value and len(request) == words:
-        command = name, text_of(request[1]), value_of(request[2])
+    elif has_value and len(request) == simple_arity:
+        command = name, text_of(request[1]), value_from_bytes(request[2])
     else:
-        command = command_from(rules.machine, name, request[1:])
-    if len(command) == words and len(command[1]) <= KEY_CHARACTERS_MAX:
+        command = decode_command(config.machine, name, request[1:])
+    if len(command) == simple_arity and len(command[1]) <= KEY_CHARACTERS_MAX:
         if rights is ALL_RIGHTS or (
             database in rights.databases
-            and command[1].startswith(rights.read if reads else rights.write)
+            and command[1].startswith(rights.read if is_read else rights.write)
         ):
-            return (*command, TAGS[database]) if database else command
+            return (*command, DATABASE_PREFIXES[database]) if database else command
         return None
-    machine = rules.machine
-    if name in _DATED_FIRST:
+    machine = config.machine
+    if name in _TIMESTAMP_BEFORE_VALIDATION:
         command = machine.dated(command, wall_milliseconds())
-    command = machine.bounded(command, rules.value_bytes_max)
+    command = machine.bounded(command, config.value_bytes_max)
     if machine.refusal(command):
         return None
-    command = in_database(machine, command, database)
+    command = bind_to_database(machine, command, database)
     return None if rights is not ALL_RIGHTS and rights.refusal(command, machine) else command
 
 
 def _interpret(
-    known: str, request: Sequence[bytes], caller: ConnectionState, rules: CommandRules
+    upper_name: str, request: Sequence[bytes], client_state: ConnectionState, config: CommandConfig
 ) -> Action:
-    """Return the action for *request*. The argument *known* is its command name in upper case."""
+    """Return the action for *request*. The argument *upper_name* is its command name in upper case."""
     name, *arguments = request
-    if known in _OF_BROWSERS:
+    if upper_name in _HTTP_KEYWORDS:
         # This is an HTTP request, so close the connection. It may be a cross-protocol attack, in
         # which a web page makes a browser send Redis commands in an HTTP body.
         return Quit(reply=b"")
-    if not caller.is_trusted and known not in redis_commands.OPEN_TO_STRANGERS:
-        raise RefusedError("NOAUTH Authentication required.")
-    machine = rules.machine
-    if caller.is_only_listening and (known in TABLE or known in machine.forms):
-        subscriptions.check_for_listener(known)
-    is_of_state = known in YIELDING and known in machine.forms and not machine.is_built_in
-    if known in TABLE and not is_of_state:
-        return TABLE.interpret(Request(known, arguments, caller, rules))
-    command = own_commands.machine_command(name, arguments, rules, caller.database)
-    propose = Propose(None, command, rules.encoding_of(command, caller.encoding))
-    waits = known in rules.blocking and caller.queued is None and wait_of(command)
-    if not waits:
+    if not client_state.is_authenticated and upper_name not in redis_commands.ALLOWED_BEFORE_AUTH:
+        raise InvalidCommandError("NOAUTH Authentication required.")
+    machine = config.machine
+    if client_state.is_resp2_subscriber and (
+        upper_name in COMMAND_TABLE or upper_name in machine.forms
+    ):
+        subscriptions.check_allowed_while_subscribed(upper_name)
+    is_data_command = (
+        upper_name in OVERRIDABLE_COMMANDS
+        and upper_name in machine.forms
+        and not machine.is_built_in
+    )
+    if upper_name in COMMAND_TABLE and not is_data_command:
+        return COMMAND_TABLE.interpret(CommandRequest(upper_name, arguments, client_state, config))
+    command = multipaxos_commands.parse_data_command(name, arguments, config, client_state.database)
+    propose = Propose(None, command, config.reply_encoding(command, client_state.encoding))
+    blocks = (
+        upper_name in config.blocking_commands
+        and client_state.queued is None
+        and parse_wait(command)
+    )
+    if not blocks:
         return propose
-    check_few(arguments)
-    return Block(propose)
+    check_argument_count(arguments)
+    return BlockOnKeys(propose)
 
 
 # ----------------------------------------------------------------------------------------- COMMAND
 
 
-def _forms(rules: CommandRules) -> Mapping[str, CommandForm]:
+def _syntax_by_command(config: CommandConfig) -> Mapping[str, CommandForm]:
     """Return the syntax of each top-level command."""
     any_arguments = CommandForm(usage="", arguments_min=1, arguments_max=None)
-    own = {
-        name: rows[""].form if rows.keys() == {""} else any_arguments
-        for name, rows in TABLE.items()
+    table_forms = {
+        name: subcommands[""].form if subcommands.keys() == {""} else any_arguments
+        for name, subcommands in COMMAND_TABLE.items()
     }
-    return {**rules.machine.forms, **own}
+    return {**config.machine.forms, **table_forms}
 
 
-@TABLE.serves("COMMAND", "COMMAND INFO [command ...]", needs=LOGIN)
-def _command_info(request: Request) -> Action:
-    forms, encoding = _forms(request.rules), request.caller.encoding
-    names = [name_of(name) for name in request.arguments] or list(forms)
+@COMMAND_TABLE.register("COMMAND", "COMMAND INFO [command ...]", needs=ANY_USER)
+def _command_info(request: CommandRequest) -> Action:
+    forms, encoding = _syntax_by_command(request.config), request.client_state.encoding
+    names = [command_name(name) for name in request.arguments] or list(forms)
     rows = []
-    for name, bar, subcommand in (whole.partition("|") for whole in names):
-        outlines = _outlines(name, request.rules) if name in forms else {}
-        is_known = subcommand in outlines and bool(bar) == bool(subcommand)
-        rows.append(_row(name, subcommand, outlines, request) if is_known else encoding.null)
+    for name, separator, subcommand in (full_name.partition("|") for full_name in names):
+        key_specs = _key_specs(name, request.config) if name in forms else {}
+        is_known = subcommand in key_specs and bool(separator) == bool(subcommand)
+        rows.append(
+            _command_info_entry(name, subcommand, key_specs, request) if is_known else encoding.null
+        )
     return resp.array(rows)
 
 
-@TABLE.serves("COMMAND DOCS [command ...]", needs=LOGIN)
-def _command_docs(request: Request) -> Action:
-    forms, encoding = _forms(request.rules), request.caller.encoding
-    names = [name_of(name) for name in request.arguments] or list(forms)
+@COMMAND_TABLE.register("COMMAND DOCS [command ...]", needs=ANY_USER)
+def _command_docs(request: CommandRequest) -> Action:
+    forms, encoding = _syntax_by_command(request.config), request.client_state.encoding
+    names = [command_name(name) for name in request.arguments] or list(forms)
     docs = {
-        name.lower(): documentation(forms[name], encoding, is_of_state=name not in TABLE)
+        name.lower(): command_docs_entry(
+            forms[name], encoding, is_data_command=name not in COMMAND_TABLE
+        )
         for name in names
         if name in forms
     }
     return encoding.mapping(docs)
 
 
-@TABLE.serves("COMMAND LIST [FILTERBY PATTERN pattern]", needs=LOGIN)
-def _command_list(request: Request) -> Action:
-    names = sorted(name.lower() for name in _forms(request.rules))
-    match [shown(word) for word in request.arguments]:
+@COMMAND_TABLE.register("COMMAND LIST [FILTERBY PATTERN pattern]", needs=ANY_USER)
+def _command_list(request: CommandRequest) -> Action:
+    names = sorted(name.lower() for name in _syntax_by_command(request.config))
+    match [decode_truncated(argument) for argument in request.arguments]:
         case []:
-            found = names
-        case [*words, pattern] if [*map(capitals, words)] == ["FILTERBY", "PATTERN"]:
-            found = [*filter(matcher(spelled(pattern)), names)]
+            matching = names
+        case [*options, pattern] if [*map(ascii_upper, options)] == ["FILTERBY", "PATTERN"]:
+            matching = [*filter(matcher(as_latin1(pattern)), names)]
         case _:
-            raise RefusedError("ERR syntax error")
-    return resp.array([resp.bulk(name) for name in found])
+            raise InvalidCommandError("ERR syntax error")
+    return resp.array([resp.bulk(name) for name in matching])
 
 
-@TABLE.serves("COMMAND GETKEYS command [argument ...]", needs=LOGIN)
-def _command_getkeys(request: Request) -> Action:
+@COMMAND_TABLE.register("COMMAND GETKEYS command [argument ...]", needs=ANY_USER)
+def _command_getkeys(request: CommandRequest) -> Action:
     name, *arguments = request.arguments
-    machine, known = request.rules.machine, name_of(name)
-    if known not in _forms(request.rules):
-        raise RefusedError("ERR Invalid command specified")
-    if known in TABLE or machine.forms[known].first_key is None:
-        raise RefusedError("ERR The command has no key arguments")
-    if not machine.forms[known].fits(len(arguments)):
-        raise RefusedError("ERR Invalid number of arguments specified for command")
-    keys = machine.keys((known, *map(text_of, arguments)))
-    return resp.array([resp.bulk(key) for key in dict.fromkeys(split_name(one)[1] for one in keys)])
+    machine, upper_name = request.config.machine, command_name(name)
+    if upper_name not in _syntax_by_command(request.config):
+        raise InvalidCommandError("ERR Invalid command specified")
+    if upper_name in COMMAND_TABLE or machine.forms[upper_name].first_key is None:
+        raise InvalidCommandError("ERR The command has no key arguments")
+    if not machine.forms[upper_name].fits(len(arguments)):
+        raise InvalidCommandError("ERR Invalid number of arguments specified for command")
+    keys = machine.keys((upper_name, *map(text_of, arguments)))
+    return resp.array(
+        [
+            resp.bulk(key)
+            for key in dict.fromkeys(split_qualified_key(stored_key)[1] for stored_key in keys)
+        ]
+    )
 
 
-@TABLE.serves("COMMAND COUNT", needs=LOGIN)
-def _command_count(request: Request) -> Action:
-    return resp.integer(len(_forms(request.rules)))
+@COMMAND_TABLE.register("COMMAND COUNT", needs=ANY_USER)
+def _command_count(request: CommandRequest) -> Action:
+    return resp.integer(len(_syntax_by_command(request.config)))
 
 
-def _outlines(name: str, rules: CommandRules) -> dict[str, Outline]:
+def _key_specs(name: str, config: CommandConfig) -> dict[str, CommandInfo]:
     """
     Return the arity and the key positions of the command *name*, by subcommand.
 
     The "register" state machine lets clients omit the key. Its commands are nevertheless described
     in the form that has a key.
     """
-    form, is_ours = rules.machine.forms.get(name), getattr(rules.machine, "own_keyed", None)
-    if form is None or name in TABLE:
-        usages = [row.form.usage for row in TABLE[name].values()]
-    elif name in COMMANDS and (is_ours or form is COMMANDS[name].form):
+    form, uses_built_in_commands = (
+        config.machine.forms.get(name),
+        getattr(config.machine, "own_keyed", None),
+    )
+    if form is None or name in COMMAND_TABLE:
+        usages = [entry.form.usage for entry in COMMAND_TABLE[name].values()]
+    elif name in COMMANDS and (uses_built_in_commands or form is COMMANDS[name].form):
         usages = [COMMANDS[name].usage]
     else:
-        return {"": outline_of_form(form)}
+        return {"": info_from_form(form)}
     # Report the channels of these commands as keys, because Redis routes them like keys.
     if name in ("SPUBLISH", "SSUBSCRIBE", "SUNSUBSCRIBE"):
         usages = [usage.replace("channel", "key") for usage in usages]
-    return outlines_of(usages)
+    return info_by_subcommand(usages)
 
 
-def _row(name: str, subcommand: str, outlines: dict[str, Outline], request: Request) -> resp.Reply:
+def _command_info_entry(
+    name: str, subcommand: str, key_specs: dict[str, CommandInfo], request: CommandRequest
+) -> resp.Reply:
     """Return a row of Redis' table of commands: name, arity, flags, which arguments are keys."""
-    (arity, *positions, has_movable_keys), encoding = outlines[subcommand], request.caller.encoding
-    if name in TABLE:
+    (arity, *positions, has_movable_keys), encoding = (
+        key_specs[subcommand],
+        request.client_state.encoding,
+    )
+    if name in COMMAND_TABLE:
         flags = ["loading", "stale", "fast"]
     else:
-        flags = ["readonly"] if request.rules.machine.forms[name].reads else ["write", "denyoom"]
+        flags = ["readonly"] if request.config.machine.forms[name].reads else ["write", "denyoom"]
     flags += ["movablekeys"] if has_movable_keys else []
-    inner = [_row(name, word, outlines, request) for word in outlines if word and not subcommand]
+    subcommand_entries = [
+        _command_info_entry(name, subcommand_name, key_specs, request)
+        for subcommand_name in key_specs
+        if subcommand_name and not subcommand
+    ]
     return resp.array(
         [
             resp.bulk(f"{name}|{subcommand}".removesuffix("|").lower()),
@@ -258,12 +320,14 @@ def _row(name: str, subcommand: str, outlines: dict[str, Outline], request: Requ
             *map(resp.integer, positions),
             # Categories, tips and key specifications are left empty.
             *[encoding.set([])] * 3,
-            resp.array(inner) if inner else encoding.set([]),
+            resp.array(subcommand_entries) if subcommand_entries else encoding.set([]),
         ]
     )
 
 
-def documentation(form: CommandForm, encoding: resp.Encoding, *, is_of_state: bool) -> resp.Reply:
+def command_docs_entry(
+    form: CommandForm, encoding: resp.Encoding, *, is_data_command: bool
+) -> resp.Reply:
     """Return a command's entry for COMMAND DOCS."""
-    group = "generic" if is_of_state else "connection"
+    group = "generic" if is_data_command else "connection"
     return encoding.mapping({"summary": resp.bulk(form.usage), "group": resp.bulk(group)})

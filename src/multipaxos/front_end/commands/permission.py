@@ -17,40 +17,40 @@ from multipaxos.chain.links import RequestID
 from multipaxos.configuration.users import DEFAULT_USER
 from multipaxos.front_end.commands.actions import (
     Action,
-    Ask,
-    Become,
-    Block,
-    Evaluate,
-    InterpretLong,
+    BlockOnKeys,
+    InterpretInThread,
+    InvalidCommandError,
+    LocalCommand,
     LogIn,
-    NameKind,
     Propose,
     Quit,
     ReadStale,
-    RefusedError,
-    Relayed,
+    RunScript,
+    ServeProxyMessages,
+    SetClientState,
+    StreamChanges,
     Subscribe,
-    Watch,
+    SubscriptionKind,
     WatchKeys,
 )
-from multipaxos.front_end.commands.command_table import require
-from multipaxos.front_end.commands.script_tasks import ScriptCall
-from multipaxos.front_end.rights import ALL_RIGHTS, EVERY_KEY, LIMITING, Rights
+from multipaxos.front_end.commands.command_table import raise_if_refused
+from multipaxos.front_end.commands.script_protocol import ScriptCall
+from multipaxos.front_end.rights import ALL_RIGHTS, EVERY_KEY, PREFIX_EXTRACTORS, Rights
 from multipaxos.machines import pipelines
-from multipaxos.machines.keyspace.databases import stored_name
+from multipaxos.machines.keyspace.databases import qualify_key
 from multipaxos.machines.state_machine import StateMachine
 
-OF_A_USER = "user:"
+USER_ID_PREFIX = "user:"
 """The prefix that marks a client id as belonging to a user other than the default user."""
 
-_OF_SENTINEL_CLIENTS = re.compile(r"\[?[-+]|switch-master$|\*$")
+_SENTINEL_SUBSCRIPTIONS = re.compile(r"\[?[-+]|switch-master$|\*$")
 """
 Matches the channels and patterns that Sentinel's clients subscribe to. Any user may subscribe to
 them.
 """
 
 
-def permitted(  # noqa: C901 - a case for each action
+def authorize(  # noqa: C901 - a case for each action
     action: Action, rights: Rights, machine: StateMachine
 ) -> Action:
     """Return *action*, adapted to *rights* if necessary; raise RefusedError if it is forbidden."""
@@ -58,35 +58,39 @@ def permitted(  # noqa: C901 - a case for each action
         return action
     match action:
         case Propose():
-            return _proposal(action, rights, machine)
-        case ReadStale(command=command) | Block(Propose(command=command)):
-            require(rights.refusal(command, machine))
+            return _authorize_proposal(action, rights, machine)
+        case ReadStale(command=command) | BlockOnKeys(Propose(command=command)):
+            raise_if_refused(rights.refusal(command, machine))
         case WatchKeys(keys=keys):
-            require(rights.refusal_of_names(keys, reads=True))
-        case Watch(key=str(key)):
-            require(rights.refusal_of_names([stored_name(action.database, key)], reads=True))
-        case Watch(prefix=prefix):
-            require(rights.refusal_of_databases([action.database]))
-            require(rights.refusal_of_prefix(prefix, reads=True))
-            return replace(action, hides_keyless=EVERY_KEY not in rights.read)
-        case Evaluate(step=step):
+            raise_if_refused(rights.refusal_of_stored_keys(keys, reads=True))
+        case StreamChanges(key=str(key)):
+            raise_if_refused(
+                rights.refusal_of_stored_keys([qualify_key(action.database, key)], reads=True)
+            )
+        case StreamChanges(prefix=prefix):
+            raise_if_refused(rights.refusal_of_databases([action.database]))
+            raise_if_refused(rights.refusal_of_prefix(prefix, reads=True))
+            return replace(action, hides_keyless_changes=EVERY_KEY not in rights.read)
+        case RunScript(step=step):
             # Only the declared keys are checked here. Each command that the script calls is checked
             # when it runs.
-            declared = step.names() if isinstance(step, ScriptCall) else ()
-            require(rights.refusal_of_names(declared, reads=True))
-        case Subscribe(names=names, kind=kind, ends=False):
-            _listening(names, rights, "pattern" if kind is NameKind.PATTERN else "channel")
-        case Ask("PUBSUB|NUMSUB" | "PUBSUB|SHARDNUMSUB", names):
-            require(rights.refusal_of_keys(names, reads=True))
+            declared_keys = step.stored_keys() if isinstance(step, ScriptCall) else ()
+            raise_if_refused(rights.refusal_of_stored_keys(declared_keys, reads=True))
+        case Subscribe(names=names, kind=kind, is_unsubscribe=False):
+            _authorize_subscription(
+                names, rights, "pattern" if kind is SubscriptionKind.PATTERN else "channel"
+            )
+        case LocalCommand("PUBSUB|NUMSUB" | "PUBSUB|SHARDNUMSUB", names):
+            raise_if_refused(rights.refusal_of_keys(names, reads=True))
         case (
             Subscribe()
             | bytes()
-            | Ask()
-            | Become()
+            | LocalCommand()
+            | SetClientState()
             | LogIn()
             | Quit()
-            | Relayed()
-            | InterpretLong()
+            | ServeProxyMessages()
+            | InterpretInThread()
         ):
             # These name no keys. The contents of a transaction or of a proxy's messages are checked
             # separately.
@@ -96,39 +100,42 @@ def permitted(  # noqa: C901 - a case for each action
     return action
 
 
-def _listening(names: Iterable[str], rights: Rights, kind: str) -> None:
+def _authorize_subscription(names: Iterable[str], rights: Rights, kind: str) -> None:
     """
     Check the right to subscribe to *names*.
 
     Each message is checked again when it is delivered.
     """
     for name in names:
-        if not _OF_SENTINEL_CLIENTS.match(name):
-            require(rights.refusal_of_prefix(LIMITING[kind](name), reads=True))
+        if not _SENTINEL_SUBSCRIPTIONS.match(name):
+            raise_if_refused(rights.refusal_of_prefix(PREFIX_EXTRACTORS[kind](name), reads=True))
 
 
-def _proposal(propose: Propose, rights: Rights, machine: StateMachine) -> Propose:
-    request_id, command, encoding, since, is_packed = propose
-    command = rights.narrowed(command, machine)
+def _authorize_proposal(propose: Propose, rights: Rights, machine: StateMachine) -> Propose:
+    request_id, command, encoding, earliest_link, accepts_base64 = propose
+    command = rights.restrict_flushall(command, machine)
     refusal = rights.refusal(command, machine)
-    if refusal is not None and command[0] in (pipelines.PIPELINE, pipelines.READS):
+    if refusal is not None and command[0] in (pipelines.PIPELINE, pipelines.READ_PIPELINE):
         # Our client library has batched the commands of several threads in this request. Replace
         # each forbidden command by a placeholder that fails. The library then resends the forbidden
         # command in a separate request, and gets the permission error.
-        left_out = pipelines.LEFT_OUT
-        kept = [
-            left_out if rights.refusal(one, machine) else one for one in pipelines.unpack(command)
+        placeholder = pipelines.PLACEHOLDER_COMMAND
+        allowed = [
+            placeholder if rights.refusal(batched_command, machine) else batched_command
+            for batched_command in pipelines.unpack(command)
         ]
-        if {*kept} != {left_out} and left_out[0] not in machine.forms:
-            command, refusal = pipelines.pack(kept, reads=False), None
-    require(refusal)
+        if {*allowed} != {placeholder} and placeholder[0] not in machine.forms:
+            command, refusal = pipelines.pack(allowed, reads=False), None
+    raise_if_refused(refusal)
     if request_id is not None:
-        request_id = RequestID(_client_of(rights.user, request_id.client), request_id.sequence)
-    return Propose(request_id, command, encoding, since, is_packed)
+        request_id = RequestID(
+            _user_scoped_client_id(rights.user, request_id.client), request_id.sequence
+        )
+    return Propose(request_id, command, encoding, earliest_link, accepts_base64)
 
 
 @lru_cache(maxsize=4096)
-def _client_of(user: str, client: str) -> str:
+def _user_scoped_client_id(user: str, client: str) -> str:
     """
     Return the client id that the servers use when *user* sends the client id *client*.
 
@@ -138,7 +145,9 @@ def _client_of(user: str, client: str) -> str:
     request twice.
     """
     if user != DEFAULT_USER:
-        return OF_A_USER + blake2b(f"{user} {client}".encode(), digest_size=16).hexdigest()
-    if client.startswith(OF_A_USER):
-        raise RefusedError(f"NOPERM user {user} lacks the right to a name that begins {OF_A_USER}")
+        return USER_ID_PREFIX + blake2b(f"{user} {client}".encode(), digest_size=16).hexdigest()
+    if client.startswith(USER_ID_PREFIX):
+        raise InvalidCommandError(
+            f"NOPERM user {user} lacks the right to a name that begins {USER_ID_PREFIX}"
+        )
     return client

@@ -20,7 +20,7 @@ from typing import Any
 import hiredis
 
 from multipaxos.machines.texts.sizes import COMMAND_BYTES_MAX
-from multipaxos.thresholds import LONG_WORDS
+from multipaxos.thresholds import LARGE_ARGUMENT_COUNT
 
 ARGUMENTS_MAX = 1024 * 1024
 """A request has at most this many arguments, the command's name included."""
@@ -35,9 +35,9 @@ MEMORY_PER_ARGUMENT = 1024
 """The bytes of memory that the process needs for each argument of a request."""
 LINE_BYTES_MAX = 64 * 1024
 """The size limit of an inline command, including its line ending."""
-STRANGERS_ARGUMENTS_MAX = 10
+UNAUTHENTICATED_ARGUMENTS_MAX = 10
 """The limit on the number of arguments before authentication, as in Redis."""
-STRANGERS_ARGUMENT_BYTES_MAX = 16 * 1024
+UNAUTHENTICATED_ARGUMENT_BYTES_MAX = 16 * 1024
 """The size limit of an argument before authentication, as in Redis."""
 SKIPPED_ARGUMENTS_MAX = 2**31 - 1
 """
@@ -50,9 +50,9 @@ The largest size, in bytes, for which an oversized request is merely skipped. If
 larger, the connection is closed, as in Redis.
 """
 
-RAISE_VALUE_LIMIT = "raise limits.value_bytes_max"
-SEND_LESS = "send it in parts"
-ADD_MEMORY = "send it in parts, or give the server and the proxy more memory"
+RAISE_LIMIT_ADVICE = "raise limits.value_bytes_max"
+SEND_LESS_ADVICE = "send it in parts"
+ADD_MEMORY_ADVICE = "send it in parts, or give the server and the proxy more memory"
 
 _HEADER_BYTES_MAX = 32
 _BLOCK_BYTES = 2**20
@@ -60,24 +60,24 @@ _BLOCK_BYTES = 2**20
 The size, in bytes, of the blocks that hold unread input. Blocks are used because a single large
 buffer would have to be copied whenever bytes are removed from it.
 """
-_PIECE_BYTES = 4096
+_SPLIT_CHUNK_BYTES = 4096
 """The most bytes of input that the reader splits into lines in one go."""
-_RUN_MIN = 16
+_SPLIT_ARGUMENTS_MIN = 16
 """
 The minimum number of arguments that are parsed by splitting at line endings. For fewer, reading
 each header is just as quick.
 """
-_LINES = {b"*%d" % count: 1 + 2 * count for count in range(1, 100)}
+_LINE_COUNTS = {b"*%d" % count: 1 + 2 * count for count in range(1, 100)}
 """
 Maps the first line of a request, such as ``*3``, to the number of lines in that request. The number
 assumes that no argument contains a line ending.
 """
 
-_NAME = re.compile(rb"\*[0-9]+\r\n\$[0-9]+\r\n([^\r]{,32})\r\n")
-_NAMED_WITHIN_BYTES = 64
+_COMMAND_NAME = re.compile(rb"\*[0-9]+\r\n\$[0-9]+\r\n([^\r]{,32})\r\n")
+_NAME_END_BYTES_MAX = 64
 """The name of a command ends within this many bytes of the start of its request."""
 _ARRAY = ord("*")
-_TLS = 0x16
+_TLS_HANDSHAKE_BYTE = 0x16
 """
 The first byte of a TLS handshake. No command begins with this byte, so a client that sends it gets
 an error at once. Otherwise that client would wait for ever.
@@ -87,7 +87,7 @@ _NUMBER = re.compile(rb"0|-?[1-9][0-9]*")
 
 # Declared as Any because the type hint of pack_command is wrong: it allows only a tuple of one
 # element, although the function accepts tuples of any length.
-_pack: Any = hiredis.pack_command
+_encode_request: Any = hiredis.pack_command
 
 
 class RequestError(Exception):
@@ -104,89 +104,91 @@ class TooLargeError(Exception):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Limits:
+class RequestLimits:
     """
     The size limits of requests.
 
-    A request that exceeds them gets an error. If *are_strangers* is true, the limits are for
+    A request that exceeds them gets an error. If *is_unauthenticated* is true, the limits are for
     clients that have not logged in, and such a client is also disconnected.
     """
 
     arguments_max: int
     argument_bytes_max: int
     request_bytes_max: int = COMMAND_BYTES_MAX
-    are_strangers: bool = False
+    is_unauthenticated: bool = False
 
     @property
     def remedy_for_bytes(self) -> str:
         """What a client is advised to do if its request has too many bytes."""
-        return SEND_LESS if self.request_bytes_max >= COMMAND_BYTES_MAX else ADD_MEMORY
+        return (
+            SEND_LESS_ADVICE if self.request_bytes_max >= COMMAND_BYTES_MAX else ADD_MEMORY_ADVICE
+        )
 
     @property
     def remedy_for_arguments(self) -> str:
         """What a client is advised to do if its request has too many arguments."""
-        return SEND_LESS if self.arguments_max >= ARGUMENTS_MAX else ADD_MEMORY
+        return SEND_LESS_ADVICE if self.arguments_max >= ARGUMENTS_MAX else ADD_MEMORY_ADVICE
 
 
-def limits_for(value_bytes_max: int, memory_bytes: int) -> Limits:
+def request_limits(value_bytes_max: int, memory_bytes: int) -> RequestLimits:
     """Return the size limits of requests, for a process with *memory_bytes* bytes of memory."""
-    return Limits(
+    return RequestLimits(
         arguments_max=min(ARGUMENTS_MAX, memory_bytes // MEMORY_PER_ARGUMENT),
         argument_bytes_max=max(ARGUMENT_BYTES_MAX, value_bytes_max),
         request_bytes_max=min(COMMAND_BYTES_MAX, memory_bytes // MEMORY_PER_BYTE),
     )
 
 
-def too_large(size: int, what: str, most: int, remedy: str) -> str:
+def too_large_message(size: int, unit: str, limit: int, remedy: str) -> str:
     """
     Return the error text for an oversized request.
 
-    *size* is the size of the request, and *most* is the limit. *what* names the unit of both.
+    *size* is the size of the request, and *limit* is the limit. *unit* names the unit of both.
     """
-    return f"the request is too large: it has {size} {what}, and {most} is the most: {remedy}"
+    return f"the request is too large: it has {size} {unit}, and {limit} is the most: {remedy}"
 
 
-LIMITS = Limits(arguments_max=ARGUMENTS_MAX, argument_bytes_max=ARGUMENT_BYTES_MAX)
-LIMITS_OF_STRANGERS = Limits(
-    arguments_max=STRANGERS_ARGUMENTS_MAX,
-    argument_bytes_max=STRANGERS_ARGUMENT_BYTES_MAX,
-    are_strangers=True,
+DEFAULT_LIMITS = RequestLimits(arguments_max=ARGUMENTS_MAX, argument_bytes_max=ARGUMENT_BYTES_MAX)
+UNAUTHENTICATED_LIMITS = RequestLimits(
+    arguments_max=UNAUTHENTICATED_ARGUMENTS_MAX,
+    argument_bytes_max=UNAUTHENTICATED_ARGUMENT_BYTES_MAX,
+    is_unauthenticated=True,
 )
 
 
 class RequestReader:
     """Splits a byte stream into requests."""
 
-    def __init__(self, limits: Limits = LIMITS) -> None:
+    def __init__(self, limits: RequestLimits = DEFAULT_LIMITS) -> None:
         """Start with an empty buffer. The *limits* may be changed between requests."""
         self.limits = limits
-        self._stream = bytearray()
+        self._buffer = bytearray()
         """The received bytes that are being parsed."""
-        self._begin = 0
+        self._request_offset = 0
         """The offset of the next request in the stream."""
-        self._headers = _Headers()
+        self._headers = _HeaderScanner()
         """How far the headers of the next request have been read."""
-        self._ready: deque[tuple[list[bytes], int]] = deque()
+        self._parsed_ahead: deque[tuple[list[bytes], int]] = deque()
         """Requests that were parsed in advance, each paired with its length in bytes."""
         self._backlog: list[bytearray] = []
-        """Further received bytes, in blocks, that have not been moved into ``_stream`` yet."""
+        """Further received bytes, in blocks, that have not been moved into ``_buffer`` yet."""
         self._backlog_bytes = 0
 
     def __len__(self) -> int:
         """Return the number of unconsumed bytes."""
-        return len(self._stream) - self._begin + self._backlog_bytes
+        return len(self._buffer) - self._request_offset + self._backlog_bytes
 
     @property
-    def is_within_request(self) -> bool:
+    def has_partial_request(self) -> bool:
         """Whether the reader has the beginning of a request, and is waiting for the rest."""
-        return self._headers.arguments is not None
+        return self._headers.argument_count is not None
 
     def feed(self, received: bytes) -> None:
         """Add the bytes that were *received*."""
-        del self._stream[: self._begin]
-        self._begin = 0
-        if not self._backlog and len(self._stream) < _BLOCK_BYTES:
-            self._stream += received
+        del self._buffer[: self._request_offset]
+        self._request_offset = 0
+        if not self._backlog and len(self._buffer) < _BLOCK_BYTES:
+            self._buffer += received
             return
         if not self._backlog or len(self._backlog[-1]) >= _BLOCK_BYTES:
             self._backlog.append(bytearray())
@@ -195,8 +197,8 @@ class RequestReader:
 
     def clear(self) -> None:
         """Drop all that was received."""
-        self._stream, self._begin, self._headers = bytearray(), 0, _Headers()
-        self._ready.clear()
+        self._buffer, self._request_offset, self._headers = bytearray(), 0, _HeaderScanner()
+        self._parsed_ahead.clear()
         self._backlog, self._backlog_bytes = [], 0
 
     def next_request(self) -> list[bytes] | None:
@@ -209,27 +211,32 @@ class RequestReader:
         Raises TooLargeError after skipping a request that exceeds the limits. Raises RequestError
         for invalid input, after which nothing more can be read.
         """
-        if self._ready:
-            first, length = self._ready.popleft()
-            self._begin += length
+        if self._parsed_ahead:
+            first, length = self._parsed_ahead.popleft()
+            self._request_offset += length
             return first
-        while self._begin < len(self._stream) or (self._backlog and self._take_block()):
-            is_array = self._headers.arguments is not None or self._stream[self._begin] == _ARRAY
-            request = self._next_array() if is_array else self._next_line()
+        while self._request_offset < len(self._buffer) or (
+            self._backlog and self._refill_from_backlog()
+        ):
+            is_array = (
+                self._headers.argument_count is not None
+                or self._buffer[self._request_offset] == _ARRAY
+            )
+            request = self._next_array() if is_array else self._next_inline_command()
             # An empty request is not returned: as in Redis, it is ignored and gets no reply.
-            if request or (request is None and not self._take_block()):
+            if request or (request is None and not self._refill_from_backlog()):
                 return request
-            if (self._headers.arguments or 0) > LONG_WORDS:
+            if (self._headers.argument_count or 0) > LARGE_ARGUMENT_COUNT:
                 return []
         return None
 
-    def _take_block(self) -> bool:
+    def _refill_from_backlog(self) -> bool:
         """Move a block from the backlog to the stream; return whether that added anything."""
         block = self._backlog.pop(0) if self._backlog else b""
         self._backlog_bytes -= len(block)
-        del self._stream[: self._begin]
-        self._begin = 0
-        self._stream += block
+        del self._buffer[: self._request_offset]
+        self._request_offset = 0
+        self._buffer += block
         return bool(block)
 
     # -- arrays ------------------------------------------------------------------------------------
@@ -237,80 +244,83 @@ class RequestReader:
     def _next_array(self) -> list[bytes] | None:
         # Parse several requests in advance only if the client has logged in. Before that, any
         # request might be an AUTH, which changes the limits for the requests after it.
-        if self._headers.arguments is None and not self.limits.are_strangers:
+        if self._headers.argument_count is None and not self.limits.is_unauthenticated:
             self._split_ahead()
-        return self.next_request() if self._ready else self._follow_headers()
+        return self.next_request() if self._parsed_ahead else self._parse_by_headers()
 
     def _split_ahead(self) -> None:
         """
-        Parse the next requests quickly, by splitting at line endings, and queue them in ``_ready``.
+        Parse the next requests quickly, by splitting at line endings, and queue them in ``_parsed_ahead``.
 
         Stop at the first request that is too long, is incomplete, or cannot be parsed in this way.
         """
-        piece, limits = bytes(self._stream[self._begin : self._begin + _PIECE_BYTES]), self.limits
-        lines, first, offset = piece.split(b"\r\n"), 0, 0
-        while (count := _LINES.get(lines[first])) and first + count < len(lines):
+        chunk, limits = (
+            bytes(self._buffer[self._request_offset : self._request_offset + _SPLIT_CHUNK_BYTES]),
+            self.limits,
+        )
+        lines, first, offset = chunk.split(b"\r\n"), 0, 0
+        while (count := _LINE_COUNTS.get(lines[first])) and first + count < len(lines):
             request = lines[first + 2 : first + count : 2]
-            packed = _pack(tuple(request))
+            encoded = _encode_request(tuple(request))
             is_large = (
-                len(packed) > limits.argument_bytes_max or len(request) > limits.arguments_max
+                len(encoded) > limits.argument_bytes_max or len(request) > limits.arguments_max
             )
-            if is_large or not piece.startswith(packed, offset):
+            if is_large or not chunk.startswith(encoded, offset):
                 return
-            self._ready.append((request, len(packed)))
-            first, offset = first + count, offset + len(packed)
+            self._parsed_ahead.append((request, len(encoded)))
+            first, offset = first + count, offset + len(encoded)
 
-    def _follow_headers(self) -> list[bytes] | None:
+    def _parse_by_headers(self) -> list[bytes] | None:
         """Return the next request once it is complete; skip it if it is too large."""
-        headers, begin = self._headers, self._begin
-        end = headers.follow(self._stream, begin, self.limits)
-        if headers.excess is not None:
+        headers, begin = self._headers, self._request_offset
+        end = headers.scan(self._buffer, begin, self.limits)
+        if headers.limit_error is not None:
             if headers.name is None:
-                named = _NAME.match(self._stream, begin)
-                if not (named or end or len(self._stream) - begin >= _NAMED_WITHIN_BYTES):
+                name_match = _COMMAND_NAME.match(self._buffer, begin)
+                if not (name_match or end or len(self._buffer) - begin >= _NAME_END_BYTES_MAX):
                     return None
-                headers.name = bytes(named[1]) if named else b""
-            self._begin += headers.forget(len(self._stream) - begin)
+                headers.name = bytes(name_match[1]) if name_match else b""
+            self._request_offset += headers.discard(len(self._buffer) - begin)
         if end is None:
             return None
-        self._headers = _Headers()
-        if headers.excess is not None:
-            raise TooLargeError(headers.excess, headers.name or b"")
+        self._headers = _HeaderScanner()
+        if headers.limit_error is not None:
+            raise TooLargeError(headers.limit_error, headers.name or b"")
         request: list[bytes] = []
-        with memoryview(self._stream) as stream:
-            for start, stop, is_run in headers.spans:
-                span = bytes(stream[begin + start : begin + stop])
-                request += span.split(b"\r\n")[1::2] if is_run else (span,)
+        with memoryview(self._buffer) as buffer:
+            for start, stop, is_group in headers.spans:
+                span = bytes(buffer[begin + start : begin + stop])
+                request += span.split(b"\r\n")[1::2] if is_group else (span,)
         # Release the bytes now: the client may send nothing more for minutes.
-        del self._stream[:end]
-        self._begin = 0
+        del self._buffer[:end]
+        self._request_offset = 0
         return request
 
     # -- lines -------------------------------------------------------------------------------------
 
-    def _next_line(self) -> list[bytes] | None:
-        if self._stream[self._begin] == _TLS:
+    def _next_inline_command(self) -> list[bytes] | None:
+        if self._buffer[self._request_offset] == _TLS_HANDSHAKE_BYTE:
             raise RequestError("Protocol error: this server takes no TLS")
-        end = self._stream.find(b"\n", self._begin, self._begin + LINE_BYTES_MAX)
+        end = self._buffer.find(b"\n", self._request_offset, self._request_offset + LINE_BYTES_MAX)
         if end < 0:
-            if len(self._stream) - self._begin >= LINE_BYTES_MAX:
+            if len(self._buffer) - self._request_offset >= LINE_BYTES_MAX:
                 raise RequestError("Protocol error: too big inline request")
             return None
-        line = bytes(self._stream[self._begin : end])
-        words = split_quoted(line) if b'"' in line or b"'" in line else line.split()
-        if words is None:
+        line = bytes(self._buffer[self._request_offset : end])
+        arguments = split_quoted(line) if b'"' in line or b"'" in line else line.split()
+        if arguments is None:
             raise RequestError("Protocol error: unbalanced quotes in request")
-        self._begin = end + 1
-        return words
+        self._request_offset = end + 1
+        return arguments
 
 
 @dataclass(slots=True)
-class _Headers:
+class _HeaderScanner:
     """Reads the headers of one request as its bytes arrive, to find where each argument lies."""
 
-    arguments: int | None = None
+    argument_count: int | None = None
     """The number of arguments that the request announces; None until that is read."""
-    excess: str | None = None
+    limit_error: str | None = None
     """The error text if the request exceeds a limit and is being skipped; otherwise None."""
     spans: list[tuple[int, int, bool]] = field(default_factory=list)
     """
@@ -319,14 +329,14 @@ class _Headers:
     """
     name: bytes | None = None
     """The command name of an oversized request, saved before the request's bytes are dropped."""
-    _passed: int = 0
+    _arguments_read: int = 0
     """The number of arguments whose headers have been read."""
-    _place: int = 0
+    _header_offset: int = 0
     """
     The offset of the next header from the start of the request. Bytes of the request that were
     dropped from the buffer are not counted.
     """
-    _forgotten: int = 0
+    _discarded_bytes: int = 0
     """How many bytes of an oversized request have been dropped."""
     _is_splitting: bool = True
     """
@@ -334,122 +344,133 @@ class _Headers:
     is read header by header.
     """
 
-    def follow(self, stream: bytearray, begin: int, limits: Limits) -> int | None:
+    def scan(self, buffer: bytearray, begin: int, limits: RequestLimits) -> int | None:
         """Return the end of the request that starts at *begin*, or None while it is incomplete."""
-        if self.arguments is None and not self._begin(stream, begin, limits):
+        if self.argument_count is None and not self._read_argument_count(buffer, begin, limits):
             return None
-        assert self.arguments is not None, "it has begun"
-        while begin + self._place <= len(stream):
-            left = self.arguments - self._passed
-            if not left:
-                return begin + self._place
+        assert self.argument_count is not None, "it has begun"
+        while begin + self._header_offset <= len(buffer):
+            arguments_left = self.argument_count - self._arguments_read
+            if not arguments_left:
+                return begin + self._header_offset
             if (
                 self._is_splitting
-                and left >= _RUN_MIN
-                and self._pass_run(stream, begin, left, limits)
+                and arguments_left >= _SPLIT_ARGUMENTS_MIN
+                and self._scan_short_arguments(buffer, begin, arguments_left, limits)
             ):
                 continue
-            header = _read_header(stream, begin + self._place, b"$")
+            header = _read_header(buffer, begin + self._header_offset, b"$")
             if header is None:
                 return None
-            length, place = header
+            length, offset = header
             if length < 0:
                 raise RequestError("Protocol error: invalid bulk length")
             if length > limits.argument_bytes_max:
-                what, most = "bytes in one argument", limits.argument_bytes_max
-                self._exceed(length, what, most, RAISE_VALUE_LIMIT, limits)
+                unit, limit = "bytes in one argument", limits.argument_bytes_max
+                self._reject_oversized(length, unit, limit, RAISE_LIMIT_ADVICE, limits)
             # As in Redis, the two bytes that end an argument are not checked.
-            self._place = place + length + len(b"\r\n") - begin
-            self._passed += 1
-            if (size := self._forgotten + self._place) > (most := limits.request_bytes_max):
-                self._exceed(size, "bytes or more", most, limits.remedy_for_bytes, limits)
-            if self.excess is None:
-                self.spans.append((place - begin, place - begin + length, False))
+            self._header_offset = offset + length + len(b"\r\n") - begin
+            self._arguments_read += 1
+            if (size := self._discarded_bytes + self._header_offset) > (
+                limit := limits.request_bytes_max
+            ):
+                self._reject_oversized(
+                    size, "bytes or more", limit, limits.remedy_for_bytes, limits
+                )
+            if self.limit_error is None:
+                self.spans.append((offset - begin, offset - begin + length, False))
         return None
 
-    def _pass_run(self, stream: bytearray, begin: int, left: int, limits: Limits) -> bool:
+    def _scan_short_arguments(
+        self, buffer: bytearray, begin: int, arguments_left: int, limits: RequestLimits
+    ) -> bool:
         """
         Try to read many short arguments at once by splitting at line endings; return True if done.
 
-        *left* is the number of arguments that the request still has to supply.
+        *arguments_left* is the number of arguments that the request still has to supply.
         """
-        start, stop = self._place, self._place + min(_PIECE_BYTES, limits.argument_bytes_max)
-        if self.excess is not None or stop > limits.request_bytes_max:
+        start, stop = (
+            self._header_offset,
+            self._header_offset + min(_SPLIT_CHUNK_BYTES, limits.argument_bytes_max),
+        )
+        if self.limit_error is not None or stop > limits.request_bytes_max:
             return False
-        piece = bytes(stream[begin + start : begin + stop])
-        arguments = piece.split(b"\r\n", 2 * left)[1:-1:2]
-        if len(arguments) < _RUN_MIN:
+        chunk = bytes(buffer[begin + start : begin + stop])
+        arguments = chunk.split(b"\r\n", 2 * arguments_left)[1:-1:2]
+        if len(arguments) < _SPLIT_ARGUMENTS_MIN:
             # There are too few arguments to be worth splitting. If ``piece`` was cut short by the
             # end of the input, more may arrive, so try again later. Otherwise give up on splitting.
-            self._is_splitting = len(piece) < stop - start
+            self._is_splitting = len(chunk) < stop - start
             return False
-        packed = _pack(tuple(arguments)).partition(b"\r\n")[2]
-        if not piece.startswith(packed):
+        encoded = _encode_request(tuple(arguments)).partition(b"\r\n")[2]
+        if not chunk.startswith(encoded):
             self._is_splitting = False
             return False
-        self._passed += len(arguments)
-        self._place += len(packed)
-        self.spans.append((start, self._place, True))
+        self._arguments_read += len(arguments)
+        self._header_offset += len(encoded)
+        self.spans.append((start, self._header_offset, True))
         return True
 
-    def _begin(self, stream: bytearray, begin: int, limits: Limits) -> bool:
+    def _read_argument_count(self, buffer: bytearray, begin: int, limits: RequestLimits) -> bool:
         """Read the number of arguments; return false if more bytes must arrive first."""
-        header = _read_header(stream, begin, b"*")
+        header = _read_header(buffer, begin, b"*")
         if header is None:
             return False
-        count, place = header
-        self.arguments, self._place = max(0, count), place - begin
-        if count > (most := limits.arguments_max):
-            self._exceed(count, "arguments", most, limits.remedy_for_arguments, limits)
+        count, offset = header
+        self.argument_count, self._header_offset = max(0, count), offset - begin
+        if count > (limit := limits.arguments_max):
+            self._reject_oversized(count, "arguments", limit, limits.remedy_for_arguments, limits)
         return True
 
-    def forget(self, length: int) -> int:
+    def discard(self, length: int) -> int:
         """
         Return how many bytes the caller must drop from the buffer, and count them as dropped.
 
         *length* is the number of unconsumed bytes in the buffer.
         """
-        forgotten = min(self._place, length)
-        self._place -= forgotten
-        self._forgotten += forgotten
-        return forgotten
+        discarded_bytes = min(self._header_offset, length)
+        self._header_offset -= discarded_bytes
+        self._discarded_bytes += discarded_bytes
+        return discarded_bytes
 
-    def _exceed(self, size: int, what: str, most: int, remedy: str, limits: Limits) -> None:
+    def _reject_oversized(
+        self, size: int, unit: str, limit: int, remedy: str, limits: RequestLimits
+    ) -> None:
         """Mark the request to be skipped; raise RequestError if the connection must close."""
-        kind, passed_max = "bulk", SKIPPED_BYTES_MAX
-        if what == "arguments":
-            kind, passed_max = "multibulk", SKIPPED_ARGUMENTS_MAX
-        if limits.are_strangers:
+        kind, skipped_max = "bulk", SKIPPED_BYTES_MAX
+        if unit == "arguments":
+            kind, skipped_max = "multibulk", SKIPPED_ARGUMENTS_MAX
+        if limits.is_unauthenticated:
             raise RequestError(f"Protocol error: unauthenticated {kind} length")
-        if size > passed_max:
+        if size > skipped_max:
             raise RequestError(f"Protocol error: invalid {kind} length")
-        if self.excess is None:
-            self.excess = too_large(size, what, most, remedy)
+        if self.limit_error is None:
+            self.limit_error = too_large_message(size, unit, limit, remedy)
 
 
-def _read_header(stream: bytearray, place: int, mark: bytes) -> tuple[int, int] | None:
+def _read_header(buffer: bytearray, offset: int, type_byte: bytes) -> tuple[int, int] | None:
     """
-    Parse the header at the offset *place*, which must begin with the byte *mark*.
+    Parse the header at the offset *offset*, which must begin with the byte *type_byte*.
 
     Return the number in the header and the offset of its end, or None if it is incomplete.
     """
-    if (usual := _USUAL_HEADER.match(stream, place)) and usual[1] == mark:
-        return int(usual[2]), usual.end()
-    found = bytes(stream[place : place + _HEADER_BYTES_MAX])
-    if not found:
+    if (match := _USUAL_HEADER.match(buffer, offset)) and match[1] == type_byte:
+        return int(match[2]), match.end()
+    header = bytes(buffer[offset : offset + _HEADER_BYTES_MAX])
+    if not header:
         return None
-    if not found.startswith(mark):
-        got = chr(found[0]) if 32 <= found[0] < 127 else f"\\x{found[0]:02x}"  # noqa: PLR2004
-        raise RequestError(f"Protocol error: expected '{mark.decode()}', got '{got}'")
-    number, end, _ = found[1:].partition(b"\r\n")
-    kind = "multibulk" if mark == b"*" else "bulk"
-    if not end and len(found) < _HEADER_BYTES_MAX:
+    if not header.startswith(type_byte):
+        got = chr(header[0]) if 32 <= header[0] < 127 else f"\\x{header[0]:02x}"  # noqa: PLR2004
+        raise RequestError(f"Protocol error: expected '{type_byte.decode()}', got '{got}'")
+    number, end, _ = header[1:].partition(b"\r\n")
+    kind = "multibulk" if type_byte == b"*" else "bulk"
+    if not end and len(header) < _HEADER_BYTES_MAX:
         return None
     if not end:
         raise RequestError(f"Protocol error: too big {kind.replace('multi', 'm')} count string")
     if not _NUMBER.fullmatch(number):
         raise RequestError(f"Protocol error: invalid {kind} length")
-    return int(number), place + 1 + len(number) + len(end)
+    return int(number), offset + 1 + len(number) + len(end)
 
 
 # -- quotes in inline commands ---------------------------------------------------------------------
@@ -472,18 +493,18 @@ def split_quoted(line: bytes) -> list[bytes] | None:
 
     Between double quotes a backslash introduces ``\n``, ``\xff`` and the like.
     """
-    line, words, place = line.lstrip(), [], 0
-    while place < len(line):
-        word = _WORD.match(line, place)
+    line, words, offset = line.lstrip(), [], 0
+    while offset < len(line):
+        word = _WORD.match(line, offset)
         if word is None:
             return None
         bare, double, single = word.groups(b"")
-        words.append(bare + _ESCAPE.sub(_unescaped, double) + single.replace(b"\\'", b"'"))
-        place = word.end()
+        words.append(bare + _ESCAPE.sub(_unescape, double) + single.replace(b"\\'", b"'"))
+        offset = word.end()
     return words
 
 
-def _unescaped(escape: re.Match[bytes]) -> bytes:
+def _unescape(escape: re.Match[bytes]) -> bytes:
     if escape[1] is not None:
         return bytes.fromhex(escape[1].decode())
     return _ESCAPED.get(escape[2], escape[2])

@@ -13,38 +13,38 @@ from typing import TypeAlias, assert_never
 import msgspec
 from typing_extensions import override
 
-from multipaxos.machines.declaring.reply_shapes import PLAIN, Shape, Type, as_map
-from multipaxos.machines.json_values import result_to_plain
+from multipaxos.machines.declaring.reply_shapes import PLAIN, ReplyShape, ReplyType, as_map
+from multipaxos.machines.json_values import result_to_json
 from multipaxos.machines.state_machine import Failure, Result
-from multipaxos.machines.texts import PACKED, as_escaped, bytes_of, each_text
-from multipaxos.machines.texts.sizes import RESULT_LOST, TOO_LARGE, characters_of
-from multipaxos.thresholds import LONG_CHARACTERS, LONG_WORDS
+from multipaxos.machines.texts import BASE64_PREFIX, as_escaped, bytes_of, map_strings
+from multipaxos.machines.texts.sizes import RESULT_LOST, RESULT_TOO_LARGE, result_characters
+from multipaxos.thresholds import LARGE_ARGUMENT_COUNT, LARGE_CHARACTERS
 
 Reply: TypeAlias = bytes
-Pieces: TypeAlias = Iterator[bytes]
+Chunks: TypeAlias = Iterator[bytes]
 """
 A reply that is encoded in pieces while it is written. An empty piece marks a point at which the
 writer should pause for other work.
 """
 
-ITEMS_TOGETHER = 1000
+CHUNK_ITEMS_MAX = 1000
 """When a long list is encoded in chunks, this is the maximum number of items in one chunk."""
-PIECE_CHARACTERS = 64 * 1024
+CHUNK_CHARACTERS = 64 * 1024
 """
 When a long reply is encoded in chunks, this is roughly the maximum number of characters in one
 chunk. A single item that is longer is not divided.
 """
 
 VERSIONS = (2, 3)
-NEWER_VERSION = 3
+RESP3 = 3
 
 _JSON = msgspec.json.Encoder()
-_PACKED_IN_JSON = msgspec.json.encode(PACKED)[:-1]
+_BASE64_PREFIX_IN_JSON = msgspec.json.encode(BASE64_PREFIX)[:-1]
 _AGGREGATES = {
-    Type.ARRAY: (b"*", 1),
-    Type.SET: (b"~", 1),
-    Type.MAP: (b"%", 2),
-    Type.PAIRS: (b"*", 2),
+    ReplyType.ARRAY: (b"*", 1),
+    ReplyType.SET: (b"~", 1),
+    ReplyType.MAP: (b"%", 2),
+    ReplyType.PAIRS: (b"*", 2),
 }
 """
 For each aggregate type: its first byte in RESP3, and the divisor that turns the number of items
@@ -86,10 +86,10 @@ def array(replies: Sequence[Reply]) -> Reply:
 
 
 OK = simple("OK")
-LOST = error(f"UNKNOWN {RESULT_LOST}")
-NO_ARRAY = b"*-1\r\n"
+RESULT_LOST_ERROR = error(f"UNKNOWN {RESULT_LOST}")
+RESP2_NULL_ARRAY = b"*-1\r\n"
 """RESP2's null array: the reply of an aborted EXEC."""
-NOTHING = b"_\r\n"
+RESP3_NULL = b"_\r\n"
 """RESP3's null."""
 
 
@@ -102,11 +102,11 @@ class Encoding:
     @property
     def null(self) -> Reply:
         """The null reply."""
-        return NOTHING if self.version >= NEWER_VERSION else b"$-1\r\n"
+        return RESP3_NULL if self.version >= RESP3 else b"$-1\r\n"
 
-    def shaped(self, shape: Shape) -> "Encoding":
+    def with_shape(self, shape: ReplyShape) -> "Encoding":
         """Return an encoding that gives replies the RESP types (map, set, ...) named by *shape*."""
-        return Encoding(self.version) if shape is PLAIN else ShapedEncoding(self.version, shape)
+        return Encoding(self.version) if shape is PLAIN else TypedEncoding(self.version, shape)
 
     def bulk(self, text: str | None) -> Reply:
         """Encode *text* as a bulk string, or return the null reply if it is None."""
@@ -115,136 +115,136 @@ class Encoding:
     def mapping(self, replies: Mapping[str, Reply]) -> Reply:
         """Encode *replies* as a map, or in RESP2 as an array of alternating names and replies."""
         items = b"".join(bulk(name) + reply for name, reply in replies.items())
-        if self.version >= NEWER_VERSION:
+        if self.version >= RESP3:
             return b"%%%d\r\n%b" % (len(replies), items)
         return b"*%d\r\n%b" % (2 * len(replies), items)
 
     def set(self, replies: Sequence[Reply]) -> Reply:
         """Encode *replies* as a set, or in RESP2 as an array."""
-        return b"~" + array(replies)[1:] if self.version >= NEWER_VERSION else array(replies)
+        return b"~" + array(replies)[1:] if self.version >= RESP3 else array(replies)
 
     def verbatim(self, text: str) -> Reply:
         """Encode *text* as a verbatim string, for display."""
-        if self.version < NEWER_VERSION:
+        if self.version < RESP3:
             return bulk(text)
         encoded = b"txt:" + text.encode()
         return b"=%d\r\n%b\r\n" % (len(encoded), encoded)
 
-    def result(self, told: Result) -> Reply:
+    def result(self, result: Result) -> Reply:
         """Encode a command's result. True becomes ``OK``; False and None become the null reply."""
-        match told:
+        match result:
             case str():
-                return bulk(told)
+                return bulk(result)
             case bool():
-                return OK if told else self.null
+                return OK if result else self.null
             case int():
-                return integer(told)
+                return integer(result)
             case None:
                 return self.null
             case Failure(text=text):
-                return LOST if told == TOO_LARGE else error(text)
+                return RESULT_LOST_ERROR if result == RESULT_TOO_LARGE else error(text)
             case tuple():
-                return b"*%d\r\n%b" % (len(told), self.items(told))
+                return b"*%d\r\n%b" % (len(result), self.items(result))
             case _:
-                assert_never(told)
+                assert_never(result)
 
-    def pieces(self, told: Result) -> Pieces:
+    def chunks(self, result: Result) -> Chunks:
         """Encode a result in chunks. An empty chunk tells the writer to pause for other work."""
-        if is_short(told):
-            yield self.result(told)
+        if fits_one_chunk(result):
+            yield self.result(result)
             return
         yield b""
-        if not isinstance(told, tuple):
-            yield self.result(told)
+        if not isinstance(result, tuple):
+            yield self.result(result)
             return
-        yield array_header(len(told))
-        for run in runs_of(told):
-            yield from self.pieces(run[0]) if len(run) == 1 else (self.items(run), b"")
+        yield array_header(len(result))
+        for group in group_items(result):
+            yield from self.chunks(group[0]) if len(group) == 1 else (self.items(group), b"")
 
-    def items(self, told: tuple[Result, ...]) -> bytes:
+    def items(self, result: tuple[Result, ...]) -> bytes:
         """Encode the items of a list, without its header."""
-        if {*map(type, told)} == {str}:
+        if {*map(type, result)} == {str}:
             # A list of strings is the most common kind. This shortcut is three times as fast.
-            texts = "".join([f"${len(text)}\r\n{text}\r\n" for text in told])  # type: ignore[arg-type]
-            if texts.isascii() and PACKED not in texts:
-                return texts.encode()
-        return b"".join(map(self.result, told))
+            encoded = "".join([f"${len(text)}\r\n{text}\r\n" for text in result])  # type: ignore[arg-type]
+            if encoded.isascii() and BASE64_PREFIX not in encoded:
+                return encoded.encode()
+        return b"".join(map(self.result, result))
 
 
 @dataclass(frozen=True, slots=True)
-class ShapedEncoding(Encoding):
+class TypedEncoding(Encoding):
     """The encoding for a command whose reply has special types, such as a map or a double."""
 
-    shape: Shape = PLAIN
+    shape: ReplyShape = PLAIN
 
     @override
-    def result(self, told: Result) -> Reply:
-        kind, is_newer = self.shape.type, self.version >= NEWER_VERSION
-        if isinstance(told, tuple):
-            return b"".join(self.pieces(told))
-        if isinstance(told, str) and kind is Type.STATUS:
-            return simple(told)
-        if isinstance(told, str) and kind is Type.DOUBLE and is_newer:
-            return b",%b\r\n" % told.encode()
-        if told is None and kind in (Type.ARRAY, Type.ROWS) and not is_newer:
-            return NO_ARRAY
-        return Encoding.result(self, told)
+    def result(self, result: Result) -> Reply:
+        kind, is_resp3 = self.shape.type, self.version >= RESP3
+        if isinstance(result, tuple):
+            return b"".join(self.chunks(result))
+        if isinstance(result, str) and kind is ReplyType.STATUS:
+            return simple(result)
+        if isinstance(result, str) and kind is ReplyType.DOUBLE and is_resp3:
+            return b",%b\r\n" % result.encode()
+        if result is None and kind in (ReplyType.ARRAY, ReplyType.ROWS) and not is_resp3:
+            return RESP2_NULL_ARRAY
+        return Encoding.result(self, result)
 
     @override
-    def pieces(self, told: Result) -> Pieces:
-        if not isinstance(told, tuple):
-            yield from Encoding.pieces(self, told)
-        elif self.version < NEWER_VERSION:
+    def chunks(self, result: Result) -> Chunks:
+        if not isinstance(result, tuple):
+            yield from Encoding.chunks(self, result)
+        elif self.version < RESP3:
             # In RESP2, a null array is encoded differently from a null string. So if an item is
             # declared as an array, encode each item according to its declared type.
-            if any(item.type is Type.ARRAY for item in self.shape.items):
-                yield array_header(len(told))
-                yield from self._typed_items(told)
+            if any(item.type is ReplyType.ARRAY for item in self.shape.items):
+                yield array_header(len(result))
+                yield from self._typed_items(result)
             else:
-                yield from Encoding(self.version).pieces(told)
-        elif self.shape.type is Type.ROWS:
-            items, shape = as_map(told, self.shape)
-            yield from self.shaped(shape).pieces(items)
+                yield from Encoding(self.version).chunks(result)
+        elif self.shape.type is ReplyType.ROWS:
+            items, shape = as_map(result, self.shape)
+            yield from self.with_shape(shape).chunks(items)
         else:
-            sign, together = _AGGREGATES[self.shape.type]
-            yield b"%b%d\r\n" % (sign, len(told) // together)
-            yield from self._typed_items(told)
+            type_byte, items_per_element = _AGGREGATES[self.shape.type]
+            yield b"%b%d\r\n" % (type_byte, len(result) // items_per_element)
+            yield from self._typed_items(result)
 
-    def _typed_items(self, told: tuple[Result, ...]) -> Pieces:
-        encodings = cycle([self.shaped(shape) for shape in self.shape.items or (PLAIN,)])
-        headers = cycle((array_header(2) if self.shape.type is Type.PAIRS else b"", b""))
-        for place, run in enumerate(runs_of(told)):
-            yield from (b"",) if place else ()
-            if len(run) == 1:
-                yield from chain(filter(None, [next(headers)]), next(encodings).pieces(run[0]))
+    def _typed_items(self, result: tuple[Result, ...]) -> Chunks:
+        encodings = cycle([self.with_shape(shape) for shape in self.shape.items or (PLAIN,)])
+        headers = cycle((array_header(2) if self.shape.type is ReplyType.PAIRS else b"", b""))
+        for index, group in enumerate(group_items(result)):
+            yield from (b"",) if index else ()
+            if len(group) == 1:
+                yield from chain(filter(None, [next(headers)]), next(encodings).chunks(group[0]))
             else:
-                yield b"".join([next(headers) + next(encodings).result(item) for item in run])
+                yield b"".join([next(headers) + next(encodings).result(item) for item in group])
 
 
-def as_json(plain: object, *, is_packed: bool) -> bytes:
+def as_json(value: object, *, accepts_base64: bool) -> bytes:
     """
-    Encode *plain* as JSON.
+    Encode *value* as JSON.
 
-    Binary values in *plain* are in base64. They are left that way if *is_packed* is true, which
+    Binary values in *value* are in base64. They are left that way if *accepts_base64* is true, which
     means that the client can read base64. Otherwise each is converted to text in which the bytes
     that are not valid UTF-8 are escaped.
     """
-    text = msgspec.json.encode(plain)
-    if is_packed or b"\\" not in text or _PACKED_IN_JSON not in text:
+    text = msgspec.json.encode(value)
+    if accepts_base64 or b"\\" not in text or _BASE64_PREFIX_IN_JSON not in text:
         return text
-    return msgspec.json.encode(each_text(_for_any_client, plain))
+    return msgspec.json.encode(map_strings(_base64_to_escaped, value))
 
 
-def json_size(plain: object) -> int:
+def json_size(value: object) -> int:
     """Return how many bytes a text or a command takes as JSON, in a message between servers."""
     # Encode into our own buffer. With its internal buffer, msgspec crashes the process when memory
     # runs out.
     buffer = bytearray()
-    _JSON.encode_into(plain, buffer)
+    _JSON.encode_into(value, buffer)
     return len(buffer)
 
 
-def _for_any_client(text: str) -> str:
+def _base64_to_escaped(text: str) -> str:
     """
     If *text* is a base64-encoded binary value, convert it to text with escaped bytes.
 
@@ -253,34 +253,42 @@ def _for_any_client(text: str) -> str:
     If the escaped form would itself be mistaken for a base64 value, return *text* unchanged.
     """
     escaped = as_escaped(text)
-    return text if escaped.startswith(PACKED) and bytes_of(escaped) != bytes_of(text) else escaped
+    return (
+        text
+        if escaped.startswith(BASE64_PREFIX) and bytes_of(escaped) != bytes_of(text)
+        else escaped
+    )
 
 
-def link_and_result(link: int, result: Result, *, is_packed: bool = False) -> Reply:
+def link_and_result(link: int, result: Result, *, accepts_base64: bool = False) -> Reply:
     """
     Encode an array of two items: *link*, which is a position in the replicated log, and *result*.
 
     The result is sent as JSON, so that the client can recover its exact type.
     """
-    return array([integer(link), bulk(as_json(result_to_plain(result), is_packed=is_packed))])
+    return array(
+        [integer(link), bulk(as_json(result_to_json(result), accepts_base64=accepts_base64))]
+    )
 
 
-def link_and_pieces(link: int, result: Result, *, is_packed: bool = False) -> Reply | Pieces:
+def link_and_chunked_result(
+    link: int, result: Result, *, accepts_base64: bool = False
+) -> Reply | Chunks:
     """
     Encode an array of two items: the log position *link*, and *result* as JSON.
 
     A long result is encoded in chunks. A short one is encoded at once, by :func:`link_and_result`.
     """
-    if is_short(result):
-        return link_and_result(link, result, is_packed=is_packed)
-    return _link_and_pieces(link, result, partial(as_json, is_packed=is_packed))
+    if fits_one_chunk(result):
+        return link_and_result(link, result, accepts_base64=accepts_base64)
+    return _link_and_result_chunks(link, result, partial(as_json, accepts_base64=accepts_base64))
 
 
-def is_short(result: Result) -> bool:
+def fits_one_chunk(result: Result) -> bool:
     """Tell whether *result* is short enough to be encoded in one step."""
     if type(result) is not tuple:
-        return type(result) is not str or len(result) <= PIECE_CHARACTERS
-    return len(result) <= ITEMS_TOGETHER and estimated_length(result) <= PIECE_CHARACTERS
+        return type(result) is not str or len(result) <= CHUNK_CHARACTERS
+    return len(result) <= CHUNK_ITEMS_MAX and estimated_length(result) <= CHUNK_CHARACTERS
 
 
 def estimated_length(result: Result) -> int:
@@ -292,16 +300,16 @@ def estimated_length(result: Result) -> int:
     """
     length, parts = 0, [result]
     for part in parts:
-        if type(part) is tuple and len(parts) + len(part) > LONG_WORDS:
-            return length + LONG_CHARACTERS + len(part)
+        if type(part) is tuple and len(parts) + len(part) > LARGE_ARGUMENT_COUNT:
+            return length + LARGE_CHARACTERS + len(part)
         if type(part) is tuple and tuple in map(type, part):
             parts += part
         else:
-            length += characters_of(part)
+            length += result_characters(part)
     return length + len(parts) - 1
 
 
-def _link_and_pieces(link: int, result: Result, encode: Callable[[object], bytes]) -> Pieces:
+def _link_and_result_chunks(link: int, result: Result, encode: Callable[[object], bytes]) -> Chunks:
     if isinstance(result, str):
         yield b""
         yield array([integer(link), bulk(encode(result))])
@@ -309,34 +317,34 @@ def _link_and_pieces(link: int, result: Result, encode: Callable[[object], bytes
     # The header needs the total length of the JSON. So encode the result twice: first to measure
     # it, then to send it. That takes less memory than keeping the whole JSON text.
     size = 0
-    for piece in _json_pieces(result, encode):
-        size += len(piece)
+    for chunk in _json_chunks(result, encode):
+        size += len(chunk)
         yield b""
     yield b"*2\r\n%b$%d\r\n" % (integer(link), size)
-    yield from _json_pieces(result, encode)
+    yield from _json_chunks(result, encode)
     yield b"\r\n"
 
 
-def _json_pieces(result: Result, encode: Callable[[object], bytes]) -> Pieces:
-    if not isinstance(result, tuple) or is_short(result):
-        yield encode(result_to_plain(result))
+def _json_chunks(result: Result, encode: Callable[[object], bytes]) -> Chunks:
+    if not isinstance(result, tuple) or fits_one_chunk(result):
+        yield encode(result_to_json(result))
         return
-    for place, run in enumerate(runs_of(result)):
-        yield b"," if place else b"["
-        if len(run) == 1:
-            yield from _json_pieces(run[0], encode)
+    for index, group in enumerate(group_items(result)):
+        yield b"," if index else b"["
+        if len(group) == 1:
+            yield from _json_chunks(group[0], encode)
         else:
-            are_texts = {*map(type, run)} == {str}
-            yield encode(run if are_texts else result_to_plain(run))[1:-1]
+            are_strings = {*map(type, group)} == {str}
+            yield encode(group if are_strings else result_to_json(group))[1:-1]
     yield b"]"
 
 
-def runs_of(items: tuple[Result, ...]) -> Iterator[tuple[Result, ...]]:
+def group_items(items: tuple[Result, ...]) -> Iterator[tuple[Result, ...]]:
     """Yield *items* in groups, each of which is short or has only one item."""
-    for begin in range(0, len(items), ITEMS_TOGETHER):
-        run = items[begin : begin + ITEMS_TOGETHER]
-        if len(run) == 1 or is_short(run):
-            yield run
+    for begin in range(0, len(items), CHUNK_ITEMS_MAX):
+        group = items[begin : begin + CHUNK_ITEMS_MAX]
+        if len(group) == 1 or fits_one_chunk(group):
+            yield group
         else:
-            yield from runs_of(run[: len(run) // 2])
-            yield from runs_of(run[len(run) // 2 :])
+            yield from group_items(group[: len(group) // 2])
+            yield from group_items(group[len(group) // 2 :])

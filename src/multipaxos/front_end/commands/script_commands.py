@@ -7,18 +7,23 @@ The module ``port.evaluation`` then submits the scripts to be run.
 from math import inf
 
 from multipaxos.front_end.commands import resp
-from multipaxos.front_end.commands.actions import Action, Evaluate, RefusedError
-from multipaxos.front_end.commands.command_table import Request, Table, ask, shown
-from multipaxos.front_end.commands.request_reader import RAISE_VALUE_LIMIT
-from multipaxos.front_end.commands.script_sources import digest_of, flags_of
-from multipaxos.front_end.commands.script_tasks import Compile, ScriptCall
-from multipaxos.front_end.rights import ADMIN, ALL_RIGHTS, LOGIN, Rights
-from multipaxos.machines.declaring.syntax import NO_INTEGER, integer
-from multipaxos.machines.pipelines import knows_transactions
+from multipaxos.front_end.commands.actions import Action, InvalidCommandError, RunScript
+from multipaxos.front_end.commands.command_table import (
+    CommandRequest,
+    CommandTable,
+    decode_truncated,
+    local_command,
+)
+from multipaxos.front_end.commands.request_reader import RAISE_LIMIT_ADVICE
+from multipaxos.front_end.commands.script_protocol import Compile, ScriptCall
+from multipaxos.front_end.commands.script_sources import parse_shebang_flags, script_digest
+from multipaxos.front_end.rights import ADMIN, ALL_RIGHTS, ANY_USER, Rights
+from multipaxos.machines.declaring.command_parser import NOT_AN_INTEGER, try_parse_int
+from multipaxos.machines.pipelines import supports_transactions
 
-COMMANDS = Table()
-COMMANDS.serves("SCRIPT EXISTS digest [digest ...]", needs=LOGIN)(ask)
-COMMANDS.serves("SCRIPT FLUSH [ASYNC | SYNC]", needs=ADMIN)(ask)
+COMMANDS = CommandTable()
+COMMANDS.register("SCRIPT EXISTS digest [digest ...]", needs=ANY_USER)(local_command)
+COMMANDS.register("SCRIPT FLUSH [ASYNC | SYNC]", needs=ADMIN)(local_command)
 
 SCRIPT_KEYS_MAX = 128 * 1024
 """
@@ -30,19 +35,21 @@ _ARGUMENTS = "numkeys [key ...] [argument ...]"
 _KEY_COUNTS = {b"%d" % count: count for count in range(100)}
 
 
-@COMMANDS.serves(f"EVAL script {_ARGUMENTS}", f"EVAL_RO script {_ARGUMENTS}", needs=LOGIN)
-def _eval(request: Request) -> Action:
-    source = _source(request)
-    return Evaluate(_call(digest_of(source), request), source)
+@COMMANDS.register(f"EVAL script {_ARGUMENTS}", f"EVAL_RO script {_ARGUMENTS}", needs=ANY_USER)
+def _eval(request: CommandRequest) -> Action:
+    source = _validated_source(request)
+    return RunScript(_parse_call(script_digest(source), request), source)
 
 
-@COMMANDS.serves(f"EVALSHA digest {_ARGUMENTS}", f"EVALSHA_RO digest {_ARGUMENTS}", needs=LOGIN)
-def _eval_by_digest(request: Request) -> Action:
-    _check_machine(request)
-    return Evaluate(_call(shown(request.arguments[0]).lower(), request), None)
+@COMMANDS.register(
+    f"EVALSHA digest {_ARGUMENTS}", f"EVALSHA_RO digest {_ARGUMENTS}", needs=ANY_USER
+)
+def _eval_by_digest(request: CommandRequest) -> Action:
+    _require_script_support(request)
+    return RunScript(_parse_call(decode_truncated(request.arguments[0]).lower(), request), None)
 
 
-def plain_call(request: list[bytes], rights: Rights, database: int) -> Evaluate | None:
+def fast_path_evalsha(request: list[bytes], rights: Rights, database: int) -> RunScript | None:
     """
     Return the action for a valid, permitted EVALSHA, without going through the general parser.
 
@@ -55,51 +62,57 @@ def plain_call(request: list[bytes], rights: Rights, database: int) -> Evaluate 
             call = ScriptCall(
                 digest.decode().lower(), _KEY_COUNTS[count], arguments, database=database
             )
-            if rights is ALL_RIGHTS or not rights.refusal_of_names(call.names(), reads=True):
-                return Evaluate(call, None)
+            if rights is ALL_RIGHTS or not rights.refusal_of_stored_keys(
+                call.stored_keys(), reads=True
+            ):
+                return RunScript(call, None)
     return None
 
 
-def _call(digest: str, request: Request) -> ScriptCall:
+def _parse_call(digest: str, request: CommandRequest) -> ScriptCall:
     _, count, *arguments = request.arguments
-    key_count = integer(shown(count))
+    key_count = try_parse_int(decode_truncated(count))
     if key_count is None:
-        raise RefusedError(NO_INTEGER.text)
+        raise InvalidCommandError(NOT_AN_INTEGER.text)
     if key_count < 0:
-        raise RefusedError("ERR Number of keys can't be negative")
+        raise InvalidCommandError("ERR Number of keys can't be negative")
     if key_count > len(arguments):
-        raise RefusedError("ERR Number of keys can't be greater than number of args")
+        raise InvalidCommandError("ERR Number of keys can't be greater than number of args")
     if key_count > SCRIPT_KEYS_MAX:
-        raise RefusedError(f"REFUSED a script takes at most {SCRIPT_KEYS_MAX} keys")
+        raise InvalidCommandError(f"REFUSED a script takes at most {SCRIPT_KEYS_MAX} keys")
     return ScriptCall(
         digest,
         key_count,
         arguments,
         is_read_only=request.name.endswith("_RO"),
-        database=request.caller.database,
+        database=request.client_state.database,
     )
 
 
-def _source(request: Request) -> bytes:
-    _check_machine(request)
+def _validated_source(request: CommandRequest) -> bytes:
+    _require_script_support(request)
     source = request.arguments[0]
-    if len(source) > (most := request.rules.value_bytes_max):
-        raise RefusedError(f"REFUSED a script has at most {most} bytes: {RAISE_VALUE_LIMIT}")
-    flags_of(source)  # Called only to raise RefusedError if the script's shebang line is invalid.
+    if len(source) > (bytes_max := request.config.value_bytes_max):
+        raise InvalidCommandError(
+            f"REFUSED a script has at most {bytes_max} bytes: {RAISE_LIMIT_ADVICE}"
+        )
+    parse_shebang_flags(
+        source
+    )  # Called only to raise RefusedError if the script's shebang line is invalid.
     return source
 
 
-def _check_machine(request: Request) -> None:
-    if not knows_transactions(request.rules.machine):
-        raise RefusedError("ERR only the built-in state machines have scripts")
+def _require_script_support(request: CommandRequest) -> None:
+    if not supports_transactions(request.config.machine):
+        raise InvalidCommandError("ERR only the built-in state machines have scripts")
 
 
-@COMMANDS.serves("SCRIPT LOAD script", needs=LOGIN)
-def _load(request: Request) -> Action:
-    source = _source(request)
-    return Evaluate(Compile(digest_of(source)), source)
+@COMMANDS.register("SCRIPT LOAD script", needs=ANY_USER)
+def _load(request: CommandRequest) -> Action:
+    source = _validated_source(request)
+    return RunScript(Compile(script_digest(source)), source)
 
 
-@COMMANDS.serves("SCRIPT KILL", needs=LOGIN)
-def _kill(_: Request) -> Action:
+@COMMANDS.register("SCRIPT KILL", needs=ANY_USER)
+def _kill(_: CommandRequest) -> Action:
     return resp.error("NOTBUSY No script blocks this server, and each is stopped at its limits.")

@@ -8,16 +8,16 @@ from collections import OrderedDict
 from collections.abc import Sequence
 from hashlib import sha1
 
-from multipaxos.front_end.commands.actions import RefusedError
-from multipaxos.front_end.commands.command_table import shown
-from multipaxos.front_end.commands.script_tasks import Apply, Task
+from multipaxos.front_end.commands.actions import InvalidCommandError
+from multipaxos.front_end.commands.command_table import decode_truncated
+from multipaxos.front_end.commands.script_protocol import Apply, ScriptRequest
 
 CACHED_BYTES_MAX = 16 * 2**20
 """The size limit of the cache. Beyond it, the least recently used script is dropped."""
 OVERHEAD_BYTES = 256
 """Roughly how many bytes of memory a cached script takes in addition to its source."""
 
-NOT_COMPILED = "ERR Error compiling script"
+COMPILE_ERROR_PREFIX = "ERR Error compiling script"
 """The beginning of the error for a script with invalid syntax."""
 
 NO_WRITES = b"no-writes"
@@ -27,33 +27,37 @@ FLAGS = frozenset(
 """The flags that a script may declare. Only ``no-writes`` has an effect."""
 
 
-def digest_of(source: bytes) -> str:
+def script_digest(source: bytes) -> str:
     """Return the SHA-1 digest that names the script."""
     return sha1(source, usedforsecurity=False).hexdigest()
 
 
-def flags_of(source: bytes) -> frozenset[bytes]:
+def parse_shebang_flags(source: bytes) -> frozenset[bytes]:
     r"""
     Return the flags in a script's shebang line. Raises RefusedError if that line is invalid.
 
-    >>> flags_of(b"#!lua flags=no-writes\nreturn 1")
+    >>> parse_shebang_flags(b"#!lua flags=no-writes\nreturn 1")
     frozenset({b'no-writes'})
     """
     if not source.startswith(b"#!"):
         return frozenset()
     line, end, _ = source.partition(b"\n")
     if not end:
-        raise RefusedError("ERR Invalid script shebang")
+        raise InvalidCommandError("ERR Invalid script shebang")
     engine, *options = line.split()
     if engine != b"#!lua":
-        raise RefusedError(f"ERR Unexpected engine in script shebang: {shown(engine)}")
+        raise InvalidCommandError(
+            f"ERR Unexpected engine in script shebang: {decode_truncated(engine)}"
+        )
     flags: set[bytes] = set()
     for option in options:
         if not option.startswith(b"flags="):
-            raise RefusedError(f"ERR Unknown lua shebang option: {shown(option)}")
+            raise InvalidCommandError(f"ERR Unknown lua shebang option: {decode_truncated(option)}")
         flags.update(filter(None, option.removeprefix(b"flags=").split(b",")))
     if not flags <= FLAGS:
-        raise RefusedError(f"ERR Unexpected flag in script shebang: {shown(min(flags - FLAGS))}")
+        raise InvalidCommandError(
+            f"ERR Unexpected flag in script shebang: {decode_truncated(min(flags - FLAGS))}"
+        )
     return frozenset(flags)
 
 
@@ -85,21 +89,25 @@ class SourceCache:
             _, dropped = self._sources.popitem(last=False)
             self._bytes -= OVERHEAD_BYTES + len(dropped)
 
-    def sources_of(self, task: Task) -> dict[str, bytes]:
-        """Return the sources of the scripts in *task*, from the task itself or from this cache."""
-        known = {digest: self.get(digest) for digest in task.digests()}
-        return {digest: one for digest, one in known.items() if one is not None} | task.sources
+    def sources_of(self, script_request: ScriptRequest) -> dict[str, bytes]:
+        """Return the sources of the scripts in *script_request*, from the task itself or from this cache."""
+        cached = {digest: self.get(digest) for digest in script_request.digests()}
+        return {
+            digest: source for digest, source in cached.items() if source is not None
+        } | script_request.sources
 
-    def remember(self, task: Task, replies: Sequence[bytes] | None) -> None:
+    def add_compiled(self, script_request: ScriptRequest, replies: Sequence[bytes] | None) -> None:
         """
-        Cache the script sources that the request *task* carries, except those that did not compile.
+        Cache the script sources that the request *script_request* carries, except those that did not compile.
 
-        *replies* has the reply to each script or command in *task*. If it is None, cache nothing.
+        *replies* has the reply to each script or command in *script_request*. If it is None, cache nothing.
         """
-        for step, reply in zip(task.steps, replies or (), strict=False) if task.sources else ():
-            is_brought = not isinstance(step, Apply) and step.digest in task.sources
-            if is_brought and not reply.startswith(f"-{NOT_COMPILED}".encode()):
-                self.add(step.digest, task.sources[step.digest])  # type: ignore[union-attr]
+        for step, reply in (
+            zip(script_request.steps, replies or (), strict=False) if script_request.sources else ()
+        ):
+            has_source = not isinstance(step, Apply) and step.digest in script_request.sources
+            if has_source and not reply.startswith(f"-{COMPILE_ERROR_PREFIX}".encode()):
+                self.add(step.digest, script_request.sources[step.digest])  # type: ignore[union-attr]
 
     def clear(self) -> None:
         """Forget all scripts."""

@@ -7,10 +7,10 @@ from itertools import count, islice
 from typing import NamedTuple
 
 from multipaxos.front_end.commands import resp
-from multipaxos.front_end.commands.actions import Ask, ConnectionState, RefusedError
+from multipaxos.front_end.commands.actions import ConnectionState, InvalidCommandError, LocalCommand
 from multipaxos.front_end.rights import Rights
-from multipaxos.machines.declaring.syntax import integer
-from multipaxos.machines.keyspace.additions import split_additions
+from multipaxos.machines.declaring.command_parser import try_parse_int
+from multipaxos.machines.keyspace.injected_arguments import split_injected
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts import bytes_of
 from multipaxos.system.clock import wall_milliseconds
@@ -21,7 +21,7 @@ The duration above which a command is logged as slow. It is higher than Redis' d
 because here a command's time includes a write to disk and a round trip between servers.
 """
 ENTRIES_MAX = 128
-SHOWN_WORDS, SHOWN_BYTES = 32, 128
+SHOWN_ARGUMENTS_MAX, SHOWN_BYTES_MAX = 32, 128
 """As in Redis, an entry shows this many words of a command, and this many bytes of each word."""
 DEFAULT_COUNT = 10
 
@@ -34,10 +34,10 @@ _HELP = (
 
 
 class _Entry(NamedTuple):
-    number: int
+    entry_id: int
     unix_seconds: int
     microseconds: int
-    words: list[bytes]
+    arguments: list[bytes]
     address: str
     client_name: str
     rights: Rights
@@ -51,24 +51,35 @@ class SlowLog:
         """Begin empty."""
         self._entries: deque[_Entry] = deque(maxlen=ENTRIES_MAX)
         """The logged commands, newest first."""
-        self._numbers = count()
+        self._entry_ids = count()
 
-    def add(self, caller: ConnectionState, words: Sequence[bytes], seconds: float) -> None:
-        """Log a slow command. *words* are its name and arguments, and *seconds* is its duration."""
-        kept = words if len(words) <= SHOWN_WORDS else words[: SHOWN_WORDS - 1]
-        shown = [*map(_shortened, kept)]
-        if len(kept) < len(words):
-            shown.append(b"... (%d more arguments)" % (len(words) - len(kept)))
+    def add(
+        self, client_state: ConnectionState, arguments: Sequence[bytes], seconds: float
+    ) -> None:
+        """Log a slow command. *arguments* are its name and arguments, and *seconds* is its duration."""
+        leading = (
+            arguments
+            if len(arguments) <= SHOWN_ARGUMENTS_MAX
+            else arguments[: SHOWN_ARGUMENTS_MAX - 1]
+        )
+        shown = [*map(_truncate, leading)]
+        if len(leading) < len(arguments):
+            shown.append(b"... (%d more arguments)" % (len(arguments) - len(leading)))
         times = wall_milliseconds() // 1000, round(seconds * 10**6)
         self._entries.appendleft(
             _Entry(
-                next(self._numbers), *times, shown, caller.peer, caller.name, caller.login.rights
+                next(self._entry_ids),
+                *times,
+                shown,
+                client_state.peer_address,
+                client_state.name,
+                client_state.login.rights,
             )
         )
 
-    def answer(self, question: Ask, caller: ConnectionState) -> resp.Reply:
+    def answer(self, command: LocalCommand, client_state: ConnectionState) -> resp.Reply:
         """Return the reply to a subcommand of SLOWLOG, or raise RefusedError."""
-        match question.name:
+        match command.name:
             case "SLOWLOG|LEN":
                 return resp.integer(len(self._entries))
             case "SLOWLOG|RESET":
@@ -76,42 +87,47 @@ class SlowLog:
                 return resp.OK
             case "SLOWLOG|HELP":
                 return resp.array([*map(resp.simple, _HELP)])
-        wanted = integer(question.words[0]) if question.words else DEFAULT_COUNT
-        if wanted is None or wanted < -1:
-            raise RefusedError("ERR count should be greater than or equal to -1")
-        entries = islice(self._entries, None if wanted == -1 else wanted)
-        return resp.array([_reply_of(entry, caller.login.rights) for entry in entries])
+        entry_count = try_parse_int(command.arguments[0]) if command.arguments else DEFAULT_COUNT
+        if entry_count is None or entry_count < -1:
+            raise InvalidCommandError("ERR count should be greater than or equal to -1")
+        entries = islice(self._entries, None if entry_count == -1 else entry_count)
+        return resp.array([_encode_entry(entry, client_state.login.rights) for entry in entries])
 
 
-def words_of(command: Command) -> list[bytes]:
+def slow_log_arguments(command: Command) -> list[bytes]:
     """
     Return the name and arguments of *command* as the client sent them.
 
     Only the first SHOWN_WORDS keep their content. The rest are replaced by empty bytes, because the
     slow log shows only how many there are.
     """
-    bare, _ = split_additions(command)
-    return [*map(bytes_of, bare[:SHOWN_WORDS]), *[b""] * (len(bare) - SHOWN_WORDS)]
+    original, _ = split_injected(command)
+    return [
+        *map(bytes_of, original[:SHOWN_ARGUMENTS_MAX]),
+        *[b""] * (len(original) - SHOWN_ARGUMENTS_MAX),
+    ]
 
 
-def _shortened(word: bytes) -> bytes:
-    excess = len(word) - SHOWN_BYTES
-    return word if excess <= 0 else b"%b... (%d more bytes)" % (word[:SHOWN_BYTES], excess)
+def _truncate(argument: bytes) -> bytes:
+    excess = len(argument) - SHOWN_BYTES_MAX
+    return (
+        argument if excess <= 0 else b"%b... (%d more bytes)" % (argument[:SHOWN_BYTES_MAX], excess)
+    )
 
 
-def _reply_of(entry: _Entry, reader: Rights) -> resp.Reply:
+def _encode_entry(entry: _Entry, reader_rights: Rights) -> resp.Reply:
     """
-    Encode *entry* for SLOWLOG GET. *reader* holds the access rights of the client that asks.
+    Encode *entry* for SLOWLOG GET. *reader_rights* holds the access rights of the client that asks.
 
     The logged command's arguments are shown only if the asking client may read everything that the
     command's sender could read.
     """
-    is_hidden = reader.refusal_of_any(replace(entry.rights, write=(), admin=False))
-    words = entry.words[:1] if is_hidden else entry.words
+    is_hidden = reader_rights.refusal_of_rights(replace(entry.rights, write=(), admin=False))
+    arguments = entry.arguments[:1] if is_hidden else entry.arguments
     return resp.array(
         [
-            *map(resp.integer, (entry.number, entry.unix_seconds, entry.microseconds)),
-            resp.array([*map(resp.bulk, words)]),
+            *map(resp.integer, (entry.entry_id, entry.unix_seconds, entry.microseconds)),
+            resp.array([*map(resp.bulk, arguments)]),
             resp.bulk(entry.address),
             resp.bulk(entry.client_name),
         ]

@@ -12,35 +12,40 @@ from sys import getsizeof
 from multipaxos.front_end.commands import resp
 from multipaxos.front_end.commands.actions import (
     Action,
-    Ask,
-    Become,
     ConnectionState,
-    Evaluate,
+    InvalidCommandError,
+    LocalCommand,
     LogIn,
     Propose,
-    Queued,
+    QueuedActions,
     Quit,
     ReadStale,
-    RefusedError,
-    Relayed,
+    RunScript,
+    ServeProxyMessages,
+    SetClientState,
+    StreamChanges,
     Subscribe,
-    Watch,
     WatchKeys,
 )
-from multipaxos.front_end.commands.command_table import Request, Table, ask, values
-from multipaxos.front_end.rights import LOGIN
+from multipaxos.front_end.commands.command_table import (
+    CommandRequest,
+    CommandTable,
+    decode_arguments,
+    local_command,
+)
+from multipaxos.front_end.rights import ANY_USER
 from multipaxos.machines import pipelines
-from multipaxos.machines.keyspace.databases import stored_name
+from multipaxos.machines.keyspace.databases import qualify_key
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts.sizes import COMMAND_BYTES_MAX
-from multipaxos.system.memory import WORD_BYTES
+from multipaxos.system.memory import STRING_OVERHEAD_BYTES
 
-ABORTING = ("ERR unknown", "ERR wrong number", "REFUSED", "NOPERM")
+ABORTING_ERRORS = ("ERR unknown", "ERR wrong number", "REFUSED", "NOPERM")
 """
 The prefixes of the errors that abort a transaction while its commands are being queued. Any other
 error is queued, and appears in EXEC's reply as the result of the command that caused it.
 """
-AT_ONCE = frozenset({"MULTI", "EXEC", "DISCARD", "WATCH", "QUIT", "RESET"})
+NEVER_QUEUED = frozenset({"MULTI", "EXEC", "DISCARD", "WATCH", "QUIT", "RESET"})
 """Commands that are never queued."""
 
 WATCHED_KEYS_MAX = 16 * 1024
@@ -50,9 +55,9 @@ leader) serves nobody else while it checks them.
 """
 COMMAND_OVERHEAD_BYTES = 200
 """Roughly how many bytes of memory a queued command takes in addition to its name and arguments."""
-COPIES = 2
+COPIES_PER_COMMAND = 2
 """The number of copies of a queued command that are assumed when its memory use is estimated."""
-FEW_WORDS = 8
+ARGUMENTS_IN_OVERHEAD = 8
 """
 The number of words (name and arguments) up to which COMMAND_OVERHEAD_BYTES covers all of a
 command's memory overhead. If a command has more words, a fixed amount is added for each word.
@@ -64,51 +69,64 @@ TOO_MUCH_QUEUED = resp.error(
     "do nothing"
 )
 
-_ALONE = LogIn, Subscribe, Watch, Quit, Relayed
+_FORBIDDEN_ACTIONS = LogIn, Subscribe, StreamChanges, Quit, ServeProxyMessages
 """The actions that are not allowed in a transaction, such as a login or a subscription."""
-_ASKED_ALONE = {f"MULTIPAXOS|{word}" for word in ("HELLO", "BACKUP", "RECOVER", "HANDOVER")}
+_FORBIDDEN_COMMANDS = {f"MULTIPAXOS|{word}" for word in ("HELLO", "BACKUP", "RECOVER", "HANDOVER")}
 
-COMMANDS = Table()
+COMMANDS = CommandTable()
 
 
-def queue(action: Action, caller: ConnectionState) -> Action:
+def queue_in_transaction(action: Action, client_state: ConnectionState) -> Action:
     """
     Handle an *action* that the client has requested between MULTI and EXEC.
 
     Return a state change for the connection: it either queues *action* or aborts the transaction.
     """
-    if isinstance(action, Become):
-        at_exec = action.caller.without_transaction()._replace(queued=())
-        action, caller = replace(action, caller=at_exec), caller._replace(at_exec=at_exec)
-    fault = _fault_of(action)
-    size = caller.transaction_bytes + _size_of(action)
-    if type(action) is Propose and (more := COPIES * _memory_beyond_json(action.command)):
-        caller, size = caller._replace(overhead_bytes=caller.overhead_bytes + more), size + more
-    if size - caller.overhead_bytes > COMMAND_BYTES_MAX:
-        fault = TOO_MUCH_QUEUED
-    if fault is not None or caller.is_aborted:
-        return Become(caller=in_aborted_transaction(caller), reply=fault or QUEUED)
-    assert caller.queued is not None, "a transaction has begun"
-    queued: Queued = (caller.queued, action)
-    return Become(caller=caller._replace(queued=queued, transaction_bytes=size), reply=QUEUED)
+    if isinstance(action, SetClientState):
+        state_after_exec = action.client_state.without_transaction()._replace(queued=())
+        action, client_state = (
+            replace(action, client_state=state_after_exec),
+            client_state._replace(state_after_exec=state_after_exec),
+        )
+    error = _aborting_error(action)
+    size = client_state.transaction_bytes + _action_bytes(action)
+    if type(action) is Propose and (
+        extra_bytes := COPIES_PER_COMMAND * _memory_beyond_json(action.command)
+    ):
+        client_state, size = (
+            client_state._replace(overhead_bytes=client_state.overhead_bytes + extra_bytes),
+            size + extra_bytes,
+        )
+    if size - client_state.overhead_bytes > COMMAND_BYTES_MAX:
+        error = TOO_MUCH_QUEUED
+    if error is not None or client_state.is_aborted:
+        return SetClientState(client_state=abort_transaction(client_state), reply=error or QUEUED)
+    assert client_state.queued is not None, "a transaction has begun"
+    queued: QueuedActions = (client_state.queued, action)
+    return SetClientState(
+        client_state=client_state._replace(queued=queued, transaction_bytes=size), reply=QUEUED
+    )
 
 
-def in_aborted_transaction(caller: ConnectionState) -> ConnectionState:
-    """Return a copy of *caller* whose transaction is aborted and has no queued commands."""
-    return caller.without_transaction()._replace(queued=(), is_aborted=True)
+def abort_transaction(client_state: ConnectionState) -> ConnectionState:
+    """Return a copy of *client_state* whose transaction is aborted and has no queued commands."""
+    return client_state.without_transaction()._replace(queued=(), is_aborted=True)
 
 
-def _fault_of(action: Action) -> resp.Reply | None:
+def _aborting_error(action: Action) -> resp.Reply | None:
     """Return the error with which *action* aborts a transaction, or None if it may be queued."""
     if isinstance(action, Propose) and action.encoding is not None:
         return None
     if isinstance(action, bytes) and action.startswith(b"-"):
-        return action if action[1:].decode().startswith(ABORTING) else None
-    is_alone = isinstance(action, (*_ALONE, Propose)) or (
-        isinstance(action, Ask)
-        and (action.name in _ASKED_ALONE or (action.name == "MULTIPAXOS|MEMBERS" and action.words))
+        return action if action[1:].decode().startswith(ABORTING_ERRORS) else None
+    is_forbidden = isinstance(action, (*_FORBIDDEN_ACTIONS, Propose)) or (
+        isinstance(action, LocalCommand)
+        and (
+            action.name in _FORBIDDEN_COMMANDS
+            or (action.name == "MULTIPAXOS|MEMBERS" and action.arguments)
+        )
     )
-    return resp.error("ERR this is not allowed in a transaction") if is_alone else None
+    return resp.error("ERR this is not allowed in a transaction") if is_forbidden else None
 
 
 def size_in_transaction(command: Command) -> int:
@@ -124,23 +142,25 @@ def _memory_beyond_json(command: Command) -> int:
     about ten times its length. The other is non-ASCII text: a string that contains an emoji takes
     about five times its length.
     """
-    wide = sum(map(getsizeof, filterfalse(str.isascii, command)))
-    return wide + (WORD_BYTES * len(command) if len(command) > FEW_WORDS else 0)
+    non_ascii_bytes = sum(map(getsizeof, filterfalse(str.isascii, command)))
+    return non_ascii_bytes + (
+        STRING_OVERHEAD_BYTES * len(command) if len(command) > ARGUMENTS_IN_OVERHEAD else 0
+    )
 
 
-def _size_of(action: Action) -> int:
+def _action_bytes(action: Action) -> int:
     match action:
         case Propose(command=command) | ReadStale(command=command):
             return size_in_transaction(command)
-        case Evaluate():
-            return COMMAND_OVERHEAD_BYTES + action.size
+        case RunScript():
+            return COMMAND_OVERHEAD_BYTES + action.size_bytes
         case bytes():
             return COMMAND_OVERHEAD_BYTES + len(action)
         case _:
             return COMMAND_OVERHEAD_BYTES + len(ascii(action))
 
 
-def in_order(queued: Queued | None) -> tuple[Action, ...]:
+def queued_in_order(queued: QueuedActions | None) -> tuple[Action, ...]:
     """Return the *queued* actions, oldest first."""
     newest_first = []
     while queued:
@@ -152,62 +172,63 @@ def in_order(queued: Queued | None) -> tuple[Action, ...]:
 # ----------------------------------------------------------------------------------------- commands
 
 
-@COMMANDS.serves("MULTI", needs=LOGIN)
-def _multi(request: Request) -> Action:
-    if request.caller.queued is not None:
-        raise RefusedError("ERR MULTI calls can not be nested")
-    return Become(caller=request.caller._replace(queued=()), reply=resp.OK)
+@COMMANDS.register("MULTI", needs=ANY_USER)
+def _multi(request: CommandRequest) -> Action:
+    if request.client_state.queued is not None:
+        raise InvalidCommandError("ERR MULTI calls can not be nested")
+    return SetClientState(client_state=request.client_state._replace(queued=()), reply=resp.OK)
 
 
-@COMMANDS.serves("EXEC", needs=LOGIN, is_open=True)
-def _exec(request: Request) -> Action:
-    caller = request.caller
+@COMMANDS.register("EXEC", needs=ANY_USER, allows_extra_arguments=True)
+def _exec(request: CommandRequest) -> Action:
+    client_state = request.client_state
     if request.arguments:
         why = "a wrong number of arguments for 'exec' command."
-    elif caller.queued is None:
-        raise RefusedError("ERR EXEC without MULTI")
-    elif caller.is_aborted:
+    elif client_state.queued is None:
+        raise InvalidCommandError("ERR EXEC without MULTI")
+    elif client_state.is_aborted:
         why = "previous errors."
-    elif caller.at_exec and _mixes_protocols_with_scripts(caller):
+    elif client_state.state_after_exec and _mixes_protocols_with_scripts(client_state):
         why = "a script beside a HELLO that switches the protocol."
     else:
-        return ask(request)
+        return local_command(request)
     reply = resp.error(f"EXECABORT Transaction discarded because of {why}")
-    return Become(caller=caller.without_transaction(), reply=reply)
+    return SetClientState(client_state=client_state.without_transaction(), reply=reply)
 
 
-def _mixes_protocols_with_scripts(caller: ConnectionState) -> bool:
+def _mixes_protocols_with_scripts(client_state: ConnectionState) -> bool:
     # A transaction with a script cannot switch protocols, because all its replies are encoded
     # together, in one protocol version.
-    actions = in_order(caller.queued)
-    return any(isinstance(one, Evaluate) for one in actions) and any(
-        isinstance(one, Become) and one.caller.encoding != caller.encoding for one in actions
+    actions = queued_in_order(client_state.queued)
+    return any(isinstance(action, RunScript) for action in actions) and any(
+        isinstance(action, SetClientState) and action.client_state.encoding != client_state.encoding
+        for action in actions
     )
 
 
-@COMMANDS.serves("DISCARD", needs=LOGIN)
-def _discard(request: Request) -> Action:
-    if request.caller.queued is None:
-        raise RefusedError("ERR DISCARD without MULTI")
-    return Become(caller=request.caller.without_transaction(), reply=resp.OK)
+@COMMANDS.register("DISCARD", needs=ANY_USER)
+def _discard(request: CommandRequest) -> Action:
+    if request.client_state.queued is None:
+        raise InvalidCommandError("ERR DISCARD without MULTI")
+    return SetClientState(client_state=request.client_state.without_transaction(), reply=resp.OK)
 
 
-@COMMANDS.serves("WATCH key [key ...]", needs=LOGIN)
-def _watch(request: Request) -> Action:
-    if request.caller.queued is not None:
-        raise RefusedError("ERR WATCH inside MULTI is not allowed")
-    if not pipelines.knows_transactions(request.rules.machine):
-        raise RefusedError("ERR this state machine has no keys to watch")
-    named = values(request.arguments, request.rules)
-    keys = tuple([stored_name(request.caller.database, key) for key in named])
-    watched = request.caller.watched
+@COMMANDS.register("WATCH key [key ...]", needs=ANY_USER)
+def _watch(request: CommandRequest) -> Action:
+    if request.client_state.queued is not None:
+        raise InvalidCommandError("ERR WATCH inside MULTI is not allowed")
+    if not pipelines.supports_transactions(request.config.machine):
+        raise InvalidCommandError("ERR this state machine has no keys to watch")
+    client_keys = decode_arguments(request.arguments, request.config)
+    keys = tuple([qualify_key(request.client_state.database, key) for key in client_keys])
+    watched = request.client_state.watched
     if len(watched) + len({key for key in keys if key not in watched}) > WATCHED_KEYS_MAX:
-        raise RefusedError(f"REFUSED a connection watches at most {WATCHED_KEYS_MAX} keys")
+        raise InvalidCommandError(f"REFUSED a connection watches at most {WATCHED_KEYS_MAX} keys")
     return WatchKeys(keys=keys)
 
 
-@COMMANDS.serves("UNWATCH", needs=LOGIN)
-def _unwatch(request: Request) -> Action:
-    if request.caller.queued is not None:
+@COMMANDS.register("UNWATCH", needs=ANY_USER)
+def _unwatch(request: CommandRequest) -> Action:
+    if request.client_state.queued is not None:
         return resp.OK
-    return Become(caller=request.caller.without_transaction(), reply=resp.OK)
+    return SetClientState(client_state=request.client_state.without_transaction(), reply=resp.OK)

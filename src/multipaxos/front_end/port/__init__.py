@@ -5,7 +5,7 @@ Read the modules in this order:
 
 - ``connection`` decides when to serve a client's next request.
 - ``dispatch`` serves the request.
-- ``proposals`` submits the request to the cluster.
+- ``submitter`` submits the request to the cluster.
 - ``port`` owns all connections.
 - ``context`` holds what the connections share.
 """

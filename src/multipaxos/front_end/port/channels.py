@@ -18,27 +18,32 @@ from operator import attrgetter
 from typing import TypeAlias
 
 from multipaxos.front_end.commands import resp
-from multipaxos.front_end.commands.actions import NameKind, Subscribe
-from multipaxos.front_end.containment import contain
-from multipaxos.front_end.intake import Intake
+from multipaxos.front_end.commands.actions import Subscribe, SubscriptionKind
 from multipaxos.front_end.log import Log
-from multipaxos.front_end.port.budget import FREE_BYTES
-from multipaxos.front_end.port.delivery import DeliveryQueue, MessageRun, push, runs_of
+from multipaxos.front_end.port.memory_budget import UNCOUNTED_BYTES
 from multipaxos.front_end.port.output import Output
-from multipaxos.front_end.rights import Rights
-from multipaxos.loop.reactor import Scheduler
-from multipaxos.loop.slices import Slices
-from multipaxos.machines.commands.publishing import (
-    OF_SENTINEL,
-    may_publish,
-    messages_in,
+from multipaxos.front_end.port.pubsub_delivery import (
+    DeliveryQueue,
+    MessageBatch,
+    batch_messages,
+    encode_push,
 )
-from multipaxos.machines.keyspace.steps import Steps
-from multipaxos.machines.pieces import characters_in
+from multipaxos.front_end.request_input import RequestInput
+from multipaxos.front_end.rights import Rights
+from multipaxos.front_end.unexpected_errors import report_unexpected_error
+from multipaxos.loop.reactor import Scheduler
+from multipaxos.loop.time_slices import TimeSlicer
+from multipaxos.machines.chunking import count_characters
+from multipaxos.machines.commands.publishing import (
+    SENTINEL_CHANNELS,
+    may_publish,
+    publish_commands,
+)
+from multipaxos.machines.keyspace.incremental_scan import Steps
 from multipaxos.machines.state_machine import Command, StateMachine
-from multipaxos.machines.texts import spelled
-from multipaxos.machines.texts.patterns import matcher, searched_length, work_to_match
-from multipaxos.system.memory import WORD_BYTES
+from multipaxos.machines.texts import as_latin1
+from multipaxos.machines.texts.patterns import cost_to_match, length_after_first_star, matcher
+from multipaxos.system.memory import STRING_OVERHEAD_BYTES
 
 PATTERNS_MAX = 1024
 """
@@ -59,29 +64,29 @@ that exceeds it is disconnected, as in Redis.
 """
 UNDELIVERED_BYTES_MAX = 128 * 2**20
 """If more bytes of messages than this wait for delivery, all subscribers are disconnected."""
-SUBSCRIPTION_WORK = 1000
+SUBSCRIPTION_COST_NS = 1000
 """The estimated time, in nanoseconds, of checking one subscription or pattern."""
-STEP_WORK = 2_000_000
+TIME_SLICE_NS = 2_000_000
 """
 How long the search for a message's subscribers may run before it pauses to let other clients be
 served. The time is in nanoseconds, and is estimated rather than measured.
 """
 SUBSCRIPTION_BYTES = 400
 """Roughly how many bytes a subscription takes in memory, not counting its channel or pattern."""
-JOB_BYTES = 1000
+DELIVERY_OVERHEAD_BYTES = 1000
 """
 The approximate memory overhead, in bytes, of queuing one entry of the replicated log for delivery
 to subscribers. The requests in that entry are counted separately.
 """
-NAMES_TOGETHER = 1000
+SUBSCRIPTIONS_PER_SLICE = 1000
 """
 The number of channels or patterns that a large SUBSCRIBE or UNSUBSCRIBE handles before it pauses to
 let other clients be served.
 """
 
-CHANNEL, PATTERN, SHARD = NameKind
+CHANNEL, PATTERN, SHARD = SubscriptionKind
 
-Audience: TypeAlias = dict["Subscriber", None]
+SubscriberSet: TypeAlias = dict["Subscriber", None]
 """The subscribers of one channel or pattern, as an ordered set."""
 Subscription: TypeAlias = tuple["Subscriber", str | None]
 """A subscriber and the pattern that matched. The pattern is None for a subscription by name."""
@@ -91,17 +96,19 @@ class Channels:
     """The subscribers of a client port, and the messages that they have yet to get."""
 
     def __init__(
-        self, clock: Scheduler, log: Log, soon: Callable[[Callable[[], None]], None]
+        self, clock: Scheduler, log: Log, schedule_push: Callable[[Callable[[], None]], None]
     ) -> None:
-        """Begin without subscribers. *soon* is a function that schedules writes to subscribers."""
-        self.soon, self._log = soon, log
-        self.audiences: dict[NameKind, dict[str, Audience]] = {kind: {} for kind in NameKind}
+        """Begin without subscribers. *schedule_push* is a function that schedules writes to subscribers."""
+        self.schedule_push, self._log = schedule_push, log
+        self.subscribers: dict[SubscriptionKind, dict[str, SubscriberSet]] = {
+            kind: {} for kind in SubscriptionKind
+        }
         """The subscribers of each channel and pattern."""
-        self.on_change: Callable[[NameKind, str], None] = lambda _kind, _name: None
+        self.on_change: Callable[[SubscriptionKind, str], None] = lambda _kind, _name: None
         """Is called for each channel or pattern that gains or loses a subscriber."""
-        self.patterns_of: defaultdict[str, Counter[str]] = defaultdict(Counter)
+        self.patterns_by_user: defaultdict[str, Counter[str]] = defaultdict(Counter)
         """For each user, how many of its connections have subscribed to each pattern."""
-        self.queue = DeliveryQueue(Slices(clock))
+        self.queue = DeliveryQueue(TimeSlicer(clock))
         self._matchers: dict[str, tuple[Callable[[str], object], int]] = {}
         """
         Maps each pattern to its compiled form and its estimated cost of matching. The cost is in
@@ -110,33 +117,35 @@ class Channels:
 
     def __bool__(self) -> bool:
         """Tell whether anybody is subscribed, or about to be."""
-        return any(self.audiences.values()) or bool(self.queue)
+        return any(self.subscribers.values()) or bool(self.queue)
 
-    def add(self, subscriber: "Subscriber", kind: NameKind, name: str, user: str) -> None:
+    def add(self, subscriber: "Subscriber", kind: SubscriptionKind, name: str, user: str) -> None:
         """Subscribe *subscriber*, who is logged in as *user*, to the channel or pattern *name*."""
         if kind is PATTERN:
             if name not in self._matchers:
-                self._matchers[name] = matcher(spelled(name)), work_to_match(spelled(name))[1]
-            self.patterns_of[user][name] += 1
-        self.audiences[kind].setdefault(name, {})[subscriber] = None
+                self._matchers[name] = matcher(as_latin1(name)), cost_to_match(as_latin1(name))[1]
+            self.patterns_by_user[user][name] += 1
+        self.subscribers[kind].setdefault(name, {})[subscriber] = None
         self.on_change(kind, name)
 
-    def remove(self, subscriber: "Subscriber", kind: NameKind, name: str, user: str) -> None:
+    def remove(
+        self, subscriber: "Subscriber", kind: SubscriptionKind, name: str, user: str
+    ) -> None:
         """
         Unsubscribe *subscriber* from the channel or pattern *name*.
 
         *user* must be the user that was passed to :meth:`add` for this subscription.
         """
-        audiences = self.audiences[kind]
+        by_name = self.subscribers[kind]
         self.on_change(kind, name)
-        del audiences[name][subscriber]
-        if not audiences[name]:
-            del audiences[name]
+        del by_name[name][subscriber]
+        if not by_name[name]:
+            del by_name[name]
         if kind is PATTERN:
-            self.patterns_of[user][name] -= 1
-            if not self.patterns_of[user][name]:
-                del self.patterns_of[user][name]
-            if name not in audiences:
+            self.patterns_by_user[user][name] -= 1
+            if not self.patterns_by_user[user][name]:
+                del self.patterns_by_user[user][name]
+            if name not in by_name:
                 del self._matchers[name]
 
     def publish(self, machine: StateMachine, requests: Iterable[Command]) -> None:
@@ -148,44 +157,62 @@ class Channels:
         requests = [*filter(may_publish, requests)]
         if not requests:
             return
-        if self.queue.held_bytes > UNDELIVERED_BYTES_MAX:
-            self.queue.shed(self._drop_all("messages come faster than they can be delivered"))
-        self.queue.add(self._deliver(messages_in(machine, requests)), size_of_requests(requests))
+        if self.queue.memory_bytes > UNDELIVERED_BYTES_MAX:
+            self.queue.drop_waiting_messages(
+                self._disconnect_subscribers("messages come faster than they can be delivered")
+            )
+        self.queue.add(
+            self._deliver(publish_commands(machine, requests)), size_of_requests(requests)
+        )
 
-    def covering(self, kind: NameKind, channel: str) -> Iterator[list[Subscription]]:
+    def matching_subscriptions(
+        self, kind: SubscriptionKind, channel: str
+    ) -> Iterator[list[Subscription]]:
         """Yield, in batches, the subscriptions that match *channel* and whose users may read it."""
-        name, found, work = spelled(channel), list[Subscription](), 0
+        name, subscriptions, cost_ns = as_latin1(channel), list[Subscription](), 0
         for pattern in (None, *self._matchers) if kind is CHANNEL else (None,):
-            if work > STEP_WORK:
-                yield found
-                found, work = [], 0
-            audience = self.audiences[kind].get(channel) if pattern is None else None
+            if cost_ns > TIME_SLICE_NS:
+                yield subscriptions
+                subscriptions, cost_ns = [], 0
+            subscribers = self.subscribers[kind].get(channel) if pattern is None else None
             if pattern in self._matchers:
-                matches, per_character = self._matchers[pattern]
-                work += SUBSCRIPTION_WORK + per_character * len(name)
-                audience = self.audiences[PATTERN][pattern] if matches(name) else None
-            if audience:
-                work += SUBSCRIPTION_WORK * len(audience)
-                found += [(one, pattern) for one in audience if one.may_read(channel)]
-        yield found
+                matches, ns_per_character = self._matchers[pattern]
+                cost_ns += SUBSCRIPTION_COST_NS + ns_per_character * len(name)
+                subscribers = self.subscribers[PATTERN][pattern] if matches(name) else None
+            if subscribers:
+                cost_ns += SUBSCRIPTION_COST_NS * len(subscribers)
+                subscriptions += [
+                    (subscriber, pattern)
+                    for subscriber in subscribers
+                    if subscriber.may_read(channel)
+                ]
+        yield subscriptions
 
-    def interrupt(self, why: str) -> None:
+    def disconnect_all(self, why: str) -> None:
         """
         Disconnect all subscribers, because they may miss a message.
 
         The messages that are already queued are delivered first.
         """
-        self.queue.add(self._drop_all(why))
+        self.queue.add(self._disconnect_subscribers(why))
 
-    def log_drop(self, subscribers: Iterable["Subscriber"], why: str) -> None:
+    def log_disconnect(self, subscribers: Iterable["Subscriber"], why: str) -> None:
         """Log that *subscribers* are disconnected, and *why*."""
-        callers = [one.intake.caller for one in subscribers if one.is_listening]
-        if callers:
-            count, user, address = len(callers), callers[0].login.user, callers[0].peer
-            who = f"{count} subscribers, the first" if count > 1 else "a subscriber"
-            text = f"disconnects {who} of user {user} at {address}: {why}"
+        client_states = [
+            subscriber.request_input.client_state
+            for subscriber in subscribers
+            if subscriber.is_subscribed
+        ]
+        if client_states:
+            count, user, address = (
+                len(client_states),
+                client_states[0].login.user,
+                client_states[0].peer_address,
+            )
+            description = f"{count} subscribers, the first" if count > 1 else "a subscriber"
+            text = f"disconnects {description} of user {user} at {address}: {why}"
             fields = {"count": count, "user": user, "address": address}
-            self._log.alert("subscribers dropped", text, **fields)
+            self._log.warning_event("subscribers dropped", text, **fields)
 
     # -- the jobs in the queue ---------------------------------------------------------------------
 
@@ -194,18 +221,18 @@ class Channels:
         # these messages.
         yield
         try:
-            for kind, channel, texts in runs_of(messages):
-                if audience := (yield from self.audience_of(kind, channel)):
-                    run = MessageRun(kind, channel, texts)
-                    for subscriber, patterns in audience.items():
-                        subscriber.hear(run, patterns)
+            for kind, channel, payloads in batch_messages(messages):
+                if subscribers := (yield from self.find_receivers(kind, channel)):
+                    batch = MessageBatch(kind, channel, payloads)
+                    for subscriber, patterns in subscribers.items():
+                        subscriber.queue_messages(batch, patterns)
                         yield
         except Exception as error:  # noqa: BLE001 - it is contained
-            contain(error)
-            yield from self._drop_all("a bug has kept a message from being delivered")
+            report_unexpected_error(error)
+            yield from self._disconnect_subscribers("a bug has kept a message from being delivered")
 
-    def audience_of(
-        self, kind: NameKind, channel: str
+    def find_receivers(
+        self, kind: SubscriptionKind, channel: str
     ) -> Steps[dict["Subscriber", list[str | None]]]:
         """
         Map each subscriber that gets the messages on *channel* to its patterns that match.
@@ -213,13 +240,13 @@ class Channels:
         Among the patterns, None stands for a subscription to the channel by name.
         """
         patterns: dict[Subscriber, list[str | None]] = {}
-        for found in self.covering(kind, channel):
-            for subscriber, pattern in found:
+        for subscriptions in self.matching_subscriptions(kind, channel):
+            for subscriber, pattern in subscriptions:
                 patterns.setdefault(subscriber, []).append(pattern)
             yield
         return patterns
 
-    def _drop_all(self, why: str) -> Steps[None]:
+    def _disconnect_subscribers(self, why: str) -> Steps[None]:
         """
         Disconnect all subscribers, except those that subscribe only to Redis Sentinel's channels.
 
@@ -227,12 +254,12 @@ class Channels:
         Sentinel's channels locally. These messages do not pass through the replicated log.
         """
         yield  # Do it later: the replication code may be in the middle of handling an event.
-        listed: Audience = {}
-        for name, audience in chain(*(one.items() for one in self.audiences.values())):
-            listed.update({} if name in OF_SENTINEL else audience)
+        affected: SubscriberSet = {}
+        for name, subscribers in chain(*(by_name.items() for by_name in self.subscribers.values())):
+            affected.update({} if name in SENTINEL_CHANNELS else subscribers)
             yield
-        self.log_drop(listed, why)
-        for subscriber in filter(attrgetter("is_listening"), listed):
+        self.log_disconnect(affected, why)
+        for subscriber in filter(attrgetter("is_subscribed"), affected):
             subscriber.close()
             yield
 
@@ -243,26 +270,26 @@ class Subscriber:
     def __init__(
         self,
         channels: Channels,
-        intake: Intake,
+        request_input: RequestInput,
         output: Output,
         *,
-        on_turn: Callable[[], None],
+        on_message: Callable[[], None],
         on_error: Callable[[Exception], None],
         close: Callable[[], None],
     ) -> None:
         """
         Begin without subscriptions.
 
-        *on_turn* is called soon after a message arrives, so that the connection can write it.
+        *on_message* is called soon after a message arrives, so that the connection can write it.
         *on_error* gets any exception that is raised while the subscriptions change.
         """
-        self._names_bytes = 0
+        self._subscriptions_bytes = 0
         """Roughly how many bytes of memory this subscriber's subscriptions take."""
         self.backlog_bytes = 0
         """The size, in bytes, of the messages that have not been written to the client yet."""
-        self._channels, self.intake, self._output = channels, intake, output
-        self._on_turn, self._on_error, self.close = on_turn, on_error, close
-        self._names: dict[NameKind, dict[str, str]] = defaultdict(dict)
+        self._channels, self.request_input, self._output = channels, request_input, output
+        self._on_message, self._on_error, self.close = on_message, on_error, close
+        self._subscriptions: dict[SubscriptionKind, dict[str, str]] = defaultdict(dict)
         """
         The subscriptions, grouped by kind. Each inner dict maps a channel or pattern to the user
         who was logged in when the subscription was made.
@@ -271,25 +298,27 @@ class Subscriber:
         """The encoded messages that have not been written to the client yet."""
 
     @property
-    def held_bytes(self) -> int:
+    def memory_bytes(self) -> int:
         """Roughly how many bytes the subscriptions and the unsent messages take in memory."""
-        return self.backlog_bytes + self._names_bytes
+        return self.backlog_bytes + self._subscriptions_bytes
 
     @property
-    def is_listening(self) -> bool:
+    def is_subscribed(self) -> bool:
         """
         Whether this subscriber has any subscriptions.
 
         This becomes false as soon as :meth:`stop` is called, although :class:`Channels` removes the
         subscriptions only later.
         """
-        return self._names_bytes > 0
+        return self._subscriptions_bytes > 0
 
     def may_read(self, channel: str) -> bool:
         """Tell whether this subscriber's user may get the messages on *channel*."""
-        return may_read(self.intake.caller.login.rights, channel)
+        return may_read(self.request_input.client_state.login.rights, channel)
 
-    def change(self, action: Subscribe, on_reply: Callable[[resp.Reply], None]) -> Steps[None]:
+    def change_subscriptions(
+        self, action: Subscribe, on_reply: Callable[[resp.Reply], None]
+    ) -> Steps[None]:
         """
         Subscribe or unsubscribe as *action* says, and then call *on_reply* with the reply.
 
@@ -297,50 +326,62 @@ class Subscriber:
         written to this subscriber yet are put in front of the reply.
         """
         try:
-            yield from self._change(action, on_reply)
+            yield from self._change_subscriptions(action, on_reply)
         except Exception as error:  # noqa: BLE001 - the connection contains it
             self._on_error(error)
 
-    def _change(self, action: Subscribe, on_reply: Callable[[resp.Reply], None]) -> Steps[None]:
-        kind, caller = action.kind, self.intake.caller
-        known = self._channels.patterns_of[caller.login.user]
-        adds_patterns = kind is PATTERN and not action.ends
-        if adds_patterns and (excess := excess_of(known.keys() | action.names)):
-            on_reply(resp.error(f"REFUSED {excess}"))
+    def _change_subscriptions(
+        self, action: Subscribe, on_reply: Callable[[resp.Reply], None]
+    ) -> Steps[None]:
+        kind, client_state = action.kind, self.request_input.client_state
+        user_patterns = self._channels.patterns_by_user[client_state.login.user]
+        adds_patterns = kind is PATTERN and not action.is_unsubscribe
+        if adds_patterns and (
+            limit_error := pattern_limit_error(user_patterns.keys() | action.names)
+        ):
+            on_reply(resp.error(f"REFUSED {limit_error}"))
             return
-        verb = resp.bulk(f"{kind}{'un' * action.ends}subscribe")
-        counted = (SHARD,) if kind is SHARD else (CHANNEL, PATTERN)
+        verb = resp.bulk(f"{kind}{'un' * action.is_unsubscribe}subscribe")
+        counted_kinds = (SHARD,) if kind is SHARD else (CHANNEL, PATTERN)
         confirmations: list[resp.Reply] = []
-        names: Sequence[str | None] = action.names or [*self._names[kind]]
+        names: Sequence[str | None] = action.names or [*self._subscriptions[kind]]
         for name in names or [None]:
             if name is not None:
-                (self._remove if action.ends else self._add)(kind, name)
-            count = resp.integer(sum(len(self._names[one]) for one in counted))
-            confirmations.append(push([verb, caller.encoding.bulk(name), count], caller.encoding))
-            if not len(confirmations) % NAMES_TOGETHER:
+                (self._remove if action.is_unsubscribe else self._add)(kind, name)
+            count = resp.integer(
+                sum(len(self._subscriptions[counted_kind]) for counted_kind in counted_kinds)
+            )
+            confirmations.append(
+                encode_push([verb, client_state.encoding.bulk(name), count], client_state.encoding)
+            )
+            if not len(confirmations) % SUBSCRIPTIONS_PER_SLICE:
                 yield
-        channels, patterns, shards = (len(self._names[one]) for one in NameKind)
-        self.intake.become(
-            caller._replace(channels=channels, patterns=patterns, shard_channels=shards)
+        channels, patterns, shards = (
+            len(self._subscriptions[counted_kind]) for counted_kind in SubscriptionKind
+        )
+        self.request_input.set_client_state(
+            client_state._replace(
+                channel_count=channels, pattern_count=patterns, shard_channel_count=shards
+            )
         )
         on_reply(b"".join([*self._take_backlog(), *confirmations]))
 
-    def hear(self, run: MessageRun, patterns: Sequence[str | None]) -> None:
-        """Queue the consecutive messages in *run*, once for each of the matching *patterns*."""
-        if not self.is_listening:
+    def queue_messages(self, batch: MessageBatch, patterns: Sequence[str | None]) -> None:
+        """Queue the consecutive messages in *batch*, once for each of the matching *patterns*."""
+        if not self.is_subscribed:
             return
-        if run.size * (len(patterns) - 1) > BACKLOG_BYTES_MAX:
-            self._channels.log_drop([self], "too many of its patterns match")
+        if batch.size_bytes * (len(patterns) - 1) > BACKLOG_BYTES_MAX:
+            self._channels.log_disconnect([self], "too many of its patterns match")
             self.close()
             return
-        self._backlog.append(run.pushes(patterns, self.intake.caller.encoding))
+        self._backlog.append(batch.encode(patterns, self.request_input.client_state.encoding))
         self.backlog_bytes += len(self._backlog[-1])
-        if self.backlog_bytes > FREE_BYTES:
+        if self.backlog_bytes > UNCOUNTED_BYTES:
             # Notify the connection now, not later, so that it checks this subscriber's memory
             # against the limit before the same messages are queued for thousands of others.
-            self._on_turn()
+            self._on_message()
         else:
-            self._channels.soon(self._on_turn)
+            self._channels.schedule_push(self._on_message)
 
     def flush(self) -> None:
         """Write the waiting messages, unless the output is full or busy with a long reply."""
@@ -350,49 +391,55 @@ class Subscriber:
     def stop(self) -> None:
         """End all subscriptions, and drop the messages that wait."""
         self._take_backlog()
-        if self.is_listening:
-            names, self._names, self._names_bytes = self._names, defaultdict(dict), 0
-            self._channels.queue.add(self._forget(names))
+        if self.is_subscribed:
+            names, self._subscriptions, self._subscriptions_bytes = (
+                self._subscriptions,
+                defaultdict(dict),
+                0,
+            )
+            self._channels.queue.add(self._remove_all(names))
 
-    def _forget(self, names: dict[NameKind, dict[str, str]]) -> Steps[None]:
+    def _remove_all(self, names: dict[SubscriptionKind, dict[str, str]]) -> Steps[None]:
         for kind, users in names.items():
             for count, (name, user) in enumerate(users.items(), 1):
                 self._channels.remove(self, kind, name, user)
-                if not count % NAMES_TOGETHER:
+                if not count % SUBSCRIPTIONS_PER_SLICE:
                     yield
 
     def _take_backlog(self) -> list[resp.Reply]:
         backlog, self._backlog, self.backlog_bytes = self._backlog, [], 0
         return backlog
 
-    def _add(self, kind: NameKind, name: str) -> None:
-        if name not in self._names[kind]:
-            user = self.intake.caller.login.user
+    def _add(self, kind: SubscriptionKind, name: str) -> None:
+        if name not in self._subscriptions[kind]:
+            user = self.request_input.client_state.login.user
             self._channels.add(self, kind, name, user)
-            self._names[kind][name] = user
-            self._names_bytes += SUBSCRIPTION_BYTES + len(name)
+            self._subscriptions[kind][name] = user
+            self._subscriptions_bytes += SUBSCRIPTION_BYTES + len(name)
 
-    def _remove(self, kind: NameKind, name: str) -> None:
-        if name in self._names[kind]:
-            user = self._names[kind].pop(name)
-            self._names_bytes -= SUBSCRIPTION_BYTES + len(name)
+    def _remove(self, kind: SubscriptionKind, name: str) -> None:
+        if name in self._subscriptions[kind]:
+            user = self._subscriptions[kind].pop(name)
+            self._subscriptions_bytes -= SUBSCRIPTION_BYTES + len(name)
             self._channels.remove(self, kind, name, user)
 
 
 def size_of_requests(requests: Iterable[Command]) -> int:
     """Estimate the memory, in bytes, taken by the *requests* of one entry of the replicated log."""
-    return JOB_BYTES + sum(WORD_BYTES * len(one) + characters_in(one) for one in requests)
+    return DELIVERY_OVERHEAD_BYTES + sum(
+        STRING_OVERHEAD_BYTES * len(request) + count_characters(request) for request in requests
+    )
 
 
-def excess_of(patterns: Collection[str]) -> str | None:
+def pattern_limit_error(patterns: Collection[str]) -> str | None:
     """Return which limit one user would exceed with all these *patterns*; None if they fit."""
     if len(patterns) > PATTERNS_MAX:
         return f"a user has at most {PATTERNS_MAX} distinct patterns at a server"
-    if sum(map(searched_length, map(spelled, patterns))) > SEARCHED_CHARACTERS_MAX:
+    if sum(map(length_after_first_star, map(as_latin1, patterns))) > SEARCHED_CHARACTERS_MAX:
         return f"a user's patterns have at most {SEARCHED_CHARACTERS_MAX} characters after a *"
     return None
 
 
 def may_read(rights: Rights, channel: str) -> bool:
     """Tell whether a user with these *rights* may get the messages on *channel*."""
-    return channel.startswith(rights.read) or channel in OF_SENTINEL
+    return channel.startswith(rights.read) or channel in SENTINEL_CHANNELS

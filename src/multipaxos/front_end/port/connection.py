@@ -18,35 +18,35 @@ from typing_extensions import override
 from zope.interface import implementer  # type: ignore[import-untyped]
 
 from multipaxos.configuration.address import Address
-from multipaxos.front_end.back_end import Session
+from multipaxos.front_end.back_end import BackEndSession
 from multipaxos.front_end.commands import resp
 from multipaxos.front_end.commands.actions import (
     Action,
-    Block,
+    BlockOnKeys,
     ConnectionState,
-    Evaluate,
     Propose,
+    RunScript,
 )
-from multipaxos.front_end.containment import contain
-from multipaxos.front_end.intake import Intake
-from multipaxos.front_end.logins import STRANGER
-from multipaxos.front_end.port.budget import FREE_BYTES
+from multipaxos.front_end.logins import UNAUTHENTICATED
 from multipaxos.front_end.port.channels import BACKLOG_BYTES_MAX, Subscriber
 from multipaxos.front_end.port.context import PortContext
 from multipaxos.front_end.port.dispatch import Dispatcher
+from multipaxos.front_end.port.memory_budget import UNCOUNTED_BYTES
 from multipaxos.front_end.port.output import Output
-from multipaxos.front_end.port.proposals import Proposals
-from multipaxos.front_end.requests.pops import KEY_BYTES
+from multipaxos.front_end.port.submitter import RequestSubmitter
+from multipaxos.front_end.request_input import RequestInput
+from multipaxos.front_end.requests.pops import BLOCKED_KEY_BYTES
+from multipaxos.front_end.unexpected_errors import report_unexpected_error
 from multipaxos.loop.reactor import (
     DelayedCall,
     TcpTransport,
     Timeout,
     discard_unsent,
+    has_unacknowledged_bytes,
     is_drained,
-    is_in_transit,
 )
-from multipaxos.loop.slices import SLICE_SECONDS
-from multipaxos.machines.internal_errors import OUR_BUG
+from multipaxos.loop.time_slices import SLICE_SECONDS
+from multipaxos.machines.internal_errors import INTERNAL_ERROR_TEXT
 from multipaxos.machines.state_machine import Result
 
 IDLE_SECONDS_MAX = 300
@@ -56,7 +56,7 @@ ANSWER_SECONDS_MAX = 600
 The longest wait for the cluster to answer a request. After that, the connection is closed, and the
 client does not learn whether the request took effect.
 """
-GIVEN_UP_SECONDS = 0.5
+HALF_CLOSE_ABORT_SECONDS = 0.5
 """
 How long a client must have waited for a reply before its half-close counts as giving up.
 
@@ -71,13 +71,13 @@ LINGER_SECONDS = 0.02
 
 READ_AHEAD_BYTES = 2 * 2**20
 """How much input may be buffered while an earlier request is served. Beyond it, reading pauses."""
-STALLED_SHARE = 0.5
+STALLED_READ_MEMORY_FRACTION = 0.5
 """
 Behind a request that has waited for GIVEN_UP_SECONDS, reading goes on until the clients hold this
 part of their memory. Only reading shows that a client has given up, because its data comes first.
 """
 
-SIMPLE_IN_A_ROW = 16
+UNPIPELINED_BEFORE_HAND_OFF = 16
 """After this many unpipelined commands in a row, a connection is handed to the I/O worker."""
 HAND_OFF_SECONDS = 10.0
 """
@@ -86,7 +86,7 @@ How long the I/O worker may keep a connection before it must give the connection
 The worker has no timers. Without this limit, a stalled client would never be disconnected.
 """
 
-FAILED = resp.error(f"UNKNOWN {OUR_BUG}; the request may have taken effect")
+INTERNAL_ERROR = resp.error(f"UNKNOWN {INTERNAL_ERROR_TEXT}; the request may have taken effect")
 EVICTED = resp.error("REFUSED the server has no memory to spare for this connection, and closes it")
 
 
@@ -101,14 +101,14 @@ class ClientConnection(Protocol):
     request or pipeline is served at a time, which keeps the replies in order.
     """
 
-    def __init__(self, port: PortContext, open_session: Callable[[Self], Session]) -> None:
+    def __init__(self, port: PortContext, open_session: Callable[[Self], BackEndSession]) -> None:
         """Create a connection without a socket yet. *port* is the state that connections share."""
         self.port = port
         self.tcp: TcpTransport
         self.output: Output
-        stranger = ConnectionState(login=STRANGER, first_login=STRANGER)
-        self.intake = Intake(port.rules, stranger, port.statistics)
-        self.proposals = Proposals(port, self.intake, self._reply, self.fail)
+        initial_state = ConnectionState(login=UNAUTHENTICATED, initial_login=UNAUTHENTICATED)
+        self.request_input = RequestInput(port.command_config, initial_state, port.statistics)
+        self.submitter = RequestSubmitter(port, self.request_input, self._reply, self.fail)
         self.subscriber: Subscriber
         self.dispatcher: Dispatcher
         self.session = open_session(self)
@@ -117,30 +117,30 @@ class ClientConnection(Protocol):
         Whether to close the connection once all received requests are served. This is set when the
         client closes its sending side, and by :meth:`finish`.
         """
-        self._input_is_stopped = False
+        self._is_reading_paused = False
         """Whether reading from the socket is paused, because too much input waits."""
         self._is_closing = False
         self._is_serving = False
         """Whether :meth:`_serve` is running. If so, it goes on to the next request by itself."""
         self._lingers = False
         """Whether the socket stays open until the client has received its last replies."""
-        self._served_bytes = 0
+        self._current_request_bytes = 0
         """The size of the request that is being served."""
-        self._silence = Timeout()
+        self._idle_timer = Timeout()
         """The timer that closes the connection if the client stalls."""
-        self._stall = Timeout()
+        self._stall_timer = Timeout()
         """The timer that resumes reading if the request that is being served takes long."""
-        self._opened_at = self._silent_since = port.clock.seconds()
-        self._excused_at = self._opened_at
+        self._opened_at = self._last_activity_at = port.clock.seconds()
+        self._idle_allowed_at = self._opened_at
         """
         The last time at which the client was found idle for a valid reason, such as being between
         two requests. Idle time before that moment does not count towards the idle timeout.
         """
-        self._request_began: float | None = None
+        self._request_started_at: float | None = None
         """When the first bytes of an incomplete request arrived."""
-        self._simple_in_a_row = 0
+        self._unpipelined_streak = 0
         """How many requests in a row the I/O worker could have served."""
-        self._recall: DelayedCall | None = None
+        self._hand_back_timer: DelayedCall | None = None
         """While the I/O worker has the socket: the timer that takes it back."""
 
     # -- Twisted's events --------------------------------------------------------------------------
@@ -151,45 +151,45 @@ class ClientConnection(Protocol):
         self.tcp = cast("TcpTransport", self.transport)
         with suppress(OSError):  # A Unix socket has no such option.
             self.tcp.setTcpNoDelay(True)
-        self.output = Output(self.tcp, self.port.replying, self._long_reply_ended, self.fail)
-        self._assemble()
+        self.output = Output(self.tcp, self.port.reply_scheduler, self._long_reply_ended, self.fail)
+        self._create_subscriber_and_dispatcher()
         # As a producer, we are paused when the client stops reading its replies.
         self.tcp.registerProducer(self, True)  # noqa: FBT003 - a push producer
         self.port.connections[self] = None
         self.port.statistics.connections_opened += 1
-        caller = self.intake.caller._replace(
-            number=self.port.statistics.connections_opened,
-            peer=_address_text(self.tcp.getPeer()),
+        client_state = self.request_input.client_state._replace(
+            connection_id=self.port.statistics.connections_opened,
+            peer_address=_format_address(self.tcp.getPeer()),
         )
         with suppress(OSError):  # The client may be gone already.
-            caller = caller._replace(own=_address_text(self.tcp.getHost()))
-        self.intake.become(caller)
-        self._silence.set(self.port.clock, IDLE_SECONDS_MAX, self._check_silence)
+            client_state = client_state._replace(local_address=_format_address(self.tcp.getHost()))
+        self.request_input.set_client_state(client_state)
+        self._idle_timer.set(self.port.clock, IDLE_SECONDS_MAX, self._check_idle_timeout)
         self.session.log_in_without_password(None)
 
-    def move_to(self, port: PortContext) -> None:
+    def set_port_context(self, port: PortContext) -> None:
         """
         Use the shared context *port* from now on. No request may be under way.
 
         A proxy has one such context for each login, so it calls this when the client logs in.
         """
         self.port = port
-        self.intake.use(port.rules)
-        self.proposals = Proposals(port, self.intake, self._reply, self.fail)
-        self._assemble()
+        self.request_input.set_config(port.command_config)
+        self.submitter = RequestSubmitter(port, self.request_input, self._reply, self.fail)
+        self._create_subscriber_and_dispatcher()
 
-    def _assemble(self) -> None:
+    def _create_subscriber_and_dispatcher(self) -> None:
         """Create the subscriber and the dispatcher. Both must be rebuilt when ``port`` changes."""
         self.subscriber = Subscriber(
             self.port.channels,
-            self.intake,
+            self.request_input,
             self.output,
-            on_turn=self._push_messages,
+            on_message=self._push_messages,
             on_error=self.fail,
             close=self.close,
         )
         self.dispatcher = Dispatcher(
-            self.proposals, self.output, self.subscriber, self.session, close=self.close
+            self.submitter, self.output, self.subscriber, self.session, close=self.close
         )
 
     def handshakeCompleted(self) -> None:  # noqa: N802 - Twisted's name
@@ -199,12 +199,16 @@ class ClientConnection(Protocol):
     @override
     def dataReceived(self, data: bytes) -> None:
         """Buffer *data* and serve the complete requests."""
-        self.proposals.received_at = self.port.clock.seconds()
+        self.submitter.received_at = self.port.clock.seconds()
         try:
-            if self._is_free and not self._input_has_ended and self.session.serve_directly(data):
-                self._end_turn(has_served=True)
+            if (
+                self._can_serve_next
+                and not self._input_has_ended
+                and self.session.try_fast_path(data)
+            ):
+                self._after_serving(has_served=True)
                 return
-            self.intake.feed(data)
+            self.request_input.feed(data)
         except Exception as error:  # noqa: BLE001 - it is contained
             self.fail(error)
         self._serve()
@@ -212,11 +216,13 @@ class ClientConnection(Protocol):
     def readConnectionLost(self) -> None:  # noqa: N802 - Twisted's name
         """Handle a half-close: serve the rest and close, or abort if the client has given up."""
         self._input_has_ended = True
-        waited_seconds = self.port.clock.seconds() - self._silent_since
-        is_waiting = self.proposals.pending is not None or self.dispatcher.end_waiting is not None
+        waited_seconds = self.port.clock.seconds() - self._last_activity_at
+        is_waiting = self.submitter.pending is not None or self.dispatcher.cancel_wait is not None
         if self.dispatcher.waiter is not None:
             self.close()
-        elif is_waiting and (waited_seconds >= GIVEN_UP_SECONDS or self.session.is_without_server):
+        elif is_waiting and (
+            waited_seconds >= HALF_CLOSE_ABORT_SECONDS or self.session.is_without_server
+        ):
             self.abort()
         else:
             self._serve()
@@ -228,25 +234,25 @@ class ClientConnection(Protocol):
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Forget the client. A request already sent to other servers may still take effect."""
         self._is_closing = True
-        self._silence.cancel()
-        self._stall.cancel()
+        self._idle_timer.cancel()
+        self._stall_timer.cancel()
         self.port.connections.pop(self, None)
-        self.port.budget.forget(self)
-        self._release()
-        self._end_feeds()
-        self._give_up()
+        self.port.memory_budget.forget(self)
+        self._free_buffers()
+        self._end_subscriptions_and_session()
+        self._abandon_request()
 
     def pauseProducing(self) -> None:  # noqa: N802 - Twisted's name
         """Stop serving while the output buffer is full."""
         self.output.pause()
-        self.session.regulate_stream(is_output_full=True)
-        self._regulate_input()
+        self.session.apply_backpressure(is_output_full=True)
+        self._pause_or_resume_reading()
 
     def resumeProducing(self) -> None:  # noqa: N802 - Twisted's name
         """Resume serving: the output buffer has drained."""
         self.output.resume()
-        self.note_activity()
-        self.session.regulate_stream(is_output_full=False)
+        self.reset_idle_timeout()
+        self.session.apply_backpressure(is_output_full=False)
         self.subscriber.flush()
         self._serve()
 
@@ -256,70 +262,79 @@ class ClientConnection(Protocol):
 
     # -- serving -----------------------------------------------------------------------------------
 
-    def _reply(self, reply: resp.Reply | resp.Pieces, result: Result) -> None:
+    def _reply(self, reply: resp.Reply | resp.Chunks, result: Result) -> None:
         """
         Send the *reply* to a request that had to wait.
 
         *result* is the value from which the reply is encoded. While a long reply is being written,
         the size of *result* counts towards the client's memory use.
         """
-        if self.port.recorder.behind and self.intake.caller.number in self.port.recorder.behind:
-            reply = self.port.recorder.after_lines(self.intake.caller, reply)
+        if (
+            self.port.audit_log.backlog
+            and self.request_input.client_state.connection_id in self.port.audit_log.backlog
+        ):
+            reply = self.port.audit_log.reply_after_backlog(self.request_input.client_state, reply)
         self.output.send(reply)
         if self.output.is_writing:
-            self.note_activity()  # Restart the timeout, so the client has time to read the reply.
-            self.port.budget.refer(self, result)
-        elif self.proposals.pending is None:
-            self._replied()
+            self.reset_idle_timeout()  # Restart the timeout, so the client has time to read the reply.
+            self.port.memory_budget.set_unsent_result(self, result)
+        elif self.submitter.pending is None:
+            self._after_reply()
 
     def _long_reply_ended(self) -> None:
-        self.port.budget.refer(self, None)
-        self._replied()
+        self.port.memory_budget.set_unsent_result(self, None)
+        self._after_reply()
 
-    def _replied(self) -> None:
+    def _after_reply(self) -> None:
         """Continue after a reply: serve the next request, close, or hand over to the I/O worker."""
-        self.note_activity()
+        self.reset_idle_timeout()
         if self.subscriber.backlog_bytes:
             self.subscriber.flush()
         if self._is_serving:
             return
-        if self._served_bytes > FREE_BYTES or self.output.is_full or self in self.port.budget:
-            self.count_memory()
-        if self.intake.ahead or len(self.intake):
+        if (
+            self._current_request_bytes > UNCOUNTED_BYTES
+            or self.output.is_full
+            or self in self.port.memory_budget
+        ):
+            self.update_memory_usage()
+        if self.request_input.read_ahead or len(self.request_input):
             # Serve the next request later: the replication code is still handling the event that
             # has produced this reply.
             self.port.clock.callLater(0, self._serve)
         elif self._input_has_ended:
             self.close()
-        elif self._simple_in_a_row >= SIMPLE_IN_A_ROW:
+        elif self._unpipelined_streak >= UNPIPELINED_BEFORE_HAND_OFF:
             self._hand_off()
 
     @property
     def awaits_pushes(self) -> bool:
         """Whether the client is a subscriber or runs MULTIPAXOS WATCH. False once it is closing."""
-        is_listening = bool(self.intake.caller.subscriptions) or self.session.is_streaming
-        return is_listening and not self._is_closing
+        is_subscribed = (
+            bool(self.request_input.client_state.subscription_count) or self.session.is_streaming
+        )
+        return is_subscribed and not self._is_closing
 
-    def activity(self) -> dict[str, object]:
+    def client_list_fields(self) -> dict[str, object]:
         """Return the connection's times, buffers and last command, as CLIENT LIST shows them."""
         now = self.port.clock.seconds()
-        is_active = self._is_serving or self._recall is not None
-        unsent_bytes = self.output.held_bytes + self.subscriber.backlog_bytes
+        is_active = self._is_serving or self._hand_back_timer is not None
+        unsent_bytes = self.output.memory_bytes + self.subscriber.backlog_bytes
         return {
             "age": int(now - self._opened_at),
-            "idle": 0 if is_active else int(now - self._silent_since),
-            "cmd": self.intake.last_name.lower() or "NULL",
-            "qbuf": len(self.intake),
+            "idle": 0 if is_active else int(now - self._last_activity_at),
+            "cmd": self.request_input.last_command_name.lower() or "NULL",
+            "qbuf": len(self.request_input),
             "qbuf-free": 0,
-            "argv-mem": self._served_bytes,
-            "multi-mem": self.intake.caller.transaction_bytes,
+            "argv-mem": self._current_request_bytes,
+            "multi-mem": self.request_input.client_state.transaction_bytes,
             "obl": 0,
             "oll": 0,
             "omem": unsent_bytes,
-            "tot-mem": len(self.intake) + self._served_bytes + unsent_bytes,
+            "tot-mem": len(self.request_input) + self._current_request_bytes + unsent_bytes,
         }
 
-    def abort_if_left(self) -> None:
+    def abort_if_half_closed(self) -> None:
         """
         Abort the connection if the client has closed its end.
 
@@ -329,15 +344,15 @@ class ClientConnection(Protocol):
         if self._input_has_ended and not (self._lingers or self._is_closing):
             self.abort()
 
-    def finish(self) -> None:
+    def close_gracefully(self) -> None:
         """Close as soon as all of the client's requests are answered."""
         # Requests that arrive meanwhile are served too: closing with unread input resets the
         # connection, which discards replies in transit.
         if not (self._is_closing or self._input_has_ended):
             self._input_has_ended = self._lingers = True
-            if self._recall is not None and self._recall.active():
-                self._recall.reset(0)
-            self.dispatcher.finish()
+            if self._hand_back_timer is not None and self._hand_back_timer.active():
+                self._hand_back_timer.reset(0)
+            self.dispatcher.prepare_to_close()
             self._serve()
 
     def close(self) -> None:
@@ -345,7 +360,7 @@ class ClientConnection(Protocol):
         self._is_closing = True
         self.output.flush()
         self.subscriber.flush()
-        self._end_feeds()
+        self._end_subscriptions_and_session()
         self.dispatcher.stop_waiting()
         self.tcp.unregisterProducer()
         self._close_socket()
@@ -354,17 +369,17 @@ class ClientConnection(Protocol):
         # Keep the socket open until the client has received its replies. If another request arrived
         # at a closed socket, the operating system would reset the connection, and the replies still
         # in transit would be lost.
-        if self._lingers and is_in_transit(self.tcp):
-            self.intake.clear()
-            self._silence.set(self.port.clock, LINGER_SECONDS, self._close_socket)
+        if self._lingers and has_unacknowledged_bytes(self.tcp):
+            self.request_input.clear()
+            self._idle_timer.set(self.port.clock, LINGER_SECONDS, self._close_socket)
         else:
             self.tcp.loseConnection()
 
     def abort(self) -> None:
         """Close now."""
         self._is_closing = True
-        self._end_feeds()
-        self._give_up()
+        self._end_subscriptions_and_session()
+        self._abandon_request()
         self.tcp.abortConnection()
 
     def fail(self, error: Exception) -> None:
@@ -377,91 +392,98 @@ class ClientConnection(Protocol):
         if self.port.back_end.is_halted:
             # The error has stopped the whole server. Pass it on instead of closing one connection.
             raise error
-        contain(error)
-        self.output.end_with(FAILED)
+        report_unexpected_error(error)
+        self.output.send_final_error(INTERNAL_ERROR)
         self._is_closing = True
         # Close later: the replication code may be in the middle of handling an event.
         self.port.clock.callLater(0, self.close)
 
     def evict(self) -> None:
         """Close the connection, because its client holds too much memory."""
-        if self._is_free:
+        if self._can_serve_next:
             self.output.send(EVICTED)
-        held = f"{(self.subscriber.held_bytes + self.output.held_bytes) / 2**20:.1f} MiB"
+        memory_used = f"{(self.subscriber.memory_bytes + self.output.memory_bytes) / 2**20:.1f} MiB"
         if self.subscriber.backlog_bytes > BACKLOG_BYTES_MAX:
-            why = f"it has fallen {held} behind"
+            why = f"it has fallen {memory_used} behind"
         else:
-            why = f"the clients are short of memory, and it holds the most: {held}"
-        self.port.channels.log_drop([self.subscriber], why)
-        if not (self.subscriber.is_listening or self._is_closing):
-            user, address = self.intake.caller.login.user, self.intake.caller.peer
+            why = f"the clients are short of memory, and it holds the most: {memory_used}"
+        self.port.channels.log_disconnect([self.subscriber], why)
+        if not (self.subscriber.is_subscribed or self._is_closing):
+            user, address = (
+                self.request_input.client_state.login.user,
+                self.request_input.client_state.peer_address,
+            )
             text = (
                 f"disconnects a client of user {user} at {address}: all clients together may hold "
-                f"{self.port.budget.bytes_max / 2**20:.1f} MiB, and it holds the most"
+                f"{self.port.memory_budget.bytes_max / 2**20:.1f} MiB, and it holds the most"
             )
-            self.port.log.alert("client dropped", text, user=user, address=address)
+            self.port.log.warning_event("client dropped", text, user=user, address=address)
         self._is_closing = True
         self.subscriber.stop()
         self.tcp.pauseProducing()
         # Close later: the replication code may be in the middle of handling an event.
         self.port.clock.callLater(0, self.abort)
-        self._release()
+        self._free_buffers()
 
-    def _end_feeds(self) -> None:
+    def _end_subscriptions_and_session(self) -> None:
         """End the client's subscriptions and its session."""
         self.subscriber.stop()
         self.session.close()
 
-    def _release(self) -> None:
+    def _free_buffers(self) -> None:
         """
         Free the buffers now.
 
         The connection is part of reference cycles, and the garbage collector rarely runs, so the
         buffers would otherwise stay for long.
         """
-        self.intake.clear()
-        self.intake.become(self.intake.caller.without_transaction())
+        self.request_input.clear()
+        self.request_input.set_client_state(self.request_input.client_state.without_transaction())
         self.output.stop()
         discard_unsent(self.tcp)
 
     @property
-    def _is_free(self) -> bool:
+    def _can_serve_next(self) -> bool:
         """Whether the next request may be served."""
         output = self.output
         return (
-            self.proposals.pending is None
-            and self.dispatcher.end_waiting is None
+            self.submitter.pending is None
+            and self.dispatcher.cancel_wait is None
             and not (output.is_full or output.is_writing or self._is_closing)
         )
 
     def _serve(self) -> None:
         """Serve the received requests, until one has to wait or other clients must get a turn."""
-        if self._recall is not None:
+        if self._hand_back_timer is not None:
             return
-        turns, seconds = self.port.turns, self.port.clock.seconds
-        if turns.seconds_left < 0:
-            turns.put_off(self._serve)
-            self._end_turn(has_served=False)
+        time_budget, seconds = self.port.time_budget, self.port.clock.seconds
+        if time_budget.seconds_left < 0:
+            time_budget.postpone(self._serve)
+            self._after_serving(has_served=False)
             return
-        self._is_serving, has_served, began = True, False, seconds()
+        self._is_serving, has_served, started_at = True, False, seconds()
         try:
-            while self._is_free:
-                unserved_bytes = len(self.intake) + self.intake.caller.transaction_bytes
-                action = self.intake.next_action()
-                if action is None or (self._input_has_ended and type(action) is Block):
+            while self._can_serve_next:
+                unserved_bytes = (
+                    len(self.request_input) + self.request_input.client_state.transaction_bytes
+                )
+                action = self.request_input.next_action()
+                if action is None or (self._input_has_ended and type(action) is BlockOnKeys):
                     if self._input_has_ended:
                         self.close()
                     break
                 has_served = True
                 if self.port.io_worker is not None:
-                    self._count_simple(action)
+                    self._update_unpipelined_streak(action)
                 if self.subscriber.backlog_bytes:
                     # Send the queued Pub/Sub messages first. This request may be an UNSUBSCRIBE,
                     # and no message may be sent after that.
                     self.subscriber.flush()
                 self.session.perform(action)
-                self._served_bytes = unserved_bytes - (left_bytes := len(self.intake))
-                if left_bytes and seconds() > began + SLICE_SECONDS and self._is_free:
+                self._current_request_bytes = unserved_bytes - (
+                    left_bytes := len(self.request_input)
+                )
+                if left_bytes and seconds() > started_at + SLICE_SECONDS and self._can_serve_next:
                     # Let other clients run, and continue later. Commands such as PING never wait,
                     # so a long pipeline of them would otherwise block the event loop.
                     self.port.clock.callLater(0, self._serve)
@@ -470,53 +492,61 @@ class ClientConnection(Protocol):
             self.fail(error)
         finally:
             self._is_serving = False
-            turns.seconds_left -= seconds() - began
-        self._end_turn(has_served=has_served)
+            time_budget.seconds_left -= seconds() - started_at
+        self._after_serving(has_served=has_served)
 
-    def _end_turn(self, *, has_served: bool) -> None:
+    def _after_serving(self, *, has_served: bool) -> None:
         """
         Finish a round of serving: send buffered replies, and decide whether to go on reading.
 
         Restart the idle timeout if a request was served, or if a new one has begun to arrive.
         """
         if has_served:
-            self.note_activity()
-        elif self._request_began != self._silent_since and len(self.intake) and self._is_free:
-            self.note_activity()  # The timeout of a request begins with its first bytes.
-            self._request_began = self._silent_since
-        if self.output.kept and self.proposals.pending is None:
+            self.reset_idle_timeout()
+        elif (
+            self._request_started_at != self._last_activity_at
+            and len(self.request_input)
+            and self._can_serve_next
+        ):
+            self.reset_idle_timeout()  # The timeout of a request begins with its first bytes.
+            self._request_started_at = self._last_activity_at
+        if self.output.buffered_replies and self.submitter.pending is None:
             self.output.flush()
-        self._regulate_input()
+        self._pause_or_resume_reading()
 
     def _push_messages(self) -> None:
         # As in Redis, Pub/Sub messages are held back until the current request has its reply.
-        if self.proposals.pending is None:
+        if self.submitter.pending is None:
             self.subscriber.flush()
-        self.count_memory()
+        self.update_memory_usage()
 
-    def _give_up(self) -> None:
+    def _abandon_request(self) -> None:
         """Stop waiting for the current request, because its client cannot get the reply."""
-        if self._recall is not None and self.port.io_worker is not None:
+        if self._hand_back_timer is not None and self.port.io_worker is not None:
             self._end_hand_off()
             self.port.io_worker.drop(self)
-        self.dispatcher.give_up()
+        self.dispatcher.abandon_request()
 
-    def count_memory(self) -> None:
+    def update_memory_usage(self) -> None:
         """Report this client's memory to the shared budget, which may disconnect the client."""
-        if self.proposals.pending is None and self.dispatcher.end_waiting is None:
-            self._served_bytes = self.dispatcher.long_request_bytes = 0
-        held = len(self.intake) + self.dispatcher.long_request_bytes
-        held += self.output.held_bytes + self.subscriber.held_bytes
+        if self.submitter.pending is None and self.dispatcher.cancel_wait is None:
+            self._current_request_bytes = self.dispatcher.large_request_bytes = 0
+        used_bytes = len(self.request_input) + self.dispatcher.large_request_bytes
+        used_bytes += self.output.memory_bytes + self.subscriber.memory_bytes
         # During EXEC, these two sizes count the same commands, so only the larger is added.
-        held += max(self._served_bytes, self.intake.caller.transaction_bytes)
+        used_bytes += max(
+            self._current_request_bytes, self.request_input.client_state.transaction_bytes
+        )
         if self.dispatcher.waiter is not None:
-            held += KEY_BYTES * len(self.dispatcher.waiter.wait.keys)
-        self.port.budget.hold(self, 0 if self._is_closing else held + self.session.held_bytes)
+            used_bytes += BLOCKED_KEY_BYTES * len(self.dispatcher.waiter.wait.keys)
+        self.port.memory_budget.set_usage(
+            self, 0 if self._is_closing else used_bytes + self.session.memory_bytes
+        )
         if self.subscriber.backlog_bytes > BACKLOG_BYTES_MAX:
-            self.port.budget.evict(self)
+            self.port.memory_budget.evict(self)
 
-    def _regulate_input(self) -> None:
-        self.count_memory()
+    def _pause_or_resume_reading(self) -> None:
+        self.update_memory_usage()
         if self._is_closing or self._input_has_ended:
             return
         # Keep reading while a request is pending, in order to notice a disconnect. Stop once more
@@ -524,8 +554,8 @@ class ClientConnection(Protocol):
         #
         # That limit does not apply if the next request to be served is incomplete, because a large
         # request could otherwise never arrive in full.
-        is_full = len(self.intake) > READ_AHEAD_BYTES and not (
-            self._is_free and self.intake.is_within_request
+        is_full = len(self.request_input) > READ_AHEAD_BYTES and not (
+            self._can_serve_next and self.request_input.has_partial_request
         )
         if self.output.is_full or self.dispatcher.waiter is not None:
             # The client is not reading its replies, or waits in a blocking command. Keep reading
@@ -534,95 +564,109 @@ class ClientConnection(Protocol):
             # - We must notice when a blocked client disconnects.
             #
             # The memory limit for all clients keeps the input buffer from growing without bound.
-            is_full = not self.intake.caller.is_trusted
-        elif is_full and self.proposals.pending is not None:
-            is_full = not self._reads_past_stall()
-        if is_full != self._input_is_stopped:
-            self._input_is_stopped = is_full
+            is_full = not self.request_input.client_state.is_authenticated
+        elif is_full and self.submitter.pending is not None:
+            is_full = not self._should_read_while_stalled()
+        if is_full != self._is_reading_paused:
+            self._is_reading_paused = is_full
             if is_full:
                 self.tcp.pauseProducing()
             else:
                 self.tcp.resumeProducing()
 
-    def _reads_past_stall(self) -> bool:
+    def _should_read_while_stalled(self) -> bool:
         """Tell whether to read on behind the pending request. If not, ask again soon."""
-        budget, waited = self.port.budget, self.port.clock.seconds() - self._silent_since
-        if waited >= GIVEN_UP_SECONDS and budget.used_bytes < STALLED_SHARE * budget.bytes_max:
+        budget, waited_seconds = (
+            self.port.memory_budget,
+            self.port.clock.seconds() - self._last_activity_at,
+        )
+        if (
+            waited_seconds >= HALF_CLOSE_ABORT_SECONDS
+            and budget.used_bytes < STALLED_READ_MEMORY_FRACTION * budget.bytes_max
+        ):
             return True
-        self._stall.set(self.port.clock, GIVEN_UP_SECONDS, self._regulate_input)
+        self._stall_timer.set(
+            self.port.clock, HALF_CLOSE_ABORT_SECONDS, self._pause_or_resume_reading
+        )
         return False
 
-    def note_activity(self) -> None:
+    def reset_idle_timeout(self) -> None:
         """Restart the timeout after which a silent client is disconnected."""
         # Only store the time, which the timer checks when it fires. Rescheduling the timer would
         # make Twisted search all its timers on every request.
-        self._silent_since = self.port.clock.seconds()
+        self._last_activity_at = self.port.clock.seconds()
 
-    def _may_be_silent(self) -> bool:
+    def _may_stay_idle(self) -> bool:
         """
         Tell whether the client may stay idle without a limit.
 
         That is allowed while it is subscribed or blocked. As in Redis, it is also allowed between
         requests, because a program that uses node-redis exits if its connection is closed.
         """
-        caller = self.intake.caller
-        is_resting = caller.is_trusted and self._is_free and not len(self.intake)
-        return is_resting or bool(caller.subscriptions) or self.dispatcher.waiter is not None
+        client_state = self.request_input.client_state
+        is_between_requests = (
+            client_state.is_authenticated and self._can_serve_next and not len(self.request_input)
+        )
+        return (
+            is_between_requests
+            or bool(client_state.subscription_count)
+            or self.dispatcher.waiter is not None
+        )
 
-    def _check_silence(self) -> None:
-        is_idle = self.proposals.pending is None and self._recall is None
-        if is_idle and self._may_be_silent():
-            self._excused_at = self.port.clock.seconds()
-        since = max(self._silent_since, self._excused_at)
+    def _check_idle_timeout(self) -> None:
+        is_idle = self.submitter.pending is None and self._hand_back_timer is None
+        if is_idle and self._may_stay_idle():
+            self._idle_allowed_at = self.port.clock.seconds()
+        since = max(self._last_activity_at, self._idle_allowed_at)
         allowed_seconds = IDLE_SECONDS_MAX if is_idle else ANSWER_SECONDS_MAX
         left_seconds = since + allowed_seconds - self.port.clock.seconds()
         if left_seconds <= 0:
             self.abort()
         else:
             seconds = min(left_seconds, IDLE_SECONDS_MAX)
-            self._silence.set(self.port.clock, seconds, self._check_silence)
+            self._idle_timer.set(self.port.clock, seconds, self._check_idle_timeout)
 
     # -- handing the socket to the I/O worker ------------------------------------------------------
 
     def take_back(
-        self, *, unread: bytes, unsent: bytes, long_result: Result, pieces: resp.Pieces | None
+        self, *, unread: bytes, unsent: bytes, long_result: Result, chunks: resp.Chunks | None
     ) -> None:
         """
         Take the connection back from the I/O worker, and resume serving the client.
 
         *unread* has the bytes that the worker has received but not served, and *unsent* has those
-        that it could not send. If a long reply is still to be written, *pieces* yields its encoded
+        that it could not send. If a long reply is still to be written, *chunks* yields its encoded
         parts, and *long_result* is the value from which they are encoded.
         """
         self._end_hand_off()
-        self.note_activity()
+        self.reset_idle_timeout()
         self.tcp.resumeProducing()
         self.output.send(unsent)
-        if pieces is not None:
-            self._reply(pieces, long_result)
-        self.intake.feed(unread)
+        if chunks is not None:
+            self._reply(chunks, long_result)
+        self.request_input.feed(unread)
         self.port.clock.callLater(0, self._serve)
 
-    def _count_simple(self, action: Action) -> None:
+    def _update_unpipelined_streak(self, action: Action) -> None:
         """
         Count the consecutive requests that the I/O worker could have served.
 
         Such a request is a single command that was not pipelined. If *action* is anything else,
         the count goes back to zero.
         """
-        is_simple = (
+        is_unpipelined = (
             (
                 action.encoding is not None
                 if isinstance(action, Propose)
-                else isinstance(action, Evaluate) and action.source is None
+                else isinstance(action, RunScript) and action.source is None
             )
-            and not len(self.intake)
-            and not self.intake.caller.subscriptions
+            and not len(self.request_input)
+            and not self.request_input.client_state.subscription_count
         )
-        self._simple_in_a_row = self._simple_in_a_row + 1 if is_simple else 0
+        self._unpipelined_streak = self._unpipelined_streak + 1 if is_unpipelined else 0
 
     def _hand_off(self) -> None:
-        worker, self._simple_in_a_row = self.port.io_worker, 0
+        worker, self._unpipelined_streak = self.port.io_worker, 0
         if (
             worker is not None
             and not self._is_closing
@@ -630,15 +674,15 @@ class ClientConnection(Protocol):
             and worker.take_over(self)
         ):
             self.tcp.pauseProducing()
-            recall = partial(worker.recall, self)
-            self._recall = self.port.clock.callLater(HAND_OFF_SECONDS, recall)
+            hand_back = partial(worker.request_hand_back, self)
+            self._hand_back_timer = self.port.clock.callLater(HAND_OFF_SECONDS, hand_back)
 
     def _end_hand_off(self) -> None:
-        recall, self._recall = self._recall, None
-        if recall is not None and recall.active():
-            recall.cancel()
+        hand_back, self._hand_back_timer = self._hand_back_timer, None
+        if hand_back is not None and hand_back.active():
+            hand_back.cancel()
 
 
-def _address_text(address: Any) -> str:
+def _format_address(address: Any) -> str:
     """Format one end of a connection as ``host:port``."""
     return str(Address(host=getattr(address, "host", "unix"), port=getattr(address, "port", 0)))

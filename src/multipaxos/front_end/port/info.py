@@ -8,26 +8,28 @@ from collections.abc import Collection, Mapping
 from datetime import timedelta
 from typing import TypeAlias
 
-from multipaxos.front_end.commands.actions import NameKind
+from multipaxos.front_end.commands.actions import SubscriptionKind
 from multipaxos.front_end.port.context import PortContext
-from multipaxos.front_end.refusals import LIMIT, UNKNOWN
+from multipaxos.front_end.refusals import OVER_LIMIT, UNKNOWN_COMMAND
 from multipaxos.front_end.statistics import CommandCounts
 
 Info: TypeAlias = Mapping[str, Mapping[str, object]]
 """The content of an INFO reply: sections by title, each with its fields."""
 
 
-def with_clients(info: Info, port: PortContext) -> Info:
+def add_client_fields(info: Info, port: PortContext) -> Info:
     """Return *info* with added fields about this process and about the clients of *port*."""
     statistics = port.statistics
     # A proxy has a separate PortContext for each login, so collect them all and add up their
     # counts. The connections and the statistics need no adding up, because they are shared.
     ports = {port, *(connection.port for connection in port.connections)}
-    waiting = sum(each.proposals.pending is not None for each in port.connections)
-    waiting += sum(len(one.io_worker.waiting) for one in ports if one.io_worker is not None)
-    names = {kind: _count_names(ports, kind) for kind in NameKind}
+    waiting = sum(client.submitter.pending is not None for client in port.connections)
+    waiting += sum(
+        len(context.io_worker.waiting_since) for context in ports if context.io_worker is not None
+    )
+    channel_counts = {kind: _count_subscribed(ports, kind) for kind in SubscriptionKind}
     uptime = timedelta(seconds=port.clock.seconds() - statistics.started_at)
-    own: Info = {
+    local_info: Info = {
         "Server": {
             "run_id": statistics.run_id,
             "uptime_in_seconds": int(uptime.total_seconds()),
@@ -35,39 +37,44 @@ def with_clients(info: Info, port: PortContext) -> Info:
         },
         "Clients": {
             "connected_clients": len(port.connections),
-            "maxclients": port.rules.connections_max,
-            "blocked_clients": waiting + sum(len(one.back_end.waiters) for one in ports),
+            "maxclients": port.command_config.connections_max,
+            "blocked_clients": waiting
+            + sum(len(context.back_end.blocked_clients) for context in ports),
             "tracking_clients": 0,
-            "pubsub_clients": port.subscribers(),
-            "watching_clients": sum(bool(caller.watched) for caller in port.callers()),
+            "pubsub_clients": port.subscriber_count(),
+            "watching_clients": sum(
+                bool(client_state.watched) for client_state in port.client_states()
+            ),
         },
         "Stats": {
             "total_connections_received": statistics.connections_opened,
             "total_commands_processed": statistics.calls,
             "rejected_connections": statistics.connections_refused,
             "evicted_keys": 0,
-            "evicted_clients": port.budget.evicted,
-            "pubsub_channels": names[NameKind.CHANNEL],
-            "pubsub_patterns": names[NameKind.PATTERN],
-            "pubsubshard_channels": names[NameKind.SHARD],
+            "evicted_clients": port.memory_budget.evicted_count,
+            "pubsub_channels": channel_counts[SubscriptionKind.CHANNEL],
+            "pubsub_patterns": channel_counts[SubscriptionKind.PATTERN],
+            "pubsubshard_channels": channel_counts[SubscriptionKind.SHARD],
             "total_error_replies": statistics.errors.total(),
             "acl_access_denied_auth": statistics.errors["WRONGPASS"],
-            "refused_for_limits": statistics.refusals.counts[LIMIT],
-            "refused_as_unknown": statistics.refusals.counts[UNKNOWN],
+            "refused_for_limits": statistics.refusals.counts[OVER_LIMIT],
+            "refused_as_unknown": statistics.refusals.counts[UNKNOWN_COMMAND],
         },
     }
     commands, errors = sorted(statistics.commands.items()), sorted(statistics.errors.items())
     return {
         **info,
-        **{title: {**info.get(title, {}), **fields} for title, fields in own.items()},
-        "Commandstats": {f"cmdstat_{name.lower()}": _text_of(counts) for name, counts in commands},
+        **{title: {**info.get(title, {}), **fields} for title, fields in local_info.items()},
+        "Commandstats": {
+            f"cmdstat_{name.lower()}": _format_command_stats(counts) for name, counts in commands
+        },
         "Errorstats": {f"errorstat_{code}": f"count={count}" for code, count in errors},
     }
 
 
-def info_text(info: Info, words: Collection[str]) -> str:
-    """Format those sections of *info* that the *words* of an INFO command select."""
-    wanted = {*map(str.lower, words)} or {"default"}
+def format_info(info: Info, section_names: Collection[str]) -> str:
+    """Format those sections of *info* that the *section_names* of an INFO command select."""
+    wanted = {*map(str.lower, section_names)} or {"default"}
     if wanted & {"all", "everything"}:
         wanted = {*map(str.lower, info)}
     elif "default" in wanted:
@@ -79,11 +86,11 @@ def info_text(info: Info, words: Collection[str]) -> str:
     )
 
 
-def info_in(text: str) -> Info:
+def parse_info(text: str) -> Info:
     """
     Parse the *text* of an INFO reply into its sections, each with its fields.
 
-    This is the inverse of :func:`info_text`.
+    This is the inverse of :func:`format_info`.
     """
     sections = (section.splitlines() for section in text.split("\r\n\r\n") if section)
     return {
@@ -92,13 +99,15 @@ def info_in(text: str) -> Info:
     }
 
 
-def _count_names(ports: Collection[PortContext], kind: NameKind) -> int:
+def _count_subscribed(ports: Collection[PortContext], kind: SubscriptionKind) -> int:
     """Return how many channels or patterns have a subscriber."""
-    first, *others = sorted((one.channels.audiences[kind] for one in ports), key=len, reverse=True)
+    first, *others = sorted(
+        (port.channels.subscribers[kind] for port in ports), key=len, reverse=True
+    )
     return len(first) + len({name for names in others for name in names if name not in first})
 
 
-def _text_of(counts: CommandCounts) -> str:
+def _format_command_stats(counts: CommandCounts) -> str:
     microseconds = round(counts.seconds * 10**6)
     return (
         f"calls={counts.calls},usec={microseconds},"

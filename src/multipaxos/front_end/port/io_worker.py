@@ -24,36 +24,38 @@ import hiredis
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.front_end.commands import resp
-from multipaxos.front_end.commands.actions import ConnectionState, Evaluate
-from multipaxos.front_end.commands.interpreter import plain_command
-from multipaxos.front_end.commands.script_commands import plain_call
-from multipaxos.front_end.commands.slow_log import SLOW_SECONDS, words_of
-from multipaxos.front_end.containment import contain
+from multipaxos.front_end.commands.actions import ConnectionState, RunScript
+from multipaxos.front_end.commands.interpreter import fast_path_command
+from multipaxos.front_end.commands.script_commands import fast_path_evalsha
+from multipaxos.front_end.commands.slow_log import SLOW_SECONDS, slow_log_arguments
 from multipaxos.front_end.logins import Login
-from multipaxos.front_end.port.connection import GIVEN_UP_SECONDS, ClientConnection
+from multipaxos.front_end.port.audit_log import ADMIN_COMMANDS
+from multipaxos.front_end.port.connection import HALF_CLOSE_ABORT_SECONDS, ClientConnection
 from multipaxos.front_end.port.context import PortContext
-from multipaxos.front_end.port.evaluation import error_of, job_of
-from multipaxos.front_end.port.proposals import SCRIPTS
-from multipaxos.front_end.port.recorder import ADMIN_COMMANDS
-from multipaxos.front_end.requests.coalescing import Coalescer, results_of
-from multipaxos.front_end.requests.errors import not_done
-from multipaxos.front_end.requests.script_jobs import ScriptJob
+from multipaxos.front_end.port.script_submission import build_pending_script, script_error_reply
+from multipaxos.front_end.port.submitter import SCRIPT_METRICS_COMMAND
+from multipaxos.front_end.requests.coalescing import CommandCoalescer, split_results
+from multipaxos.front_end.requests.errors import failure_reply
+from multipaxos.front_end.requests.pending_scripts import PendingScript
 from multipaxos.front_end.rights import Rights
-from multipaxos.front_end.statistics import name_in
-from multipaxos.machines.commands.publishing import PUBLISHING
-from multipaxos.machines.keyed import COMMANDS, HEAVY
-from multipaxos.machines.pipelines import knows_effects
+from multipaxos.front_end.statistics import statistics_name
+from multipaxos.front_end.unexpected_errors import report_unexpected_error
+from multipaxos.machines.commands.publishing import PUBLISH_COMMANDS
+from multipaxos.machines.keyed_machine import COMMANDS, EXPENSIVE_COMMANDS
+from multipaxos.machines.pipelines import supports_script_effects
 from multipaxos.machines.state_machine import Command, Failure, Result
 
-SOCKETS_TOGETHER = 128
+SOCKETS_PER_POLL = 128
 """
 The maximum number of sockets that are read in one turn of the event loop. The limit keeps timers
 and the messages from other servers from being delayed.
 """
 READ_BYTES = 16 * 1024
 """The most bytes read from a socket at a time. The worker does not serve a longer request."""
-LEFT_TO_CONNECTION = (
-    frozenset(name for name in HEAVY if COMMANDS[name].reads) | ADMIN_COMMANDS | {*PUBLISHING}
+SLOW_PATH_COMMANDS = (
+    frozenset(name for name in EXPENSIVE_COMMANDS if COMMANDS[name].is_read)
+    | ADMIN_COMMANDS
+    | {*PUBLISH_COMMANDS}
 )
 """
 The commands that the worker does not serve:
@@ -63,13 +65,13 @@ The commands that the worker does not serve:
 - Commands that publish a message.
 """
 
-_SPLITS = {b"%d\r" % count: 2 * count for count in range(1, 10)}
+_LINES_BEFORE_LAST_ARGUMENT = {b"%d\r" % count: 2 * count for count in range(1, 10)}
 """
 Maps the start of a RESP request to the number of lines that precede its last argument.
 
 The start is the two bytes after the leading ``*``: the number of arguments, and a carriage return.
 """
-_pack: Any = hiredis.pack_command
+_encode_request: Any = hiredis.pack_command
 
 
 @dataclass(slots=True, eq=False)
@@ -81,9 +83,9 @@ class _Client:
     encoding: resp.Encoding
     login: Login
     database: int
-    is_leaving: bool = False
+    should_hand_back: bool = False
     """Whether to give the socket back to ``connection`` once the client has its reply."""
-    job: ScriptJob | None = None
+    pending_script: PendingScript | None = None
     """The job that contains the client's script; None unless the client waits for a script."""
     request: bytes = b""
     """The raw bytes of the client's EVALSHA, kept in case ``connection`` has to resubmit it."""
@@ -94,9 +96,9 @@ class _Client:
     """
 
     @property
-    def caller(self) -> ConnectionState:
+    def client_state(self) -> ConnectionState:
         """The state of the client's connection, such as its login and its database."""
-        return self.connection.intake.caller
+        return self.connection.request_input.client_state
 
 
 class IoWorker:
@@ -112,14 +114,14 @@ class IoWorker:
         """Begin without connections."""
         self._port, self._back_end, self._on_served = port, port.back_end, port.on_served
         self._reactor, self._statistics = cast("Any", port.clock), port.statistics
-        self.coalescer = Coalescer[_Client](
-            port.back_end.requests, port.rules.machine, port.clock, self._answer
+        self.coalescer = CommandCoalescer[_Client](
+            port.back_end.requests, port.command_config.machine, port.clock, self._on_outcome
         )
         self._poll = select.epoll()
         self._clients: dict[ClientConnection, _Client] = {}
         self._polled: dict[int, _Client] = {}
         """The clients whose sockets are registered with epoll, by file descriptor."""
-        self.waiting: dict[_Client, float] = {}
+        self.waiting_since: dict[_Client, float] = {}
         """The clients that wait for a reply, and since when."""
         self._reactor.addReader(self)
 
@@ -127,9 +129,13 @@ class IoWorker:
 
     def take_over(self, connection: ClientConnection) -> bool:
         """Serve *connection*, which has no request under way; False if epoll cannot watch it."""
-        caller = connection.intake.caller
+        client_state = connection.request_input.client_state
         client = _Client(
-            connection, connection.tcp.getHandle(), caller.encoding, caller.login, caller.database
+            connection,
+            connection.tcp.getHandle(),
+            client_state.encoding,
+            client_state.login,
+            client_state.database,
         )
         try:
             self._poll.register(client.socket, select.EPOLLIN)
@@ -138,33 +144,35 @@ class IoWorker:
         self._clients[connection] = self._polled[client.socket.fileno()] = client
         return True
 
-    def recall(self, connection: ClientConnection) -> None:
+    def request_hand_back(self, connection: ClientConnection) -> None:
         """Give *connection* its socket back: now, or after the reply that its client waits for."""
         client = self._clients[connection]
-        client.is_leaving = True
-        if client not in self.waiting:
-            self._give_back(client)
+        client.should_hand_back = True
+        if client not in self.waiting_since:
+            self._hand_back(client)
 
     def drop(self, connection: ClientConnection) -> None:
         """Forget a *connection* that is being closed, and withdraw its command if possible."""
         client = self._clients.pop(connection)
         self._stop_reading(client)
-        if self.waiting.pop(client, None) is not None:
+        if self.waiting_since.pop(client, None) is not None:
             command = self._withdraw(client)
             if self._on_served is not None:
                 self._on_served([command], Unknown, 0.0)
-            self._answer({client: command}, Unknown(reason="the connection closed"))
+            self._on_outcome({client: command}, Unknown(reason="the connection closed"))
 
     def fail_all(self, reason: str) -> None:
         """Send all waiting clients an error, because a majority of the servers is unreachable."""
-        for client in tuple(self.waiting):
-            if client not in self.waiting:
+        for client in tuple(self.waiting_since):
+            if client not in self.waiting_since:
                 # This client's script was in one batch with that of an earlier client. The batch
                 # has been cancelled, and this client's socket has already been given back.
                 continue
             command = self._withdraw(client)
-            kind = Refused if self._port.rules.machine.is_read(command) else Unknown
-            self._answer({client: command}, kind(reason=reason))
+            outcome_type = (
+                Refused if self._port.command_config.machine.is_read(command) else Unknown
+            )
+            self._on_outcome({client: command}, outcome_type(reason=reason))
 
     def close(self) -> None:
         """Stop serving, and close the epoll object."""
@@ -181,35 +189,35 @@ class IoWorker:
     def doRead(self) -> None:
         """Read one command from each client that has sent one, and submit them."""
         commands: dict[_Client, Command] = {}
-        calls: dict[_Client, Evaluate] = {}
-        polled, waiting, rules = self._polled, self.waiting, self._port.rules
-        for descriptor, _ in self._poll.poll(0, SOCKETS_TOGETHER):
+        calls: dict[_Client, RunScript] = {}
+        polled, waiting, config = self._polled, self.waiting_since, self._port.command_config
+        for descriptor, _ in self._poll.poll(0, SOCKETS_PER_POLL):
             client = polled.get(descriptor)
             if client is None:
                 continue
             if client in waiting:
-                self._interrupted(client)
+                self._read_while_waiting(client)
                 continue
             try:
                 received = client.socket.recv(READ_BYTES)
             except OSError:
                 received = b""
-            request, rights = _read_alone(received), client.login.rights
+            request, rights = _parse_single_request(received), client.login.rights
             try:
-                command = request and plain_command(request, rules, rights, client.database)
-                if command and command[0] not in LEFT_TO_CONNECTION:
+                command = request and fast_path_command(request, config, rights, client.database)
+                if command and command[0] not in SLOW_PATH_COMMANDS:
                     commands[client] = command
                     continue
-                if request and (call := plain_call(request, rights, client.database)):
+                if request and (call := fast_path_evalsha(request, rights, client.database)):
                     calls[client], client.request = call, received
                     continue
             except Exception as error:  # noqa: BLE001 - it is contained
-                contain(error)
-            self._give_back(client, unread=received)
+                report_unexpected_error(error)
+            self._hand_back(client, unread=received)
         if commands:
             self._submit(commands)
         if calls:
-            self._run(calls)
+            self._submit_scripts(calls)
 
     def logPrefix(self) -> str:
         """Return the worker's name in Twisted's log."""
@@ -225,107 +233,123 @@ class IoWorker:
     def _submit(self, commands: dict[_Client, Command]) -> None:
         """Submit *commands* in as few requests as possible."""
         now = self._reactor.seconds()
-        self.waiting.update(dict.fromkeys(commands, now))
+        self.waiting_since.update(dict.fromkeys(commands, now))
         if reason := self._back_end.why_unavailable(now):
-            self._answer(commands, Refused(reason=reason))
+            self._on_outcome(commands, Refused(reason=reason))
         else:
             self.coalescer.add(commands)
             self.coalescer.flush()
 
-    def _run(self, calls: dict[_Client, Evaluate]) -> None:
+    def _submit_scripts(self, calls: dict[_Client, RunScript]) -> None:
         """
         Submit the EVALSHA requests in *calls*.
 
         The scripts of clients that have the same rights and RESP version are submitted as one job.
         """
         back_end, now = self._back_end, self._reactor.seconds()
-        is_usual = knows_effects(back_end.machine) and not (
-            back_end.why_unavailable(now) or self._port.recorder.is_auditing
+        can_batch = supports_script_effects(back_end.machine) and not (
+            back_end.why_unavailable(now) or self._port.audit_log.is_auditing
         )
         groups: dict[tuple[Rights, int], list[_Client]] = {}
         for client in calls:
-            if is_usual:
+            if can_batch:
                 groups.setdefault((client.login.rights, client.encoding.version), []).append(client)
             else:
-                self._give_back(client, unread=client.request)
+                self._hand_back(client, unread=client.request)
         for clients in groups.values():
-            job = job_of([calls[client] for client in clients], clients[0].caller)
-            job.task.is_coalesced = True
+            pending_script = build_pending_script(
+                [calls[client] for client in clients], clients[0].client_state
+            )
+            pending_script.request.is_coalesced = True
             for client in clients:
-                client.job = job
-            self.waiting.update(dict.fromkeys(clients, now))
-            back_end.scripts.run(job, partial(self._ran, job, clients))
+                client.pending_script = pending_script
+            self.waiting_since.update(dict.fromkeys(clients, now))
+            back_end.scripts.run(
+                pending_script, partial(self._on_script_outcome, pending_script, clients)
+            )
 
-    def _ran(self, job: ScriptJob, clients: list[_Client], outcome: Outcome) -> None:
+    def _on_script_outcome(
+        self, pending_script: PendingScript, clients: list[_Client], outcome: Outcome
+    ) -> None:
         """
-        Reply to the *clients* whose scripts were batched in *job*, which has ended with *outcome*.
+        Reply to the *clients* whose scripts were batched in *pending_script*, which has ended with *outcome*.
 
         If the job has certainly had no effect, send no replies. Give the sockets back instead, so
         that each ClientConnection submits its client's script again.
         """
-        replies = job.replies or [error_of(outcome) or b""] * len(clients)
-        found = {one: reply for one, reply in zip(clients, replies, strict=True) if one.job is job}
-        for client in found:
-            client.job = None
-        if job.replies or job.may_have_run(outcome):
-            self._reply(dict.fromkeys(found, SCRIPTS), found.values(), type(outcome))
+        replies = pending_script.replies or [script_error_reply(outcome) or b""] * len(clients)
+        client_replies = {
+            candidate: reply
+            for candidate, reply in zip(clients, replies, strict=True)
+            if candidate.pending_script is pending_script
+        }
+        for client in client_replies:
+            client.pending_script = None
+        if pending_script.replies or pending_script.may_have_run(outcome):
+            self._reply(
+                dict.fromkeys(client_replies, SCRIPT_METRICS_COMMAND),
+                client_replies.values(),
+                type(outcome),
+            )
             return
-        for client in found:
-            del self.waiting[client]
-            self._give_back(client, unread=client.request)
+        for client in client_replies:
+            del self.waiting_since[client]
+            self._hand_back(client, unread=client.request)
 
     def _withdraw(self, client: _Client) -> Command:
         """Stop waiting for the command of *client*, and return that command."""
-        if (job := client.job) is not None:
-            client.job = None
-            self._leave_job(job)
-            return SCRIPTS
-        command = self.coalescer.leave(client)
+        if (pending_script := client.pending_script) is not None:
+            client.pending_script = None
+            self._cancel_script_batch(pending_script)
+            return SCRIPT_METRICS_COMMAND
+        command = self.coalescer.remove_caller(client)
         assert command is not None, "a client that waits has a command"
         return command
 
-    def _leave_job(self, job: ScriptJob) -> None:
+    def _cancel_script_batch(self, pending_script: PendingScript) -> None:
         """
-        Try to cancel *job*, a batch of scripts, because one of its clients no longer waits for it.
+        Try to cancel *pending_script*, a batch of scripts, because one of its clients no longer waits for it.
 
         That is possible only if the job has reached no server yet. If it is cancelled, give back
         the sockets of its other clients, so that each ClientConnection resubmits its own script.
         """
-        others = [client for client in self.waiting if client.job is job]
-        if self._back_end.scripts.leave(job, has_other_clients=bool(others)):
+        others = [
+            client for client in self.waiting_since if client.pending_script is pending_script
+        ]
+        if self._back_end.scripts.cancel(pending_script, has_other_clients=bool(others)):
             for client in others:
-                client.job = None
-                del self.waiting[client]
-                self._give_back(client, unread=client.request)
+                client.pending_script = None
+                del self.waiting_since[client]
+                self._hand_back(client, unread=client.request)
 
-    def _answer(self, commands: dict[_Client, Command], outcome: Outcome) -> None:
-        if self._port.recorder.is_auditing:
-            callers = (client.caller for client in commands)
-            self._port.recorder.ended_together(
-                zip(callers, commands.values(), strict=True), outcome
+    def _on_outcome(self, commands: dict[_Client, Command], outcome: Outcome) -> None:
+        if self._port.audit_log.is_auditing:
+            client_states = (client.client_state for client in commands)
+            self._port.audit_log.record_batch(
+                zip(client_states, commands.values(), strict=True), outcome
             )
         if isinstance(outcome, Chosen):
-            self._reply(commands, results_of(outcome, len(commands)), Chosen)
+            self._reply(commands, split_results(outcome, len(commands)), Chosen)
         else:
-            self._reply(commands, repeat(not_done(outcome)), type(outcome))
+            self._reply(commands, repeat(failure_reply(outcome)), type(outcome))
 
     def _reply(
         self,
         commands: dict[_Client, Command],
         results: Iterable[Result | resp.Reply],
-        kind: type[Outcome],
+        outcome_type: type[Outcome],
     ) -> None:
         """
         Reply to each client in *commands* that is still waiting.
 
         *results* has one item per client: either a result to encode, or an already encoded reply.
         """
-        served, began = [], 0.0
+        served, started_at = [], 0.0
         for (client, command), result in zip(commands.items(), results):  # noqa: B905
-            if client not in self.waiting:
+            if client not in self.waiting_since:
                 continue
-            since = self.waiting.pop(client)
-            began = began or since
+            submitted_at = self.waiting_since.pop(client)
+            started_at = started_at or submitted_at
             served.append(command)
             if result is True:
                 self._send(client, resp.OK)
@@ -333,51 +357,59 @@ class IoWorker:
                 self._send(client, resp.integer(result))
             elif isinstance(result, bytes):
                 if result.startswith(b"-"):
-                    self._statistics.add_error_reply(client.caller, name_in(command), result)
+                    self._statistics.add_error_reply(
+                        client.client_state, statistics_name(command), result
+                    )
                 self._send(client, result)
             else:
                 self._send_result(client, command, result)
         if served:
-            seconds = self._reactor.seconds() - began
+            seconds = self._reactor.seconds() - started_at
             self._statistics.add_calls(served, seconds)
             if seconds > SLOW_SECONDS:
-                self._note_slow(*next(iter(commands.items())), seconds)
+                self._add_to_slow_log(*next(iter(commands.items())), seconds)
             if self._on_served is not None:
-                self._on_served(served, kind, seconds)
+                self._on_served(served, outcome_type, seconds)
 
     def _send_result(self, client: _Client, command: Command, result: Result) -> None:
         try:
             if type(result) is Failure:
-                self._statistics.add_error(client.caller, name_in(command), result.text)
-            encoding = self._port.rules.encoding_of(command, client.encoding)
-            if resp.is_short(result):
+                self._statistics.add_error(
+                    client.client_state, statistics_name(command), result.text
+                )
+            encoding = self._port.command_config.reply_encoding(command, client.encoding)
+            if resp.fits_one_chunk(result):
                 self._send(client, encoding.result(result))
             else:
                 # Leave a long reply to the connection, which sends it as fast as the client reads.
-                self._give_back(client, long_result=result, pieces=encoding.pieces(result))
+                self._hand_back(client, long_result=result, chunks=encoding.chunks(result))
         except Exception as error:  # noqa: BLE001 - the connection contains it
             if client.connection in self._clients:
-                self._give_back(client)
+                self._hand_back(client)
             client.connection.fail(error)
 
-    def _note_slow(self, client: _Client, command: Command, seconds: float) -> None:
+    def _add_to_slow_log(self, client: _Client, command: Command, seconds: float) -> None:
         """Put the first command of a slow batch into the slow log."""
-        words = _read_alone(client.request) if command is SCRIPTS else words_of(command)
-        self._statistics.slow_log.add(client.caller, words or [], seconds)
+        arguments = (
+            _parse_single_request(client.request)
+            if command is SCRIPT_METRICS_COMMAND
+            else slow_log_arguments(command)
+        )
+        self._statistics.slow_log.add(client.client_state, arguments or [], seconds)
 
     def _send(self, client: _Client, reply: bytes) -> None:
         try:
             sent = client.socket.send(reply)
         except OSError:
             sent = 0  # The ClientConnection will retry the write, and handle the error.
-        if client.is_leaving or sent < len(reply):
-            self._give_back(client, unsent=reply[sent:])
+        if client.should_hand_back or sent < len(reply):
+            self._hand_back(client, unsent=reply[sent:])
 
     # -- giving connections back -------------------------------------------------------------------
 
-    def _interrupted(self, client: _Client) -> None:
+    def _read_while_waiting(self, client: _Client) -> None:
         """Handle a client that has sent more, or has left, before it had its reply."""
-        client.is_leaving, received = True, b""
+        client.should_hand_back, received = True, b""
         with suppress(OSError):
             received = client.socket.recv(READ_BYTES)
         client.unread += received
@@ -385,7 +417,9 @@ class IoWorker:
         # worker must read on, because that is the only way to notice a disconnect.
         if not received or len(client.unread) > READ_BYTES:
             self._stop_reading(client)
-        has_waited = self._reactor.seconds() - self.waiting[client] >= GIVEN_UP_SECONDS
+        has_waited = (
+            self._reactor.seconds() - self.waiting_since[client] >= HALF_CLOSE_ABORT_SECONDS
+        )
         if not received and (has_waited or client.connection.session.is_without_server):
             client.connection.abort()
 
@@ -393,23 +427,23 @@ class IoWorker:
         if self._polled.pop(client.socket.fileno(), None):
             self._poll.unregister(client.socket)
 
-    def _give_back(
+    def _hand_back(
         self,
         client: _Client,
         *,
         unread: bytes = b"",
         unsent: bytes = b"",
         long_result: Result = None,
-        pieces: resp.Pieces | None = None,
+        chunks: resp.Chunks | None = None,
     ) -> None:
         self._stop_reading(client)
         del self._clients[client.connection]
         client.connection.take_back(
-            unread=unread + client.unread, unsent=unsent, long_result=long_result, pieces=pieces
+            unread=unread + client.unread, unsent=unsent, long_result=long_result, chunks=chunks
         )
 
 
-def _read_alone(received: bytes) -> list[bytes] | None:
+def _parse_single_request(received: bytes) -> list[bytes] | None:
     """
     Return the arguments if *received* is exactly one complete request, otherwise None.
 
@@ -418,5 +452,7 @@ def _read_alone(received: bytes) -> list[bytes] | None:
     check fails if any other argument contains a line ending, so such a request is left to the
     ClientConnection's full parser.
     """
-    arguments = received[:-2].split(b"\r\n", _SPLITS.get(received[1:3], -1))[2::2]
-    return arguments if arguments and _pack(tuple(arguments)) == received else None
+    arguments = received[:-2].split(b"\r\n", _LINES_BEFORE_LAST_ARGUMENT.get(received[1:3], -1))[
+        2::2
+    ]
+    return arguments if arguments and _encode_request(tuple(arguments)) == received else None

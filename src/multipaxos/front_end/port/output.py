@@ -8,8 +8,8 @@ from collections.abc import Callable
 
 from multipaxos.front_end.commands import resp
 from multipaxos.loop.reactor import TcpTransport, send
-from multipaxos.loop.slices import Slices
-from multipaxos.machines.keyspace.steps import Steps
+from multipaxos.loop.time_slices import TimeSlicer
+from multipaxos.machines.keyspace.incremental_scan import Steps
 
 
 class Output:
@@ -18,32 +18,32 @@ class Output:
     def __init__(
         self,
         tcp: TcpTransport,
-        slices: Slices,
+        scheduler: TimeSlicer,
         on_end: Callable[[], None],
         on_error: Callable[[Exception], None],
     ) -> None:
         """
-        Write to *tcp*. The scheduler *slices* is used to write a long reply bit by bit.
+        Write to *tcp*. The scheduler *scheduler* is used to write a long reply bit by bit.
 
         *on_end* is called when such a reply has been written completely. *on_error* gets any
         exception that is raised while it is encoded.
         """
         self.is_full = False
         """Whether the transport's buffer is full, because the client is not reading."""
-        self.kept = bytearray()
+        self.buffered_replies = bytearray()
         """Replies that are held back, to be sent with the next write."""
         self._tcp = tcp
-        self._slices = slices
+        self._scheduler = scheduler
         self._on_end, self._on_error = on_end, on_error
-        self._has_ended = False
+        self._has_failed = False
         """Whether a fatal error has occurred, after which nothing more is written."""
         self._is_half_written = False
         """Whether a part of a long reply has been sent, so that nothing else may be written yet."""
-        self._rest: resp.Pieces | None = None
+        self._remaining_chunks: resp.Chunks | None = None
         """The pieces of a long reply that have yet to be encoded."""
-        self._cancel: Callable[[], None] | None = None
+        self._cancel_writing: Callable[[], None] | None = None
         """Cancels the scheduled encoding of the long reply; None if none is scheduled."""
-        self._last_bytes = 0
+        self._unsent_bytes = 0
         """
         How many bytes were written since the transport's buffer became full, including the write
         that filled it. While the buffer is not full, this is the size of the last write.
@@ -52,37 +52,37 @@ class Output:
     @property
     def is_writing(self) -> bool:
         """Whether a reply is under way, so that no other may begin."""
-        return self._rest is not None
+        return self._remaining_chunks is not None
 
     @property
-    def held_bytes(self) -> int:
+    def memory_bytes(self) -> int:
         """About how many bytes wait in the transport's buffer; 0 unless that buffer is full."""
-        return self._last_bytes if self.is_full else 0
+        return self._unsent_bytes if self.is_full else 0
 
-    def send(self, reply: resp.Reply | resp.Pieces) -> None:
+    def send(self, reply: resp.Reply | resp.Chunks) -> None:
         """Write *reply*. If it comes in pieces, write the first ones now and the rest later."""
-        if self._has_ended:
+        if self._has_failed:
             return
         if isinstance(reply, bytes):
-            if self.kept:
-                reply, self.kept = b"".join((self.kept, reply)), bytearray()
-            self._last_bytes = self.held_bytes + len(reply)
+            if self.buffered_replies:
+                reply, self.buffered_replies = b"".join((self.buffered_replies, reply)), bytearray()
+            self._unsent_bytes = self.memory_bytes + len(reply)
             send(self._tcp, reply)
             return
-        self._rest = reply
-        self._write_some()
-        self._go_on()
+        self._remaining_chunks = reply
+        self._write_next_chunks()
+        self._schedule_writing()
 
     def flush(self) -> None:
         """Write the replies that were held back, if any."""
-        if self.kept:
+        if self.buffered_replies:
             self.send(b"")
 
-    def end_with(self, error: resp.Reply) -> None:
+    def send_final_error(self, error: resp.Reply) -> None:
         """Write *error* as the last reply, unless it would land in the middle of a long reply."""
         if not self._is_half_written:
             self.send(error)
-        self._rest, self._has_ended = None, True
+        self._remaining_chunks, self._has_failed = None, True
 
     def pause(self) -> None:
         """Stop encoding the long reply, because the client is not reading."""
@@ -91,49 +91,51 @@ class Output:
     def resume(self) -> None:
         """Continue with any long reply, because the transport's buffer has drained."""
         self.is_full = False
-        self._go_on()
+        self._schedule_writing()
 
     def stop(self) -> None:
         """Drop the rest of the reply."""
-        if self._cancel is not None:
-            self._cancel()
-        self._rest = self._cancel = None
+        if self._cancel_writing is not None:
+            self._cancel_writing()
+        self._remaining_chunks = self._cancel_writing = None
 
-    def _write_some(self) -> None:
+    def _write_next_chunks(self) -> None:
         """
         Join the next pieces of the long reply, and write them.
 
         Stop after about PIECE_CHARACTERS bytes, or at an empty piece, which asks for a pause.
         """
-        assert self._rest is not None, "a reply is under way"
-        together, size = list[bytes](), 0
-        for piece in self._rest:
-            together += (piece,) if piece else ()
+        assert self._remaining_chunks is not None, "a reply is under way"
+        chunks, size = list[bytes](), 0
+        for chunk in self._remaining_chunks:
+            chunks += (chunk,) if chunk else ()
             # Stop one piece late. If the piece that reached the size limit was the last one, the
             # loop can then finish the reply now, which frees the memory of a long value at once.
-            was_enough, size = size >= resp.PIECE_CHARACTERS, size + len(piece)
-            if not piece or was_enough:
+            was_full, size = size >= resp.CHUNK_CHARACTERS, size + len(chunk)
+            if not chunk or was_full:
                 break
         else:
-            self._rest = None
+            self._remaining_chunks = None
         self._is_half_written = self.is_writing and (self._is_half_written or size > 0)
         if size:
-            self.send(b"".join(together))
+            self.send(b"".join(chunks))
 
-    def _go_on(self) -> None:
-        if self.is_writing and not self.is_full and self._cancel is None:
-            self._cancel = self._slices.begin(self._steps(), self._end_steps)
+    def _schedule_writing(self) -> None:
+        if self.is_writing and not self.is_full and self._cancel_writing is None:
+            self._cancel_writing = self._scheduler.begin(
+                self._write_incrementally(), self._on_writing_stopped
+            )
 
-    def _steps(self) -> Steps[None]:
+    def _write_incrementally(self) -> Steps[None]:
         while self.is_writing and not self.is_full:
             try:
-                self._write_some()
+                self._write_next_chunks()
             except Exception as error:  # noqa: BLE001 - the connection contains it
                 self._on_error(error)
-            if self._rest is not None:
+            if self._remaining_chunks is not None:
                 yield
 
-    def _end_steps(self, _: None) -> None:
-        self._cancel = None
+    def _on_writing_stopped(self, _: None) -> None:
+        self._cancel_writing = None
         if not self.is_writing:
             self._on_end()

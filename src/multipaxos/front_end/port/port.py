@@ -7,7 +7,7 @@ from twisted.internet.interfaces import IAddress
 from twisted.internet.protocol import Factory, Protocol
 from typing_extensions import override
 
-from multipaxos.front_end.back_end import BackEnd, Session
+from multipaxos.front_end.back_end import BackEnd, BackEndSession
 from multipaxos.front_end.commands import resp
 from multipaxos.front_end.port.connection import ClientConnection
 from multipaxos.front_end.port.context import PortContext
@@ -21,22 +21,25 @@ class ClientPort(PortContext, Factory):
     connections: dict[ClientConnection, None]
 
     def __init__(
-        self, back_end: BackEnd, open_session: Callable[[ClientConnection], Session], **shared: Any
+        self,
+        back_end: BackEnd,
+        open_session: Callable[[ClientConnection], BackEndSession],
+        **context_options: Any,
     ) -> None:
         """
         Create the port. *open_session* is called to create a session for each new connection.
 
         The other arguments are passed on to :class:`PortContext`.
         """
-        super().__init__(back_end, **shared)
+        super().__init__(back_end, **context_options)
         self._open_session = open_session
 
     @override
     def buildProtocol(self, addr: IAddress | None) -> Protocol:
         """Return a new connection. If there are too many clients, it will only send an error."""
-        if len(self.connections) >= self.rules.connections_max:
+        if len(self.connections) >= self.command_config.connections_max:
             self.statistics.connections_refused += 1
-            return OneTooMany()
+            return RejectedConnection()
         return ClientConnection(self, self._open_session)
 
     def fail_pending(self, reason: str) -> None:
@@ -57,19 +60,21 @@ class ClientPort(PortContext, Factory):
 
         The *reason* is logged if there are subscribers among them.
         """
-        leaving = [each for each in self.connections if each.awaits_pushes]
-        self.channels.log_drop((each.subscriber for each in leaving), reason)
-        for connection in leaving:
+        receivers = [client for client in self.connections if client.awaits_pushes]
+        self.channels.log_disconnect((client.subscriber for client in receivers), reason)
+        for connection in receivers:
             connection.close()
 
-    def dismiss_revoked(self) -> None:
+    def disconnect_revoked(self) -> None:
         """End each connection whose password or rights have been revoked since it logged in."""
-        self.dismiss([each for each in self.connections if each.intake.caller.is_revoked])
+        self.disconnect_gracefully(
+            [client for client in self.connections if client.request_input.client_state.is_revoked]
+        )
 
-    def finish(self) -> None:
+    def close_gracefully(self) -> None:
         """Close each connection as soon as its requests are answered."""
         for connection in tuple(self.connections):
-            connection.finish()
+            connection.close_gracefully()
 
     def close(self) -> None:
         """Abort all connections; the outcome of pending requests is unknown."""
@@ -79,7 +84,7 @@ class ClientPort(PortContext, Factory):
             self.io_worker.close()
 
 
-class OneTooMany(Protocol):
+class RejectedConnection(Protocol):
     """A connection that exceeds the maximum number of clients. It gets an error and is closed."""
 
     @override

@@ -20,61 +20,65 @@ from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.front_end.commands import resp
 from multipaxos.front_end.commands.actions import ConnectionState, WatchKeys
 from multipaxos.front_end.commands.transactions import size_in_transaction
-from multipaxos.front_end.port.proposals import Proposals
-from multipaxos.front_end.requests.errors import not_done
+from multipaxos.front_end.port.submitter import RequestSubmitter
+from multipaxos.front_end.requests.errors import failure_reply
 from multipaxos.machines import pipelines
-from multipaxos.machines.keyspace.databases import split_name, tagged
+from multipaxos.machines.keyspace.databases import append_database, split_qualified_key
 from multipaxos.machines.state_machine import Command, Failure, Result, StateMachine
 
 
-def watch_keys(proposals: Proposals, action: WatchKeys) -> None:
+def watch_keys(submitter: RequestSubmitter, action: WatchKeys) -> None:
     """
     Serve WATCH by reading the keys that the client does not watch yet.
 
     The result of the read and its position in the replicated log are saved, so that EXEC can tell
     whether the keys have changed since.
     """
-    caller, back_end = proposals.intake.caller, proposals.port.back_end
-    names = [name for name in dict.fromkeys(action.keys) if name not in caller.watched]
-    keys = [split_name(name)[1] for name in names]
-    read = tagged((_name_of_read(back_end.machine), *keys), caller.database)
+    client_state, back_end = submitter.request_input.client_state, submitter.port.back_end
+    stored_keys = [
+        stored_key
+        for stored_key in dict.fromkeys(action.keys)
+        if stored_key not in client_state.watched
+    ]
+    keys = [split_qualified_key(stored_key)[1] for stored_key in stored_keys]
+    read = append_database((_read_command_name(back_end.machine), *keys), client_state.database)
 
-    def reply_to(outcome: Outcome) -> resp.Reply:
+    def build_reply(outcome: Outcome) -> resp.Reply:
         if not isinstance(outcome, Chosen):
-            return not_done(outcome)
+            return failure_reply(outcome)
         if isinstance(outcome.result, Failure):
-            if read[0] == _name_of_read(back_end.machine):
-                return caller.encoding.result(outcome.result)
+            if read[0] == _read_command_name(back_end.machine):
+                return client_state.encoding.result(outcome.result)
             # The read has failed because the state machine was upgraded meanwhile, and the new
             # version uses a different read command. So serve the WATCH again.
-            proposals.intake.put_back([action])
+            submitter.request_input.put_back([action])
             return b""
-        conditions = _conditions_of(read, outcome.result)
+        conditions = _unchanged_conditions(read, outcome.result)
         # Count each key twice towards the transaction's size limit, because the transaction will
         # hold it twice: in the list of watched keys, and in a condition.
         size = size_in_transaction(read) + sum(map(size_in_transaction, conditions))
-        proposals.intake.become(
-            caller._replace(
-                watched=caller.watched.update(dict.fromkeys(names, outcome.link)),
-                conditions=(*caller.conditions, *conditions),
-                transaction_bytes=caller.transaction_bytes + size,
+        submitter.request_input.set_client_state(
+            client_state._replace(
+                watched=client_state.watched.update(dict.fromkeys(stored_keys, outcome.link)),
+                conditions=(*client_state.conditions, *conditions),
+                transaction_bytes=client_state.transaction_bytes + size,
             )
         )
         return resp.OK
 
-    if names:
-        proposals.submit(read, reply_to)
+    if stored_keys:
+        submitter.submit(read, build_reply)
     else:
-        proposals.on_reply(resp.OK, None)
+        submitter.on_reply(resp.OK, None)
 
 
-def _name_of_read(machine: StateMachine) -> str:
-    if pipelines.knows_watches(machine):
+def _read_command_name(machine: StateMachine) -> str:
+    if pipelines.supports_watches(machine):
         return pipelines.PRESENT
-    return "FINGERPRINT" if pipelines.knows_fingerprints(machine) else "MGET"
+    return "FINGERPRINT" if pipelines.supports_fingerprints(machine) else "MGET"
 
 
-def _conditions_of(read: Command, result: Result) -> Sequence[Command]:
+def _unchanged_conditions(read: Command, result: Result) -> Sequence[Command]:
     """Return transaction conditions which say that the command *read* still gives *result*."""
     if read[0] != "MGET" or not isinstance(result, tuple):
         return [pipelines.expect(read, result)]
@@ -82,14 +86,16 @@ def _conditions_of(read: Command, result: Result) -> Sequence[Command]:
     return [*map(pipelines.expect_value, read[1:], values)]
 
 
-def with_watch(caller: ConnectionState, link: int, machine: StateMachine) -> ConnectionState:
+def add_watch_condition(
+    client_state: ConnectionState, link: int, machine: StateMachine
+) -> ConnectionState:
     """
-    Return the connection state *caller*, with one more condition on its transaction.
+    Return the connection state *client_state*, with one more condition on its transaction.
 
     The condition is that no watched key is written after the log entry numbered *link*. If the
-    version of *machine* is too old to check this, *caller* is returned unchanged.
+    version of *machine* is too old to check this, *client_state* is returned unchanged.
     """
-    if not pipelines.knows_watches(machine):
-        return caller
-    unwritten = pipelines.expect_unwritten(link, sorted(caller.watched))
-    return caller._replace(conditions=(unwritten, *caller.conditions))
+    if not pipelines.supports_watches(machine):
+        return client_state
+    unwritten = pipelines.expect_unwritten(link, sorted(client_state.watched))
+    return client_state._replace(conditions=(unwritten, *client_state.conditions))

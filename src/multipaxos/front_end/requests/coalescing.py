@@ -14,22 +14,22 @@ from itertools import chain
 from typing import Generic, TypeVar
 
 from multipaxos.chain.links import Chosen, Outcome, RequestID
-from multipaxos.front_end.requests.ids import RequestIDPool, client_id
-from multipaxos.front_end.requests.interface import Requests, must_divide
+from multipaxos.front_end.requests.ids import RequestIDPool, new_client_id
+from multipaxos.front_end.requests.interface import Requests, must_split_pipeline
 from multipaxos.loop.reactor import Scheduler
 from multipaxos.machines import pipelines
-from multipaxos.machines.keyed import TAKING
+from multipaxos.machines.keyed_machine import POP_LIKE_COMMANDS
 from multipaxos.machines.pipelines import PIPELINE_CHARACTERS_MAX, PIPELINE_COMMANDS_MAX
 from multipaxos.machines.state_machine import Command, Result, StateMachine
-from multipaxos.thresholds import TURN_SECONDS
+from multipaxos.thresholds import CLIENT_SLICE_SECONDS
 
 Caller = TypeVar("Caller")
 
-COALESCED = "coalesced"
+COALESCED_ID_PREFIX = "coalesced"
 """The first word of the client id under which a server submits such a request."""
 
 
-class Coalescer(Generic[Caller]):
+class CommandCoalescer(Generic[Caller]):
     """Submits the commands of many callers (clients). Each has at most one command under way."""
 
     def __init__(
@@ -37,16 +37,16 @@ class Coalescer(Generic[Caller]):
         requests: Requests,
         machine: StateMachine,
         clock: Scheduler,
-        tell: Callable[[dict[Caller, Command], Outcome], None],
+        deliver_outcome: Callable[[dict[Caller, Command], Outcome], None],
     ) -> None:
         """
         Prepare to coalesce commands for the state machine *machine*.
 
-        When a request ends, the callback *tell* gets two arguments: a dict that maps each caller to
+        When a request ends, the callback *deliver_outcome* gets two arguments: a dict that maps each caller to
         its command in that request, and the outcome of the request.
         """
-        self._requests, self._clock, self._tell = requests, clock, tell
-        self._reads_by_name = {name for name in machine.forms if machine.is_read((name,))}
+        self._requests, self._clock, self._deliver_outcome = requests, clock, deliver_outcome
+        self._read_command_names = {name for name in machine.forms if machine.is_read((name,))}
         self._writes: dict[Caller, Command] = {}
         """Maps each caller to its write command that has not been submitted yet."""
         self._reads: dict[Caller, Command] = {}
@@ -55,49 +55,51 @@ class Coalescer(Generic[Caller]):
         master (the elected leader) can answer a request of only reads without adding to the
         replicated log.
         """
-        self._alone: dict[Caller, Command] = {}
+        self._unbatched: dict[Caller, Command] = {}
         """The waiting commands that must not share a request."""
-        self._under_way: dict[RequestID, tuple[dict[Caller, Command], set[Caller]]] = {}
+        self._in_flight: dict[RequestID, tuple[dict[Caller, Command], set[Caller]]] = {}
         """For each submitted request: its commands by caller, and the callers that have left."""
-        self._ids = RequestIDPool(partial(client_id, COALESCED))
-        self._is_planned = False
+        self._ids = RequestIDPool(partial(new_client_id, COALESCED_ID_PREFIX))
+        self._is_flush_scheduled = False
 
     def add(self, commands: dict[Caller, Command]) -> None:
         """Queue *commands*, to be submitted by the next :meth:`flush`."""
-        reads_by_name = self._reads_by_name
+        read_names = self._read_command_names
         for caller, command in commands.items():
-            if command[0] in reads_by_name:
+            if command[0] in read_names:
                 self._reads[caller] = command
-            elif command[0] in TAKING:
+            elif command[0] in POP_LIKE_COMMANDS:
                 # Submit each pop by itself. The servers remember a result for retries only up to a
                 # certain size. The elements of many pops together could exceed that size, and would
                 # then be lost after a retry.
-                self._alone[caller] = command
+                self._unbatched[caller] = command
             else:
                 self._writes[caller] = command
 
     def flush_soon(self) -> None:
         """Flush in the next turn of the event loop, so that more commands can arrive until then."""
-        if not self._is_planned:
-            self._is_planned = True
-            self._clock.callLater(0, self._flush_as_planned)
+        if not self._is_flush_scheduled:
+            self._is_flush_scheduled = True
+            self._clock.callLater(0, self._run_scheduled_flush)
 
-    def _flush_as_planned(self) -> None:
-        self._is_planned = False
+    def _run_scheduled_flush(self) -> None:
+        self._is_flush_scheduled = False
         self.flush()
 
     def flush(self) -> None:
         """Submit the waiting commands for as long as the server or proxy is ready for more."""
-        requests, until = self._requests, self._clock.seconds() + TURN_SECONDS
-        for waiting in (self._writes, self._reads, self._alone):
+        requests, deadline = self._requests, self._clock.seconds() + CLIENT_SLICE_SECONDS
+        for waiting in (self._writes, self._reads, self._unbatched):
             while waiting and requests.is_ready(for_reads=waiting is self._reads):
                 self._submit(waiting)
-                if (self._writes or self._reads or self._alone) and self._clock.seconds() > until:
+                if (
+                    self._writes or self._reads or self._unbatched
+                ) and self._clock.seconds() > deadline:
                     self.flush_soon()
                     break
         requests.flush()
 
-    def leave(self, caller: Caller) -> Command | None:
+    def remove_caller(self, caller: Caller) -> Command | None:
         """
         Remove a *caller* that has given up, and return its command, or None if it has none here.
 
@@ -108,56 +110,60 @@ class Coalescer(Generic[Caller]):
           and their commands are submitted again.
         - Other callers wait, and the request has reached a server. The request goes on.
         """
-        for request_id, (commands, gone) in self._under_way.items():
-            if caller in commands and caller not in gone:
-                gone.add(caller)
-                if len(gone) == len(commands):
+        for request_id, (commands, departed) in self._in_flight.items():
+            if caller in commands and caller not in departed:
+                departed.add(caller)
+                if len(departed) == len(commands):
                     # Do not release the request id for reuse, because the withdrawn request may
                     # still be applied.
-                    del self._under_way[request_id]
+                    del self._in_flight[request_id]
                     self._requests.withdraw(request_id)
-                elif self._requests.take_back(request_id, is_shared=True):
-                    del self._under_way[request_id]
-                    self._alone.update(item for item in commands.items() if item[0] not in gone)
+                elif self._requests.cancel_if_unsent(request_id, is_shared=True):
+                    del self._in_flight[request_id]
+                    self._unbatched.update(
+                        item for item in commands.items() if item[0] not in departed
+                    )
                     self.flush_soon()
                 return commands[caller]
-        found = (one.pop(caller, None) for one in (self._writes, self._reads, self._alone))
-        return next(filter(None, found), None)
+        removed = (
+            queue.pop(caller, None) for queue in (self._writes, self._reads, self._unbatched)
+        )
+        return next(filter(None, removed), None)
 
     def _submit(self, waiting: dict[Caller, Command]) -> None:
         """Take the oldest commands out of *waiting*, and submit them as one request."""
-        if len(waiting) == 1 or waiting is self._alone:
+        if len(waiting) == 1 or waiting is self._unbatched:
             caller = next(iter(waiting))
             commands = {caller: (request := waiting.pop(caller))}
         else:
             commands = _take_pipeline(waiting)
-            each = tuple(commands.values())
-            request = pipelines.pack(each, reads=waiting is self._reads) if each[1:] else each[0]
+            batch = tuple(commands.values())
+            request = pipelines.pack(batch, reads=waiting is self._reads) if batch[1:] else batch[0]
         request_id = self._ids.take()
-        self._under_way[request_id] = commands, set()
+        self._in_flight[request_id] = commands, set()
         self._requests.submit(
             request_id,
             request,
-            partial(self._ended, request_id),
+            partial(self._on_outcome, request_id),
             is_divisible=len(commands) > 1,
             will_flush=True,
         )
 
-    def _ended(self, request_id: RequestID, outcome: Outcome) -> None:
-        if request_id not in self._under_way:
+    def _on_outcome(self, request_id: RequestID, outcome: Outcome) -> None:
+        if request_id not in self._in_flight:
             return  # All its callers have left.
-        commands, gone = self._under_way.pop(request_id)
+        commands, departed = self._in_flight.pop(request_id)
         self._ids.release(request_id)
-        if len(commands) > 1 and must_divide(outcome):
-            self._alone.update(item for item in commands.items() if item[0] not in gone)
+        if len(commands) > 1 and must_split_pipeline(outcome):
+            self._unbatched.update(item for item in commands.items() if item[0] not in departed)
             self.flush_soon()
-        elif not gone:
-            self._tell(commands, outcome)
+        elif not departed:
+            self._deliver_outcome(commands, outcome)
         else:
-            self._tell_the_rest(commands, gone, outcome)
+            self._deliver_to_remaining(commands, departed, outcome)
 
-    def _tell_the_rest(
-        self, commands: dict[Caller, Command], gone: set[Caller], outcome: Outcome
+    def _deliver_to_remaining(
+        self, commands: dict[Caller, Command], departed: set[Caller], outcome: Outcome
     ) -> None:
         """
         Give the outcome only to the callers that have stayed.
@@ -165,11 +171,11 @@ class Coalescer(Generic[Caller]):
         A caller that has left may be waiting for a new command by now, and would mistake this
         outcome for the answer to that command.
         """
-        for (caller, command), own in zip(
-            commands.items(), outcomes_of(outcome, len(commands)), strict=True
+        for (caller, command), command_outcome in zip(
+            commands.items(), split_outcome(outcome, len(commands)), strict=True
         ):
-            if caller not in gone:
-                self._tell({caller: command}, own)
+            if caller not in departed:
+                self._deliver_outcome({caller: command}, command_outcome)
 
 
 def _take_pipeline(waiting: dict[Caller, Command]) -> dict[Caller, Command]:
@@ -196,7 +202,7 @@ def _take_pipeline(waiting: dict[Caller, Command]) -> dict[Caller, Command]:
     return taken
 
 
-def results_of(outcome: Chosen, count: int) -> Sequence[Result]:
+def split_results(outcome: Chosen, count: int) -> Sequence[Result]:
     """Split the result of a pipeline of *count* commands into the result of each."""
     results = outcome.result
     if count > 1 and isinstance(results, tuple) and len(results) == count:
@@ -206,8 +212,8 @@ def results_of(outcome: Chosen, count: int) -> Sequence[Result]:
     return (results,) * count
 
 
-def outcomes_of(outcome: Outcome, count: int) -> Sequence[Outcome]:
+def split_outcome(outcome: Outcome, count: int) -> Sequence[Outcome]:
     """Split the outcome of a pipeline of *count* commands into the outcome of each."""
     if not isinstance(outcome, Chosen) or count == 1:
         return (outcome,) * count
-    return [Chosen(link=outcome.link, result=result) for result in results_of(outcome, count)]
+    return [Chosen(link=outcome.link, result=result) for result in split_results(outcome, count)]

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from multipaxos.chain.links import RequestID
 
 
-def client_id(name: str) -> str:
-    """Return an id that no other client has, and that begins with *name*."""
-    return f"{name}-{secrets.token_hex(8)}"
+def new_client_id(prefix: str) -> str:
+    """Return an id that no other client has, and that begins with *prefix*."""
+    return f"{prefix}-{secrets.token_hex(8)}"
 
 
 def new_run_id() -> str:

@@ -11,14 +11,14 @@ from typing import Protocol, TypeAlias
 
 from multipaxos.chain.links import Chosen, Code, Outcome, Refused, RequestID
 from multipaxos.machines.state_machine import Command, Failure
-from multipaxos.machines.texts.sizes import TOO_LARGE
+from multipaxos.machines.texts.sizes import RESULT_TOO_LARGE
 
 OnOutcome: TypeAlias = Callable[[Outcome], None]
 
 NO_MAJORITY = "too few servers answer to decide anything"
 STALLED = "this server does not catch up with the others"
-OUTSIDER = "this server is not a member of the cluster"
-REASONS = frozenset({NO_MAJORITY, STALLED, OUTSIDER})
+NOT_A_MEMBER = "this server is not a member of the cluster"
+UNAVAILABLE_REASONS = frozenset({NO_MAJORITY, STALLED, NOT_A_MEMBER})
 """The reasons for which a back end may be cut off from the cluster."""
 
 
@@ -27,8 +27,8 @@ class Requests(Protocol):
 
     on_ready: Callable[[], None]
     """Is called when :meth:`is_ready` may have turned true again."""
-    on_held: Callable[[], None]
-    """Is called when :meth:`is_held` has turned true for some requests."""
+    on_blocked_by_script: Callable[[], None]
+    """Is called when :meth:`is_blocked_by_script` has turned true for some requests."""
 
     def submit(
         self,
@@ -53,7 +53,7 @@ class Requests(Protocol):
         attempt with the same request id.
 
         *is_divisible* says that the request is a pipeline whose commands the caller could also
-        submit one by one. Such a pipeline may be refused as a whole: see :func:`must_divide`.
+        submit one by one. Such a pipeline may be refused as a whole: see :func:`must_split_pipeline`.
 
         A proxy normally gives up on a request that times out. But if *on_overdue* is given, the
         proxy calls that function at the timeout, and goes on waiting for the real outcome.
@@ -70,16 +70,16 @@ class Requests(Protocol):
         one request.
         """
 
-    def is_held(self, request_id: RequestID) -> bool:
+    def is_blocked_by_script(self, request_id: RequestID) -> bool:
         """Tell whether a request waits for a slow script. It should then count against no limit."""
 
-    def forget(self, request_id: RequestID, on_outcome: OnOutcome) -> None:
+    def remove_callback(self, request_id: RequestID, on_outcome: OnOutcome) -> None:
         """Do not call *on_outcome* any more. The request itself goes on."""
 
     def withdraw(self, request_id: RequestID) -> None:
         """Drop a request, unless a server has already begun to replicate it."""
 
-    def take_back(self, request_id: RequestID, *, is_shared: bool) -> bool:
+    def cancel_if_unsent(self, request_id: RequestID, *, is_shared: bool) -> bool:
         """
         Drop a request that a client has given up, provided that it has reached no server yet.
 
@@ -95,16 +95,16 @@ class Requests(Protocol):
         """
 
 
-def must_divide(outcome: Outcome) -> bool:
+def must_split_pipeline(outcome: Outcome) -> bool:
     """
     Tell whether a pipeline was rejected as a whole, possibly because of one of its commands.
 
     Nothing of it was applied, so its commands can be submitted again in smaller groups.
     """
     if isinstance(outcome, Chosen):
-        return isinstance(outcome.result, Failure) and outcome.result != TOO_LARGE
+        return isinstance(outcome.result, Failure) and outcome.result != RESULT_TOO_LARGE
     return (
         isinstance(outcome, Refused)
         and outcome.code in (None, Code.NO_MEMORY)
-        and outcome.reason not in REASONS
+        and outcome.reason not in UNAVAILABLE_REASONS
     )

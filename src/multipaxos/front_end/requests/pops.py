@@ -16,14 +16,14 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID
-from multipaxos.front_end.containment import contain
 from multipaxos.front_end.log import Log
-from multipaxos.front_end.requests.ids import RequestIDPool, client_id
+from multipaxos.front_end.requests.ids import RequestIDPool, new_client_id
 from multipaxos.front_end.requests.interface import OnOutcome, Requests
+from multipaxos.front_end.unexpected_errors import report_unexpected_error
 from multipaxos.loop.reactor import Scheduler, Timeout
-from multipaxos.machines.commands.waits import Wait, undoing
-from multipaxos.machines.keyed import COMMANDS
-from multipaxos.machines.pipelines import READS
+from multipaxos.machines.commands.waits import BlockingWait, push_back_command
+from multipaxos.machines.keyed_machine import COMMANDS
+from multipaxos.machines.pipelines import READ_PIPELINE
 from multipaxos.machines.state_machine import Command, Failure
 
 RETRY_SECONDS = 1.0
@@ -32,12 +32,14 @@ How long to wait before trying again to push a popped element back, when the clu
 too full to accept it.
 """
 
-_READING = frozenset({READS, *(name for name, declared in COMMANDS.items() if declared.reads)})
+_READ_COMMANDS = frozenset(
+    {READ_PIPELINE, *(name for name, declared in COMMANDS.items() if declared.is_read)}
+)
 """
 The commands that only read, such as XREAD. They need no undoing if their blocked client leaves.
 """
 
-KEY_BYTES = 700
+BLOCKED_KEY_BYTES = 700
 """About how much memory a blocked client takes for each of its keys."""
 
 
@@ -47,7 +49,7 @@ class Pop:
 
     request_id: RequestID
     command: Command
-    since: int
+    earliest_link: int
     """
     The number of the log entry that the servers were working on when the pop was first submitted.
     No earlier entry can hold the pop.
@@ -58,20 +60,20 @@ class Pop:
 
 
 @dataclass(slots=True, eq=False)
-class Waiter:
+class BlockedClient:
     """A client that waits in a blocking command."""
 
     command: Command
-    wait: Wait
+    wait: BlockingWait
     """The keys that the command is blocked on, and its timeout."""
     on_outcome: Callable[[Outcome | None], None]
     """
     The callback for the end of the wait. Its argument is the command's outcome, or None if the wait
     has timed out without finding an element.
     """
-    record: Callable[[], OnOutcome]
+    track_request: Callable[[], OnOutcome]
     """Is called when a pop begins. It returns the function that records the pop's outcome."""
-    give_turn: Callable[[OnOutcome], None] | None = None
+    wake_proxy: Callable[[OnOutcome], None] | None = None
     """
     A function that tells the client's proxy to try a pop. It is set only if the client is connected
     through a proxy, because a proxy submits its clients' pops itself.
@@ -80,7 +82,7 @@ class Waiter:
     """
     pop: Pop | None = None
     """The pop that is under way, if any."""
-    is_current: bool = False
+    is_up_to_date: bool = False
     """
     Whether this server is known to have applied all writes from before the wait began. If so, it
     can look for elements in its own state, without asking the other servers.
@@ -90,7 +92,7 @@ class Waiter:
     timeout: Timeout = field(default_factory=Timeout)
 
 
-class Pops:
+class PopSubmitter:
     """
     Submits the pops of blocked clients.
 
@@ -99,62 +101,67 @@ class Pops:
     """
 
     def __init__(
-        self, requests: Requests, clock: Scheduler, log: Log, link: Callable[[], int]
+        self, requests: Requests, clock: Scheduler, log: Log, current_link: Callable[[], int]
     ) -> None:
         """
         Prepare to submit pops through the interface *requests*.
 
-        The function *link* returns the number of the log entry that the servers are working on.
+        The function *current_link* returns the number of the log entry that the servers are working on.
         """
-        self._requests, self._clock, self._log, self._link = requests, clock, log, link
-        self._ids = RequestIDPool(partial(client_id, "pop"))
+        self._requests, self._clock, self._log, self._current_link = (
+            requests,
+            clock,
+            log,
+            current_link,
+        )
+        self._ids = RequestIDPool(partial(new_client_id, "pop"))
 
-    def submit(self, command: Command, record: OnOutcome, on_outcome: OnOutcome) -> Pop:
+    def submit(self, command: Command, record_outcome: OnOutcome, on_outcome: OnOutcome) -> Pop:
         """
         Submit *command*, which is a pop, and pass its outcome to two callbacks.
 
-        The callback *record* is always called, and *on_outcome* only if the client has not left.
+        The callback *record_outcome* is always called, and *on_outcome* only if the client has not left.
         """
-        pop = Pop(self._ids.take(), command, self._link(), on_outcome)
+        pop = Pop(self._ids.take(), command, self._current_link(), on_outcome)
 
-        def answered(outcome: Outcome) -> None:
+        def on_answer(outcome: Outcome) -> None:
             pop.is_answered = True
-            record(outcome)
+            record_outcome(outcome)
             # Reply in the next turn of the event loop: the current turn may still reveal that the
             # client has disconnected, and the element must then be put back.
-            self._clock.callLater(0, partial(self._end, pop, outcome))
+            self._clock.callLater(0, partial(self._deliver_or_undo, pop, outcome))
 
-        self._propose(pop, answered)
+        self._propose(pop, on_answer)
         return pop
 
     def withdraw(self, pop: Pop) -> None:
         """Keep *pop* from being applied, or else undo it."""
         pop.on_outcome = None
-        if not pop.is_answered and pop.command[0] not in _READING:
-            self._requests.revoke(pop.request_id, pop.since)
+        if not pop.is_answered and pop.command[0] not in _READ_COMMANDS:
+            self._requests.revoke(pop.request_id, pop.earliest_link)
 
     def _propose(self, pop: Pop, on_outcome: OnOutcome) -> None:
         """Submit *pop*. Its outcome goes to *on_outcome*, even if it comes after a timeout."""
 
-        def overdue(unknown: Outcome) -> None:
+        def on_timeout(unknown: Outcome) -> None:
             """Handle a timeout: withdraw the pop, and tell the client its outcome is unknown."""
-            if (tell := pop.on_outcome) is not None:
+            if (notify_client := pop.on_outcome) is not None:
                 self.withdraw(pop)
-                tell(unknown)
+                notify_client(unknown)
 
         self._requests.submit(
-            pop.request_id, pop.command, on_outcome, since=pop.since, on_overdue=overdue
+            pop.request_id, pop.command, on_outcome, since=pop.earliest_link, on_overdue=on_timeout
         )
 
-    def _end(self, pop: Pop, outcome: Outcome) -> None:
+    def _deliver_or_undo(self, pop: Pop, outcome: Outcome) -> None:
         self._ids.release(pop.request_id)
         if pop.on_outcome is not None:
             pop.on_outcome(outcome)
         elif isinstance(outcome, Chosen):
             try:
-                undo = undoing(pop.command, outcome.result)
+                undo = push_back_command(pop.command, outcome.result)
             except Exception as error:  # noqa: BLE001 - it is contained
-                contain(error)
+                report_unexpected_error(error)
                 return
             if undo is not None:
                 self._put_back(undo)
@@ -162,7 +169,7 @@ class Pops:
     def _put_back(self, undo: Command) -> None:
         request_id = self._ids.take()
 
-        def answered(outcome: Outcome) -> None:
+        def on_answer(outcome: Outcome) -> None:
             self._ids.release(request_id)
             result = outcome.result if isinstance(outcome, Chosen) else Failure(outcome.reason)
             if not isinstance(result, Failure):
@@ -171,6 +178,6 @@ class Pops:
                 self._clock.callLater(RETRY_SECONDS, partial(self._put_back, undo))
             else:
                 text = f"may have lost what it popped for a caller that had left: {result.text}"
-                self._log.alert("pop", text)
+                self._log.warning_event("pop", text)
 
-        self._propose(Pop(request_id, undo, self._link(), None), answered)
+        self._propose(Pop(request_id, undo, self._current_link(), None), on_answer)

@@ -11,9 +11,9 @@ from multipaxos.instruments.attack.protocol import (
     KEY_DOES_NOT_EXIST,
     PRECONDITION_FAILED,
     Body,
-    canonical,
-    command_of,
-    shown,
+    canonical_json,
+    format_json,
+    to_redis_command,
 )
 from multipaxos.instruments.invariants.linearizability import (
     UNTOLD,
@@ -25,27 +25,27 @@ from multipaxos.machines.dictionary import Dictionary
 
 ALTERNATIVES_MAX = 4
 
-_returned = attrgetter("returned")
+_by_return_order = attrgetter("returned_at")
 
 
 @dataclass(slots=True, eq=False)
-class Call:
-    """A *client*'s *request* and its *reply*; *called* and *returned* give their order."""
+class KeyValueCall:
+    """A *client*'s *request* and its *reply*; *called_at* and *returned_at* give their order."""
 
     client: str
     request: Body
-    called: int
+    called_at: int
     reply: Body | None = None
-    returned: float = math.inf
+    returned_at: float = math.inf
 
-    def with_reply(self, reply: Body, *, returned: float) -> "Call":
+    def with_reply(self, reply: Body, *, returned_at: float) -> "KeyValueCall":
         """Return this call as *reply* would end it. Raises ValueError if that does not fit."""
         kind, expected = reply.get("type"), f"{self.request['type']}_ok"
         if kind not in (expected, "error"):
             raise ValueError(f"in the workload lin-kv, the reply is {expected} or error")
         if kind == "read_ok" and "value" not in reply:
             raise ValueError("in the workload lin-kv, read_ok needs a value")
-        return replace(self, reply=reply, returned=returned)
+        return replace(self, reply=reply, returned_at=returned_at)
 
     @property
     def status(self) -> Status:
@@ -53,12 +53,12 @@ class Call:
         if self.reply is None:
             return Status.UNKNOWN
         results = {"read": [KEY_DOES_NOT_EXIST], "cas": [KEY_DOES_NOT_EXIST, PRECONDITION_FAILED]}
-        if self.succeeded or self.code in results.get(self.request["type"], ()):
+        if self.succeeded or self.error_code in results.get(self.request["type"], ()):
             return Status.OK
-        return Status.REFUSED if self.code in DEFINITE_ERRORS else Status.UNKNOWN
+        return Status.REFUSED if self.error_code in DEFINITE_ERRORS else Status.UNKNOWN
 
     @property
-    def code(self) -> int:
+    def error_code(self) -> int:
         """Its error's code. Maelstrom takes any that it does not know, or none, like a timeout."""
         code = (self.reply or {}).get("code")
         return code if type(code) is int else 0
@@ -69,119 +69,149 @@ class Call:
         return self.reply is not None and self.reply["type"] != "error"
 
     @property
-    def leaves(self) -> object:
+    def resulting_value(self) -> object:
         """The value that it read or wrote; None if it did not succeed."""
         if self.reply is None or not self.succeeded:
             return None
-        return self.reply["value"] if self.request["type"] == "read" else self.writes
+        return self.reply["value"] if self.request["type"] == "read" else self.value_to_write
 
     @property
-    def writes(self) -> object:
+    def value_to_write(self) -> object:
         """The value that it tries to write; None for a read."""
         return self.request.get("value", self.request.get("to"))
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         """What it asks for: ``write of 3 to key 0``."""
-        forms = {
+        templates = {
             "read": "read of key {key}",
             "write": "write of {value} to key {key}",
             "cas": "cas of key {key} from {from} to {to}",
         }
-        return forms[self.request["type"]].format_map(self.request)
+        return templates[self.request["type"]].format_map(self.request)
 
-    def operation(self) -> Operation:
+    def to_operation(self) -> Operation:
         """Return it as an operation on our own dictionary."""
         request, is_served = self.request, self.status is Status.OK
-        read = None if self.leaves is None else canonical(self.leaves)
+        read = None if self.resulting_value is None else canonical_json(self.resulting_value)
         result = read if request["type"] == "read" else self.succeeded
         return Operation(
             name=f"{self.client}/{request['msg_id']}",
-            command=command_of(request),
+            command=to_redis_command(request),
             status=self.status,
             result=result if is_served else UNTOLD,
-            called_at=self.called,
-            returned_at=self.returned if is_served else math.inf,
+            called_at=self.called_at,
+            returned_at=self.returned_at if is_served else math.inf,
         )
 
 
-def anomaly_in(calls: Sequence[Call]) -> tuple[Call, str] | None:
+def find_anomaly(calls: Sequence[KeyValueCall]) -> tuple[KeyValueCall, str] | None:
     """Return the first call with an impossible reply, and why; or None. Raises UndecidedError."""
     if _is_linearizable(calls):
         return None
-    replies = sorted((call for call in calls if call.reply), key=_returned)
-    first = bisect_left(replies, 1, key=lambda call: not _is_linearizable(_until(calls, call)))
+    replies = sorted((call for call in calls if call.reply), key=_by_return_order)
+    first = bisect_left(
+        replies, 1, key=lambda call: not _is_linearizable(_history_until(calls, call))
+    )
     culprit = replies[first]
-    others = [call for call in _until(calls, culprit) if call is not culprit]
+    others = [call for call in _history_until(calls, culprit) if call is not culprit]
     same_key = [call for call in others if call.request["key"] == culprit.request["key"]]
     return culprit, _explain(culprit, same_key)
 
 
-def _is_linearizable(calls: Sequence[Call]) -> bool:
-    return not find_violation([call.operation() for call in calls], Dictionary())
+def _is_linearizable(calls: Sequence[KeyValueCall]) -> bool:
+    return not find_violation([call.to_operation() for call in calls], Dictionary())
 
 
-def _until(calls: Sequence[Call], last: Call) -> list[Call]:
+def _history_until(calls: Sequence[KeyValueCall], last: KeyValueCall) -> list[KeyValueCall]:
     """Return *calls* as they stood when *last* returned."""
     return [
-        call if call.returned <= last.returned else Call(call.client, call.request, call.called)
+        call
+        if call.returned_at <= last.returned_at
+        else KeyValueCall(call.client, call.request, call.called_at)
         for call in calls
-        if call.called < last.returned
+        if call.called_at < last.returned_at
     ]
 
 
-def _explain(culprit: Call, others: Sequence[Call]) -> str:
-    claim = _told(culprit)
-    written = dict.fromkeys([None, *(call.writes for call in others)])
+def _explain(culprit: KeyValueCall, others: Sequence[KeyValueCall]) -> str:
+    claim = _describe_outcome(culprit)
+    written = dict.fromkeys([None, *(call.value_to_write for call in others)])
     possible = [value for value in written if _could_hold(value, culprit, others)]
     if not possible or culprit.status is Status.REFUSED:
         return f"{claim}, but clients had already seen its effect."
-    seen = culprit.leaves if culprit.request["type"] == "read" else culprit.request.get("from")
-    if culprit.succeeded and seen is not None:
-        sources = [call for call in others if canonical(call.writes) == canonical(seen)]
-        if not sources:
-            return f"{claim}, but no client had written {shown(seen)} to that key."
-        if all(call.status is not Status.UNKNOWN and not call.succeeded for call in sources):
-            return f"{claim}, but {_told(sources[-1])}, which promises that it has no effect."
-        if seen in possible:  # Another call needs the value that this one replaces.
-            return f"{claim}, but that leaves no place for this: {_told(_rival(culprit, others))}."
-    held = " or ".join(map(_value, possible[-ALTERNATIVES_MAX:]))
-    if len(possible) > ALTERNATIVES_MAX:
-        held = f"{held}, or one of {len(possible) - ALTERNATIVES_MAX} more"
-    sentence = f"{claim}, but during that call a single copy could only have held {held}"
-    earlier = [call for call in others if call.returned < culprit.called and call.succeeded]
-    witness = max(
-        (call for call in earlier if call.leaves in possible), key=_returned, default=None
+    observed = (
+        culprit.resulting_value
+        if culprit.request["type"] == "read"
+        else culprit.request.get("from")
     )
-    return f"{sentence}." if witness is None else f"{sentence}: before it began, {_told(witness)}."
+    if culprit.succeeded and observed is not None:
+        sources = [
+            call
+            for call in others
+            if canonical_json(call.value_to_write) == canonical_json(observed)
+        ]
+        if not sources:
+            return f"{claim}, but no client had written {format_json(observed)} to that key."
+        if all(call.status is not Status.UNKNOWN and not call.succeeded for call in sources):
+            return f"{claim}, but {_describe_outcome(sources[-1])}, which promises that it has no effect."
+        if observed in possible:  # Another call needs the value that this one replaces.
+            return f"{claim}, but that leaves no place for this: {_describe_outcome(_first_conflicting_call(culprit, others))}."
+    possible_text = " or ".join(map(_format_value, possible[-ALTERNATIVES_MAX:]))
+    if len(possible) > ALTERNATIVES_MAX:
+        possible_text = f"{possible_text}, or one of {len(possible) - ALTERNATIVES_MAX} more"
+    sentence = f"{claim}, but during that call a single copy could only have held {possible_text}"
+    earlier = [call for call in others if call.returned_at < culprit.called_at and call.succeeded]
+    last_observer = max(
+        (call for call in earlier if call.resulting_value in possible),
+        key=_by_return_order,
+        default=None,
+    )
+    return (
+        f"{sentence}."
+        if last_observer is None
+        else f"{sentence}: before it began, {_describe_outcome(last_observer)}."
+    )
 
 
-def _rival(culprit: Call, others: Sequence[Call]) -> Call:
+def _first_conflicting_call(culprit: KeyValueCall, others: Sequence[KeyValueCall]) -> KeyValueCall:
     """Return the first of *others* whose reply cannot stand beside that of *culprit*."""
-    replies = sorted((call for call in others if call.reply), key=_returned)
-    return next(call for call in replies if not _is_linearizable(_heard(others, call, culprit)))
+    replies = sorted((call for call in others if call.reply), key=_by_return_order)
+    return next(
+        call
+        for call in replies
+        if not _is_linearizable(_without_later_replies(others, call, culprit))
+    )
 
 
-def _heard(others: Sequence[Call], last: Call, culprit: Call) -> list[Call]:
+def _without_later_replies(
+    others: Sequence[KeyValueCall], last: KeyValueCall, culprit: KeyValueCall
+) -> list[KeyValueCall]:
     """Return *culprit*, and the *others* without the replies after that of *last*."""
-    unheard = [replace(call, reply=None) for call in others if call.returned > last.returned]
-    return [culprit, *unheard, *(call for call in others if call.returned <= last.returned)]
+    unanswered = [
+        replace(call, reply=None) for call in others if call.returned_at > last.returned_at
+    ]
+    return [
+        culprit,
+        *unanswered,
+        *(call for call in others if call.returned_at <= last.returned_at),
+    ]
 
 
-def _could_hold(value: object, during: Call, others: Sequence[Call]) -> bool:
+def _could_hold(value: object, during: KeyValueCall, others: Sequence[KeyValueCall]) -> bool:
     """Tell whether a read in place of the call *during* could have returned *value*."""
     request = {**during.request, "type": "read"}
     read = replace(during, request=request, reply={"type": "read_ok", "value": value})
     return _is_linearizable([*others, read])
 
 
-def _told(call: Call) -> str:
+def _describe_outcome(call: KeyValueCall) -> str:
     if call.request["type"] == "read":
-        outcome = f"returned {_value(call.leaves)}"
+        outcome = f"returned {_format_value(call.resulting_value)}"
     else:
-        outcome = "succeeded" if call.succeeded else f"failed with error {call.code}"
-    return f"{call.client}'s {call.words} {outcome}"
+        outcome = "succeeded" if call.succeeded else f"failed with error {call.error_code}"
+    return f"{call.client}'s {call.description} {outcome}"
 
 
-def _value(value: object) -> str:
-    return "nothing" if value is None else shown(value)
+def _format_value(value: object) -> str:
+    return "nothing" if value is None else format_json(value)

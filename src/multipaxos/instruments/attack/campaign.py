@@ -10,7 +10,7 @@ from typing import Literal
 import msgspec
 from msgspec.structs import replace
 
-from multipaxos.instruments.attack.lockstep import opts_in, stray_line
+from multipaxos.instruments.attack.lockstep import find_output_between_events, supports_lockstep
 from multipaxos.instruments.attack.process import Program
 from multipaxos.instruments.attack.protocol import (
     DETERMINISM,
@@ -18,18 +18,18 @@ from multipaxos.instruments.attack.protocol import (
     STUCK,
     TIME_LIMIT,
     Violation,
-    shown,
+    format_json,
 )
-from multipaxos.instruments.attack.run import Run, play, replay
+from multipaxos.instruments.attack.run import AttackRun, replay, run_from_seed
 from multipaxos.instruments.attack.services import SERVICES
-from multipaxos.instruments.attack.shrink import needs_calm, script_of, shrink
+from multipaxos.instruments.attack.shrink import is_liveness_failure, shrink, steps_to_reproduce
 from multipaxos.instruments.attack.steps import Event, ScheduleStep, Setup
 from multipaxos.instruments.simulation.random_source import RandomSource
 
-MARK = b'"multipaxos_attack"'
+FILE_MARKER = b'"multipaxos_attack"'
 """Every saved run holds this, so it may be overwritten."""
 
-SIZES = (3, 3, 3, 3, 3, 4, 4, 5)
+CLUSTER_SIZES = (3, 3, 3, 3, 3, 4, 4, 5)
 SMALL_RUNS_MAX = 150
 """The first fifth of the runs, up to this many, have the fewest nodes: that is easier to read."""
 
@@ -38,31 +38,33 @@ REPEATED_RUNS = 3
 
 
 @dataclass(kw_only=True)
-class Outcome:
+class CampaignResult:
     """
     How many *runs* and *steps* an attack took, and what the clients got done in them.
 
-    If the *last* run broke a rule, it was shrunk from *steps_before* steps. *undecided* counts the
+    If the *last_run* run broke a rule, it was shrunk from *steps_before_shrinking* steps. *undecided* counts the
     runs that were too hard to check.
     """
 
-    last: Run
+    last_run: AttackRun
     runs: int = 0
     steps: int = 0
     undecided: int = 0
     summary: Counter[str] = field(default_factory=Counter)
-    steps_before: int = 0
+    steps_before_shrinking: int = 0
 
-    def add(self, run: Run) -> None:
+    def add(self, run: AttackRun) -> None:
         """Count *run*."""
         self.runs += 1
         self.steps += len(run.steps)
         self.undecided += run.undecided
         self.summary.update(run.summary)
-        self.last, self.steps_before = run, len(script_of(run))
+        self.last_run, self.steps_before_shrinking = run, len(steps_to_reproduce(run))
 
 
-def setups(base: Setup, runs: int, *, sizes: Sequence[int] = SIZES) -> Iterator[Setup]:
+def generate_setups(
+    base: Setup, runs: int, *, sizes: Sequence[int] = CLUSTER_SIZES
+) -> Iterator[Setup]:
     """Yield the setups of *runs* runs, each with a seed of its own and one of the *sizes*."""
     for number in range(1, runs + 1):
         seed = f"{base.seed}/{number}"
@@ -71,87 +73,97 @@ def setups(base: Setup, runs: int, *, sizes: Sequence[int] = SIZES) -> Iterator[
         yield replace(base, seed=seed, nodes=nodes)
 
 
-def campaign(
+def run_campaign(
     program: Program,
     plan: Callable[[bool], Iterable[Setup]],
     *,
     shrinks: bool = True,
     on_progress: Callable[[str], None] = lambda _: None,
-) -> Outcome:
+) -> CampaignResult:
     """
     Play runs until one fails, which it *shrinks* if it can. Raises CannotStartError.
 
     *plan* is told whether the program is in lockstep, and returns the runs or raises Violation.
     """
-    outcome = Outcome(last=Run(setup=Setup(workload="consensus"), is_lockstep=False))
+    outcome = CampaignResult(
+        last_run=AttackRun(setup=Setup(workload="consensus"), is_lockstep=False)
+    )
     try:
-        is_lockstep = opts_in(program)
+        is_lockstep = supports_lockstep(program)
         planned = plan(is_lockstep)
     except Violation as violation:
-        outcome.last.violation = violation
+        outcome.last_run.violation = violation
         return outcome
     for setup in planned:
         on_progress(f"Run {outcome.runs + 1}{'' if is_lockstep else ', in real time'}")
         # With --node-count, Maelstrom begins at n0, and programs for it rely on that.
-        run = play(program, replace(setup, first=1 if is_lockstep else 0), lockstep=is_lockstep)
+        run = run_from_seed(
+            program, replace(setup, first=1 if is_lockstep else 0), lockstep=is_lockstep
+        )
         if is_lockstep and run.violation is None and outcome.runs < REPEATED_RUNS:
-            run = _repeated(program, run)
+            run = _check_determinism(program, run)
         outcome.add(run)
         if run.violation is not None:
             on_progress(f"Run {outcome.runs} fails; looking for a shorter one")
-            if slip := _slip_in(program, run):
-                outcome.last = slip
+            if protocol_error := _find_protocol_error(program, run):
+                outcome.last_run = protocol_error
             elif is_lockstep and shrinks:
-                outcome.last = _counterexample(program, run)
+                outcome.last_run = _counterexample(program, run)
             break
     return outcome
 
 
-def _slip_in(program: Program, run: Run) -> Run | None:
+def _find_protocol_error(program: Program, run: AttackRun) -> AttackRun | None:
     """Return a failure of the plumbing that explains the failure of *run*, if there is one."""
     if run.violation is None or run.violation.rule in (DIED, STUCK, TIME_LIMIT):
         return None
-    slip = next(filter(None, (stray_line(program, lines) for lines in run.inputs)), None)
-    return None if slip is None else Run(setup=run.setup, is_lockstep=True, violation=slip)
+    protocol_error = next(
+        filter(None, (find_output_between_events(program, lines) for lines in run.inputs)), None
+    )
+    return (
+        None
+        if protocol_error is None
+        else AttackRun(setup=run.setup, is_lockstep=True, violation=protocol_error)
+    )
 
 
-def _counterexample(program: Program, run: Run) -> Run:
+def _counterexample(program: Program, run: AttackRun) -> AttackRun:
     assert run.violation is not None
     if run.violation.rule in (STUCK, DETERMINISM):
         return run  # Each attempt would wait for the timeout, or show something else.
-    again = _repeated(program, run)
-    if again.violation is None or again.violation.rule != run.violation.rule:
-        return again
-    return _repeated(program, shrink(program, run))
+    rerun = _check_determinism(program, run)
+    if rerun.violation is None or rerun.violation.rule != run.violation.rule:
+        return rerun
+    return _check_determinism(program, shrink(program, run))
 
 
-def _repeated(program: Program, run: Run) -> Run:
+def _check_determinism(program: Program, run: AttackRun) -> AttackRun:
     """Return *run* again, from new processes and with their logs; it fails if it differs."""
     program.end_idle()
-    settles = run.violation is None or needs_calm(run)
-    steps = run.steps[: run.calm_from] if settles else run.steps
-    again = replay(program, run.setup, steps, settles=settles, watched=True)
-    difference = _first_difference(run.events, again.events)
-    if difference is None and run.violation is not None and again.violation is None:
-        difference = f"this did not happen again: {run.violation.sentence}"
+    checks_progress = run.violation is None or is_liveness_failure(run)
+    steps = run.steps[: run.fault_free_from] if checks_progress else run.steps
+    rerun = replay(program, run.setup, steps, checks_progress=checks_progress, collects_logs=True)
+    difference = _first_difference(run.events, rerun.events)
+    if difference is None and run.violation is not None and rerun.violation is None:
+        difference = f"this did not happen again: {run.violation.explanation}"
     if difference is not None:
-        again.violation = Violation(
+        rerun.violation = Violation(
             DETERMINISM,
             f"the same run went differently the second time: {difference}\nA node in lockstep "
             "must take the time from now and its randomness from seed, and keep nothing from one "
             "init to the next.",
             log=run.violation.log if run.violation else (),
         )
-    return again
+    return rerun
 
 
 def _first_difference(first: Sequence[Event], second: Sequence[Event]) -> str | None:
-    for (step, one), (_, other) in zip_longest(
+    for (step, first_event), (_, second_event) in zip_longest(
         _outputs(first), _outputs(second), fillvalue=(0, None)
     ):
-        lines = [event.message if event else None for event in (one, other)]
+        lines = [event.message if event else None for event in (first_event, second_event)]
         if lines[0] != lines[1]:
-            before, after = (shown(line) if line else "nothing" for line in lines)
+            before, after = (format_json(line) if line else "nothing" for line in lines)
             where = f"in step {step}" if step else "at the start"
             return f"{where}, the line\n  {before}\nbecame\n  {after}"
     return None
@@ -165,7 +177,7 @@ def _outputs(events: Sequence[Event]) -> Iterator[tuple[int, Event]]:
             yield steps, event
 
 
-class Saved(msgspec.Struct, kw_only=True, omit_defaults=True):
+class SavedFailure(msgspec.Struct, kw_only=True, omit_defaults=True):
     """
     A failure in a file.
 
@@ -190,26 +202,26 @@ class Saved(msgspec.Struct, kw_only=True, omit_defaults=True):
                 raise ValueError(f"the event at {event.at:g} s is damaged")
 
 
-def to_file(run: Run) -> bytes:
+def encode_failure(run: AttackRun) -> bytes:
     """Return the failed *run* as the contents of a file."""
     assert run.violation is not None
-    saved = Saved(
+    saved = SavedFailure(
         multipaxos_attack=1,
         setup=run.setup,
-        steps=script_of(run) if run.is_lockstep else (),
+        steps=steps_to_reproduce(run) if run.is_lockstep else (),
         events=None if run.is_lockstep else tuple(run.events),
         rule=run.violation.rule,
-        sentence=run.violation.sentence,
+        sentence=run.violation.explanation,
     )
     return msgspec.json.format(msgspec.json.encode(saved), indent=1) + b"\n"
 
 
-def from_file(program: Program, saved: Saved) -> Run:
+def replay_saved_failure(program: Program, saved: SavedFailure) -> AttackRun:
     """Replay *saved* on *program*. If its steps do no harm any more, calm follows."""
     if saved.events is not None:
         violation = Violation(saved.rule, saved.sentence)
-        return Run(
+        return AttackRun(
             setup=saved.setup, is_lockstep=False, events=[*saved.events], violation=violation
         )
-    run = replay(program, saved.setup, saved.steps, settles=True, watched=True)
-    return _slip_in(program, run) or run
+    run = replay(program, saved.setup, saved.steps, checks_progress=True, collects_logs=True)
+    return _find_protocol_error(program, run) or run

@@ -8,9 +8,9 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from multipaxos.instruments.attack.process import Process, Program
+from multipaxos.instruments.attack.process import NodeProcess, Program
 from multipaxos.instruments.attack.protocol import (
-    ATTACK,
+    HARNESS_NAME,
     PROTOCOL,
     Body,
     CancelTimer,
@@ -19,17 +19,17 @@ from multipaxos.instruments.attack.protocol import (
     Message,
     Save,
     SetTimer,
-    notice_in,
-    shown,
+    format_json,
+    parse_control_message,
 )
 from multipaxos.instruments.attack.services import SERVICES, Services
-from multipaxos.instruments.attack.steps import Action, Address, Event, ScheduleStep, Setup
+from multipaxos.instruments.attack.steps import Action, Event, PacketID, ScheduleStep, Setup
 from multipaxos.instruments.simulation.clock import VirtualTime
-from multipaxos.trace.words.values import phrase
+from multipaxos.trace.descriptions.values import join_with_and
 
-CLIENT = re.compile(r"c\d+")
+CLIENT_NAME = re.compile(r"c\d+")
 INIT_SENDER = "c0"
-FEEDING = (Action.DELIVER, Action.REPEAT, Action.REQUEST)
+DELIVERY_ACTIONS = (Action.DELIVER, Action.REPEAT, Action.REQUEST)
 TIMER_MARGIN_SECONDS = 1e-6
 """Keeps rounding from making a timer early by its node's clock."""
 
@@ -38,18 +38,18 @@ class Checker(ABC):
     """Sees what clients see and what nodes report. Its methods may raise Violation."""
 
     @abstractmethod
-    def admit(self, request: Message) -> bool:
+    def admit_request(self, request: Message) -> bool:
         """Note *request*; return False if its client could not send it now."""
 
     @abstractmethod
-    def answered(self, reply: Message) -> None:
+    def on_reply(self, reply: Message) -> None:
         """Note a *reply* to a client."""
 
     @abstractmethod
-    def decided(self, node: str, decided: Decided, *, too_late: bool = False) -> None:
-        """Note a report of *node*. One that is *too_late* was cut off by a crash."""
+    def on_decided(self, node: str, decided: Decided, *, lost_in_crash: bool = False) -> None:
+        """Note a report of *node*. One that is *lost_in_crash* was cut off by a crash."""
 
-    def crashed(self, node: str) -> None:  # noqa: B027 - optional
+    def on_crash(self, node: str) -> None:  # noqa: B027 - optional
         """Note that *node* has lost its memory. Does nothing by default."""
 
 
@@ -58,7 +58,7 @@ class Node:
     """One server: its *process* while it is up, its *disk*, and when its *timers* are due."""
 
     name: str
-    process: Process | None = None
+    process: NodeProcess | None = None
     starts: int = 0
     disk: Body = field(default_factory=dict)
     timers: dict[str, float] = field(default_factory=dict)
@@ -85,15 +85,17 @@ class Cluster(ABC):
 
     is_lockstep: bool
 
-    def __init__(self, program: Program, setup: Setup, checker: Checker, *, watched: bool) -> None:
+    def __init__(
+        self, program: Program, setup: Setup, checker: Checker, *, collects_logs: bool
+    ) -> None:
         self.program = program
         self.setup = setup
         self.checker = checker
-        self.watched = watched
+        self.collects_logs = collects_logs
         """Whether the nodes' logs are collected too."""
         self.time = VirtualTime()
         self.nodes = {name: Node(name) for name in setup.names}
-        self.packets: dict[Address, Packet] = {}
+        self.packets: dict[PacketID, Packet] = {}
         """Every packet that was sent."""
         self.steps: list[ScheduleStep] = []
         self.events: list[Event] = []
@@ -104,10 +106,10 @@ class Cluster(ABC):
         self.on_timer: Callable[[str, str, float], None] = lambda *_: None
         """Tells a scheduler of each timer that it must fire."""
         self.after_event: Callable[[str, Sequence[Message]], None] = lambda *_: None
-        self.choose_cut: Callable[[str, Sequence[Message]], int | None] = lambda *_: None
+        self.choose_crash_point: Callable[[str, Sequence[Message]], int | None] = lambda *_: None
         self._sent: Counter[tuple[str, str, str, int]] = Counter()
         self._services = Services()
-        self._number_max = 0
+        self._highest_step_number = 0
 
     @abstractmethod
     def start(self) -> None:
@@ -118,7 +120,7 @@ class Cluster(ABC):
         """Let a little time pass, and run what is planned; return False at the time *limit*."""
 
     @abstractmethod
-    def _feed(self, node: Node, message: Message) -> None:
+    def _send_to_process(self, node: Node, message: Message) -> None:
         """Hand *message* to the process of *node*."""
 
     @abstractmethod
@@ -130,15 +132,15 @@ class Cluster(ABC):
         for node in self.nodes.values():
             self._stop(node)
 
-    def note(self, event: Event) -> None:  # noqa: B027 - optional
+    def record_fault(self, event: Event) -> None:  # noqa: B027 - optional
         """Note a partition, or a pause. In lockstep only the steps count: a replay has neither."""
 
     @property
-    def up(self) -> list[str]:
+    def running_nodes(self) -> list[str]:
         """The names of the nodes that run."""
         return [node.name for node in self.nodes.values() if node.process is not None]
 
-    def take(self, step: ScheduleStep) -> bool:
+    def take_step(self, step: ScheduleStep) -> bool:
         """Take *step*, or the one most like it; return False if there is none. Raises Violation."""
         node = self.nodes.get(step.node)
         if node is None:
@@ -151,48 +153,48 @@ class Cluster(ABC):
             self._record(step)
             self._crash(node)
             return True
-        return step.action in FEEDING and self._deliver(node, step)
+        return step.action in DELIVERY_ACTIONS and self._deliver(node, step)
 
     def _crash(self, node: Node) -> None:
         self._stop(node)
         node.timers.clear()
-        self.checker.crashed(node.name)
+        self.checker.on_crash(node.name)
 
     def _deliver(self, node: Node, step: ScheduleStep) -> bool:
         if step.action is Action.REQUEST:
             message = Message(step.sender, node.name, step.body or {})
-            if not self.checker.admit(message):
+            if not self.checker.admit_request(message):
                 return False
-        elif (packet := self._find(step)) is not None:
+        elif (packet := self._find_packet(step)) is not None:
             action = Action.REPEAT if packet.arrived else Action.DELIVER
             step = replace(packet.step, action=action, cut=step.cut, number=step.number, at=step.at)
             packet.arrived, message = True, packet.message
         else:
             return False
         self._record(step, message)
-        self._feed(node, message)
+        self._send_to_process(node, message)
         return True
 
-    def _find(self, step: ScheduleStep) -> Packet | None:
+    def _find_packet(self, step: ScheduleStep) -> Packet | None:
         """
         Return the message that *step* delivers.
 
         If the step that sent it was left out, the newest one of the same kind takes its place.
         """
-        exact = self.packets.get(step.address)
+        exact = self.packets.get(step.packet_id)
         if exact is not None and exact.lost:
             return None
         may_repeat = step.action is Action.REPEAT
         if exact is not None and (may_repeat or not exact.arrived):
             return exact
-        route = step.address[:3]
+        route = step.packet_id[:3]
         for address, packet in reversed(self.packets.items()):
             if address[:3] == route and not packet.lost and (may_repeat or not packet.arrived):
                 return packet
         return None
 
     def _lose(self, step: ScheduleStep) -> bool:
-        packet = self.packets.get(step.address)
+        packet = self.packets.get(step.packet_id)
         if packet is None or packet.arrived or packet.lost:
             return False
         packet.lost = True
@@ -201,46 +203,50 @@ class Cluster(ABC):
 
     def _record(self, step: ScheduleStep, message: Message | None = None) -> None:
         self.time.now = max(self.time.now, step.at)
-        step = replace(step, number=step.number or self._number_max + 1, at=self.time.now)
-        self._number_max = max(self._number_max, step.number)
+        step = replace(step, number=step.number or self._highest_step_number + 1, at=self.time.now)
+        self._highest_step_number = max(self._highest_step_number, step.number)
         self.steps.append(step)
         self.events.append(Event("step", step.at, step.node, step, message))
 
     # -- what nodes print --------------------------------------------------------------------------
 
     def _collect_log(self, node: Node) -> None:
-        if self.watched and node.process is not None:
-            lines = node.process.new_log()
+        if self.collects_logs and node.process is not None:
+            lines = node.process.read_new_log_lines()
             self.events += [Event("log", self.time.now, node.name, text=line) for line in lines]
 
-    def _carry_out(self, node: Node, message: Message) -> None:
+    def _handle_output(self, node: Node, message: Message) -> None:
         if message.dest in self.nodes:
-            self._post(node.name, message)
+            self._send_packet(node.name, message)
             return
         assert node.process is not None
         self.events.append(Event("output", self.time.now, node.name, message=message))
         try:
             self._route(node, message)
         except ValueError as error:
-            what = f"sent {shown(message.body)} to {shown(message.dest)}: {error}"
-            raise node.process.fault(PROTOCOL, what) from error
+            description = (
+                f"sent {format_json(message.body)} to {format_json(message.dest)}: {error}"
+            )
+            raise node.process.violation(PROTOCOL, description) from error
 
     def _route(self, node: Node, message: Message) -> None:
-        if message.dest == ATTACK:
-            self._notice(node, message)
-        elif CLIENT.fullmatch(message.dest):
-            self.checker.answered(message)
+        if message.dest == HARNESS_NAME:
+            self._handle_control_message(node, message)
+        elif CLIENT_NAME.fullmatch(message.dest):
+            self.checker.on_reply(message)
         elif message.dest in SERVICES and self.setup.services:
-            self._post(message.dest, Message(message.dest, node.name, self._services.call(message)))
+            self._send_packet(
+                message.dest, Message(message.dest, node.name, self._services.call(message))
+            )
         else:
             raise ValueError(
-                f"there is no such node or client; the nodes are {phrase([*self.nodes])}"
+                f"there is no such node or client; the nodes are {join_with_and([*self.nodes])}"
             )
 
-    def _notice(self, node: Node, message: Message) -> None:
-        match notice_in(message):
+    def _handle_control_message(self, node: Node, message: Message) -> None:
+        match parse_control_message(message):
             case Decided() as decided:
-                self.checker.decided(node.name, decided)
+                self.checker.on_decided(node.name, decided)
             case Save() | SetTimer() | CancelTimer() | Done() if not self.is_lockstep:
                 raise ValueError('this needs "lockstep": true in init_ok')
             case Save(key, value):
@@ -251,14 +257,14 @@ class Cluster(ABC):
             case CancelTimer(name):
                 node.timers.pop(name, None)
 
-    def _post(self, sender: str, message: Message) -> None:
+    def _send_packet(self, sender: str, message: Message) -> None:
         sent_in = self.steps[-1].number if self.steps else 0
         route = (sender, message.dest, message.kind, sent_in)
         step = ScheduleStep(
             Action.DELIVER, message.dest, message.kind, sender, sent_in, self._sent[route]
         )
         self._sent[route] += 1
-        packet = self.packets[step.address] = Packet(sender, message.dest, message, step)
+        packet = self.packets[step.packet_id] = Packet(sender, message.dest, message, step)
         self.events.append(Event("output", self.time.now, sender, step, message))
         self.on_send(packet)
 
@@ -269,7 +275,7 @@ def init_line(name: str, names: Sequence[str]) -> Body:
     return {"src": INIT_SENDER, "dest": name, "body": body}
 
 
-def initialize(process: Process, line: Body, services: Services | None) -> list[Message]:
+def initialize(process: NodeProcess, line: Body, services: Services | None) -> list[Message]:
     """
     Send the ``init`` *line*, and return what the node prints up to its answer. Raises Violation.
 
@@ -285,9 +291,13 @@ def initialize(process: Process, line: Body, services: Services | None) -> list[
         else:
             printed.append(message)
     if message.kind != "init_ok":
-        raise process.fault(PROTOCOL, f"answered init with {shown(message.body)}, not with init_ok")
+        raise process.violation(
+            PROTOCOL, f"answered init with {format_json(message.body)}, not with init_ok"
+        )
     if not isinstance(message.body.get("lockstep", False), bool | None):
-        what = f"answered init with {shown(message.body)}, but lockstep must be true or false"
-        raise process.fault(PROTOCOL, what)
+        description = (
+            f"answered init with {format_json(message.body)}, but lockstep must be true or false"
+        )
+        raise process.violation(PROTOCOL, description)
     process.awaited = None
     return [*printed, message]

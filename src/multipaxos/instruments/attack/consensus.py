@@ -13,8 +13,8 @@ from multipaxos.instruments.attack.protocol import (
     Decided,
     Message,
     Violation,
-    canonical,
-    shown,
+    canonical_json,
+    format_json,
 )
 from multipaxos.instruments.attack.scheduler import Scheduler
 from multipaxos.instruments.attack.steps import Action, ScheduleStep, Setup
@@ -26,23 +26,23 @@ EMPTY_VALUE_CHANCE = 0.2
 """The empty string is a value like any other, but a careless ``if value`` takes it for none."""
 
 
-class Consensus(Workload):
+class ConsensusWorkload(Workload):
     """One decision: a node that is asked must learn the first slot that holds a proposed value."""
 
     durations: tuple[float, ...] = (0.3, 0.6, 1.2)
     request_counts: tuple[int, ...] = (3, 4, 6)
-    burst_share = 0.8
+    burst_fraction = 0.8
 
     def __init__(self, setup: Setup) -> None:
         super().__init__(setup)
         self.proposed: set[str] = set()
-        self.asked: dict[str, list[object]] = defaultdict(list)
+        self.requested_values: dict[str, list[object]] = defaultdict(list)
         """The values that each node was asked to propose since it started."""
         self.reported: dict[str, dict[int, object]] = defaultdict(dict)
         """The value that each node has reported for each slot."""
-        self.knows: dict[str, set[str]] = defaultdict(set)
+        self.learned_values: dict[str, set[str]] = defaultdict(set)
         """The values that each node knows from an unbroken row of slots."""
-        self._first_unknown: dict[str, int] = defaultdict(lambda: 1)
+        self._first_unreported_slot: dict[str, int] = defaultdict(lambda: 1)
         self._values = list(VALUES)
         if self.random.random() < EMPTY_VALUE_CHANCE:
             self._values.insert(self.random.randrange(2), "")
@@ -50,94 +50,103 @@ class Consensus(Workload):
     @override
     def next_request(self, node: str, now: float) -> ScheduleStep:
         names = (self._values[i] if i < len(self._values) else f"x{i}" for i in count())
-        value = next(name for name in names if canonical(name) not in self.proposed)
+        value = next(name for name in names if canonical_json(name) not in self.proposed)
         body = {"type": "propose", "msg_id": len(self.proposed) + 1, "value": value}
         return ScheduleStep(Action.REQUEST, node, "propose", "c1", body=body)
 
     @override
-    def admit(self, request: Message) -> bool:
+    def admit_request(self, request: Message) -> bool:
         value = request.body.get("value")
-        self.proposed.add(canonical(value))
-        self.asked[request.dest].append(value)
+        self.proposed.add(canonical_json(value))
+        self.requested_values[request.dest].append(value)
         return True
 
     @override
-    def answered(self, reply: Message) -> None:
+    def on_reply(self, reply: Message) -> None:
         if reply.kind == "decided":
-            self.stray = self.stray or reply
+            self.first_unmatched_reply = self.first_unmatched_reply or reply
 
     @override
-    def crashed(self, node: str) -> None:
-        self.asked.pop(node, None)
+    def on_crash(self, node: str) -> None:
+        self.requested_values.pop(node, None)
 
     @override
-    def decided(self, node: str, decided: Decided, *, too_late: bool = False) -> None:
+    def on_decided(self, node: str, decided: Decided, *, lost_in_crash: bool = False) -> None:
         value = decided.value
-        if not too_late and value is not None and canonical(value) not in self.proposed:
-            sentence = f"{node} decided {shown(value)} in slot {decided.slot}"
+        if not lost_in_crash and value is not None and canonical_json(value) not in self.proposed:
+            sentence = f"{node} decided {format_json(value)} in slot {decided.slot}"
             raise Violation(VALIDITY, f"{sentence}, but no client has proposed that.")
-        super().decided(node, decided, too_late=too_late)
+        super().on_decided(node, decided, lost_in_crash=lost_in_crash)
         # A report that a crash cut off still counts here, or a node would have to repeat them all.
         reported = self.reported[node]
         reported[decided.slot] = value
-        if value is not None and decided.slot < self._first_unknown[node]:
-            self.knows[node].add(canonical(value))
-        while (slot := self._first_unknown[node]) in reported:
-            self._first_unknown[node] += 1
+        if value is not None and decided.slot < self._first_unreported_slot[node]:
+            self.learned_values[node].add(canonical_json(value))
+        while (slot := self._first_unreported_slot[node]) in reported:
+            self._first_unreported_slot[node] += 1
             if reported[slot] is not None:
-                self.knows[node].add(canonical(reported[slot]))
+                self.learned_values[node].add(canonical_json(reported[slot]))
 
     @override
-    def settle(self, scheduler: Scheduler) -> None:
-        self._wait(scheduler)
-        for node in scheduler.cluster.up:
-            self.ask(scheduler, node)
-            self._wait(scheduler)
+    def check_progress(self, scheduler: Scheduler) -> None:
+        self._wait_for_decisions(scheduler)
+        for node in scheduler.cluster.running_nodes:
+            self.send_request(scheduler, node)
+            self._wait_for_decisions(scheduler)
 
     @override
     def summary(self) -> dict[str, int]:
         return {"proposals": len(self.proposed), "slots decided": len(self.slots)}
 
-    def _owed(self, node: str) -> list[object]:
+    def _pending_proposals(self, node: str) -> list[object]:
         """Return the proposals that *node* has yet to deal with."""
-        return [] if self.knows[node] else self.asked[node]
+        return [] if self.learned_values[node] else self.requested_values[node]
 
-    def _wait(self, scheduler: Scheduler) -> None:
+    def _wait_for_decisions(self, scheduler: Scheduler) -> None:
         if scheduler.run(
-            self.setup.patience_seconds, until=lambda: not any(map(self._owed, self.asked))
+            self.setup.patience_seconds,
+            until=lambda: not any(map(self._pending_proposals, self.requested_values)),
         ):
             return
-        node = next(filter(self._owed, self.asked))
-        slip = f' A report goes to "attack", unlike {shown(self.stray)}.' if self.stray else ""
+        node = next(filter(self._pending_proposals, self.requested_values))
+        hint = (
+            f' A report goes to "attack", unlike {format_json(self.first_unmatched_reply)}.'
+            if self.first_unmatched_reply
+            else ""
+        )
         raise Violation(
             PROGRESS,
-            f"{node} was asked to propose {shown(self._owed(node)[0])}. After "
-            f"{self._patience_in_words(scheduler)}, {self._lack(node)}.{slip}",
+            f"{node} was asked to propose {format_json(self._pending_proposals(node)[0])}. After "
+            f"{self._describe_timeout(scheduler)}, {self._describe_missing_decision(node)}.{hint}",
         )
 
-    def _lack(self, node: str) -> str:
-        slot, reported = self._first_unknown[node], self.reported[node]
+    def _describe_missing_decision(self, node: str) -> str:
+        slot, reported = self._first_unreported_slot[node], self.reported[node]
         if not reported:
             return "it has reported no decision"
         if max(reported) > slot:
             return f"it has reported slot {max(reported)}, but not slot {slot}"
-        if not self.knows[node]:
+        if not self.learned_values[node]:
             return "it has reported only null, which no client proposed"
         return "none of the slots that it has reported holds that value"
 
 
-class Log(Consensus):
+class LogWorkload(ConsensusWorkload):
     """Many decisions: a node that is asked must learn all slots up to one that holds its value."""
 
     durations = (0.3, 1.0, 3.0)
     request_counts = (2, 4, 6, 10)
 
     @override
-    def _owed(self, node: str) -> list[object]:
-        return [value for value in self.asked[node] if canonical(value) not in self.knows[node]]
+    def _pending_proposals(self, node: str) -> list[object]:
+        return [
+            value
+            for value in self.requested_values[node]
+            if canonical_json(value) not in self.learned_values[node]
+        ]
 
 
-class Leader(Log):
+class LeaderWorkload(LogWorkload):
     """A log that is fast when nothing fails: no phase 1, and no waiting for the previous slot."""
 
     DELAY_SECONDS = 0.01
@@ -148,37 +157,41 @@ class Leader(Log):
     BURST = 10
 
     @override
-    def settle(self, scheduler: Scheduler) -> None:
+    def check_progress(self, scheduler: Scheduler) -> None:
         delay = self.DELAY_SECONDS
-        super().settle(scheduler)
+        super().check_progress(scheduler)
         scheduler.network.weather = replace(NONE, delay_seconds_min=delay, delay_seconds_max=delay)
         scheduler.run(self.ELECTION_SECONDS)
-        for node in scheduler.cluster.up:
-            self.ask(scheduler, node)  # A design may move the lead to the node that is asked.
-            self._wait(scheduler)
-            self._time(scheduler, node, 1, "A leader needs no phase 1")
-            self._time(scheduler, node, self.BURST, "A slot need not wait for the one before")
+        for node in scheduler.cluster.running_nodes:
+            self.send_request(
+                scheduler, node
+            )  # A design may move the lead to the node that is asked.
+            self._wait_for_decisions(scheduler)
+            self._check_latency(scheduler, node, 1, "A leader needs no phase 1")
+            self._check_latency(
+                scheduler, node, self.BURST, "A slot need not wait for the one before"
+            )
 
-    def _time(self, scheduler: Scheduler, node: str, proposals: int, advice: str) -> None:
+    def _check_latency(self, scheduler: Scheduler, node: str, proposals: int, advice: str) -> None:
         scheduler.run(self.DELAYS_MAX * self.DELAY_SECONDS)
-        began = scheduler.time.now
+        started_at = scheduler.time.now
         for _ in range(proposals):
-            self.ask(scheduler, node)
-        values = self.asked[node][-proposals:]
+            self.send_request(scheduler, node)
+        values = self.requested_values[node][-proposals:]
 
         def are_decided() -> bool:
             decided = [value for _, value in self.slots.values()]
             return all(value in decided for value in values)
 
         if not scheduler.run(self.setup.patience_seconds, until=are_decided):
-            self._wait(scheduler)
-        delays = round((scheduler.time.now - began) / self.DELAY_SECONDS, 1)
+            self._wait_for_decisions(scheduler)
+        delays = round((scheduler.time.now - started_at) / self.DELAY_SECONDS, 1)
         if delays >= self.DELAYS_MAX:
             what = "a proposal" if proposals == 1 else f"{proposals} proposals at once"
             raise Violation(
                 SPEED,
                 f"{node} got {what}, and deciding took {delays:g} message delays; it must take "
                 f"fewer than {self.DELAYS_MAX}. {advice}.",
-                since=began,
+                since=started_at,
             )
-        self._wait(scheduler)
+        self._wait_for_decisions(scheduler)

@@ -6,7 +6,7 @@ from itertools import count, cycle, islice
 
 from typing_extensions import override
 
-from multipaxos.instruments.attack.anomaly import Call, anomaly_in
+from multipaxos.instruments.attack.anomaly import KeyValueCall, find_anomaly
 from multipaxos.instruments.attack.protocol import (
     COMMANDS,
     LINEARIZABILITY,
@@ -15,7 +15,7 @@ from multipaxos.instruments.attack.protocol import (
     Body,
     Message,
     Violation,
-    shown,
+    format_json,
 )
 from multipaxos.instruments.attack.scheduler import Scheduler
 from multipaxos.instruments.attack.steps import Action, ScheduleStep, Setup
@@ -23,7 +23,7 @@ from multipaxos.instruments.attack.workload import Workload
 from multipaxos.instruments.invariants.linearizability import Status, UndecidedError
 
 CLIENTS = tuple(f"c{number}" for number in range(1, 41))
-REGULARS = CLIENTS[:5]
+RANDOM_CLIENTS = CLIENTS[:5]
 """These ask at random; the others make and audit marks."""
 
 FIELDS = {kind: fields for kind, (_, *fields) in COMMANDS.items()}
@@ -33,17 +33,17 @@ LOST_REPLY_CHANCE = 0.2
 CALLS_PER_KEY = 40
 """Clients move on to a new key after this many calls, which keeps each history easy to check."""
 
-FIRST_MARK = 1_000_000
+FIRST_CANARY_KEY = 1_000_000
 """Each key from here on is written once, so a write that is lost stays lost."""
 
-AUDITED_MAX = 20
-STRAYS_MAX = 20
+CANARY_READS_MAX = 20
+UNMATCHED_REPLIES_MAX = 20
 """If a node begins with this many replies that fit no request, waiting for better is pointless."""
 
-UNFIT = "in_reply_to must be the msg_id of one of that client's requests"
+UNMATCHED_REPLY_HINT = "in_reply_to must be the msg_id of one of that client's requests"
 
 
-class KeyValue(Workload):
+class KeyValueWorkload(Workload):
     """
     Each client has one request at a time, and every value is written once.
 
@@ -57,61 +57,63 @@ class KeyValue(Workload):
     def __init__(self, setup: Setup) -> None:
         super().__init__(setup)
         self.retries = "retries" in setup.faults
-        self.calls: dict[tuple[str, int], Call] = {}
-        self._latest: dict[str, Call] = {}
+        self.calls: dict[tuple[str, int], KeyValueCall] = {}
+        self._latest_calls: dict[str, KeyValueCall] = {}
         """Each client's latest call."""
         self._sent_at: dict[str, float] = {}
-        self._seen = 0
+        self._last_seen_value = 0
         """The last value that a client has seen, which the next compare-and-set expects."""
-        self._strays = 0
+        self._unmatched_reply_count = 0
         self._last_reply: Message | None = None
-        self._marks: list[int] = []
+        self._canary_keys: list[int] = []
         """The keys that were written as marks, to be read back later."""
         self._order = count()
         self._clients = CLIENTS[: self.random.choice((2, 3, 5))]
-        self._keys = self.random.choice((1, 1, 2))
+        self._active_key_count = self.random.choice((1, 1, 2))
         if setup.seconds is not None:
-            self._clients = REGULARS
+            self._clients = RANDOM_CLIENTS
 
     @override
     def next_request(self, node: str, now: float) -> ScheduleStep | None:
         client = self.random.choice(self._clients)
-        call, latest = self._open_call(client), self._latest.get(client)
+        call, latest = self._open_call(client), self._latest_calls.get(client)
         if self.retries and latest and (call or self.random.random() < LOST_REPLY_CHANCE):
             return _request(client, node, latest.request)
         if not self._is_free(client, now):
             return None
         self._sent_at[client] = now
-        return _request(client, node, self._numbered(client, self._draw()))
+        return _request(client, node, self._with_msg_id(client, self._random_request()))
 
     @override
-    def mark(self, scheduler: Scheduler, node: str) -> None:
-        self._marks.append(key := FIRST_MARK + len(self._marks))
-        self._ask_aside(scheduler, node, {"type": "write", "key": key, "value": len(self.calls)})
+    def write_canary(self, scheduler: Scheduler, node: str) -> None:
+        self._canary_keys.append(key := FIRST_CANARY_KEY + len(self._canary_keys))
+        self._send_from_spare_client(
+            scheduler, node, {"type": "write", "key": key, "value": len(self.calls)}
+        )
 
     @override
-    def audit(self, scheduler: Scheduler) -> None:
-        for key in self._marks[-AUDITED_MAX:]:
-            node = self.random.choice(scheduler.cluster.up)
-            self._ask_aside(scheduler, node, {"type": "read", "key": key})
+    def read_canaries(self, scheduler: Scheduler) -> None:
+        for key in self._canary_keys[-CANARY_READS_MAX:]:
+            node = self.random.choice(scheduler.cluster.running_nodes)
+            self._send_from_spare_client(scheduler, node, {"type": "read", "key": key})
 
     @override
-    def admit(self, request: Message) -> bool:
+    def admit_request(self, request: Message) -> bool:
         client, body = request.src, request.body
         if not (_is_request(body) and client in CLIENTS):
             return False
-        latest = self._latest.get(client)
+        latest = self._latest_calls.get(client)
         if self.retries and latest is not None and latest.request == body:
-            latest.reply, latest.returned = None, math.inf  # If there was a reply, it was lost.
+            latest.reply, latest.returned_at = None, math.inf  # If there was a reply, it was lost.
             return True
         if (client, body["msg_id"]) in self.calls or (self.retries and self._open_call(client)):
             return False
-        call = Call(client, body, called=next(self._order))
-        self.calls[client, body["msg_id"]] = self._latest[client] = call
+        call = KeyValueCall(client, body, called_at=next(self._order))
+        self.calls[client, body["msg_id"]] = self._latest_calls[client] = call
         return True
 
     @override
-    def answered(self, reply: Message) -> None:
+    def on_reply(self, reply: Message) -> None:
         """
         Note a *reply* to a client. Raises ValueError if it does not fit its request.
 
@@ -120,23 +122,26 @@ class KeyValue(Workload):
         msg_id = reply.body.get("in_reply_to")
         call = self.calls.get((reply.dest, msg_id)) if isinstance(msg_id, int) else None
         if call is None:
-            self.stray, self._strays = self.stray or reply, self._strays + 1
-            if self._strays >= STRAYS_MAX and self._last_reply is None:
-                raise ValueError(UNFIT)
+            self.first_unmatched_reply, self._unmatched_reply_count = (
+                self.first_unmatched_reply or reply,
+                self._unmatched_reply_count + 1,
+            )
+            if self._unmatched_reply_count >= UNMATCHED_REPLIES_MAX and self._last_reply is None:
+                raise ValueError(UNMATCHED_REPLY_HINT)
         if call is None or call.reply is not None:
             return
         self._last_reply = reply
-        answered = call.with_reply(reply.body, returned=next(self._order))
+        answered = call.with_reply(reply.body, returned_at=next(self._order))
         # An error says nothing about the other copies of a request that was sent twice.
         if answered.status is Status.OK or not self.retries:
-            call.reply, call.returned = answered.reply, answered.returned
-            if call.status is Status.OK and isinstance(call.leaves, int):
-                self._seen = call.leaves
+            call.reply, call.returned_at = answered.reply, answered.returned_at
+            if call.status is Status.OK and isinstance(call.resulting_value, int):
+                self._last_seen_value = call.resulting_value
 
     @override
     def check(self) -> None:
         try:
-            anomaly = anomaly_in(list(self.calls.values()))
+            anomaly = find_anomaly(list(self.calls.values()))
         except UndecidedError:
             self.undecided = True
             return
@@ -145,18 +150,26 @@ class KeyValue(Workload):
             raise Violation(LINEARIZABILITY, sentence, reply=call.reply)
 
     @override
-    def settle(self, scheduler: Scheduler) -> None:
-        up = scheduler.cluster.up
+    def check_progress(self, scheduler: Scheduler) -> None:
+        up = scheduler.cluster.running_nodes
         for client in CLIENTS:
             if self.retries and (call := self._open_call(client)) is not None:
-                self._insist(scheduler, client, call.request, up)
-        used = max({call.request["key"] for call in self.calls.values()} - {*self._marks} or {0})
-        self._insist(scheduler, "c1", {"type": "write", "key": used + 1, "value": 0}, up)
-        self._insist(scheduler, "c1", {"type": "cas", "key": used + 1, "from": 0, "to": 1}, up)
-        self.audit(scheduler)
-        for place in range(len(up)):
-            for key in (used + 1, used):
-                self._insist(scheduler, "c1", {"type": "read", "key": key}, up[place:] + up[:place])
+                self._retry_until_served(scheduler, client, call.request, up)
+        highest_key = max(
+            {call.request["key"] for call in self.calls.values()} - {*self._canary_keys} or {0}
+        )
+        self._retry_until_served(
+            scheduler, "c1", {"type": "write", "key": highest_key + 1, "value": 0}, up
+        )
+        self._retry_until_served(
+            scheduler, "c1", {"type": "cas", "key": highest_key + 1, "from": 0, "to": 1}, up
+        )
+        self.read_canaries(scheduler)
+        for index in range(len(up)):
+            for key in (highest_key + 1, highest_key):
+                self._retry_until_served(
+                    scheduler, "c1", {"type": "read", "key": key}, up[index:] + up[:index]
+                )
 
     @override
     def summary(self) -> dict[str, int]:
@@ -167,37 +180,41 @@ class KeyValue(Workload):
             "with unknown outcome": statuses[Status.UNKNOWN],
         }
 
-    def _open_call(self, client: str) -> Call | None:
-        call = self._latest.get(client)
+    def _open_call(self, client: str) -> KeyValueCall | None:
+        call = self._latest_calls.get(client)
         return call if call is not None and call.reply is None else None
 
     def _is_free(self, client: str, now: float) -> bool:
         has_given_up = not self.retries and now >= self._sent_at.get(client, 0.0) + TIMEOUT_SECONDS
         return self._open_call(client) is None or has_given_up
 
-    def _ask_aside(self, scheduler: Scheduler, node: str, body: Body) -> None:
+    def _send_from_spare_client(self, scheduler: Scheduler, node: str, body: Body) -> None:
         """Let a client that is not a regular send *body* to *node*, if both are free."""
         now = scheduler.time.now
-        client = next((c for c in CLIENTS if c not in REGULARS and self._is_free(c, now)), None)
-        if client is not None and not scheduler.gates[node].closed:
+        client = next(
+            (c for c in CLIENTS if c not in RANDOM_CLIENTS and self._is_free(c, now)), None
+        )
+        if client is not None and not scheduler.pause_gates[node].is_paused:
             self._sent_at[client] = now
-            scheduler.cluster.take(_request(client, node, self._numbered(client, body)))
+            scheduler.cluster.take_step(_request(client, node, self._with_msg_id(client, body)))
 
-    def _draw(self) -> Body:
-        key = len(self.calls) // CALLS_PER_KEY + self.random.randrange(self._keys)
+    def _random_request(self) -> Body:
+        key = len(self.calls) // CALLS_PER_KEY + self.random.randrange(self._active_key_count)
         value = len(self.calls)
         reading = {"type": "read", "key": key}
         writing = {"type": "write", "key": key, "value": value}
-        swapping = {"type": "cas", "key": key, "from": self._seen, "to": value}
+        swapping = {"type": "cas", "key": key, "from": self._last_seen_value, "to": value}
         return self.random.choice((reading, reading, writing, writing, swapping))
 
-    def _numbered(self, client: str, body: Body) -> Body:
-        latest = self._latest.get(client)
+    def _with_msg_id(self, client: str, body: Body) -> Body:
+        latest = self._latest_calls.get(client)
         return {**body, "msg_id": latest.request["msg_id"] + 1 if latest else 1}
 
-    def _insist(self, scheduler: Scheduler, client: str, body: Body, nodes: list[str]) -> None:
+    def _retry_until_served(
+        self, scheduler: Scheduler, client: str, body: Body, nodes: list[str]
+    ) -> None:
         """Send a request to one of *nodes* after the other, until it is served."""
-        began, attempts = scheduler.time.now, list[Call]()
+        started_at, attempts = scheduler.time.now, list[KeyValueCall]()
 
         def is_served() -> bool:
             return any(call.status is Status.OK for call in attempts)
@@ -205,21 +222,25 @@ class KeyValue(Workload):
         earlier = self._last_reply
         for node in islice(cycle(nodes), round(self.setup.patience_seconds / RETRY_SECONDS)):
             if "msg_id" not in body or not self.retries:
-                body = self._numbered(client, body)
-            scheduler.cluster.take(_request(client, node, body))
+                body = self._with_msg_id(client, body)
+            scheduler.cluster.take_step(_request(client, node, body))
             attempts.append(self.calls[client, body["msg_id"]])
             if scheduler.run(RETRY_SECONDS, until=is_served):
                 return
         last = None if self._last_reply is earlier else self._last_reply
-        if self.stray is not None and last is None:
-            sentence = f"{attempts[0].words} got no reply. Clients have ignored {shown(self.stray)}"
-            raise Violation(PROTOCOL, f"{client}'s {sentence}: {UNFIT}.", since=began)
-        told = f" The last answer to a client was {shown(last.body)}." if last else ""
+        if self.first_unmatched_reply is not None and last is None:
+            sentence = f"{attempts[0].description} got no reply. Clients have ignored {format_json(self.first_unmatched_reply)}"
+            raise Violation(
+                PROTOCOL, f"{client}'s {sentence}: {UNMATCHED_REPLY_HINT}.", since=started_at
+            )
+        last_reply_text = (
+            f" The last answer to a client was {format_json(last.body)}." if last else ""
+        )
         raise Violation(
             PROGRESS,
-            f"{client} asked every node that is up for a {attempts[0].words}. After "
-            f"{self._patience_in_words(scheduler)}, none has served it.{told}",
-            since=0.0 if scheduler.cluster.is_lockstep else began,
+            f"{client} asked every node that is up for a {attempts[0].description}. After "
+            f"{self._describe_timeout(scheduler)}, none has served it.{last_reply_text}",
+            since=0.0 if scheduler.cluster.is_lockstep else started_at,
         )
 
 

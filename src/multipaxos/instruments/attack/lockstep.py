@@ -9,16 +9,16 @@ from msgspec.structs import replace
 from typing_extensions import override
 
 from multipaxos.instruments.attack.cluster import Checker, Cluster, Node, init_line, initialize
-from multipaxos.instruments.attack.process import MIB, Process, Program
+from multipaxos.instruments.attack.process import MIB, NodeProcess, Program
 from multipaxos.instruments.attack.protocol import (
-    ATTACK,
+    HARNESS_NAME,
     PROTOCOL,
     Body,
     Decided,
     Message,
     Violation,
-    notice_in,
-    shown,
+    format_json,
+    parse_control_message,
 )
 from multipaxos.instruments.attack.services import Services
 from multipaxos.instruments.attack.steps import Action, Event, ScheduleStep, Setup
@@ -28,7 +28,7 @@ CLOCK_OFFSET_SECONDS_MAX = 100
 REUSED_LOG_BYTES_MAX = 8 * MIB
 
 
-def opts_in(program: Program) -> bool:
+def supports_lockstep(program: Program) -> bool:
     """Tell whether *program* asks for lockstep. Raises Violation or CannotStartError."""
     process = program.start()
     try:
@@ -38,7 +38,7 @@ def opts_in(program: Program) -> bool:
         program.end(process)
 
 
-def stray_line(program: Program, inputs: Sequence[Body]) -> Violation | None:
+def find_output_between_events(program: Program, inputs: Sequence[Body]) -> Violation | None:
     """
     Return the first line that *program* prints between two of its *inputs*, as a violation.
 
@@ -46,32 +46,36 @@ def stray_line(program: Program, inputs: Sequence[Body]) -> Violation | None:
     """
 
     @cache
-    def after(count: int) -> Violation | None:
+    def violation_after(count: int) -> Violation | None:
         process = program.start()
         try:
             initialize(process, inputs[0], None)
             for line in inputs[1:count]:
-                _event(process, line)
-            stray, kind = process.read_last(), shown(inputs[count - 1]["body"].get("type"))
+                _run_event(process, line)
+            stray, kind = process.read_last(), format_json(inputs[count - 1]["body"].get("type"))
         except Violation:
             return None
         finally:
             program.end(process)
         end = "init_ok, which needs no done" if count == 1 else f"the done of the event {kind}"
         rule = "A node prints nothing between events"
-        return Violation(PROTOCOL, f"{process.name} printed {shown(stray)} after {end}. {rule}.")
+        return Violation(
+            PROTOCOL, f"{process.name} printed {format_json(stray)} after {end}. {rule}."
+        )
 
-    if not inputs or after(len(inputs)) is None:
+    if not inputs or violation_after(len(inputs)) is None:
         return None
-    return after(bisect_left(range(len(inputs)), 1, lo=1, key=lambda n: bool(after(n))))
+    return violation_after(
+        bisect_left(range(len(inputs)), 1, lo=1, key=lambda n: bool(violation_after(n)))
+    )
 
 
-def _event(process: Process, line: Body) -> list[Message]:
+def _run_event(process: NodeProcess, line: Body) -> list[Message]:
     """Send *line*, and return what the node prints until it is done."""
-    kind = shown(line["body"].get("type", "message"))
+    kind = format_json(line["body"].get("type", "message"))
     process.write(line, awaited=f"finish the event {kind}")
     outputs = []
-    while (output := process.read()).dest != ATTACK or output.kind != "done":
+    while (output := process.read()).dest != HARNESS_NAME or output.kind != "done":
         outputs.append(output)
     process.awaited = None
     return outputs
@@ -87,12 +91,15 @@ class LockstepCluster(Cluster):
 
     is_lockstep = True
 
-    def __init__(self, program: Program, setup: Setup, checker: Checker, *, watched: bool) -> None:
-        super().__init__(program, setup, checker, watched=watched)
-        self._source = RandomSource(setup.seed).of("nodes")
-        self._reusable: set[Process] = set()
-        self._offsets = {
-            name: self._source.choice(name, range(CLOCK_OFFSET_SECONDS_MAX)) for name in self.nodes
+    def __init__(
+        self, program: Program, setup: Setup, checker: Checker, *, collects_logs: bool
+    ) -> None:
+        super().__init__(program, setup, checker, collects_logs=collects_logs)
+        self._random_source = RandomSource(setup.seed).child("nodes")
+        self._reusable: set[NodeProcess] = set()
+        self._clock_offsets = {
+            name: self._random_source.choice(name, range(CLOCK_OFFSET_SECONDS_MAX))
+            for name in self.nodes
         }
         """The offset of each node's clock, in seconds."""
 
@@ -109,7 +116,7 @@ class LockstepCluster(Cluster):
         return False
 
     @override
-    def take(self, step: ScheduleStep) -> bool:
+    def take_step(self, step: ScheduleStep) -> bool:
         node = self.nodes.get(step.node)
         if node is None:
             return False
@@ -118,9 +125,11 @@ class LockstepCluster(Cluster):
             self._boot(node)
         elif step.action is Action.TIMER and step.name in node.timers:
             self._record(replace(step, at=max(step.at, node.timers.pop(step.name))))
-            self._feed(node, Message(ATTACK, node.name, {"type": "timer", "name": step.name}))
+            self._send_to_process(
+                node, Message(HARNESS_NAME, node.name, {"type": "timer", "name": step.name})
+            )
         else:
-            return super().take(step)
+            return super().take_step(step)
         return True
 
     def _boot(self, node: Node) -> None:
@@ -131,48 +140,52 @@ class LockstepCluster(Cluster):
         *early, answer = initialize(process, line, None)
         if early:
             self.inputs.append(process.inputs)  # They may be left from its last life.
-            raise process.fault(PROTOCOL, f"printed {shown(early[0])} before init_ok")
+            raise process.violation(PROTOCOL, f"printed {format_json(early[0])} before init_ok")
         process.inputs = [line]
         self.inputs.append(process.inputs)
         if answer.body.get("lockstep") is not True:
-            raise process.fault(PROTOCOL, 'did not answer init with "lockstep": true')
+            raise process.violation(PROTOCOL, 'did not answer init with "lockstep": true')
         if answer.body.get("reusable") is True:
             self._reusable.add(process)
-        seed = self._source.choice(f"{node.name}/{node.starts}", range(2**31))
+        seed = self._random_source.choice(f"{node.name}/{node.starts}", range(2**31))
         start = {"type": "start", "seed": seed, "disk": {**node.disk}}
-        self._feed(node, Message(ATTACK, node.name, start))
+        self._send_to_process(node, Message(HARNESS_NAME, node.name, start))
 
     @override
-    def _feed(self, node: Node, message: Message) -> None:
+    def _send_to_process(self, node: Node, message: Message) -> None:
         outputs = self._exchange(node, message)
-        cut = None
+        crash_point = None
         if self.steps:  # The first start of a node is no step, so nothing can interrupt it.
             step = self.steps[-1]
-            cut = self.choose_cut(node.name, outputs) if step.cut is None else step.cut
-            if cut != step.cut:
-                self.steps[-1] = replace(step, cut=cut)
-        for output in outputs[:cut]:
-            self._carry_out(node, output)
-        if cut is not None:
-            self._interrupt(node, outputs[cut:])
-        self.after_event(node.name, outputs[:cut] if self.steps else ())
+            crash_point = (
+                self.choose_crash_point(node.name, outputs) if step.cut is None else step.cut
+            )
+            if crash_point != step.cut:
+                self.steps[-1] = replace(step, cut=crash_point)
+        for output in outputs[:crash_point]:
+            self._handle_output(node, output)
+        if crash_point is not None:
+            self._crash_mid_event(node, outputs[crash_point:])
+        self.after_event(node.name, outputs[:crash_point] if self.steps else ())
 
     def _exchange(self, node: Node, message: Message) -> list[Message]:
         process = node.process
         assert process is not None
-        now = self.time.now + self._offsets[node.name]
+        now = self.time.now + self._clock_offsets[node.name]
         line = {"src": message.src, "dest": message.dest, "body": message.body, "now": now}
         process.inputs.append(line)
-        outputs = _event(process, line)
+        outputs = _run_event(process, line)
         self._collect_log(node)
         return outputs
 
-    def _interrupt(self, node: Node, unsent: list[Message]) -> None:
+    def _crash_mid_event(self, node: Node, unsent: list[Message]) -> None:
         self.events.append(Event("cut", self.time.now, node.name, message=next(iter(unsent), None)))
         for message in unsent:
             with suppress(ValueError):
-                if message.dest == ATTACK and isinstance(notice := notice_in(message), Decided):
-                    self.checker.decided(node.name, notice, too_late=True)
+                if message.dest == HARNESS_NAME and isinstance(
+                    control_message := parse_control_message(message), Decided
+                ):
+                    self.checker.on_decided(node.name, control_message, lost_in_crash=True)
         self._crash(node)
 
     @override

@@ -22,21 +22,21 @@ from multipaxos.errors import MultipaxosError
 from multipaxos.instruments.attack import reaper
 from multipaxos.instruments.attack.protocol import (
     DIED,
+    DISPLAY_LENGTH_MAX,
     PROTOCOL,
-    SHOWN_LENGTH_MAX,
     STUCK,
     TIME_LIMIT,
     Body,
     Message,
     Violation,
     decode,
-    shown,
+    format_json,
 )
 from multipaxos.trace import printable
 
 TIMEOUT_SECONDS = 10.0
 TICK_SECONDS = 0.1
-LAST_WORD_SECONDS = 1.0
+FINAL_OUTPUT_SECONDS = 1.0
 MIB = 2**20
 LINE_BYTES_MAX = 4 * MIB
 OUTPUT_LINES_MAX, OUTPUT_BYTES_MAX = 20_000, 32 * MIB
@@ -46,8 +46,8 @@ RUN_BYTES_MAX = 128 * MIB
 LINE_BYTES_EXTRA = 200
 LOG_BYTES_MAX = 256 * MIB
 LOG_BYTES_READ = 64 * 1024
-LAST_LINES = 12
-ADVICE = "It must read its input line by line, and flush its output"
+LOG_TAIL_LINES = 12
+FLUSH_ADVICE = "It must read its input line by line, and flush its output"
 LOOP_ADVICE = "It must keep reading its input. With a starter, end your file by calling run(Server)"
 NEWLINE_ADVICE = "End each message with a newline"
 LOCKSTEP_ADVICE = 'Is it in an endless loop? It must send "done" to "attack", and flush its output'
@@ -57,12 +57,12 @@ class CannotStartError(MultipaxosError):
     """The command cannot be run; the message says why."""
 
 
-class Process:
+class NodeProcess:
     """
     One running copy of the program, as the node *name*.
 
     Its standard error goes to a file, so that writing there never blocks it. While the attack
-    waits for it, *awaited* says for what, and :meth:`watch` counts the time. In lockstep,
+    waits for it, *awaited* says for what, and :meth:`enforce_limits` counts the time. In lockstep,
     *inputs* are the lines that it got since its last ``init``.
     """
 
@@ -71,14 +71,14 @@ class Process:
         self.name = ""
         self.awaited: str | None = None
         self.inputs: list[Body] = []
-        self._last: Message | None = None
+        self._last_message: Message | None = None
         self._waited_seconds = self._line_seconds = 0.0
         self._is_mid_line = False
         self._lines = self._bytes = self._run_bytes = 0
         self._is_killed = False
-        self._complaint: tuple[str, str] | None = None
+        self._kill_reason: tuple[str, str] | None = None
         self._log_path = log_path
-        self._log_read = 0
+        self._log_offset = 0
         with log_path.open("ab") as log:
             self._child = subprocess.Popen(  # noqa: S603 - the user's own command
                 command,
@@ -104,7 +104,7 @@ class Process:
     def write(self, message: object, *, awaited: str, is_new: bool = True) -> None:
         """Send *message*. If it *is_new*, begin to wait for the reply that *awaited* names."""
         if is_new:
-            self._waited_seconds, self.awaited, self._last = 0.0, awaited, None
+            self._waited_seconds, self.awaited, self._last_message = 0.0, awaited, None
             self._lines = self._bytes = 0
         # If it has died, reading finds out why.
         with suppress(OSError):
@@ -117,63 +117,72 @@ class Process:
             self._lines += 1
             self._bytes += len(line)
             if len(line) == LINE_BYTES_MAX:
-                raise self.fault(PROTOCOL, f"printed a line of over {LINE_BYTES_MAX // MIB} MiB")
+                raise self.violation(
+                    PROTOCOL, f"printed a line of over {LINE_BYTES_MAX // MIB} MiB"
+                )
             if self._lines > OUTPUT_LINES_MAX or self._bytes > OUTPUT_BYTES_MAX:
-                raise self.fault(
+                raise self.violation(
                     STUCK, f"floods its output: {self._lines:,} lines in answer to one message"
                 )
             self._run_bytes += len(line) + LINE_BYTES_EXTRA
             if self._run_bytes > RUN_BYTES_MAX:
-                raise self.fault(STUCK, "floods its output: it prints too much in one run")
+                raise self.violation(STUCK, "floods its output: it prints too much in one run")
             if not line.isspace():
-                self._last = self._parse(line)
-                return self._last
-        raise self._ended()
+                self._last_message = self._parse(line)
+                return self._last_message
+        raise self._exit_violation()
 
     def read_last(self) -> Message:
         """End its input, and return a message that it still prints. Raises Violation if none."""
         with suppress(OSError):
             self._input.close()
-        impatience = threading.Timer(LAST_WORD_SECONDS, reaper.kill_tree, [self.pid])
-        impatience.start()
+        kill_timer = threading.Timer(FINAL_OUTPUT_SECONDS, reaper.kill_tree, [self.pid])
+        kill_timer.start()
         try:
             return self.read()
         finally:
-            impatience.cancel()
+            kill_timer.cancel()
 
-    def new_log(self) -> list[str]:
+    def read_new_log_lines(self) -> list[str]:
         """Return the lines of standard error since the last call; of very many, the last."""
-        start, self._log_read = self._log_read, self.log_bytes
-        return self._log_between(start, self._log_read)
+        start, self._log_offset = self._log_offset, self.log_bytes
+        return self._log_between(start, self._log_offset)
 
     def reuse(self) -> None:
         """Forget what it has printed and logged so far."""
-        self._log_read, self._run_bytes = self.log_bytes, 0
+        self._log_offset, self._run_bytes = self.log_bytes, 0
 
-    def fault(self, rule: str, did: str) -> Violation:
-        """Return the violation of *rule* by what this node *did*, with its last lines of log."""
-        log = self._log_between(0, self.log_bytes)[-LAST_LINES:]
-        return Violation(rule, f"{self.name} {did}.", log=log)
+    def violation(self, rule: str, description: str) -> Violation:
+        """Return the violation of *rule* by what this node *description*, with its last lines of log."""
+        log = self._log_between(0, self.log_bytes)[-LOG_TAIL_LINES:]
+        return Violation(rule, f"{self.name} {description}.", log=log)
 
-    def watch(self, timeout_seconds: float, *, is_overdue: bool) -> None:
+    def enforce_limits(self, timeout_seconds: float, *, is_overdue: bool) -> None:
         """Kill it if it takes or logs too much. Another thread calls this at every tick."""
         # Counting ticks leaves out the time in which the whole machine stood still.
         self._waited_seconds += TICK_SECONDS
         self._line_seconds += TICK_SECONDS
         awaited = self.awaited
-        if self._complaint or self._is_killed:
+        if self._kill_reason or self._is_killed:
             return
         if self.log_bytes > LOG_BYTES_MAX:
-            self._complaint = STUCK, f"floods its standard error: over {LOG_BYTES_MAX // MIB} MiB"
+            self._kill_reason = STUCK, f"floods its standard error: over {LOG_BYTES_MAX // MIB} MiB"
         elif awaited is not None and is_overdue:
-            self._complaint = TIME_LIMIT, "had not finished its runs when the time was up"
+            self._kill_reason = TIME_LIMIT, "had not finished its runs when the time was up"
         elif awaited is not None and self._waited_seconds > timeout_seconds:
             late = f"did not {awaited} within {timeout_seconds:g} s."
-            last = f" Its last line was {shown(self._last)}." if self._last else ""
-            self._complaint = STUCK, f"{late}{last} {LOCKSTEP_ADVICE if self.inputs else ADVICE}"
+            last = (
+                f" Its last line was {format_json(self._last_message)}."
+                if self._last_message
+                else ""
+            )
+            self._kill_reason = (
+                STUCK,
+                f"{late}{last} {LOCKSTEP_ADVICE if self.inputs else FLUSH_ADVICE}",
+            )
         elif self._is_mid_line and self._line_seconds > max(timeout_seconds, TIMEOUT_SECONDS):
-            self._complaint = STUCK, f"stopped in the middle of a line. {ADVICE}"
-        if self._complaint:
+            self._kill_reason = STUCK, f"stopped in the middle of a line. {FLUSH_ADVICE}"
+        if self._kill_reason:
             reaper.kill_tree(self.pid)
 
     def freeze(self, *, frozen: bool) -> None:
@@ -201,11 +210,13 @@ class Process:
             self._line_seconds, self._is_mid_line = 0.0, True
             line += self.output.readline(LINE_BYTES_MAX - 1)
             self._is_mid_line = False
-        if self._complaint and not line.endswith(b"\n"):  # It was killed, which ended the line.
-            if self._complaint[0] == STUCK and _begins_with_object(line):
-                what = f"printed {_quoted(line)} and never ended the line. {NEWLINE_ADVICE}"
-                raise self.fault(PROTOCOL, what)
-            raise self._ended()
+        if self._kill_reason and not line.endswith(b"\n"):  # It was killed, which ended the line.
+            if self._kill_reason[0] == STUCK and _begins_with_object(line):
+                description = (
+                    f"printed {_printable_line(line)} and never ended the line. {NEWLINE_ADVICE}"
+                )
+                raise self.violation(PROTOCOL, description)
+            raise self._exit_violation()
         return line
 
     def _parse(self, line: bytes) -> Message:
@@ -219,22 +230,26 @@ class Process:
                 why = f"{NEWLINE_ADVICE}, and let only one thread print at a time"
             elif _begins_with_object(line):  # Python's json module allows more than JSON does.
                 why = "JSON has no Infinity or NaN, and its text must be valid Unicode"
-        what = f"printed something that is not a message: {_quoted(line)}"
-        raise self.fault(PROTOCOL, f"{what}\n{why}")
+        description = f"printed something that is not a message: {_printable_line(line)}"
+        raise self.violation(PROTOCOL, f"{description}\n{why}")
 
-    def _ended(self) -> Violation:
+    def _exit_violation(self) -> Violation:
         try:
             code = self._child.wait(timeout=1)
         except subprocess.TimeoutExpired:
-            how = "closed its standard output"
+            exit_description = "closed its standard output"
         else:
-            how = f"exited with code {code}" if code >= 0 else f"was killed by signal {-code}"
-        if self._complaint:
-            return self.fault(*self._complaint)
+            exit_description = (
+                f"exited with code {code}" if code >= 0 else f"was killed by signal {-code}"
+            )
+        if self._kill_reason:
+            return self.violation(*self._kill_reason)
         if self.awaited:
-            how = f"{how} before it could {self.awaited}"
-        has_only_ended = self._child.returncode == 0 and not self._run_bytes
-        return self.fault(DIED, f"{how}. {LOOP_ADVICE}" if has_only_ended else how)
+            exit_description = f"{exit_description} before it could {self.awaited}"
+        exited_silently = self._child.returncode == 0 and not self._run_bytes
+        return self.violation(
+            DIED, f"{exit_description}. {LOOP_ADVICE}" if exited_silently else exit_description
+        )
 
     def _log_between(self, start: int, end: int) -> list[str]:
         if start == end:
@@ -242,7 +257,7 @@ class Process:
         with self._log_path.open("rb") as log:
             start = log.seek(max(start, end - LOG_BYTES_READ))
             lines = log.read(end - start).decode(errors="replace").expandtabs(4).splitlines()
-        return [printable(line, length_max=SHOWN_LENGTH_MAX) for line in lines if line.strip()]
+        return [printable(line, length_max=DISPLAY_LENGTH_MAX) for line in lines if line.strip()]
 
 
 def _begins_with_object(line: bytes) -> bool:
@@ -252,8 +267,8 @@ def _begins_with_object(line: bytes) -> bool:
         return False
 
 
-def _quoted(line: bytes) -> str:
-    return printable(line.decode(errors="replace").strip(), length_max=SHOWN_LENGTH_MAX)
+def _printable_line(line: bytes) -> str:
+    return printable(line.decode(errors="replace").strip(), length_max=DISPLAY_LENGTH_MAX)
 
 
 @dataclass(eq=False)
@@ -270,12 +285,12 @@ class Program:
     seconds_max: float = math.inf
 
     def __post_init__(self) -> None:
-        self.idle: list[Process] = []
+        self.idle: list[NodeProcess] = []
         """The running processes that wait to be reused."""
         self.starts = 0
         """How many processes were started."""
         self._deadline = time.monotonic() + self.seconds_max
-        self._running: list[Process] = []
+        self._running: list[NodeProcess] = []
         self._closing = threading.Event()
         self._watchdog = threading.Thread(target=self._watch, daemon=True)
 
@@ -298,30 +313,32 @@ class Program:
             self.end(process)
         self._reaper.communicate()
 
-    def start(self) -> Process:
+    def start(self) -> NodeProcess:
         """Start another process. Raises CannotStartError."""
         name, *arguments = self.command
         self.starts += 1
         log_path = self._logs / f"{self.starts}.log"
         # Windows finds scripts such as npx.cmd only this way.
-        found = shutil.which(name) if sys.platform == "win32" else None
+        executable = shutil.which(name) if sys.platform == "win32" else None
         try:
-            process = Process([found or name, *arguments], folder=self.folder, log_path=log_path)
+            process = NodeProcess(
+                [executable or name, *arguments], folder=self.folder, log_path=log_path
+            )
         except OSError as error:
             is_file = ((self.folder or Path()) / name).is_file()
             advice = " Name its interpreter too, as in: python server.py" if is_file else ""
             raise CannotStartError(
                 f"{printable(name)} cannot be started: {error.strerror}.{advice}"
             ) from error
-        self._tell_reaper(process.pid)
+        self._notify_reaper(process.pid)
         self._running.append(process)
         return process
 
-    def end(self, process: Process) -> None:
+    def end(self, process: NodeProcess) -> None:
         """Kill *process*, and release what it held."""
         self._running.remove(process)
         process.kill()
-        self._tell_reaper(-process.pid)
+        self._notify_reaper(-process.pid)
         process.release()
 
     def end_idle(self) -> None:
@@ -329,7 +346,7 @@ class Program:
         while self.idle:
             self.end(self.idle.pop())
 
-    def _tell_reaper(self, number: int) -> None:
+    def _notify_reaper(self, number: int) -> None:
         assert self._reaper.stdin is not None
         self._reaper.stdin.write(b"%d\n" % number)
 
@@ -338,4 +355,4 @@ class Program:
             is_overdue = time.monotonic() > self._deadline
             for process in self._running.copy():
                 with suppress(FileNotFoundError):  # It has just been ended.
-                    process.watch(self.timeout_seconds, is_overdue=is_overdue)
+                    process.enforce_limits(self.timeout_seconds, is_overdue=is_overdue)

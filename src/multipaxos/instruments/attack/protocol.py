@@ -14,7 +14,7 @@ from msgspec import Meta, Struct
 
 from multipaxos.trace import printable
 
-ATTACK = "attack"
+HARNESS_NAME = "attack"
 """The sender of timers, and the receiver of notices."""
 
 NOT_SUPPORTED, MALFORMED_REQUEST, KEY_DOES_NOT_EXIST, PRECONDITION_FAILED = 10, 12, 20, 22
@@ -32,7 +32,7 @@ AGREEMENT, VALIDITY, PROGRESS, SPEED = "Agreement", "Validity", "Progress", "Spe
 LINEARIZABILITY, DETERMINISM, PROTOCOL = "Linearizability", "Determinism", "Protocol"
 DIED, STUCK, TIME_LIMIT = "The program died", "The program is stuck", "Time limit"
 
-SHOWN_LENGTH_MAX = 200
+DISPLAY_LENGTH_MAX = 200
 
 Body: TypeAlias = dict[str, Any]
 
@@ -40,20 +40,20 @@ Body: TypeAlias = dict[str, Any]
 @dataclass(eq=False)
 class Violation(Exception):  # noqa: N818 - it is one, and the name says so
     """
-    A program broke a *rule*; the *sentence* says how.
+    A program broke a *rule*; the *explanation* says how.
 
     *log* holds its last lines of standard error, if they may help. What happened before the time
     *since* does not matter, nor what came after the impossible *reply*.
     """
 
     rule: str
-    sentence: str
+    explanation: str
     log: Sequence[str] = ()
     since: float = 0.0
     reply: Body | None = None
 
     def __post_init__(self) -> None:
-        super().__init__(f"{self.rule}: {self.sentence}")
+        super().__init__(f"{self.rule}: {self.explanation}")
 
 
 class Message(Struct, frozen=True):
@@ -110,28 +110,28 @@ class Done(Struct, tag="done"):
     """The node has finished its event."""
 
 
-Notice: TypeAlias = Save | SetTimer | CancelTimer | Decided | Show | Done
+ControlMessage: TypeAlias = Save | SetTimer | CancelTimer | Decided | Show | Done
 
 decode = msgspec.json.Decoder(Message).decode
 
 
-def notice_in(message: Message) -> Notice:
+def parse_control_message(message: Message) -> ControlMessage:
     """Return the notice that *message* holds. Raises ValueError."""
-    notice: Notice = msgspec.convert(message.body, Notice)
-    return notice
+    control_message: ControlMessage = msgspec.convert(message.body, ControlMessage)
+    return control_message
 
 
-def command_of(request: Body) -> tuple[str, ...]:
+def to_redis_command(request: Body) -> tuple[str, ...]:
     """Return the command of our own dictionary that does what a *request* of lin-kv asks."""
     name, *fields = COMMANDS[request["type"]]
-    return (name, *(canonical(request[field]) for field in fields))
+    return (name, *(canonical_json(request[field]) for field in fields))
 
 
-def canonical(value: object) -> str:
+def canonical_json(value: object) -> str:
     """Return *value* as JSON that is the same for equal values."""
     return msgspec.json.encode(value, order="sorted").decode()
 
 
-def shown(value: object) -> str:
+def format_json(value: object) -> str:
     """Return *value* as JSON for a sentence: short, and safe for a terminal."""
-    return printable(msgspec.json.encode(value).decode(), length_max=SHOWN_LENGTH_MAX)
+    return printable(msgspec.json.encode(value).decode(), length_max=DISPLAY_LENGTH_MAX)

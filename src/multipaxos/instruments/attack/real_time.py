@@ -7,7 +7,7 @@ from queue import Empty, SimpleQueue
 from typing_extensions import override
 
 from multipaxos.instruments.attack.cluster import Checker, Cluster, Node, init_line, initialize
-from multipaxos.instruments.attack.process import Process, Program
+from multipaxos.instruments.attack.process import NodeProcess, Program
 from multipaxos.instruments.attack.protocol import STUCK, Message, Violation
 from multipaxos.instruments.attack.steps import Event, Setup
 
@@ -22,10 +22,10 @@ class RealTimeCluster(Cluster):
     is_lockstep = False
 
     def __init__(self, program: Program, setup: Setup, checker: Checker) -> None:
-        super().__init__(program, setup, checker, watched=True)
-        self._printed: SimpleQueue[tuple[Node, Message | Violation]] = SimpleQueue()
+        super().__init__(program, setup, checker, collects_logs=True)
+        self._output_queue: SimpleQueue[tuple[Node, Message | Violation]] = SimpleQueue()
         self._readers: dict[Node, threading.Thread] = {}
-        self._origin = 0.0
+        self._started_at = 0.0
 
     @override
     def start(self) -> None:
@@ -35,11 +35,11 @@ class RealTimeCluster(Cluster):
             assert node.process is not None
             line = init_line(node.name, self.setup.names)
             for message in initialize(node.process, line, self._services)[:-1]:
-                self._printed.put((node, message))
+                self._output_queue.put((node, message))
             reader = threading.Thread(target=self._read, args=(node, node.process), daemon=True)
             self._readers[node] = reader
             reader.start()
-        self._origin = time.monotonic()
+        self._started_at = time.monotonic()
 
     @override
     def _stop(self, node: Node) -> None:
@@ -53,20 +53,20 @@ class RealTimeCluster(Cluster):
     @override
     def advance(self, limit: float) -> bool:
         try:
-            printed = self._printed.get(timeout=POLL_SECONDS)
+            printed = self._output_queue.get(timeout=POLL_SECONDS)
         except Empty:
             printed = None
-        self.time.run_until(min(limit, time.monotonic() - self._origin))
+        self.time.run_until(min(limit, time.monotonic() - self._started_at))
         if printed is not None and printed[0].process is not None:
             node, output = printed
             if isinstance(output, Violation):
                 raise output
             self._collect_log(node)
-            self._carry_out(node, output)
+            self._handle_output(node, output)
         return self.time.now < limit
 
     @override
-    def note(self, event: Event) -> None:
+    def record_fault(self, event: Event) -> None:
         self.events.append(event)
         if event.node:
             process = self.nodes[event.node].process
@@ -74,16 +74,16 @@ class RealTimeCluster(Cluster):
             process.freeze(frozen=event.kind == "pause")
 
     @override
-    def _feed(self, node: Node, message: Message) -> None:
+    def _send_to_process(self, node: Node, message: Message) -> None:
         assert node.process is not None
         node.process.write(message, awaited="read its input")
         node.process.awaited = None
 
-    def _read(self, node: Node, process: Process) -> None:
+    def _read(self, node: Node, process: NodeProcess) -> None:
         try:
-            while self._printed.qsize() < BACKLOG_MAX:
-                self._printed.put((node, process.read()))
-            violation = process.fault(STUCK, "floods its output")
+            while self._output_queue.qsize() < BACKLOG_MAX:
+                self._output_queue.put((node, process.read()))
+            violation = process.violation(STUCK, "floods its output")
         except Violation as error:
             violation = error
-        self._printed.put((node, violation))
+        self._output_queue.put((node, violation))

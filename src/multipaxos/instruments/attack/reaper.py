@@ -29,13 +29,13 @@ def kill_tree(pid: int) -> None:
 def main(folder: str) -> None:
     """Wait for the end of the input, then kill the nodes and remove the *folder* of their logs."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    living: set[int] = set()
+    running_pids: set[int] = set()
     for pid in map(int, sys.stdin):
         if pid > 0:
-            living.add(pid)
+            running_pids.add(pid)
         else:
-            living.discard(-pid)
-    for pid in living:
+            running_pids.discard(-pid)
+    for pid in running_pids:
         kill_tree(pid)
     shutil.rmtree(folder, ignore_errors=True)
 

@@ -7,12 +7,12 @@ from dataclasses import dataclass, field, replace
 
 import msgspec
 
-from multipaxos.instruments.attack.aiming import AimingNemesis
 from multipaxos.instruments.attack.cluster import Cluster
-from multipaxos.instruments.attack.consensus import Consensus, Leader, Log
-from multipaxos.instruments.attack.key_value import KeyValue
+from multipaxos.instruments.attack.consensus import ConsensusWorkload, LeaderWorkload, LogWorkload
+from multipaxos.instruments.attack.key_value import KeyValueWorkload
+from multipaxos.instruments.attack.leader_nemesis import LeaderNemesis
 from multipaxos.instruments.attack.lockstep import LockstepCluster
-from multipaxos.instruments.attack.nemesis import USUAL, Nemesis, draw_tactic
+from multipaxos.instruments.attack.nemesis import DEFAULT_NETWORK, Nemesis, choose_fault_mix
 from multipaxos.instruments.attack.process import Program
 from multipaxos.instruments.attack.protocol import PROGRESS, Body, Violation
 from multipaxos.instruments.attack.real_time import RealTimeCluster
@@ -22,13 +22,13 @@ from multipaxos.instruments.attack.workload import Workload
 from multipaxos.instruments.simulation.random_source import RandomSource
 
 WORKLOADS: dict[str, Callable[[Setup], Workload]] = {
-    "consensus": Consensus,
-    "log": Log,
-    "lin-kv": KeyValue,
-    "leader": Leader,
+    "consensus": ConsensusWorkload,
+    "log": LogWorkload,
+    "lin-kv": KeyValueWorkload,
+    "leader": LeaderWorkload,
 }
 FAULTY_STEPS_MAX = 3000
-LINGER = 1.5
+FAULT_DURATION_FACTOR = 1.5
 """The faults last this much longer than the requests, so that they hit the last one too."""
 
 REAL_TIME_SECONDS = 50.0
@@ -36,16 +36,16 @@ REAL_TIME_SECONDS = 50.0
 
 REAL_TIME_REQUESTS_PER_SECOND = 30
 
-EVEN = replace(USUAL, delay_seconds_min=0.005, delay_seconds_max=0.005)
+CONSTANT_DELAY_NETWORK = replace(DEFAULT_NETWORK, delay_seconds_min=0.005, delay_seconds_max=0.005)
 """Equal delays never break a tie between two proposers; they have to do that themselves."""
 
 
 @dataclass(kw_only=True)
-class Run:
+class AttackRun:
     """
     What happened in a run, and the rule that it broke, if any.
 
-    *calm_from* is the number of steps before the calm; None if it did not get that far. *undecided*
+    *fault_free_from* is the number of steps before the calm; None if it did not get that far. *undecided*
     is set if its history was too hard to check. *inputs* has the lines that each process was sent.
     """
 
@@ -54,17 +54,21 @@ class Run:
     steps: list[ScheduleStep] = field(default_factory=list)
     events: list[Event] = field(default_factory=list)
     violation: Violation | None = None
-    calm_from: int | None = None
+    fault_free_from: int | None = None
     undecided: bool = False
     summary: dict[str, int] = field(default_factory=dict)
     inputs: list[list[Body]] = field(default_factory=list)
 
 
-def play(program: Program, setup: Setup, *, lockstep: bool = True) -> Run:
+def run_from_seed(program: Program, setup: Setup, *, lockstep: bool = True) -> AttackRun:
     """Play the run that the seed of *setup* stands for."""
-    with _playing(program, setup, lockstep=lockstep, watched=False) as (run, cluster, workload):
+    with _checked_run(program, setup, lockstep=lockstep, collects_logs=False) as (
+        run,
+        cluster,
+        workload,
+    ):
         _inject_faults(cluster, workload)
-        _settle(run, cluster, workload)
+        _run_fault_free_phase(run, cluster, workload)
     return run
 
 
@@ -73,16 +77,20 @@ def replay(
     setup: Setup,
     steps: Iterable[ScheduleStep],
     *,
-    settles: bool,
-    watched: bool = False,
-) -> Run:
-    """Take those of *steps* that are possible, in lockstep; if the run *settles*, calm follows."""
-    with _playing(program, setup, lockstep=True, watched=watched) as (run, cluster, workload):
+    checks_progress: bool,
+    collects_logs: bool = False,
+) -> AttackRun:
+    """Take those of *steps* that are possible, in lockstep; if the run *checks_progress*, calm follows."""
+    with _checked_run(program, setup, lockstep=True, collects_logs=collects_logs) as (
+        run,
+        cluster,
+        workload,
+    ):
         cluster.start()
         for step in steps:
-            cluster.take(_with_request(step, workload))
-        if settles:
-            _settle(run, cluster, workload)
+            cluster.take_step(_with_request(step, workload))
+        if checks_progress:
+            _run_fault_free_phase(run, cluster, workload)
     return run
 
 
@@ -90,21 +98,21 @@ def _with_request(step: ScheduleStep, workload: Workload) -> ScheduleStep:
     """Let the clients fill in a request that has no body."""
     if step.action is not Action.REQUEST or step.body is not None:
         return step
-    drawn = workload.next_request(step.node, math.inf) or step
-    return msgspec.structs.replace(drawn, number=step.number)
+    generated = workload.next_request(step.node, math.inf) or step
+    return msgspec.structs.replace(generated, number=step.number)
 
 
 @contextmanager
-def _playing(
-    program: Program, setup: Setup, *, lockstep: bool, watched: bool
-) -> Iterator[tuple[Run, Cluster, Workload]]:
+def _checked_run(
+    program: Program, setup: Setup, *, lockstep: bool, collects_logs: bool
+) -> Iterator[tuple[AttackRun, Cluster, Workload]]:
     workload = WORKLOADS[setup.workload](setup)
     cluster = (
-        LockstepCluster(program, setup, workload, watched=watched)
+        LockstepCluster(program, setup, workload, collects_logs=collects_logs)
         if lockstep
         else RealTimeCluster(program, setup, workload)
     )
-    run = Run(setup=setup, is_lockstep=lockstep, steps=cluster.steps, events=cluster.events)
+    run = AttackRun(setup=setup, is_lockstep=lockstep, steps=cluster.steps, events=cluster.events)
     run.inputs = cluster.inputs
     try:
         try:
@@ -118,13 +126,13 @@ def _playing(
     except Violation as violation:
         run.violation = violation
         if violation.reply is not None and not lockstep:
-            _end_at(run, violation.reply)
+            _truncate_after_reply(run, violation.reply)
     finally:
         cluster.close()
     run.undecided, run.summary = workload.undecided, workload.summary()
 
 
-def _end_at(run: Run, reply: Body) -> None:
+def _truncate_after_reply(run: AttackRun, reply: Body) -> None:
     """Drop the events after *reply*, since a run in real time cannot be shrunk."""
     while (message := run.events[-1].message) is None or message.body is not reply:
         run.events.pop()
@@ -135,40 +143,42 @@ def _inject_faults(cluster: Cluster, workload: Workload) -> None:
     if cluster.is_lockstep:
         seconds = setup.seconds or RandomSource(setup.seed).choice("seconds", workload.durations)
         times = workload.request_times(seconds)
-        tactic = draw_tactic(RandomSource(setup.seed).of("faults"), seconds)
-        nemesis = Nemesis(cluster, workload, seconds, tactic)
+        fault_mix = choose_fault_mix(RandomSource(setup.seed).child("faults"), seconds)
+        nemesis = Nemesis(cluster, workload, seconds, fault_mix)
     else:
         seconds, rate = setup.seconds or REAL_TIME_SECONDS, REAL_TIME_REQUESTS_PER_SECOND
         times = [number / rate for number in range(round(seconds * rate))]
-        nemesis = AimingNemesis(cluster, workload, seconds)
+        nemesis = LeaderNemesis(cluster, workload, seconds)
     scheduler = nemesis.scheduler
     for at in times:
-        scheduler.time.call_at(at, nemesis.ask)
+        scheduler.time.call_at(at, nemesis.send_client_request)
 
     def is_long_enough() -> bool:
         return cluster.is_lockstep and len(cluster.steps) >= FAULTY_STEPS_MAX
 
     cluster.start()
-    scheduler.run(seconds * LINGER if cluster.is_lockstep else seconds, until=is_long_enough)
+    scheduler.run(
+        seconds * FAULT_DURATION_FACTOR if cluster.is_lockstep else seconds, until=is_long_enough
+    )
     nemesis.stop()
 
 
-def _settle(run: Run, cluster: Cluster, workload: Workload) -> None:
+def _run_fault_free_phase(run: AttackRun, cluster: Cluster, workload: Workload) -> None:
     """Go on without faults. A minority that is down stays down, and what is in flight is lost."""
     workload.check()
-    setup, source = cluster.setup, RandomSource(cluster.setup.seed).of("calm")
+    setup, source = cluster.setup, RandomSource(cluster.setup.seed).child("calm")
     now = cluster.time.now
     if cluster.is_lockstep:
         now = cluster.steps[-1].at if cluster.steps else 0.0
-    run.calm_from = len(cluster.steps)
+    run.fault_free_from = len(cluster.steps)
     cluster.events.append(Event("calm", now, text="no more faults"))
-    model = source.choice("weather", (USUAL, EVEN))
+    model = source.choice("weather", (DEFAULT_NETWORK, CONSTANT_DELAY_NETWORK))
     scheduler = Scheduler(cluster, model=model, seed=source.seed, now=now)
     for packet in list(cluster.packets.values()):
         is_losable = setup.loses_messages and packet.sender in cluster.nodes
         if not (packet.arrived or packet.lost or is_losable):
             scheduler.send(packet)
-    if len(cluster.up) <= setup.nodes // 2:
+    if len(cluster.running_nodes) <= setup.nodes // 2:
         for name in setup.names:
-            cluster.take(ScheduleStep(Action.RESTART, name))
-    workload.settle(scheduler)
+            cluster.take_step(ScheduleStep(Action.RESTART, name))
+    workload.check_progress(scheduler)

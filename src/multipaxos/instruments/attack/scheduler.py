@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from multipaxos.instruments.attack.cluster import Cluster, Packet
 from multipaxos.instruments.attack.protocol import PROGRESS, STUCK, Violation
 from multipaxos.instruments.attack.steps import Action, ScheduleStep
-from multipaxos.instruments.simulation.clock import Gate, VirtualTime
+from multipaxos.instruments.simulation.clock import PauseGate, VirtualTime
 from multipaxos.instruments.simulation.network import NetworkModel, SimulatedNetwork
 
 STEPS_MAX = 30_000
@@ -24,7 +24,7 @@ class Scheduler:
         self.cluster = cluster
         self.time = cluster.time = VirtualTime()
         self.time.now = now
-        self.gates = {name: Gate() for name in cluster.nodes}
+        self.pause_gates = {name: PauseGate() for name in cluster.nodes}
         """A gate for each node, which is closed while the node is paused."""
         self.network = SimulatedNetwork[Packet](
             self.time,
@@ -34,18 +34,18 @@ class Scheduler:
             postal=self,
         )
         self._steps_max = len(cluster.steps) + STEPS_MAX
-        cluster.on_send, cluster.on_timer = self.send, self._plan_timer
+        cluster.on_send, cluster.on_timer = self.send, self._schedule_timer
         for node in cluster.nodes.values():
             for name, due in node.timers.items():
-                self._plan_timer(node.name, name, due)
+                self._schedule_timer(node.name, name, due)
 
     def run(self, seconds: float, until: Callable[[], object] = lambda: False) -> bool:
         """Run for *seconds*, or *until* the condition holds; return whether it does."""
         limit, cluster = self.time.now + seconds, self.cluster
         while not until():
             if cluster.is_lockstep and len(cluster.steps) > self._steps_max:
-                sentence = f"the nodes have taken {STEPS_MAX:,} steps, and still do not finish."
-                raise Violation(PROGRESS, sentence)
+                explanation = f"the nodes have taken {STEPS_MAX:,} steps, and still do not finish."
+                raise Violation(PROGRESS, explanation)
             if not cluster.advance(limit):
                 return bool(until())
         return True
@@ -53,8 +53,8 @@ class Scheduler:
     def send(self, packet: Packet) -> None:
         """Put *packet* on the network."""
         if self.network.in_flight > IN_FLIGHT_MAX:
-            sentence = f"the nodes flood the network: {IN_FLIGHT_MAX:,} messages are in flight."
-            raise Violation(STUCK, sentence)
+            explanation = f"the nodes flood the network: {IN_FLIGHT_MAX:,} messages are in flight."
+            raise Violation(STUCK, explanation)
         if packet.message.src in self.cluster.nodes:
             self.network.send(packet)
         else:
@@ -65,21 +65,21 @@ class Scheduler:
     def dropped(self, envelope: Packet, reason: str) -> None:  # noqa: ARG002 - the network's call
         """Record a loss in real time. In lockstep, a lost message is one that no step delivers."""
         if not self.cluster.is_lockstep:
-            self.cluster.take(replace(envelope.step, action=Action.LOSE))
+            self.cluster.take_step(replace(envelope.step, action=Action.LOSE))
 
     def duplicated(self, envelope: Packet) -> None:
         """Do nothing: a duplicate shows when it arrives."""
 
     def _arrive(self, packet: Packet) -> bool:
-        self.gates[packet.receiver].run(partial(self._deliver, packet))
+        self.pause_gates[packet.receiver].run(partial(self._deliver, packet))
         return True
 
     def _deliver(self, packet: Packet) -> None:
-        self.cluster.take(replace(packet.step, action=Action.REPEAT))
+        self.cluster.take_step(replace(packet.step, action=Action.REPEAT))
 
-    def _plan_timer(self, node: str, name: str, due: float) -> None:
+    def _schedule_timer(self, node: str, name: str, due: float) -> None:
         def fire() -> None:
             if self.cluster.nodes[node].timers.get(name) == due:
-                self.cluster.take(ScheduleStep(Action.TIMER, node, name))
+                self.cluster.take_step(ScheduleStep(Action.TIMER, node, name))
 
-        self.time.call_at(due, partial(self.gates[node].run_timer, fire))
+        self.time.call_at(due, partial(self.pause_gates[node].run_timer, fire))

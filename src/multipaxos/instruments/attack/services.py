@@ -13,7 +13,7 @@ from multipaxos.instruments.attack.protocol import (
     PRECONDITION_FAILED,
     Body,
     Message,
-    canonical,
+    canonical_json,
 )
 
 SERVICES = ("lin-kv", "seq-kv", "lww-kv", "lin-tso")
@@ -31,22 +31,26 @@ class Services:
     def call(self, request: Message) -> Body:
         """Return the reply to *request*."""
         try:
-            reply = self._tick(request) if request.dest == "lin-tso" else self._access(request)
+            reply = (
+                self._serve_timestamp(request)
+                if request.dest == "lin-tso"
+                else self._serve_key_value(request)
+            )
         except KeyError as error:
             reply = _error(MALFORMED_REQUEST, f"the request has no {error}")
         return {"type": f"{request.kind}_ok", **reply, "in_reply_to": request.body.get("msg_id")}
 
-    def _tick(self, request: Message) -> Body:
+    def _serve_timestamp(self, request: Message) -> Body:
         if request.kind != "ts":
             return _error(NOT_SUPPORTED, "this service only knows ts")
         self._timestamp += 1
         return {"ts": self._timestamp}
 
-    def _access(self, request: Message) -> Body:
+    def _serve_key_value(self, request: Message) -> Body:
         if request.kind not in ("read", "write", "cas"):
             return _error(NOT_SUPPORTED, "this service only knows read, write and cas")
         body, values = request.body, self._values
-        key = (request.dest, canonical(body["key"]))
+        key = (request.dest, canonical_json(body["key"]))
         if request.kind == "write":
             values[key] = body["value"]
             return {}
@@ -54,7 +58,7 @@ class Services:
             return _error(KEY_DOES_NOT_EXIST, "the key does not exist")
         if request.kind == "read":
             return {"value": values[key]}
-        if key in values and canonical(values[key]) != canonical(body["from"]):
+        if key in values and canonical_json(values[key]) != canonical_json(body["from"]):
             return _error(PRECONDITION_FAILED, "the key has another value")
         values[key] = body["to"]
         return {}

@@ -9,12 +9,12 @@ from multipaxos.instruments.attack.protocol import Body, Message
 from multipaxos.instruments.simulation.nemesis.schedule import SERVERS_MAX
 
 FAULTS = ("delay", "loss", "duplicates", "partitions", "pauses", "crashes", "retries")
-USUAL_FAULTS = FAULTS[:-1]
+DEFAULT_FAULTS = FAULTS[:-1]
 """Maelstrom's clients never retry, so a node that was written for them cannot expect it."""
 
 WorkloadName: TypeAlias = Literal["consensus", "log", "lin-kv", "leader"]
 
-Address: TypeAlias = tuple[str, str, str, int, int]
+PacketID: TypeAlias = tuple[str, str, str, int, int]
 """Names one message of a run: its sender, receiver, kind, *sent_in* and *nth*."""
 
 
@@ -30,7 +30,7 @@ class Setup(Struct, frozen=True, kw_only=True):
     workload: WorkloadName
     nodes: Annotated[int, Meta(ge=1, le=SERVERS_MAX)] = 3
     seed: str = "1"
-    faults: tuple[str, ...] = USUAL_FAULTS
+    faults: tuple[str, ...] = DEFAULT_FAULTS
     services: bool = True
     seconds: float | None = None
     patience_seconds: Annotated[float, Meta(ge=1, le=3600)] = 30.0
@@ -80,7 +80,7 @@ class ScheduleStep(Struct, frozen=True, omit_defaults=True):
     at: Annotated[float, Meta(ge=0, le=1e12)] = 0.0
 
     @property
-    def address(self) -> Address:
+    def packet_id(self) -> PacketID:
         """The message that this step is about."""
         return (self.sender, self.node, self.name, self.sent_in, self.nth)
 

@@ -9,77 +9,85 @@ import hiredis
 from typing_extensions import override
 
 from multipaxos.client import ClientError
-from multipaxos.client.blocking import BlockingShell, open_in_time
-from multipaxos.client.shell import finish
-from multipaxos.client.wire import pack
-from multipaxos.instruments.bench.access import NO_CREDENTIALS, Access
-from multipaxos.instruments.bench.plan import BenchError, Content, Endpoint
-from multipaxos.instruments.bench.requests import filling
+from multipaxos.client.transport.backend import run_blocking
+from multipaxos.client.transport.blocking_backend import BlockingBackend, connect_with_timeout
+from multipaxos.client.wire import encode_resp
+from multipaxos.instruments.bench.credentials import NO_CREDENTIALS, BenchCredentials
+from multipaxos.instruments.bench.plan import BenchError, DataSet, Endpoint
+from multipaxos.instruments.bench.requests import preload_commands
 from multipaxos.system.clock import boot_seconds
 
-ANSWER_SECONDS_MAX = 60.0
-DELETED_TOGETHER = 1000
+REPLY_SECONDS_MAX = 60.0
+DELETE_BATCH_SIZE = 1000
 
 
 class AdminClient(AbstractContextManager["AdminClient"]):
     """A blocking connection that sends one command at a time."""
 
-    def __init__(self, endpoint: Endpoint, access: Access = NO_CREDENTIALS) -> None:
+    def __init__(self, endpoint: Endpoint, credentials: BenchCredentials = NO_CREDENTIALS) -> None:
         """Connect to *endpoint*, or raise BenchError."""
         self.name = f"the server at {endpoint[0]}:{endpoint[1]}"
-        self._shell = BlockingShell(
-            lambda at, seconds: access.enter(open_in_time(at, seconds), at[0])
+        self._io_backend = BlockingBackend(
+            lambda address, seconds: credentials.handshake(
+                connect_with_timeout(address, seconds), address[0]
+            )
         )
         try:
-            finish(self._shell.open(endpoint, boot_seconds() + ANSWER_SECONDS_MAX))
+            run_blocking(self._io_backend.open(endpoint, boot_seconds() + REPLY_SECONDS_MAX))
         except ClientError as error:
             raise BenchError(f"cannot reach {self.name}: {error}") from error
 
     @override
     def __exit__(self, *_: object) -> None:
-        self._shell.close()
+        self._io_backend.close()
 
-    def ask(self, *arguments: bytes) -> Any:
+    def execute(self, *arguments: bytes) -> Any:
         """Return the reply to a command; raise BenchError on an error reply or a timeout."""
-        deadline = boot_seconds() + ANSWER_SECONDS_MAX
+        deadline = boot_seconds() + REPLY_SECONDS_MAX
         try:
-            finish(self._shell.send(pack(*arguments), deadline))
-            reply = finish(self._shell.receive(deadline))
+            run_blocking(self._io_backend.send(encode_resp(*arguments), deadline))
+            reply = run_blocking(self._io_backend.receive(deadline))
         except ClientError as error:
             raise BenchError(f"{self.name} did not answer: {error}") from error
         if isinstance(reply, hiredis.ReplyError):
             raise BenchError(f"{self.name} answered: {reply}")
         return reply
 
-    def fill(self, content: Content) -> None:
+    def fill(self, data_set: DataSet) -> None:
         """Write every key that the load will read."""
-        for command in filling(content):
-            self.ask(*command)
+        for command in preload_commands(data_set):
+            self.execute(*command)
 
-    def clear(self, content: Content) -> None:
-        """Delete the keys of *content*."""
-        for first in range(0, content.keys, DELETED_TOGETHER):
-            last = min(first + DELETED_TOGETHER, content.keys)
-            self.ask(b"DEL", *(content.key(number) for number in range(first, last)))
+    def clear(self, data_set: DataSet) -> None:
+        """Delete the keys of *data_set*."""
+        for first in range(0, data_set.keys, DELETE_BATCH_SIZE):
+            last = min(first + DELETE_BATCH_SIZE, data_set.keys)
+            self.execute(b"DEL", *(data_set.key(number) for number in range(first, last)))
 
 
-def find_master(endpoints: Iterable[Endpoint], access: Access = NO_CREDENTIALS) -> Endpoint | None:
+def find_master(
+    endpoints: Iterable[Endpoint], credentials: BenchCredentials = NO_CREDENTIALS
+) -> Endpoint | None:
     """Return the first of *endpoints* whose ROLE is master, or None."""
-    roles = _replies(endpoints, access, b"ROLE")
-    masters = (at for at, role in roles if isinstance(role, list) and role[:1] == [b"master"])
+    roles = _replies(endpoints, credentials, b"ROLE")
+    masters = (
+        address for address, role in roles if isinstance(role, list) and role[:1] == [b"master"]
+    )
     return next(masters, None)
 
 
-def find_holder(endpoints: Iterable[Endpoint], access: Access = NO_CREDENTIALS) -> Endpoint | None:
+def find_lease_holder(
+    endpoints: Iterable[Endpoint], credentials: BenchCredentials = NO_CREDENTIALS
+) -> Endpoint | None:
     """Return the first of *endpoints* that holds the master lease, or None."""
-    statuses = _replies(endpoints, access, b"MULTIPAXOS", b"STATUS")
-    leases = ((at, json.loads(status)["lease"]) for at, status in statuses)
-    return next((at for at, lease in leases if lease and lease["kind"] == "held"), None)
+    statuses = _replies(endpoints, credentials, b"MULTIPAXOS", b"STATUS")
+    leases = ((address, json.loads(status)["lease"]) for address, status in statuses)
+    return next((address for address, lease in leases if lease and lease["kind"] == "held"), None)
 
 
 def _replies(
-    endpoints: Iterable[Endpoint], access: Access, *question: bytes
+    endpoints: Iterable[Endpoint], credentials: BenchCredentials, *command: bytes
 ) -> Iterator[tuple[Endpoint, Any]]:
     for endpoint in endpoints:
-        with suppress(BenchError), AdminClient(endpoint, access) as admin:
-            yield endpoint, admin.ask(*question)
+        with suppress(BenchError), AdminClient(endpoint, credentials) as admin:
+            yield endpoint, admin.execute(*command)

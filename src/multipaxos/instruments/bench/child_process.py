@@ -13,9 +13,9 @@ import msgspec
 from typing_extensions import override
 
 from multipaxos.instruments.bench.plan import BenchError, LoadPlan
-from multipaxos.instruments.bench.tally import LoadResult
+from multipaxos.instruments.bench.reply_stats import LoadResult
 
-END_SECONDS_MAX = 5.0
+EXIT_SECONDS_MAX = 5.0
 
 PROGRAM = (sys.executable, "-m", "multipaxos.instruments.bench.load_process")
 
@@ -46,7 +46,7 @@ class LoadProcess(AbstractContextManager["LoadProcess"]):
         )
         self._reader = threading.Thread(target=self._read, daemon=True)
         self._reader.start()
-        self._say(msgspec.json.encode(plan, enc_hook=os.fspath))
+        self._write_line(msgspec.json.encode(plan, enc_hook=os.fspath))
 
     @override
     def __exit__(self, *_: object) -> None:
@@ -55,7 +55,7 @@ class LoadProcess(AbstractContextManager["LoadProcess"]):
         with suppress(OSError):
             self._process.stdin.close()
         try:
-            self._process.wait(END_SECONDS_MAX)
+            self._process.wait(EXIT_SECONDS_MAX)
         except subprocess.TimeoutExpired:
             self._process.kill()
             self._process.wait()
@@ -70,7 +70,7 @@ class LoadProcess(AbstractContextManager["LoadProcess"]):
 
     def begin(self) -> None:
         """Start the load."""
-        self._say(b"begin")
+        self._write_line(b"begin")
 
     def wait(self, seconds: float) -> bool:
         """Wait up to *seconds* for the process to finish; return whether it did."""
@@ -81,7 +81,7 @@ class LoadProcess(AbstractContextManager["LoadProcess"]):
             raise BenchError(self._failure or "a load process ended without a result")
         return True
 
-    def _say(self, line: bytes) -> None:
+    def _write_line(self, line: bytes) -> None:
         assert self._process.stdin is not None
         # If the child has died, the reader thread reports it.
         with suppress(OSError):
@@ -92,17 +92,17 @@ class LoadProcess(AbstractContextManager["LoadProcess"]):
         assert self._process.stdout is not None
         with self._process.stdout as lines:
             for line in lines:
-                self._take(json.loads(line))
+                self._handle_report(json.loads(line))
         if not self._ready.is_set():
             self._failure = self._failure or "a load process ended before it was ready"
             self._ready.set()
 
-    def _take(self, told: dict[str, Any]) -> None:
-        if "failed" in told:
-            self._failure = told["failed"]
-        elif "result" in told:
-            self.result = msgspec.convert(told["result"], LoadResult, strict=False)
-        elif "ready" in told:
+    def _handle_report(self, report: dict[str, Any]) -> None:
+        if "failed" in report:
+            self._failure = report["failed"]
+        elif "result" in report:
+            self.result = msgspec.convert(report["result"], LoadResult, strict=False)
+        elif "ready" in report:
             self._ready.set()
         else:
-            self.answers, self.errors = told["answers"], told["errors"]
+            self.answers, self.errors = report["answers"], report["errors"]

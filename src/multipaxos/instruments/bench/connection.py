@@ -12,13 +12,13 @@ from typing import Any
 
 import hiredis
 
-from multipaxos.instruments.bench.access import Access
+from multipaxos.instruments.bench.credentials import BenchCredentials
 from multipaxos.instruments.bench.plan import Endpoint
-from multipaxos.instruments.bench.requests import OK_REPLY, Entry
-from multipaxos.instruments.bench.tally import Tally
+from multipaxos.instruments.bench.reply_stats import ReplyStats
+from multipaxos.instruments.bench.requests import OK_REPLY, RequestBatch
 
-READING = select.POLLIN
-WRITING = select.POLLOUT
+READABLE = select.POLLIN
+WRITABLE = select.POLLOUT
 """The events have the same numbers in ``epoll``."""
 
 
@@ -36,7 +36,7 @@ Address = tuple[socket.AddressFamily, Any, str]
 """A server's address family, socket address and host name."""
 
 
-def address_of(endpoint: Endpoint) -> Address:
+def resolve_address(endpoint: Endpoint) -> Address:
     """Resolve *endpoint*, or raise an OSError that names the host."""
     host, port = endpoint
     try:
@@ -48,7 +48,7 @@ def address_of(endpoint: Endpoint) -> Address:
 
 class Connection:
     """
-    A client that sends the next entry of its *tape* when the last one is answered.
+    A client that sends the next entry of its *batches* when the last one is answered.
 
     Normally an entry costs one ``recv``, one comparison and one ``send``.
     """
@@ -57,39 +57,39 @@ class Connection:
         self,
         number: int,
         addresses: Sequence[Address],
-        tape: Sequence[Entry],
-        tally: Tally,
+        batches: Sequence[RequestBatch],
+        stats: ReplyStats,
         poller: Any,
-        access: Access,
+        credentials: BenchCredentials,
     ) -> None:
-        """Create client *number*, which determines its first address and *tape* position."""
+        """Create client *number*, which determines its first address and *batches* position."""
         self.number = number
-        self.entry: Entry | None = None
+        self.batch: RequestBatch | None = None
         """The entry in flight, if any."""
-        self.answered = 0
+        self.replies_received = 0
         """How many replies to that entry have arrived."""
         self.is_open = False
-        self._places = islice(cycle(addresses), number % len(addresses), None)
+        self._addresses = islice(cycle(addresses), number % len(addresses), None)
         # Each client starts at a different position and wraps around.
-        self._tape = islice(cycle(tape), number * 97 % len(tape), None)
-        self._tally = tally
+        self._batches = islice(cycle(batches), number * 97 % len(batches), None)
+        self._stats = stats
         self._poller = poller
-        self._access = access
+        self._credentials = credentials
         self._unsent = memoryview(b"")
         self._socket: Any = None
         self._descriptor: int | None = None
         self._host = ""
         self._reader: hiredis.Reader = hiredis.Reader()
-        self._began = 0
+        self._sent_at_ns = 0
         """When the entry in flight was sent."""
-        largest = max(len(entry.expected or b"") for entry in tape)
+        largest = max(len(batch.expected or b"") for batch in batches)
         self._receive_bytes = min(max(largest, RECEIVE_BYTES_MIN), RECEIVE_BYTES_MAX)
 
     # -- the connection ----------------------------------------------------------------------------
 
     def open(self) -> int:
         """Start connecting to the next address; return the file descriptor."""
-        family, address, self._host = next(self._places)
+        family, address, self._host = next(self._addresses)
         self._socket = socket.socket(family, socket.SOCK_STREAM)
         self._socket.settimeout(0)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -97,16 +97,16 @@ class Connection:
         if error not in (0, errno.EINPROGRESS):
             raise OSError(error, os.strerror(error))
         self._reader = hiredis.Reader()
-        self._poller.register(self._socket, READING | WRITING)
+        self._poller.register(self._socket, READABLE | WRITABLE)
         descriptor: int = self._socket.fileno()
         self._descriptor = descriptor
         return descriptor
 
     def close(self) -> None:
         """Close the connection; requests in flight count as unknown."""
-        if self.entry is not None:
-            self._tally.unknown += self.entry.size - self.answered
-        self.entry = None
+        if self.batch is not None:
+            self._stats.unknown += self.batch.size - self.replies_received
+        self.batch = None
         self.is_open = False
         if self._descriptor is not None:
             # A failed TLS handshake has closed the socket, and epoll has then forgotten it.
@@ -122,26 +122,26 @@ class Connection:
         error = self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         if error:
             raise OSError(error, os.strerror(error))
-        self._socket = self._access.enter(self._socket, self._host)
+        self._socket = self._credentials.handshake(self._socket, self._host)
         self._socket.settimeout(0)
         self.is_open = True
-        self._poller.modify(self._socket, READING)
+        self._poller.modify(self._socket, READABLE)
 
     # -- requests ----------------------------------------------------------------------------------
 
     def send_next(self, now: int) -> None:
         """Send the next entry; OSError if the connection is gone."""
-        self.entry = entry = next(self._tape)
-        self.answered = 0
-        self._began = now
-        request = entry.request
+        self.batch = batch = next(self._batches)
+        self.replies_received = 0
+        self._sent_at_ns = now
+        request = batch.request
         try:
             sent = self._socket.send(request)
         except BlockingIOError:
             sent = 0
         if sent < len(request):
             self._unsent = memoryview(request)[sent:]
-            self._poller.modify(self._socket, READING | WRITING)
+            self._poller.modify(self._socket, READABLE | WRITABLE)
 
     def send_rest(self) -> None:
         """Continue a partial send."""
@@ -151,7 +151,7 @@ class Connection:
             return
         self._unsent = self._unsent[sent:]
         if not self._unsent:
-            self._poller.modify(self._socket, READING)
+            self._poller.modify(self._socket, READABLE)
 
     def receive(self) -> int:
         """Read replies; return the current time if the entry is complete, otherwise 0."""
@@ -160,15 +160,15 @@ class Connection:
         except BlockingIOError:
             return 0  # With TLS, the bytes may not contain application data yet.
         now = monotonic_ns()
-        entry = self.entry
-        if entry is not None and data == entry.expected and not self.answered:
-            tally = self._tally
-            tally.times.append(now)
-            tally.latencies.append(now - self._began)
-            tally.sizes.append(entry.reads + entry.writes)
-            tally.reads += entry.reads
-            tally.writes += entry.writes
-            self.entry = None
+        batch = self.batch
+        if batch is not None and data == batch.expected and not self.replies_received:
+            stats = self._stats
+            stats.times.append(now)
+            stats.latencies.append(now - self._sent_at_ns)
+            stats.sizes.append(batch.reads + batch.writes)
+            stats.reads += batch.reads
+            stats.writes += batch.writes
+            self.batch = None
             return now
         if not data:
             raise ConnectionResetError(errno.ECONNRESET, "the server closed the connection")
@@ -177,36 +177,38 @@ class Connection:
     def _receive_in_parts(self, data: bytes, now: int) -> int:
         """Handle partial or unexpected replies: the slow path."""
         self._reader.feed(data)
-        good = 0
+        correct_replies = 0
         while (reply := self._reader.gets()) is not False:
-            good += self._take(reply)
-        if good:
-            self._tally.times.append(now)
-            self._tally.latencies.append(now - self._began)
-            self._tally.sizes.append(good)
-        if self.entry is None or self.answered < self.entry.size:
+            correct_replies += self._count_reply(reply)
+        if correct_replies:
+            self._stats.times.append(now)
+            self._stats.latencies.append(now - self._sent_at_ns)
+            self._stats.sizes.append(correct_replies)
+        if self.batch is None or self.replies_received < self.batch.size:
             return 0
-        self.entry = None
+        self.batch = None
         return now
 
-    def _take(self, reply: Any) -> bool:
+    def _count_reply(self, reply: Any) -> bool:
         """Count *reply*; return whether it is correct."""
-        entry = self.entry
-        if entry is None or self.answered == entry.size:
-            self._tally.fail("a reply that nobody asked for")
+        batch = self.batch
+        if batch is None or self.replies_received == batch.size:
+            self._stats.record_error("a reply that nobody asked for")
             return False
-        place = self.answered
-        self.answered += 1
+        index = self.replies_received
+        self.replies_received += 1
         if isinstance(reply, hiredis.ReplyError):
-            self._tally.fail(str(reply))
+            self._stats.record_error(str(reply))
             return False
-        if entry.replies is None:
-            self._tally.counted[self.number] += 1
-        elif reply != entry.replies[place]:
-            self._tally.fail(f"a wrong reply: {reply!r:.40} for {entry.replies[place]!r:.40}")
+        if batch.replies is None:
+            self._stats.increments_by_client[self.number] += 1
+        elif reply != batch.replies[index]:
+            self._stats.record_error(
+                f"a wrong reply: {reply!r:.40} for {batch.replies[index]!r:.40}"
+            )
             return False
-        if entry.replies is None or reply == OK_REPLY:
-            self._tally.writes += 1
+        if batch.replies is None or reply == OK_REPLY:
+            self._stats.writes += 1
         else:
-            self._tally.reads += 1
+            self._stats.reads += 1
         return True

@@ -20,20 +20,20 @@ KILL_COLOUR = "#cc0000"
 
 def write_plots(directory: Path, measurements: Sequence[Measurement]) -> list[Path]:
     """Write each plot in each format to *directory*; return the files."""
-    plain = [one for one in measurements if one.failover is None]
+    without_failover = [measurement for measurement in measurements if measurement.failover is None]
     figures = {}
-    if plain:
-        figures["throughput"] = throughput_figure(plain)
-        figures["over-time"] = over_time_figure(plain)
-    failovers = [one for one in measurements if one.failover is not None]
+    if without_failover:
+        figures["throughput"] = throughput_figure(without_failover)
+        figures["over-time"] = over_time_figure(without_failover)
+    failovers = [measurement for measurement in measurements if measurement.failover is not None]
     if failovers:
         figures["failover"] = over_time_figure(failovers, columns=1)
     written = []
     for name, figure in figures.items():
-        for kind in FORMATS:
-            path = directory / f"{name}.{kind}"
+        for file_format in FORMATS:
+            path = directory / f"{name}.{file_format}"
             # Omitting the date makes the file reproducible.
-            figure.savefig(path, metadata={"Date": None} if kind == "svg" else None, dpi=120)
+            figure.savefig(path, metadata={"Date": None} if file_format == "svg" else None, dpi=120)
             written.append(path)
             # Reuse the first format's layout for the next.
             figure.set_layout_engine(None)
@@ -44,16 +44,16 @@ def throughput_figure(measurements: Sequence[Measurement]) -> Figure:
     """Plot throughput against latency: a line per cluster and pipeline, a dot per client count."""
     figure = Figure(figsize=(10, 6), layout="constrained")
     axes = figure.add_subplot()
-    for place, (title, line) in enumerate(_lines(measurements).items()):
-        colour = f"C{place}"
-        rates = [one.requests_per_second for one in line]
-        p50 = [_ms(one.latency.p50) for one in line]
-        p99 = [_ms(one.latency.p99) for one in line]
+    for index, (title, line) in enumerate(_group_into_series(measurements).items()):
+        colour = f"C{index}"
+        rates = [measurement.requests_per_second for measurement in line]
+        p50 = [_ms(measurement.latency.p50) for measurement in line]
+        p99 = [_ms(measurement.latency.p99) for measurement in line]
         axes.plot(rates, p50, "o-", color=colour, label=f"{title}: p50")
         axes.plot(rates, p99, "^--", color=colour, alpha=0.6, label=f"{title}: p99")
-        for one, rate, latency in zip(line, rates, p50, strict=True):
+        for measurement, rate, latency in zip(line, rates, p50, strict=True):
             axes.annotate(
-                f"{one.load.clients}",
+                f"{measurement.load.clients}",
                 (rate, latency),
                 textcoords="offset points",
                 xytext=(4, 5),
@@ -73,17 +73,17 @@ def over_time_figure(measurements: Sequence[Measurement], *, columns: int = COLU
     rows = -(-len(measurements) // columns)
     width = 10.0 if columns == 1 else 5.0 * columns
     figure = Figure(figsize=(width, (4.5 if columns == 1 else 3.0) * rows), layout="constrained")
-    for place, one in enumerate(measurements):
-        _plot_over_time(figure.add_subplot(rows, columns, place + 1), one)
+    for index, measurement in enumerate(measurements):
+        _plot_over_time(figure.add_subplot(rows, columns, index + 1), measurement)
     return figure
 
 
-def _plot_over_time(axes: Axes, one: Measurement) -> None:
-    seconds = [each.second for each in one.slices]
+def _plot_over_time(axes: Axes, measurement: Measurement) -> None:
+    seconds = [time_slice.second for time_slice in measurement.slices]
     rates = axes.twinx()
     rates.fill_between(
         seconds,
-        [each.requests_per_second for each in one.slices],
+        [time_slice.requests_per_second for time_slice in measurement.slices],
         color=RATE_COLOUR,
         step="post",
         label="requests/s",
@@ -94,26 +94,26 @@ def _plot_over_time(axes: Axes, one: Measurement) -> None:
     axes.set_zorder(rates.get_zorder() + 1)
     axes.patch.set_visible(False)
     for name, colour in CURVES.items():
-        latencies = [_ms(getattr(each.latency, name)) for each in one.slices]
+        latencies = [_ms(getattr(time_slice.latency, name)) for time_slice in measurement.slices]
         label = "max" if name == "longest" else name
         axes.plot(seconds, latencies, ".-", color=colour, linewidth=1, markersize=3, label=label)
-    if one.failover is not None:
-        began, gap = one.failover.gap_began_seconds, one.failover.gap_seconds
+    if measurement.failover is not None:
+        gap_start, gap = measurement.failover.gap_began_seconds, measurement.failover.gap_seconds
         axes.axvline(
-            one.failover.killed_seconds,
+            measurement.failover.killed_seconds,
             color=KILL_COLOUR,
-            label=f"{one.failover.killed} is killed",
+            label=f"{measurement.failover.killed} is killed",
         )
         axes.axvspan(
-            began,
-            began + gap,
+            gap_start,
+            gap_start + gap,
             color=KILL_COLOUR,
             alpha=0.12,
             label=f"{gap:.2f} s without an acknowledged write",
         )
     axes.set(yscale="log", xlabel="seconds", ylabel="latency in ms")
-    servers = "" if one.servers is None else f"{one.servers} servers, "
-    axes.set_title(f"{servers}{one.load.title}", fontsize=9)
+    servers = "" if measurement.servers is None else f"{measurement.servers} servers, "
+    axes.set_title(f"{servers}{measurement.load.title}", fontsize=9)
     _write_plain_numbers(axes.yaxis)
     axes.legend(fontsize=7, loc="best")
 
@@ -127,13 +127,15 @@ def _write_plain_numbers(*logarithmic: Axis) -> None:
         axis.set_tick_params(which="both", labelsize=8)
 
 
-def _lines(measurements: Sequence[Measurement]) -> dict[str, list[Measurement]]:
+def _group_into_series(measurements: Sequence[Measurement]) -> dict[str, list[Measurement]]:
     """Group the measurements into lines by title, each sorted by number of clients."""
     lines: dict[str, list[Measurement]] = {}
-    for one in sorted(measurements, key=lambda one: one.load.clients):
-        servers = "" if one.servers is None else f"{one.servers} servers, "
-        title = f"{servers}{one.load.reads:.0%} reads, {one.load.pipeline} at a time"
-        lines.setdefault(title, []).append(one)
+    for measurement in sorted(measurements, key=lambda measurement: measurement.load.clients):
+        servers = "" if measurement.servers is None else f"{measurement.servers} servers, "
+        title = (
+            f"{servers}{measurement.load.reads:.0%} reads, {measurement.load.pipeline} at a time"
+        )
+        lines.setdefault(title, []).append(measurement)
     return lines
 
 

@@ -14,7 +14,7 @@ def bucket_of(nanoseconds: int) -> int:
     return shift << MANTISSA_BITS | nanoseconds >> shift
 
 
-def longest_in(bucket: int) -> int:
+def bucket_upper_bound(bucket: int) -> int:
     """Return the longest time of *bucket*, in nanoseconds."""
     shift, mantissa = divmod(bucket, 1 << MANTISSA_BITS)
     return (mantissa + 1 << shift) - 1
@@ -49,16 +49,16 @@ class Histogram:
         if not self.counts:
             return None
         rank = max(1.0, self.total * percent / 100)
-        seen = 0
+        cumulative = 0
         for bucket in sorted(self.counts):
-            seen += self.counts[bucket]
+            cumulative += self.counts[bucket]
             # A rounding error must not push the rank into the next bucket.
-            if seen >= rank - 1e-6:
-                return min(longest_in(bucket), self.longest) / 1e9
+            if cumulative >= rank - 1e-6:
+                return min(bucket_upper_bound(bucket), self.longest) / 1e9
         raise AssertionError("the last bucket holds the last rank")
 
 
-def merged(histograms: Sequence[Histogram]) -> Histogram:
+def merge_histograms(histograms: Sequence[Histogram]) -> Histogram:
     """Return one histogram with the samples of all *histograms*."""
-    counts = sum((Counter(one.counts) for one in histograms), Counter[int]())
-    return Histogram(dict(counts), max(one.longest for one in histograms))
+    counts = sum((Counter(histogram.counts) for histogram in histograms), Counter[int]())
+    return Histogram(dict(counts), max(histogram.longest for histogram in histograms))

@@ -22,19 +22,19 @@ def main() -> None:
     line = sys.stdin.buffer.readline()
     plan = msgspec.json.decode(line, type=LoadPlan, dec_hook=lambda _, path: Path(path))
     try:
-        _make_room(plan.load.clients)
-        loader = LoadGenerator(plan, _report)
-        loader.connect()
+        _raise_file_limit(plan.load.clients)
+        generator = LoadGenerator(plan, _report)
+        generator.connect()
     except (OSError, BenchError) as error:
-        _tell({"failed": str(error)})
+        _send_to_parent({"failed": str(error)})
         return
-    _tell({"ready": True})
+    _send_to_parent({"ready": True})
     if sys.stdin.buffer.readline():
-        result = loader.run()
-        _tell({"result": msgspec.to_builtins(result, str_keys=True)})
+        result = generator.run()
+        _send_to_parent({"result": msgspec.to_builtins(result, str_keys=True)})
 
 
-def _make_room(clients: int) -> None:
+def _raise_file_limit(clients: int) -> None:
     granted = allowed_connections(clients)
     if granted < clients:
         raise BenchError(
@@ -45,12 +45,12 @@ def _make_room(clients: int) -> None:
 
 def _report(answers: int, errors: int) -> bool:
     """Tell the progress; return False once the parent has exited or closed our standard input."""
-    _tell({"answers": answers, "errors": errors})
+    _send_to_parent({"answers": answers, "errors": errors})
     return not select.select([sys.stdin], [], [], 0)[0]
 
 
-def _tell(what: dict[str, object]) -> None:
-    sys.stdout.write(json.dumps(what) + "\n")
+def _send_to_parent(report: dict[str, object]) -> None:
+    sys.stdout.write(json.dumps(report) + "\n")
     sys.stdout.flush()
 
 

@@ -5,11 +5,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import zip_longest
 
-from multipaxos.instruments.bench.histogram import Histogram, merged
-from multipaxos.instruments.bench.machine import Usage
+from multipaxos.instruments.bench.histogram import Histogram, merge_histograms
+from multipaxos.instruments.bench.host import ProcessUsage
 from multipaxos.instruments.bench.metrics import Counts
 from multipaxos.instruments.bench.plan import Load
-from multipaxos.instruments.bench.tally import SLICE_SECONDS, LoadResult
+from multipaxos.instruments.bench.reply_stats import SLICE_SECONDS, LoadResult
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -22,7 +22,7 @@ class Latency:
     longest: float | None
 
     @classmethod
-    def of(cls, histogram: Histogram) -> "Latency":
+    def from_histogram(cls, histogram: Histogram) -> "Latency":
         """Summarize *histogram*."""
         return cls(
             p50=histogram.percentile(50),
@@ -33,7 +33,7 @@ class Latency:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Slice:
+class TimeSlice:
     """The tenth of a second that starts at *second* of a run."""
 
     second: float
@@ -41,14 +41,16 @@ class Slice:
     latency: Latency
 
     @classmethod
-    def of(cls, place: int, histogram: Histogram) -> "Slice":
-        """Summarize the *histogram* of the slice at *place*."""
-        second, rate = round(place * SLICE_SECONDS, 6), histogram.total / SLICE_SECONDS
-        return cls(second=second, requests_per_second=rate, latency=Latency.of(histogram))
+    def from_histogram(cls, index: int, histogram: Histogram) -> "TimeSlice":
+        """Summarize the *histogram* of the slice at *index*."""
+        second, rate = round(index * SLICE_SECONDS, 6), histogram.total / SLICE_SECONDS
+        return cls(
+            second=second, requests_per_second=rate, latency=Latency.from_histogram(histogram)
+        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ServerUse:
+class ServerUsage:
     """A server's resource usage; a *cpu* of 1.0 is one full core."""
 
     name: str
@@ -91,75 +93,80 @@ class Measurement:
     counted: int | None
     errors: Mapping[str, int]
     unknown: int
-    uses: Sequence[ServerUse]
+    uses: Sequence[ServerUsage]
     saves_per_write: float | None
     messages_per_write: float | None
     writes_per_link: float | None
     cpu_seconds_per_request: float | None
     load_cpu_seconds_per_request: float
-    slices: Sequence[Slice]
+    slices: Sequence[TimeSlice]
     failover: Failover | None = None
     faults: Sequence[str] = field(default=())
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Observation:
+class ServerObservation:
     """What was observed on the servers during a load; *counts* cover the whole run."""
 
     servers: int | None = None
-    before: Mapping[str, Usage] = field(default_factory=dict)
-    after: Mapping[str, Usage] = field(default_factory=dict)
+    before: Mapping[str, ProcessUsage] = field(default_factory=dict)
+    after: Mapping[str, ProcessUsage] = field(default_factory=dict)
     seconds: float = 0.0
     master: str | None = None
     counts: Counts | None = None
     killed: tuple[str, float] | None = None
 
 
-def measurement_of(
+def build_measurement(
     load: Load,
     results: Sequence[LoadResult],
-    observed: Observation,
-    faults: Sequence[str] = (),
+    observed: ServerObservation,
+    failed_checks: Sequence[str] = (),
 ) -> Measurement:
     """
     Combine the *results* of the load processes with the servers' figures in *observed*.
 
-    The given *faults* are listed first.
+    The given *failed_checks* are listed first.
     """
     by_slice = zip_longest(*(result.slices for result in results), fillvalue=Histogram())
-    slices = [merged(histograms) for histograms in by_slice]
-    whole = merged(slices)
+    slices = [merge_histograms(histograms) for histograms in by_slice]
+    overall = merge_histograms(slices)
     seconds = max(result.seconds for result in results)
     writes = sum(result.writes for result in results)
     unknown = sum(result.unknown for result in results)
-    seen = writes + sum(result.reads for result in results)
+    reply_count = writes + sum(result.reads for result in results)
     counts = observed.counts
-    uses = _uses(observed)
-    saves, messages, per_link = _work(writes, observed.servers or 0, counts)
-    rate = whole.total / seconds
+    usages = _server_usages(observed)
+    saves, messages, per_link = _costs_per_write(writes, observed.servers or 0, counts)
+    rate = overall.total / seconds
     return Measurement(
         load=load,
         servers=observed.servers,
         seconds=seconds,
         requests_per_second=rate,
-        latency=Latency.of(whole),
-        seen=seen,
+        latency=Latency.from_histogram(overall),
+        seen=reply_count,
         counted=None if counts is None else counts["answers"],
         errors=dict(sum((Counter(result.errors) for result in results), Counter[str]())),
         unknown=unknown,
-        uses=uses,
+        uses=usages,
         saves_per_write=saves,
         messages_per_write=messages,
         writes_per_link=per_link,
-        cpu_seconds_per_request=sum(use.cpu for use in uses) / rate if uses and rate else None,
-        load_cpu_seconds_per_request=sum(result.cpu_seconds for result in results) / max(1, seen),
-        slices=[Slice.of(place, one) for place, one in enumerate(slices)],
+        cpu_seconds_per_request=sum(usage.cpu for usage in usages) / rate
+        if usages and rate
+        else None,
+        load_cpu_seconds_per_request=sum(result.cpu_seconds for result in results)
+        / max(1, reply_count),
+        slices=[
+            TimeSlice.from_histogram(index, histogram) for index, histogram in enumerate(slices)
+        ],
         failover=_failover(results, observed),
-        faults=[*faults, *_faults(seen, unknown, counts)],
+        faults=[*failed_checks, *_check_reply_count(reply_count, unknown, counts)],
     )
 
 
-def _work(
+def _costs_per_write(
     writes: int, servers: int, counts: Counts | None
 ) -> tuple[float | None, float | None, float | None]:
     """Return how many saves and messages a write took, and how many writes a link held."""
@@ -170,9 +177,9 @@ def _work(
     return counts["saves"] / writes, counts["messages"] / writes, per_link
 
 
-def _uses(observed: Observation) -> list[ServerUse]:
+def _server_usages(observed: ServerObservation) -> list[ServerUsage]:
     return [
-        ServerUse(
+        ServerUsage(
             name=name,
             is_master=name == observed.master,
             cpu=(usage.cpu_seconds - observed.before[name].cpu_seconds) / observed.seconds,
@@ -183,7 +190,7 @@ def _uses(observed: Observation) -> list[ServerUse]:
     ]
 
 
-def _failover(results: Sequence[LoadResult], observed: Observation) -> Failover | None:
+def _failover(results: Sequence[LoadResult], observed: ServerObservation) -> Failover | None:
     if observed.killed is None:
         return None
     killed, killed_seconds = observed.killed
@@ -197,8 +204,10 @@ def _failover(results: Sequence[LoadResult], observed: Observation) -> Failover 
     )
 
 
-def _faults(seen: int, unknown: int, counts: Counts | None) -> list[str]:
+def _check_reply_count(reply_count: int, unknown: int, counts: Counts | None) -> list[str]:
     """Check the servers' count against the clients'; it may be higher by up to *unknown*."""
-    if counts is None or seen <= counts["answers"] <= seen + unknown:
+    if counts is None or reply_count <= counts["answers"] <= reply_count + unknown:
         return []
-    return [f"The clients saw {seen:,} answers, but the servers counted {counts['answers']:,}."]
+    return [
+        f"The clients saw {reply_count:,} answers, but the servers counted {counts['answers']:,}."
+    ]

@@ -8,12 +8,12 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from multipaxos.instruments.bench.plan import BenchError, Endpoint
 
-ANSWER_SECONDS_MAX = 10.0
+REPLY_SECONDS_MAX = 10.0
 
 
 Counts: TypeAlias = Counter[str]
 """The servers' counters by their names in COUNTED, since startup or over an interval."""
-COUNTED = {
+COUNTER_NAMES = {
     ("multipaxos_requests_total", "chosen"): "answers",
     ("multipaxos_save_seconds_count", None): "saves",
     ("multipaxos_messages_sent_total", None): "messages",
@@ -22,22 +22,22 @@ COUNTED = {
 """What the samples count, by their name and their outcome."""
 
 
-def read_counts(text: str) -> Counts:
+def parse_counts(text: str) -> Counts:
     """Parse the counters in *text*, which is in Prometheus format."""
     counts = Counts()
     for family in text_string_to_metric_families(text):
         for sample in family.samples:
-            if name := COUNTED.get((sample.name, sample.labels.get("outcome"))):
+            if name := COUNTER_NAMES.get((sample.name, sample.labels.get("outcome"))):
                 counts[name] += int(sample.value)
     return counts
 
 
-def counts_at(endpoint: Endpoint) -> Counts:
+def fetch_counts(endpoint: Endpoint) -> Counts:
     """Fetch the counters from the metrics at *endpoint*, or raise BenchError."""
-    connection = HTTPConnection(*endpoint, timeout=ANSWER_SECONDS_MAX)
+    connection = HTTPConnection(*endpoint, timeout=REPLY_SECONDS_MAX)
     try:
         connection.request("GET", "/metrics")
-        return read_counts(connection.getresponse().read().decode())
+        return parse_counts(connection.getresponse().read().decode())
     except (OSError, HTTPException, ValueError) as error:
         raise BenchError(f"no metrics at {endpoint[0]}:{endpoint[1]}: {error}") from error
     finally:

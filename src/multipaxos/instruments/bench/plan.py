@@ -3,11 +3,11 @@
 from dataclasses import dataclass
 from random import Random
 
-from multipaxos.instruments.bench.access import NO_CREDENTIALS, Access
+from multipaxos.instruments.bench.credentials import NO_CREDENTIALS, BenchCredentials
 
 Endpoint = tuple[str, int]
 
-STATES = ("dictionary", "register")
+STATE_MACHINES = ("dictionary", "register")
 KEY_PREFIX = "multipaxos-bench:"
 
 
@@ -31,12 +31,12 @@ class Load:
     def title(self) -> str:
         """A one-line description."""
         clients = "1 client" if self.clients == 1 else f"{self.clients} clients"
-        what = {0.0: "writes", 1.0: "reads"}.get(self.reads, f"{self.reads:.0%} reads")
-        return f"{clients}, {what}" + (f", {self.pipeline} at a time" * (self.pipeline > 1))
+        mix = {0.0: "writes", 1.0: "reads"}.get(self.reads, f"{self.reads:.0%} reads")
+        return f"{clients}, {mix}" + (f", {self.pipeline} at a time" * (self.pipeline > 1))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Content:
+class DataSet:
     """
     The data set: *keys* values of *value_bytes* each, in the state machine *state*.
 
@@ -76,11 +76,11 @@ class LoadPlan:
 
     addresses: tuple[Endpoint, ...]
     load: Load
-    content: Content
+    content: DataSet
     warm_up_seconds: float
     seconds: float
     requests_max: int | None = None
     rest_seconds: float = 0.0
     seed: int = 1
     first_client: int = 0
-    access: Access = NO_CREDENTIALS
+    access: BenchCredentials = NO_CREDENTIALS

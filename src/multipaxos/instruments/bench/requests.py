@@ -4,16 +4,16 @@ import random
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from multipaxos.client.wire import pack
-from multipaxos.instruments.bench.plan import Content, Load
+from multipaxos.client.wire import encode_resp
+from multipaxos.instruments.bench.plan import DataSet, Load
 
-ENTRIES_MAX = 2048
-TAPE_BYTES_MAX = 1 << 26
+BATCHES_MAX = 2048
+ALL_BATCHES_BYTES_MAX = 1 << 26
 OK = b"+OK\r\n"
 OK_REPLY = b"OK"
 
 
-class Entry(NamedTuple):
+class RequestBatch(NamedTuple):
     """
     One batch of requests, with the expected replies.
 
@@ -33,44 +33,44 @@ class Entry(NamedTuple):
         return self.reads + self.writes
 
 
-def tape(load: Load, content: Content, rng: random.Random) -> list[Entry]:
+def generate_batches(load: Load, data_set: DataSet, rng: random.Random) -> list[RequestBatch]:
     """Return the entries that the clients of *load* cycle through, drawn from *rng*."""
-    bytes_max = TAPE_BYTES_MAX // max(1, content.value_bytes * load.pipeline)
-    length = max(4, min(ENTRIES_MAX, bytes_max))
-    return [_entry(load, content, rng) for _ in range(length)]
+    batches_that_fit = ALL_BATCHES_BYTES_MAX // max(1, data_set.value_bytes * load.pipeline)
+    length = max(4, min(BATCHES_MAX, batches_that_fit))
+    return [_random_batch(load, data_set, rng) for _ in range(length)]
 
 
-def counting_entry(pipeline: int, key: bytes) -> Entry:
+def increment_batch(pipeline: int, key: bytes) -> RequestBatch:
     """Return *pipeline* increments of *key*."""
-    return Entry(pack(b"INCR", key) * pipeline, None, None, 0, pipeline)
+    return RequestBatch(encode_resp(b"INCR", key) * pipeline, None, None, 0, pipeline)
 
 
-def filling(content: Content, bytes_max: int = 1 << 19) -> Iterator[tuple[bytes, ...]]:
+def preload_commands(data_set: DataSet, bytes_max: int = 1 << 19) -> Iterator[tuple[bytes, ...]]:
     """Yield the commands that write every key once, in batches."""
-    if content.state == "register":
-        yield (b"SET", content.value(0))
+    if data_set.state == "register":
+        yield (b"SET", data_set.value(0))
         return
-    together = max(1, bytes_max // (content.value_bytes + 64))
-    for first in range(0, content.keys, together):
-        numbers = range(first, min(first + together, content.keys))
-        pairs = [(content.key(number), content.value(number)) for number in numbers]
+    keys_per_command = max(1, bytes_max // (data_set.value_bytes + 64))
+    for first in range(0, data_set.keys, keys_per_command):
+        numbers = range(first, min(first + keys_per_command, data_set.keys))
+        pairs = [(data_set.key(number), data_set.value(number)) for number in numbers]
         yield (b"MSET", *(part for pair in pairs for part in pair))
 
 
-def _entry(load: Load, content: Content, rng: random.Random) -> Entry:
+def _random_batch(load: Load, data_set: DataSet, rng: random.Random) -> RequestBatch:
     requests, expected, replies, reads = [], [], [], 0
     for _ in range(load.pipeline):
-        number = rng.randrange(content.keys)
-        target = () if content.state == "register" else (content.key(number),)
-        value = content.value(number)
+        number = rng.randrange(data_set.keys)
+        target = () if data_set.state == "register" else (data_set.key(number),)
+        value = data_set.value(number)
         if rng.random() < load.reads:
             reads += 1
-            requests.append(pack(b"GET", *target))
+            requests.append(encode_resp(b"GET", *target))
             expected.append(b"$%d\r\n%b\r\n" % (len(value), value))
             replies.append(value)
         else:
-            requests.append(pack(b"SET", *target, value))
+            requests.append(encode_resp(b"SET", *target, value))
             expected.append(OK)
             replies.append(OK_REPLY)
     writes = load.pipeline - reads
-    return Entry(b"".join(requests), b"".join(expected), tuple(replies), reads, writes)
+    return RequestBatch(b"".join(requests), b"".join(expected), tuple(replies), reads, writes)

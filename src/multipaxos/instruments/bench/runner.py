@@ -7,11 +7,15 @@ from dataclasses import dataclass, field, replace
 
 from multipaxos.instruments.bench.child_process import LoadProcess
 from multipaxos.instruments.bench.generator import CONNECT_SECONDS_MAX, DRAIN_SECONDS_MAX
-from multipaxos.instruments.bench.machine import Usage, usage_of
-from multipaxos.instruments.bench.measurement import Measurement, Observation, measurement_of
-from multipaxos.instruments.bench.metrics import Counts, counts_at
+from multipaxos.instruments.bench.host import ProcessUsage, read_process_usage
+from multipaxos.instruments.bench.measurement import (
+    Measurement,
+    ServerObservation,
+    build_measurement,
+)
+from multipaxos.instruments.bench.metrics import Counts, fetch_counts
 from multipaxos.instruments.bench.plan import BenchError, Endpoint, LoadPlan
-from multipaxos.instruments.bench.tally import LoadResult
+from multipaxos.instruments.bench.reply_stats import LoadResult
 
 POLL_SECONDS = 0.1
 RESULT_SECONDS_MAX = DRAIN_SECONDS_MAX + 60.0
@@ -19,16 +23,16 @@ START_SECONDS_MAX = CONNECT_SECONDS_MAX + 20.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Kill:
+class PlannedKill:
     """
     A server kill, *after_seconds* into the measurement. *kill* returns the server's name.
 
-    *faults* checks the surviving servers at the end.
+    *check_survivors* checks the surviving servers at the end.
     """
 
     after_seconds: float
     kill: Callable[[], str]
-    faults: Callable[[Sequence[LoadResult]], list[str]] = lambda _: []
+    check_survivors: Callable[[Sequence[LoadResult]], list[str]] = lambda _: []
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,12 +52,12 @@ class Target:
         """Return the sum of all servers' counters, or None without metrics."""
         if not self.metrics:
             return None
-        return sum((counts_at(endpoint) for endpoint in self.metrics.values()), Counts())
+        return sum((fetch_counts(endpoint) for endpoint in self.metrics.values()), Counts())
 
-    def usage(self) -> dict[str, Usage]:
+    def usage(self) -> dict[str, ProcessUsage]:
         """Return the resource usage of each process that is still running."""
-        found = {name: usage_of(pid) for name, pid in self.pids.items()}
-        return {name: usage for name, usage in found.items() if usage is not None}
+        usages = {name: read_process_usage(pid) for name, pid in self.pids.items()}
+        return {name: usage for name, usage in usages.items() if usage is not None}
 
 
 def measure(
@@ -61,7 +65,7 @@ def measure(
     plan: LoadPlan,
     *,
     processes: int = 1,
-    kill: Kill | None = None,
+    kill: PlannedKill | None = None,
     on_progress: Callable[[float, int], None] = lambda _, __: None,
     start: Callable[[LoadPlan], LoadProcess] = LoadProcess,
 ) -> Measurement:
@@ -73,64 +77,64 @@ def measure(
     # A killed server's counters are lost.
     counts = None if kill is not None else target.counts()
     with ExitStack() as stack:
-        loads = [stack.enter_context(start(part)) for part in parts_of(plan, processes)]
+        loads = [stack.enter_context(start(part)) for part in split_plan(plan, processes)]
         for load in loads:
             load.wait_until_ready(START_SECONDS_MAX)
-        run = _Run(target, plan, loads, on_progress)
-        observed, results = run.play(kill)
+        run = _LoadRun(target, plan, loads, on_progress)
+        observed, results = run.execute(kill)
     if counts is not None:
         after = target.counts()
         assert after is not None
         observed = replace(observed, counts=after - counts)
-    faults = [] if kill is None else kill.faults(results)
-    return measurement_of(plan.load, results, observed, faults)
+    failed_checks = [] if kill is None else kill.check_survivors(results)
+    return build_measurement(plan.load, results, observed, failed_checks)
 
 
-def parts_of(plan: LoadPlan, processes: int) -> list[LoadPlan]:
+def split_plan(plan: LoadPlan, processes: int) -> list[LoadPlan]:
     """Split *plan* among *processes*, with at least one client in each part."""
     clients = plan.load.clients
     processes = min(processes, clients)
     requests = plan.requests_max
     parts, first = [], 0
-    for place in range(processes):
-        own = clients // processes + (place < clients % processes)
+    for index in range(processes):
+        process_clients = clients // processes + (index < clients % processes)
         parts.append(
             replace(
                 plan,
-                load=replace(plan.load, clients=own),
-                seed=plan.seed + place,
+                load=replace(plan.load, clients=process_clients),
+                seed=plan.seed + index,
                 first_client=first,
-                requests_max=None if requests is None else requests * own // clients,
+                requests_max=None if requests is None else requests * process_clients // clients,
             )
         )
-        first += own
+        first += process_clients
     return parts
 
 
 @dataclass
-class _Run:
+class _LoadRun:
     """A load in progress."""
 
     target: Target
     plan: LoadPlan
     loads: list[LoadProcess]
     on_progress: Callable[[float, int], None]
-    _told: tuple[float, int] | None = None
+    _last_progress: tuple[float, int] | None = None
 
-    def play(self, kill: Kill | None) -> tuple[Observation, list[LoadResult]]:
+    def execute(self, kill: PlannedKill | None) -> tuple[ServerObservation, list[LoadResult]]:
         """Run the load; return the server observations and the load processes' results."""
         for load in self.loads:
             load.begin()
-        began = time.monotonic() + self.plan.warm_up_seconds
-        self._wait_until(began)
+        measure_from = time.monotonic() + self.plan.warm_up_seconds
+        self._wait_until(measure_from)
         before, first = self.target.usage(), time.monotonic()
         killed = None
         if kill is not None:
-            self._wait_until(began + kill.after_seconds)
-            killed = kill.kill(), time.monotonic() - began
-        self._wait_until(began + self.plan.seconds)
+            self._wait_until(measure_from + kill.after_seconds)
+            killed = kill.kill(), time.monotonic() - measure_from
+        self._wait_until(measure_from + self.plan.seconds)
         after, last = self.target.usage(), time.monotonic()
-        observed = Observation(
+        observed = ServerObservation(
             servers=self.target.servers,
             before=before,
             after=after,
@@ -140,20 +144,20 @@ class _Run:
         )
         return observed, self._results()
 
-    def _wait_until(self, moment: float) -> None:
-        """Wait until *moment*, or until the load ends if that is sooner."""
-        while (left := moment - time.monotonic()) > 0:
-            if all(load.wait(min(left, POLL_SECONDS)) for load in self.loads):
+    def _wait_until(self, deadline: float) -> None:
+        """Wait until *deadline*, or until the load ends if that is sooner."""
+        while (remaining_seconds := deadline - time.monotonic()) > 0:
+            if all(load.wait(min(remaining_seconds, POLL_SECONDS)) for load in self.loads):
                 return
-            self._tell()
+            self._report_progress()
 
-    def _tell(self) -> None:
+    def _report_progress(self) -> None:
         now, answers = time.monotonic(), sum(load.answers for load in self.loads)
-        if self._told is not None and answers > self._told[1]:
-            speed = (answers - self._told[1]) / (now - self._told[0])
+        if self._last_progress is not None and answers > self._last_progress[1]:
+            speed = (answers - self._last_progress[1]) / (now - self._last_progress[0])
             self.on_progress(speed, sum(load.errors for load in self.loads))
-        if self._told is None or answers != self._told[1]:
-            self._told = now, answers
+        if self._last_progress is None or answers != self._last_progress[1]:
+            self._last_progress = now, answers
 
     def _results(self) -> list[LoadResult]:
         if not all(load.wait(RESULT_SECONDS_MAX) for load in self.loads):

@@ -3,10 +3,10 @@
 from typing import NamedTuple
 
 
-class Harm(NamedTuple):
-    """What goes wrong, in *words*, when servers with the bug play the scenario *script*."""
+class BugDemo(NamedTuple):
+    """What goes wrong, in *description*, when servers with the bug play the scenario *script*."""
 
-    words: str
+    description: str
     script: str
 
 
@@ -14,16 +14,16 @@ _ONLY_A_ACCEPTS_X = "propose A x\ndeliver A->B Prepare, B->A Promise"
 _X_IS_CHOSEN = f"{_ONLY_A_ACCEPTS_X}, A->B Accept"
 _C_GETS_Y_ACCEPTED = "propose C y\ndeliver C->B Prepare, B->C Promise, C->B Accept"
 
-FOR_BEGINNERS = {
-    "no-phase-one": Harm(
+BEGINNER_DEMOS = {
+    "no-phase-one": BugDemo(
         "Two values are chosen. C asks for no promises, so it never hears of x.",
         "propose A x\ndeliver A->B Accept\npropose C y\ndeliver C->B Accept",
     ),
-    "own-value": Harm(
+    "own-value": BugDemo(
         "Two values are chosen. B's promise reports x, but C proposes y all the same.",
         f"{_X_IS_CHOSEN}\n{_C_GETS_Y_ACCEPTED}",
     ),
-    "any-value": Harm(
+    "any-value": BugDemo(
         "Two values are chosen. C falls silent, so B starts a round. B hears of y under 2.C, "
         "then of x under the lower 2.A, and takes the last one reported.",
         f"""{_ONLY_A_ACCEPTS_X}
@@ -31,16 +31,16 @@ FOR_BEGINNERS = {
         fire B takeover
         deliver B->A Prepare, A->B Promise, B->A Accept""",
     ),
-    "doubled-promise": Harm(
+    "doubled-promise": BugDemo(
         "Two values are chosen. C repeats its Prepare, also to itself, and takes its own two "
         "promises for a majority.",
         f"{_X_IS_CHOSEN}\npropose C y\nfire C retransmit\ndeliver C->B Accept",
     ),
-    "gullible-acceptor": Harm(
+    "gullible-acceptor": BugDemo(
         "Two values are chosen. B has promised 2.C, and still accepts the lower 2.A.",
         f"{_ONLY_A_ACCEPTS_X}\n{_C_GETS_Y_ACCEPTED}, A->B Accept",
     ),
-    "half-is-enough": Harm(
+    "half-is-enough": BugDemo(
         "Two values are chosen. The two halves have no server in common.",
         f"""servers A B C D
         partition A B | C D
@@ -48,16 +48,16 @@ FOR_BEGINNERS = {
         propose C y
         deliver C->D Prepare, D->C Promise, C->D Accept""",
     ),
-    "forgotten-acceptance": Harm(
+    "forgotten-acceptance": BugDemo(
         "Two values are chosen. B saved x, but does not load it when it restarts, so it reports "
         "nothing to C.",
         f"{_X_IS_CHOSEN}\ncrash B\nrestart B\n{_C_GETS_Y_ACCEPTED}",
     ),
-    "resolved-at-once": Harm(
+    "resolved-at-once": BugDemo(
         "A write is lost. A tells its client that x is in link 1, but y is chosen for that link.",
         f"{_ONLY_A_ACCEPTS_X}\ncrash A\n{_C_GETS_Y_ACCEPTED}",
     ),
-    "retry-without-id": Harm(
+    "retry-without-id": BugDemo(
         "A write counts twice. Ann adds 1 to 0, gets no answer, asks again, and is told 2.",
         """state dictionary
         ask A INCR n as ann/1
@@ -66,7 +66,7 @@ FOR_BEGINNERS = {
         ask B INCR n as ann/1
         deliver B->C Prepare, C->B Promise, B->C Accept, C->B Accepted""",
     ),
-    "read-from-anybody": Harm(
+    "read-from-anybody": BugDemo(
         "A read is stale. The write of y is confirmed, but A has missed it, and still answers x.",
         f"""{_X_IS_CHOSEN}, B->A Accepted, A->B Accepted, A->C Accepted, B->C Accepted
         {_C_GETS_Y_ACCEPTED}, B->C Accepted

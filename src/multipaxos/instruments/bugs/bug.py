@@ -133,43 +133,49 @@ def bug(
         for breaks, (steps, states) in (shortest or {}).items()
     )
 
-    def declare(culprit: C) -> C:
-        told = {"breaks": tuple(shortest or ()), **_plug(culprit), **fields}
-        BUGS[name] = Bug(name=name, culprit=culprit, shortest=examples, **told)
-        return culprit
+    def declare(buggy_class: C) -> C:
+        all_fields = {"breaks": tuple(shortest or ()), **_injection_fields(buggy_class), **fields}
+        BUGS[name] = Bug(name=name, culprit=buggy_class, shortest=examples, **all_fields)
+        return buggy_class
 
     return declare
 
 
-def _plug(culprit: Any) -> dict[str, Any]:
-    if issubclass(culprit, BaseReplicatedValue):
-        return {"mixin": culprit}
-    if issubclass(culprit, PaxosInstance):
-        return {"roles": culprit, "model": Model.ROLES}
-    if hasattr(culprit, "plant"):
-        return {"plant": culprit.plant}
-    return {"quorums": culprit.of, "model": Model.ROLES}
+def _injection_fields(buggy_class: Any) -> dict[str, Any]:
+    if issubclass(buggy_class, BaseReplicatedValue):
+        return {"mixin": buggy_class}
+    if issubclass(buggy_class, PaxosInstance):
+        return {"roles": buggy_class, "model": Model.ROLES}
+    if hasattr(buggy_class, "plant"):
+        return {"plant": buggy_class.plant}
+    return {"quorums": buggy_class.of, "model": Model.ROLES}
 
 
-def with_redis_clients(focus: str, **changes: Any) -> dict[str, Any]:
-    """Return the plan of a bug that shows in runs with this *focus*, and any other *changes*."""
-    plan = {"focus": focus, "state": "dictionary", "founded": True, "seconds": 2.0, "rate": 100.0}
-    return plan | changes
+def redis_clients_plan(fault_profile: str, **overrides: Any) -> dict[str, Any]:
+    """Return the plan of a bug that shows in runs with this *fault_profile*, and any other *changes*."""
+    plan = {
+        "focus": fault_profile,
+        "state": "dictionary",
+        "founded": True,
+        "seconds": 2.0,
+        "rate": 100.0,
+    }
+    return plan | overrides
 
 
 # Bugs of one kind are looked for in the same way.
-QUICK = ("brevity", "group-commit")
+SPEED_STRATEGIES = ("brevity", "group-commit")
 """These add many states, but no new way to win or lose a lease."""
 
-of_saving = partial(bug, bounds={"writes": 1}, shortest={SAVED_BEFORE_SENT: (1, 2)})
-of_leases = partial(
+durability_bug = partial(bug, bounds={"writes": 1}, shortest={SAVED_BEFORE_SENT: (1, 2)})
+lease_bug = partial(
     bug,
     breaks=(ONE_READER, LINEARIZABLE),
     master=True,
     bounds={"writes": 0, "firings": 2},
-    unexplored=QUICK,
+    unexplored=SPEED_STRATEGIES,
 )
-of_progress = partial(
+liveness_bug = partial(
     bug,
     breaks=(PROGRESS,),
     not_explored="the explorer looks for bad states, but here the good state is never reached; "

@@ -43,10 +43,10 @@ class SendsPartsOfAnotherSnapshot(ChunkedSnapshots):
     def receive_fetch_part(self, envelope: Envelope, message: FetchPart) -> None:
         # super() sends a part only if its snapshot is at the link that the peer asks for. So label
         # the snapshot with that link for the length of the call, and then restore its true link.
-        outgoing = self.outgoing
-        at = message.at if outgoing is None else outgoing.at
+        outgoing = self.outgoing_snapshot
+        true_link = message.at if outgoing is None else outgoing.at_link
         if outgoing is not None:
-            outgoing.at = message.at
+            outgoing.at_link = message.at
         super().receive_fetch_part(envelope, message)
         if outgoing is not None:
-            outgoing.at = at
+            outgoing.at_link = true_link

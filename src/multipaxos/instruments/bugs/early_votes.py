@@ -23,7 +23,7 @@ from multipaxos.instruments.invariants.names import (
 )
 from multipaxos.speed.pipelining import AcceptEarly, AcceptedEarly, Pipelining
 
-_WINDOWS = {
+_PIPELINING_PLAN = {
     "extra": ("pipelining",),
     "without": ("heartbeats",),  # So that renewals are links in the window.
     "focus": "windows",
@@ -32,20 +32,24 @@ _WINDOWS = {
     "rate": 80.0,
     "clients": 6,
 }
-_WINDOW_OF_TWO = {"elected": 1, "links": 3, "writes": 1, "swaps": 1, "firings": 0}
-_of_windows = partial(
-    bug, master=True, plan=_WINDOWS, bounds=_WINDOW_OF_TWO, unexplored=("group-commit",)
-)
-_of_rivals_in_windows = partial(
+_TWO_LINKS_IN_FLIGHT = {"elected": 1, "links": 3, "writes": 1, "swaps": 1, "firings": 0}
+_pipelining_bug = partial(
     bug,
     master=True,
-    plan=_WINDOWS,
+    plan=_PIPELINING_PLAN,
+    bounds=_TWO_LINKS_IN_FLIGHT,
+    unexplored=("group-commit",),
+)
+_pipelining_failover_bug = partial(
+    bug,
+    master=True,
+    plan=_PIPELINING_PLAN,
     not_explored="it takes three servers, a rival and a window, which is too many states. "
     "multipaxos simulate finds it.",
 )
 
 
-@_of_rivals_in_windows(
+@_pipelining_failover_bug(
     "early-vote-counted",
     breaks=(SAVED_BEFORE_SENT, RESOLVED_MEANS_CHOSEN, ONE_VALUE_PER_NUMBER, AGREEMENT),
 )
@@ -62,12 +66,12 @@ class CountsVotesWithoutTheirCondition(Pipelining):
     """
 
     @override
-    def window_holds(self, first: EarlyVote, snapshot: Snapshot) -> bool:
+    def is_window_valid(self, first: EarlyVote, snapshot: Snapshot) -> bool:
         """Keep the window, without super()'s look at the condition."""
         return True
 
 
-@_of_windows(
+@_pipelining_bug(
     "early-vote-forgotten",
     breaks=(VALUE_IS_SAFE, AGREEMENT, ONE_VALUE_PER_NUMBER, RESOLVED_MEANS_CHOSEN),
     shortest={RESOLVED_MEANS_CHOSEN: (7, 1_420)},
@@ -92,10 +96,10 @@ class ForgetsEarlyVotes(Pipelining):
         return AcceptorState()
 
 
-@_of_rivals_in_windows(
+@_pipelining_failover_bug(
     "early-vote-skipped",
     breaks=(VALUE_IS_SAFE, AGREEMENT),
-    plan={**_WINDOWS, "without": ("heartbeats", "replay")},
+    plan={**_PIPELINING_PLAN, "without": ("heartbeats", "replay")},
 )
 class ForgetsEarlyVotesInCatchUp(Pipelining):
     """
@@ -117,7 +121,7 @@ class ForgetsEarlyVotesInCatchUp(Pipelining):
         return AcceptorState() if learned is None else acceptor
 
 
-@_of_rivals_in_windows(
+@_pipelining_failover_bug(
     "void-vote-kept",
     breaks=(ONE_VALUE_PER_NUMBER, AGREEMENT, NOTHING_ENDS_EARLY, RESOLVED_MEANS_CHOSEN),
 )
@@ -143,10 +147,10 @@ class KeepsVoidVotes(Pipelining):
         return votes[0].acceptance if votes else acceptor
 
 
-@_of_rivals_in_windows(
+@_pipelining_failover_bug(
     "late-accept-unchecked",
     breaks=(ONE_VALUE_PER_NUMBER, AGREEMENT, NOTHING_ENDS_EARLY),
-    plan={**_WINDOWS, "rate": 30.0},
+    plan={**_PIPELINING_PLAN, "rate": 30.0},
 )
 class AcceptsLateRequestsUnchecked(Pipelining):
     """
@@ -169,7 +173,7 @@ class AcceptsLateRequestsUnchecked(Pipelining):
         return self.vote_refusal(proposal_id) if is_about_condition else refusal
 
 
-@_of_windows(
+@_pipelining_bug(
     "late-request-wins",
     breaks=(PROMISE_KEPT, AGREEMENT),
     shortest={PROMISE_KEPT: (8, 2_984)},
@@ -194,7 +198,7 @@ class AcceptsLateRequestsDespitePromise(Pipelining):
         super().receive_late(message)
 
 
-@_of_rivals_in_windows(
+@_pipelining_failover_bug(
     "early-vote-of-any-tag", breaks=(SAVED_BEFORE_SENT, RESOLVED_MEANS_CHOSEN, AGREEMENT)
 )
 class CountsEarlyVotesOfAnyTag(Pipelining):
@@ -220,10 +224,10 @@ class CountsEarlyVotesOfAnyTag(Pipelining):
         super().receive_accepted_early(envelope, message)
 
 
-@_of_windows(
+@_pipelining_bug(
     "early-renewal-late",
     breaks=(ONE_READER, LINEARIZABLE),
-    bounds={**_WINDOW_OF_TWO, "links": 4, "writes": 0, "firings": 1},
+    bounds={**_TWO_LINKS_IN_FLIGHT, "links": 4, "writes": 0, "firings": 1},
     shortest={ONE_READER: (13, 60_738)},
 )
 class TimesEarlyRenewalsLate(Pipelining):

@@ -7,11 +7,11 @@ from typing_extensions import override
 
 from multipaxos.chain.links import Link, Updates
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.instruments.bugs.bug import bug, with_redis_clients
+from multipaxos.instruments.bugs.bug import bug, redis_clients_plan
 from multipaxos.instruments.invariants.names import LINEARIZABLE, NOTHING_ENDS_EARLY
 from multipaxos.machines.state_machine import Command
 
-SECOND = 1_000_000
+MICROSECONDS_PER_SECOND = 1_000_000
 
 
 @bug(
@@ -45,9 +45,9 @@ class CountsSecondsTwice(BaseReplicatedValue):
     def next_link(self) -> Link | None:
         link = super().next_link()
         if self.machine.keeps_time and isinstance(link, Updates):
-            passed = int((self.now - self._counted_at) * SECOND)
+            elapsed_us = int((self.now - self._counted_at) * MICROSECONDS_PER_SECOND)
             self._counted_at = self.now
-            return replace(link, passed=max(0, passed))
+            return replace(link, passed=max(0, elapsed_us))
         return link
 
 
@@ -55,7 +55,7 @@ class CountsSecondsTwice(BaseReplicatedValue):
     "read-behind-the-time",
     breaks=(LINEARIZABLE,),
     master=True,
-    plan=with_redis_clients("scripts", faults="calm"),
+    plan=redis_clients_plan("scripts", faults="calm"),
     not_explored="no time passes while states are explored; multipaxos simulate has clocks.",
 )
 class ReadsBehindTheTime(BaseReplicatedValue):
@@ -72,6 +72,6 @@ class ReadsBehindTheTime(BaseReplicatedValue):
     Met: where conflicts are found by the keys of commands, and expiry is no command.
     """
 
-    def lags_behind(self, read: Command, links: Sequence[Link]) -> bool:  # noqa: ARG002
+    def is_read_time_stale(self, read: Command, links: Sequence[Link]) -> bool:  # noqa: ARG002
         """Ignore the time of the links in flight."""
         return False

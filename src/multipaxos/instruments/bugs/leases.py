@@ -8,11 +8,11 @@ from composable_paxos import Accept, PeerID, Prepare
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Link, NewMaster
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.instruments.bugs.bug import of_leases
+from multipaxos.instruments.bugs.bug import lease_bug
 from multipaxos.instruments.invariants.names import ONE_READER
 
 
-@of_leases(
+@lease_bug(
     "lease-from-learning",
     plan={"faults": "cruel", "servers": 5},
     shortest={ONE_READER: (12, 1_028)},
@@ -42,7 +42,7 @@ class CountsFromLearning(BaseReplicatedValue):
             self.set_timer(self.lease, self.settings.held_lease_seconds)
 
 
-@of_leases(
+@lease_bug(
     "lease-from-asking",
     plan={"faults": "rough", "servers": 5},
     bounds={"servers": 3, "proposers": 2, "firings": 2, "elected": 1},
@@ -71,7 +71,7 @@ class CountsFromAsking(BaseReplicatedValue):
             self.set_timer(self.lease, self.settings.held_lease_seconds)
 
 
-@of_leases(
+@lease_bug(
     "lease-from-catch-up",
     plan={"faults": "cruel", "rate": 4.0},
     shortest={ONE_READER: (12, 1_239)},
@@ -99,7 +99,7 @@ class CountsFromCatchUp(BaseReplicatedValue):
             self.set_timer(self.lease, self.settings.held_lease_seconds)
 
 
-@of_leases(
+@lease_bug(
     "lease-not-given-up",
     # With brevity the old master is usually the first to learn the link.
     plan={"operations": True, "without": ("brevity",)},
@@ -130,7 +130,7 @@ class HandsOverWithItsLease(BaseReplicatedValue):
             del self.outbox.timers[lease]
 
 
-@of_leases(
+@lease_bug(
     "lease-not-waited-out",
     plan={"faults": "rough", "rate": 4.0},
     bounds={"writes": 0, "crashes": 1, "firings": 2},
@@ -158,7 +158,7 @@ class ForgetsLeasesAtRestart(BaseReplicatedValue):
         self.timeout(Timer.FOREIGN_LEASE)
 
 
-@of_leases("lease-not-caught-up", shortest={ONE_READER: (11, 927)})
+@lease_bug("lease-not-caught-up", shortest={ONE_READER: (11, 927)})
 class ForgetsLeasesInCatchUp(BaseReplicatedValue):
     """
     Ignores a lease that it learned in a catch-up.
@@ -182,7 +182,7 @@ class ForgetsLeasesInCatchUp(BaseReplicatedValue):
             self.timeout(Timer.FOREIGN_LEASE)
 
 
-@of_leases(
+@lease_bug(
     "lease-respected-early",
     plan={"variety": 214, "founded": True, "faults": "calm", "seconds": 10.0},
     shortest={ONE_READER: (12, 1_504)},
@@ -204,29 +204,36 @@ class RespectsFromPrepare(BaseReplicatedValue):
     def __init__(self, **arguments: Any) -> None:
         """Start with no request seen."""
         super().__init__(**arguments)
-        self._asked_by: tuple[int, PeerID] | None = None
+        self._last_prepare: tuple[int, PeerID] | None = None
         """The instance in which a server last asked for promises, and that server."""
-        self._is_over = False
+        self._has_lease_expired = False
         """Whether the lease that was counted from that request has ended."""
 
     @override
     def receive_prepare(self, message: Prepare) -> None:
         super().receive_prepare(message)
-        asked_by = (self.instance, message.proposal_id.uid)
-        if self.master is None and asked_by[1] != self.uid and asked_by != self._asked_by:
-            self._asked_by, self._is_over = asked_by, False
+        link_and_proposer = (self.instance, message.proposal_id.uid)
+        if (
+            self.master is None
+            and link_and_proposer[1] != self.uid
+            and link_and_proposer != self._last_prepare
+        ):
+            self._last_prepare, self._has_lease_expired = link_and_proposer, False
             self.set_timer(Timer.FOREIGN_LEASE, self.settings.lease_seconds)
 
     @override
     def instance_began(self, *, learned: Link | None) -> None:
         super().instance_began(learned=learned)
-        if isinstance(learned, NewMaster) and self._asked_by == (self.instance - 1, learned.uid):
+        if isinstance(learned, NewMaster) and self._last_prepare == (
+            self.instance - 1,
+            learned.uid,
+        ):
             # Discard the timer that super() set, so that the Prepare's timer keeps running.
             self.outbox.timers.pop(Timer.FOREIGN_LEASE, None)
-            if self._is_over:
+            if self._has_lease_expired:
                 self.timeout(Timer.FOREIGN_LEASE)
 
     @override
     def timeout(self, timer: Timer) -> None:
-        self._is_over |= timer is Timer.FOREIGN_LEASE
+        self._has_lease_expired |= timer is Timer.FOREIGN_LEASE
         super().timeout(timer)

@@ -8,7 +8,7 @@ from composable_paxos import Accept, PeerID
 from multipaxos.chain.ledger import apply_link
 from multipaxos.chain.links import Link
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.chain.succession import Successor
+from multipaxos.chain.successor_chains import SuccessorChain
 from multipaxos.instruments.bugs.bug import bug
 from multipaxos.instruments.invariants.names import (
     AGREEMENT,
@@ -49,15 +49,15 @@ class ChangesAtOnce(BaseReplicatedValue):
 
     @override
     def send_accept(self, accept: Accept) -> None:
-        self._count_with(accept.value)
+        self._adopt_proposed_members(accept.value)
         super().send_accept(accept)
 
     @override
     def receive_accept(self, message: Accept) -> None:
-        self._count_with(message.value)
+        self._adopt_proposed_members(message.value)
         super().receive_accept(message)
 
-    def _count_with(self, link: Link) -> None:
+    def _adopt_proposed_members(self, link: Link) -> None:
         # Work out the members that the proposed link would leave, and let them vote on that link
         # itself. The charter holds the list of members.
         after = apply_link(
@@ -69,8 +69,8 @@ class ChangesAtOnce(BaseReplicatedValue):
         )
         charter = after.snapshot.charter
         if charter is not None and charter != self.snapshot.charter:
-            self._name_voters(charter.voters)
-            self.is_member = charter.names(self.uid, self.birth)
+            self._set_voters(charter.voters)
+            self.is_member = charter.has_voter(self.uid, self.birth)
             self.quorums = self.paxos.quorums = self.choose_quorums(self.voters, charter.rules)
 
 
@@ -97,14 +97,14 @@ class VotesBeforeItIsNamed(BaseReplicatedValue):
     """
 
     @override
-    def _take_place(self) -> None:
-        super()._take_place()
+    def _derive_membership(self) -> None:
+        super()._derive_membership()
         charter = self.snapshot.charter
         # A server is expected once an operator has added it, until a link names it a member. This
         # one already votes, and counts quorums as if all pending changes were complete.
-        if charter is not None and _is_expected(charter, self.uid):
+        if charter is not None and _is_pending_member(charter, self.uid):
             self.is_member = True
-            self._name_voters(charter.expected_voters)
+            self._set_voters(charter.expected_voters)
             self.quorums = self.choose_quorums(self.voters, charter.rules)
 
 
@@ -154,7 +154,7 @@ class IgnoresItsSuccessor(BaseReplicatedValue):
     """
 
     @override
-    def hear_of_successor(self, successor: Successor, *, told_by: str) -> None:
+    def hear_of_successor(self, successor: SuccessorChain, *, told_by: str) -> None:
         # The correct server halts here if the successor has replaced its chain.
         pass
 
@@ -212,6 +212,6 @@ class RecoversWithoutUsers(BaseReplicatedValue):
         super().go_on_alone()
 
 
-def _is_expected(charter: Charter, uid: str) -> bool:
+def _is_pending_member(charter: Charter, uid: str) -> bool:
     member = charter.member(uid)
     return member is not None and not member.birth

@@ -6,11 +6,11 @@ from composable_paxos import LOWEST, Prepare
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Link, Updates
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.instruments.bugs.bug import of_progress, with_redis_clients
+from multipaxos.instruments.bugs.bug import liveness_bug, redis_clients_plan
 from multipaxos.strategies.master import MasterLease
 
 
-@of_progress("no-retransmission", plan={"faults": "rough"})
+@liveness_bug("no-retransmission", plan={"faults": "rough"})
 class NeverRepeats(BaseReplicatedValue):
     """
     Never repeats a message.
@@ -32,7 +32,7 @@ class NeverRepeats(BaseReplicatedValue):
             super().timeout(timer)
 
 
-@of_progress("backoff-in-step", plan={"faults": "none", "rate": 8.0, "seconds": 1.0})
+@liveness_bug("backoff-in-step", plan={"faults": "none", "rate": 8.0, "seconds": 1.0})
 class BacksOffInStep(BaseReplicatedValue):
     """
     Backs off without randomness.
@@ -63,7 +63,7 @@ class BacksOffInStep(BaseReplicatedValue):
         self.set_timer(Timer.BACKOFF, self.settings.backoff_seconds_min / 10)
 
 
-@of_progress(
+@liveness_bug(
     "batch-without-timer",
     master=True,
     # A pipelining master would try again every millisecond, for the whole minute of waiting.
@@ -89,12 +89,12 @@ class WaitsForCompany(BaseReplicatedValue):
         return None if isinstance(link, Updates) and len(self.queue) == 1 else link
 
 
-@of_progress(
+@liveness_bug(
     "window-full-of-bids",
     master=True,
     # This variety has distant servers, of which one stays deaf when the other faults end. A deaf
     # master keeps proposing only while it has expired keys to remove, which this focus provides.
-    plan=with_redis_clients("scripts", extra=("pipelining",), seconds=0.5, rate=100.0, variety=144),
+    plan=redis_clients_plan("scripts", extra=("pipelining",), seconds=0.5, rate=100.0, variety=144),
 )
 class BidsAgainAndAgain(MasterLease):
     """

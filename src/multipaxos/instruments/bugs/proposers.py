@@ -104,13 +104,15 @@ class ForgetsItsNumbers(PaxosInstance):
     @override
     def receive_prepare(self, message: Prepare) -> Promise | Nack:
         # Refusing its own requests keeps their numbers off the disk, as if the proposer had none.
-        own = message.proposal_id.uid == self.uid
-        return self.nack(message.proposal_id) if own else super().receive_prepare(message)
+        is_own_request = message.proposal_id.uid == self.uid
+        return (
+            self.nack(message.proposal_id) if is_own_request else super().receive_prepare(message)
+        )
 
     @override
     def receive_accept(self, message: Accept) -> Accepted | Nack:
-        own = message.proposal_id.uid == self.uid
-        return self.nack(message.proposal_id) if own else super().receive_accept(message)
+        is_own_request = message.proposal_id.uid == self.uid
+        return self.nack(message.proposal_id) if is_own_request else super().receive_accept(message)
 
 
 @bug(
@@ -135,8 +137,8 @@ class KeepsItsOwnValue(PaxosInstance):
     @override
     def receive_promise(self, message: Promise) -> Accept | None:
         # Erase what the acceptor reports. super() then finds no value to adopt, and sends its own.
-        unread = replace(message, accepted_id=LOWEST, accepted_value=None)
-        return super().receive_promise(unread)
+        without_acceptance = replace(message, accepted_id=LOWEST, accepted_value=None)
+        return super().receive_promise(without_acceptance)
 
 
 @bug(

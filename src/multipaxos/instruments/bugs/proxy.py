@@ -3,8 +3,8 @@
 from functools import partial
 from typing import Any
 
-from multipaxos.instruments.bugs.bug import with_redis_clients
-from multipaxos.instruments.bugs.waiting import of_waiting
+from multipaxos.instruments.bugs.blocked_clients import client_port_bug
+from multipaxos.instruments.bugs.bug import redis_clients_plan
 from multipaxos.instruments.invariants.names import (
     APPLIED_ONCE,
     LINEARIZABLE,
@@ -15,10 +15,10 @@ from multipaxos.instruments.invariants.names import (
 
 # ruff: noqa: SLF001 - a bug knows the code that it breaks
 
-of_proxy = partial(of_waiting, plan=with_redis_clients("proxy"))
+proxy_bug = partial(client_port_bug, plan=redis_clients_plan("proxy"))
 
 
-@of_proxy("new-id-for-retry", breaks=(APPLIED_ONCE, LINEARIZABLE, ONE_TAKER))
+@proxy_bug("new-id-for-retry", breaks=(APPLIED_ONCE, LINEARIZABLE, ONE_TAKER))
 class RetriesUnderANewID:
     """
     Retries a command under a new id.
@@ -32,20 +32,22 @@ class RetriesUnderANewID:
     """
 
     @staticmethod
-    def plant(account: Any) -> None:
+    def plant(login_context: Any) -> None:
         """Give a request a new id whenever it is sent."""
-        sessions, submit = account.requests.sessions, account.requests.sessions.submit
+        sessions, submit = login_context.requests.sessions, login_context.requests.sessions.submit
 
-        def submit_unnamed(submission: Any) -> None:
+        def submit_with_new_id(submission: Any) -> None:
             submit(submission)
             # make builds the message for each attempt, and normally reuses the first id. _named
             # takes a new id each time.
-            submission.call.make = partial(sessions._named, command=submission.command)
+            submission.call.build_message = partial(
+                sessions._new_submit_message, command=submission.command
+            )
 
-        sessions.submit = submit_unnamed
+        sessions.submit = submit_with_new_id
 
 
-@of_proxy("pop-after-timeout", breaks=(LINEARIZABLE, ONE_TAKER))
+@proxy_bug("pop-after-timeout", breaks=(LINEARIZABLE, ONE_TAKER))
 class TimesOutDuringAPop:
     """
     Times out while its pop is under way.
@@ -59,26 +61,28 @@ class TimesOutDuringAPop:
     """
 
     @staticmethod
-    def plant(account: Any) -> None:
+    def plant(login_context: Any) -> None:
         """Give each waiter a timer that abandons its pop."""
-        waits, add = account.waiters, account.waiters.add
+        waiters, add = login_context.blocked_clients, login_context.blocked_clients.add
 
-        def time_up(waiter: Any) -> None:
+        def on_timeout(waiter: Any) -> None:
             if waiter.pop is not None and waiter.pop.on_outcome is not None:
                 # Ignore the outcome of the pop that is under way, and reply nil to the client.
                 waiter.pop.on_outcome, waiter.pop = lambda _outcome: None, None
-                waits.remove(waiter)
+                waiters.remove(waiter)
                 waiter.on_outcome(None)
 
         def add_with_timer(waiter: Any) -> None:
             add(waiter)
-            if waiter.wait.seconds:
-                account.port.clock.callLater(waiter.wait.seconds, partial(time_up, waiter))
+            if waiter.wait.timeout_seconds:
+                login_context.port.clock.callLater(
+                    waiter.wait.timeout_seconds, partial(on_timeout, waiter)
+                )
 
-        waits.add = add_with_timer
+        waiters.add = add_with_timer
 
 
-@of_proxy("resume-skips-link", breaks=(NO_GAP, NO_SILENT_WAIT))
+@proxy_bug("resume-skips-link", breaks=(NO_GAP, NO_SILENT_WAIT))
 class ResumesOneLinkLate:
     """
     Resumes its subscriptions one link late.
@@ -92,16 +96,16 @@ class ResumesOneLinkLate:
     """
 
     @staticmethod
-    def plant(account: Any) -> None:
+    def plant(login_context: Any) -> None:
         """Advance the position at each change of server."""
         # The proxy calls tell_all when it changes servers. feed.after is the last link whose
         # messages it has, so adding 1 skips a link.
-        feed, tell_all = account.feed, account.feed.tell_all
+        feed, resubscribe = login_context.pubsub_feed, login_context.pubsub_feed.resend_all_counts
 
         def resume_late() -> None:
-            tell_all()
-            if feed.after is not None:
-                feed.after += 1
-                feed._listen()
+            resubscribe()
+            if feed.fetched_link is not None:
+                feed.fetched_link += 1
+                feed._fetch_messages()
 
-        feed.tell_all = resume_late
+        feed.resend_all_counts = resume_late

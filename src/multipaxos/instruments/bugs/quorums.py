@@ -98,8 +98,8 @@ class EitherMembership(UncheckedQuorums):
     @classmethod
     def of(cls, acceptors: Collection[PeerID]) -> Self:
         """Size both quorums as a majority of the old members, or of the equally many new ones."""
-        part = len(set(acceptors)) // 2 + 1
-        majority = part // 2 + 1
+        membership_size = len(set(acceptors)) // 2 + 1
+        majority = membership_size // 2 + 1
         return cls(acceptors=frozenset(acceptors), promise_size=majority, accept_size=majority)
 
     @override
@@ -108,10 +108,10 @@ class EitherMembership(UncheckedQuorums):
         # No change of members takes place here; the cluster is always in the middle of one. Of
         # five servers, the first three stand for the old members, and the last three for the new.
         members = sorted(self.acceptors)
-        part = len(members) // 2 + 1
+        membership_size = len(members) // 2 + 1
         return any(
             len(set(membership).intersection(uids)) >= self.promise_size
-            for membership in (members[:part], members[-part:])
+            for membership in (members[:membership_size], members[-membership_size:])
         )
 
     @override

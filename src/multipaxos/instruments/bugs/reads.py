@@ -6,7 +6,7 @@ from composable_paxos import PeerID
 from multipaxos.chain.effects import LocalRead
 from multipaxos.chain.links import Chosen, Update
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.instruments.bugs.bug import QUICK, bug
+from multipaxos.instruments.bugs.bug import SPEED_STRATEGIES, bug
 from multipaxos.instruments.invariants.names import LINEARIZABLE
 from multipaxos.machines.state_machine import Command, apply_safely
 
@@ -16,7 +16,7 @@ from multipaxos.machines.state_machine import Command, apply_safely
     master=True,
     plan={"faults": "cruel", "seconds": 300.0, "rate": 2.0},
     bounds={"servers": 3, "proposers": 1, "writes": 1, "reads": 1, "firings": 0, "elected": 1},
-    unexplored=(*QUICK, "forwarding"),
+    unexplored=(*SPEED_STRATEGIES, "forwarding"),
     shortest={LINEARIZABLE: (8, 8_254)},
 )
 class ReadsWithoutSecondLook(BaseReplicatedValue):
@@ -46,7 +46,7 @@ class ReadsWithoutSecondLook(BaseReplicatedValue):
     # With brevity the proposer is the first to learn what was chosen, nearly always.
     plan={"faults": "rough", "rate": 30.0, "without": ("brevity",)},
     bounds={"writes": 1, "reads": 1, "firings": 0, "elected": 1},
-    unexplored=QUICK,
+    unexplored=SPEED_STRATEGIES,
     shortest={LINEARIZABLE: (6, 597)},
 )
 class ReadsPastTheLinkInFlight(BaseReplicatedValue):
@@ -112,7 +112,7 @@ class ReadsFromAnybody(BaseReplicatedValue):
     master=True,
     plan={"focus": "applying", "founded": True, "seconds": 4.0, "rate": 30.0, "clients": 5},
     bounds={"writes": 1, "reads": 1, "firings": 0, "elected": 1, "slow": 1},
-    unexplored=QUICK,
+    unexplored=SPEED_STRATEGIES,
     shortest={LINEARIZABLE: (7, 1_148)},
 )
 class ReadsBeforeApplying(BaseReplicatedValue):

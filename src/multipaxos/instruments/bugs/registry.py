@@ -6,18 +6,25 @@ from importlib import import_module
 from itertools import chain
 
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.composition import choosing, compose
-from multipaxos.instruments.bugs.beginners import FOR_BEGINNERS
+from multipaxos.composition import compose, quorum_chooser
+from multipaxos.instruments.bugs.beginners import BEGINNER_DEMOS
 from multipaxos.instruments.bugs.bug import BUGS, Bug, UnknownBugError
 
 TOPICS = {
     "Choosing one value": ("proposers", "acceptors", "quorums", "learners"),
-    "Members and disks": ("memory", "members", "saving", "overtaking"),
+    "Members and disks": ("restarts", "members", "saving", "group_commit"),
     "Masters and leases": ("mastership", "leases"),
     "Reads, retries and catching up": ("reads", "requests", "catching_up"),
     "Pipelining and heartbeats": ("early_votes", "renewals"),
     "Progress": ("progress",),
-    "Serving Redis clients": ("expiry", "scripts", "waiting", "groups", "proxy", "long_work"),
+    "Serving Redis clients": (
+        "expiry",
+        "scripts",
+        "blocked_clients",
+        "consumer_groups",
+        "proxy",
+        "slow_commands",
+    ),
 }
 """The modules that declare bugs."""
 
@@ -25,10 +32,10 @@ for module in chain(*TOPICS.values()):
     import_module(f"{__package__}.{module}")
 
 
-def grouped() -> dict[str, list[Bug]]:
+def bugs_by_topic() -> dict[str, list[Bug]]:
     """Return the bugs for beginners, and then the others by topic."""
-    others = [bug for bug in BUGS.values() if bug.name not in FOR_BEGINNERS]
-    return {"To begin with": [BUGS[name] for name in FOR_BEGINNERS]} | {
+    others = [bug for bug in BUGS.values() if bug.name not in BEGINNER_DEMOS]
+    return {"To begin with": [BUGS[name] for name in BEGINNER_DEMOS]} | {
         topic: [bug for bug in others if bug.culprit.__module__.rpartition(".")[2] in modules]
         for topic, modules in TOPICS.items()
     }
@@ -38,8 +45,10 @@ def find_bug(name: str) -> Bug:
     """Return the bug called *name*. Raises UnknownBugError."""
     bug = BUGS.get(name)
     if bug is None:
-        alike = get_close_matches(name, BUGS, n=1)
-        hint = f"did you mean {alike[0]!r}?" if alike else "multipaxos bugs lists them"
+        close_matches = get_close_matches(name, BUGS, n=1)
+        hint = (
+            f"did you mean {close_matches[0]!r}?" if close_matches else "multipaxos bugs lists them"
+        )
         msg = f"there is no bug called {name!r}; {hint}"
         raise UnknownBugError(msg)
     return bug
@@ -54,12 +63,12 @@ def compose_with(strategies: Sequence[str], bug: str | None) -> type[BaseReplica
     """
     if bug is None:
         return compose(strategies)
-    found = find_bug(bug)
-    right = compose((*strategies, *found.needs))
-    changed: dict[str, object] = {"_is_broken_on_purpose": True}
-    if found.roles is not None:
-        changed["roles"] = found.roles
-    if found.quorums is not None:
-        changed["choose_quorums"] = choosing(found.quorums)
-    layers = (right,) if found.mixin is None else (found.mixin, right)
-    return type("BrokenReplicatedValue", layers, changed)
+    declared_bug = find_bug(bug)
+    correct_class = compose((*strategies, *declared_bug.needs))
+    overrides: dict[str, object] = {"_has_injected_bug": True}
+    if declared_bug.roles is not None:
+        overrides["roles"] = declared_bug.roles
+    if declared_bug.quorums is not None:
+        overrides["choose_quorums"] = quorum_chooser(declared_bug.quorums)
+    bases = (correct_class,) if declared_bug.mixin is None else (declared_bug.mixin, correct_class)
+    return type("BrokenReplicatedValue", bases, overrides)

@@ -6,19 +6,25 @@ from typing_extensions import override
 
 from composable_paxos import Accept, ProposalID
 from multipaxos.chain.events import Refusal
-from multipaxos.instruments.bugs.bug import of_leases, of_progress
+from multipaxos.instruments.bugs.bug import lease_bug, liveness_bug
 from multipaxos.speed.heartbeats import Heartbeats, RenewLease
 
-_AT_REST = {"extra": ("heartbeats",), "focus": "rest", "founded": True, "seconds": 3.0, "rate": 2.0}
-_of_heartbeats = partial(
-    of_leases,
-    plan=_AT_REST,
+_IDLE_CLUSTER_PLAN = {
+    "extra": ("heartbeats",),
+    "focus": "rest",
+    "founded": True,
+    "seconds": 3.0,
+    "rate": 2.0,
+}
+_heartbeat_bug = partial(
+    lease_bug,
+    plan=_IDLE_CLUSTER_PLAN,
     not_explored="it takes three servers, a renewal and a rival, which is too many states. "
     "multipaxos simulate finds it.",
 )
 
 
-@_of_heartbeats("grant-not-kept")
+@_heartbeat_bug("grant-not-kept")
 class ForgetsItsGrant(Heartbeats):
     """
     Grants a renewal, but waits no longer.
@@ -39,7 +45,7 @@ class ForgetsItsGrant(Heartbeats):
             super().lease_renewed()
 
 
-@_of_heartbeats("grant-despite-promise")
+@_heartbeat_bug("grant-despite-promise")
 class GrantsDespitePromise(Heartbeats):
     """
     Grants a renewal after promising a rival.
@@ -54,13 +60,13 @@ class GrantsDespitePromise(Heartbeats):
     """
 
     @override
-    def _may_back_renewal(self) -> bool:
+    def _may_grant_renewal(self) -> bool:
         # super() also requires that this server has promised no rival in this instance, and that
         # the master has made a new bid since this server started.
         return self.snapshot.charter is not None
 
 
-@_of_heartbeats("master-helps-rival")
+@_heartbeat_bug("master-helps-rival")
 class HelpsItsRival(Heartbeats):
     """
     Counts its own grant, but promises rivals.
@@ -81,7 +87,7 @@ class HelpsItsRival(Heartbeats):
         return super(Heartbeats, self).vote_refusal(proposal_id)
 
 
-@_of_heartbeats("old-quorum-renews")
+@_heartbeat_bug("old-quorum-renews")
 class KeepsRenewalForNewMembers(Heartbeats):
     """
     Keeps a renewal when the members change.
@@ -101,7 +107,7 @@ class KeepsRenewalForNewMembers(Heartbeats):
         super(Heartbeats, self).send_accept(accept)
 
 
-@_of_heartbeats("renewal-while-busy", plan=_AT_REST | {"focus": "applying", "rate": 30.0})
+@_heartbeat_bug("renewal-while-busy", plan=_IDLE_CLUSTER_PLAN | {"focus": "applying", "rate": 30.0})
 class RenewsAloneWhileApplying(Heartbeats):
     """
     Needs no grants during a long link.
@@ -123,7 +129,7 @@ class RenewsAloneWhileApplying(Heartbeats):
             self._count_grant(uid)
 
 
-@of_progress("renewal-granted-again", master=True, plan=_AT_REST)
+@liveness_bug("renewal-granted-again", master=True, plan=_IDLE_CLUSTER_PLAN)
 class GrantsAgain(Heartbeats):
     """
     Grants the same renewal whenever it arrives.

@@ -45,14 +45,17 @@ class IgnoresRequestIDs(BaseReplicatedValue):
         # Forget the ids. Each client's latest id is in its session, and super() would skip a
         # request that it finds there.
         if isinstance(resolution.value, Updates):
-            repeated = {
+            writing_clients = {
                 update.request_id.client
                 for update in resolution.value.updates
                 if not self.machine.is_read(update.command)
             }
             sessions = self.snapshot.sessions.items()
             self.snapshot = replace(
-                self.snapshot, sessions={c: s for c, s in sessions if c not in repeated}
+                self.snapshot,
+                sessions={
+                    client: session for client, session in sessions if client not in writing_clients
+                },
             )
         super().resolve(resolution)
 
@@ -111,10 +114,10 @@ class ForgetsTheNewestClient(BaseReplicatedValue):
     @override
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
         before, after = self.snapshot.sessions, snapshot.sessions
-        forgotten = {client: before[client] for client in before if client not in after}
+        evicted = {client: before[client] for client in before if client not in after}
         # The correct code has already evicted the oldest clients from *snapshot*. Put them back,
         # and drop as many of the newest instead. Sessions are ordered from oldest to newest.
-        if learned is not None and forgotten:
-            older = list(after.items())[: -len(forgotten)]
-            snapshot = replace(snapshot, sessions={**forgotten, **dict(older)})
+        if learned is not None and evicted:
+            older = list(after.items())[: -len(evicted)]
+            snapshot = replace(snapshot, sessions={**evicted, **dict(older)})
         super().advance_instance(instance, snapshot, learned=learned)

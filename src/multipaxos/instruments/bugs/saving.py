@@ -6,11 +6,11 @@ from typing_extensions import override
 
 from multipaxos.chain.effects import Outbox, Save
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.instruments.bugs.bug import bug, of_saving
+from multipaxos.instruments.bugs.bug import bug, durability_bug
 from multipaxos.instruments.invariants.names import APPLIED_ONCE
 
 
-@of_saving("saved-after-sent")
+@durability_bug("saved-after-sent")
 class SavesAfterSending(BaseReplicatedValue):
     """
     Sends first, and saves a little later.
@@ -25,15 +25,15 @@ class SavesAfterSending(BaseReplicatedValue):
     "asynchronous" in the name of latency.
     """
 
-    _late: Save | None = None
+    _delayed_save: Save | None = None
 
     @override
     def take_outbox(self) -> Outbox:
         outbox = super().take_outbox()
         # The outbox holds the save and the messages of one event. Hold the save back until the
         # next event, so that the messages leave without it.
-        late, self._late = self._late, outbox.save
-        return replace(outbox, save=late)
+        delayed_save, self._delayed_save = self._delayed_save, outbox.save
+        return replace(outbox, save=delayed_save)
 
 
 @bug("saved-by-halves", bounds={"writes": 1}, shortest={APPLIED_ONCE: (5, 7)})

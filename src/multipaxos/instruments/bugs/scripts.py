@@ -5,11 +5,11 @@ from typing import Any
 
 from typing_extensions import override
 
-from multipaxos.chain.ledger import Effect
+from multipaxos.chain.ledger import LinkEffect
 from multipaxos.chain.links import Link, updates_in
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.instruments.bugs.bug import bug, with_redis_clients
-from multipaxos.instruments.bugs.waiting import of_waiting
+from multipaxos.instruments.bugs.blocked_clients import client_port_bug
+from multipaxos.instruments.bugs.bug import bug, redis_clients_plan
 from multipaxos.instruments.invariants.names import APPLIED_ONCE, LINEARIZABLE
 
 
@@ -19,7 +19,7 @@ from multipaxos.instruments.invariants.names import APPLIED_ONCE, LINEARIZABLE
     breaks=(LINEARIZABLE, APPLIED_ONCE),
     # The plan has no master, so the servers compete. A script's proposal then often loses to
     # another server's, which this bug needs in order to show.
-    plan=with_redis_clients("scripts"),
+    plan=redis_clients_plan("scripts"),
     not_explored="the explorer's clients send no scripts. multipaxos simulate finds it.",
 )
 class KeepsEffectsOfScripts(BaseReplicatedValue):
@@ -47,10 +47,10 @@ class KeepsEffectsOfScripts(BaseReplicatedValue):
         return link
 
 
-@of_waiting(
+@client_port_bug(
     "slow-script-unchecked",
     breaks=(LINEARIZABLE,),
-    plan=with_redis_clients("scripts", faults="calm"),
+    plan=redis_clients_plan("scripts", faults="calm"),
 )
 class TrustsASlowScript:
     """
@@ -69,16 +69,16 @@ class TrustsASlowScript:
     def plant(node: Any) -> None:
         """Let each slow script claim that it would do the same in any state."""
         runner = node.replica.evaluator
-        conclude = runner._conclude  # noqa: SLF001 - a bug knows the code that it breaks
+        conclude = runner._finish_slow_script  # noqa: SLF001 - a bug knows the code that it breaks
 
-        def conclude_unchecked(slow: Any, *arguments: Any) -> Any:
-            slow.run.workspace.would_do_the_same = lambda *_: True
-            return conclude(slow, *arguments)
+        def conclude_unchecked(slow_script: Any, *arguments: Any) -> Any:
+            slow_script.execution.workspace.has_same_reads = lambda *_: True
+            return conclude(slow_script, *arguments)
 
-        runner._conclude = conclude_unchecked  # noqa: SLF001
+        runner._finish_slow_script = conclude_unchecked  # noqa: SLF001
 
 
-@of_waiting("watch-unchecked", breaks=(LINEARIZABLE,), plan=with_redis_clients("scripts"))
+@client_port_bug("watch-unchecked", breaks=(LINEARIZABLE,), plan=redis_clients_plan("scripts"))
 class TrustsTheAskedServer(BaseReplicatedValue):
     """
     Proposes an EXEC without a second check.
@@ -94,6 +94,8 @@ class TrustsTheAskedServer(BaseReplicatedValue):
     """
 
     @override
-    def is_unwritten(self, in_flight: Sequence[Effect], link: int, names: Sequence[str]) -> bool:
+    def is_unwritten(
+        self, in_flight: Sequence[LinkEffect], link: int, names: Sequence[str]
+    ) -> bool:
         """Report that no watched key was written, without super()'s look at the newer links."""
         return True

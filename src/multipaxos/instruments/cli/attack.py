@@ -12,9 +12,15 @@ import click
 import msgspec
 from rich.console import Console
 
-from multipaxos.cli.entry import EXIT_FAILED, EXIT_UNDECIDED, BadInputError, FailedError, writing
-from multipaxos.cli.output import open_console
-from multipaxos.cli.parameters import (
+from multipaxos.cli.framework.entry_point import (
+    EXIT_FAILED,
+    EXIT_UNDECIDED,
+    BadInputError,
+    CommandFailedError,
+    report_write_errors,
+)
+from multipaxos.cli.framework.output import open_console
+from multipaxos.cli.framework.parameters import (
     file_option,
     number_option,
     option,
@@ -23,18 +29,17 @@ from multipaxos.cli.parameters import (
     seconds_option,
 )
 from multipaxos.instruments.attack.campaign import (
-    MARK,
-    SIZES,
-    Outcome,
-    Saved,
-    campaign,
-    from_file,
-    setups,
-    to_file,
+    CLUSTER_SIZES,
+    FILE_MARKER,
+    CampaignResult,
+    SavedFailure,
+    encode_failure,
+    generate_setups,
+    replay_saved_failure,
+    run_campaign,
 )
 from multipaxos.instruments.attack.causes import likely_cause
 from multipaxos.instruments.attack.key_value import FIELDS
-from multipaxos.instruments.attack.picture import clients_view, excerpt, scene_of
 from multipaxos.instruments.attack.process import CannotStartError, Program
 from multipaxos.instruments.attack.protocol import (
     DETERMINISM,
@@ -43,34 +48,39 @@ from multipaxos.instruments.attack.protocol import (
     PROTOCOL,
     STUCK,
 )
-from multipaxos.instruments.attack.run import REAL_TIME_SECONDS, Run
-from multipaxos.instruments.attack.shrink import script_of
-from multipaxos.instruments.attack.steps import FAULTS, USUAL_FAULTS, Action, Setup
-from multipaxos.instruments.cli.lab_page import open_lab
-from multipaxos.instruments.cli.options import PAGE_OPTIONS, check_replaceable, port_option
-from multipaxos.instruments.course.hints import usual_causes
+from multipaxos.instruments.attack.run import REAL_TIME_SECONDS, AttackRun
+from multipaxos.instruments.attack.run_diagram import build_scene, clients_view, excerpt
+from multipaxos.instruments.attack.shrink import steps_to_reproduce
+from multipaxos.instruments.attack.steps import DEFAULT_FAULTS, FAULTS, Action, Setup
+from multipaxos.instruments.cli.lab_launcher import open_lab
+from multipaxos.instruments.cli.options import (
+    LAB_SERVER_OPTIONS,
+    check_safe_to_overwrite,
+    port_option,
+)
+from multipaxos.instruments.course.hints import common_causes
 from multipaxos.instruments.course.milestones import MILESTONES
 from multipaxos.instruments.diagram.text import draw_with_legend
 from multipaxos.trace import printable
 from multipaxos.trace.colours import GREEN, RED
-from multipaxos.trace.words.values import counted
+from multipaxos.trace.descriptions.values import pluralize
 
 WIDTH = 100
 WIDTH_MAX = 160
 ROWS_MAX = 50
 
-RUNS = 300
+DEFAULT_RUNS = 300
 
 FAILURE_FILE = Path("attack.json")
 
 FILE_LENGTH_MAX = 200_000_000
 
-OTHER_WORKLOAD = (
+WRONG_WORKLOAD_HINT = (
     "No write was served. The clients sent read, write and cas, which is the workload lin-kv; if "
     "the program is for another one, see --workload and --milestone."
 )
 
-DRAWING = ("workload", "nodes", "faults", "seconds")
+SETUP_OPTIONS = ("workload", "nodes", "faults", "seconds")
 """The options that a milestone or a saved run settles by itself."""
 
 
@@ -139,41 +149,41 @@ def attack(command: tuple[str, ...], **options: Any) -> None:
     if not command:
         raise BadInputError("Name the program to attack: multipaxos attack -- python server.py")
     if not options["lab"]:
-        refuse_options(PAGE_OPTIONS, "{option} is for the lab: add --lab.")
-    beside = "{option} does not go with %s: leave out one of the two."
+        refuse_options(LAB_SERVER_OPTIONS, "{option} is for the lab: add --lab.")
+    conflict_message = "{option} does not go with %s: leave out one of the two."
     if options["replay_path"] is not None:
-        refuse_options((*DRAWING, "milestone", "seed", "runs"), beside % "--replay")
+        refuse_options((*SETUP_OPTIONS, "milestone", "seed", "runs"), conflict_message % "--replay")
     elif options["milestone"] is not None:
-        refuse_options(DRAWING, beside % "--milestone")
-    options["faults"] = _faults(options["faults"])
-    saved = None if options["replay_path"] is None else _read(options["replay_path"])
+        refuse_options(SETUP_OPTIONS, conflict_message % "--milestone")
+    options["faults"] = _parse_faults(options["faults"])
+    saved = None if options["replay_path"] is None else _read_saved_run(options["replay_path"])
     with Program(command, timeout_seconds=options["timeout_seconds"]) as program:
         try:
-            run, code = _attack(program, options) if saved is None else _replay(program, saved)
+            run, exit_code = _attack(program, options) if saved is None else _replay(program, saved)
         except CannotStartError as error:
             raise BadInputError(str(error)) from error
         if options["lab"] and run.events:
-            from multipaxos.instruments.lab.attacked import AttackService
+            from multipaxos.instruments.lab.attack_service import AttackService
 
             service = AttackService(program, run)
             open_lab(service, options["port"], opens_browser=not options["no_browser"]).run()
-    sys.exit(code)
+    sys.exit(exit_code)
 
 
-def _read(path: Path) -> Saved:
-    what = "a run that an attack saved"
+def _read_saved_run(path: Path) -> SavedFailure:
+    description = "a run that an attack saved"
     try:
         return msgspec.json.decode(
-            read_user_text(path, what, length_max=FILE_LENGTH_MAX), type=Saved
+            read_user_text(path, description, length_max=FILE_LENGTH_MAX), type=SavedFailure
         )
     except (msgspec.DecodeError, RecursionError) as error:
-        raise BadInputError(f"{path} is not {what}: {error}.") from error
+        raise BadInputError(f"{path} is not {description}: {error}.") from error
 
 
-def _faults(typed: str | None) -> tuple[str, ...]:
-    if typed is None:
-        return USUAL_FAULTS
-    names = [name for name in typed.replace(",", " ").split() if name != "none"]
+def _parse_faults(option_value: str | None) -> tuple[str, ...]:
+    if option_value is None:
+        return DEFAULT_FAULTS
+    names = [name for name in option_value.replace(",", " ").split() if name != "none"]
     for name in names:
         if name not in FAULTS:
             raise BadInputError(
@@ -182,46 +192,48 @@ def _faults(typed: str | None) -> tuple[str, ...]:
     return tuple(names)
 
 
-def _attack(program: Program, options: dict[str, Any]) -> tuple[Run, int]:
+def _attack(program: Program, options: dict[str, Any]) -> tuple[AttackRun, int]:
     """Return the run to look at, and the exit code."""
     console = open_console()
-    console.print(f"Attacking {_typed(program.command)}. It runs unconfined, with all your rights.")
+    console.print(
+        f"Attacking {_format_command(program.command)}. It runs unconfined, with all your rights."
+    )
     with console.status("Starting") as status:
-        outcome = campaign(
+        outcome = run_campaign(
             program,
-            lambda is_lockstep: _setups(options, is_lockstep=is_lockstep),
+            lambda is_lockstep: _generate_setups(options, is_lockstep=is_lockstep),
             on_progress=status.update,
         )
-    run = outcome.last
+    run = outcome.last_run
     if run.violation is None:
-        tell_success(console, outcome, options["milestone"], options["runs"])
+        print_success(console, outcome, options["milestone"], options["runs"])
         return run, EXIT_UNDECIDED if outcome.undecided else 0
-    tell_failure(console, run)
+    print_failure(console, run)
     if outcome.runs == 1 and options["milestone"] is None and _may_be_for_another_workload(run):
-        console.print(textwrap.fill(OTHER_WORKLOAD, WIDTH))
+        console.print(textwrap.fill(WRONG_WORKLOAD_HINT, WIDTH))
     if run.steps:
-        _save(program, outcome)
+        _save_failure(program, outcome)
     if options["milestone"] is not None and likely_cause(run) is None:
-        _tell_usual_causes(console, options["milestone"], run)
+        _print_common_causes(console, options["milestone"], run)
     return run, EXIT_FAILED
 
 
-def _tell_usual_causes(console: Console, milestone: int, run: Run) -> None:
+def _print_common_causes(console: Console, milestone: int, run: AttackRun) -> None:
     assert run.violation is not None
-    if causes := usual_causes(milestone, run.violation.rule):
+    if causes := common_causes(milestone, run.violation.rule):
         console.print(f"\nIn milestone {milestone}, the most common causes of this are:")
         for cause in causes:
             console.print(textwrap.fill(cause, WIDTH, initial_indent="- ", subsequent_indent="  "))
 
 
-def _may_be_for_another_workload(run: Run) -> bool:
+def _may_be_for_another_workload(run: AttackRun) -> bool:
     kinds = {event.message.kind for event in run.events if event.message is not None}
-    is_plumbing = run.violation is not None and run.violation.rule == PROTOCOL
-    was_asked = run.setup.workload == "lin-kv" and not kinds.isdisjoint(FIELDS)
-    return was_asked and "write_ok" not in kinds and not is_plumbing
+    is_protocol_error = run.violation is not None and run.violation.rule == PROTOCOL
+    sent_kv_requests = run.setup.workload == "lin-kv" and not kinds.isdisjoint(FIELDS)
+    return sent_kv_requests and "write_ok" not in kinds and not is_protocol_error
 
 
-def _setups(options: dict[str, Any], *, is_lockstep: bool) -> Iterable[Setup]:
+def _generate_setups(options: dict[str, Any], *, is_lockstep: bool) -> Iterable[Setup]:
     if options["milestone"] is not None:
         milestone = MILESTONES[options["milestone"] - 1]
         return milestone.setups(options["seed"], options["runs"], is_lockstep=is_lockstep)
@@ -231,74 +243,78 @@ def _setups(options: dict[str, Any], *, is_lockstep: bool) -> Iterable[Setup]:
         faults=options["faults"],
         seconds=options["seconds"] or (None if is_lockstep else REAL_TIME_SECONDS),
     )
-    sizes = SIZES if is_lockstep else (base.nodes,)
-    runs = options["runs"] or (RUNS if is_lockstep else 1)
-    return setups(base, runs, sizes=(options["nodes"],) if options["nodes"] else sizes)
+    sizes = CLUSTER_SIZES if is_lockstep else (base.nodes,)
+    runs = options["runs"] or (DEFAULT_RUNS if is_lockstep else 1)
+    return generate_setups(base, runs, sizes=(options["nodes"],) if options["nodes"] else sizes)
 
 
-def _save(program: Program, outcome: Outcome) -> None:
-    click.echo(f"\n{found_in_words(outcome)}")
-    check_replaceable(FAILURE_FILE, "a saved run", MARK, FailedError)
-    with writing(FAILURE_FILE):
-        FAILURE_FILE.write_bytes(to_file(outcome.last))
-    again = f"multipaxos attack --replay {FAILURE_FILE}"
-    if outcome.last.is_lockstep:
-        click.echo(f"  play it again    {again} -- {_typed(program.command)}")
-    click.echo(f"  step through it  {again} --lab -- {_typed(program.command)}")
+def _save_failure(program: Program, outcome: CampaignResult) -> None:
+    click.echo(f"\n{describe_discovery(outcome)}")
+    check_safe_to_overwrite(FAILURE_FILE, "a saved run", FILE_MARKER, CommandFailedError)
+    with report_write_errors(FAILURE_FILE):
+        FAILURE_FILE.write_bytes(encode_failure(outcome.last_run))
+    replay_command = f"multipaxos attack --replay {FAILURE_FILE}"
+    if outcome.last_run.is_lockstep:
+        click.echo(f"  play it again    {replay_command} -- {_format_command(program.command)}")
+    click.echo(f"  step through it  {replay_command} --lab -- {_format_command(program.command)}")
 
 
-def _replay(program: Program, saved: Saved) -> tuple[Run, int]:
-    run = from_file(program, saved)
+def _replay(program: Program, saved: SavedFailure) -> tuple[AttackRun, int]:
+    run = replay_saved_failure(program, saved)
     if not run.is_lockstep:
         click.echo("A run in real time cannot be played again. This is what happened in it.")
     if run.violation is not None:
-        tell_failure(open_console(), run)
+        print_failure(open_console(), run)
         return run, EXIT_FAILED
     click.echo(
-        f"This run breaks no rule now; {run.calm_from} of its {len(saved.steps)} steps were still "
+        f"This run breaks no rule now; {run.fault_free_from} of its {len(saved.steps)} steps were still "
         "possible. Attack again, to try other runs."
     )
     return run, 0
 
 
-def _typed(command: Sequence[str]) -> str:
+def _format_command(command: Sequence[str]) -> str:
     join = subprocess.list2cmdline if sys.platform == "win32" else shlex.join
     return printable(join(command))
 
 
-def tell_success(
-    console: Console, outcome: Outcome, milestone: int | None, runs: int | None
+def print_success(
+    console: Console, outcome: CampaignResult, milestone: int | None, runs: int | None
 ) -> None:
     """Print that no run broke a rule, and how much happened in them."""
-    mode = "lockstep" if outcome.last.is_lockstep else "real time"
-    done = ", ".join(f"{count:,} {what}" for what, count in outcome.summary.items() if count)
-    console.print(f"{counted(outcome.runs, 'run')} in {mode}: {outcome.steps:,} steps, {done}.")
+    mode = "lockstep" if outcome.last_run.is_lockstep else "real time"
+    totals = ", ".join(
+        f"{count:,} {description}" for description, count in outcome.summary.items() if count
+    )
+    console.print(f"{pluralize(outcome.runs, 'run')} in {mode}: {outcome.steps:,} steps, {totals}.")
     if outcome.undecided:
-        hard = counted(outcome.undecided, "run")
-        console.print(f"Undecided: the history of {hard} was too hard to check.", style="bold")
+        undecided_runs = pluralize(outcome.undecided, "run")
+        console.print(
+            f"Undecided: the history of {undecided_runs} was too hard to check.", style="bold"
+        )
         return
-    due = [0] if milestone is None else [*MILESTONES[milestone - 1].runs.values()]
-    if runs is not None and runs < max(due):
-        which = " of a workload" if len(due) > 1 else ""
-        takes = f"passing the milestone takes {max(due):,} runs{which}"
-        console.print(f"No rule was broken, but {takes}.")
+    required_runs = [0] if milestone is None else [*MILESTONES[milestone - 1].runs.values()]
+    if runs is not None and runs < max(required_runs):
+        qualifier = " of a workload" if len(required_runs) > 1 else ""
+        requirement = f"passing the milestone takes {max(required_runs):,} runs{qualifier}"
+        console.print(f"No rule was broken, but {requirement}.")
         return
     verdict = "No rule was broken." if milestone is None else f"Milestone {milestone} is passed."
     console.print(verdict, style=f"bold {GREEN}", end=" ")
     console.print("That is no proof: another --seed tries other runs.")
 
 
-def found_in_words(outcome: Outcome) -> str:
+def describe_discovery(outcome: CampaignResult) -> str:
     """Say when the failure was found, and how far it was shrunk."""
-    steps = len(script_of(outcome.last))
-    if not outcome.last.is_lockstep or steps >= outcome.steps_before:
+    steps = len(steps_to_reproduce(outcome.last_run))
+    if not outcome.last_run.is_lockstep or steps >= outcome.steps_before_shrinking:
         return f"Found in run {outcome.runs}."
     if not steps:
         return f"Found in run {outcome.runs}. It fails even without faults."
-    return f"Found in run {outcome.runs}, and shrunk from {outcome.steps_before} steps to {steps}."
+    return f"Found in run {outcome.runs}, and shrunk from {outcome.steps_before_shrinking} steps to {steps}."
 
 
-def tell_failure(console: Console, run: Run) -> None:
+def print_failure(console: Console, run: AttackRun) -> None:
     """Print the picture of *run*, the node's last log lines if they help, and what went wrong."""
     violation = run.violation
     assert violation is not None
@@ -307,7 +323,7 @@ def tell_failure(console: Console, run: Run) -> None:
     if has_steps and violation.rule not in (STUCK, DETERMINISM):
         keeps_end = violation.rule != PROGRESS and not (run.is_lockstep and violation.since)
         is_about_a_key = violation.rule == LINEARIZABILITY and not run.is_lockstep
-        scene = scene_of(clients_view(run) if is_about_a_key else run)
+        scene = build_scene(clients_view(run) if is_about_a_key else run)
         scene = excerpt(scene, since=violation.since, rows_max=ROWS_MAX, keeps_end=keeps_end)
         console.print(draw_with_legend(scene, width=width, wraps=True), end="\n\n")
     if violation.log:
@@ -318,5 +334,7 @@ def tell_failure(console: Console, run: Run) -> None:
         console.print(line if is_quotation else textwrap.fill(line, width), style=f"bold {RED}")
     if cause := likely_cause(run):
         console.print(f"\n{textwrap.fill(f'Likely cause: {cause}', width)}")
-    if not run.is_lockstep and any(e.step and e.step.action is Action.REPEAT for e in run.events):
+    if not run.is_lockstep and any(
+        event.step and event.step.action is Action.REPEAT for event in run.events
+    ):
         console.print("Some messages arrived twice, which Maelstrom never does; see --faults.")

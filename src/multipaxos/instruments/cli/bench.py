@@ -10,28 +10,33 @@ from typing import Any, TypeVar
 
 import click
 
-from multipaxos.cli.connections import client_config, given_login, login_options, read_via
-from multipaxos.cli.entry import BadInputError
-from multipaxos.cli.parameters import (
-    Parsed,
+from multipaxos.cli.cluster_access.connections import (
+    client_config,
+    login_option_values,
+    login_options,
+    parse_via,
+)
+from multipaxos.cli.framework.entry_point import BadInputError
+from multipaxos.cli.framework.parameters import (
+    ParsedType,
     directory_option,
+    float_type,
     host_and_port,
+    integer_type,
+    invalid_value_error,
     machine_option,
-    must_be,
     number_option,
     option,
-    real_number,
     refuse_options,
     seconds_option,
     state_directory_option,
-    whole_number,
 )
-from multipaxos.client.addresses import Addresses
+from multipaxos.client.sessions.addresses import ParsedAddresses
 from multipaxos.configuration.config import SERVERS_MAX
 from multipaxos.configuration.tls_files import TlsFiles
-from multipaxos.instruments.bench.access import NO_CREDENTIALS, Access
-from multipaxos.instruments.bench.plan import STATES, Content, Load
-from multipaxos.instruments.cli.bench_run import Bench
+from multipaxos.instruments.bench.credentials import NO_CREDENTIALS, BenchCredentials
+from multipaxos.instruments.bench.plan import STATE_MACHINES, DataSet, Load
+from multipaxos.instruments.cli.bench_run import Benchmark
 
 CLIENTS_MAX = 10_000
 PIPELINE_MAX = 10_000
@@ -42,43 +47,43 @@ FAILOVER_SERVERS_MIN = 3
 LIST_LENGTH_MAX = 20
 T = TypeVar("T")
 
-share = real_number("a number from 0 to 1, such as 0.5", lambda share: 0 <= share <= 1)
+fraction = float_type("a number from 0 to 1, such as 0.5", lambda share: 0 <= share <= 1)
 
 
-def list_of(one: Parsed[T]) -> Parsed[tuple[T, ...]]:
-    """Return the type of a comma-separated list of *one*; repeated values count once."""
+def list_of(item_type: ParsedType[T]) -> ParsedType[tuple[T, ...]]:
+    """Return the type of a comma-separated list of *item_type*; repeated values count once."""
 
-    def values(text: str, name: str) -> tuple[T, ...]:
+    def parse_list(text: str, name: str) -> tuple[T, ...]:
         parts = text.split(",")
         if len(parts) > LIST_LENGTH_MAX:
             raise BadInputError(f"{name} takes at most {LIST_LENGTH_MAX} values, not {len(parts)}")
-        return tuple(dict.fromkeys(one.parse(part.strip(), name) for part in parts))
+        return tuple(dict.fromkeys(item_type.parse(part.strip(), name) for part in parts))
 
-    return Parsed(values)
+    return ParsedType(parse_list)
 
 
-@Parsed
-def addresses(text: str, name: str) -> Addresses:
+@ParsedType
+def address_list(text: str, name: str) -> ParsedAddresses:
     """Parse a comma-separated list of server addresses."""
-    via = read_via(text)
-    found = list_of(host_and_port).parse(",".join(via.servers), name)
-    return replace(via, servers=tuple(map(str, found)))
+    via = parse_via(text)
+    servers = list_of(host_and_port).parse(",".join(via.servers), name)
+    return replace(via, servers=tuple(map(str, servers)))
 
 
-@Parsed
-def setting(text: str, name: str) -> tuple[str, str]:
+@ParsedType
+def setting_assignment(text: str, name: str) -> tuple[str, str]:
     """Parse a setting's name and value."""
-    found = re.fullmatch(r"([a-z_]{1,64})=(-?[0-9.]{1,64}(?:e-?[0-9]{1,9})?)", text)
+    match = re.fullmatch(r"([a-z_]{1,64})=(-?[0-9.]{1,64}(?:e-?[0-9]{1,9})?)", text)
     with suppress(ValueError):
-        if found is not None:
+        if match is not None:
             # TOML has no .5 and no 007.
-            whole = found[2].removeprefix("-").isdigit()
-            return found[1], repr(int(found[2]) if whole else float(found[2]))
-    raise must_be(name, "a name and a number, as in lease_seconds=2", text)
+            is_integer = match[2].removeprefix("-").isdigit()
+            return match[1], repr(int(match[2]) if is_integer else float(match[2]))
+    raise invalid_value_error(name, "a name and a number, as in lease_seconds=2", text)
 
 
-@Parsed
-def words(text: str, name: str) -> tuple[str, ...]:
+@ParsedType
+def shell_arguments(text: str, name: str) -> tuple[str, ...]:
     """Split the arguments of another command, as a shell would."""
     try:
         return tuple(shlex.split(text))
@@ -90,21 +95,21 @@ def words(text: str, name: str) -> tuple[str, ...]:
 @option(
     "--clients",
     metavar="LIST",
-    type=list_of(whole_number(1, CLIENTS_MAX)),
+    type=list_of(integer_type(1, CLIENTS_MAX)),
     default="1,64,256",
     help="The numbers of clients to try; each has one connection.",
 )
 @option(
     "--pipeline",
     metavar="LIST",
-    type=list_of(whole_number(1, PIPELINE_MAX)),
+    type=list_of(integer_type(1, PIPELINE_MAX)),
     default="1,16",
     help="The numbers of requests that a client sends before it waits for the replies.",
 )
 @click.option(
     "--servers",
     metavar="LIST",
-    type=list_of(whole_number(1, SERVERS_MAX)),
+    type=list_of(integer_type(1, SERVERS_MAX)),
     help="The numbers of servers to start, with a master. Default: 3.",
 )
 @number_option(
@@ -113,7 +118,7 @@ def words(text: str, name: str) -> tuple[str, ...]:
 @option(
     "--reads",
     metavar="LIST",
-    type=list_of(share),
+    type=list_of(fraction),
     default="0",
     help="The shares of reads among the requests, from 0 to 1.",
 )
@@ -132,7 +137,7 @@ def words(text: str, name: str) -> tuple[str, ...]:
 )
 @machine_option(
     metavar=None,
-    type=click.Choice(STATES),
+    type=click.Choice(STATE_MACHINES),
     default="dictionary",
     help="What the servers replicate.",
 )
@@ -145,7 +150,7 @@ def words(text: str, name: str) -> tuple[str, ...]:
 @click.option(
     "--via",
     metavar="HOST:PORT,...",
-    type=addresses,
+    type=address_list,
     help="Measure running servers instead of starting new ones. This writes keys that begin with "
     "multipaxos-bench: and deletes them at the end; with --state-machine register, it overwrites "
     "the value.",
@@ -155,14 +160,14 @@ def words(text: str, name: str) -> tuple[str, ...]:
     "--setting",
     "settings",
     metavar="NAME=VALUE",
-    type=setting,
+    type=setting_assignment,
     multiple=True,
     help="Change a setting of the started servers. Can be repeated.",
 )
 @click.option(
     "--server-options",
     metavar="WORDS",
-    type=words,
+    type=shell_arguments,
     help='More options for the started servers, as in "--without batching".',
 )
 @state_directory_option(
@@ -175,7 +180,7 @@ def words(text: str, name: str) -> tuple[str, ...]:
     help="The number of processes that run the clients.",
 )
 @directory_option("--output", help="Write the results to DIR, as JSON, CSV and plots.")
-def bench(via: Addresses | None, **given: Any) -> None:
+def bench(via: ParsedAddresses | None, **given: Any) -> None:
     """
     Measure throughput, latency, and what a write costs the servers.
 
@@ -189,16 +194,19 @@ def bench(via: Addresses | None, **given: Any) -> None:
             "{option} configures the servers that this command starts, but --via names running "
             "ones: leave out one of the two.",
         )
-    sizes = given.pop("servers") or (3,)
+    cluster_sizes = given.pop("servers") or (3,)
     if given["failover"]:
-        _check_failover(sizes, via, given["state"])
+        _check_failover(cluster_sizes, via, given["state"])
     combinations = product(given.pop("reads"), given.pop("pipeline"), given.pop("clients"))
-    benchmark = Bench(
-        loads=tuple(Load(clients=n, pipeline=each, reads=reads) for reads, each, n in combinations),
-        content=Content(**{name: given.pop(name) for name in ("state", "keys", "value_bytes")}),
-        sizes=sizes,
-        via=() if via is None else via.endpoints(),
-        access=_access(via),
+    benchmark = Benchmark(
+        loads=tuple(
+            Load(clients=clients, pipeline=depth, reads=reads)
+            for reads, depth, clients in combinations
+        ),
+        content=DataSet(**{name: given.pop(name) for name in ("state", "keys", "value_bytes")}),
+        cluster_sizes=cluster_sizes,
+        external_servers=() if via is None else via.endpoints(),
+        credentials=_credentials(via),
         settings=dict(given.pop("settings")),
         server_options=given.pop("server_options") or (),
         **given,
@@ -206,33 +214,35 @@ def bench(via: Addresses | None, **given: Any) -> None:
     sys.exit(benchmark.run())
 
 
-def _access(via: Addresses | None) -> Access:
+def _credentials(via: ParsedAddresses | None) -> BenchCredentials:
     """Return the credentials for the servers in --via."""
     if via is None:
-        if given_login():
+        if login_option_values():
             raise BadInputError(
                 "--user, --password-file and --tls-... are for the servers that --via names."
             )
         return NO_CREDENTIALS
-    own = client_config(None)
-    tls = own.tls or (TlsFiles() if via.uses_tls else None)
-    return Access(
+    config = client_config(None)
+    tls = config.tls or (TlsFiles() if via.uses_tls else None)
+    return BenchCredentials(
         tls=tls,
-        user=own.client_user or via.user,
-        password=own.client_password or via.password,
+        user=config.client_user or via.user,
+        password=config.client_password or via.password,
         database=via.database or 0,
     )
 
 
-def _check_failover(sizes: tuple[int, ...], via: Addresses | None, state: str) -> None:
+def _check_failover(
+    cluster_sizes: tuple[int, ...], via: ParsedAddresses | None, machine_kind: str
+) -> None:
     if via is not None:
         raise BadInputError(
             "--failover kills a server, which --via does not allow: leave out one of the two."
         )
-    if min(sizes) < FAILOVER_SERVERS_MIN:
+    if min(cluster_sizes) < FAILOVER_SERVERS_MIN:
         raise BadInputError(
-            f"--failover needs at least {FAILOVER_SERVERS_MIN} servers: {min(sizes)} cannot lose "
+            f"--failover needs at least {FAILOVER_SERVERS_MIN} servers: {min(cluster_sizes)} cannot lose "
             "one."
         )
-    if state != "dictionary":
+    if machine_kind != "dictionary":
         raise BadInputError("--failover needs a dictionary: leave out --state-machine.")

@@ -4,13 +4,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from multipaxos.cli.entry import FailedError
+from multipaxos.cli.framework.entry_point import CommandFailedError
 from multipaxos.configuration.config import Config, ConfigError, load_config
-from multipaxos.instruments.bench.access import NO_CREDENTIALS
-from multipaxos.instruments.bench.admin_client import AdminClient, find_holder
-from multipaxos.instruments.bench.plan import Content
+from multipaxos.instruments.bench.admin_client import AdminClient, find_lease_holder
+from multipaxos.instruments.bench.credentials import NO_CREDENTIALS
+from multipaxos.instruments.bench.plan import DataSet
+from multipaxos.instruments.bench.reply_stats import LoadResult
 from multipaxos.instruments.bench.runner import Target
-from multipaxos.instruments.bench.tally import LoadResult
 from multipaxos.instruments.cli.processes import PROGRAM, LocalCluster, loopback_servers, wait_until
 
 UIDS = "ABCDEFGHI"
@@ -24,7 +24,7 @@ class BenchCluster(LocalCluster):
         directory: Path,
         servers: int,
         *,
-        state: str,
+        machine_kind: str,
         options: Sequence[str] = (),
         settings: Mapping[str, str] | None = None,
         key_file: Path | None = None,
@@ -36,14 +36,14 @@ class BenchCluster(LocalCluster):
 
         *options* are passed to each server of *program*. They reach each other at *peer_host*.
         """
-        listed = loopback_servers(UIDS[:servers], has_metrics=True)
-        for uid, own in listed.items():
-            listed[uid] = replace(own, peer=replace(own.peer, host=peer_host))
-        config = Config(cluster="bench", servers=listed, cluster_key_file=key_file)
+        server_configs = loopback_servers(UIDS[:servers], has_metrics=True)
+        for uid, server in server_configs.items():
+            server_configs[uid] = replace(server, peer=replace(server.peer, host=peer_host))
+        config = Config(cluster="bench", servers=server_configs, cluster_key_file=key_file)
         super().__init__(directory, config, settings)
         self.master = ""
         """The master when it was last looked up."""
-        self.access = NO_CREDENTIALS
+        self.credentials = NO_CREDENTIALS
         """The credentials with which clients log in."""
         self._program = program
         # Report an invalid setting before a server fails on it.
@@ -51,9 +51,16 @@ class BenchCluster(LocalCluster):
             load_config(self.config_path)
         except ConfigError as error:
             # The user never sees this temporary file, so the message names the option instead.
-            said = str(error).replace(f"in {self.config_path}", "--setting", 1)
-            raise ConfigError(said) from error
-        self._options = ["--elect-master", "--quiet", "--brief", "--state-machine", state, *options]
+            message = str(error).replace(f"in {self.config_path}", "--setting", 1)
+            raise ConfigError(message) from error
+        self._options = [
+            "--elect-master",
+            "--quiet",
+            "--brief",
+            "--state-machine",
+            machine_kind,
+            *options,
+        ]
 
     def start(self) -> None:
         """Start all servers, and wait until they serve and have a master."""
@@ -63,10 +70,12 @@ class BenchCluster(LocalCluster):
     def find_master(self) -> None:
         """Look up the current master; FailedError if there is none in time."""
         uids = {endpoint: uid for uid, endpoint in self.endpoints.items()}
-        found = wait_until(lambda: find_holder(uids, self.access), seconds=self.wait_seconds_max)
-        if found is None:
-            raise FailedError("No server became the master.")
-        self.master = uids[found]
+        master_endpoint = wait_until(
+            lambda: find_lease_holder(uids, self.credentials), seconds=self.wait_seconds_max
+        )
+        if master_endpoint is None:
+            raise CommandFailedError("No server became the master.")
+        self.master = uids[master_endpoint]
 
     @property
     def target(self) -> Target:
@@ -75,7 +84,9 @@ class BenchCluster(LocalCluster):
             servers=len(self.processes),
             pids={uid: process.pid for uid, process in self.processes.items()},
             metrics={
-                uid: own.metrics.endpoint for uid, own in self.config.servers.items() if own.metrics
+                uid: server.metrics.endpoint
+                for uid, server in self.config.servers.items()
+                if server.metrics
             },
             master=self.master,
         )
@@ -86,7 +97,7 @@ class BenchCluster(LocalCluster):
         self.processes[self.master].kill()
         return self.master
 
-    def miscounted(self, content: Content, results: Sequence[LoadResult]) -> list[str]:
+    def check_counters(self, content: DataSet, results: Sequence[LoadResult]) -> list[str]:
         """
         Return a sentence for each way in which the counters contradict what clients saw.
 
@@ -94,14 +105,14 @@ class BenchCluster(LocalCluster):
         that may have been applied.
         """
         alive = [uid for uid, process in self.processes.items() if process.exit_code is None]
-        seen = {number: n for result in results for number, n in result.counted.items()}
-        with AdminClient(self.endpoints[alive[0]], self.access) as admin:
-            found = {n: int(admin.ask(b"GET", content.key(n)) or 0) for n in seen}
-        lost = sum(max(0, seen[number] - found[number]) for number in seen)
-        faults = [f"{lost:,} acknowledged writes are lost."] if lost else []
-        most = sum(seen.values()) + sum(result.unknown for result in results)
-        if sum(found.values()) > most:
-            faults.append(
-                f"{sum(found.values()):,} writes were applied, of {most:,} that were asked for."
+        acknowledged = {number: n for result in results for number, n in result.counted.items()}
+        with AdminClient(self.endpoints[alive[0]], self.credentials) as admin:
+            stored = {n: int(admin.execute(b"GET", content.key(n)) or 0) for n in acknowledged}
+        lost = sum(max(0, acknowledged[number] - stored[number]) for number in acknowledged)
+        problems = [f"{lost:,} acknowledged writes are lost."] if lost else []
+        writes_max = sum(acknowledged.values()) + sum(result.unknown for result in results)
+        if sum(stored.values()) > writes_max:
+            problems.append(
+                f"{sum(stored.values()):,} writes were applied, of {writes_max:,} that were asked for."
             )
-        return faults
+        return problems

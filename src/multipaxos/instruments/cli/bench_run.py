@@ -10,44 +10,48 @@ from pathlib import Path
 import click
 from rich.progress import BarColumn, MofNCompleteColumn
 
-from multipaxos.cli.entry import (
+from multipaxos.cli.framework.entry_point import (
     EXIT_FAILED,
     EXIT_INTERRUPTED,
     BadInputError,
-    FailedError,
-    sentence,
-    writing,
+    CommandFailedError,
+    as_sentence,
+    report_write_errors,
 )
-from multipaxos.cli.output import open_console
-from multipaxos.instruments.bench.access import Access
+from multipaxos.cli.framework.output import open_console
 from multipaxos.instruments.bench.admin_client import AdminClient, find_master
-from multipaxos.instruments.bench.machine import Machine, is_in_memory, this_machine
+from multipaxos.instruments.bench.credentials import BenchCredentials
+from multipaxos.instruments.bench.host import HostDescription, describe_host, is_in_memory
 from multipaxos.instruments.bench.measurement import Measurement
-from multipaxos.instruments.bench.plan import BenchError, Content, Endpoint, Load, LoadPlan
-from multipaxos.instruments.bench.runner import Kill, Target, measure
+from multipaxos.instruments.bench.plan import BenchError, DataSet, Endpoint, Load, LoadPlan
+from multipaxos.instruments.bench.runner import PlannedKill, Target, measure
 from multipaxos.instruments.cli.bench_cluster import BenchCluster
-from multipaxos.instruments.cli.bench_output import check_output, tell, write_output
-from multipaxos.instruments.cli.processes import interrupt_once
+from multipaxos.instruments.cli.bench_output import (
+    check_output_directory,
+    print_results,
+    write_output,
+)
+from multipaxos.instruments.cli.processes import interrupt_on_first_signal
 from multipaxos.instruments.cli.progress import progress_bar
 
-FAILOVER = Load(clients=64)
+FAILOVER_LOAD = Load(clients=64)
 """The load while the master is killed: its clients use all servers, and increment counters."""
 FAILOVER_SECONDS = 10.0
 KILL_AFTER_SECONDS = 3.0
 
 
 @dataclass(kw_only=True)
-class Bench:
-    """The whole benchmark: *loads* on new clusters of these *sizes*, or on the servers *via*."""
+class Benchmark:
+    """The whole benchmark: *loads* on new clusters of these *cluster_sizes*, or on the servers *external_servers*."""
 
     loads: tuple[Load, ...]
-    content: Content
-    sizes: tuple[int, ...]
+    content: DataSet
+    cluster_sizes: tuple[int, ...]
     seconds: float
     warm_up_seconds: float
     failover: bool
-    via: tuple[Endpoint, ...]
-    access: Access
+    external_servers: tuple[Endpoint, ...]
+    credentials: BenchCredentials
     settings: Mapping[str, str]
     server_options: tuple[str, ...]
     directory: Path | None
@@ -56,36 +60,38 @@ class Bench:
 
     def __post_init__(self) -> None:
         self.measurements: list[Measurement] = []
-        runs = (1 if self.via else len(self.sizes)) * (len(self.loads) + self.failover)
+        runs = (1 if self.external_servers else len(self.cluster_sizes)) * (
+            len(self.loads) + self.failover
+        )
         self._bar = progress_bar(BarColumn(), MofNCompleteColumn())
         self._task = self._bar.add_task("", total=runs, speed="")
 
     def run(self) -> int:
         """Measure everything, print and write the results; return the exit code."""
-        interrupt_once()
+        interrupt_on_first_signal()
         if self.output is not None:
-            check_output(self.output)
+            check_output_directory(self.output)
         interrupted = False
         try:
             with self._bar:
-                if self.via:
-                    self._measure_others(self.via)
+                if self.external_servers:
+                    self._measure_external(self.external_servers)
                 else:
-                    self._measure_own()
+                    self._measure_local_clusters()
         except KeyboardInterrupt:
             interrupted = True
         except BenchError as error:
-            raise FailedError(sentence(error)) from error
-        tell(open_console(), self.measurements)
+            raise CommandFailedError(as_sentence(error)) from error
+        print_results(open_console(), self.measurements)
         if self.output is not None and self.measurements:
-            write_output(self.output, self.measurements, *self._described())
+            write_output(self.output, self.measurements, *self._run_metadata())
         if interrupted:
             return EXIT_INTERRUPTED
-        return EXIT_FAILED if any(one.faults for one in self.measurements) else 0
+        return EXIT_FAILED if any(measurement.faults for measurement in self.measurements) else 0
 
-    def _described(self) -> tuple[Machine, Mapping[str, object]]:
+    def _run_metadata(self) -> tuple[HostDescription, Mapping[str, object]]:
         """Return the machine and the options behind the results."""
-        told = {
+        options = {
             "value_bytes": self.content.value_bytes,
             "keys": self.content.keys,
             "state": self.content.state,
@@ -94,28 +100,31 @@ class Bench:
             "settings": self.settings,
             "server_options": self.server_options,
             "processes": self.processes,
-            "via": [f"{host}:{port}" for host, port in self.via],
+            "via": [f"{host}:{port}" for host, port in self.external_servers],
         }
         directory = self.directory or Path(tempfile.gettempdir())
-        return this_machine(directory), told
+        return describe_host(directory), options
 
     # -- started servers ---------------------------------------------------------------------------
 
-    def _measure_own(self) -> None:
-        for servers in self.sizes:
-            with self._directory() as directory, self._cluster(Path(directory), servers) as cluster:
-                self._show(f"starting {servers} servers")
+    def _measure_local_clusters(self) -> None:
+        for servers in self.cluster_sizes:
+            with (
+                self._make_state_directory() as directory,
+                self._make_cluster(Path(directory), servers) as cluster,
+            ):
+                self._show_progress(f"starting {servers} servers")
                 cluster.start()
-                self._fill(cluster.endpoints[cluster.master])
+                self._preload_keys(cluster.endpoints[cluster.master])
                 for load in self.loads:
                     master = cluster.endpoints[cluster.master]
-                    self._measure(cluster.target, self._plan(load, (master,)))
+                    self._measure(cluster.target, self._make_plan(load, (master,)))
                 if self.failover:
-                    self._fail_over(cluster)
+                    self._measure_failover(cluster)
 
-    def _directory(self) -> tempfile.TemporaryDirectory[str]:
+    def _make_state_directory(self) -> tempfile.TemporaryDirectory[str]:
         parent = self.directory
-        with writing(parent or Path(tempfile.gettempdir()), BadInputError):
+        with report_write_errors(parent or Path(tempfile.gettempdir()), BadInputError):
             if parent is not None:
                 parent.mkdir(parents=True, exist_ok=True)
             directory = tempfile.TemporaryDirectory(
@@ -129,81 +138,81 @@ class Bench:
             )
         return directory
 
-    def _cluster(self, directory: Path, servers: int) -> BenchCluster:
+    def _make_cluster(self, directory: Path, servers: int) -> BenchCluster:
         return BenchCluster(
             directory,
             servers,
-            state=self.content.state,
+            machine_kind=self.content.state,
             options=self.server_options,
             settings=self.settings,
         )
 
-    def _fail_over(self, cluster: BenchCluster) -> None:
+    def _measure_failover(self, cluster: BenchCluster) -> None:
         content = replace(self.content, counting=True)
         cluster.find_master()
         plan = replace(
-            self._plan(FAILOVER, tuple(cluster.endpoints.values())),
+            self._make_plan(FAILOVER_LOAD, tuple(cluster.endpoints.values())),
             content=content,
             seconds=FAILOVER_SECONDS,
         )
-        kill = Kill(
+        kill = PlannedKill(
             after_seconds=KILL_AFTER_SECONDS,
             kill=cluster.kill_master,
-            faults=lambda results: cluster.miscounted(content, results),
+            check_survivors=lambda results: cluster.check_counters(content, results),
         )
         self._measure(cluster.target, plan, kill)
 
     # -- running servers ---------------------------------------------------------------------------
 
-    def _measure_others(self, via: tuple[Endpoint, ...]) -> None:
-        master = find_master(via, self.access)
+    def _measure_external(self, endpoints: tuple[Endpoint, ...]) -> None:
+        master = find_master(endpoints, self.credentials)
         if master is None:
-            for endpoint in via:
-                with AdminClient(endpoint, self.access) as admin:
-                    admin.ask(b"ROLE")  # Raises the reason if the server cannot be asked.
-            raise FailedError("None of the servers in --via is the master.")
-        self._fill(master)
+            for endpoint in endpoints:
+                with AdminClient(endpoint, self.credentials) as admin:
+                    admin.execute(b"ROLE")  # Raises the reason if the server cannot be asked.
+            raise CommandFailedError("None of the servers in --via is the master.")
+        self._preload_keys(master)
         try:
             for load in self.loads:
-                self._measure(Target(), self._plan(load, (master,)))
+                self._measure(Target(), self._make_plan(load, (master,)))
         finally:
             if self.content.state == "dictionary":
-                with suppress(BenchError), AdminClient(master, self.access) as admin:
+                with suppress(BenchError), AdminClient(master, self.credentials) as admin:
                     admin.clear(self.content)
 
     # -- either ------------------------------------------------------------------------------------
 
-    def _plan(self, load: Load, addresses: tuple[Endpoint, ...]) -> LoadPlan:
+    def _make_plan(self, load: Load, addresses: tuple[Endpoint, ...]) -> LoadPlan:
         return LoadPlan(
             addresses=addresses,
             load=load,
             content=self.content,
             warm_up_seconds=self.warm_up_seconds,
             seconds=self.seconds,
-            access=self.access,
+            access=self.credentials,
         )
 
-    def _fill(self, endpoint: Endpoint) -> None:
-        with AdminClient(endpoint, self.access) as admin:
+    def _preload_keys(self, endpoint: Endpoint) -> None:
+        with AdminClient(endpoint, self.credentials) as admin:
             admin.fill(self.content)
 
-    def _measure(self, target: Target, plan: LoadPlan, kill: Kill | None = None) -> None:
+    def _measure(self, target: Target, plan: LoadPlan, kill: PlannedKill | None = None) -> None:
         title = plan.load.title if kill is None else "the master is killed"
         if target.servers is not None:
             title = f"{target.servers} servers, {title}"
-        self._show(title)
+        self._show_progress(title)
         self.measurements.append(
             measure(
                 target,
                 plan,
                 processes=1 if kill else self.processes,
                 kill=kill,
-                on_progress=partial(self._show, title),
+                on_progress=partial(self._show_progress, title),
             )
         )
         self._bar.advance(self._task)
 
-    def _show(self, what: str, speed: float | None = None, errors: int = 0) -> None:
-        shown = "" if speed is None else f"{speed:,.0f}/s"
-        shown += f", {errors:,} errors" * (errors > 0)
-        self._bar.update(self._task, description=what, speed=shown)
+    def _show_progress(self, description: str, speed: float | None = None, errors: int = 0) -> None:
+        speed_text = "" if speed is None else f"{speed:,.0f}/s"
+        speed_text += f", {errors:,} errors" * (errors > 0)
+        self._bar.update(self._task, description=description, speed=speed_text)

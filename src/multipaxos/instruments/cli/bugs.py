@@ -8,15 +8,15 @@ from typing import Any
 import click
 from rich.text import Text
 
-from multipaxos.cli.output import GAP
-from multipaxos.cli.parameters import json_option
+from multipaxos.cli.framework.output import COLUMN_GAP
+from multipaxos.cli.framework.parameters import json_option
 from multipaxos.errors import capitalized
 from multipaxos.instruments.bugs import BUGS, Bug
-from multipaxos.instruments.bugs.beginners import FOR_BEGINNERS
+from multipaxos.instruments.bugs.beginners import BEGINNER_DEMOS
 from multipaxos.instruments.bugs.bug import Counterexample
-from multipaxos.instruments.bugs.registry import grouped
-from multipaxos.instruments.cli.options import bug_named
-from multipaxos.instruments.cli.page import Page
+from multipaxos.instruments.bugs.registry import bugs_by_topic
+from multipaxos.instruments.cli.options import require_bug
+from multipaxos.instruments.cli.printer import Printer
 from multipaxos.instruments.diagram import collapse, stage
 from multipaxos.instruments.diagram.text import draw_with_legend
 from multipaxos.instruments.invariants.names import ALL_RULES
@@ -35,17 +35,17 @@ def bugs(name: str | None, as_json: bool) -> None:
     it breaks, where it occurs in practice, and which commands find it. For the first ten, it begins
     with a short run that ends in harm.
     """
-    bug = None if name is None else bug_named(name)
+    bug = None if name is None else require_bug(name)
     if as_json:
-        told = list(map(described, BUGS.values())) if bug is None else described(bug)
-        click.echo(json.dumps(told))
+        document = list(map(bug_to_json, BUGS.values())) if bug is None else bug_to_json(bug)
+        click.echo(json.dumps(document))
     elif bug is None:
-        _tell_list(Page())
+        _print_list(Printer())
     else:
-        _tell_bug(Page(), bug)
+        _print_bug(Printer(), bug)
 
 
-def described(bug: Bug) -> dict[str, Any]:
+def bug_to_json(bug: Bug) -> dict[str, Any]:
     """Return everything about *bug* as JSON values."""
     return {
         "name": bug.name,
@@ -59,29 +59,29 @@ def described(bug: Bug) -> dict[str, Any]:
         "not_explored": bug.not_explored,
         "not_simulated": bug.not_simulated,
         "shortest": [dataclasses.asdict(example) for example in bug.shortest],
-        "code": code_of(bug),
+        "code": bug_source(bug),
     }
 
 
-NUMBERS_MAX = 3
+LISTED_INVARIANTS_MAX = 3
 """The list shows at most this many; the description of a bug shows all."""
 
 # -- the list --------------------------------------------------------------------------------------
 
 
-def _tell_list(page: Page) -> None:
-    width = max(map(len, BUGS)) + len(GAP)
-    page.say("what it does", "bold", head=Text(f"{'bug':{width}}{'breaks':12}", "bold"))
-    for topic, members in grouped().items():
-        page.say()
-        page.say(f"{topic}:", "bold underline")
-        for bug in members:
-            numbers = f"{numbers_of(bug, NUMBERS_MAX):12}", ERROR_STYLE
-            head = Text.assemble((f"{bug.name:{width}}", "bold"), numbers)
-            page.say(bug.summary.rstrip("."), head=head)
+def _print_list(printer: Printer) -> None:
+    width = max(map(len, BUGS)) + len(COLUMN_GAP)
+    printer.print("what it does", "bold", prefix=Text(f"{'bug':{width}}{'breaks':12}", "bold"))
+    for topic, topic_bugs in bugs_by_topic().items():
+        printer.print()
+        printer.print(f"{topic}:", "bold underline")
+        for bug in topic_bugs:
+            numbers = f"{invariant_numbers(bug, LISTED_INVARIANTS_MAX):12}", ERROR_STYLE
+            prefix = Text.assemble((f"{bug.name:{width}}", "bold"), numbers)
+            printer.print(bug.summary.rstrip("."), prefix=prefix)
 
 
-def numbers_of(bug: Bug, count_max: int | None = None) -> str:
+def invariant_numbers(bug: Bug, count_max: int | None = None) -> str:
     """Return the numbers of the invariants that *bug* breaks: ``I3 I1``."""
     return " ".join(name.split()[0] for name in bug.breaks[:count_max])
 
@@ -89,10 +89,10 @@ def numbers_of(bug: Bug, count_max: int | None = None) -> str:
 # -- one bug ---------------------------------------------------------------------------------------
 
 
-def _tell_bug(page: Page, bug: Bug) -> None:
-    page.console.print(Text.assemble((bug.name, "bold"), f": {bug.summary}"))
-    if bug.name in FOR_BEGINNERS:
-        _tell_harm(page, bug.name)
+def _print_bug(printer: Printer, bug: Bug) -> None:
+    printer.console.print(Text.assemble((bug.name, "bold"), f": {bug.summary}"))
+    if bug.name in BEGINNER_DEMOS:
+        _print_failing_run(printer, bug.name)
     for title, paragraphs in (
         ("mistake", [bug.mistake]),
         ("rule", [bug.rule]),
@@ -102,30 +102,30 @@ def _tell_bug(page: Page, bug: Bug) -> None:
             "found by",
             [*(f"`{command}`" for command in bug.commands), bug.not_explored, bug.not_simulated],
         ),
-        ("shortest", [in_words(example) for example in bug.shortest]),
+        ("shortest", [describe_counterexample(example) for example in bug.shortest]),
     ):
         if any(paragraphs):
-            page.say()
-        for place, paragraph in enumerate(filter(None, paragraphs)):
-            head = ("" if place else title).ljust(len("shortest")) + GAP
-            page.say(capitalized(paragraph), head=Text(head, "bold"))
-    page.say()
-    page.console.print(Text(code_of(bug), style="dim"))
+            printer.print()
+        for index, paragraph in enumerate(filter(None, paragraphs)):
+            prefix = ("" if index else title).ljust(len("shortest")) + COLUMN_GAP
+            printer.print(capitalized(paragraph), prefix=Text(prefix, "bold"))
+    printer.print()
+    printer.console.print(Text(bug_source(bug), style="dim"))
 
 
-def _tell_harm(page: Page, name: str) -> None:
+def _print_failing_run(printer: Printer, name: str) -> None:
     """Play the script of the bug *name* on simulated servers, and draw what arrives."""
-    harm, run = FOR_BEGINNERS[name], Stage()
-    for command in (f"bug {name}", *harm.script.splitlines()):
+    demonstration, run = BEGINNER_DEMOS[name], Stage()
+    for command in (f"bug {name}", *demonstration.script.splitlines()):
         run.perform(command.strip())
     scene = stage(event for event in run.events if event.kind != "violated")
     scene = collapse(dataclasses.replace(scene, stepwise=True))
-    page.say()
-    page.console.print(draw_with_legend(scene, width=page.diagram_width), end="\n\n")
-    page.say(harm.words, ERROR_STYLE)
+    printer.print()
+    printer.console.print(draw_with_legend(scene, width=printer.diagram_width), end="\n\n")
+    printer.print(demonstration.description, ERROR_STYLE)
 
 
-def in_words(example: Counterexample) -> str:
+def describe_counterexample(example: Counterexample) -> str:
     """Describe the shortest run that shows a bug."""
     return (
         f"{example.steps} step{'s' * (example.steps != 1)} until {example.breaks} breaks, "
@@ -133,20 +133,20 @@ def in_words(example: Counterexample) -> str:
     )
 
 
-def code_of(bug: Bug) -> str:
+def bug_source(bug: Bug) -> str:
     """Return the code of *bug* and its helpers, or a note if the source is missing."""
-    culprit = bug.culprit
+    bug_class = bug.culprit
     try:
-        source = inspect.getsource(culprit)
+        source = inspect.getsource(bug_class)
     except OSError:
         return "The source is not installed here."
     source = source[source.index("\nclass ") + 1 :]  # Its declaration is printed above.
-    head, quotes, rest = source.partition('    """')
+    prefix, quotes, rest = source.partition('    """')
     _, _, body = rest.partition('"""\n')
-    code = head + body.lstrip("\n") if quotes else source
+    code = prefix + body.lstrip("\n") if quotes else source
     helpers = (
         inspect.getsource(function)
-        for name, function in inspect.getmembers(inspect.getmodule(culprit), inspect.isfunction)
+        for name, function in inspect.getmembers(inspect.getmodule(bug_class), inspect.isfunction)
         if function.__module__.startswith("multipaxos.instruments.bugs.") and f"{name}(" in code
     )
     return "\n\n".join((code, *helpers)).rstrip()

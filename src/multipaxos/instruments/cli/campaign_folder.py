@@ -7,13 +7,13 @@ from typing import Any
 
 import msgspec
 
-from multipaxos.cli.entry import BadInputError, writing
+from multipaxos.cli.framework.entry_point import BadInputError, report_write_errors
 from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan, RunReport
 from multipaxos.instruments.simulation.campaigns.dask_cluster import installed_version
-from multipaxos.instruments.simulation.campaigns.search import Search
+from multipaxos.instruments.simulation.campaigns.guided_search import GuidedSearch
 from multipaxos.system.files import atomic_file
 
-PROGRESS = "campaign.json"
+PROGRESS_FILE = "campaign.json"
 
 
 class Progress(msgspec.Struct):
@@ -35,13 +35,13 @@ class CampaignFolder:
     def __init__(self, folder: Path) -> None:
         """Load the campaign in *folder*, if there is one."""
         self.folder = folder
-        path = folder / PROGRESS
-        self.progress = Progress(installed_version(), None, "", 0, 0, Search().to_json())
+        path = folder / PROGRESS_FILE
+        self.progress = Progress(installed_version(), None, "", 0, 0, GuidedSearch().to_json())
         try:
             folder.mkdir(parents=True, exist_ok=True)
             if path.exists():
                 self.progress = msgspec.json.decode(path.read_bytes(), type=Progress)
-            self.search = Search.from_json(self.progress.search)
+            self.search = GuidedSearch.from_json(self.progress.search)
         except OSError as error:
             raise BadInputError(f"{folder} cannot be used: {error.strerror}.") from error
         except msgspec.ValidationError as error:
@@ -56,36 +56,45 @@ class CampaignFolder:
 
     def begin(self, plan: CampaignPlan) -> None:
         """Resume with *plan*; refuse one whose runs would differ from those already done."""
-        options = _options_of(plan)
+        options = _plan_fingerprint(plan)
         if self.progress.options not in ("", options):
             raise BadInputError(
                 f"The campaign in {self.folder} has other options: repeat them, or name another "
                 "folder."
             )
         self.progress.seed, self.progress.options = plan.seed, options
-        self._write()
+        self._save_progress()
 
-    def note(self, report: RunReport) -> None:
+    def record_run(self, report: RunReport) -> None:
         """Save that one more run is done, and what it found."""
         if report.failed:
             self.progress.found += 1
-            said = str(report.violation) if report.violation is not None else report.fault
+            failure = (
+                str(report.violation)
+                if report.violation is not None
+                else report.exception_traceback
+            )
             name = f"run-{report.run.number + 1}.txt"
-            self._save(name, f"{report.run.plan.command_line()}\n\n{said}\n")
+            self._write_file(name, f"{report.run.plan.command_line()}\n\n{failure}\n")
         self.progress.done = report.run.number + 1
-        self._write()
+        self._save_progress()
 
-    def _write(self) -> None:
+    def _save_progress(self) -> None:
         self.progress.search = self.search.to_json()
-        self._save(PROGRESS, json.dumps(msgspec.structs.asdict(self.progress), indent=1) + "\n")
+        self._write_file(
+            PROGRESS_FILE, json.dumps(msgspec.structs.asdict(self.progress), indent=1) + "\n"
+        )
 
-    def _save(self, name: str, text: str) -> None:
+    def _write_file(self, name: str, text: str) -> None:
         # An interrupted write must leave the old file intact.
-        with writing(self.folder / name), atomic_file(self.folder / name, mode=0o666) as file:
+        with (
+            report_write_errors(self.folder / name),
+            atomic_file(self.folder / name, mode=0o666) as file,
+        ):
             file.write(text.encode())
 
 
-def _options_of(plan: CampaignPlan) -> str:
+def _plan_fingerprint(plan: CampaignPlan) -> str:
     """Return everything that the runs of *plan* depend on, except their number."""
-    same = replace(plan, runs=0, settled=frozenset())
-    return f"{same} {sorted(plan.settled)}"
+    normalized = replace(plan, runs=0, settled=frozenset())
+    return f"{normalized} {sorted(plan.settled)}"

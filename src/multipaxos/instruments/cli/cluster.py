@@ -9,36 +9,40 @@ from typing import Any
 
 import click
 
-from multipaxos.cli.entry import EXIT_FAILED, BadInputError, writing
-from multipaxos.cli.parameters import (
+from multipaxos.cli.framework.entry_point import EXIT_FAILED, BadInputError, report_write_errors
+from multipaxos.cli.framework.parameters import (
     CONFIG_VARIABLE,
     FilePath,
-    data_option,
     elect_master_option,
     file_option,
     number_option,
     quiet_option,
     read_config,
     refuse_options,
+    state_dir_option,
     state_directory,
     state_option,
     storage_option,
     transport_option,
     verbose_option,
 )
-from multipaxos.cli.strategies import check_strategies, strategy_options
-from multipaxos.composition import compose, describe
-from multipaxos.configuration.advice import quoted
+from multipaxos.cli.framework.strategy_options import check_strategies, strategy_options
+from multipaxos.composition import compose, describe_strategies
+from multipaxos.configuration.advice import shell_quote
 from multipaxos.configuration.config import SERVERS_MAX, Config, built_in_config
-from multipaxos.instruments.cli.cluster_children import Children
-from multipaxos.instruments.cli.options import PAGE_OPTIONS, PORT, port_option
-from multipaxos.instruments.cli.processes import POLL_SECONDS, interrupt_once, write_config
+from multipaxos.instruments.cli.cluster_children import ChildServers
+from multipaxos.instruments.cli.options import DEFAULT_LAB_PORT, LAB_SERVER_OPTIONS, port_option
+from multipaxos.instruments.cli.processes import (
+    POLL_SECONDS,
+    interrupt_on_first_signal,
+    write_config,
+)
 from multipaxos.runtime.operations.log_output import make_output_nonblocking
-from multipaxos.trace.console import more_with_verbose, stack_lines
+from multipaxos.trace.console import strategy_lines, verbose_hint
 
-BUILT_IN_SERVERS = 3
-PEER_PORTS = 7100
-CLIENT_PORTS = 7000
+DEFAULT_SERVERS = 3
+PEER_PORT_BASE = 7100
+CLIENT_PORT_BASE = 7000
 """Other cluster sizes have their own ports: five servers use 7051 to 7055 and 7151 to 7155."""
 
 
@@ -46,7 +50,7 @@ CLIENT_PORTS = 7000
 @number_option(
     "--servers",
     within=(1, SERVERS_MAX),
-    help=f"The number of servers, 1 to {SERVERS_MAX}. Default: {BUILT_IN_SERVERS}.",
+    help=f"The number of servers, 1 to {SERVERS_MAX}. Default: {DEFAULT_SERVERS}.",
 )
 @elect_master_option(help="Let the servers elect a master.")
 @file_option(
@@ -55,7 +59,7 @@ CLIENT_PORTS = 7000
     type=FilePath(what="file"),
     help="The cluster's configuration, as TOML. Default: servers A, B and C on this machine.",
 )
-@data_option
+@state_dir_option
 @storage_option
 @state_option
 @transport_option
@@ -69,7 +73,8 @@ CLIENT_PORTS = 7000
     help="Show the cluster in the browser, where you can also inject faults.",
 )
 @port_option(
-    default=PORT, help=f"With --lab: the port on 127.0.0.1; 0 picks a free one. Default: {PORT}."
+    default=DEFAULT_LAB_PORT,
+    help=f"With --lab: the port on 127.0.0.1; 0 picks a free one. Default: {DEFAULT_LAB_PORT}.",
 )
 @click.option(
     "--no-browser", is_flag=True, help="With --lab: print the URL without opening a browser."
@@ -95,72 +100,76 @@ def cluster(
     if servers is not None and config_path is not None:
         raise BadInputError("--config already sets the number of servers: leave out --servers.")
     if not with_lab:
-        refuse_options(PAGE_OPTIONS, "{option} needs --lab: add it, or leave out {option}.")
-    stack = {name: for_servers[name] for name in ("master", "without", "extra")}
-    strategies = check_strategies(**stack)
-    if servers is None or servers == BUILT_IN_SERVERS:
+        refuse_options(LAB_SERVER_OPTIONS, "{option} needs --lab: add it, or leave out {option}.")
+    strategy_choices = {name: for_servers[name] for name in ("master", "without", "extra")}
+    strategies = check_strategies(**strategy_choices)
+    if servers is None or servers == DEFAULT_SERVERS:
         config = read_config(config_path)
     else:
-        config, config_path = _of_size(servers, directory)
+        config, config_path = _write_config_for_size(servers, directory)
     for_servers |= {"config_path": config_path, "directory": state_directory(config, directory)}
     # All servers have the same strategies, so they are printed once, here.
-    options = ["--brief", *_typed(for_servers)]
+    options = ["--brief", *_server_arguments(for_servers)]
     # A reader that blocks this program's output must not block its servers.
     make_output_nonblocking()
     if with_lab:
         from multipaxos.instruments.cli.cluster_lab import run_with_lab
 
-        state = for_servers["state"]
-        sys.exit(run_with_lab(config, options, state, port=port, opens_browser=not no_browser))
-    interrupt_once()
-    sys.exit(_run(config, options, strategies))
+        machine_kind = for_servers["state"]
+        sys.exit(
+            run_with_lab(config, options, machine_kind, port=port, opens_browser=not no_browser)
+        )
+    interrupt_on_first_signal()
+    sys.exit(_run_servers(config, options, strategies))
 
 
-def _typed(values: Mapping[str, Any]) -> Iterator[str]:
+def _server_arguments(values: Mapping[str, Any]) -> Iterator[str]:
     """Yield the arguments that give a server these *values* of this command's options."""
-    for each in click.get_current_context().command.params:
-        value = values.get(each.name or "")
+    for parameter in click.get_current_context().command.params:
+        value = values.get(parameter.name or "")
         if value is True:
-            yield each.opts[0]
+            yield parameter.opts[0]
         elif value:
-            yield from (f"{each.opts[0]}={one}" for one in (value if each.multiple else [value]))
+            yield from (
+                f"{parameter.opts[0]}={item}" for item in (value if parameter.multiple else [value])
+            )
 
 
-def _of_size(servers: int, directory: Path | None) -> tuple[Config, Path]:
+def _write_config_for_size(servers: int, directory: Path | None) -> tuple[Config, Path]:
     """Return the configuration for this number of *servers*, and the file that it is written to."""
     # Another number of servers is another cluster, and must not load the state of three servers.
     config = built_in_config(
         servers,
         cluster=f"main-of-{servers}",
-        peer_port=PEER_PORTS + 10 * servers + 1,
-        client_port=CLIENT_PORTS + 10 * servers + 1,
+        peer_port=PEER_PORT_BASE + 10 * servers + 1,
+        client_port=CLIENT_PORT_BASE + 10 * servers + 1,
     )
     directory = state_directory(config, directory)
     path = directory / "cluster.toml"
-    with writing(path, BadInputError):
+    with report_write_errors(path, BadInputError):
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_config(path, config)
-    click.echo(f"To use other commands with this cluster, add --config {quoted(path)}")
+    click.echo(f"To use other commands with this cluster, add --config {shell_quote(path)}")
     return config, path
 
 
-def _run(config: Config, options: Sequence[str], strategies: Sequence[str]) -> int:
+def _run_servers(config: Config, options: Sequence[str], strategies: Sequence[str]) -> int:
     """Run the servers as child processes until they end or Ctrl+C; return the exit code."""
-    children = Children()
+    children = ChildServers()
     console = children.console
     try:
         console.print(
             f"cluster {config.cluster}: servers {', '.join(config.servers)}", style="bold"
         )
-        stack = stack_lines(describe(compose(strategies)), console)
-        for line in stack if "--verbose" in options else [more_with_verbose()]:
+        strategy_summary = strategy_lines(describe_strategies(compose(strategies)), console)
+        for line in strategy_summary if "--verbose" in options else [verbose_hint()]:
             console.print(line)
         for uid in config.servers:
             children.start(uid, options)
-        while children.report_ends():
+        while children.report_exits():
             time.sleep(POLL_SECONDS)
     except KeyboardInterrupt:
         return 0
     finally:
-        children.end()
+        children.terminate()
     return EXIT_FAILED

@@ -4,15 +4,15 @@ from collections.abc import Sequence
 
 from rich.text import Text
 
-from multipaxos.cli.output import open_console
-from multipaxos.instruments.cli.processes import ServerProcess, end_all, has_colour
-from multipaxos.instruments.simulation.campaigns.workers import describe_end
+from multipaxos.cli.framework.output import open_console
+from multipaxos.instruments.cli.processes import ServerProcess, has_colour, terminate_all
+from multipaxos.instruments.simulation.campaigns.workers import describe_exit
 from multipaxos.trace.colours import RED, uid_style
 
 GAP = "  "
 
 
-class Children:
+class ChildServers:
     """The server processes that this command has started."""
 
     def __init__(self) -> None:
@@ -23,7 +23,7 @@ class Children:
         self._reported: set[ServerProcess] = set()
         """The processes whose end was reported."""
 
-    def start(self, uid: str, arguments: Sequence[str], *, listens: bool = False) -> None:
+    def start(self, uid: str, arguments: Sequence[str], *, accepts_input: bool = False) -> None:
         """Start a server, and print its lines."""
         self.processes[uid] = ServerProcess(
             uid,
@@ -31,22 +31,22 @@ class Children:
             on_line=lambda line: self._print(uid, line),
             colour=has_colour(self.console),
             width=self.console.width - len(uid) - len(GAP),
-            listens=listens,
+            accepts_input=accepts_input,
         )
 
-    def report_ends(self) -> bool:
+    def report_exits(self) -> bool:
         """Say how each process has ended, once; return whether any still runs."""
         for uid, process in list(self.processes.items()):
             if (code := process.exit_code) is not None and process not in self._reported:
                 self._reported.add(process)
-                self._print(uid, Text(describe_end(code), style=f"bold {RED}"))
+                self._print(uid, Text(describe_exit(code), style=f"bold {RED}"))
         return not self._reported.issuperset(self.processes.values())
 
-    def end(self) -> None:
+    def terminate(self) -> None:
         """End all servers."""
-        end_all(list(self.processes.values()))
+        terminate_all(list(self.processes.values()))
 
     def _print(self, uid: str, line: Text) -> None:
         # Traffic already begins with the server's name.
-        is_named = line.plain.startswith(f"{uid} ")
-        self.console.print(line if is_named else Text.assemble((uid, uid_style(uid)), GAP, line))
+        has_prefix = line.plain.startswith(f"{uid} ")
+        self.console.print(line if has_prefix else Text.assemble((uid, uid_style(uid)), GAP, line))

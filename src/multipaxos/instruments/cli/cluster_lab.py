@@ -12,75 +12,77 @@ import click
 from twisted.internet.task import LoopingCall
 from typing_extensions import override
 
-from multipaxos.cli.targets import Targets
+from multipaxos.cli.cluster_access.targets import Targets
 from multipaxos.client import ClientError
 from multipaxos.configuration.config import Config, ConfigError
-from multipaxos.instruments.cli.cluster_children import Children
-from multipaxos.instruments.cli.lab_page import open_lab
-from multipaxos.instruments.cli.processes import take_ends
+from multipaxos.instruments.cli.cluster_children import ChildServers
+from multipaxos.instruments.cli.lab_launcher import open_lab
+from multipaxos.instruments.cli.processes import handle_termination_signals
 from multipaxos.instruments.lab.live import LiveCluster
-from multipaxos.instruments.lab.live.stream import Stream, TraceTail
-from multipaxos.instruments.lab.service import Service
+from multipaxos.instruments.lab.live.stream import EventStream, TraceTail
+from multipaxos.instruments.lab.service import LabService
 from multipaxos.machines.register import Register
 from multipaxos.system.clock import boot_seconds
 from multipaxos.trace import printable
 
-ASK_SECONDS_MAX = 3.0
-ASK_PATIENCE_SECONDS = 0.5
+REQUEST_TIMEOUT_SECONDS = 3.0
+REPLY_WAIT_SECONDS = 0.5
 """The page is frozen while it waits for an answer, so after this long it stops waiting."""
-ASKED_AT_ONCE_MAX = 4
-LOOK_SECONDS = 0.2
+CONCURRENT_REQUESTS_MAX = 4
+POLL_SECONDS = 0.2
 
 
 def run_with_lab(
-    config: Config, options: Sequence[str], state: str, *, port: int, opens_browser: bool
+    config: Config, options: Sequence[str], machine_kind: str, *, port: int, opens_browser: bool
 ) -> int:
     """
-    Run the servers of *config*, with the state machine *state*, and the lab, until Ctrl+C.
+    Run the servers of *config*, with the state machine *machine_kind*, and the lab, until Ctrl+C.
 
     Returns the exit code. Raises FailedError if the lab cannot listen.
     """
     with ExitStack() as stack:
         traces = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="multipaxos-lab-")))
-        children = _Controlled(config, options, traces, has_keys=state != Register.kind)
-        stack.callback(children.end)
+        children = _LabControlledServers(
+            config, options, traces, has_keys=machine_kind != Register.kind
+        )
+        stack.callback(children.terminate)
         for uid in config.servers:
             children.strike("restart", uid)
-        tails = [TraceTail(path) for path in children.traces.values()]
-        live = LiveCluster(tuple(config.servers), Stream(tails, seconds=boot_seconds), children)
+        tails = [TraceTail(path) for path in children.trace_paths.values()]
+        live = LiveCluster(tuple(config.servers), EventStream(tails, clock=boot_seconds), children)
         notice = "The page can make the servers drop, delay and block messages on purpose."
-        loop = open_lab(Service(live=live), port, opens_browser=opens_browser, notice=notice)
-        take_ends(lambda *_: loop.callFromThread(_stop, loop))
-        LoopingCall(children.report_ends).start(LOOK_SECONDS)
-        loop.run(installSignalHandlers=False)
+        reactor = open_lab(LabService(live=live), port, opens_browser=opens_browser, notice=notice)
+        handle_termination_signals(lambda *_: reactor.callFromThread(_stop, reactor))
+        LoopingCall(children.report_exits).start(POLL_SECONDS)
+        reactor.run(installSignalHandlers=False)
     return 0
 
 
-def _stop(loop: Any) -> None:
-    if loop.running:
-        loop.stop()
+def _stop(reactor: Any) -> None:
+    if reactor.running:
+        reactor.stop()
 
 
-class _Controlled(Children):
+class _LabControlledServers(ChildServers):
     """Servers that the lab controls."""
 
     def __init__(
         self, config: Config, options: Sequence[str], directory: Path, *, has_keys: bool
     ) -> None:
         super().__init__()
-        self.traces = {uid: directory / f"{uid}.ndjson" for uid in config.servers}
+        self.trace_paths = {uid: directory / f"{uid}.ndjson" for uid in config.servers}
         self._config = config
         self._options = options
         self._has_keys = has_keys
         self._paused: set[str] = set()
-        self._asking = ThreadPoolExecutor(ASKED_AT_ONCE_MAX, "ask")
+        self._request_pool = ThreadPoolExecutor(CONCURRENT_REQUESTS_MAX, "ask")
         """The threads that wait for the servers' answers."""
 
     @override
-    def end(self) -> None:
-        super().end()
+    def terminate(self) -> None:
+        super().terminate()
         # Requests that still wait now learn that the servers are gone.
-        self._asking.shutdown(cancel_futures=True)
+        self._request_pool.shutdown(cancel_futures=True)
 
     # -- requests of the lab -----------------------------------------------------------------------
 
@@ -92,36 +94,36 @@ class _Controlled(Children):
     def strike(self, action: str, uid: str) -> None:
         self._paused.discard(uid)
         if action == "restart":
-            options = [*self._options, "--faults-from-stdin", "--trace", str(self.traces[uid])]
-            self.start(uid, options, listens=True)
+            options = [*self._options, "--faults-from-stdin", "--trace", str(self.trace_paths[uid])]
+            self.start(uid, options, accepts_input=True)
         elif action == "pause":
             self._paused.add(uid)
-            self.processes[uid].stop()
+            self.processes[uid].pause()
         elif action == "resume":
-            self.processes[uid].go_on()
+            self.processes[uid].resume()
         else:
             self.processes[uid].kill()
 
     def tell(self, uid: str, line: str) -> None:
-        self.processes[uid].tell(line)
+        self.processes[uid].send_line(line)
 
     def ask(self, uid: str, value: str) -> str:
-        answer = self._asking.submit(self._set, uid, value)
+        future = self._request_pool.submit(self._set_value, uid, value)
         try:
-            return answer.result(ASK_PATIENCE_SECONDS)
+            return future.result(REPLY_WAIT_SECONDS)
         except TimeoutError:
             return f"{uid} has not answered yet; see below what it is doing."
 
     # -- own affairs -------------------------------------------------------------------------------
 
-    def _set(self, uid: str, value: str) -> str:
-        targets = Targets.of(self._config, ASK_SECONDS_MAX, uid)
-        words = value.split(maxsplit=1) if self._has_keys else [value]
-        began = time.monotonic()
+    def _set_value(self, uid: str, value: str) -> str:
+        targets = Targets.from_config(self._config, REQUEST_TIMEOUT_SECONDS, uid)
+        arguments = value.split(maxsplit=1) if self._has_keys else [value]
+        started_at = time.monotonic()
         try:
-            with targets.value() as replicated:
-                replicated.set(*words)
+            with targets.open_store() as replicated:
+                replicated.set(*arguments)
         except (ClientError, ConfigError, TypeError, click.ClickException) as error:
             return str(error)
-        milliseconds = (time.monotonic() - began) * 1000
+        milliseconds = (time.monotonic() - started_at) * 1000
         return f"{uid} has set {printable(value, length_max=60)} after {milliseconds:.1f} ms."

@@ -7,10 +7,16 @@ from pathlib import Path
 import click
 from rich.text import Text
 
-from multipaxos.cli.entry import EXIT_FAILED, EXIT_UNDECIDED, BadInputError, refusing, writing
-from multipaxos.cli.parameters import file_option, machine_option, refuse_overwriting
-from multipaxos.instruments.cli.options import refuse_repeated, traces_argument
-from multipaxos.instruments.cli.page import Page
+from multipaxos.cli.framework.entry_point import (
+    EXIT_FAILED,
+    EXIT_UNDECIDED,
+    BadInputError,
+    as_bad_input,
+    report_write_errors,
+)
+from multipaxos.cli.framework.parameters import file_option, machine_option, refuse_overwriting
+from multipaxos.instruments.cli.options import reject_duplicate_traces, traces_argument
+from multipaxos.instruments.cli.printer import Printer
 from multipaxos.instruments.cli.progress import status_line
 from multipaxos.instruments.invariants.conformance import BadTracesError, Verdict, judge
 from multipaxos.instruments.invariants.linearizability import (
@@ -19,16 +25,16 @@ from multipaxos.instruments.invariants.linearizability import (
     history_lines,
     porcupine_lines,
 )
-from multipaxos.instruments.invariants.names import LINEARIZABLE, NAMES
-from multipaxos.instruments.invariants.quorums import in_words
+from multipaxos.instruments.invariants.names import INVARIANT_NAMES, LINEARIZABLE
+from multipaxos.instruments.invariants.quorums import format_names
 from multipaxos.machines import find_machine
 from multipaxos.trace import printable
-from multipaxos.trace.colours import ERROR_STYLE, SERVES_STYLE, WAITS_STYLE
+from multipaxos.trace.colours import ERROR_STYLE, SERVING_STYLE, WAITING_STYLE
+from multipaxos.trace.descriptions.values import pluralize
 from multipaxos.trace.file import format_line
-from multipaxos.trace.words.values import counted
 
-NAME_WIDTH = max(map(len, NAMES)) + 2
-STATE_WIDTH = 14
+NAME_WIDTH = max(map(len, INVARIANT_NAMES)) + 2
+STATUS_WIDTH = 14
 
 EXPORTS: Mapping[str, Callable[[Verdict], Iterable[str]]] = {
     "merge": lambda verdict: map(format_line, verdict.merged),
@@ -80,20 +86,20 @@ def conform(
     up, and everything else holds.
     """
     refuse_overwriting({f"--{name}": outputs[name] for name in EXPORTS}, paths)
-    refuse_repeated(paths)
-    verdict = _check(paths, state, extra=extra, without=without)
+    reject_duplicate_traces(paths)
+    verdict = _check_traces(paths, state, extra=extra, without=without)
     for name, lines in EXPORTS.items():
         if (path := outputs[name]) is not None:
-            with writing(path), refusing(NotExpressibleError):
+            with report_write_errors(path), as_bad_input(NotExpressibleError):
                 path.write_text("".join(f"{line}\n" for line in lines(verdict)), encoding="utf-8")
-    _tell(Page(), verdict)
+    _print_verdict(Printer(), verdict)
     if verdict.violation is not None:
         sys.exit(EXIT_FAILED)
     if verdict.undecided is not None:
         sys.exit(EXIT_UNDECIDED)
 
 
-def _check(
+def _check_traces(
     paths: tuple[Path, ...], state: str | None, *, extra: tuple[str, ...], without: tuple[str, ...]
 ) -> Verdict:
     machine = None if state is None else find_machine(state)
@@ -110,40 +116,40 @@ def _check(
         raise BadInputError(printable(str(error))) from error
 
 
-def _tell(page: Page, verdict: Verdict) -> None:
+def _print_verdict(printer: Printer, verdict: Verdict) -> None:
     """Print *verdict*: a table, its limits, and what is broken."""
-    files = counted(verdict.files, "trace")
-    page.console.print(
-        f"{files} of {in_words(verdict.servers)}: {counted(verdict.events, 'event')}, "
-        f"{counted(verdict.links, 'link')} chosen, {counted(verdict.calls, 'call')}"
+    files = pluralize(verdict.files, "trace")
+    printer.console.print(
+        f"{files} of {format_names(verdict.servers)}: {pluralize(verdict.events, 'event')}, "
+        f"{pluralize(verdict.links, 'link')} chosen, {pluralize(verdict.calls, 'call')}"
     )
-    broken = None if verdict.violation is None else verdict.violation.name
-    for name in NAMES:
-        page.console.print(_row(verdict, name, broken))
+    violated_name = None if verdict.violation is None else verdict.violation.name
+    for name in INVARIANT_NAMES:
+        printer.console.print(_invariant_row(verdict, name, violated_name))
     if verdict.undecided is not None:
-        page.say(f"{LINEARIZABLE}: {verdict.undecided}.", style=WAITS_STYLE)
+        printer.print(f"{LINEARIZABLE}: {verdict.undecided}.", style=WAITING_STYLE)
     for remark in verdict.remarks:
-        page.say(remark, style="dim")
+        printer.print(remark, style="dim")
     if verdict.violation is not None:
-        page.say()
-        page.say(printable(str(verdict.violation)), style=ERROR_STYLE)
+        printer.print()
+        printer.print(printable(str(verdict.violation)), style=ERROR_STYLE)
         for line in verdict.evidence:
-            page.console.print(f"  {printable(line)}")
+            printer.console.print(f"  {printable(line)}")
 
 
-def _row(verdict: Verdict, name: str, broken: str | None) -> Text:
+def _invariant_row(verdict: Verdict, name: str, violated_name: str | None) -> Text:
     row = Text(f"{name:<{NAME_WIDTH}}")
-    if name == broken:
-        row.append(f"{'broken':<{STATE_WIDTH}}", style=f"bold {ERROR_STYLE}")
+    if name == violated_name:
+        row.append(f"{'broken':<{STATUS_WIDTH}}", style=f"bold {ERROR_STYLE}")
     elif name in verdict.not_judged:
-        row.append(f"{'not judged':<{STATE_WIDTH}}", style=WAITS_STYLE)
+        row.append(f"{'not judged':<{STATUS_WIDTH}}", style=WAITING_STYLE)
         row.append(verdict.not_judged[name])
         return row
     elif name == LINEARIZABLE and verdict.undecided is not None:
-        row.append(f"{'unknown':<{STATE_WIDTH}}", style=WAITS_STYLE)
-    elif broken is not None:
-        row.append(f"{'holds so far':<{STATE_WIDTH}}")
+        row.append(f"{'unknown':<{STATUS_WIDTH}}", style=WAITING_STYLE)
+    elif violated_name is not None:
+        row.append(f"{'holds so far':<{STATUS_WIDTH}}")
     else:
-        row.append(f"{'holds':<{STATE_WIDTH}}", style=SERVES_STYLE)
+        row.append(f"{'holds':<{STATUS_WIDTH}}", style=SERVING_STYLE)
     row.append(verdict.seen[name], style="dim")
     return row

@@ -11,38 +11,42 @@ from typing import Any
 
 import click
 
-from multipaxos.cli.entry import BadInputError, writing
-from multipaxos.cli.parameters import (
+from multipaxos.cli.framework.entry_point import BadInputError, report_write_errors
+from multipaxos.cli.framework.parameters import (
     directory_option,
     file_option,
     number_option,
     refuse_options,
     seconds_option,
 )
-from multipaxos.configuration.advice import quoted
+from multipaxos.configuration.advice import shell_quote
 from multipaxos.instruments.attack.process import CannotStartError
-from multipaxos.instruments.course.exports import read_export
 from multipaxos.instruments.course.grading import (
     Grade,
-    Scheme,
-    csv_head,
+    GradingScheme,
+    csv_header,
     csv_row,
-    for_gradescope,
     grade,
+    gradescope_results,
 )
-from multipaxos.instruments.course.hand_ins import ExportError, HandIn, one_hand_in
+from multipaxos.instruments.course.lms_exports import read_export
 from multipaxos.instruments.course.milestones import MILESTONES, Milestone
-from multipaxos.instruments.course.program import program_of
 from multipaxos.instruments.course.starter import LANGUAGES
+from multipaxos.instruments.course.student_program import unpack_program
+from multipaxos.instruments.course.submissions import (
+    ExportError,
+    Submission,
+    read_single_submission,
+)
 from multipaxos.system.platforms import IS_WINDOWS
 from multipaxos.trace import printable
-from multipaxos.trace.words.values import counted
+from multipaxos.trace.descriptions.values import pluralize
 
 USAGE = (
     "Use 'course', 'course start python', 'course start javascript' or 'course grade FOLDER', not "
     "'course {typed}'."
 )
-UNSAFE = re.compile(r'[\x00-\x1f/\\:*?"<>|]|^\.|[. ]$')
+UNSAFE_IN_FILE_NAME = re.compile(r'[\x00-\x1f/\\:*?"<>|]|^\.|[. ]$')
 FOLDER_LENGTH_MAX = 60
 
 
@@ -105,55 +109,57 @@ def course(words: tuple[str, ...], **options: Any) -> None:
         refuse_options(["layout"], "{option} does not go with --one: leave out one of the two.")
     match words:
         case ():
-            _list()
+            _list_milestones()
         case ("start", language) if language.lower() in LANGUAGES:
-            _start(language.lower())
+            _write_starter(language.lower())
         case ("grade", folder):
             _grade(Path(folder), options)
         case _:
             raise BadInputError(USAGE.format(typed=printable(" ".join(words))))
 
 
-def _list() -> None:
+def _list_milestones() -> None:
     for milestone in MILESTONES:
         click.echo(f"{milestone.number}  {milestone.title:<20}{milestone.points} points")
     click.echo("\nBegin with: multipaxos course start python")
 
 
-def _start(name: str) -> None:
+def _write_starter(name: str) -> None:
     language = LANGUAGES[name]
-    server, plumbing = language.server, language.plumbing
-    if os.path.lexists(plumbing):
-        raise BadInputError(f"{plumbing} exists, so nothing was written. Use an empty folder.")
+    server, library = language.server_file, language.library_file
+    if os.path.lexists(library):
+        raise BadInputError(f"{library} exists, so nothing was written. Use an empty folder.")
     has_server = os.path.lexists(server)
     for file in language.files[1:] if has_server else language.files:
-        with writing(Path(file.name)):
+        with report_write_errors(Path(file.name)):
             shutil.copyfile(file, file.name)
-    first = (
+    prefix = (
         f"Kept your {server}, and wrote" if has_server else f"Wrote {server}, which is yours, and"
     )
-    click.echo(f"{first} {plumbing}, the plumbing.")
-    click.echo(f"Then: multipaxos attack --milestone 1 -- {language.interpreter} {quoted(server)}")
+    click.echo(f"{prefix} {library}, the plumbing.")
+    click.echo(
+        f"Then: multipaxos attack --milestone 1 -- {language.interpreter} {shell_quote(server)}"
+    )
 
 
-def _words_of(line: str) -> list[str]:
+def _split_command_line(line: str) -> list[str]:
     """Split a command *line*, and remove its quotes. Raises ValueError."""
-    words = shlex.shlex(line, posix=True)
-    words.whitespace_split = True
-    words.commenters = ""
+    lexer = shlex.shlex(line, posix=True)
+    lexer.whitespace_split = True
+    lexer.commenters = ""
     if IS_WINDOWS:  # Backslashes and apostrophes are parts of its paths.
-        words.escape = ""
-        words.quotes = '"'
-    return [*words]
+        lexer.escape = ""
+        lexer.quotes = '"'
+    return [*lexer]
 
 
 def _grade(export: Path, options: dict[str, Any]) -> None:
     try:
-        command = _words_of(options["command"] or "")
+        command = _split_command_line(options["command"] or "")
     except ValueError as error:
         raise BadInputError(f"--command cannot be split into words: {error}.") from error
-    scheme = Scheme(
-        points=_points(options["points"]),
+    scheme = GradingScheme(
+        points=_parse_points(options["points"]),
         seed=options["seed"],
         command=command,
         runs=options["runs"],
@@ -161,61 +167,75 @@ def _grade(export: Path, options: dict[str, Any]) -> None:
         seconds_max=options["time_limit"],
     )
     try:
-        students = [one_hand_in(export)] if options["one"] else _class_in(export, options)
+        submissions = (
+            [read_single_submission(export)]
+            if options["one"]
+            else _read_submissions(export, options)
+        )
     except ExportError as error:
         raise BadInputError(printable(str(error))) from error
     if options["dry_run"]:
-        for hand_in in students:
-            _preview(hand_in, command)
+        for submission in submissions:
+            _preview(submission, command)
         return
-    results = _Results(scheme, options)  # A file that cannot be written shows now, not in an hour.
+    results = _GradeWriter(
+        scheme, options
+    )  # A file that cannot be written shows now, not in an hour.
     click.echo("The students' programs run unconfined, with all your rights.")
     total = sum(scheme.points.values())
     not_run = []
-    for hand_in in students:
-        graded = grade(hand_in, scheme)
-        _tell(f"{graded.student}: {graded.points:g} of {total:g} points", graded.notes)
+    for submission in submissions:
+        graded = grade(submission, scheme)
+        _print_with_notes(f"{graded.student}: {graded.points:g} of {total:g} points", graded.notes)
         results.add(graded)
         if not graded.has_run:
             not_run.append(f"{graded.student}: {' '.join(graded.notes)}")
-    if doubts := [f"{each.student}: {' '.join(each.doubts)}" for each in students if each.doubts]:
-        _tell("These students handed in several versions, so check which one counts:", doubts)
+    if ambiguities := [
+        f"{entry.student}: {' '.join(entry.ambiguities)}"
+        for entry in submissions
+        if entry.ambiguities
+    ]:
+        _print_with_notes(
+            "These students handed in several versions, so check which one counts:", ambiguities
+        )
     if not_run:
-        _tell("No server of these students ran, so look at their files before they get 0:", not_run)
+        _print_with_notes(
+            "No server of these students ran, so look at their files before they get 0:", not_run
+        )
 
 
-def _preview(hand_in: HandIn, command: list[str]) -> None:
-    """List the files of *hand_in*, with all that can be said without running them."""
-    entries = dict.fromkeys(file.path.parts[0] for _, file in hand_in.files)
+def _preview(submission: Submission, command: list[str]) -> None:
+    """List the files of *submission*, with all that can be said without running them."""
+    entries = dict.fromkeys(file.path.parts[0] for _, file in submission.files)
     try:
-        with program_of(hand_in, command):
-            notes = hand_in.remarks
+        with unpack_program(submission, command):
+            notes = submission.remarks
     except CannotStartError as error:
-        notes = [*hand_in.remarks, f"It would not be run: {error}"]
-    _tell(f"{hand_in.student}: {', '.join(entries) or 'nothing'}", notes)
+        notes = [*submission.remarks, f"It would not be run: {error}"]
+    _print_with_notes(f"{submission.student}: {', '.join(entries) or 'nothing'}", notes)
 
 
-def _class_in(path: Path, options: dict[str, Any]) -> list[HandIn]:
+def _read_submissions(path: Path, options: dict[str, Any]) -> list[Submission]:
     export = read_export(path, options["layout"], has_command=bool(options["command"]))
     if export.unused:
-        _tell("Not graded:", export.unused)
-    if not export.hand_ins:
+        _print_with_notes("Not graded:", export.unused)
+    if not export.submissions:
         raise ExportError(f"{path} holds no hand-ins.")
-    count = counted(len(export.hand_ins), "hand-in")
-    _tell(f"Found {count}, in the layout {' and '.join(export.layouts)}.", [])
-    return export.hand_ins
+    count = pluralize(len(export.submissions), "hand-in")
+    _print_with_notes(f"Found {count}, in the layout {' and '.join(export.layouts)}.", [])
+    return export.submissions
 
 
-def _tell(line: str, notes: list[str]) -> None:
+def _print_with_notes(line: str, notes: list[str]) -> None:
     click.echo("\n  ".join(map(printable, [line, *notes])))
 
 
-def _points(typed: str | None) -> dict[Milestone, float]:
-    if typed is None:
+def _parse_points(option_value: str | None) -> dict[Milestone, float]:
+    if option_value is None:
         return {milestone: milestone.points for milestone in MILESTONES}
     by_number = {str(milestone.number): milestone for milestone in MILESTONES}
     points: dict[Milestone, float] = {}
-    for item in typed.split(","):
+    for item in option_value.split(","):
         number, _, amount = (part.strip() for part in item.partition("="))
         try:
             milestone = by_number.pop(number)
@@ -230,39 +250,44 @@ def _points(typed: str | None) -> dict[Milestone, float]:
     return points
 
 
-class _Results:
+class _GradeWriter:
     """Writes each grade as it comes."""
 
-    def __init__(self, scheme: Scheme, options: dict[str, Any]) -> None:
-        self._table: Path | None = options["csv"]
-        self._folder: Path | None = options["gradescope"]
-        self._is_for_one = options["one"]
-        self._head = csv_head(scheme)
-        self._taken: set[str] = set()
+    def __init__(self, scheme: GradingScheme, options: dict[str, Any]) -> None:
+        self._csv_path: Path | None = options["csv"]
+        self._gradescope_folder: Path | None = options["gradescope"]
+        self._is_single_student = options["one"]
+        self._pending_header = csv_header(scheme)
+        self._used_names: set[str] = set()
         """The names of the students' folders so far."""
-        if self._table is not None:
-            with writing(self._table):
-                self._table.open("ab").close()
-        if self._folder is not None:
-            with writing(self._folder):
-                self._folder.mkdir(parents=True, exist_ok=True)
+        if self._csv_path is not None:
+            with report_write_errors(self._csv_path):
+                self._csv_path.open("ab").close()
+        if self._gradescope_folder is not None:
+            with report_write_errors(self._gradescope_folder):
+                self._gradescope_folder.mkdir(parents=True, exist_ok=True)
 
     def add(self, graded: Grade) -> None:
-        if self._table is not None:
-            with writing(self._table), self._table.open("wb" if self._head else "ab") as table:
-                table.write((self._head + csv_row(graded)).encode(errors="replace"))
-            self._head = ""
-        if self._folder is not None:
-            folder = self._folder / ("" if self._is_for_one else self._free_name(graded.student))
-            with writing(folder):
+        if self._csv_path is not None:
+            with (
+                report_write_errors(self._csv_path),
+                self._csv_path.open("wb" if self._pending_header else "ab") as table,
+            ):
+                table.write((self._pending_header + csv_row(graded)).encode(errors="replace"))
+            self._pending_header = ""
+        if self._gradescope_folder is not None:
+            folder = self._gradescope_folder / (
+                "" if self._is_single_student else self._unique_folder_name(graded.student)
+            )
+            with report_write_errors(folder):
                 folder.mkdir(exist_ok=True)
-                results = json.dumps(for_gradescope(graded), indent=2)
+                results = json.dumps(gradescope_results(graded), indent=2)
                 (folder / "results.json").write_text(f"{results}\n", encoding="utf-8")
 
-    def _free_name(self, student: str) -> str:
+    def _unique_folder_name(self, student: str) -> str:
         """Return a name for the folder of *student* that any file system keeps apart."""
-        name = UNSAFE.sub("_", student[:FOLDER_LENGTH_MAX])
-        while name.casefold() in self._taken:
-            name = f"{name}_{len(self._taken)}"
-        self._taken.add(name.casefold())
+        name = UNSAFE_IN_FILE_NAME.sub("_", student[:FOLDER_LENGTH_MAX])
+        while name.casefold() in self._used_names:
+            name = f"{name}_{len(self._used_names)}"
+        self._used_names.add(name.casefold())
         return name

@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 from rich.text import Text
 
 from multipaxos.chain.links import Chosen
-from multipaxos.cli.entry import FailedError
+from multipaxos.cli.framework.entry_point import CommandFailedError
 from multipaxos.client import Client, ClientError, HistoryLink
 from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import LocalCluster, loopback_servers, wait_until
@@ -39,12 +39,12 @@ class DemoCluster(LocalCluster):
     def stop_all(self) -> None:
         """End all servers, as Ctrl+C would."""
         codes = {uid: process.terminate() for uid, process in self.processes.items()}
-        check(set(codes.values()) == {0}, f"not all servers ended cleanly: exit codes {codes}")
+        verify(set(codes.values()) == {0}, f"not all servers ended cleanly: exit codes {codes}")
 
     def kill(self, uid: str) -> None:
         """Kill *uid* as a power cut would."""
         self.processes[uid].kill()
-        check(self.status(uid) is None, f"server {uid} outlived kill -9")
+        verify(self.status(uid) is None, f"server {uid} outlived kill -9")
 
     # -- questions ---------------------------------------------------------------------------------
 
@@ -61,7 +61,7 @@ class DemoCluster(LocalCluster):
         with Client([self.endpoints[uid]]) as client:
             outcome = client.execute(*command, timeout_seconds=WAIT_SECONDS_MAX)
         if not isinstance(outcome, Chosen):
-            raise FailedError(f"server {uid} did not apply the update: {outcome}")
+            raise CommandFailedError(f"server {uid} did not apply the update: {outcome}")
         return outcome
 
     def history(self, uid: str) -> list[HistoryLink]:
@@ -69,22 +69,22 @@ class DemoCluster(LocalCluster):
         with Client([self.endpoints[uid]]) as client:
             return client.history(HISTORY_COUNT, timeout_seconds=WAIT_SECONDS_MAX)
 
-    def wait(self, find: Callable[[], T | None], otherwise: str) -> T:
-        """Return the first true result of *find*; fail the step if none comes in time."""
-        if found := wait_until(find, seconds=WAIT_SECONDS_MAX):
-            return found
-        raise FailedError(f"{otherwise} in {WAIT_SECONDS_MAX:.0f} seconds")
+    def wait_for(self, poll: Callable[[], T | None], failure_message: str) -> T:
+        """Return the first true result of *poll*; fail the step if none comes in time."""
+        if result := wait_until(poll, seconds=WAIT_SECONDS_MAX):
+            return result
+        raise CommandFailedError(f"{failure_message} in {WAIT_SECONDS_MAX:.0f} seconds")
 
     def wait_for_status(
-        self, uid: str, condition: Callable[[dict[str, Any]], bool], otherwise: str
+        self, uid: str, condition: Callable[[dict[str, Any]], bool], failure_message: str
     ) -> None:
         """Wait until the status of *uid* meets *condition*; fail the step if it never does."""
-        self.wait(lambda: (found := self.status(uid)) and condition(found), otherwise)
+        self.wait_for(lambda: (status := self.status(uid)) and condition(status), failure_message)
 
     def check_reads(self, value: str, uids: Iterable[str] = UIDS) -> None:
         """Fail the step unless all of *uids* read *value*."""
-        read = {uid: self.execute(uid, "GET").result for uid in uids}
-        check(set(read.values()) == {value}, f'not all servers read "{value}": {read}')
+        results = {uid: self.execute(uid, "GET").result for uid in uids}
+        verify(set(results.values()) == {value}, f'not all servers read "{value}": {results}')
 
     def wait_for_master(self, uids: Sequence[str] = UIDS) -> str:
         """Return the one among *uids* that holds a lease, once there is exactly one."""
@@ -94,22 +94,26 @@ class DemoCluster(LocalCluster):
             holders = [uid for uid, lease in leases.items() if lease and lease["kind"] == "held"]
             return holders[0] if len(holders) == 1 else None
 
-        return self.wait(master, f"none of {', '.join(uids)} became master")
+        return self.wait_for(master, f"none of {', '.join(uids)} became master")
 
-    def output(self, uid: str, *words: str) -> list[Text]:
+    def output_matching(self, uid: str, *substrings: str) -> list[Text]:
         """Return the lines that contain one of *words*, from the newest process of *uid*."""
-        return self.processes[uid].lines_with(*words)
+        return self.processes[uid].lines_with(*substrings)
 
     def output_of_link(self, uid: str, link: int) -> list[Text]:
         """Return what *uid* prints about *link*, until it learns that the link is decided."""
         decided = f"{uid}  link {link} = "
-        self.wait(lambda: bool(self.output(uid, decided)), f"{uid} did not learn link {link}")
-        lines = [line for line in self.output(uid, f"link {link} ") if "Sync" not in line.plain]
-        end = next(place for place, line in enumerate(lines) if decided in line.plain)
+        self.wait_for(
+            lambda: bool(self.output_matching(uid, decided)), f"{uid} did not learn link {link}"
+        )
+        lines = [
+            line for line in self.output_matching(uid, f"link {link} ") if "Sync" not in line.plain
+        ]
+        end = next(index for index, line in enumerate(lines) if decided in line.plain)
         return lines[: end + 1]
 
 
-def check(holds: bool, otherwise: str) -> None:
-    """Fail the step with the message *otherwise* unless the claim *holds*."""
-    if not holds:
-        raise FailedError(otherwise)
+def verify(condition: bool, failure_message: str) -> None:
+    """Fail the step with the message *failure_message* unless the claim *condition*."""
+    if not condition:
+        raise CommandFailedError(failure_message)

@@ -6,12 +6,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from io import BufferedRWPair
 
-from multipaxos.cli.entry import FailedError
-from multipaxos.instruments.cli.demo_cluster import WAIT_SECONDS_MAX, DemoCluster, check
+from multipaxos.cli.framework.entry_point import CommandFailedError
+from multipaxos.instruments.cli.demo_cluster import WAIT_SECONDS_MAX, DemoCluster, verify
 from multipaxos.instruments.cli.processes import PROGRAM, free_ports
 
 
-class PlainClient:
+class CounterClient:
     """Counts on one *connection*."""
 
     def __init__(self, connection: BufferedRWPair) -> None:
@@ -19,7 +19,7 @@ class PlainClient:
         self._connection = connection
         self.sent = 0
         """How many increments were sent."""
-        self.counted = 0
+        self.verified = 0
         """How many of those increments were answered with the right count."""
 
     def send(self, count: int) -> None:
@@ -30,20 +30,20 @@ class PlainClient:
 
     def check_replies(self) -> None:
         """Fail the step unless each reply is one more than the last."""
-        while self.counted < self.sent:
-            self.counted += 1
+        while self.verified < self.sent:
+            self.verified += 1
             reply = self._connection.readline()
-            check(reply == b":%d\r\n" % self.counted, f"increment {self.counted} got {reply!r}")
+            verify(reply == b":%d\r\n" % self.verified, f"increment {self.verified} got {reply!r}")
 
 
 @contextmanager
-def client_of_proxy(cluster: DemoCluster) -> Iterator[PlainClient]:
+def connect_through_proxy(cluster: DemoCluster) -> Iterator[CounterClient]:
     """Run a proxy for *cluster*, and connect to it."""
     (port,) = free_ports(1, socket.SOCK_STREAM)
     command = [*PROGRAM, "proxy", f"--config={cluster.config_path}", f"--listen=127.0.0.1:{port}"]
 
     def connect() -> socket.socket | None:
-        check(proxy.poll() is None, f"the proxy ended with exit code {proxy.returncode}")
+        verify(proxy.poll() is None, f"the proxy ended with exit code {proxy.returncode}")
         with suppress(ConnectionRefusedError):
             return socket.create_connection(("127.0.0.1", port), WAIT_SECONDS_MAX)
         return None
@@ -56,9 +56,9 @@ def client_of_proxy(cluster: DemoCluster) -> Iterator[PlainClient]:
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
             ) as proxy,
-            cluster.wait(connect, "the proxy did not listen") as connected,
+            cluster.wait_for(connect, "the proxy did not listen") as connected,
             connected.makefile("rwb") as connection,
         ):
-            yield PlainClient(connection)
+            yield CounterClient(connection)
     except (ConnectionResetError, TimeoutError) as error:
-        raise FailedError(f"the connection to the proxy failed: {error}") from error
+        raise CommandFailedError(f"the connection to the proxy failed: {error}") from error

@@ -5,24 +5,31 @@ from pathlib import Path
 
 import click
 
-from multipaxos.cli.entry import BadInputError, writing
-from multipaxos.cli.parameters import file_option, number_option, real_number, refuse_overwriting
+from multipaxos.cli.framework.entry_point import BadInputError, report_write_errors
+from multipaxos.cli.framework.parameters import (
+    file_option,
+    float_type,
+    number_option,
+    refuse_overwriting,
+)
 from multipaxos.instruments import diagram as drawing
-from multipaxos.instruments.cli.options import refuse_repeated, traces_argument
-from multipaxos.instruments.cli.page import Page
+from multipaxos.instruments.cli.options import reject_duplicate_traces, traces_argument
+from multipaxos.instruments.cli.printer import Printer
 from multipaxos.instruments.diagram.text import draw_with_legend
 from multipaxos.trace import TraceError
 
 WIDTH_MIN, WIDTH_MAX = 60, 400
 LINK_MAX = 999_999_999
 
-instant = real_number("a number of seconds, 0 or more", lambda seconds: 0 <= seconds < math.inf)
+time_in_seconds = float_type(
+    "a number of seconds, 0 or more", lambda seconds: 0 <= seconds < math.inf
+)
 
 
 @click.command()
 @traces_argument(metavar="TRACE...", required=True)
-@click.option("--from", "since", metavar="S", type=instant, help="Start at S seconds.")
-@click.option("--until", metavar="S", type=instant, help="End at S seconds.")
+@click.option("--from", "since", metavar="S", type=time_in_seconds, help="Start at S seconds.")
+@click.option("--until", metavar="S", type=time_in_seconds, help="End at S seconds.")
 @number_option("--link", within=(0, LINK_MAX), help="Show only link N.")
 @click.option("--all", "is_whole", is_flag=True, help="Draw routine messages and repetitions, too.")
 @number_option(
@@ -54,7 +61,7 @@ def diagram(
     """
     if since is not None and until is not None and until < since:
         raise BadInputError("The diagram would end before it starts: check --from and --until.")
-    refuse_repeated(paths)
+    reject_duplicate_traces(paths)
     refuse_overwriting({"--mermaid": mermaid_path, "--svg": svg_path}, paths)
     try:
         events = drawing.read_traces(paths)
@@ -71,10 +78,10 @@ def diagram(
         scene = drawing.collapse(scene)
     for path, draw in ((mermaid_path, drawing.draw_mermaid), (svg_path, drawing.draw_svg)):
         if path is not None:
-            with writing(path):
+            with report_write_errors(path):
                 path.write_text(draw(scene), encoding="utf-8")
             click.echo(f"wrote {path}")
     if mermaid_path is None and svg_path is None:
-        page = Page()
+        page = Printer()
         width = min(width or page.diagram_width, WIDTH_MAX)
         page.console.print(draw_with_legend(scene, width=width))

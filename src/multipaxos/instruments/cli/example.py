@@ -6,8 +6,12 @@ from pathlib import Path
 
 import click
 
-from multipaxos.cli.entry import BadInputError, FailedError, writing
-from multipaxos.configuration.advice import quoted
+from multipaxos.cli.framework.entry_point import (
+    BadInputError,
+    CommandFailedError,
+    report_write_errors,
+)
+from multipaxos.configuration.advice import shell_quote
 from multipaxos.instruments.example import FILES, STORE, example_folder
 from multipaxos.system.platforms import IS_WINDOWS
 
@@ -25,38 +29,38 @@ def example(directory: str, check: bool) -> None:
     """
     target = Path(os.path.expanduser(directory))  # noqa: PTH111 - Path's raises for an unknown user.
     if check:
-        _check(target.resolve())
+        _check_copy(target.resolve())
     else:
-        _write(target)
+        _write_copy(target)
 
 
-def _check(copy: Path) -> None:
+def _check_copy(copy: Path) -> None:
     from multipaxos.instruments.example.checking import RUNS, first_failure
-    from multipaxos.instruments.example.stuck import ending_if_stuck
+    from multipaxos.instruments.example.watchdog import exit_if_stuck
 
     if missing := [name for name in FILES if name.endswith(".py") and not (copy / name).is_file()]:
         raise BadInputError(f"{copy} is no copy of the example: it has no {missing[0]}.")
     if (copy / "composable_paxos.py").exists() or (copy / "composable_paxos/__init__.py").exists():
         raise BadInputError(f"The check cannot use the composable_paxos in {copy}; write a mixin.")
-    with ending_if_stuck(copy):
+    with exit_if_stuck(copy):
         failure = first_failure(copy)
     if failure:
-        raise FailedError(failure)
+        raise CommandFailedError(failure)
     click.echo(f"No rule was broken in {RUNS} random runs, with and without --master.")
 
 
-def _write(target: Path) -> None:
-    if taken := [name for name in (*FILES, STORE) if os.path.lexists(target / name)]:
+def _write_copy(target: Path) -> None:
+    if existing := [name for name in (*FILES, STORE) if os.path.lexists(target / name)]:
         raise BadInputError(
-            f"{target} has {taken[0]} already, so nothing was written. Name another directory."
+            f"{target} has {existing[0]} already, so nothing was written. Name another directory."
         )
     source = example_folder()
-    of_store = [f"{STORE}/{path.name}" for path in (source / STORE).glob("*.py")]
-    with writing(target):
+    store_files = [f"{STORE}/{path.name}" for path in (source / STORE).glob("*.py")]
+    with report_write_errors(target):
         (target / STORE).mkdir(parents=True)
-        for name in (*FILES, f"{STORE}/README.md", *of_store):
+        for name in (*FILES, f"{STORE}/README.md", *store_files):
             (target / name).write_bytes((source / name).read_bytes())
     click.echo(f"Wrote the example to {target}. Read its README.md, or start a server there:")
-    click.echo(f"  {quoted(sys.executable)} server.py A")
-    if IS_WINDOWS and quoted(sys.executable) != sys.executable:
+    click.echo(f"  {shell_quote(sys.executable)} server.py A")
+    if IS_WINDOWS and shell_quote(sys.executable) != sys.executable:
         click.echo("In PowerShell, put & before that command.")

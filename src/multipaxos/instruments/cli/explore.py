@@ -7,50 +7,63 @@ from typing import Any, TypeAlias
 
 import click
 
-from multipaxos.cli.entry import (
+from multipaxos.cli.framework.entry_point import (
     EXIT_FAILED,
     EXIT_INTERRUPTED,
     BadInputError,
-    FailedError,
-    refusing,
-    sentence,
-    writing,
+    CommandFailedError,
+    as_bad_input,
+    as_sentence,
+    report_write_errors,
 )
-from multipaxos.cli.parameters import F, elect_master_option, file_option, number_option, state_kind
-from multipaxos.cli.strategies import check_strategies, reporting_strategy_errors, strategy_options
+from multipaxos.cli.framework.parameters import (
+    F,
+    elect_master_option,
+    file_option,
+    number_option,
+    state_kind,
+)
+from multipaxos.cli.framework.strategy_options import (
+    check_strategies,
+    reporting_strategy_errors,
+    strategy_options,
+)
 from multipaxos.composition import SHORTCUTS
 from multipaxos.instruments.bugs import Bug
-from multipaxos.instruments.bugs.beginners import FOR_BEGINNERS
-from multipaxos.instruments.cli.options import bug_named, bug_option, check_replaceable
-from multipaxos.instruments.cli.page import Page
-from multipaxos.instruments.cli.processes import interrupt_at_end
+from multipaxos.instruments.bugs.beginners import BEGINNER_DEMOS
+from multipaxos.instruments.cli.options import bug_option, check_safe_to_overwrite, require_bug
+from multipaxos.instruments.cli.printer import Printer
+from multipaxos.instruments.cli.processes import interrupt_on_termination
 from multipaxos.instruments.cli.progress import status_line
 from multipaxos.instruments.diagram import collapse, stage
 from multipaxos.instruments.diagram.text import draw_with_legend
 from multipaxos.instruments.exploration import engine
-from multipaxos.instruments.exploration.chain.case import chain_case, chain_parts
-from multipaxos.instruments.exploration.contents import UncopiableError, UnexploredChanceError
-from multipaxos.instruments.exploration.result import Case, Exploration, Progress
+from multipaxos.instruments.exploration.chain.case import chain_case, default_chain_cases
+from multipaxos.instruments.exploration.result import Exploration, ExplorationCase, Progress
 from multipaxos.instruments.exploration.roles.bounds import BoundsError
 from multipaxos.instruments.exploration.roles.case import role_case
+from multipaxos.instruments.exploration.state_keys import (
+    UncopiableError,
+    UnsupportedRandomnessError,
+)
 from multipaxos.instruments.invariants.names import ALL_RULES
 from multipaxos.instruments.simulation.campaigns.workers import WorkerLostError
 from multipaxos.trace import write_trace
 from multipaxos.trace.colours import AMBER, GREEN, RED
-from multipaxos.trace.words.values import counted
+from multipaxos.trace.descriptions.values import pluralize
 
 JOBS_MAX = 64
 STATES_MAX = 999_999_999
 MODELS = ("roles", "chain")
 BOUND_MAX = 99
-ROLES_ONLY = {"values"}
-SHARED = {"servers", "proposers", "rounds", "crashes"}
+ROLES_ONLY_BOUNDS = {"values"}
+SHARED_BOUNDS = {"servers", "proposers", "rounds", "crashes"}
 """The bounds of both models; all others, except ROLES_ONLY, are the chain's."""
 
-Stack: TypeAlias = Mapping[str, Any]
+ServerOptions: TypeAlias = Mapping[str, Any]
 
 
-def _bound(name: str, text: str) -> Callable[[F], F]:
+def _bound_option(name: str, text: str) -> Callable[[F], F]:
     return number_option(f"--{name}", within=(0, BOUND_MAX), help=text)
 
 
@@ -61,25 +74,31 @@ def _bound(name: str, text: str) -> Callable[[F], F]:
     help="roles: one decision by the bare roles; chain: several links, with masters. Default: "
     "roles.",
 )
-@_bound("servers", "The number of servers. Default: 3.")
-@_bound("proposers", "The number of servers that propose. Default: 2.")
-@_bound("values", "The number of values that clients propose. Default: 2.")
-@_bound("rounds", "The most rounds that each proposer starts. Default: 1.")
-@_bound("crashes", "The most crashes, each with a restart. Default: 1; chain: 0.")
-@_bound("links", "Chain: the number of links to decide. Default: 2.")
-@_bound("writes", "Chain: the number of writes by clients. Default: 1.")
-@_bound("reads", "Chain: the number of reads by clients. Default: 0.")
-@_bound("swaps", "Chain: the number of clients that set a value only if there is none. Default: 0.")
-@_bound("retries", "Chain: the number of retries by clients, at another server. Default: 0.")
-@_bound("sessions", "Chain: the number of clients that it remembers. Default: all.")
-@_bound("firings", "Chain: the most timeouts of servers. Default: no limit.")
-@_bound("joins", "Chain: the number of servers that join later. Default: 0.")
-@_bound(
+@_bound_option("servers", "The number of servers. Default: 3.")
+@_bound_option("proposers", "The number of servers that propose. Default: 2.")
+@_bound_option("values", "The number of values that clients propose. Default: 2.")
+@_bound_option("rounds", "The most rounds that each proposer starts. Default: 1.")
+@_bound_option("crashes", "The most crashes, each with a restart. Default: 1; chain: 0.")
+@_bound_option("links", "Chain: the number of links to decide. Default: 2.")
+@_bound_option("writes", "Chain: the number of writes by clients. Default: 1.")
+@_bound_option("reads", "Chain: the number of reads by clients. Default: 0.")
+@_bound_option(
+    "swaps", "Chain: the number of clients that set a value only if there is none. Default: 0."
+)
+@_bound_option("retries", "Chain: the number of retries by clients, at another server. Default: 0.")
+@_bound_option("sessions", "Chain: the number of clients that it remembers. Default: all.")
+@_bound_option("firings", "Chain: the most timeouts of servers. Default: no limit.")
+@_bound_option("joins", "Chain: the number of servers that join later. Default: 0.")
+@_bound_option(
     "leaves", "Chain: 1 removes the first server, or replaces it if there is a join. Default: 0."
 )
-@_bound("losses", "Chain: the number of times a server loses its state. Default: 0.")
-@_bound("handovers", "Chain: the number of times a master is asked to hand over. Default: 0.")
-@_bound("slow", "Chain: the number of servers that apply links in the background. Default: 0.")
+@_bound_option("losses", "Chain: the number of times a server loses its state. Default: 0.")
+@_bound_option(
+    "handovers", "Chain: the number of times a master is asked to hand over. Default: 0."
+)
+@_bound_option(
+    "slow", "Chain: the number of servers that apply links in the background. Default: 0."
+)
 @elect_master_option(help="Chain: let the servers elect a master.")
 @click.option("--elected", is_flag=True, help="Chain: start with an elected master.")
 @strategy_options
@@ -131,30 +150,32 @@ def explore(  # noqa: PLR0917 - click passes them by name
 
     Exit code 0: no invariant broke. Exit code 1: an invariant broke.
     """
-    given = {name: number for name, number in bounds.items() if number is not None}
-    given |= {name: 1 for name, on in (("master", master), ("elected", elected)) if on}
-    found = None if bug is None else bug_named(bug)
-    if found is not None and found.not_explored:
-        raise BadInputError(f"The explorer cannot find the bug {bug}: {found.not_explored}")
-    stack = _stack(model, found, without=without, extra=extra)
+    given_bounds = {name: number for name, number in bounds.items() if number is not None}
+    given_bounds |= {
+        name: 1 for name, is_set in (("master", master), ("elected", elected)) if is_set
+    }
+    active_bug = None if bug is None else require_bug(bug)
+    if active_bug is not None and active_bug.not_explored:
+        raise BadInputError(f"The explorer cannot find the bug {bug}: {active_bug.not_explored}")
+    server_options = _strategy_choices(model, active_bug, without=without, extra=extra)
     if state is not None:
-        _require_chain("--state-machine", model, found)
-        stack = {**stack, "state": state}
-    with refusing(ValueError):
-        cases = _cases(model, given, found, stack)
+        _require_chain("--state-machine", model, active_bug)
+        server_options = {**server_options, "state": state}
+    with as_bad_input(ValueError):
+        cases = _build_cases(model, given_bounds, active_bug, server_options)
     if jobs > 1 and cases[0].jobs_max == 1:
         raise BadInputError("The chain model runs in one process: leave out --jobs.")
-    sys.exit(_explore_cases(cases, found, jobs=jobs, states_max=states_max, path=trace_path))
+    sys.exit(_explore_cases(cases, active_bug, jobs=jobs, states_max=states_max, path=trace_path))
 
 
-def _stack(
+def _strategy_choices(
     model: str | None, bug: Bug | None, *, without: Sequence[str], extra: Sequence[str]
-) -> Stack:
+) -> ServerOptions:
     """Return the strategies to leave out and to add; the roles model has no strategies."""
     if not (without or extra):
         return {}
-    usual = "--plain" if SHORTCUTS in without else "--without"
-    _require_chain("--with" if extra else usual, model, bug)
+    removal_option = "--plain" if SHORTCUTS in without else "--without"
+    _require_chain("--with" if extra else removal_option, model, bug)
     check_strategies(master=True, without=without, extra=extra)
     return {"without": without, "extra": extra}
 
@@ -164,127 +185,148 @@ def _require_chain(option: str, model: str | None, bug: Bug | None) -> None:
         raise BadInputError(f"{option} needs the chain model: add --model chain.")
 
 
-def _cases(
-    model: str | None, given: dict[str, int], bug: Bug | None, stack: Stack
-) -> Sequence[Case]:
-    if model == "chain" and not given and bug is None:
-        return chain_parts(**stack)
+def _build_cases(
+    model: str | None, given_bounds: dict[str, int], bug: Bug | None, server_options: ServerOptions
+) -> Sequence[ExplorationCase]:
+    if model == "chain" and not given_bounds and bug is None:
+        return default_chain_cases(**server_options)
     if bug is not None:
         if model not in (None, bug.model):
             raise BadInputError(
                 f"The bug {bug.name} shows only in the model {bug.model}: leave out --model."
             )
         model = bug.model
-    wrong = given.keys() & ROLES_ONLY if model == "chain" else given.keys() - SHARED - ROLES_ONLY
-    if wrong:
-        other = "leave it out" if model == "chain" else "add --model chain"
+    inapplicable = (
+        given_bounds.keys() & ROLES_ONLY_BOUNDS
+        if model == "chain"
+        else given_bounds.keys() - SHARED_BOUNDS - ROLES_ONLY_BOUNDS
+    )
+    if inapplicable:
+        advice = "leave it out" if model == "chain" else "add --model chain"
         raise BadInputError(
-            f"--{min(wrong)} does not apply to the {model or 'roles'} model: {other}."
+            f"--{min(inapplicable)} does not apply to the {model or 'roles'} model: {advice}."
         )
-    return [chain_case(given, bug, **stack) if model == "chain" else role_case(given, bug)]
+    return [
+        chain_case(given_bounds, bug, **server_options)
+        if model == "chain"
+        else role_case(given_bounds, bug)
+    ]
 
 
 def _explore_cases(
-    cases: Sequence[Case], bug: Bug | None, *, jobs: int, states_max: int | None, path: Path | None
+    cases: Sequence[ExplorationCase],
+    bug: Bug | None,
+    *,
+    jobs: int,
+    states_max: int | None,
+    path: Path | None,
 ) -> int:
     """Explore *cases* up to the first that fails, print each result, and return the exit code."""
-    page = Page()
+    printer = Printer()
     if path is not None:
-        check_replaceable(path, "the trace of an exploration", b'"engine": "exploration"')
-    interrupt_at_end()
+        check_safe_to_overwrite(path, "the trace of an exploration", b'"engine": "exploration"')
+    interrupt_on_termination()
     for number, case in enumerate(cases, start=1):
         if number > 1:
-            page.say()
+            printer.print()
         if len(cases) > 1:
-            page.say(f"Part {number} of {len(cases)}")
-        _tell_case(page, case, bug)
-        found = _explore(case, jobs=jobs, states_max=states_max)
-        _tell_counts(page, found)
-        if found.violation is not None:
-            _tell_counterexample(page, case, found, path)
+            printer.print(f"Part {number} of {len(cases)}")
+        _print_case(printer, case, bug)
+        result = _explore(case, jobs=jobs, states_max=states_max)
+        _print_counts(printer, result)
+        if result.violation is not None:
+            _print_counterexample(printer, case, result, path)
             return EXIT_FAILED
-        if code := _tell_safety(page, found, bug):
-            return code
+        if exit_code := _print_no_violation(printer, result, bug):
+            return exit_code
     return 0
 
 
-def _explore(case: Case, *, jobs: int, states_max: int | None) -> Exploration[Any, Any]:
-    def show(progress: Progress) -> None:
+def _explore(case: ExplorationCase, *, jobs: int, states_max: int | None) -> Exploration[Any, Any]:
+    def show_progress(progress: Progress) -> None:
         line.update(
             f"{progress.states:,} states, depth {progress.depth}, "
             f"{progress.states_per_second:,.0f} states/s, {progress.memory_bytes / 1e6:,.0f} MB"
         )
 
     try:
-        with refusing(UncopiableError, UnexploredChanceError), status_line() as line:
-            return engine.explore(case.model, jobs=jobs, states_max=states_max, on_progress=show)
+        with as_bad_input(UncopiableError, UnsupportedRandomnessError), status_line() as line:
+            return engine.explore(
+                case.model, jobs=jobs, states_max=states_max, on_progress=show_progress
+            )
     except (WorkerLostError, BoundsError) as error:
-        raise FailedError(sentence(error)) from error
+        raise CommandFailedError(as_sentence(error)) from error
 
 
 # -- before and after ------------------------------------------------------------------------------
 
 
-def _tell_case(page: Page, case: Case, bug: Bug | None) -> None:
-    page.say(case.title, style="bold")
-    page.label("bounds", ", ".join(f"{name} {number}" for name, number in case.bounds.items()))
+def _print_case(printer: Printer, case: ExplorationCase, bug: Bug | None) -> None:
+    printer.print(case.title, style="bold")
+    printer.print_field(
+        "bounds", ", ".join(f"{name} {number}" for name, number in case.bounds.items())
+    )
     if bug is not None:
-        page.label("bug", f"{bug.name}: {bug.summary}", style=AMBER)
-        if bug.name in FOR_BEGINNERS:
-            page.label("its harm", f"see `multipaxos bugs {bug.name}`")
+        printer.print_field("bug", f"{bug.name}: {bug.summary}", style=AMBER)
+        if bug.name in BEGINNER_DEMOS:
+            printer.print_field("its harm", f"see `multipaxos bugs {bug.name}`")
     if case.warning:
         click.echo(case.warning, err=True)
 
 
-def _tell_counts(page: Page, found: Exploration[Any, Any]) -> None:
-    page.label("states", f"{found.states:,} distinct")
-    page.label("transitions", f"{found.transitions:,}")
-    page.label("depth", f"{found.depth}, the longest of the shortest paths to a state")
-    page.label("speed", f"{found.states_per_second:,.0f} states/s, {found.seconds:.1f} s in total")
-    page.label("memory", f"{found.bytes_per_state:.0f} bytes per state")
-    page.say()
+def _print_counts(printer: Printer, result: Exploration[Any, Any]) -> None:
+    printer.print_field("states", f"{result.states:,} distinct")
+    printer.print_field("transitions", f"{result.transitions:,}")
+    printer.print_field("depth", f"{result.depth}, the longest of the shortest paths to a state")
+    printer.print_field(
+        "speed", f"{result.states_per_second:,.0f} states/s, {result.seconds:.1f} s in total"
+    )
+    printer.print_field("memory", f"{result.bytes_per_state:.0f} bytes per state")
+    printer.print()
 
 
-def _tell_safety(page: Page, found: Exploration[Any, Any], bug: Bug | None) -> int:
-    if found.interrupted:
-        page.say("Interrupted: no invariant broke so far.", f"bold {AMBER}")
+def _print_no_violation(printer: Printer, result: Exploration[Any, Any], bug: Bug | None) -> int:
+    if result.interrupted:
+        printer.print("Interrupted: no invariant broke so far.", f"bold {AMBER}")
         return EXIT_INTERRUPTED
-    if not found.complete:
-        page.say(
+    if not result.complete:
+        printer.print(
             "Stopped at --states-max: no invariant broke so far, but there are more states.",
             style=f"bold {AMBER}",
         )
         return 0
     if bug is not None:
-        page.say(
+        printer.print(
             f"Complete: the bug {bug.name} broke no invariant within these bounds.", f"bold {AMBER}"
         )
     else:
-        page.say("Complete: no invariant breaks within these bounds.", style=f"bold {GREEN}")
-    for name in found.missing:
-        page.say(f"It never happened that {name}: these bounds are too small to show it.", AMBER)
+        printer.print("Complete: no invariant breaks within these bounds.", style=f"bold {GREEN}")
+    for name in result.missing:
+        printer.print(
+            f"It never happened that {name}: these bounds are too small to show it.", AMBER
+        )
     return 0
 
 
-def _tell_counterexample(
-    page: Page, case: Case, found: Exploration[Any, Any], path: Path | None
+def _print_counterexample(
+    printer: Printer, case: ExplorationCase, result: Exploration[Any, Any], path: Path | None
 ) -> None:
-    violation = found.violation
+    violation = result.violation
     assert violation is not None
-    steps = counted(len(found.path), "step")
-    at = "" if violation.link is None else f" at link {violation.link}"
-    page.say(f"{violation.name} is broken{at}, after {steps}.", style=f"bold {RED}")
-    page.label("the rule", ALL_RULES.get(violation.name, ""))
-    page.label("what happened", violation.explanation)
-    for broken in case.on_the_way(found):
-        if broken.violation.name != violation.name:
-            page.label(f"at step {broken.step}", str(broken.violation))
-    events = case.tell(found)
+    steps = pluralize(len(result.path), "step")
+    link_clause = "" if violation.link is None else f" at link {violation.link}"
+    printer.print(f"{violation.name} is broken{link_clause}, after {steps}.", style=f"bold {RED}")
+    printer.print_field("the rule", ALL_RULES.get(violation.name, ""))
+    printer.print_field("what happened", violation.explanation)
+    for earlier in case.violations_on_path(result):
+        if earlier.violation.name != violation.name:
+            printer.print_field(f"at step {earlier.step}", str(earlier.violation))
+    events = case.build_trace(result)
     if path is not None:
-        with writing(path):
+        with report_write_errors(path):
             write_trace(path, events)
-    page.say()
-    page.console.print(draw_with_legend(collapse(stage(events)), width=page.diagram_width))
+    printer.print()
+    printer.console.print(draw_with_legend(collapse(stage(events)), width=printer.diagram_width))
     if path is not None:
-        page.say()
-        page.say(f"wrote {path}")
+        printer.print()
+        printer.print(f"wrote {path}")

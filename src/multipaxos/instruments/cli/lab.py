@@ -5,33 +5,38 @@ from pathlib import Path
 
 import click
 
-from multipaxos.cli.entry import BadInputError, sentence, writing
-from multipaxos.cli.parameters import (
+from multipaxos.cli.framework.entry_point import BadInputError, as_sentence, report_write_errors
+from multipaxos.cli.framework.parameters import (
     FilePath,
+    allow_import_from_cwd,
     directory_option,
     file_option,
-    look_here,
     read_user_text,
     refuse_options,
     refuse_overwriting,
 )
-from multipaxos.cli.strategies import check_strategies, strategy_options
+from multipaxos.cli.framework.strategy_options import check_strategies, strategy_options
 from multipaxos.errors import MultipaxosError
-from multipaxos.instruments.cli.lab_page import open_lab
-from multipaxos.instruments.cli.options import PAGE_OPTIONS, PORT, port_option, traces_argument
-from multipaxos.instruments.lab.exercises import check_confined
-from multipaxos.instruments.lab.export import page_of
+from multipaxos.instruments.cli.lab_launcher import open_lab
+from multipaxos.instruments.cli.options import (
+    DEFAULT_LAB_PORT,
+    LAB_SERVER_OPTIONS,
+    port_option,
+    traces_argument,
+)
+from multipaxos.instruments.lab.exercises import check_in_sandbox
 from multipaxos.instruments.lab.forking import with_strategies
-from multipaxos.instruments.lab.in_browser.building import write_worker
+from multipaxos.instruments.lab.html_bundle import render_page
 from multipaxos.instruments.lab.in_browser.pyodide import PyodideError
+from multipaxos.instruments.lab.in_browser.worker_build import write_worker
 from multipaxos.instruments.lab.notebook import Simulation
-from multipaxos.instruments.lab.play import play
-from multipaxos.instruments.lab.run import Run, run_of, run_of_trace
+from multipaxos.instruments.lab.run_json import RunJson, script_run_to_json, trace_to_json
 from multipaxos.instruments.lab.script import ScriptError
-from multipaxos.instruments.lab.service import Service
-from multipaxos.instruments.lab.story.site import write_site
+from multipaxos.instruments.lab.script_runner import run_script
+from multipaxos.instruments.lab.service import LabService
+from multipaxos.instruments.lab.story.static_site import write_site
 from multipaxos.instruments.lab.trace_files import read_and_check
-from multipaxos.text_file import with_name
+from multipaxos.text_file import error_with_path
 
 SCRIPT_LENGTH_MAX = 16_000_000
 """A larger file is refused: no script with its golden trace is this long."""
@@ -39,7 +44,10 @@ SCRIPT_LENGTH_MAX = 16_000_000
 
 @click.command()
 @traces_argument(metavar="[TRACE...]")
-@port_option(default=PORT, help=f"The port on 127.0.0.1; 0 picks a free one. Default: {PORT}.")
+@port_option(
+    default=DEFAULT_LAB_PORT,
+    help=f"The port on 127.0.0.1; 0 picks a free one. Default: {DEFAULT_LAB_PORT}.",
+)
 @click.option("--no-browser", is_flag=True, help="Print the URL without opening a browser.")
 @click.option(
     "--script",
@@ -75,79 +83,87 @@ def lab(
     Paxos. It runs until Ctrl+C, and accepts connections from this machine only. With --with or
     --without, it plays the script, or a simulation, on servers with other strategies.
     """
-    only_writes = "{option} is for the lab's server, but %s: leave out one of the two."
+    conflict_message = "{option} is for the lab's server, but %s: leave out one of the two."
     if site_path is not None:
         if paths or script_path is not None or save_path is not None or extra or without:
             raise BadInputError("--export writes only the story: leave out everything but DIR.")
-        refuse_options(PAGE_OPTIONS, only_writes % "--export only writes files")
-        _export(site_path)
+        refuse_options(LAB_SERVER_OPTIONS, conflict_message % "--export only writes files")
+        _export_site(site_path)
         return
     if paths and script_path is not None:
         raise BadInputError("A trace and a script are different runs: name only one of them.")
     if save_path is not None:
-        refuse_options(PAGE_OPTIONS, only_writes % "--save only writes a file")
+        refuse_options(LAB_SERVER_OPTIONS, conflict_message % "--save only writes a file")
         refuse_overwriting({"--save": save_path}, paths if script_path is None else [script_path])
-    stack = {"extra": extra, "without": without}
+    strategy_choices = {"extra": extra, "without": without}
     if extra or without:
         if paths:
             raise BadInputError(
                 "--with and --without cannot change a recorded trace: leave them out."
             )
         check_strategies(master=True, extra=extra, without=without)
-    opened = _opened(paths, script_path, stack)
+    initial_run = _load_initial_run(paths, script_path, strategy_choices)
     if save_path is not None:
-        _save(opened, save_path)
+        _save_html(initial_run, save_path)
         return
-    open_lab(Service(opened=opened, check=check_confined), port, opens_browser=not no_browser).run()
+    open_lab(
+        LabService(initial_run=initial_run, check_solution=check_in_sandbox),
+        port,
+        opens_browser=not no_browser,
+    ).run()
 
 
-def _opened(
-    paths: Sequence[Path], script_path: Path | None, stack: Mapping[str, Sequence[str]]
-) -> Run | None:
+def _load_initial_run(
+    paths: Sequence[Path], script_path: Path | None, strategy_choices: Mapping[str, Sequence[str]]
+) -> RunJson | None:
     if script_path is not None:
-        return _run_of_script(script_path, stack)
-    if any(stack.values()):
-        return Simulation(extra=stack["extra"], without=stack["without"]).run().explained
-    return _run_of_traces(paths) if paths else None
+        return _load_script(script_path, strategy_choices)
+    if any(strategy_choices.values()):
+        return (
+            Simulation(extra=strategy_choices["extra"], without=strategy_choices["without"])
+            .run()
+            .explained
+        )
+    return _load_traces(paths) if paths else None
 
 
-def _run_of_script(path: Path, stack: Mapping[str, Sequence[str]]) -> Run:
+def _load_script(path: Path, strategy_choices: Mapping[str, Sequence[str]]) -> RunJson:
     script = read_user_text(path, "a script", length_max=SCRIPT_LENGTH_MAX)
     for line in script.splitlines():
         if line.split()[:1] == ["with"]:
-            look_here(line)
+            allow_import_from_cwd(line)
     try:
-        return run_of(play(with_strategies(script, **stack)))
+        return script_run_to_json(run_script(with_strategies(script, **strategy_choices)))
     except ScriptError as error:
-        raise BadInputError(f"{with_name(path, error).removesuffix('.')}.") from error
+        raise BadInputError(f"{error_with_path(path, error).removesuffix('.')}.") from error
 
 
-def _run_of_traces(paths: Sequence[Path]) -> Run:
+def _load_traces(paths: Sequence[Path]) -> RunJson:
     try:
-        events, title, judged, remarks = read_and_check(paths)
-        return run_of_trace(events, title=title, judged=judged, remarks=remarks)
+        events, title, checked, remarks = read_and_check(paths)
+        return trace_to_json(events, title=title, checked_invariants=checked, remarks=remarks)
     except MultipaxosError as error:
-        raise BadInputError(sentence(f"Cannot show this: {error}")) from error
+        raise BadInputError(as_sentence(f"Cannot show this: {error}")) from error
 
 
-def _save(run: Run | None, path: Path) -> None:
-    page = page_of(Service().first() if run is None else run)
-    with writing(path):
+def _save_html(run: RunJson | None, path: Path) -> None:
+    page = render_page(LabService().initial_run() if run is None else run)
+    with report_write_errors(path):
         path.write_text(page, encoding="utf-8")
     click.echo(f"Wrote {path}: open it with a browser.")
 
 
-def _export(directory: Path) -> None:
-    worker, why_not = "", ""
-    with writing(directory):
+def _export_site(directory: Path) -> None:
+    worker, worker_error = "", ""
+    with report_write_errors(directory):
         directory.mkdir(parents=True, exist_ok=True)
         try:
             worker = write_worker(directory)
         except PyodideError as error:
-            why_not = str(error)
+            worker_error = str(error)
         count = write_site(directory, worker=worker)
     click.echo(f"Wrote {count} pages: open {directory / 'index.html'} with a browser.")
     if worker:
         click.echo("Runs can be changed where a web server hands them out, also a plain one.")
     else:
-        click.echo(f"Runs can be looked at, and not changed: {why_not}.")
+        click.echo(f"Runs can be looked at, and not changed: {worker_error}.")

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import click
 
-from multipaxos.cli.entry import EXIT_FAILED, EXIT_UNDECIDED, BadInputError
-from multipaxos.cli.parameters import FilePath, machine_option
+from multipaxos.cli.framework.entry_point import EXIT_FAILED, EXIT_UNDECIDED, BadInputError
+from multipaxos.cli.framework.parameters import FilePath, machine_option
 from multipaxos.instruments.invariants.linearizability import (
     BadHistoryError,
     UndecidedError,
@@ -15,9 +15,9 @@ from multipaxos.instruments.invariants.linearizability import (
 )
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.machines import find_machine
-from multipaxos.text_file import TextFileError, read_text, with_name
+from multipaxos.text_file import TextFileError, error_with_path, read_text
 from multipaxos.trace import printable
-from multipaxos.trace.words.values import counted
+from multipaxos.trace.descriptions.values import pluralize
 
 
 @click.command()
@@ -40,8 +40,8 @@ def linearizable(path: Path, state: str | None) -> None:
     except OSError as error:
         raise BadInputError(f"{path} cannot be read: {error.strerror}.") from error
     except (TextFileError, BadHistoryError) as error:
-        raise BadInputError(printable(f"{with_name(path, error)}.")) from error
-    calls = counted(len(history), "call")
+        raise BadInputError(printable(f"{error_with_path(path, error)}.")) from error
+    calls = pluralize(len(history), "call")
     try:
         check_linearizable(history, machine)
     except InvariantViolation as violation:

@@ -6,14 +6,14 @@ from pathlib import Path
 
 import click
 
-from multipaxos.cli.entry import BadInputError, refusing, writing
-from multipaxos.cli.parameters import FilePath, number_option, option
+from multipaxos.cli.framework.entry_point import BadInputError, as_bad_input, report_write_errors
+from multipaxos.cli.framework.parameters import FilePath, number_option, option
 from multipaxos.instruments.bugs import Bug, UnknownBugError, find_bug
 
-MARK_BYTES_MAX = 200
+SIGNATURE_BYTES_MAX = 200
 """A file that a command has written says so within this many bytes."""
-PORT = 7800
-PAGE_OPTIONS = ("port", "no_browser")
+DEFAULT_LAB_PORT = 7800
+LAB_SERVER_OPTIONS = ("port", "no_browser")
 """The options that only make sense where the lab's page is served."""
 
 port_option = partial(number_option, "--port", within=(0, 65535))
@@ -23,25 +23,30 @@ traces_argument = partial(
 )
 
 
-def bug_named(name: str) -> Bug:
+def require_bug(name: str) -> Bug:
     """Return the bug *name*, or raise BadInputError."""
-    with refusing(UnknownBugError):
+    with as_bad_input(UnknownBugError):
         return find_bug(name)
 
 
-def refuse_repeated(paths: Sequence[Path]) -> None:
+def reject_duplicate_traces(paths: Sequence[Path]) -> None:
     """Refuse *paths* that name one trace twice."""
     if len({path.resolve() for path in paths}) < len(paths):
         raise BadInputError("A trace is given twice: give one file per server.")
 
 
-def check_replaceable(
-    path: Path, what: str, mark: bytes, failure: type[click.ClickException] = BadInputError
+def check_safe_to_overwrite(
+    path: Path,
+    description: str,
+    signature: bytes,
+    error_type: type[click.ClickException] = BadInputError,
 ) -> None:
-    """Refuse a *path* that cannot be written, or holds anything but *what*, known by its *mark*."""
-    with writing(path, failure):
+    """Refuse a *path* that cannot be written, or holds anything but *description*, known by its *signature*."""
+    with report_write_errors(path, error_type):
         if path.exists() and path.stat().st_size > 0:
             with path.open("rb") as file:
-                if mark not in file.read(MARK_BYTES_MAX):
-                    raise failure(f"{path} exists and is not {what}, so it was not overwritten.")
+                if signature not in file.read(SIGNATURE_BYTES_MAX):
+                    raise error_type(
+                        f"{path} exists and is not {description}, so it was not overwritten."
+                    )
         path.open("ab").close()

@@ -9,17 +9,23 @@ from textwrap import dedent
 import click
 from rich.text import Text
 
-from multipaxos.cli.entry import EXIT_FAILED, BadInputError, FailedError, refusing, writing
-from multipaxos.cli.output import table
-from multipaxos.cli.parameters import read_user_text
-from multipaxos.configuration.advice import quoted
-from multipaxos.instruments.cli.options import check_replaceable
-from multipaxos.instruments.cli.page import INDENT, WIDTH_MAX, Page, labelled
+from multipaxos.cli.framework.entry_point import (
+    EXIT_FAILED,
+    BadInputError,
+    CommandFailedError,
+    as_bad_input,
+    report_write_errors,
+)
+from multipaxos.cli.framework.output import table
+from multipaxos.cli.framework.parameters import read_user_text
+from multipaxos.configuration.advice import shell_quote
+from multipaxos.instruments.cli.options import check_safe_to_overwrite
+from multipaxos.instruments.cli.printer import INDENT, WIDTH_MAX, Printer, label_prefix
 from multipaxos.instruments.practice.assessment import Assessment, Outcome
 from multipaxos.instruments.practice.catalogue import ExerciseError, exercises, find_exercise
-from multipaxos.instruments.practice.grading import HEAD, as_csv, grade
-from multipaxos.instruments.practice.progress import note_progress, progress
-from multipaxos.instruments.practice.subprocess_check import check_apart
+from multipaxos.instruments.practice.grading import COLUMN_NAMES, as_csv, grade
+from multipaxos.instruments.practice.progress import describe_progress, record_progress
+from multipaxos.instruments.practice.subprocess_check import check_in_subprocess
 from multipaxos.instruments.practice.yours import SOURCE_LENGTH_MAX
 from multipaxos.trace import printable
 from multipaxos.trace.colours import AMBER, GREEN, RED
@@ -45,7 +51,7 @@ STYLES = {
 @click.argument("action", metavar="[start|check|grade]", required=False)
 @click.argument("names", metavar="[NAME]...", nargs=-1)
 @click.option("--csv", "is_csv", is_flag=True, help="Print grades for a spreadsheet.")
-@refusing(ExerciseError)
+@as_bad_input(ExerciseError)
 def practice(action: str | None, names: tuple[str, ...], is_csv: bool) -> None:
     """
     List the exercises, and your progress in the current folder.
@@ -65,30 +71,32 @@ def practice(action: str | None, names: tuple[str, ...], is_csv: bool) -> None:
         raise BadInputError("--csv is only for grades: use it with 'practice grade FOLDER'.")
     match action, names:
         case None, ():
-            _list()
+            _list_exercises()
         case "start", (name,):
-            _start(_known(name))
+            _write_skeleton(_parse_exercise_name(name))
         case "check", (name,):
-            _check(_known(name))
-        case "grade", (folder, *wanted):
-            _grade(Path(folder), [_known(name) for name in wanted], is_csv=is_csv)
+            _check(_parse_exercise_name(name))
+        case "grade", (folder, *exercise_names):
+            _grade(
+                Path(folder), [_parse_exercise_name(name) for name in exercise_names], is_csv=is_csv
+            )
         case _:
             raise BadInputError(USAGE.format(typed=printable(" ".join([action or "", *names]))))
 
 
-def _known(typed: str) -> str:
-    """Return the exercise that the user *typed*, perhaps as its file name."""
-    find_exercise(name := typed.removesuffix(".py"))
+def _parse_exercise_name(argument: str) -> str:
+    """Return the exercise that the user *argument*, perhaps as its file name."""
+    find_exercise(name := argument.removesuffix(".py"))
     return name
 
 
-def _start(name: str) -> None:
+def _write_skeleton(name: str) -> None:
     path = Path(f"{name}.py")
     if os.path.lexists(path):
         raise BadInputError(
             f"{path} exists, so it was not overwritten. To start over, rename it first."
         )
-    with writing(path), path.open("x", encoding="utf-8") as file:
+    with report_write_errors(path), path.open("x", encoding="utf-8") as file:
         file.write(find_exercise(name).skeleton)
     functions = ", ".join(find_exercise(name).functions)
     click.echo(f"Wrote {path}: read it, and write {functions}.")
@@ -102,47 +110,54 @@ def _check(name: str) -> None:
             f"There is no {path} here: create it with 'multipaxos practice start {name}'."
         )
     source = read_user_text(path, "a solution", length_max=SOURCE_LENGTH_MAX)
-    assessment, printed = check_apart(name, source)
+    assessment, output = check_in_subprocess(name, source)
     try:
-        note_progress(Path(), name, source, assessment.outcome)
+        record_progress(Path(), name, source, assessment.outcome)
     except OSError as error:
         click.echo(f"Your progress cannot be saved here: {error.strerror}.", err=True)
     script = Path(f"{name}.run.txt") if assessment.script else None
     if script is not None:
-        check_replaceable(script, f"a run of {path}", f"# What {path}".encode(), FailedError)
-        with writing(script):
+        check_safe_to_overwrite(
+            script, f"a run of {path}", f"# What {path}".encode(), CommandFailedError
+        )
+        with report_write_errors(script):
             script.write_text(assessment.script, encoding="utf-8")
-    following = next((other for other in exercises() if not Path(f"{other}.py").exists()), "")
-    tell_assessment(assessment, printed=printed, script=script, following=following)
+    next_exercise = next((other for other in exercises() if not Path(f"{other}.py").exists()), "")
+    print_assessment(assessment, output=output, script=script, next_exercise=next_exercise)
     sys.exit(0 if assessment.outcome is Outcome.RIGHT else EXIT_FAILED)
 
 
-def _list() -> None:
+def _list_exercises() -> None:
     """Print the exercises: name, title, and the user's progress."""
-    rows = [(name, each.title, progress(Path(), name)) for name, each in exercises().items()]
-    _tell_table([("exercise", "what you write", "progress"), *rows])
-    name, _, so_far = next((row for row in rows if row[2] != Outcome.RIGHT), ("", "", ""))
+    rows = [
+        (name, exercise.title, describe_progress(Path(), name))
+        for name, exercise in exercises().items()
+    ]
+    _print_table([("exercise", "what you write", "progress"), *rows])
+    name, _, status = next((row for row in rows if row[2] != Outcome.RIGHT), ("", "", ""))
     if name:
-        click.echo(f"\nNext: multipaxos practice {'check' if so_far else 'start'} {name}")
+        click.echo(f"\nNext: multipaxos practice {'check' if status else 'start'} {name}")
 
 
 def _grade(folder: Path, names: Sequence[str], *, is_csv: bool) -> None:
     """Print the grades of the solutions in *folder*, and how many are right."""
     if not folder.is_dir():
-        shown = printable(str(folder))
-        raise BadInputError(f"{shown} is not a folder: name the one with the students' solutions.")
+        folder_name = printable(str(folder))
+        raise BadInputError(
+            f"{folder_name} is not a folder: name the one with the students' solutions."
+        )
     grades = grade(folder, exercises(), names)
     if is_csv:
         click.echo(as_csv(grades), nl=False)
         return
-    rows = [each.cells for each in grades]
-    _tell_table([HEAD, *rows])
-    right = sum(row[2] == Outcome.RIGHT for row in rows)
-    click.echo(f"\n{right} of {len(rows)} are right.")
+    rows = [result.cells for result in grades]
+    _print_table([COLUMN_NAMES, *rows])
+    correct_count = sum(row[2] == Outcome.RIGHT for row in rows)
+    click.echo(f"\n{correct_count} of {len(rows)} are right.")
 
 
-def _tell_table(rows: Sequence[Sequence[str]]) -> None:
-    console = Page().console
+def _print_table(rows: Sequence[Sequence[str]]) -> None:
+    console = Printer().console
     lines = table([[Text(cell, STYLES.get(cell, "")) for cell in row] for row in rows])
     lines[0].stylize("bold")
     for line in lines:
@@ -150,47 +165,47 @@ def _tell_table(rows: Sequence[Sequence[str]]) -> None:
         console.print(line)
 
 
-def tell_assessment(
-    assessment: Assessment, *, printed: str, script: Path | None, following: str
+def print_assessment(
+    assessment: Assessment, *, output: str, script: Path | None, next_exercise: str
 ) -> None:
-    """Print *assessment*, the output in *printed*, and the next exercise, *following*."""
-    page = Page()
-    _tell_printed(page, printed)
+    """Print *assessment*, the output in *output*, and the next exercise, *next_exercise*."""
+    printer = Printer()
+    _print_solution_output(printer, output)
     if assessment.outcome is Outcome.RIGHT:
-        page.say("Right.", style=f"bold {GREEN}")
-        page.say(f"Tested and attacked: {printable(assessment.said)}.")
-        if following:
-            page.say(f"Next: multipaxos practice start {following}")
+        printer.print("Right.", style=f"bold {GREEN}")
+        printer.print(f"Tested and attacked: {printable(assessment.said)}.")
+        if next_exercise:
+            printer.print(f"Next: multipaxos practice start {next_exercise}")
         return
-    page.say(printable(assessment.headline), style=f"bold {RED}")
+    printer.print(printable(assessment.headline), style=f"bold {RED}")
     for line in assessment.story.splitlines():
-        page.say(printable(line), head=INDENT)
+        printer.print(printable(line), prefix=INDENT)
     if assessment.situation:
-        page.say()
-        page.say(printable(assessment.situation))
+        printer.print()
+        printer.print(printable(assessment.situation))
     if assessment.right:
-        page.label("right", printable(assessment.right), GREEN)
-        page.label("yours", printable(assessment.yours), RED)
-    _tell_code(page, assessment.code)
+        printer.print_field("right", printable(assessment.right), GREEN)
+        printer.print_field("yours", printable(assessment.yours), RED)
+    _print_code(printer, assessment.code)
     if assessment.hint:
-        page.label("hint", printable(assessment.hint), AMBER)
+        printer.print_field("hint", printable(assessment.hint), AMBER)
     if script is not None:
-        page.label("step by step", f"multipaxos lab --script {quoted(script)}")
+        printer.print_field("step by step", f"multipaxos lab --script {shell_quote(script)}")
 
 
-def _tell_code(page: Page, code: str) -> None:
+def _print_code(printer: Printer, code: str) -> None:
     """Print the numbered lines of *code*, without the indentation that they share."""
     numbered = [line.partition(": ") for line in code.splitlines()]
-    texts = dedent("\n".join(text.expandtabs(4) for *_, text in numbered)).split("\n")
-    for (number, *_), text in zip(numbered, texts, strict=False):
-        line = labelled(f"line {printable(number)}") + printable(text)
-        line.truncate(page.width, overflow="ellipsis")
-        page.console.print(line)
+    source_lines = dedent("\n".join(text.expandtabs(4) for *_, text in numbered)).split("\n")
+    for (number, *_), text in zip(numbered, source_lines, strict=False):
+        line = label_prefix(f"line {printable(number)}") + printable(text)
+        line.truncate(printer.width, overflow="ellipsis")
+        printer.console.print(line)
 
 
-def _tell_printed(page: Page, printed: str) -> None:
-    lines = printed.splitlines()
+def _print_solution_output(printer: Printer, output: str) -> None:
+    lines = output.splitlines()
     for line in lines[:PRINTED_LINES_MAX]:
-        page.console.print(Text(f"| {printable(line)}", style="dim"), soft_wrap=True)
+        printer.console.print(Text(f"| {printable(line)}", style="dim"), soft_wrap=True)
     if len(lines) > PRINTED_LINES_MAX:
-        page.console.print(Text("| and more", style="dim"))
+        printer.console.print(Text("| and more", style="dim"))

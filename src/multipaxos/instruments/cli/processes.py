@@ -22,14 +22,14 @@ import click
 from rich.console import Console
 from rich.text import Text
 
-from multipaxos.cli.entry import FailedError
-from multipaxos.configuration.config import Address, Config, ServerConfig, tables_of
-from multipaxos.system.platforms import HANG_UP, IS_WINDOWS
+from multipaxos.cli.framework.entry_point import CommandFailedError
+from multipaxos.configuration.config import Address, Config, ServerConfig, format_server_tables
+from multipaxos.system.platforms import HANGUP_SIGNALS, IS_WINDOWS
 
 PROGRAM = (sys.executable, "-m", "multipaxos")
 STOP_SECONDS_MAX = 5.0
 """How long to wait for servers that do not end, before killing them."""
-CLEAN_END_SECONDS_MAX = 120.0
+CLEAN_EXIT_SECONDS_MAX = 120.0
 """How long to wait if a clean end matters: a busy machine is slow."""
 POLL_SECONDS = 0.02
 PORTS = range(20_000, 32_000)
@@ -37,7 +37,7 @@ KEPT_CHARACTERS_MAX = 2**20
 """The newest lines that a server printed are kept, up to this length."""
 LINE_CHARACTERS_MAX = 2**16
 T = TypeVar("T")
-_ENDS = (signal.SIGINT, signal.SIGTERM, *HANG_UP)
+_TERMINATION_SIGNALS = (signal.SIGINT, signal.SIGTERM, *HANGUP_SIGNALS)
 
 
 class ServerProcess:
@@ -55,27 +55,27 @@ class ServerProcess:
         on_line: Callable[[Text], None] | None = None,
         colour: bool = False,
         width: int | None = None,
-        listens: bool = False,
+        accepts_input: bool = False,
         program: Sequence[str] = PROGRAM,
     ) -> None:
         """
         Start *program*'s ``server`` with *arguments*; its output has *width* columns.
 
-        If it *listens*, :meth:`tell` can send it lines.
+        If it *accepts_input*, :meth:`send_line` can send it lines.
         """
         self.uid = uid
         self.is_ready = False
         """Whether the server has printed that it is ready."""
-        self._kept: deque[str] = deque()
+        self._recent_lines: deque[str] = deque()
         """The newest lines of its output, which are enough to explain a failure."""
-        self._kept_characters = 0
+        self._recent_characters = 0
         self._on_line = on_line
         self._process = subprocess.Popen(
             [*program, "server", uid, *arguments, "--end-with-stdin"],
             stdin=subprocess.PIPE,
             # If we end, the server's process group is orphaned, and the kernel wakes and hangs up
             # even a stopped server, which would never see its input end.
-            process_group=0 if listens else None,
+            process_group=0 if accepts_input else None,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             env=_environment(colour=colour, width=width),
@@ -83,7 +83,7 @@ class ServerProcess:
             encoding="utf-8",
             errors="replace",
         )
-        self._reader = threading.Thread(target=self._read, daemon=True)
+        self._reader = threading.Thread(target=self._read_output, daemon=True)
         self._reader.start()
 
     @property
@@ -99,33 +99,33 @@ class ServerProcess:
     @property
     def lines(self) -> list[str]:
         """The newest lines that the server printed, without their colours."""
-        return [click.unstyle(line) for line in self._kept.copy()]
+        return [click.unstyle(line) for line in self._recent_lines.copy()]
 
-    def lines_with(self, *words: str) -> list[Text]:
+    def lines_with(self, *substrings: str) -> list[Text]:
         """Return those of the newest lines that contain one of *words*, with their colours."""
         return [
             Text.from_ansi(line)
-            for line in self._kept.copy()
-            if any(word in click.unstyle(line) for word in words)
+            for line in self._recent_lines.copy()
+            if any(substring in click.unstyle(line) for substring in substrings)
         ]
 
-    def tell(self, line: str) -> None:
+    def send_line(self, line: str) -> None:
         """Write *line* to the child's standard input; nothing happens if it has ended."""
         assert self._process.stdin is not None, "only a server that listens can be sent lines"
         with suppress(OSError, ValueError):
             self._process.stdin.write(f"{line}\n")
             self._process.stdin.flush()
 
-    def stop(self) -> None:
+    def pause(self) -> None:
         """
         Stop the child in the middle of whatever it does (SIGSTOP), and wait until it has stopped.
 
         If we ended before that, the kernel would not wake it, and it would stay stopped for ever.
         """
         os.kill(self.pid, signal.SIGSTOP)
-        wait_until(self._is_stopped_or_ended, seconds=STOP_SECONDS_MAX)
+        wait_until(self._is_paused_or_exited, seconds=STOP_SECONDS_MAX)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Let a stopped child continue (SIGCONT)."""
         os.kill(self.pid, signal.SIGCONT)
 
@@ -135,7 +135,7 @@ class ServerProcess:
         self._process.wait()
         self._reader.join()
 
-    def ask_to_end(self) -> None:
+    def request_exit(self) -> None:
         """Ask the child to end cleanly, and do not wait for that."""
         if IS_WINDOWS and self._process.stdin:  # There, a signal would kill it.
             with suppress(OSError):
@@ -144,9 +144,9 @@ class ServerProcess:
             self._process.terminate()
             self._process.send_signal(signal.SIGCONT)  # A stopped child would not notice.
 
-    def terminate(self, seconds_max: float = CLEAN_END_SECONDS_MAX) -> int:
+    def terminate(self, seconds_max: float = CLEAN_EXIT_SECONDS_MAX) -> int:
         """Ask the child to end, kill it after *seconds_max*, and return its exit code."""
-        self.ask_to_end()
+        self.request_exit()
         try:
             self._process.wait(seconds_max)
         except subprocess.TimeoutExpired:
@@ -154,22 +154,22 @@ class ServerProcess:
         self._reader.join()
         return self._process.wait()
 
-    def _is_stopped_or_ended(self) -> bool:
+    def _is_paused_or_exited(self) -> bool:
         if not hasattr(os, "waitid"):
             return True  # macOS has os.waitid since Python 3.13.
-        changes = os.WSTOPPED | os.WEXITED | os.WNOHANG | os.WNOWAIT
+        flags = os.WSTOPPED | os.WEXITED | os.WNOHANG | os.WNOWAIT
         try:
-            return os.waitid(os.P_PID, self.pid, changes) is not None
+            return os.waitid(os.P_PID, self.pid, flags) is not None
         except ChildProcessError:
             return True
 
-    def _read(self) -> None:
+    def _read_output(self) -> None:
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         # A user's state machine may print without ever ending a line.
         for text in iter(partial(self._process.stdout.readline, LINE_CHARACTERS_MAX), ""):
             line = text.removesuffix("\n")
-            self._keep(line)
+            self._store_line(line)
             self.is_ready = self.is_ready or click.unstyle(line) == "ready"
             if self._on_line is not None:
                 self._on_line(Text.from_ansi(line))
@@ -177,12 +177,12 @@ class ServerProcess:
         with suppress(OSError):
             self._process.stdin.close()
 
-    def _keep(self, line: str) -> None:
+    def _store_line(self, line: str) -> None:
         # Other threads only copy the deque, which is atomic.
-        self._kept_characters += len(line)
-        while self._kept_characters > KEPT_CHARACTERS_MAX:
-            self._kept_characters -= len(self._kept.popleft())
-        self._kept.append(line)
+        self._recent_characters += len(line)
+        while self._recent_characters > KEPT_CHARACTERS_MAX:
+            self._recent_characters -= len(self._recent_lines.popleft())
+        self._recent_lines.append(line)
 
 
 class LocalCluster:
@@ -196,55 +196,63 @@ class LocalCluster:
         """Keep the configuration and the states in *directory*; start nothing yet."""
         self.config = config
         self.config_path = directory / "cluster.toml"
-        self.endpoints = {uid: own.client.endpoint for uid, own in config.servers.items()}
+        self.endpoints = {uid: server.client.endpoint for uid, server in config.servers.items()}
         self.processes: dict[str, ServerProcess] = {}
         """The newest process of each server."""
-        self._files = ["--config", str(self.config_path), "--state-dir", str(directory / "state")]
+        self._path_options = [
+            "--config",
+            str(self.config_path),
+            "--state-dir",
+            str(directory / "state"),
+        ]
         write_config(self.config_path, config, settings)
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        end_all(self.processes.values())
+        terminate_all(self.processes.values())
 
-    def launch(self, uids: Collection[str], options: Sequence[str], **how: Any) -> None:
+    def launch(self, uids: Collection[str], options: Sequence[str], **process_options: Any) -> None:
         """Start servers with *options*, and wait until they are ready; or raise FailedError."""
         for uid in uids:
-            self.processes[uid] = ServerProcess(uid, [*self._files, *options], **how)
+            self.processes[uid] = ServerProcess(
+                uid, [*self._path_options, *options], **process_options
+            )
         started = [self.processes[uid] for uid in uids]
         wait_until(
-            lambda: all(each.is_ready or each.exit_code is not None for each in started),
+            lambda: all(child.is_ready or child.exit_code is not None for child in started),
             seconds=self.wait_seconds_max,
         )
         for process in started:
             if process.exit_code is not None or not process.is_ready:
-                said = " ".join(process.lines[-3:]) or "it printed nothing"
-                raise FailedError(f"Server {process.uid} did not start: {said}")
+                last_output = " ".join(process.lines[-3:]) or "it printed nothing"
+                raise CommandFailedError(f"Server {process.uid} did not start: {last_output}")
 
 
-def interrupt_at_end() -> None:
+def interrupt_on_termination() -> None:
     """
     Treat SIGTERM and SIGHUP like Ctrl+C.
 
     However this program ends, it must leave neither servers nor files behind.
     """
-    take_ends(_interrupt, (signal.SIGTERM, *HANG_UP))
-    _interrupt_until_it_is_noticed()
+    handle_termination_signals(_interrupt, (signal.SIGTERM, *HANGUP_SIGNALS))
+    _reraise_lost_interrupts()
 
 
-def interrupt_once() -> None:
+def interrupt_on_first_signal() -> None:
     """
     Treat the first termination signal like Ctrl+C, and ignore later ones.
 
     A second signal must not interrupt the program while it stops its child processes.
     """
-    take_ends(_interrupt_once)
-    _interrupt_until_it_is_noticed()
+    handle_termination_signals(_interrupt_once)
+    _reraise_lost_interrupts()
 
 
-def take_ends(
-    action: Callable[[int, FrameType | None], None], signals: Iterable[signal.Signals] = _ENDS
+def handle_termination_signals(
+    action: Callable[[int, FrameType | None], None],
+    signals: Iterable[signal.Signals] = _TERMINATION_SIGNALS,
 ) -> None:
     """
     Handle the termination *signals* with *action*.
@@ -261,45 +269,45 @@ def _interrupt(*_: object) -> NoReturn:
 
 
 def _interrupt_once(*_: object) -> NoReturn:
-    for number in _ENDS:
+    for number in _TERMINATION_SIGNALS:
         signal.signal(number, signal.SIG_IGN)
     raise KeyboardInterrupt
 
 
-def _interrupt_until_it_is_noticed() -> None:
+def _reraise_lost_interrupts() -> None:
     """
     Raise KeyboardInterrupt again if Python drops it.
 
     A signal may arrive while an object is being deleted, and exceptions raised there are lost.
     """
-    others = sys.unraisablehook
+    previous_hook = sys.unraisablehook
 
-    def again(dropped: "sys.UnraisableHookArgs") -> None:
+    def on_unraisable(dropped: "sys.UnraisableHookArgs") -> None:
         if issubclass(dropped.exc_type, KeyboardInterrupt):
             signal.signal(signal.SIGALRM, _interrupt)
             signal.setitimer(signal.ITIMER_REAL, POLL_SECONDS)
         else:
-            others(dropped)
+            previous_hook(dropped)
 
     if hasattr(signal, "SIGALRM"):
-        sys.unraisablehook = again
+        sys.unraisablehook = on_unraisable
 
 
-def end_all(processes: Iterable[ServerProcess]) -> None:
+def terminate_all(processes: Iterable[ServerProcess]) -> None:
     """End the running *processes*: ask all of them first, then wait."""
     running = [process for process in processes if process.exit_code is None]
     for process in running:
-        process.ask_to_end()
+        process.request_exit()
     for process in running:
         process.terminate(STOP_SECONDS_MAX)
 
 
-def wait_until(find: Callable[[], T], *, seconds: float) -> T:
-    """Return the first true result of *find*, or its last one after *seconds*."""
+def wait_until(poll: Callable[[], T], *, seconds: float) -> T:
+    """Return the first true result of *poll*, or its last one after *seconds*."""
     deadline = time.monotonic() + seconds
-    while not (found := find()) and time.monotonic() <= deadline:
+    while not (result := poll()) and time.monotonic() <= deadline:
         time.sleep(POLL_SECONDS)
-    return found
+    return result
 
 
 def free_ports(count: int, *kinds: socket.SocketKind) -> list[int]:
@@ -310,13 +318,13 @@ def free_ports(count: int, *kinds: socket.SocketKind) -> list[int]:
     not taken by chance. A port also looks free until its server has started, so it is offered
     again only after all others.
     """
-    candidates = islice(_in_turn(PORTS, os.getpid()), len(PORTS))
+    candidates = islice(_shuffled_port_cycle(PORTS, os.getpid()), len(PORTS))
     free = (port for port in candidates if all(_is_free(port, kind) for kind in kinds))
     return list(islice(free, count))
 
 
 @cache
-def _in_turn(ports: range, _pid: int) -> Iterator[int]:
+def _shuffled_port_cycle(ports: range, _pid: int) -> Iterator[int]:
     """Repeat *ports* for ever, in an order that no other process has, not even a fork."""
     return cycle(random.sample(ports, len(ports)))
 
@@ -347,7 +355,7 @@ def write_config(
     if config.cluster_key_file is not None:
         key_file = json.dumps(str(config.cluster_key_file), ensure_ascii=False)
         lines.append(f"cluster_key_file = {key_file}")
-    lines += tables_of(config.servers.values()).splitlines()
+    lines += format_server_tables(config.servers.values()).splitlines()
     if settings:
         lines += ["", "[settings]", *(f"{name} = {value}" for name, value in settings.items())]
     path.write_text("\n".join(lines) + "\n", encoding="utf-8")

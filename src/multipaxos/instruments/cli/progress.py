@@ -13,5 +13,5 @@ def status_line(text: str = "") -> Status:
 def progress_bar(*columns: ProgressColumn) -> Progress:
     """Return a bar with these *columns* between a task's description and its ``speed``."""
     console = Console(stderr=True, highlight=False)
-    described = (TextColumn("{task.description}"), *columns, TextColumn("{task.fields[speed]}"))
-    return Progress(*described, console=console, transient=True, disable=not console.is_terminal)
+    all_columns = (TextColumn("{task.description}"), *columns, TextColumn("{task.fields[speed]}"))
+    return Progress(*all_columns, console=console, transient=True, disable=not console.is_terminal)

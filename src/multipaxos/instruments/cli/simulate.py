@@ -9,38 +9,42 @@ from typing import Any
 import click
 
 from multipaxos.chain.settings import Settings
-from multipaxos.cli.entry import BadInputError, refusing
-from multipaxos.cli.parameters import (
+from multipaxos.cli.framework.entry_point import BadInputError, as_bad_input
+from multipaxos.cli.framework.parameters import (
     FilePath,
-    Parsed,
+    ParsedType,
     elect_master_option,
     file_option,
+    float_type,
     is_given,
     machine_option,
     number_option,
     option,
-    real_number,
     refuse_options,
     seconds_option,
 )
-from multipaxos.cli.strategies import check_strategies, reporting_strategy_errors, strategy_options
-from multipaxos.composition import needs_of, strategy_names
+from multipaxos.cli.framework.strategy_options import (
+    check_strategies,
+    reporting_strategy_errors,
+    strategy_options,
+)
+from multipaxos.composition import dependencies_of, strategy_names
 from multipaxos.instruments.bugs import Bug
 from multipaxos.instruments.bugs.seeds import FIRST_SEEDS
-from multipaxos.instruments.cli.options import bug_named, bug_option
-from multipaxos.instruments.cli.page import Page
-from multipaxos.instruments.cli.simulate_run import compare_processes, simulate_one
+from multipaxos.instruments.cli.options import bug_option, require_bug
+from multipaxos.instruments.cli.printer import Printer
+from multipaxos.instruments.cli.simulate_run import check_machine_determinism, simulate_one
 from multipaxos.instruments.simulation.campaigns.campaign import (
     COMBINATIONS,
-    FREE,
-    RATES,
+    RANDOMIZED_FIELDS,
+    REQUEST_RATES,
     CampaignPlan,
     Combination,
 )
-from multipaxos.instruments.simulation.nemesis.fault_plan import LEVELS, PARTS
-from multipaxos.instruments.simulation.nemesis.focus import FOCUSES
+from multipaxos.instruments.simulation.nemesis.fault_plan import FAULT_LEVELS, SWITCHABLE_FAULTS
+from multipaxos.instruments.simulation.nemesis.fault_profiles import FAULT_PROFILES
 from multipaxos.instruments.simulation.nemesis.schedule import SERVERS_MAX
-from multipaxos.instruments.simulation.nemesis.swarm import VARIETY_MAX
+from multipaxos.instruments.simulation.nemesis.swarm import SWARM_SEED_MAX
 from multipaxos.instruments.simulation.plan import (
     CLIENTS_MAX,
     SESSIONS_MAX,
@@ -55,20 +59,20 @@ SEED_MAX = 999_999_999
 RUNS_MAX = 999_999_999
 JOBS_MAX = 256
 RATE_MAX = 10_000.0
-BUG_RUNS = 2_000
+BUG_SEARCH_RUNS = 2_000
 """The number of runs to try to find a bug, if there is no seed."""
 RECIPE_OPTIONS = ("recipes", "seed", "runs", "jobs", "bug")
 
-rate = real_number(
+request_rate = float_type(
     f"a number of requests per second above 0 and at most {RATE_MAX:.0f}",
     lambda r: 0 < r <= RATE_MAX,
 )
 
 
-@Parsed
-def numbers(text: str, _name: str) -> tuple[int, ...]:
+@ParsedType
+def number_ranges(text: str, _name: str) -> tuple[int, ...]:
     """Parse the numbers of some of a run's faults or requests."""
-    with refusing(PlanError):
+    with as_bad_input(PlanError):
         return parse_numbers(text)
 
 
@@ -84,7 +88,7 @@ def numbers(text: str, _name: str) -> tuple[int, ...]:
 @seconds_option("--seconds", metavar="T", help="The length of the phase with faults. Default: 60.")
 @click.option(
     "--faults",
-    type=click.Choice(LEVELS),
+    type=click.Choice(FAULT_LEVELS),
     help="The level of faults. Default: rough; in a campaign, all levels.",
 )
 @elect_master_option(help="Let the servers elect a master.")
@@ -128,39 +132,39 @@ def numbers(text: str, _name: str) -> tuple[int, ...]:
 @click.option(
     "--rate",
     metavar="R",
-    type=rate,
+    type=request_rate,
     help="Requests per second. Default: 1; in a campaign, several rates.",
 )
 @number_option("--clients", within=(1, CLIENTS_MAX), default=3, help="The number of clients.")
 @number_option(
     "--variety",
-    within=(0, VARIETY_MAX),
+    within=(0, SWARM_SEED_MAX),
     metavar="V",
     help="The seed of unusual limits, settings, and strategies of single servers.",
 )
 @click.option(
     "--focus",
-    type=click.Choice(tuple(FOCUSES)),
+    type=click.Choice(tuple(FAULT_PROFILES)),
     help="Concentrate the limits, delays and faults on one part of the protocol or the service.",
 )
 @click.option(
     "--keep-faults",
     "kept_faults",
     metavar="LIST",
-    type=numbers,
+    type=number_ranges,
     help="Keep only these faults and operator's steps, as in 1-3,7.",
 )
 @click.option(
     "--keep-requests",
     "kept_requests",
     metavar="LIST",
-    type=numbers,
+    type=number_ranges,
     help="Keep only these requests, as in 1-3,7.",
 )
 @click.option(
     "--switch-off",
     "switched_off",
-    type=click.Choice(PARTS),
+    type=click.Choice(SWITCHABLE_FAULTS),
     multiple=True,
     help="Switch off one kind of random event. Can be repeated.",
 )
@@ -200,77 +204,82 @@ def simulate(**options: Any) -> None:
     """
     if options["recipes"]:
         sys.exit(_simulate_recipes(options))
-    _refuse_contradictions(options)
-    bug = None if options["bug"] is None else bug_named(options["bug"])
+    _reject_conflicting_options(options)
+    bug = None if options["bug"] is None else require_bug(options["bug"])
     if bug is not None and bug.not_simulated:
         raise BadInputError(f"The simulator cannot find the bug {bug.name}: {bug.not_simulated}")
-    searches = bug is not None and options["seed"] is None and options["trace"] is None
-    if options["runs"] is not None or searches:
+    is_bug_search = bug is not None and options["seed"] is None and options["trace"] is None
+    if options["runs"] is not None or is_bug_search:
         sys.exit(_simulate_campaign(bug, options))
-    plan = _run_plan(_given_or_drawn(options["seed"]), bug, options)
+    plan = _build_run_plan(_seed_or_random(options["seed"]), bug, options)
     if plan.wants_redis_clients:
-        _say_if_no_redis_clients()
-    sys.exit(simulate_one(Page(), plan, options["trace"]) or compare_processes(Page(), plan))
+        _warn_if_no_redis_clients()
+    sys.exit(
+        simulate_one(Printer(), plan, options["trace"])
+        or check_machine_determinism(Printer(), plan)
+    )
 
 
-def _say_if_no_redis_clients() -> None:
-    if why_not := why_no_redis_clients():
-        click.echo(f"No run has Redis clients, because {why_not}.", err=True)
+def _warn_if_no_redis_clients() -> None:
+    if reason := why_no_redis_clients():
+        click.echo(f"No run has Redis clients, because {reason}.", err=True)
 
 
-def _given_or_drawn(seed: int | None) -> int:
+def _seed_or_random(seed: int | None) -> int:
     return SystemRandom().randrange(SEED_MAX + 1) if seed is None else seed
 
 
 def _simulate_campaign(bug: Bug | None, options: dict[str, Any]) -> int:
     from multipaxos.instruments.cli.campaign_folder import CampaignFolder
-    from multipaxos.instruments.cli.processes import interrupt_at_end
+    from multipaxos.instruments.cli.processes import interrupt_on_termination
     from multipaxos.instruments.cli.simulate_campaign import simulate_many
 
     seed = options["seed"]
     folder = None if options["keep"] is None else CampaignFolder(options["keep"])
     if seed is None and folder is not None:
         seed = folder.progress.seed
-    interrupt_at_end()
-    plan = _campaign_plan(_given_or_drawn(seed), bug, options)
+    interrupt_on_termination()
+    plan = _build_campaign_plan(_seed_or_random(seed), bug, options)
     if plan.adds_redis_clients or plan.pattern.wants_redis_clients:
-        _say_if_no_redis_clients()
-    jobs = options["jobs"] or _processors()
-    code = simulate_many(Page(), plan, jobs=jobs, dask=options["dask"], folder=folder)
-    return code or compare_processes(Page(), plan.pattern)
+        _warn_if_no_redis_clients()
+    jobs = options["jobs"] or _cpu_count()
+    exit_code = simulate_many(Printer(), plan, jobs=jobs, dask=options["dask"], folder=folder)
+    return exit_code or check_machine_determinism(Printer(), plan.pattern)
 
 
 def _simulate_recipes(options: dict[str, Any]) -> int:
     from multipaxos.instruments.cli.simulate_recipes import simulate_recipes
 
-    others = [name for name in options if name not in RECIPE_OPTIONS]
-    refuse_options(others, "{option} does not go with --recipes: leave it out.")
+    other_options = [name for name in options if name not in RECIPE_OPTIONS]
+    refuse_options(other_options, "{option} does not go with --recipes: leave it out.")
     seed, bug = options["seed"], options["bug"]
-    runs = options["runs"] or (BUG_RUNS if bug is not None and seed is None else 1)
+    runs = options["runs"] or (BUG_SEARCH_RUNS if bug is not None and seed is None else 1)
     return simulate_recipes(
-        Page(),
-        seed=_given_or_drawn(seed),
+        Printer(),
+        seed=_seed_or_random(seed),
         runs=runs,
-        jobs=options["jobs"] or _processors(),
+        jobs=options["jobs"] or _cpu_count(),
         bug=bug,
     )
 
 
-def _processors() -> int:
+def _cpu_count() -> int:
     # Not every system has sched_getaffinity.
-    allowed = getattr(os, "sched_getaffinity", None)
-    return len(allowed(0)) if allowed else os.cpu_count() or 1
+    get_affinity = getattr(os, "sched_getaffinity", None)
+    return len(get_affinity(0)) if get_affinity else os.cpu_count() or 1
 
 
-def _refuse_contradictions(options: dict[str, Any]) -> None:
+def _reject_conflicting_options(options: dict[str, Any]) -> None:
     selections = ["kept_faults", "kept_requests"]
     if options["runs"] is None:
-        searches = options["bug"] is not None and options["seed"] is None
-        of_campaigns = ["dask", "keep"] if searches else ["dask", "keep", "jobs", "protocol_only"]
-        refuse_options(of_campaigns, "{option} is for a campaign: give --runs, too.")
+        is_bug_search = options["bug"] is not None and options["seed"] is None
+        campaign_options = (
+            ["dask", "keep"] if is_bug_search else ["dask", "keep", "jobs", "protocol_only"]
+        )
+        refuse_options(campaign_options, "{option} is for a campaign: give --runs, too.")
     else:
-        of_one_run = ["trace", *selections, "switched_off"]
-        refuse_options(of_one_run, "{option} is for a single run: leave out --runs.")
+        single_run_options = ["trace", *selections, "switched_off"]
+        refuse_options(single_run_options, "{option} is for a single run: leave out --runs.")
     if options["dask"] is not None and options["jobs"] is not None:
         raise BadInputError(
             "--jobs sets the number of processes here, but --dask runs the campaign elsewhere: "
@@ -279,56 +288,68 @@ def _refuse_contradictions(options: dict[str, Any]) -> None:
     if options["dask"] == "":
         raise BadInputError("--dask is empty: give the HOST:PORT of its scheduler.")
     if options["seed"] is None:
-        why = "{option} selects faults or requests of one seed: give --seed, too."
-        refuse_options(selections, why)
+        message = "{option} selects faults or requests of one seed: give --seed, too."
+        refuse_options(selections, message)
     check_strategies(master=True, without=options["without"], extra=options["extra"])
 
 
-def _run_plan(seed: int, bug: Bug | None, options: dict[str, Any]) -> RunPlan:
+def _build_run_plan(seed: int, bug: Bug | None, options: dict[str, Any]) -> RunPlan:
     """Return the plan of a run: the given options, then the bug's own, then the defaults."""
-    planned = {field.name for field in fields(RunPlan)} - {"seed"}
-    given = {name: value for name, value in options.items() if name in planned and is_given(name)}
-    brings_master = "master" in strategy_names(master=False, extra=options["extra"])
-    given["master"] = options["master"] or brings_master or (bug is not None and bug.master)
+    plan_fields = {field.name for field in fields(RunPlan)} - {"seed"}
+    overrides = {
+        name: value for name, value in options.items() if name in plan_fields and is_given(name)
+    }
+    implies_master = "master" in strategy_names(master=False, extra=options["extra"])
+    overrides["master"] = options["master"] or implies_master or (bug is not None and bug.master)
     # A command with a seed must repeat the run, so it lists every deviation from the defaults.
-    searches = bug is not None and options["seed"] is None and options["runs"] is None
-    usual: dict[str, Any] = dict(bug.plan) if bug is not None and searches else {}
+    is_bug_search = bug is not None and options["seed"] is None and options["runs"] is None
+    bug_defaults: dict[str, Any] = dict(bug.plan) if bug is not None and is_bug_search else {}
     if bug is not None and bug.plant is not None and options["runs"] is None:
         # No other run has a client port to plant it in.
-        usual |= {name: bug.plan[name] for name in ("focus", "state")}
-    with refusing(PlanError):
-        return RunPlan(seed=seed, **{**usual, **given})
+        bug_defaults |= {name: bug.plan[name] for name in ("focus", "state")}
+    with as_bad_input(PlanError):
+        return RunPlan(seed=seed, **{**bug_defaults, **overrides})
 
 
-def _campaign_plan(seed: int, bug: Bug | None, options: dict[str, Any]) -> CampaignPlan:
+def _build_campaign_plan(seed: int, bug: Bug | None, options: dict[str, Any]) -> CampaignPlan:
     """Return a campaign that varies everything no option fixes; for a bug, only the seeds."""
-    pattern = _run_plan(seed, bug, options)
+    base_plan = _build_run_plan(seed, bug, options)
     if options["runs"] is None:
-        stack = Combination(servers=pattern.servers, master=pattern.master, without=pattern.without)
+        only_combination = Combination(
+            servers=base_plan.servers, master=base_plan.master, without=base_plan.without
+        )
         return CampaignPlan(
             seed=seed,
-            runs=BUG_RUNS,
-            levels=(pattern.faults,),
-            combinations=(stack,),
-            rates=(pattern.rate,),
-            pattern=pattern,
-            settled=frozenset((*FREE, "servers")),
-            first_seed=FIRST_SEEDS.get(pattern.bug or ""),
+            runs=BUG_SEARCH_RUNS,
+            levels=(base_plan.faults,),
+            combinations=(only_combination,),
+            rates=(base_plan.rate,),
+            pattern=base_plan,
+            settled=frozenset((*RANDOMIZED_FIELDS, "servers")),
+            first_seed=FIRST_SEEDS.get(base_plan.bug or ""),
         )
-    combinations = [each for each in COMBINATIONS if each.master or not pattern.master]
+    combinations = [
+        combination for combination in COMBINATIONS if combination.master or not base_plan.master
+    ]
     if options["without"]:
-        combinations = [replace(each, without=options["without"]) for each in combinations]
+        combinations = [
+            replace(combination, without=options["without"]) for combination in combinations
+        ]
     if options["servers"] is not None:
-        combinations = [replace(each, servers=pattern.servers) for each in combinations]
-    needed = {name for extra in pattern.strategies for name in needs_of(extra)}
-    combinations = [each for each in combinations if not needed & {*each.without}]
+        combinations = [
+            replace(combination, servers=base_plan.servers) for combination in combinations
+        ]
+    needed = {name for extra in base_plan.strategies for name in dependencies_of(extra)}
+    combinations = [
+        combination for combination in combinations if not needed & {*combination.without}
+    ]
     return CampaignPlan(
         seed=seed,
         runs=options["runs"],
-        levels=LEVELS if options["faults"] is None else (pattern.faults,),
+        levels=FAULT_LEVELS if options["faults"] is None else (base_plan.faults,),
         combinations=tuple(dict.fromkeys(combinations)),
-        rates=RATES if options["rate"] is None else (pattern.rate,),
-        pattern=pattern,
-        settled=frozenset(name for name in (*FREE, "servers") if is_given(name)),
+        rates=REQUEST_RATES if options["rate"] is None else (base_plan.rate,),
+        pattern=base_plan,
+        settled=frozenset(name for name in (*RANDOMIZED_FIELDS, "servers") if is_given(name)),
         has_service=not options["protocol_only"],
     )

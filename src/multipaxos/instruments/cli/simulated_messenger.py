@@ -6,15 +6,15 @@ from dataclasses import dataclass
 from composable_paxos import Accept, Accepted, Promise
 from multipaxos.chain.messages import Answered, Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.composition import own_messages
+from multipaxos.composition import custom_messages
 from multipaxos.configuration.address import Address, address_or_none
 from multipaxos.configuration.config import Config, ServerConfig
-from multipaxos.instruments.simulation.servers.addresses import Ask, Configuration
+from multipaxos.instruments.simulation.servers.addresses import ConfiguredAddresses, ProbePeer
 from multipaxos.runtime.peers.messenger import PeerMessenger
 from multipaxos.runtime.peers.resolver import SocketAddress
-from multipaxos.runtime.peers.stream_sender import Message
+from multipaxos.runtime.peers.stream_sender import QueuedMessage
 
-ENVELOPE_BYTES = 400
+ENVELOPE_OVERHEAD_BYTES = 400
 """Room for what surrounds a link or a result in a message."""
 
 EPHEMERAL_PORT = 50_000
@@ -23,11 +23,11 @@ EPHEMERAL_PORT = 50_000
 
 @dataclass(frozen=True, slots=True)
 class Packet:
-    """A *text* from *source*; *by_stream* is false for a datagram."""
+    """A *payload* from *source*; *is_tcp* is false for a datagram."""
 
-    text: bytes
+    payload: bytes
     source: SocketAddress
-    by_stream: bool
+    is_tcp: bool
 
 
 class SocketlessMessenger(PeerMessenger):
@@ -38,11 +38,11 @@ class SocketlessMessenger(PeerMessenger):
     """
 
     def __init__(
-        self, replica: BaseReplicatedValue, configuration: Configuration, ask: Ask
+        self, replica: BaseReplicatedValue, configuration: ConfiguredAddresses, ask: ProbePeer
     ) -> None:
         """Serve *replica*, which was started with *configuration*."""
         servers = {
-            uid: ServerConfig(uid=uid, peer=_address(text), client=_address(text))
+            uid: ServerConfig(uid=uid, peer=_parse_address(text), client=_parse_address(text))
             for uid, text in configuration.items()
         }
         self._arrived: list[Envelope] = []
@@ -52,13 +52,13 @@ class SocketlessMessenger(PeerMessenger):
             lambda *envelopes: self._arrived.extend(envelopes),
             lambda _reason, _address: None,
             position=lambda: (replica.chain_id, replica.instance),
-            ask=ask,
-            own_messages=own_messages(replica),
+            send_probe=ask,
+            custom_messages=custom_messages(replica),
         )
-        self._bytes_max = replica.link_bytes_max + ENVELOPE_BYTES
+        self._bytes_max = replica.link_bytes_max + ENVELOPE_OVERHEAD_BYTES
         self._packets: dict[str, Packet] = {}
-        vars(self.udp)["send"] = self._keep_datagram
-        vars(self._stream_sender)["send"] = self._keep_message
+        vars(self.udp)["send"] = self._capture_datagram
+        vars(self._stream_sender)["send"] = self._capture_tcp_message
 
     def pack(self, envelope: Envelope) -> Mapping[str, Packet]:
         """Return the packets that carry *envelope*, by destination."""
@@ -66,25 +66,31 @@ class SocketlessMessenger(PeerMessenger):
         self.send(envelope)
         if not isinstance(envelope.message, Accept | Promise | Accepted | Answered):
             return self._packets
-        return {to: one for to, one in self._packets.items() if len(one.text) <= self._bytes_max}
+        return {
+            address: packet
+            for address, packet in self._packets.items()
+            if len(packet.payload) <= self._bytes_max
+        }
 
     def unpack(self, packet: object) -> Envelope | None:
         """Return the envelope in *packet*, or None if it is refused."""
         assert isinstance(packet, Packet), "only a messenger makes packets"
-        self.receive([(packet.text, packet.source)], by_stream=packet.by_stream)
+        self.receive([(packet.payload, packet.source)], via_tcp=packet.is_tcp)
         return self._arrived.pop() if self._arrived else None
 
-    def _keep_datagram(self, text: bytes, _receiver: str, address: SocketAddress) -> None:
-        source = (self._own.host, self._own.port)
-        self._packets["{}:{}".format(*address)] = Packet(text, source, by_stream=False)
+    def _capture_datagram(self, payload: bytes, _receiver: str, address: SocketAddress) -> None:
+        source = (self._local_address.host, self._local_address.port)
+        self._packets["{}:{}".format(*address)] = Packet(payload, source, is_tcp=False)
 
-    def _keep_message(self, message: Message, _receiver: str, *addresses: SocketAddress) -> None:
+    def _capture_tcp_message(
+        self, message: QueuedMessage, _receiver: str, *addresses: SocketAddress
+    ) -> None:
         for host, port in addresses:
-            source = (self._own.host, EPHEMERAL_PORT)
-            self._packets[f"{host}:{port}"] = Packet(message.text, source, by_stream=True)
+            source = (self._local_address.host, EPHEMERAL_PORT)
+            self._packets[f"{host}:{port}"] = Packet(message.payload, source, is_tcp=True)
 
 
-def _address(text: str) -> Address:
+def _parse_address(text: str) -> Address:
     address = address_or_none(text)
     assert address is not None, "the simulator makes valid addresses"
     return address

@@ -13,7 +13,11 @@ from multipaxos.instruments.simulation.disks.file_disk import FileDisk
 from multipaxos.instruments.simulation.disks.file_system import SimulatedFileSystem
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
-from multipaxos.instruments.simulation.servers.addresses import Ask, Configuration, Messenger
+from multipaxos.instruments.simulation.servers.addresses import (
+    ConfiguredAddresses,
+    Messenger,
+    ProbePeer,
+)
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.runtime.ports import Storage
 from multipaxos.runtime.storage import JsonStorage, LogStorage
@@ -21,11 +25,11 @@ from multipaxos.runtime.storage.base import FileStorage
 
 HISTORY_MAX = 20
 """Each save writes the whole history, and no simulated client asks for more."""
-STEPS_OF_A_LOG = (1, 2, 2, 2, 2, 2, 3, 3, 4, 4, 5, 6, 7, 8)
+LOG_CRASH_STEPS = (1, 2, 2, 2, 2, 2, 3, 3, 4, 4, 5, 6, 7, 8)
 """Most saves end with their second step, the sync. The later steps belong to a checkpoint."""
 
 
-class HastyLog(LogStorage):
+class FrequentCheckpointLog(LogStorage):
     """A log that is writing a checkpoint about half of the time, one record with each save."""
 
     replay_words = 200
@@ -34,38 +38,42 @@ class HastyLog(LogStorage):
     unsynced_bytes = 1000
 
 
-def disks_of(plan: RunPlan) -> Callable[[PeerID], SimulatedDisk]:
+def disk_factory(plan: RunPlan) -> Callable[[PeerID], SimulatedDisk]:
     """Return a function that makes the servers' disks for the storage in *plan*."""
     if plan.storage == "simulated":
         return lambda _uid: SimulatedDisk()
     settings = {"machine": plan.machine, "sessions_max": plan.sized_settings.sessions_max}
     if plan.storage == "json":
         return partial(FileDisk, make_storage=partial(json_storage, **settings))
-    return partial(FileDisk, make_storage=partial(log_storage, **settings), steps=STEPS_OF_A_LOG)
+    return partial(
+        FileDisk, make_storage=partial(log_storage, **settings), faulty_operations=LOG_CRASH_STEPS
+    )
 
 
-def messenger_of(replica: BaseReplicatedValue, configuration: Configuration, ask: Ask) -> Messenger:
+def make_messenger(
+    replica: BaseReplicatedValue, configuration: ConfiguredAddresses, ask: ProbePeer
+) -> Messenger:
     """Return a real server's messenger. Most runs need none, so it is imported only now."""
     from multipaxos.instruments.cli.simulated_messenger import SocketlessMessenger
 
     return SocketlessMessenger(replica, configuration, ask)
 
 
-def real_run(plan: RunPlan, **options: Any) -> RandomRun:
+def build_run(plan: RunPlan, **options: Any) -> RandomRun:
     """Return a run of *plan* with the real parts that it asks for."""
-    return RandomRun(plan, disks=disks_of(plan), messengers=messenger_of, **options)
+    return RandomRun(plan, disks=disk_factory(plan), messengers=make_messenger, **options)
 
 
-def _storage(
-    kind: type[FileStorage],
+def _make_storage(
+    storage_class: type[FileStorage],
     files: SimulatedFileSystem,
     uid: PeerID,
     *,
     machine: StateMachine,
     sessions_max: int,
 ) -> Storage:
-    """Return a *kind* of storage that real servers use, on simulated *files*."""
-    return kind(
+    """Return a *storage_class* of storage that real servers use, on simulated *files*."""
+    return storage_class(
         Path("/state"),
         cluster=CLUSTER,
         uid=uid,
@@ -76,5 +84,5 @@ def _storage(
     )
 
 
-json_storage = partial(_storage, JsonStorage)
-log_storage = partial(_storage, HastyLog)
+json_storage = partial(_make_storage, JsonStorage)
+log_storage = partial(_make_storage, FrequentCheckpointLog)

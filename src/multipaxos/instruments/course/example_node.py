@@ -19,12 +19,12 @@ from multipaxos.instruments.course.starters.python.node import Body, Node, run
 from multipaxos.instruments.example import example_folder
 
 
-class Messenger(Node):
+class ExampleNode(Node):
     """Takes the place of the example's messenger: the attack is the clock, disk and network."""
 
     @override
     def on_start(self, disk: Body) -> None:
-        self.actions: dict[str, Callable[[], None]] = {}
+        self.timer_callbacks: dict[str, Callable[[], None]] = {}
         host = SimpleNamespace(
             random=random,
             now=lambda: self.now,
@@ -41,7 +41,7 @@ class Messenger(Node):
 
     @override
     def on_timer(self, name: str) -> None:
-        self.actions[name]()
+        self.timer_callbacks[name]()
 
     def on_propose(self, client: str, body: Body) -> None:
         """Propose a client's value, unless the first link is decided."""
@@ -67,11 +67,11 @@ class Messenger(Node):
             self.decided(1, state.last_link.value)
 
     def _set_timer(self, name: str, seconds: float, action: Callable[[], None]) -> None:
-        self.actions[name] = action
+        self.timer_callbacks[name] = action
         self.set_timer(name, seconds)
 
 
 if __name__ == "__main__":
     sys.path.insert(0, sys.argv[1] if sys.argv[1:] else str(example_folder()))
     core, wire, servers = map(import_module, ("replicated_value", "messenger", "server"))
-    run(Messenger)
+    run(ExampleNode)

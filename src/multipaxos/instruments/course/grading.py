@@ -6,20 +6,20 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from multipaxos.instruments.attack.campaign import Outcome, campaign
+from multipaxos.instruments.attack.campaign import CampaignResult, run_campaign
 from multipaxos.instruments.attack.process import CannotStartError, Program
-from multipaxos.instruments.course.hand_ins import HandIn
 from multipaxos.instruments.course.milestones import Milestone
-from multipaxos.instruments.course.program import program_of
+from multipaxos.instruments.course.student_program import unpack_program
+from multipaxos.instruments.course.submissions import Submission
 
-FORMULA = ("=", "+", "-", "@", "\t", "\r")
+FORMULA_PREFIXES = ("=", "+", "-", "@", "\t", "\r")
 """A spreadsheet would evaluate a cell that begins with one of these."""
 
 CELL_LENGTH_MAX = 32_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Scheme:
+class GradingScheme:
     """
     How a class is graded: the *points* for each milestone, and the teacher's *seed*.
 
@@ -36,7 +36,7 @@ class Scheme:
 
 
 @dataclass(frozen=True, slots=True)
-class Mark:
+class MilestoneScore:
     """What a *milestone* earned, of *points_max*; *failure* is empty if it was passed."""
 
     milestone: Milestone
@@ -51,62 +51,72 @@ class Mark:
 
 @dataclass(frozen=True, slots=True)
 class Grade:
-    """A *student*'s *marks*, *remarks* about their files, and whether their server *has_run*."""
+    """A *student*'s *scores*, *remarks* about their files, and whether their server *has_run*."""
 
     student: str
-    marks: Sequence[Mark]
+    scores: Sequence[MilestoneScore]
     remarks: Sequence[str]
     has_run: bool
 
     @property
     def points(self) -> float:
         """The sum over all milestones."""
-        return sum(mark.points for mark in self.marks)
+        return sum(score.points for score in self.scores)
 
     @property
     def notes(self) -> list[str]:
         """The remarks, and the first sentence about each failure; equal ones are joined."""
-        numbers: dict[str, list[str]] = {}
-        for mark in self.marks:
-            if mark.failure:
-                numbers.setdefault(mark.failure.split("\n")[0], []).append(
-                    str(mark.milestone.number)
+        milestones_by_failure: dict[str, list[str]] = {}
+        for score in self.scores:
+            if score.failure:
+                milestones_by_failure.setdefault(score.failure.split("\n")[0], []).append(
+                    str(score.milestone.number)
                 )
         failures = (
-            f"{'Milestones' if len(failed) > 1 else 'Milestone'} {', '.join(failed)}: {why}"
-            for why, failed in numbers.items()
+            f"{'Milestones' if len(failed) > 1 else 'Milestone'} {', '.join(failed)}: {reason}"
+            for reason, failed in milestones_by_failure.items()
         )
         return [*self.remarks, *failures]
 
 
-def grade(hand_in: HandIn, scheme: Scheme) -> Grade:
-    """Attack a copy of *hand_in* for each milestone of *scheme*."""
+def grade(submission: Submission, scheme: GradingScheme) -> Grade:
+    """Attack a copy of *submission* for each milestone of *scheme*."""
     try:
-        with program_of(hand_in, scheme.command) as (folder, command):
-            outcomes = [_attack(command, folder, milestone, scheme) for milestone in scheme.points]
-        failures, has_run = [*map(_failure, outcomes)], any(each.runs for each in outcomes)
+        with unpack_program(submission, scheme.command) as (folder, command):
+            outcomes = [
+                _test_milestone(command, folder, milestone, scheme) for milestone in scheme.points
+            ]
+        failures, has_run = (
+            [*map(_describe_failure, outcomes)],
+            any(outcome.runs for outcome in outcomes),
+        )
     except CannotStartError as error:
         failures, has_run = [f"Not run: {error}"] * len(scheme.points), False
-    marks = [Mark(*item, why) for item, why in zip(scheme.points.items(), failures, strict=True)]
-    return Grade(hand_in.student, marks, hand_in.remarks, has_run)
+    scores = [
+        MilestoneScore(*item, reason)
+        for item, reason in zip(scheme.points.items(), failures, strict=True)
+    ]
+    return Grade(submission.student, scores, submission.remarks, has_run)
 
 
-def _attack(command: Sequence[str], folder: Path, milestone: Milestone, scheme: Scheme) -> Outcome:
+def _test_milestone(
+    command: Sequence[str], folder: Path, milestone: Milestone, scheme: GradingScheme
+) -> CampaignResult:
     with Program(
         command,
         folder=folder,
         timeout_seconds=scheme.timeout_seconds,
         seconds_max=scheme.seconds_max,
     ) as program:
-        return campaign(
+        return run_campaign(
             program,
             lambda is_lockstep: milestone.setups(scheme.seed, scheme.runs, is_lockstep=is_lockstep),
             shrinks=False,
         )
 
 
-def _failure(outcome: Outcome) -> str:
-    violation = outcome.last.violation
+def _describe_failure(outcome: CampaignResult) -> str:
+    violation = outcome.last_run.violation
     if violation is None:
         return ""
     # The first line goes into the table, and a missing module shows only in the log.
@@ -114,7 +124,7 @@ def _failure(outcome: Outcome) -> str:
     return "\n".join([" ".join([str(violation), *errors[-1:]]), *violation.log])
 
 
-def csv_head(scheme: Scheme) -> str:
+def csv_header(scheme: GradingScheme) -> str:
     """Return the first line of the table. A byte-order mark tells Excel that it is in UTF-8."""
     milestones = [f"milestone {milestone.number}" for milestone in scheme.points]
     return "\ufeff" + _csv_line(["student", *milestones, "total", "notes"])
@@ -122,28 +132,32 @@ def csv_head(scheme: Scheme) -> str:
 
 def csv_row(graded: Grade) -> str:
     """Return the line of the table for *graded*."""
-    points = [f"{points:g}" for points in (*(mark.points for mark in graded.marks), graded.points)]
+    points = [
+        f"{points:g}" for points in (*(score.points for score in graded.scores), graded.points)
+    ]
     return _csv_line([graded.student, *points, " ".join(graded.notes)[:CELL_LENGTH_MAX]])
 
 
 def _csv_line(cells: Sequence[str]) -> str:
     text = io.StringIO()
-    csv.writer(text).writerow(f"'{cell}" if cell.startswith(FORMULA) else cell for cell in cells)
+    csv.writer(text).writerow(
+        f"'{cell}" if cell.startswith(FORMULA_PREFIXES) else cell for cell in cells
+    )
     return text.getvalue()
 
 
-def for_gradescope(graded: Grade) -> dict[str, object]:
+def gradescope_results(graded: Grade) -> dict[str, object]:
     """Return *graded* as the ``results.json`` of a Gradescope autograder."""
     tests = [
         {
-            "number": str(mark.milestone.number),
-            "name": mark.milestone.title,
-            "score": mark.points,
-            "max_score": mark.points_max,
-            "status": "failed" if mark.failure else "passed",
-            "output": mark.failure,
+            "number": str(score.milestone.number),
+            "name": score.milestone.title,
+            "score": score.points,
+            "max_score": score.points_max,
+            "status": "failed" if score.failure else "passed",
+            "output": score.failure,
         }
-        for mark in graded.marks
+        for score in graded.scores
     ]
     return {
         "score": graded.points,

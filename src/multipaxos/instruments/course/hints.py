@@ -2,7 +2,7 @@
 
 from multipaxos.instruments.attack.protocol import AGREEMENT, LINEARIZABILITY, PROGRESS, VALIDITY
 
-_UNSAFE = {
+_SAFETY_CAUSES = {
     1: (
         "The proposer sends its own value, although a promise has reported an accepted value.",
         "The acceptor does not record its promise, or accepts a ballot below that promise.",
@@ -32,7 +32,7 @@ _UNSAFE = {
         "A leader goes on proposing, or answers reads, after another has taken over.",
     ),
 }
-_STUCK = {
+_LIVENESS_CAUSES = {
     1: (
         "A server does not report the decision when a majority has accepted one ballot.",
         "A message goes only to the other servers. A server also needs its own vote.",
@@ -60,8 +60,8 @@ _STUCK = {
 }
 
 
-def usual_causes(milestone: int, rule: str) -> tuple[str, ...]:
+def common_causes(milestone: int, rule: str) -> tuple[str, ...]:
     """Return why programs usually break *rule* in *milestone*; nothing if the verdict says so."""
     if rule in (AGREEMENT, VALIDITY, LINEARIZABILITY):
-        return _UNSAFE[milestone]
-    return _STUCK[milestone] if rule == PROGRESS else ()
+        return _SAFETY_CAUSES[milestone]
+    return _LIVENESS_CAUSES[milestone] if rule == PROGRESS else ()

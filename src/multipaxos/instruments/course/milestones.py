@@ -4,9 +4,9 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from itertools import chain
 
-from multipaxos.instruments.attack.campaign import setups
+from multipaxos.instruments.attack.campaign import generate_setups
 from multipaxos.instruments.attack.protocol import PROTOCOL, Violation
-from multipaxos.instruments.attack.steps import FAULTS, USUAL_FAULTS, Setup, WorkloadName
+from multipaxos.instruments.attack.steps import DEFAULT_FAULTS, FAULTS, Setup, WorkloadName
 
 NETWORK_FAULTS = ("delay", "loss", "duplicates", "partitions", "pauses")
 
@@ -27,11 +27,11 @@ class Milestone:
         if not is_lockstep:
             raise Violation(PROTOCOL, 'the milestones need "lockstep": true in the reply to init.')
         return chain.from_iterable(
-            setups(self._base(workload, seed), runs or usual_runs)
-            for workload, usual_runs in self.runs.items()
+            generate_setups(self._base_setup(workload, seed), runs or default_runs)
+            for workload, default_runs in self.runs.items()
         )
 
-    def _base(self, workload: WorkloadName, seed: str) -> Setup:
+    def _base_setup(self, workload: WorkloadName, seed: str) -> Setup:
         faults = () if workload == "leader" else self.faults
         return Setup(workload=workload, seed=seed, faults=faults, services=False)
 
@@ -39,8 +39,8 @@ class Milestone:
 MILESTONES = (
     Milestone(1, "One value", 15, ("delay",), {"consensus": 1000}),
     Milestone(2, "Messages get lost", 15, NETWORK_FAULTS, {"consensus": 2000}),
-    Milestone(3, "Servers crash", 20, USUAL_FAULTS, {"consensus": 2000}),
-    Milestone(4, "A log", 15, USUAL_FAULTS, {"log": 400}),
+    Milestone(3, "Servers crash", 20, DEFAULT_FAULTS, {"consensus": 2000}),
+    Milestone(4, "A log", 15, DEFAULT_FAULTS, {"log": 400}),
     Milestone(5, "A key-value store", 20, FAULTS, {"lin-kv": 300}),
     Milestone(6, "A leader", 15, FAULTS, {"leader": 3, "log": 300, "lin-kv": 200}),
 )

@@ -18,7 +18,7 @@ from multipaxos.composition import compose, strategy_names
 from multipaxos.instruments.attack.protocol import (
     KEY_DOES_NOT_EXIST,
     PRECONDITION_FAILED,
-    command_of,
+    to_redis_command,
 )
 from multipaxos.instruments.course.starters.python.node import Body, Node, run
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
@@ -27,7 +27,7 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.state_machine import Result
 from multipaxos.runtime import codec
 from multipaxos.runtime.driver import Driver
-from multipaxos.runtime.ports import Host
+from multipaxos.runtime.ports import DriverHost
 
 REPLICA_CLASS = compose(strategy_names(master=True))
 INDEFINITE_ERROR = 13
@@ -38,13 +38,15 @@ class ServiceNode(Node):
 
     @override
     def on_start(self, disk: Body) -> None:
-        self._actions: dict[str, Callable[[], None]] = {}
+        self._timer_callbacks: dict[str, Callable[[], None]] = {}
         self._requests: dict[RequestID, Body] = {}
         replica = REPLICA_CLASS(
             membership=Membership(cluster=CLUSTER, uid=self.name, servers=tuple(self.nodes)),
             settings=Settings(),
             machine=Dictionary(),
-            state=codec.decode_state(disk["state"].encode()) if disk else self._founded(),
+            state=codec.decode_state(disk["state"].encode())
+            if disk
+            else self._bootstrapped_state(),
             rng=random.Random(random.random()),
         )
         ports: Any = SimpleNamespace(
@@ -56,7 +58,7 @@ class ServiceNode(Node):
         )
         self._driver = Driver(
             replica,
-            host=Host(on_answer=self._answer, on_halt=sys.exit),
+            host=DriverHost(on_answer=self._reply_to_client, on_halt=sys.exit),
             storage=ports,
             messenger=ports,
             clock=ports,
@@ -65,7 +67,7 @@ class ServiceNode(Node):
 
     @override
     def on_timer(self, name: str) -> None:
-        self._actions.pop(name)()
+        self._timer_callbacks.pop(name)()
 
     def __getattr__(self, name: str) -> Callable[[str, Body], None]:
         """Take every message whose type has no method for one from another server."""
@@ -77,11 +79,11 @@ class ServiceNode(Node):
         """Submit a client's request under its id, so that a retry is applied once."""
         request_id = RequestID(client, body["msg_id"])
         self._requests[request_id] = body
-        self._driver.submit(request_id, command_of(body))
+        self._driver.submit(request_id, to_redis_command(body))
 
     on_read = on_write = on_cas = on_request
 
-    def _founded(self) -> DurableState | None:
+    def _bootstrapped_state(self) -> DurableState | None:
         """Return the state after the founding, which would need every server to be up."""
         cluster = SimulatedCluster(
             self.nodes, replica_class=REPLICA_CLASS, machine=Dictionary(), founded=True
@@ -95,22 +97,22 @@ class ServiceNode(Node):
         self.save("state", codec.encode_state(save.state).decode())
 
     def _call_at(self, deadline: float, action: Callable[[Timer], None], timer: Timer) -> None:
-        self._actions[timer] = partial(action, timer)
+        self._timer_callbacks[timer] = partial(action, timer)
         self.set_timer(timer, deadline - self.now)
 
     def _cancel(self, timer: Timer) -> None:
-        if self._actions.pop(timer, None):
+        if self._timer_callbacks.pop(timer, None):
             self.cancel_timer(timer)
 
-    def _answer(self, answer: Answer) -> None:
+    def _reply_to_client(self, answer: Answer) -> None:
         request, outcome = self._requests[answer.request_id], answer.outcome
         body = {"type": "error", "code": INDEFINITE_ERROR}
         if isinstance(outcome, Chosen):
-            body = _reply(request["type"], outcome.result)
+            body = _reply_body(request["type"], outcome.result)
         self.reply(answer.request_id.client, request, body)
 
 
-def _reply(kind: str, result: Result) -> Body:
+def _reply_body(kind: str, result: Result) -> Body:
     if result is None or result is False:
         return {
             "type": "error",

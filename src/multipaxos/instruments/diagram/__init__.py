@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING
 
 from multipaxos.instruments.diagram.matching import Fate, Transmission, match_messages
 from multipaxos.instruments.diagram.mermaid import draw_mermaid, mermaid
-from multipaxos.instruments.diagram.reading import read_traces
+from multipaxos.instruments.diagram.scene_builder import stage
 from multipaxos.instruments.diagram.selection import collapse, select
-from multipaxos.instruments.diagram.staging import stage
 from multipaxos.instruments.diagram.steps import Scene
 from multipaxos.instruments.diagram.svg import draw_svg, svg
+from multipaxos.instruments.diagram.trace_merge import read_traces
 
 if TYPE_CHECKING:
     from multipaxos.instruments.diagram.text import draw_text, legend, text_diagram

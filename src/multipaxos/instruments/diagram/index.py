@@ -11,49 +11,53 @@ from multipaxos.trace.plain import master_in
 
 SYNC = "sync"
 RENEWAL = "renewals"
-QUERIES = "position queries"
+POSITION_QUERIES = "position queries"
 LATE_VOTES = "late votes"
 
-CHATTER = {
+BACKGROUND_MESSAGES = {
     "Sync": SYNC,
     "Probe": SYNC,
     "Probed": SYNC,
     "RenewLease": RENEWAL,
     "LeaseRenewed": RENEWAL,
-    "WhereAreYou": QUERIES,
-    "IAmAt": QUERIES,
+    "WhereAreYou": POSITION_QUERIES,
+    "IAmAt": POSITION_QUERIES,
 }
 """Messages that servers exchange even when idle, and their purposes."""
 
-_TOLD_OF_LINK = frozenset({"chosen", "resolved", "learned", "accepted"})
+_KINDS_WITH_LINK_VALUE = frozenset({"chosen", "resolved", "learned", "accepted"})
 
 
-def renewals_in(events: Sequence[TraceEvent]) -> set[int]:
+def find_renewal_links(events: Sequence[TraceEvent]) -> set[int]:
     """Return the links in *events* that only renew the master's lease."""
-    told = (event.fields for event in events if event.kind in _TOLD_OF_LINK)
-    links = {fields["instance"]: fields.get("link") or fields["value"] for fields in told}
-    named = [(link, master) for link in sorted(links) if (master := master_in(links[link]))]
-    return {link for (_, before), (link, master) in pairwise(named) if master == before}
+    event_fields = (event.fields for event in events if event.kind in _KINDS_WITH_LINK_VALUE)
+    links = {fields["instance"]: fields.get("link") or fields["value"] for fields in event_fields}
+    elections = [(link, master) for link in sorted(links) if (master := master_in(links[link]))]
+    return {
+        link
+        for (_, previous_master), (link, master) in pairwise(elections)
+        if master == previous_master
+    }
 
 
-TRIGGERS = frozenset(
+TRIGGER_KINDS = frozenset(
     {"delivered", "called", "timer fired", "started", "stopped", "crashed", "paused", "resumed"}
 )
 """The events that make a server act. Everything up to its next trigger is an effect of this one."""
 
-OF_OTHERS = frozenset(
+EXTERNAL_KINDS = frozenset(
     {"trace", "dropped", "duplicated", "wires", "disk", "clock rate", "wiped", "violated", "chosen"}
 )
 """Kinds of events that come from outside a server, and are never effects."""
 EFFECTS_MAX = 1000
 """Maximum effects of one event. Only a hostile trace has more."""
 
-BREAKS = frozenset({"crashed", "paused", "halted", "stopped"})
-ENDINGS = frozenset({"delivered", "dropped"})
+INTERRUPTION_KINDS = frozenset({"crashed", "paused", "halted", "stopped"})
+MESSAGE_END_KINDS = frozenset({"delivered", "dropped"})
 VIRTUAL_CLOCK = "virtual"
 
 
-class Causes:
+class CausalIndex:
     """
     Maps each event of a trace to its *trigger*, and each trigger to its effects.
 
@@ -64,30 +68,30 @@ class Causes:
     def __init__(self, events: Sequence[TraceEvent]) -> None:
         """Go through *events* once."""
         self.events = events
-        self.trigger: dict[int, int] = {}
+        self.trigger_by_effect: dict[int, int] = {}
         self._effects: dict[int, list[int]] = {}
-        latest: dict[str, int] = {}
-        for place, event in enumerate(events):
-            if event.kind in TRIGGERS:
-                latest[event.server] = place
-            elif event.kind not in OF_OTHERS and event.server in latest:
-                effects = self._effects.setdefault(latest[event.server], [])
+        latest_trigger: dict[str, int] = {}
+        for event_index, event in enumerate(events):
+            if event.kind in TRIGGER_KINDS:
+                latest_trigger[event.server] = event_index
+            elif event.kind not in EXTERNAL_KINDS and event.server in latest_trigger:
+                effects = self._effects.setdefault(latest_trigger[event.server], [])
                 if len(effects) < EFFECTS_MAX:
-                    self.trigger[place] = latest[event.server]
-                    effects.append(place)
+                    self.trigger_by_effect[event_index] = latest_trigger[event.server]
+                    effects.append(event_index)
 
-    def effects(self, place: int) -> Sequence[int]:
-        """Return the places of the effects of the event at *place*."""
-        return self._effects.get(place, ())
+    def effects(self, event_index: int) -> Sequence[int]:
+        """Return the places of the effects of the event at *event_index*."""
+        return self._effects.get(event_index, ())
 
-    def kinds(self, place: int) -> set[str]:
-        """Return the kinds of the effects of the event at *place*."""
-        return {self.events[effect].kind for effect in self.effects(place)}
+    def effect_kinds(self, event_index: int) -> set[str]:
+        """Return the kinds of the effects of the event at *event_index*."""
+        return {self.events[effect].kind for effect in self.effects(event_index)}
 
-    def refusal(self, place: int) -> int | None:
-        """Return the place at which the message that arrived at *place* is refused, if it is."""
-        message = self.events[place].fields["message"]
-        for effect in self.effects(place):
+    def refusal_index(self, event_index: int) -> int | None:
+        """Return the place at which the message that arrived at *event_index* is refused, if it is."""
+        message = self.events[event_index].fields["message"]
+        for effect in self.effects(event_index):
             event = self.events[effect]
             # The same trigger may also refuse a message that arrived early and was kept.
             if event.kind == "refused" and event.fields["message"] == message:
@@ -105,65 +109,79 @@ class TraceIndex:
     def __init__(self, events: Sequence[TraceEvent]) -> None:
         """Build the index of *events*."""
         headers = [event.fields for event in events if event.kind == "trace"]
-        happenings = [event for event in events if event.kind != "trace"]
-        self.sees_all = all(header.get("engine") != "server" for header in headers)
-        self.servers = servers_of(headers, happenings)
+        body_events = [event for event in events if event.kind != "trace"]
+        self.has_complete_trace = all(header.get("engine") != "server" for header in headers)
+        self.servers = list_servers(headers, body_events)
         self.clients = tuple(
-            dict.fromkeys(str(e.fields["client"]) for e in happenings if "client" in e.fields)
+            dict.fromkeys(
+                str(event.fields["client"]) for event in body_events if "client" in event.fields
+            )
         )
-        times = {event.seconds for event in happenings}
+        times = {event.seconds for event in body_events}
         self.is_untimed = len(times) <= 1
         self.is_stepwise = any(header.get("engine") == "exploration" for header in headers)
         is_virtual = self.is_stepwise or all(
             header.get("clock") == VIRTUAL_CLOCK for header in headers
         )
-        self.origin = 0.0 if is_virtual else min(times, default=0.0)
-        self.causes = Causes(events)
-        self._endings = list(accumulate(int(_is_step_of_a_round(event)) for event in events))
-        self._breaks: dict[str, list[int]] = {}
-        for place, event in enumerate(events):
-            if event.kind in BREAKS:
-                self._breaks.setdefault(event.server, []).append(place)
-        self.ending: dict[int, Transmission] = {}
-        self.leaving: dict[int, list[Transmission]] = {}
-        for sent in match_messages(events):
-            if sent.ended is not None:
-                self.ending[sent.ended] = sent
-            if sent.sent is not None and (sent.ended is None or self.is_late(sent)):
-                self.leaving.setdefault(sent.sent, []).append(sent)
+        self.origin_seconds = 0.0 if is_virtual else min(times, default=0.0)
+        self.causes = CausalIndex(events)
+        self._ended_message_counts = list(
+            accumulate(int(_ends_paxos_message(event)) for event in events)
+        )
+        self._interruptions: dict[str, list[int]] = {}
+        for event_index, event in enumerate(events):
+            if event.kind in INTERRUPTION_KINDS:
+                self._interruptions.setdefault(event.server, []).append(event_index)
+        self.message_ending_at: dict[int, Transmission] = {}
+        self.messages_leaving_at: dict[int, list[Transmission]] = {}
+        for transmission in match_messages(events):
+            if transmission.ended is not None:
+                self.message_ending_at[transmission.ended] = transmission
+            if transmission.sent is not None and (
+                transmission.ended is None or self.is_late(transmission)
+            ):
+                self.messages_leaving_at.setdefault(transmission.sent, []).append(transmission)
 
-    def is_late(self, sent: Transmission) -> bool:
-        """Return whether so much happened in the transit of *sent* that one row would mislead."""
-        if sent.sent is None or sent.ended is None or sent.again:
+    def is_late(self, transmission: Transmission) -> bool:
+        """Return whether so much happened in the transit of *transmission* that one row would mislead."""
+        if transmission.sent is None or transmission.ended is None or transmission.again:
             return False
-        if sent.message["type"] in CHATTER:
+        if transmission.message["type"] in BACKGROUND_MESSAGES:
             # Its timing does not matter.
             return False
-        overtaking = self._endings[sent.ended] - self._endings[sent.sent] - 1
+        overtaking = (
+            self._ended_message_counts[transmission.ended]
+            - self._ended_message_counts[transmission.sent]
+            - 1
+        )
         if overtaking >= len(self.servers) * (len(self.servers) - 1):
             return True
-        is_refused = sent.fate is Fate.DELIVERED and "refused" in self.causes.kinds(sent.ended)
-        return overtaking > 1 and (is_refused or self._breaks_between(sent))
+        is_refused = transmission.fate is Fate.DELIVERED and "refused" in self.causes.effect_kinds(
+            transmission.ended
+        )
+        return overtaking > 1 and (is_refused or self._was_sender_interrupted(transmission))
 
-    def _breaks_between(self, sent: Transmission) -> bool:
-        assert sent.sent is not None
-        assert sent.ended is not None
-        breaks = self._breaks.get(sent.sender, [])
-        following = bisect_right(breaks, sent.sent)
-        return following < len(breaks) and breaks[following] < sent.ended
-
-
-def _is_step_of_a_round(event: TraceEvent) -> bool:
-    return event.kind in ENDINGS and "proposal_id" in event.fields["message"]
+    def _was_sender_interrupted(self, transmission: Transmission) -> bool:
+        assert transmission.sent is not None
+        assert transmission.ended is not None
+        interruptions = self._interruptions.get(transmission.sender, [])
+        next_index = bisect_right(interruptions, transmission.sent)
+        return next_index < len(interruptions) and interruptions[next_index] < transmission.ended
 
 
-def servers_of(
+def _ends_paxos_message(event: TraceEvent) -> bool:
+    return event.kind in MESSAGE_END_KINDS and "proposal_id" in event.fields["message"]
+
+
+def list_servers(
     headers: Sequence[Mapping[str, Any]], events: Sequence[TraceEvent]
 ) -> tuple[str, ...]:
     """Return the servers that the *headers* name, and then the others that appear in *events*."""
-    named = {uid: None for header in headers for uid in header.get("servers", ())}
-    met: set[str] = set()
+    header_uids = {uid: None for header in headers for uid in header.get("servers", ())}
+    seen_uids: set[str] = set()
     for event in events:
-        met |= {str(event.fields[end]) for end in ("sender", "receiver") if end in event.fields}
-        met |= {event.server} if event.server else set()
-    return (*named, *sorted(met - named.keys()))
+        seen_uids |= {
+            str(event.fields[role]) for role in ("sender", "receiver") if role in event.fields
+        }
+        seen_uids |= {event.server} if event.server else set()
+    return (*header_uids, *sorted(seen_uids - header_uids.keys()))

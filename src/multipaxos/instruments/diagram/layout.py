@@ -9,13 +9,13 @@ from rich.cells import cell_len
 from rich.text import Text
 
 from multipaxos.instruments.diagram.steps import Scene
-from multipaxos.trace.words.values import brief_name
+from multipaxos.trace.descriptions.values import brief_name
 
 WIDTH_MIN = 60
 SERVER_GAP_MIN = 6
 CLIENT_GAP_MIN = 12
-CLIENT_GAP_WANTED = 16
-SHARED = "clients"
+CLIENT_GAP_PREFERRED = 16
+SHARED_COLUMN_NAME = "clients"
 """The name of the column that clients share if there is no room for one each."""
 
 
@@ -30,60 +30,72 @@ class Layout:
     width: int
     gutter: int
     columns: Mapping[str, int]
-    heads: Mapping[int, str]
-    shares_clients: bool
+    headings: Mapping[int, str]
+    has_shared_client_column: bool
 
     def neighbours(self, column: int) -> tuple[int, int]:
         """Return the columns to the left and right of *column*, or the diagram's edges."""
-        left = max((c for c in self.columns.values() if c < column), default=self.gutter - 2)
-        right = min((c for c in self.columns.values() if c > column), default=self.width + 1)
+        left = max(
+            (other for other in self.columns.values() if other < column), default=self.gutter - 2
+        )
+        right = min(
+            (other for other in self.columns.values() if other > column), default=self.width + 1
+        )
         return left, right
 
 
 def lay_out(scene: Scene, *, width: int) -> Layout:
     """Lay out *scene* in *width* columns, or in its minimum width if that is larger."""
-    gutter = _gutter(scene)
+    gutter = _gutter_width(scene)
     servers, clients = scene.servers, scene.clients
     needed = (len(servers) - 1) * SERVER_GAP_MIN + CLIENT_GAP_MIN * bool(clients)
     width = max(width, WIDTH_MIN, gutter + 4 + needed)
-    shares = len(clients) > 1 and not _has_room_for_each(scene, width - gutter)
-    shown = [SHARED] if shares else [brief_name(client) for client in clients]
-    spare = width - gutter - 3
+    is_shared = len(clients) > 1 and not _fits_all_client_columns(scene, width - gutter)
+    client_headings = (
+        [SHARED_COLUMN_NAME] if is_shared else [brief_name(client) for client in clients]
+    )
+    usable_width = width - gutter - 3
     gaps = max(1, len(servers) - 1)
     client_gap = 0
-    if shown:
+    if client_headings:
         # Servers exchange more messages, so clients get extra room only if there is plenty.
-        client_gap = max(CLIENT_GAP_MIN, min(CLIENT_GAP_WANTED, spare // (gaps + len(shown))))
-    first = gutter + 1 + client_gap * len(shown)
-    columns = {name: gutter + 1 + client_gap * place for place, name in enumerate(shown)}
-    heads = {column: name for name, column in columns.items()}
-    by_client = {client: columns[SHARED if shares else brief_name(client)] for client in clients}
-    by_server = {
-        uid: first + round(place * (width - 2 - first) / gaps) for place, uid in enumerate(servers)
+        client_gap = max(
+            CLIENT_GAP_MIN, min(CLIENT_GAP_PREFERRED, usable_width // (gaps + len(client_headings)))
+        )
+    first_server_column = gutter + 1 + client_gap * len(client_headings)
+    columns = {name: gutter + 1 + client_gap * index for index, name in enumerate(client_headings)}
+    headings = {column: name for name, column in columns.items()}
+    by_client = {
+        client: columns[SHARED_COLUMN_NAME if is_shared else brief_name(client)]
+        for client in clients
     }
-    heads |= {column: brief_name(uid) for uid, column in by_server.items()}
+    by_server = {
+        uid: first_server_column + round(index * (width - 2 - first_server_column) / gaps)
+        for index, uid in enumerate(servers)
+    }
+    headings |= {column: brief_name(uid) for uid, column in by_server.items()}
     return Layout(
         width=width,
         gutter=gutter,
         columns={**by_client, **by_server},
-        heads=heads,
-        shares_clients=shares,
+        headings=headings,
+        has_shared_client_column=is_shared,
     )
 
 
-def _has_room_for_each(scene: Scene, room: int) -> bool:
-    wanted = 3 * CLIENT_GAP_WANTED // 2
-    return room >= wanted * (len(scene.servers) + len(scene.clients) - 1)
+def _fits_all_client_columns(scene: Scene, available_width: int) -> bool:
+    preferred_gap = 3 * CLIENT_GAP_PREFERRED // 2
+    return available_width >= preferred_gap * (len(scene.servers) + len(scene.clients) - 1)
 
 
-def _gutter(scene: Scene) -> int:
+def _gutter_width(scene: Scene) -> int:
     if scene.untimed or not scene.steps:
         return 0
     longest = max(len(scene.time(step.seconds)) for step in scene.steps)
     return longest + 1
 
 
-def cells_of(text: str) -> list[str]:
+def split_cells(text: str) -> list[str]:
     """
     Split *text* into terminal cells.
 
@@ -99,15 +111,15 @@ def cells_of(text: str) -> list[str]:
     return cells
 
 
-def shortened(text: str, width: int) -> str:
+def truncate(text: str, width: int) -> str:
     """Return *text* in at most *width* columns, with dots where it is cut."""
-    cells = cells_of(text)
+    cells = split_cells(text)
     if len(cells) <= width:
         return text
-    return "".join(cells[: max(0, width - len(_DOTS))]) + _DOTS[: max(0, width)]
+    return "".join(cells[: max(0, width - len(_ELLIPSIS))]) + _ELLIPSIS[: max(0, width)]
 
 
-_DOTS = "..."
+_ELLIPSIS = "..."
 
 
 class Row:
@@ -119,11 +131,11 @@ class Row:
 
     def write(self, column: int, text: str, style: str = "") -> None:
         """Write *text* starting at *column*, clipping it to the row."""
-        for place, cell in enumerate(cells_of(text), start=column):
-            if 0 <= place < len(self._cells):
-                self._cells[place] = (cell, style)
+        for index, cell in enumerate(split_cells(text), start=column):
+            if 0 <= index < len(self._cells):
+                self._cells[index] = (cell, style)
 
-    def line(self) -> Text:
+    def to_text(self) -> Text:
         """Return the styled row, without trailing spaces."""
         line = Text()
         for style, group in groupby(self._cells, key=itemgetter(1)):

@@ -37,12 +37,12 @@ class Transmission:
     again: bool = False
 
 
-_Key: TypeAlias = tuple[object, ...]
+_MessageKey: TypeAlias = tuple[object, ...]
 
 
-class _Copy(NamedTuple):
-    place: int
-    again: bool
+class _Departure(NamedTuple):
+    event_index: int
+    is_duplicate: bool
 
 
 def match_messages(events: Iterable[TraceEvent]) -> list[Transmission]:
@@ -53,52 +53,58 @@ def match_messages(events: Iterable[TraceEvent]) -> list[Transmission]:
     the same ``id``, or without ids the oldest with equal content. In merged traces, a departure may
     follow its arrival if their timestamps are equal.
     """
-    under_way: dict[_Key, deque[_Copy]] = {}
-    departures: dict[_Key, int] = {}
-    shown = list(events)
+    in_flight: dict[_MessageKey, deque[_Departure]] = {}
+    departures: dict[_MessageKey, int] = {}
+    event_list = list(events)
     matched: list[Transmission] = []
-    early: dict[_Key, tuple[float, int]] = {}
-    for place, event in enumerate(shown):
+    early_arrivals: dict[_MessageKey, tuple[float, int]] = {}
+    for event_index, event in enumerate(event_list):
         match event.kind:
             case "sent":
-                key = _key(event.fields)
-                departures[key] = place
-                seconds, arrived = early.pop(key, (None, 0))
+                key = _message_key(event.fields)
+                departures[key] = event_index
+                seconds, match_index = early_arrivals.pop(key, (None, 0))
                 if seconds == event.seconds:
-                    matched[arrived] = replace(matched[arrived], sent=place)
+                    matched[match_index] = replace(matched[match_index], sent=event_index)
                     continue
-                under_way.setdefault(key, deque()).append(_Copy(place=place, again=False))
+                in_flight.setdefault(key, deque()).append(
+                    _Departure(event_index=event_index, is_duplicate=False)
+                )
             case "duplicated":
-                key = _key(event.fields)
-                copy = _Copy(place=departures.get(key, place), again=True)
-                under_way.setdefault(key, deque()).append(copy)
+                key = _message_key(event.fields)
+                copy = _Departure(event_index=departures.get(key, event_index), is_duplicate=True)
+                in_flight.setdefault(key, deque()).append(copy)
             case "delivered" | "dropped":
-                key = _key(event.fields)
-                waiting = under_way.get(key)
+                key = _message_key(event.fields)
+                waiting = in_flight.get(key)
                 if not waiting:
-                    early[key] = (event.seconds, len(matched))
-                taken = waiting.popleft() if waiting else None
-                matched.append(_transmission(event, taken, ended=place))
-    left = sorted(copy for copies in under_way.values() for copy in copies)
-    matched += [_transmission(shown[copy.place], copy, ended=None) for copy in left]
+                    early_arrivals[key] = (event.seconds, len(matched))
+                departure = waiting.popleft() if waiting else None
+                matched.append(_make_transmission(event, departure, ended=event_index))
+    undelivered = sorted(copy for copies in in_flight.values() for copy in copies)
+    matched += [
+        _make_transmission(event_list[copy.event_index], copy, ended=None) for copy in undelivered
+    ]
     return matched
 
 
-def _transmission(event: TraceEvent, copy: _Copy | None, *, ended: int | None) -> Transmission:
+def _make_transmission(
+    event: TraceEvent, copy: _Departure | None, *, ended: int | None
+) -> Transmission:
     fields = event.fields
     return Transmission(
         sender=fields["sender"],
         receiver=fields["receiver"],
         instance=fields["instance"],
         message=fields["message"],
-        sent=None if copy is None else copy.place,
+        sent=None if copy is None else copy.event_index,
         ended=ended,
         fate=Fate.UNKNOWN if ended is None else Fate(event.kind),
-        again=copy is not None and copy.again,
+        again=copy is not None and copy.is_duplicate,
     )
 
 
-def _key(fields: Mapping[str, object]) -> _Key:
+def _message_key(fields: Mapping[str, object]) -> _MessageKey:
     if "id" in fields:
         return ("id", fields["id"])
     content = json.dumps([fields["message"], fields.get("chain", "")], sort_keys=True)

@@ -3,13 +3,18 @@
 import re
 from collections.abc import Iterable, Iterator
 
+from multipaxos.instruments.diagram.scene_builder import stage
 from multipaxos.instruments.diagram.selection import collapse
-from multipaxos.instruments.diagram.staging import stage
-from multipaxos.instruments.diagram.steps import Arrow, Banner, Note, Scene, Tip
+from multipaxos.instruments.diagram.steps import Arrow, ArrowTip, Banner, Note, Scene
 from multipaxos.trace.events import TraceEvent
 
-ARROWS = {Tip.ARRIVES: "->>", Tip.LOST: "-x", Tip.UNDER_WAY: "--)", Tip.UNSEEN: "--)"}
-SAFE = re.compile(r"[A-Za-z0-9 .,_\"'()/=|!?*-]")
+ARROWS = {
+    ArrowTip.ARRIVES: "->>",
+    ArrowTip.LOST: "-x",
+    ArrowTip.IN_FLIGHT: "--)",
+    ArrowTip.UNSEEN: "--)",
+}
+SAFE_CHARACTER = re.compile(r"[A-Za-z0-9 .,_\"'()/=|!?*-]")
 
 
 def mermaid(events: Iterable[TraceEvent]) -> str:
@@ -19,53 +24,54 @@ def mermaid(events: Iterable[TraceEvent]) -> str:
 
 def draw_mermaid(scene: Scene) -> str:
     """Return *scene* as Mermaid text, with each arrow drawn at its arrival."""
-    names = _names(scene)
+    names = _participant_ids(scene)
     lines = ["sequenceDiagram"]
     lines += [
-        f"    {'actor' if column in scene.clients else 'participant'} {name} as {_safe(column)}"
+        f"    {'actor' if column in scene.clients else 'participant'} {name} as {_escape(column)}"
         for column, name in names.items()
     ]
-    lines += [f"    {line}" for line in _lines(scene, names)]
+    lines += [f"    {line}" for line in _step_lines(scene, names)]
     return "\n".join(lines) + "\n"
 
 
-def _names(scene: Scene) -> dict[str, str]:
+def _participant_ids(scene: Scene) -> dict[str, str]:
     # Generate identifiers, because a real name could be a Mermaid keyword.
-    clients = {client: f"client{place}" for place, client in enumerate(scene.clients, start=1)}
-    servers = {uid: f"server{place}" for place, uid in enumerate(scene.servers, start=1)}
+    clients = {client: f"client{number}" for number, client in enumerate(scene.clients, start=1)}
+    servers = {uid: f"server{number}" for number, uid in enumerate(scene.servers, start=1)}
     return {**clients, **servers}
 
 
-def _lines(scene: Scene, names: dict[str, str]) -> Iterator[str]:
+def _step_lines(scene: Scene, names: dict[str, str]) -> Iterator[str]:
     columns = list(names.values())
-    across = ",".join(dict.fromkeys([*columns[:1], *columns[-1:]]))
+    full_span = ",".join(dict.fromkeys([*columns[:1], *columns[-1:]]))
     for step in scene.steps:
         match step:
-            case Arrow() if step.tip is Tip.LEAVES:
+            case Arrow() if step.tip is ArrowTip.CONTINUES_LATER:
                 continue
             case Arrow():
                 start, end = names[step.start], names[step.end]
-                yield f"{start}{ARROWS[step.tip]}{end}: {_safe(_arrow_words(step))}"
+                yield f"{start}{ARROWS[step.tip]}{end}: {_escape(_arrow_label(step))}"
             case Note():
-                words = f"{step.words}, saved" if step.saved else step.words
-                yield f"Note over {names[step.server]}: {_safe(words)}"
+                label = f"{step.words}, saved" if step.saved else step.words
+                yield f"Note over {names[step.server]}: {_escape(label)}"
             case Banner():
-                yield f"Note over {across}: {_safe(step.words)}"
+                yield f"Note over {full_span}: {_escape(step.words)}"
 
 
-def _arrow_words(arrow: Arrow) -> str:
-    words = f"again: {arrow.words}" if arrow.again else arrow.words
-    if arrow.tip is Tip.UNDER_WAY:
-        return f"{words} (on its way)"
-    if arrow.tip is Tip.UNSEEN:
-        return f"{words} (not seen to arrive)"
+def _arrow_label(arrow: Arrow) -> str:
+    label = f"again: {arrow.words}" if arrow.again else arrow.words
+    if arrow.tip is ArrowTip.IN_FLIGHT:
+        return f"{label} (on its way)"
+    if arrow.tip is ArrowTip.UNSEEN:
+        return f"{label} (not seen to arrive)"
     if arrow.saved:
-        return f"{words} (saved)"
-    return words
+        return f"{label} (saved)"
+    return label
 
 
-def _safe(words: str) -> str:
-    """Escape the characters in *words* that are special in Mermaid or HTML."""
+def _escape(label: str) -> str:
+    """Escape the characters in *label* that are special in Mermaid or HTML."""
     return "".join(
-        character if SAFE.fullmatch(character) else f"#{ord(character)};" for character in words
+        character if SAFE_CHARACTER.fullmatch(character) else f"#{ord(character)};"
+        for character in label
     )

@@ -4,37 +4,37 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
-from multipaxos.instruments.diagram.index import LATE_VOTES, QUERIES, SYNC
+from multipaxos.instruments.diagram.index import LATE_VOTES, POSITION_QUERIES, SYNC
 from multipaxos.instruments.diagram.steps import (
     Arrow,
+    ArrowTip,
     Banner,
     BannerKind,
     DiagramStep,
     Note,
     Scene,
-    Tip,
 )
-from multipaxos.trace.words.values import phrase
+from multipaxos.trace.descriptions.values import join_with_and
 
-REPEATED_MIN = 4
+COLLAPSED_MESSAGES_MIN = 4
 """Runs with fewer routine or repeated messages than this are not collapsed."""
-BLAMED_STEPS = 8
+STEPS_BEFORE_VIOLATION = 8
 """This many steps before a broken invariant are never collapsed."""
-ENDLESS_STEPS = 50
+LIVELOCK_STEPS_MAX = 50
 """This many steps are shown of a run that goes round in circles."""
-ENDLESS_REPEATS = 3
+LIVELOCK_REPEATS_MAX = 3
 """Each step of such a run is shown at most this often."""
 
-REPEATABLE = frozenset({"timer fired", "promised", "accepted", "refused"})
+RETRANSMISSION_NOTE_KINDS = frozenset({"timer fired", "promised", "accepted", "refused"})
 """The kinds of note that come with each retransmission."""
 
-OF_LIVES = frozenset(
+OUTLINE_NOTE_KINDS = frozenset(
     {"started", "crashed", "stopped", "halted", "paused", "resumed", "wiped"}
     | {"lease began", "caught up"}
 )
 """The kinds of note that stay in an outline."""
 
-NOTHING_ELSE = ", nothing else"
+SUMMARY_SUFFIX = ", nothing else"
 REPETITION = "repetitions"
 
 
@@ -55,16 +55,16 @@ def select(
     last = float("inf") if until is None else until + scene.origin
     steps = [step for step in scene.steps if first <= step.seconds <= last]
     if link is not None:
-        steps = list(_about(steps, link))
+        steps = list(_steps_about_link(steps, link))
     return replace(scene, steps=tuple(steps))
 
 
-def _about(steps: Sequence[DiagramStep], link: int) -> Iterator[DiagramStep]:
-    places = [step.place for step in steps if step.instance == link]
-    if not places:
+def _steps_about_link(steps: Sequence[DiagramStep], link: int) -> Iterator[DiagramStep]:
+    indexes = [step.place for step in steps if step.instance == link]
+    if not indexes:
         return
-    first, last = min(places), max(places)
-    asked = {
+    first, last = min(indexes), max(indexes)
+    call_endpoints = {
         (step.end, step.start)
         for step in steps
         if isinstance(step, Arrow) and step.by_client and step.instance == link
@@ -72,19 +72,21 @@ def _about(steps: Sequence[DiagramStep], link: int) -> Iterator[DiagramStep]:
     for step in steps:
         if step.instance is not None:
             # A Sync or a query names its sender's current link, but is not about that link.
-            belongs = step.instance == link and step.routine not in (SYNC, QUERIES)
-        elif isinstance(step, Banner) and step.kind is BannerKind.BROKEN:
+            belongs = step.instance == link and step.routine not in (SYNC, POSITION_QUERIES)
+        elif isinstance(step, Banner) and step.kind is BannerKind.VIOLATION:
             belongs = first <= step.place and (step.place <= last or step is steps[-1])
         elif isinstance(step, Arrow):
             # Of the arrows without a link, keep only the calls whose answers name this one.
-            belongs = step.by_client and (step.start, step.end) in asked and step.place <= last
+            belongs = (
+                step.by_client and (step.start, step.end) in call_endpoints and step.place <= last
+            )
         else:
             belongs = first <= step.place <= last
         if belongs:
             yield step
 
 
-def outlined_before(scene: Scene, link: int | None) -> Scene:
+def outline_before_link(scene: Scene, link: int | None) -> Scene:
     """
     Reduce what happens before *link* to an outline; with None, everything.
 
@@ -93,25 +95,29 @@ def outlined_before(scene: Scene, link: int | None) -> Scene:
     """
     steps = scene.steps
     is_later = [link is not None and (step.instance or 0) >= link for step in steps]
-    headings = (at for at, step in enumerate(steps) if is_later[at] and is_heading(step))
+    headings = (
+        index for index, step in enumerate(steps) if is_later[index] and is_link_heading(step)
+    )
     begin = next(headings, len(steps))
-    calls = [at for at, s in enumerate(steps[:begin]) if _is_call(s, scene)]
+    calls = [index for index, step in enumerate(steps[:begin]) if _is_client_call(step, scene)]
     outline = (
         step
-        for at, step in enumerate(steps[:begin])
-        if _is_outline(step) or at in calls[-1:] or (is_later[at] and not step.routine)
+        for index, step in enumerate(steps[:begin])
+        if _belongs_in_outline(step)
+        or index in calls[-1:]
+        or (is_later[index] and not step.routine)
     )
     return replace(scene, steps=(*outline, *steps[begin:]))
 
 
-def _is_call(step: DiagramStep, scene: Scene) -> bool:
+def _is_client_call(step: DiagramStep, scene: Scene) -> bool:
     return isinstance(step, Arrow) and step.start in scene.clients
 
 
-def _is_outline(step: DiagramStep) -> bool:
-    if step.routine or is_heading(step):
+def _belongs_in_outline(step: DiagramStep) -> bool:
+    if step.routine or is_link_heading(step):
         return False
-    return isinstance(step, Banner) or (isinstance(step, Note) and step.kind in OF_LIVES)
+    return isinstance(step, Banner) or (isinstance(step, Note) and step.kind in OUTLINE_NOTE_KINDS)
 
 
 def without_repeats(scene: Scene) -> Scene:
@@ -124,88 +130,90 @@ def without_repeats(scene: Scene) -> Scene:
     """
     seen: set[object] = set()
     dropped: set[int] = set()
-    for at, step in enumerate(scene.steps):
-        looks = step.instance, _appearance(step), isinstance(step, Arrow) and step.refused
-        is_under_way = isinstance(step, Arrow) and step.tip is Tip.UNDER_WAY
-        is_idle = is_under_way or step.routine in (SYNC, QUERIES, LATE_VOTES)
-        if is_idle or (looks in seen and _is_void_if_repeated(step)):
-            dropped.add(at)
-        seen.add(looks)
-    return _without(scene, dropped)
+    for index, step in enumerate(scene.steps):
+        appearance = step.instance, _appearance(step), isinstance(step, Arrow) and step.refused
+        is_in_flight = isinstance(step, Arrow) and step.tip is ArrowTip.IN_FLIGHT
+        is_idle = is_in_flight or step.routine in (SYNC, POSITION_QUERIES, LATE_VOTES)
+        if is_idle or (appearance in seen and _is_redundant_if_repeated(step)):
+            dropped.add(index)
+        seen.add(appearance)
+    return _drop_steps(scene, dropped)
 
 
 def without_refusals(scene: Scene) -> Scene:
     """Leave out of a counterexample the messages that are lost or refused, and the Nacks."""
-    return _without(scene, {at for at, step in enumerate(scene.steps) if _is_in_vain(step)})
+    return _drop_steps(
+        scene, {index for index, step in enumerate(scene.steps) if _is_lost_or_refused(step)}
+    )
 
 
-def _is_in_vain(step: DiagramStep) -> bool:
+def _is_lost_or_refused(step: DiagramStep) -> bool:
     if isinstance(step, Arrow):
-        return step.refused or step.tip is Tip.LOST or step.kind == "Nack"
+        return step.refused or step.tip is ArrowTip.LOST or step.kind == "Nack"
     return isinstance(step, Note) and step.kind == "refused"
 
 
-def outlined_around(scene: Scene, link: int | None) -> Scene:
+def outline_other_links(scene: Scene, link: int | None) -> Scene:
     """
     Reduce a counterexample to an outline, apart from the steps that concern *link*.
 
     Messages of the same type as the last one stay too, once each, since that one is blamed.
     """
     arrows = [step for step in scene.steps if isinstance(step, Arrow)]
-    blamed, seen, dropped = arrows[-1].kind, set[object](), set[int]()
-    for at, step in enumerate(scene.steps):
-        is_like_blamed = isinstance(step, Arrow) and step.kind == blamed
-        is_wanted = (is_like_blamed or step.instance == link) and _appearance(step) not in seen
-        if not (is_wanted or _is_outline(step)):
-            dropped.add(at)
+    last_message_type, seen, dropped = arrows[-1].kind, set[object](), set[int]()
+    for index, step in enumerate(scene.steps):
+        has_same_type = isinstance(step, Arrow) and step.kind == last_message_type
+        is_wanted = (has_same_type or step.instance == link) and _appearance(step) not in seen
+        if not (is_wanted or _belongs_in_outline(step)):
+            dropped.add(index)
         seen.add(_appearance(step))
-    return _without(scene, dropped)
+    return _drop_steps(scene, dropped)
 
 
-def without_endless_rounds(scene: Scene) -> Scene:
+def truncate_livelock(scene: Scene) -> Scene:
     """Keep only the first of many steps between the last choice and the broken invariant."""
-    begin = max((at for at, step in enumerate(scene.steps) if _is_choice(step)), default=0)
-    times, dropped = Counter[object](), set[int]()
-    for at, step in enumerate(scene.steps[begin:], begin):
+    begin = max((index for index, step in enumerate(scene.steps) if _is_choice(step)), default=0)
+    repeat_counts, dropped = Counter[object](), set[int]()
+    for index, step in enumerate(scene.steps[begin:], begin):
         is_renewal = isinstance(step, Note) and step.kind == "lease began"
-        looks = "renewal" if is_renewal else _appearance(step)
-        times[looks] += 1
-        if times[looks] > ENDLESS_REPEATS:
-            dropped.add(at)
-    *steps, broken = _without(scene, dropped).steps
-    end = begin + ENDLESS_STEPS
-    if len(steps) <= end + BLAMED_STEPS:
-        return replace(scene, steps=(*steps, broken))
-    so_on = Banner(
+        appearance = "renewal" if is_renewal else _appearance(step)
+        repeat_counts[appearance] += 1
+        if repeat_counts[appearance] > LIVELOCK_REPEATS_MAX:
+            dropped.add(index)
+    *steps, violation_step = _drop_steps(scene, dropped).steps
+    end = begin + LIVELOCK_STEPS_MAX
+    if len(steps) <= end + STEPS_BEFORE_VIOLATION:
+        return replace(scene, steps=(*steps, violation_step))
+    summary = Banner(
         seconds=steps[end].seconds,
         lives=steps[end].lives,
         words=f"and so on, for {len(steps) - end:,} steps",
         kind=BannerKind.SKIPPED,
     )
-    return replace(scene, steps=(*steps[:end], so_on, broken))
+    return replace(scene, steps=(*steps[:end], summary, violation_step))
 
 
 def _is_choice(step: DiagramStep) -> bool:
     return isinstance(step, Banner) and step.kind is BannerKind.CHOSEN
 
 
-def _without(scene: Scene, places: set[int]) -> Scene:
-    """Leave out the steps at these *places*, apart from those of the last instant."""
-    dropped = {at for at in places if scene.steps[at].seconds < scene.steps[-1].seconds}
+def _drop_steps(scene: Scene, indexes: set[int]) -> Scene:
+    """Leave out the steps at these *indexes*, apart from those of the last instant."""
+    dropped = {index for index in indexes if scene.steps[index].seconds < scene.steps[-1].seconds}
     # A late message is drawn twice: when it leaves, and when it ends.
-    tags = {step.tag for at in dropped if isinstance(step := scene.steps[at], Arrow)} - {None}
-    kept = (
+    tags = {step.tag for index in dropped if isinstance(step := scene.steps[index], Arrow)} - {None}
+    kept_steps = (
         step
-        for at, step in enumerate(scene.steps)
-        if at not in dropped and not (isinstance(step, Arrow) and step.tag in tags)
+        for index, step in enumerate(scene.steps)
+        if index not in dropped and not (isinstance(step, Arrow) and step.tag in tags)
     )
-    return replace(scene, steps=tuple(kept))
+    return replace(scene, steps=tuple(kept_steps))
 
 
-def _is_void_if_repeated(step: DiagramStep) -> bool:
+def _is_redundant_if_repeated(step: DiagramStep) -> bool:
     if isinstance(step, Arrow):
-        return step.refused or step.tip is Tip.LOST
-    return isinstance(step, Note) and step.kind in REPEATABLE and not step.saved
+        return step.refused or step.tip is ArrowTip.LOST
+    return isinstance(step, Note) and step.kind in RETRANSMISSION_NOTE_KINDS and not step.saved
 
 
 def collapse(scene: Scene) -> Scene:
@@ -217,38 +225,38 @@ def collapse(scene: Scene) -> Scene:
     """
     shown: list[DiagramStep] = []
     skipped: list[DiagramStep] = []
-    above: set[object] = set()
+    already_shown: set[object] = set()
     for step in scene.steps:
-        if scene.stepwise and isinstance(step, Arrow) and step.tip is Tip.UNDER_WAY:
+        if scene.stepwise and isinstance(step, Arrow) and step.tip is ArrowTip.IN_FLIGHT:
             continue
-        looks = _appearance(step)
-        if step.routine or looks in above:
+        appearance = _appearance(step)
+        if step.routine or appearance in already_shown:
             skipped.append(step)
             continue
-        if isinstance(step, Banner) and step.kind is BannerKind.BROKEN:
+        if isinstance(step, Banner) and step.kind is BannerKind.VIOLATION:
             # Even a routine step may be the one that breaks the invariant.
-            begin = _beginning_of_blamed(skipped)
+            begin = _violation_context_start(skipped)
             skipped, last = skipped[:begin], skipped[begin:]
-            shown += (*_summarized(skipped, is_untimed=scene.untimed), *last)
+            shown += (*_summarize(skipped, is_untimed=scene.untimed), *last)
         else:
-            shown += _summarized(skipped, is_untimed=scene.untimed)
+            shown += _summarize(skipped, is_untimed=scene.untimed)
         skipped = []
         if isinstance(step, Note) or (isinstance(step, Banner) and step.kind != BannerKind.LINK):
-            above.clear()
-        above.add(looks)
+            already_shown.clear()
+        already_shown.add(appearance)
         shown.append(step)
-    shown += _summarized(skipped, is_untimed=scene.untimed)
+    shown += _summarize(skipped, is_untimed=scene.untimed)
     return replace(scene, steps=tuple(shown))
 
 
-def _beginning_of_blamed(steps: Sequence[DiagramStep]) -> int:
+def _violation_context_start(steps: Sequence[DiagramStep]) -> int:
     """Return where the last BLAMED_STEPS begin, or the heading of their link shortly before."""
-    begin = max(0, len(steps) - BLAMED_STEPS)
-    before = reversed(range(max(0, begin - BLAMED_STEPS), begin + 1)) if steps else ()
-    return next((at for at in before if is_heading(steps[at])), begin)
+    begin = max(0, len(steps) - STEPS_BEFORE_VIOLATION)
+    before = reversed(range(max(0, begin - STEPS_BEFORE_VIOLATION), begin + 1)) if steps else ()
+    return next((index for index in before if is_link_heading(steps[index])), begin)
 
 
-def is_heading(step: DiagramStep) -> bool:
+def is_link_heading(step: DiagramStep) -> bool:
     """Tell whether *step* is the line that begins a link."""
     return isinstance(step, Banner) and step.kind is BannerKind.LINK
 
@@ -265,16 +273,22 @@ def _appearance(step: DiagramStep) -> object:
             return step.words
 
 
-def _summarized(skipped: Sequence[DiagramStep], *, is_untimed: bool) -> Iterable[DiagramStep]:
-    arrows = [step for step in skipped if isinstance(step, Arrow) and step.tip is not Tip.LEAVES]
-    if len(arrows) < REPEATED_MIN:
+def _summarize(skipped: Sequence[DiagramStep], *, is_untimed: bool) -> Iterable[DiagramStep]:
+    arrows = [
+        step
+        for step in skipped
+        if isinstance(step, Arrow) and step.tip is not ArrowTip.CONTINUES_LATER
+    ]
+    if len(arrows) < COLLAPSED_MESSAGES_MIN:
         return skipped
     first, last = skipped[0], skipped[-1]
-    purposes = phrase(sorted({arrow.routine or REPETITION for arrow in arrows}))
-    lost = sum(arrow.tip is Tip.LOST for arrow in arrows)
-    words = f"{len(arrows)} messages of {purposes}{f' ({lost} lost)' if lost else ''}{NOTHING_ELSE}"
+    purposes = join_with_and(sorted({arrow.routine or REPETITION for arrow in arrows}))
+    lost = sum(arrow.tip is ArrowTip.LOST for arrow in arrows)
+    label = (
+        f"{len(arrows)} messages of {purposes}{f' ({lost} lost)' if lost else ''}{SUMMARY_SUFFIX}"
+    )
     if not is_untimed and last.seconds > first.seconds:
-        words = f"{_duration(last.seconds - first.seconds)}: {words}"
+        label = f"{_format_duration(last.seconds - first.seconds)}: {label}"
     return [
         Banner(
             seconds=first.seconds,
@@ -282,13 +296,13 @@ def _summarized(skipped: Sequence[DiagramStep], *, is_untimed: bool) -> Iterable
             instance=last.instance,
             routine=first.routine or REPETITION,
             lives=last.lives,
-            words=words,
+            words=label,
             kind=BannerKind.SKIPPED,
         )
     ]
 
 
-def _duration(seconds: float) -> str:
+def _format_duration(seconds: float) -> str:
     if seconds >= 1:
         return f"{seconds:.1f} s"
     milliseconds = seconds * 1000

@@ -8,26 +8,26 @@ from typing import TypeAlias
 from multipaxos.trace.colours import uid_style
 
 
-class Life(StrEnum):
+class ServerStatus(StrEnum):
     """A server's condition, as shown by its lifeline."""
 
     UP = "up"
     DOWN = "down"
     PAUSED = "paused"
-    TRUSTING = "trusting"
+    HOLDS_LEASE = "trusting"
     """It trusts its lease, so it answers reads locally."""
-    OUTSIDE = "outside"
+    NON_MEMBER = "outside"
     """It is running but is not a member, so it has no vote."""
 
 
-class Tip(StrEnum):
+class ArrowTip(StrEnum):
     """How an arrow ends."""
 
     ARRIVES = "arrives"
     LOST = "lost"
-    LEAVES = "leaves"
+    CONTINUES_LATER = "leaves"
     """It continues in a later row, under the same tag."""
-    UNDER_WAY = "under way"
+    IN_FLIGHT = "under way"
     """The trace ends before it arrives."""
     UNSEEN = "unseen"
     """No trace shows its arrival: it was lost, or its receiver was not traced."""
@@ -37,18 +37,18 @@ class BannerKind(StrEnum):
     """The purpose of a line across the whole diagram."""
 
     CHOSEN = "chosen"
-    CHOSEN_AGAIN = "chosen again"
+    CONFLICTING_CHOICE = "chosen again"
     """A second, different value was chosen, which Paxos must prevent."""
-    BROKEN = "broken"
+    VIOLATION = "broken"
     """A deliberately faulty server violated an invariant."""
-    WIRES = "wires"
+    PARTITION = "wires"
     MEMBERS = "members"
     LINK = "link"
     SKIPPED = "skipped"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Placed:
+class _BaseStep:
     """
     A step's time, its event's *place* in the trace, and the link that it concerns.
 
@@ -60,11 +60,11 @@ class _Placed:
     place: int = 0
     instance: int | None = None
     routine: str = ""
-    lives: Mapping[str, Life] = field(default_factory=dict)
+    lives: Mapping[str, ServerStatus] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Arrow(_Placed):
+class Arrow(_BaseStep):
     """
     A message, or a client's call or answer, from *start* to *end*.
 
@@ -77,7 +77,7 @@ class Arrow(_Placed):
     end: str
     words: str
     short: str
-    tip: Tip
+    tip: ArrowTip
     proposer: str | None
     left: int | None = None
     tag: int | None = None
@@ -89,7 +89,7 @@ class Arrow(_Placed):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Note(_Placed):
+class Note(_BaseStep):
     """Something that a server did by itself, or that was done to it; *kind* is the event's."""
 
     server: str
@@ -99,7 +99,7 @@ class Note(_Placed):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Banner(_Placed):
+class Banner(_BaseStep):
     """A line across the whole diagram."""
 
     words: str

@@ -9,14 +9,14 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-from multipaxos.instruments.example.nemesis import Move
-from multipaxos.instruments.example.picture import drawn
-from multipaxos.instruments.example.random_runs import Run
-from multipaxos.instruments.example.steps import BrokenRule
-from multipaxos.instruments.simulation.delta_debugging import leave_out
+from multipaxos.instruments.example.nemesis import NemesisAction
+from multipaxos.instruments.example.random_runs import ExampleRun
+from multipaxos.instruments.example.refinement import BrokenRule
+from multipaxos.instruments.example.run_diagram import draw_diagram
+from multipaxos.instruments.simulation.delta_debugging import minimize
 
 RUNS = 800
-SEARCH_EVENTS = 120_000
+SHRINK_EVENTS_MAX = 120_000
 """After the first failure, the search for a shorter one ends after this many events."""
 
 
@@ -25,65 +25,71 @@ def first_failure(folder: Path) -> str | None:
     sys.path.insert(0, str(folder))
     with redirect_stdout(None):
         try:
-            core, wire, servers = map(import_module, ("replicated_value", "messenger", "server"))
+            core, messenger, servers = map(
+                import_module, ("replicated_value", "messenger", "server")
+            )
         except (Exception, SystemExit) as error:  # noqa: BLE001 - it is the reader's code.
-            return f"It cannot be imported.\n{_explained(error, folder)}"
-        example = SimpleNamespace(**vars(servers) | vars(core) | vars(wire))
+            return f"It cannot be imported.\n{_format_error(error, folder)}"
+        example = SimpleNamespace(**vars(servers) | vars(core) | vars(messenger))
         try:
-            run = shortest_failure(runs(example, range(RUNS)))
+            run = shortest_failure(generate_runs(example, range(RUNS)))
         except KeyboardInterrupt as error:  # The copy may be in an endless loop, so show where.
-            sys.stderr.write(f"{_explained(error, folder)}\n")
+            sys.stderr.write(f"{_format_error(error, folder)}\n")
             raise
-    return report(run, folder) if run else None
+    return format_failure(run, folder) if run else None
 
 
-def runs(example: Any, seeds: Iterable[int]) -> Iterator[Run]:
+def generate_runs(example: Any, seeds: Iterable[int]) -> Iterator[ExampleRun]:
     """Play a run without faults, which measures the lease, and then one for each of *seeds*."""
-    quiet = Run(example, seed=1, trusted_seconds=None).play_quietly()
-    yield quiet
-    trusted_seconds = None if quiet.error else quiet.cluster.steps.longest_trust
+    fault_free_run = ExampleRun(example, seed=1, trusted_seconds=None).run_idle()
+    yield fault_free_run
+    trusted_seconds = (
+        None if fault_free_run.error else fault_free_run.cluster.checker.longest_lease_seconds
+    )
     for seed in seeds:
-        yield Run(example, seed, trusted_seconds).play_at_random()
+        yield ExampleRun(example, seed, trusted_seconds).run_with_faults()
 
 
-def shortest_failure(played: Iterator[Run]) -> Run | None:
+def shortest_failure(completed_runs: Iterator[ExampleRun]) -> ExampleRun | None:
     """Find a run that fails. Leave out what moves it can spare, and try others while work lasts."""
-    run: Run
+    run: ExampleRun
     best, events = None, 0
 
-    def still_fails(moves: tuple[Move, ...]) -> bool:
+    def still_fails(actions: tuple[NemesisAction, ...]) -> bool:
         nonlocal run, events
-        if events > SEARCH_EVENTS:
+        if events > SHRINK_EVENTS_MAX:
             return False
-        shorter = run.replayed(moves)
-        events += shorter.cluster.events
+        shorter = run.replay(actions)
+        events += shorter.cluster.event_count
         run = shorter if shorter.error else run
         return bool(shorter.error)
 
-    for run in played:
-        events += run.cluster.events if best else 0
+    for run in completed_runs:
+        events += run.cluster.event_count if best else 0
         before = None
         while run.error and run is not before:
             before = run
-            leave_out(tuple(run.moves), still_fails)
-            best = min(best or run, run, key=Run.length)
-        if events > SEARCH_EVENTS:
+            minimize(tuple(run.actions), still_fails)
+            best = min(best or run, run, key=ExampleRun.complexity)
+        if events > SHRINK_EVENTS_MAX:
             break
     return best
 
 
-def report(run: Run, folder: Path) -> str:
+def format_failure(run: ExampleRun, folder: Path) -> str:
     """Return the diagram of *run*, and then what went wrong in the copy in *folder*."""
     return (
         f"The shortest failing run that was found begins {run.mode}.\n"
         "An arrow is a message that arrives; all others are lost, or still on their way.\n\n"
-        f"{drawn(run.uids, run.rows())}\n\n{_explained(run.error, folder)}"
+        f"{draw_diagram(run.uids, run.rows())}\n\n{_format_error(run.error, folder)}"
     )
 
 
-def _explained(error: Any, folder: Path) -> str:
+def _format_error(error: Any, folder: Path) -> str:
     if isinstance(error, BrokenRule):
         return str(error)
     frames = traceback.extract_tb(error.__traceback__)
-    theirs = [frame for frame in frames if Path(frame.filename).is_relative_to(folder)]
-    return "".join(traceback.format_list(theirs) + traceback.format_exception_only(error)).rstrip()
+    user_frames = [frame for frame in frames if Path(frame.filename).is_relative_to(folder)]
+    return "".join(
+        traceback.format_list(user_frames) + traceback.format_exception_only(error)
+    ).rstrip()

@@ -7,15 +7,15 @@ from random import Random
 from typing import Any
 
 from composable_paxos import Accept, Message, PeerID, Prepare, Promise
-from multipaxos.instruments.example.picture import Row
-from multipaxos.instruments.example.requests import OwedRequests
-from multipaxos.instruments.example.steps import ExampleSteps, Sent, require
+from multipaxos.instruments.example.refinement import ExampleRefinementChecker, SentMessage, require
+from multipaxos.instruments.example.request_tracker import RequestTracker
+from multipaxos.instruments.example.run_diagram import Row
 
 DELAY_SECONDS = 0.001
 EVENTS_MAX = 100_000
 
 
-class Cluster:
+class ExampleCluster:
     """Servers of *server_class*, not yet started. One that breaks a rule raises BrokenRule."""
 
     def __init__(
@@ -24,18 +24,20 @@ class Cluster:
         self.example = example
         self.server_class = server_class
         self.now = 0.0
-        self.events = 0
-        self.steps = ExampleSteps(uids, lambda: self.now, trusted_seconds)
-        self.requests = OwedRequests(self.steps)
+        self.event_count = 0
+        self.checker = ExampleRefinementChecker(uids, lambda: self.now, trusted_seconds)
+        self.requests = RequestTracker(self.checker)
         self.hosts = {uid: SimulatedHost(self, uid, Random(f"{seed}/{uid}")) for uid in uids}
-        self.loses: Callable[[Sent], bool] = lambda _: False
-        self.delay: Callable[[Sent], float] = lambda _: DELAY_SECONDS
-        self.sent: list[Sent] = []
-        self.sent_alike: dict[tuple[PeerID, PeerID, type], list[Sent]] = defaultdict(list)
+        self.should_drop: Callable[[SentMessage], bool] = lambda _: False
+        self.delay: Callable[[SentMessage], float] = lambda _: DELAY_SECONDS
+        self.sent: list[SentMessage] = []
+        self.sent_by_route_and_type: dict[tuple[PeerID, PeerID, type], list[SentMessage]] = (
+            defaultdict(list)
+        )
         self.history: list[Row] = []
-        self._under_way: list[tuple[float, int, Sent]] = []
+        self._in_flight: list[tuple[float, int, SentMessage]] = []
 
-    def start(self, uids: str = "") -> "Cluster":
+    def start(self, uids: str = "") -> "ExampleCluster":
         """Start *uids*, or all, unless they are running."""
         for uid in uids or self.hosts:
             if self.hosts[uid].server is None:
@@ -46,72 +48,78 @@ class Cluster:
         """Crash *uids*, or all. They lose all but their disks."""
         for uid in uids or self.hosts:
             self.hosts[uid].server, self.hosts[uid].timers = None, {}
-            self.requests.owed[uid].clear()
+            self.requests.unanswered[uid].clear()
         if not uids:
-            self.steps.note_all_stopped()
+            self.checker.note_all_stopped()
 
-    def remark(self, uid: PeerID, words: str, receiver: PeerID = "") -> None:
+    def add_history_row(self, uid: PeerID, description: str, receiver: PeerID = "") -> None:
         """Add a row to the history."""
-        self.history.append(Row(uid, words, receiver, self.now))
+        self.history.append(Row(uid, description, receiver, self.now))
 
     def propose(self, uid: PeerID, value: str) -> None:
         """Hand a client's *value* to *uid*."""
         host = self.hosts[uid]
-        self.remark(uid, f"gets {value!r} from a client")
+        self.add_history_row(uid, f"gets {value!r} from a client")
         before = set(map(str, host.server.waiting))
-        host.perform(host.server.receive, "client", 0, self.example.Propose(value))
+        host.handle_event(host.server.receive, "client", 0, self.example.Propose(value))
         for queued in set(map(str, host.server.waiting)) - before:
             self.requests.note_queued(uid, value if value in queued else queued)
 
-    def post(self, sent: Sent) -> None:
+    def send(self, sent: SentMessage) -> None:
         """Check a message, and put it on its way."""
-        self.remark(sent.sender, f"sends {sent.words}")  # It stays if this breaks a rule.
-        self.steps.note_sent(sent, self.hosts[sent.sender].disk)
+        self.add_history_row(
+            sent.sender, f"sends {sent.description}"
+        )  # It stays if this breaks a rule.
+        self.checker.note_sent(sent, self.hosts[sent.sender].disk)
         if not isinstance(sent.message, Message):
-            self.requests.passed_on.add(str(getattr(sent.message, "value", "")))
-        alike = self.sent_alike[sent.sender, sent.receiver, type(sent.message)]
-        if sent.receiver in self.hosts and not alike:  # Try the real messenger's encoding.
+            self.requests.forwarded.add(str(getattr(sent.message, "value", "")))
+        same_kind = self.sent_by_route_and_type[sent.sender, sent.receiver, type(sent.message)]
+        if sent.receiver in self.hosts and not same_kind:  # Try the real messenger's encoding.
             datagram = self.example.encode(sent.instance, sent.message)
             self.example.decode(datagram, self.example.MasterServer)
         row = self.history.pop()
         if isinstance(sent.message, Prepare | Accept):
-            self.history.append(row._replace(request=sent.words))
+            self.history.append(row._replace(request=sent.description))
         self.sent.append(sent)
-        alike.append(sent)
-        if not self.loses(sent):
-            heappush(self._under_way, (self.now + self.delay(sent), len(self.sent), sent))
+        same_kind.append(sent)
+        if not self.should_drop(sent):
+            heappush(self._in_flight, (self.now + self.delay(sent), len(self.sent), sent))
 
-    def deliver(self, sent: Sent) -> None:
+    def deliver(self, sent: SentMessage) -> None:
         """Let *sent* arrive now, if its receiver is running."""
         if (host := self.hosts.get(sent.receiver)) is None or host.server is None:
             return
         method = self.example.method_name(type(sent.message).__name__)
         if hasattr(self.example.MasterServer, method) and not hasattr(host.server, method):
             return  # It is left over from a run with --master; the messenger ignores it too.
-        self.remark(sent.sender, sent.words, sent.receiver)
+        self.add_history_row(sent.sender, sent.description, sent.receiver)
         if isinstance(sent.message, Promise):
-            self.steps.hears(self.steps.server(sent.receiver), sent.instance, sent.message)
-        host.perform(host.server.receive, sent.sender, sent.instance, sent.message)
+            self.checker.on_promise_received(
+                self.checker.server(sent.receiver), sent.instance, sent.message
+            )
+        host.handle_event(host.server.receive, sent.sender, sent.instance, sent.message)
 
     def timers(self) -> list[tuple[float, PeerID, str]]:
         """Return when each timer is due, with its server and its name; the earliest is first."""
         hosts = self.hosts.values()
-        return sorted((due, h.uid, name) for h in hosts for name, (due, _) in h.timers.items())
+        return sorted(
+            (due, host.uid, name) for host in hosts for name, (due, _) in host.timers.items()
+        )
 
     def fire(self, uid: PeerID, name: str) -> None:
         """Wait until the timer *name* of *uid* is due, if it is not yet, and let it go off."""
         due, action = self.hosts[uid].timers.pop(name)
         self.now = max(self.now, due)
-        self.remark(uid, f"wakes up for its timer {name!r}")
-        self.hosts[uid].perform(action)
+        self.add_history_row(uid, f"wakes up for its timer {name!r}")
+        self.hosts[uid].handle_event(action)
 
     def run(self, seconds: float) -> None:
         """Let *seconds* pass, in which messages and timers are on time."""
         end = self.now + seconds
         while self.now < end:
             due, uid, name = min([*self.timers(), (end, "", "")])
-            if self._under_way and self._under_way[0][0] <= due:
-                self.now, _, sent = heappop(self._under_way)
+            if self._in_flight and self._in_flight[0][0] <= due:
+                self.now, _, sent = heappop(self._in_flight)
                 self.deliver(sent)
             elif uid:
                 self.fire(uid, name)
@@ -120,17 +128,17 @@ class Cluster:
 
     def masters(self) -> list[PeerID]:
         """Return the servers that believe they are master."""
-        return [uid for uid, h in self.hosts.items() if getattr(h.server, "is_master", False)]
+        return [uid for uid, host in self.hosts.items() if getattr(host.server, "is_master", False)]
 
 
 class SimulatedHost:
     """The example's Host for one server. Its *disk* survives a crash; its clock has a *rate*."""
 
-    def __init__(self, cluster: Cluster, uid: PeerID, random: Random) -> None:
+    def __init__(self, cluster: ExampleCluster, uid: PeerID, random: Random) -> None:
         self.cluster = cluster
         self.uid = uid
         self.random = random
-        self.rate = 1.0
+        self.clock_rate = 1.0
         self.disk = cluster.example.State()
         self.server: Any = None
         self.timers: dict[str, tuple[float, Callable[[], None]]] = {}
@@ -139,17 +147,17 @@ class SimulatedHost:
         """Start the server from its disk."""
         self.server = self.cluster.server_class(self.uid, list(self.cluster.hosts), self, self.disk)
         self.cluster.requests.watch(self.server)
-        self.perform(self.server.start)
-        self.cluster.steps.note_started(self.server)
+        self.handle_event(self.server.start)
+        self.cluster.checker.note_started(self.server)
 
-    def perform(self, event: Callable[..., None], *arguments: object) -> None:
+    def handle_event(self, event: Callable[..., None], *arguments: object) -> None:
         """Let the server handle one *event*."""
-        self.cluster.events += 1
-        require("progress", self.cluster.events < EVENTS_MAX, "the servers never come to rest")
+        self.cluster.event_count += 1
+        require("progress", self.cluster.event_count < EVENTS_MAX, "the servers never come to rest")
         event(*arguments)
         require("save-first", self.server.state == self.disk, "self.state has an unsaved change")
         if getattr(self.server, "is_master", False):
-            self.cluster.steps.note_master(self.uid, self.disk.instance, self._is_master_at)
+            self.cluster.checker.note_master(self.uid, self.disk.instance, self._is_master_at)
 
     def _is_master_at(self, true_time: float) -> bool:
         now, self.cluster.now = self.cluster.now, true_time
@@ -159,22 +167,22 @@ class SimulatedHost:
 
     def send(self, receiver: PeerID, instance: int, message: Any) -> None:
         """Hand *message* to the network."""
-        words = f"link {instance}: " * (instance > 1) + self.cluster.example.describe(message)
-        self.cluster.post(Sent(self.uid, receiver, instance, message, words))
+        description = f"link {instance}: " * (instance > 1) + self.cluster.example.describe(message)
+        self.cluster.send(SentMessage(self.uid, receiver, instance, message, description))
 
     def save(self, state: Any) -> None:
         """Check *state*, and keep it."""
-        self.cluster.steps.note_saved(self.uid, self.disk, state)
+        self.cluster.checker.note_saved(self.uid, self.disk, state)
         self.cluster.requests.note_decisions()
         self.disk = state
 
     def now(self) -> float:
         """Read this server's clock."""
-        return self.cluster.now * self.rate
+        return self.cluster.now * self.clock_rate
 
     def set_timer(self, name: str, seconds: float, action: Callable[[], None]) -> None:
         """Plan *action* on this server's clock."""
-        self.timers[name] = self.cluster.now + seconds / self.rate, action
+        self.timers[name] = self.cluster.now + seconds / self.clock_rate, action
 
     def cancel_timer(self, name: str) -> None:
         """Cancel the timer *name*."""
@@ -184,4 +192,4 @@ class SimulatedHost:
         """Keep what the console would show."""
         self.cluster.requests.note_printed(self.uid, str(text))
         if not is_routine:
-            self.cluster.remark(self.uid, f"prints: {text}")
+            self.cluster.add_history_row(self.uid, f"prints: {text}")

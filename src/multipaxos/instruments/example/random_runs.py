@@ -6,20 +6,20 @@ from itertools import count, groupby, pairwise, takewhile
 from typing import Any, Self
 
 from composable_paxos import LOWEST, Accept
-from multipaxos.instruments.example.cluster import DELAY_SECONDS, Cluster
-from multipaxos.instruments.example.nemesis import Move, Nemesis
-from multipaxos.instruments.example.picture import Row, without_plain_sends
-from multipaxos.instruments.example.steps import DRIFT, BrokenRule, require
+from multipaxos.instruments.example.cluster import DELAY_SECONDS, ExampleCluster
+from multipaxos.instruments.example.nemesis import Nemesis, NemesisAction
+from multipaxos.instruments.example.refinement import CLOCK_DRIFT_MAX, BrokenRule, require
+from multipaxos.instruments.example.run_diagram import Row, without_redundant_sends
 
 MODES = ("without --master", "with --master")
-PATIENCE_SECONDS = 300
+PROGRESS_TIMEOUT_SECONDS = 300
 ROUNDS_MAX = 500
-QUIET_LINKS = 10
-CALM = "from here on, nothing is lost or late"
-CALM_ROWS = 12
+IDLE_RUN_LINKS = 10
+FAULT_FREE_BANNER = "from here on, nothing is lost or late"
+FAULT_FREE_ROWS = 12
 
 
-class Run:
+class ExampleRun:
     """The cluster of a *seed*, the *moves* made in it, and the *error* that ended it, if any."""
 
     def __init__(self, example: Any, seed: int, trusted_seconds: float | None) -> None:
@@ -27,95 +27,117 @@ class Run:
         self.seed, self.mode = seed, MODES[seed % 2]
         self.uids = uids = ("ABC", "ABC", "ABC", "ABCDE")[seed // 2 % 4]
         self.classes = dict(zip(MODES, [example.Server, example.MasterServer], strict=True))
-        self.cluster = Cluster(example, self.classes[self.mode], uids, seed, trusted_seconds)
-        self.moves: list[Move] = []
+        self.cluster = ExampleCluster(example, self.classes[self.mode], uids, seed, trusted_seconds)
+        self.actions: list[NemesisAction] = []
         self.error: BaseException | None = None
-        self._is_calm = False
+        self._is_fault_free = False
         self._values = map(str, count(101))  # Digits, so that a copy may take them for numbers.
 
-    def play_quietly(self) -> Self:
+    def run_idle(self) -> Self:
         """Play with no faults and no clients."""
-        return self._caught(self._watch_master)
+        return self._run_catching_errors(self._check_lease_renewals)
 
-    def play_at_random(self) -> Self:
+    def run_with_faults(self) -> Self:
         """Play to the end. A higher seed allows more moves, so that short failures come first."""
         nemesis = Nemesis(self.cluster, random.Random(f"{self.seed}/nemesis"))
-        return self._caught(self._play, nemesis.moves(20 + nemesis.random.randint(0, self.seed)))
+        return self._run_catching_errors(
+            self._run_actions, nemesis.actions(20 + nemesis.random.randint(0, self.seed))
+        )
 
-    def replayed(self, moves: Iterable[Move]) -> "Run":
-        """Return a new run with these *moves*, and with the calm only if this run got so far."""
-        run = Run(self.cluster.example, self.seed, self.cluster.steps.trusted_seconds)
-        return run._caught(run._play, moves, calms_down=self._is_calm)
+    def replay(self, actions: Iterable[NemesisAction]) -> "ExampleRun":
+        """Return a new run with these *actions*, and with the calm only if this run got so far."""
+        run = ExampleRun(self.cluster.example, self.seed, self.cluster.checker.trusted_seconds)
+        return run._run_catching_errors(
+            run._run_actions, actions, checks_progress=self._is_fault_free
+        )
 
-    def length(self) -> tuple[int, ...]:
+    def complexity(self) -> tuple[int, ...]:
         """Return what makes this run hard to follow: the calm, servers, a master, and moves."""
-        return self._is_calm, len(self.uids), self.seed % 2, len(self.moves)
+        return self._is_fault_free, len(self.uids), self.seed % 2, len(self.actions)
 
     def rows(self) -> list[Row]:
         """Return what happened; of a long calm, only the beginning and the end."""
-        history = list(without_plain_sends(self.cluster.history))
-        rows = list(takewhile(lambda row: row.words != CALM, history)) if self.moves else []
-        calm = [row for row in history[len(rows) :] if "sync" not in row.words.lower()]
-        if len(calm) > 3 * CALM_ROWS:
-            calm[CALM_ROWS:-CALM_ROWS] = [Row("", "and so on", seconds=calm[CALM_ROWS].seconds)]
-        return rows + calm
+        history = list(without_redundant_sends(self.cluster.history))
+        rows = (
+            list(takewhile(lambda row: row.text != FAULT_FREE_BANNER, history))
+            if self.actions
+            else []
+        )
+        fault_free_rows = [row for row in history[len(rows) :] if "sync" not in row.text.lower()]
+        if len(fault_free_rows) > 3 * FAULT_FREE_ROWS:
+            fault_free_rows[FAULT_FREE_ROWS:-FAULT_FREE_ROWS] = [
+                Row("", "and so on", seconds=fault_free_rows[FAULT_FREE_ROWS].seconds)
+            ]
+        return rows + fault_free_rows
 
-    def _caught(self, play: Callable[..., None], *arguments: Any, **options: Any) -> Self:
+    def _run_catching_errors(
+        self, function: Callable[..., None], *arguments: Any, **options: Any
+    ) -> Self:
         try:
-            play(*arguments, **options)
+            function(*arguments, **options)
         except (BrokenRule, Exception, SystemExit) as error:  # noqa: BLE001 - it is the reader's code.
             self.error = error
         return self
 
-    def _watch_master(self) -> None:
-        cluster, self._is_calm, masters = self.cluster, True, []
-        while cluster.now < PATIENCE_SECONDS and len(cluster.steps.chain) < QUIET_LINKS:
+    def _check_lease_renewals(self) -> None:
+        cluster, self._is_fault_free, masters = self.cluster, True, []
+        while (
+            cluster.now < PROGRESS_TIMEOUT_SECONDS and len(cluster.checker.chain) < IDLE_RUN_LINKS
+        ):
             cluster.start().run(0.05)
             masters.append(cluster.masters())
         terms = [uids for uids, _ in groupby(masters) if uids]
-        is_renewed = all(one != following for one, following in pairwise(terms))
+        is_renewed = all(term != following for term, following in pairwise(terms))
         require("progress", is_renewed, "with no faults, a master renews its lease too late")
 
-    def _play(self, moves: Iterable[Move], *, calms_down: bool = True) -> None:
-        chance = random.Random(self.seed)
+    def _run_actions(
+        self, actions: Iterable[NemesisAction], *, checks_progress: bool = True
+    ) -> None:
+        rng = random.Random(self.seed)
         for host in self.cluster.hosts.values():
-            host.rate = 1 + chance.choice([-DRIFT, DRIFT])
-        self.cluster.loses = lambda _: True
+            host.clock_rate = 1 + rng.choice([-CLOCK_DRIFT_MAX, CLOCK_DRIFT_MAX])
+        self.cluster.should_drop = lambda _: True
         self.cluster.start()
-        for move in moves:
-            self.moves.append(move)
-            self._make(*move)
-        if calms_down:
-            self._calm_down(chance.sample(self.uids, len(self.uids) // 2)[: chance.randint(0, 3)])
+        for action in actions:
+            self.actions.append(action)
+            self._perform_action(*action)
+        if checks_progress:
+            self._run_fault_free_phase(
+                rng.sample(self.uids, len(self.uids) // 2)[: rng.randint(0, 3)]
+            )
 
-    def _make(self, verb: str, uid: str, what: Any) -> None:
+    def _perform_action(self, verb: str, uid: str, argument: Any) -> None:
         """Make a move, if it is possible."""
         cluster = self.cluster
-        if verb == "deliver" and (alike := cluster.sent_alike[what[0], uid, what[1]]):
-            cluster.deliver(alike[max(0, len(alike) - 1 - what[2])])
-        elif verb == "fire" and what in cluster.hosts[uid].timers:
-            cluster.fire(uid, what)
+        if verb == "deliver" and (
+            same_kind := cluster.sent_by_route_and_type[argument[0], uid, argument[1]]
+        ):
+            cluster.deliver(same_kind[max(0, len(same_kind) - 1 - argument[2])])
+        elif verb == "fire" and argument in cluster.hosts[uid].timers:
+            cluster.fire(uid, argument)
         elif verb == "propose":
             cluster.propose(uid, next(self._values))
         elif verb == "wait":
-            cluster.now += what
+            cluster.now += argument
         elif verb == "restart":
             if not uid:
-                cluster.server_class = self.classes[MODES[what]]
-            cluster.remark(uid, "crashes and restarts" if uid else f"all restart {MODES[what]}")
+                cluster.server_class = self.classes[MODES[argument]]
+            cluster.add_history_row(
+                uid, "crashes and restarts" if uid else f"all restart {MODES[argument]}"
+            )
             cluster.crash(uid)
             cluster.start()
 
-    def _calm_down(self, minority: list[str]) -> None:
+    def _run_fault_free_phase(self, minority: list[str]) -> None:
         """End the faults, except that *minority* goes down. Then two clients write at once."""
-        cluster, self._is_calm = self.cluster, True
-        cluster.remark("", CALM)
-        cluster.loses = lambda _: False
+        cluster, self._is_fault_free = self.cluster, True
+        cluster.add_history_row("", FAULT_FREE_BANNER)
+        cluster.should_drop = lambda _: False
         # Accepts take longer, so that a rival's Prepare can overtake them.
         cluster.delay = lambda sent: DELAY_SECONDS * (5 if isinstance(sent.message, Accept) else 1)
-        if cluster.steps.quorums.can_decide({*self.uids} - {*minority}):
+        if cluster.checker.quorums.can_decide({*self.uids} - {*minority}):
             for uid in minority:
-                cluster.remark(uid, "crashes for good")
+                cluster.add_history_row(uid, "crashes for good")
                 cluster.crash(uid)
         self._wait_until_settled()
         written = len(cluster.requests.written)
@@ -129,19 +151,19 @@ class Run:
         raise BrokenRule('The rule "progress" is broken: no value is written any more.')
 
     def _wait_until_settled(self) -> None:
-        cluster, end = self.cluster, self.cluster.now + PATIENCE_SECONDS
-        while complaint := next(self._complaints(), ""):
-            rounds = sum(len(s.numbers) for s in cluster.steps.servers.values())
-            require("progress", rounds < ROUNDS_MAX, f"after {ROUNDS_MAX} rounds, {complaint}")
-            require("progress", cluster.now < end, f"after {PATIENCE_SECONDS} s, {complaint}")
+        cluster, end = self.cluster, self.cluster.now + PROGRESS_TIMEOUT_SECONDS
+        while problem := next(self._unfinished_work(), ""):
+            rounds = sum(len(server.numbers) for server in cluster.checker.servers.values())
+            require("progress", rounds < ROUNDS_MAX, f"after {ROUNDS_MAX} rounds, {problem}")
+            require("progress", cluster.now < end, f"after {PROGRESS_TIMEOUT_SECONDS} s, {problem}")
             cluster.run(0.37)  # Out of step with the usual timers.
 
-    def _complaints(self) -> Iterator[str]:
+    def _unfinished_work(self) -> Iterator[str]:
         running = [host for host in self.cluster.hosts.values() if host.server]
         requests = self.cluster.requests
         for host in running:
             for value in sorted(
-                requests.owed[host.uid] - requests.written.keys() - requests.passed_on
+                requests.unanswered[host.uid] - requests.written.keys() - requests.forwarded
             ):
                 yield f"{host.uid} has neither written {value!r} nor printed why not"
             if host.disk.acceptor.accepted_id != LOWEST:

@@ -17,8 +17,8 @@ from typing import Any, Generic
 
 from multipaxos.instruments.exploration.model import Action, Model, State
 from multipaxos.instruments.exploration.result import Exploration, OnProgress, Progress
-from multipaxos.instruments.exploration.store import NO_PARENT, Standing, Store
-from multipaxos.instruments.simulation.garbage import collecting_seldom
+from multipaxos.instruments.exploration.state_store import NO_PARENT, StateStore, StoreStatus
+from multipaxos.instruments.simulation.gc_tuning import collecting_seldom
 
 PROGRESS_SECONDS = 0.2
 
@@ -38,13 +38,13 @@ def explore(
     length of a counterexample. A KeyboardInterrupt ends the search with a partial result.
     """
     if jobs <= 1:
-        store = Store(model, jobs=1)
+        store = StateStore(model, jobs=1)
         return _Search(model, 1, lambda calls: [store(calls[0])]).run(states_max, on_progress)
     # Python in a browser has no processes.
     from multipaxos.instruments.simulation.campaigns import workers  # noqa: PLC0415
 
-    with closing(workers.Workers(Store(model, jobs=jobs), jobs)) as processes:
-        search = _Search(model, jobs, processes.each)
+    with closing(workers.WorkerPool(StateStore(model, jobs=jobs), jobs)) as processes:
+        search = _Search(model, jobs, processes.run_one_per_worker)
         try:
             return search.run(states_max, on_progress)
         except workers.WorkerLostError as error:
@@ -56,18 +56,18 @@ def explore(
 
 @dataclass(eq=False)
 class _Search(Generic[State, Action]):
-    """A search of *model* in as many stores as *jobs*. *each* has each store take one call."""
+    """A search of *model* in as many stores as *jobs*. *call_each_store* has each store take one call."""
 
     model: Model[State, Action]
     jobs: int
-    each: Callable[[list[methodcaller]], list[Any]]
+    call_each_store: Callable[[list[methodcaller]], list[Any]]
 
     def __post_init__(self) -> None:
-        self.standings: Sequence[Standing] = ()
+        self.statuses: Sequence[StoreStatus] = ()
         """What the stores have reported last."""
         self.levels = 0
         """How many levels of the search were begun."""
-        self._started = self._told = time.monotonic()
+        self._started = self._last_reported_at = time.monotonic()
 
     def run(
         self, states_max: int | None, on_progress: OnProgress | None
@@ -79,45 +79,52 @@ class _Search(Generic[State, Action]):
         except KeyboardInterrupt:
             interrupted = True
             if self.jobs == 1:  # Other processes may be in the middle of a call.
-                self.standings = self._ask_all("standing")
-        found = [each.found for each in self.standings if each.found]
-        violation, place = found[0] if found and not interrupted else (None, NO_PARENT)
-        progress, states = self._progress(), self._states_to(place)
-        missing = [each.missing for each in self.standings]
+                self.statuses = self._call_all_stores("status")
+        violations = [status.first_violation for status in self.statuses if status.first_violation]
+        violation, state_id = violations[0] if violations and not interrupted else (None, NO_PARENT)
+        progress, states = self._progress(), self._path_to(state_id)
+        missing = [status.missing for status in self.statuses]
         return Exploration(
             **vars(progress),
             complete=complete,
             interrupted=interrupted,
             violation=violation,
-            path=tuple(self._action(*pair) for pair in pairwise(states)),
+            path=tuple(self._action_between(*pair) for pair in pairwise(states)),
             states_on_path=states,
-            missing=tuple(name for name in self.model.sometimes if all(name in m for m in missing)),
+            missing=tuple(
+                name for name in self.model.sometimes if all(name in names for names in missing)
+            ),
         )
 
     def total(self, count: str) -> int:
         """Return the sum of a *count* over all standings."""
-        return sum(getattr(standing, count) for standing in self.standings)
+        return sum(getattr(status, count) for status in self.statuses)
 
     def _search(self, states_max: int | None, on_progress: OnProgress | None) -> bool:
         """Return whether every state was expanded."""
-        self.standings = self.each([methodcaller("begin", n) for n in range(self.jobs)])
-        while not any(standing.found for standing in self.standings):
+        self.statuses = self.call_each_store([methodcaller("begin", n) for n in range(self.jobs)])
+        while not any(status.first_violation for status in self.statuses):
             if not self.total("unexpanded"):
                 if not self.total("discovered"):
                     return True
                 self.levels += 1
-                self.standings = self._ask_all("begin_level")
+                self.statuses = self._call_all_stores("begin_level")
             if states_max is not None and self.total("states") >= states_max:
                 return False
-            batches = zip(*self._ask_all("expand"), strict=True)
-            self.standings = self.each([methodcaller("receive", theirs) for theirs in batches])
-            if on_progress is not None and time.monotonic() - self._told >= PROGRESS_SECONDS:
-                self._told = time.monotonic()
+            batches = zip(*self._call_all_stores("expand"), strict=True)
+            self.statuses = self.call_each_store(
+                [methodcaller("receive", store_batches) for store_batches in batches]
+            )
+            if (
+                on_progress is not None
+                and time.monotonic() - self._last_reported_at >= PROGRESS_SECONDS
+            ):
+                self._last_reported_at = time.monotonic()
                 on_progress(self._progress())
         return False
 
-    def _ask_all(self, method: str, *arguments: object) -> list[Any]:
-        return self.each([methodcaller(method, *arguments)] * self.jobs)
+    def _call_all_stores(self, method: str, *arguments: object) -> list[Any]:
+        return self.call_each_store([methodcaller(method, *arguments)] * self.jobs)
 
     def _progress(self) -> Progress:
         return Progress(
@@ -129,13 +136,13 @@ class _Search(Generic[State, Action]):
             memory_bytes=self.total("memory_bytes"),
         )
 
-    def _states_to(self, place: int) -> tuple[State, ...]:
-        """Return the path from an initial state to the one at *place*."""
+    def _path_to(self, state_id: int) -> tuple[State, ...]:
+        """Return the path from an initial state to the one at *state_id*."""
         states: list[State] = []
-        while place != NO_PARENT:
-            found, place = self._ask_all("state_at", place)[place % self.jobs]
-            states += self.model.resident(found) if self.jobs > 1 else found
+        while state_id != NO_PARENT:
+            stored, state_id = self._call_all_stores("state_at", state_id)[state_id % self.jobs]
+            states += self.model.resident(stored) if self.jobs > 1 else stored
         return tuple(reversed(states))
 
-    def _action(self, before: State, after: State) -> Action:
+    def _action_between(self, before: State, after: State) -> Action:
         return next(action for action, state in self.model.successors(before) if state == after)

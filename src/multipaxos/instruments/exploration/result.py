@@ -57,7 +57,7 @@ class Exploration(Progress, Generic[State, Action]):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Broken:
+class ViolationAtStep:
     """A *violation* along a path, at *step* (counted from 1)."""
 
     step: int
@@ -65,12 +65,12 @@ class Broken:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Case:
+class ExplorationCase:
     """
     A *model* to explore, with a *title* and its *bounds* by name.
 
-    *warning* says why the search will be slow, if it will. *tell* turns a counterexample into a
-    trace, and *on_the_way* lists each invariant that breaks along it. *jobs_max* limits the number
+    *warning* says why the search will be slow, if it will. *build_trace* turns a counterexample into a
+    trace, and *violations_on_path* lists each invariant that breaks along it. *jobs_max* limits the number
     of processes (None: no limit).
     """
 
@@ -78,6 +78,6 @@ class Case:
     title: str
     bounds: Mapping[str, int]
     warning: str
-    tell: Callable[[Exploration[Any, Any]], Sequence[TraceEvent]]
-    on_the_way: Callable[[Exploration[Any, Any]], Sequence[Broken]]
+    build_trace: Callable[[Exploration[Any, Any]], Sequence[TraceEvent]]
+    violations_on_path: Callable[[Exploration[Any, Any]], Sequence[ViolationAtStep]]
     jobs_max: int | None = None

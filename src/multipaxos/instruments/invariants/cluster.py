@@ -16,20 +16,20 @@ from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import DurableState, EarlyVote, Link, Outcome, Snapshot, tag_of
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import MASTERS_NUMBER
-from multipaxos.instruments.invariants.applied import Applied
-from multipaxos.instruments.invariants.durability import check_saved
-from multipaxos.instruments.invariants.leases import LeaseWatch
+from multipaxos.instruments.invariants.applied_state import AppliedStateChecker
+from multipaxos.instruments.invariants.durability import check_saved_before_sent
+from multipaxos.instruments.invariants.leases import LeaseChecker
 from multipaxos.instruments.invariants.names import APPLIED_ONCE
-from multipaxos.instruments.invariants.promises import check_within_promise
-from multipaxos.instruments.invariants.quorums import QuorumsInUse
-from multipaxos.instruments.invariants.records import ChosenLink
+from multipaxos.instruments.invariants.promises import check_accepted_within_promise
+from multipaxos.instruments.invariants.quorums import QuorumTables
 from multipaxos.instruments.invariants.violation import (
     InvariantViolation,
     OnViolation,
-    blame,
-    raise_it,
+    raise_violation,
+    server_violation,
 )
-from multipaxos.instruments.invariants.votes import Votes
+from multipaxos.instruments.invariants.vote_records import ChosenLink
+from multipaxos.instruments.invariants.votes import VoteTracker
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.speed.pipelining import AcceptedEarly
 
@@ -39,9 +39,9 @@ UNSEEN_SNAPSHOT = Snapshot()
 """The placeholder for an unknown snapshot; traces contain none."""
 
 ACCEPTED, ACCEPTED_EARLY = EventKind.ACCEPTED, EventKind.ACCEPTED_EARLY  # Enums are slow.
-VOTES = frozenset({ACCEPTED, ACCEPTED_EARLY, EventKind.PROMISED})
+VOTE_EVENTS = frozenset({ACCEPTED, ACCEPTED_EARLY, EventKind.PROMISED})
 """The kinds of outbox event that are checked."""
-REVEALING = frozenset({Prepare, Promise, Accept, Accepted, AcceptedEarly})
+VOTE_REVEALING_MESSAGES = frozenset({Prepare, Promise, Accept, Accepted, AcceptedEarly})
 """The kinds of message that tell of more than their sender's link."""
 
 
@@ -53,7 +53,7 @@ class Disk(Protocol):
 
 
 @dataclass(slots=True)
-class ShownDisk:
+class ObservedDisk:
     """A :class:`Disk` as a trace or an explored state shows it."""
 
     state: DurableState | None = None
@@ -75,8 +75,8 @@ class Invariants:
         sessions_max: int,
         on_chosen: Callable[[ChosenLink], None],
         unseen: Callable[[int], int] = lambda _link: 0,
-        on_violation: OnViolation = raise_it,
-        quorums: QuorumsInUse | None = None,
+        on_violation: OnViolation = raise_violation,
+        quorums: QuorumTables | None = None,
     ) -> None:
         """
         Watch *disks*; tell *on_chosen* of each choice at the instant it is made.
@@ -89,12 +89,12 @@ class Invariants:
         self.disks = disks
         self.on_violation = on_violation
         self.on_chosen = on_chosen
-        self.quorums = quorums or QuorumsInUse(tuple(disks))
-        self.votes = Votes(self.quorums, self._chosen, unseen, self._violated)
-        self.applied = Applied(self.votes, machine, sessions_max=sessions_max)
+        self.quorums = quorums or QuorumTables(tuple(disks))
+        self.votes = VoteTracker(self.quorums, self._record_chosen, unseen, self._report_violation)
+        self.applied = AppliedStateChecker(self.votes, machine, sessions_max=sessions_max)
         self.votes.charter_before = self.applied.model.charter_before
         self.run_check = self.votes.run_check
-        self.leases = LeaseWatch()
+        self.leases = LeaseChecker()
         self.seen: dict[PeerID, tuple[int, DurableState]] = {}
         """For each server, the life of its disk and the state that was last seen on it."""
 
@@ -106,7 +106,7 @@ class Invariants:
     def observer(self, uid: PeerID, quorums: Quorums | None = None) -> "ServerCheck":
         """Return the checker for a new process of *uid*, which uses *quorums*."""
         if quorums is not None:
-            self.quorums.use(uid, quorums)
+            self.quorums.set_quorums(uid, quorums)
         return ServerCheck(self, uid, self.disks[uid])
 
     def take_as_chosen(self, link: int, value: Link) -> None:
@@ -117,19 +117,19 @@ class Invariants:
         self.votes.chosen[link] = ChosenLink(
             link=link, proposal_id=LOWEST, value=value, acceptors=tuple(self.disks)
         )
-        self.applied.extend()
+        self.applied.extend_model()
 
     def check_return(
         self, uid: PeerID, command: Command, answer: Answer, *, earlier: Outcome | None
     ) -> None:
         """Check an acknowledgement: it is in the chain, on the disk, and the same each time."""
-        self.run_check(partial(self.applied.answer, uid, command, answer, earlier=earlier))
+        self.run_check(partial(self.applied.check_answer, uid, command, answer, earlier=earlier))
 
-    def _violated(self, violation: InvariantViolation) -> None:
+    def _report_violation(self, violation: InvariantViolation) -> None:
         self.on_violation(violation)
 
-    def _chosen(self, chosen: ChosenLink) -> None:
-        self.applied.extend()
+    def _record_chosen(self, chosen: ChosenLink) -> None:
+        self.applied.extend_model()
         self.on_chosen(chosen)
 
 
@@ -141,12 +141,12 @@ class ServerCheck:
         self.cluster = cluster
         self.uid = uid
         self.disk = disk
-        life, before = cluster.seen.get(uid, (disk.life, None))
+        incarnation, before = cluster.seen.get(uid, (disk.life, None))
         """The durable state before the newest save, as far as it was seen."""
-        self.before = before if life == disk.life else None
-        self._counted: tuple[int, object] = (-1, None)
+        self.before = before if incarnation == disk.life else None
+        self._last_counted_votes: tuple[int, object] = (-1, None)
         """The link and the votes that were counted last."""
-        self._checked: tuple[object, int, DurableState | None] = (None, 0, None)
+        self._last_checked_message: tuple[object, int, DurableState | None] = (None, 0, None)
         """The message that was checked last, which most often goes to several servers."""
         if disk.state is not None:
             self._check_start(disk.state)
@@ -156,45 +156,52 @@ class ServerCheck:
         assert outbox.save is not None
         state, before = outbox.save.state, self.before
         acceptor = state.acceptor
-        is_counted = self._counted[1] is acceptor and self._counted[0] == state.instance
+        is_counted = (
+            self._last_counted_votes[1] is acceptor
+            and self._last_counted_votes[0] == state.instance
+        )
         # Several votes may have been cast before one save: an acceptance first.
         self._count_votes(state, outbox)
         # This comes last, so that links that are chosen in one save are reported in order.
         if acceptor.accepted_id.number > 0 and not is_counted:
-            self._accepted(state.instance, acceptor.accepted_id, acceptor.accepted_value)
+            self._record_acceptance(state.instance, acceptor.accepted_id, acceptor.accepted_value)
         for vote in state.early_votes:
-            self.cluster.votes.accepted_early(vote, self.uid, life=self.disk.life)
+            self.cluster.votes.record_early_vote(vote, self.uid, incarnation=self.disk.life)
         self._check_position(state, is_counted=is_counted)
         if outbox.save.decided or before is None or before.snapshot is not state.snapshot:
             self.cluster.run_check(self._check_applied, outbox.save, before)
         self.before = state
-        self._counted = (state.instance, state.acceptor)
+        self._last_counted_votes = (state.instance, state.acceptor)
         self.cluster.seen[self.uid] = (self.disk.life, state)
 
     def sent(self, envelope: Envelope) -> None:
         """Check what the message reveals against the disk of its sender."""
         message, link, state = envelope.message, envelope.instance, self.disk.state
-        if type(message) not in REVEALING and state is not None and link <= state.instance:
+        if (
+            type(message) not in VOTE_REVEALING_MESSAGES
+            and state is not None
+            and link <= state.instance
+        ):
             return
-        checked = self._checked
+        checked = self._last_checked_message
         if checked[0] is message and checked[1] == link and checked[2] is state:
             return
-        self._checked = (message, link, state)
+        self._last_checked_message = (message, link, state)
         votes = self.cluster.votes
         try:
-            check_saved(envelope, state, votes, self.uid)
+            check_saved_before_sent(envelope, state, votes, self.uid)
         except InvariantViolation as violation:
             self.cluster.on_violation(violation)
         if isinstance(message, (Promise, Accepted)):
-            votes.voted(link, message.proposal_id, self.uid, life=self.disk.life)
+            votes.record_voter(link, message.proposal_id, self.uid, incarnation=self.disk.life)
         elif isinstance(message, Accept):
-            votes.asked(link, message.proposal_id, message.value)
+            votes.record_accept_request(link, message.proposal_id, message.value)
 
     def delivered(self, envelope: Envelope) -> None:
         """Note whose promises reach this server: they are the quorum that it will count."""
         message = envelope.message
         if type(message) is Promise and message.proposal_id.uid == self.uid:
-            self.cluster.votes.promise_reached(
+            self.cluster.votes.record_promise_delivery(
                 envelope.instance, message.proposal_id, message.acceptor
             )
 
@@ -203,66 +210,74 @@ class ServerCheck:
         state, applied = save.state, self.cluster.applied
         if save.decided:
             since = 0 if before is None else before.instance
-            applied.decided(self.uid, save.decided, since=since, until=state.instance)
+            applied.check_decided(self.uid, save.decided, since=since, until=state.instance)
         if state.snapshot is UNSEEN_SNAPSHOT:
             if before is None or before.instance != state.instance:
-                applied.position(self.uid, state.instance)
+                applied.check_position(self.uid, state.instance)
         elif before is None or before.snapshot is not state.snapshot:
             # After one link, compare only what it changed; otherwise compare everything.
             in_full = len(save.decided) != 1 or save.decided[0].number != state.instance - 1
-            applied.snapshot(self.uid, state.instance, state.snapshot, in_full=in_full)
+            applied.check_snapshot(self.uid, state.instance, state.snapshot, in_full=in_full)
 
     def _check_start(self, state: DurableState) -> None:
         """I3, I9: the disk of a process that starts holds what was saved before."""
-        self._check_forward(state)
-        self.cluster.votes.promised(
-            state.instance, state.acceptor.promised_id, self.uid, life=self.disk.life
+        self._check_no_rollback(state)
+        self.cluster.votes.record_promise(
+            state.instance, state.acceptor.promised_id, self.uid, incarnation=self.disk.life
         )
 
-    def _check_forward(self, state: DurableState) -> None:
+    def _check_no_rollback(self, state: DurableState) -> None:
         if self.before is not None and state.instance < self.before.instance:
-            deed = f"goes back to link {state.instance}"
+            action = f"goes back to link {state.instance}"
             why = f"; it was at link {self.before.instance} before"
-            self.cluster.on_violation(blame(APPLIED_ONCE, state.instance, self.uid, deed, why))
+            self.cluster.on_violation(
+                server_violation(APPLIED_ONCE, state.instance, self.uid, action, why)
+            )
 
     def _check_position(self, state: DurableState, *, is_counted: bool) -> None:
         acceptor, votes, link = state.acceptor, self.cluster.votes, state.instance
         accepted_id, promised_id = acceptor.accepted_id, acceptor.promised_id
         if accepted_id > promised_id:
-            self.cluster.run_check(check_within_promise, link, accepted_id, promised_id, self.uid)
-        self._check_forward(state)
+            self.cluster.run_check(
+                check_accepted_within_promise, link, accepted_id, promised_id, self.uid
+            )
+        self._check_no_rollback(state)
         if is_counted:
             return
         # An early vote that takes effect is not cast anew.
-        early = votes.record(link).early if promised_id.number == MASTERS_NUMBER else None
-        is_promoted = early and (self.uid, tag_of(acceptor.accepted_value)) in early
+        early_votes = (
+            votes.link_record(link).early_votes if promised_id.number == MASTERS_NUMBER else None
+        )
+        is_promoted = early_votes and (self.uid, tag_of(acceptor.accepted_value)) in early_votes
         if promised_id.number > 0 and not is_promoted:
-            votes.voted(link, acceptor.promised_id, self.uid, life=self.disk.life)
-        votes.promised(link, acceptor.promised_id, self.uid, life=self.disk.life)
+            votes.record_voter(link, acceptor.promised_id, self.uid, incarnation=self.disk.life)
+        votes.record_promise(link, acceptor.promised_id, self.uid, incarnation=self.disk.life)
 
     def _count_votes(self, state: DurableState, outbox: Outbox) -> None:
         acceptor = state.acceptor
         for event in outbox.events:
             # An acceptance that completes a quorum closes its link in the same save, and so do
             # votes that were counted at last: what was promised there is on no disk any more.
-            if event.kind not in VOTES:
+            if event.kind not in VOTE_EVENTS:
                 continue
             details: Mapping[str, Any] = event.details
             link, proposal_id = details["instance"], details["proposal_id"]
             if event.kind is ACCEPTED_EARLY:
                 after, value = details["after"], details["value"]
                 vote = EarlyVote(link=link, after=after, proposal_id=proposal_id, value=value)
-                self.cluster.votes.accepted_early(vote, self.uid, life=self.disk.life)
+                self.cluster.votes.record_early_vote(vote, self.uid, incarnation=self.disk.life)
             elif event.kind is ACCEPTED:
                 if link != state.instance or proposal_id != acceptor.accepted_id:
-                    self._accepted(link, proposal_id, details["value"])
+                    self._record_acceptance(link, proposal_id, details["value"])
             elif link != state.instance:
-                self._promised(link, proposal_id)
+                self._record_promise(link, proposal_id)
 
-    def _promised(self, link: int, proposal_id: ProposalID) -> None:
+    def _record_promise(self, link: int, proposal_id: ProposalID) -> None:
         votes = self.cluster.votes
-        votes.voted(link, proposal_id, self.uid, life=self.disk.life)
-        votes.promised(link, proposal_id, self.uid, life=self.disk.life)
+        votes.record_voter(link, proposal_id, self.uid, incarnation=self.disk.life)
+        votes.record_promise(link, proposal_id, self.uid, incarnation=self.disk.life)
 
-    def _accepted(self, link: int, proposal_id: ProposalID, value: Any) -> None:
-        self.cluster.votes.accepted(link, proposal_id, value, self.uid, life=self.disk.life)
+    def _record_acceptance(self, link: int, proposal_id: ProposalID, value: Any) -> None:
+        self.cluster.votes.record_acceptance(
+            link, proposal_id, value, self.uid, incarnation=self.disk.life
+        )

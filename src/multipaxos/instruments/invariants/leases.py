@@ -4,14 +4,14 @@ from collections.abc import Callable
 
 from composable_paxos import PeerID
 from multipaxos.instruments.invariants.names import ONE_READER
-from multipaxos.instruments.invariants.quorums import in_words
-from multipaxos.instruments.invariants.violation import InvariantViolation, blame
+from multipaxos.instruments.invariants.quorums import format_names
+from multipaxos.instruments.invariants.violation import InvariantViolation, server_violation
 
 ROUNDING_SECONDS = 1e-6
 """The tolerance for rounding when the readings of two clocks are compared."""
 
 
-class LeaseWatch:
+class LeaseChecker:
     """
     Checks after each event that no two servers trust a lease.
 
@@ -21,32 +21,38 @@ class LeaseWatch:
 
     def __init__(self) -> None:
         """Begin with no lease holder."""
-        self._believing: dict[PeerID, Callable[[], bool]] = {}
+        self._lease_holders: dict[PeerID, Callable[[], bool]] = {}
         """The servers that trusted a lease at the last check, each with a function to ask again."""
 
-    def look(self, uid: PeerID, believes: Callable[[], bool], *, link: int | None = None) -> None:
+    def check_server(
+        self, uid: PeerID, trusts_lease: Callable[[], bool], *, link: int | None = None
+    ) -> None:
         """Check *uid* after its event, which may concern *link*."""
-        if not believes():
-            self._believing.pop(uid, None)
+        if not trusts_lease():
+            self._lease_holders.pop(uid, None)
             return
-        others = {other: asks for other, asks in self._believing.items() if other != uid and asks()}
-        self._believing = {uid: believes, **others}
-        check_believers([*self._believing], link=link)
+        others = {
+            other: still_trusts
+            for other, still_trusts in self._lease_holders.items()
+            if other != uid and still_trusts()
+        }
+        self._lease_holders = {uid: trusts_lease, **others}
+        check_single_lease_holder([*self._lease_holders], link=link)
 
 
-def check_believers(believers: list[PeerID], *, link: int | None = None) -> None:
-    """Raise InvariantViolation if *believers* has more than one server."""
-    if len(believers) > 1:
-        names = sorted(believers)
+def check_single_lease_holder(holders: list[PeerID], *, link: int | None = None) -> None:
+    """Raise InvariantViolation if *holders* has more than one server."""
+    if len(holders) > 1:
+        names = sorted(holders)
         raise InvariantViolation(
             ONE_READER,
             link,
-            f"{in_words(names)} each trust a lease at one instant: either would answer reads "
+            f"{format_names(names)} each trust a lease at one instant: either would answer reads "
             "alone, and one of them with what the other has overwritten",
         )
 
 
-def check_respected(
+def check_lease_respected(
     *, master: PeerID, trusted_seconds: float, follower: PeerID, respected_seconds: float
 ) -> None:
     """
@@ -55,9 +61,9 @@ def check_respected(
     Both durations are what remains now, in true time.
     """
     if respected_seconds + ROUNDING_SECONDS < trusted_seconds:
-        deed = f"trusts its lease for another {trusted_seconds:.4f} s"
+        action = f"trusts its lease for another {trusted_seconds:.4f} s"
         why = (
             f", but {follower} respects it for only {respected_seconds:.4f} s: {follower} could "
             f"help elect a second master while {master} still answers reads alone"
         )
-        raise blame(ONE_READER, None, master, deed, why)
+        raise server_violation(ONE_READER, None, master, action, why)

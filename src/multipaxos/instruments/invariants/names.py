@@ -51,7 +51,7 @@ RULES: Mapping[str, str] = MappingProxyType(
 )
 """The rule that each name stands for, in the order of their numbers."""
 
-HARMS: Mapping[str, str] = MappingProxyType(
+CONSEQUENCES: Mapping[str, str] = MappingProxyType(
     {
         AGREEMENT: "two different values are chosen",
         ONE_VALUE_PER_NUMBER: "one number is used for two values",
@@ -71,7 +71,7 @@ HARMS: Mapping[str, str] = MappingProxyType(
 )
 """What goes wrong when each is violated, for readers who do not know the names."""
 
-OF_ONE_LINK = frozenset(
+SINGLE_DECREE_INVARIANTS = frozenset(
     {
         *(AGREEMENT, ONE_VALUE_PER_NUMBER, PROMISE_KEPT, VALUE_IS_SAFE, ACCEPTED_WITHIN_PROMISE),
         *(RESOLVED_MEANS_CHOSEN, SAVED_BEFORE_SENT),
@@ -79,7 +79,7 @@ OF_ONE_LINK = frozenset(
 )
 """The invariants that a single instance of Paxos can break."""
 
-NAMES: tuple[str, ...] = tuple(RULES)
+INVARIANT_NAMES: tuple[str, ...] = tuple(RULES)
 """All invariants of the chain, I1 first."""
 
 ALL_RULES: Mapping[str, str] = MappingProxyType(

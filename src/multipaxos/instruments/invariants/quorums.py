@@ -12,159 +12,165 @@ from typing import TypeAlias
 
 from composable_paxos import PeerID, Quorums
 from multipaxos.instruments.invariants.names import QUORUMS_INTERSECT
-from multipaxos.instruments.invariants.violation import blame
+from multipaxos.instruments.invariants.violation import server_violation
 from multipaxos.machines.charter import Charter, Rules, quorums_of
-from multipaxos.trace.words.values import phrase
+from multipaxos.trace.descriptions.values import join_with_and
 
-Choice: TypeAlias = Callable[[Sequence[PeerID], Rules | None], Quorums]
+QuorumPolicy: TypeAlias = Callable[[Sequence[PeerID], Rules | None], Quorums]
 """A server's function from voters and rules to quorums."""
 
 
-class QuorumsInUse:
+class QuorumTables:
     """What each of the *servers* takes for a quorum; sets of servers are bits of a number."""
 
-    def __init__(self, servers: Sequence[PeerID], usual: Quorums | None = None) -> None:
+    def __init__(self, servers: Sequence[PeerID], default: Quorums | None = None) -> None:
         """Begin with majorities of *servers*, or other quorums of some of them."""
         self.servers = tuple(servers)
-        self.bits = {uid: 1 << place for place, uid in enumerate(self.servers)}
-        self._usual = usual or Quorums.majority(self.servers)
+        self.bits = {uid: 1 << index for index, uid in enumerate(self.servers)}
+        self._default_quorums = default or Quorums.majority(self.servers)
         """The quorums that a server uses until it says otherwise."""
-        self._choices: dict[PeerID, Choice] = {}
-        self._groups: dict[tuple[tuple[PeerID, ...], Rules], QuorumsInUse] = {}
+        self._policies: dict[PeerID, QuorumPolicy] = {}
+        self._tables_by_membership: dict[tuple[tuple[PeerID, ...], Rules], QuorumTables] = {}
         """An object like this one for each other group of members and rules that the chain had."""
-        self._last: tuple[Charter | None, QuorumsInUse] = (None, self)
-        promising, accepting = _tables(self.servers, self._usual)
-        self._promising = dict.fromkeys(self.servers, promising)
+        self._last_lookup: tuple[Charter | None, QuorumTables] = (None, self)
+        promise_table, accept_table = _build_tables(self.servers, self._default_quorums)
+        self._promise_tables = dict.fromkeys(self.servers, promise_table)
         """
         For each server and each set of servers, whether it takes that for a quorum in phase 1.
         """
-        self._accepting = dict.fromkeys(self.servers, accepting)
+        self._accept_tables = dict.fromkeys(self.servers, accept_table)
         """
         For each server and each set of servers, whether it takes that for a quorum in phase 2.
         """
-        self.chosen = accepting
+        self.is_accept_quorum = accept_table
         """For each set of acceptors, whether any server considers it a quorum."""
 
-    def all_of(self, founders: tuple[PeerID, ...]) -> "QuorumsInUse":
+    def unanimous(self, founders: tuple[PeerID, ...]) -> "QuorumTables":
         """Return the quorums for founding a chain, which takes all *founders*."""
         size = len(founders)
         quorums = Quorums(acceptors=frozenset(founders), promise_size=size, accept_size=size)
-        return QuorumsInUse(self.servers, quorums)
+        return QuorumTables(self.servers, quorums)
 
-    def of(self, charter: Charter | None) -> "QuorumsInUse":
+    def for_membership(self, charter: Charter | None) -> "QuorumTables":
         """Return the quorums in use on a link before which the chain has *charter*."""
         if charter is None:
             return self
-        if charter is self._last[0]:
-            return self._last[1]
+        if charter is self._last_lookup[0]:
+            return self._last_lookup[1]
         key = (charter.voters, charter.rules)
-        group = self._groups.get(key)
-        if group is None:
-            group = self._groups[key] = self._group(*key)
-        self._last = (charter, group)
-        return group
+        tables = self._tables_by_membership.get(key)
+        if tables is None:
+            tables = self._tables_by_membership[key] = self._build_for_voters(*key)
+        self._last_lookup = (charter, tables)
+        return tables
 
-    def _group(self, voters: tuple[PeerID, ...], rules: Rules) -> "QuorumsInUse":
+    def _build_for_voters(self, voters: tuple[PeerID, ...], rules: Rules) -> "QuorumTables":
         quorums = quorums_of(voters, rules)
-        if quorums == self._usual:
+        if quorums == self._default_quorums:
             return self
-        group = QuorumsInUse(self.servers, quorums)
-        for uid, choose in self._choices.items():
-            group.use(uid, choose(voters, rules))
-        return group
+        tables = QuorumTables(self.servers, quorums)
+        for uid, policy in self._policies.items():
+            tables.set_quorums(uid, policy(voters, rules))
+        return tables
 
-    def choose(self, uid: PeerID, choice: Choice) -> None:
-        """Let *uid* make its own *choice* for each group of voters from now on."""
-        self._choices[uid] = choice
-        founders = [uid for uid in self.servers if uid in self._usual.acceptors]
-        self.use(uid, choice(founders, None))
-        for (voters, rules), group in self._groups.items():
-            if group is not self:
-                group.use(uid, choice(voters, rules))
+    def set_policy(self, uid: PeerID, policy: QuorumPolicy) -> None:
+        """Let *uid* make its own *policy* for each group of voters from now on."""
+        self._policies[uid] = policy
+        founders = [uid for uid in self.servers if uid in self._default_quorums.acceptors]
+        self.set_quorums(uid, policy(founders, None))
+        for (voters, rules), tables in self._tables_by_membership.items():
+            if tables is not self:
+                tables.set_quorums(uid, policy(voters, rules))
 
-    def use(self, uid: PeerID, quorums: Quorums) -> None:
+    def set_quorums(self, uid: PeerID, quorums: Quorums) -> None:
         """Let *uid* use *quorums* from now on."""
-        self._promising[uid], self._accepting[uid] = _tables(self.servers, quorums)
-        self.chosen = bytes(map(max, zip(*self._accepting.values(), strict=True)))
+        self._promise_tables[uid], self._accept_tables[uid] = _build_tables(self.servers, quorums)
+        self.is_accept_quorum = bytes(map(max, zip(*self._accept_tables.values(), strict=True)))
 
-    def may_ask(self, uid: PeerID, promised_by: int) -> bool:
+    def is_promise_quorum(self, uid: PeerID, promised_by: int) -> bool:
         """Tell whether the promises of *promised_by* suffice for *uid* to ask for acceptance."""
-        return bool(self._promising[uid][promised_by])
+        return bool(self._promise_tables[uid][promised_by])
 
-    def meets_all(self, uids: Collection[PeerID]) -> bool:
+    def is_safe_promise_quorum(self, uids: Collection[PeerID]) -> bool:
         """Tell whether the promises of *uids* suffice, and the others can choose nothing."""
-        members = self.bits_of(uids)
+        members = self.to_bit_set(uids)
         others = (1 << len(self.servers)) - 1 & ~members
-        return not self.chosen[others] and any(each[members] for each in self._promising.values())
+        return not self.is_accept_quorum[others] and any(
+            table[members] for table in self._promise_tables.values()
+        )
 
     def can_decide(self, uids: Collection[PeerID]) -> bool:
         """Tell whether every server considers *uids* sufficient to decide."""
-        members = self.bits_of(uids)
-        tables = (*self._promising.values(), *self._accepting.values())
-        return all(suffices[members] for suffices in tables)
+        members = self.to_bit_set(uids)
+        tables = (*self._promise_tables.values(), *self._accept_tables.values())
+        return all(is_quorum[members] for is_quorum in tables)
 
-    def bits_of(self, uids: Collection[PeerID]) -> int:
+    def to_bit_set(self, uids: Collection[PeerID]) -> int:
         """Return *uids* as bits."""
         return sum(map(self.bits.__getitem__, uids))
 
-    def quorums_within(self, uid: PeerID, able: int) -> Sequence[int]:
-        """Return the smallest sets within *able* whose promises suffice for *uid*."""
-        return _smallest(self._promising[uid], able)
+    def minimal_promise_quorums(self, uid: PeerID, candidates: int) -> Sequence[int]:
+        """Return the smallest sets within *candidates* whose promises suffice for *uid*."""
+        return _minimal_quorums(self._promise_tables[uid], candidates)
 
-    def names(self, members: int) -> tuple[PeerID, ...]:
+    def to_uids(self, members: int) -> tuple[PeerID, ...]:
         """Return the uids of *members*."""
         return tuple(uid for uid, bit in self.bits.items() if members & bit)
 
-    def check(self) -> None:
+    def check_intersection(self) -> None:
         """I6: every set that suffices to promise meets every set that suffices to accept."""
         everybody = (1 << len(self.servers)) - 1
-        for asker, promising in self._promising.items():
-            for promised_by in _smallest(promising, everybody):
-                for counter, accepting in self._accepting.items():
-                    if accepting[everybody & ~promised_by]:
-                        apart = _smallest(accepting, everybody & ~promised_by)[0]
-                        self._violate(asker, promised_by, counter, apart)
+        for proposer, promise_table in self._promise_tables.items():
+            for promised_by in _minimal_quorums(promise_table, everybody):
+                for learner, accept_table in self._accept_tables.items():
+                    if accept_table[everybody & ~promised_by]:
+                        accepted_by = _minimal_quorums(accept_table, everybody & ~promised_by)[0]
+                        self._raise_disjoint(proposer, promised_by, learner, accepted_by)
 
-    def _violate(self, asker: PeerID, promised_by: int, counter: PeerID, apart: int) -> None:
-        deed = f"takes the promises of {self.shown(promised_by)} for a quorum"
+    def _raise_disjoint(
+        self, proposer: PeerID, promised_by: int, learner: PeerID, accepted_by: int
+    ) -> None:
+        action = f"takes the promises of {self.format_set(promised_by)} for a quorum"
         why = (
-            f", and {counter} takes the acceptances of {self.shown(apart)} for one: no server is "
+            f", and {learner} takes the acceptances of {self.format_set(accepted_by)} for one: no server is "
             "in both"
         )
-        raise blame(QUORUMS_INTERSECT, None, asker, deed, why)
+        raise server_violation(QUORUMS_INTERSECT, None, proposer, action, why)
 
-    def shown(self, members: int) -> str:
+    def format_set(self, members: int) -> str:
         """Write *members* as people do: ``A, B and C``."""
-        return in_words(self.names(members))
+        return format_names(self.to_uids(members))
 
-    def others(self, members: int) -> str:
+    def format_complement(self, members: int) -> str:
         """Write who is not among *members*."""
-        return self.shown((1 << len(self.servers)) - 1 & ~members)
+        return self.format_set((1 << len(self.servers)) - 1 & ~members)
 
 
-def in_words(names: Sequence[PeerID]) -> str:
+def format_names(names: Sequence[PeerID]) -> str:
     """Join *names* with commas and a last "and"; "nobody" if there are none."""
-    return phrase(names) if names else "nobody"
+    return join_with_and(names) if names else "nobody"
 
 
 @lru_cache
-def _tables(servers: tuple[PeerID, ...], quorums: Quorums) -> tuple[bytes, bytes]:
+def _build_tables(servers: tuple[PeerID, ...], quorums: Quorums) -> tuple[bytes, bytes]:
     """Return, for every set of *servers*, whether it suffices to promise, and to accept."""
     sets = [
-        [uid for place, uid in enumerate(servers) if members >> place & 1]
+        [uid for index, uid in enumerate(servers) if members >> index & 1]
         for members in range(1 << len(servers))
     ]
     return bytes(map(quorums.have_promised, sets)), bytes(map(quorums.have_accepted, sets))
 
 
 @lru_cache(maxsize=4096)
-def _smallest(suffices: bytes, within: int) -> tuple[int, ...]:
+def _minimal_quorums(is_quorum: bytes, within: int) -> tuple[int, ...]:
     """Return the minimal quorums, smallest first."""
-    bits = [1 << place for place in range(within.bit_length()) if within >> place & 1]
-    found: list[int] = []
+    bits = [1 << index for index in range(within.bit_length()) if within >> index & 1]
+    minimal: list[int] = []
     for size in range(len(bits) + 1):
         for members in combinations(bits, size):
-            whole = sum(members)
-            if suffices[whole] and not any(part & whole == part for part in found):
-                found.append(whole)
-    return tuple(found)
+            candidate = sum(members)
+            if is_quorum[candidate] and not any(
+                smaller & candidate == smaller for smaller in minimal
+            ):
+                minimal.append(candidate)
+    return tuple(minimal)

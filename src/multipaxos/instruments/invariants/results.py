@@ -2,35 +2,36 @@
 
 from multipaxos.machines.requests import PIPELINED_CHARACTERS_MAX, RESULT_CHARACTERS_MAX
 from multipaxos.machines.state_machine import Failure, Result
-from multipaxos.machines.texts.sizes import TOO_LARGE
+from multipaxos.machines.texts.sizes import RESULT_TOO_LARGE
 
 
-def same(one: object, other: object) -> bool:
+def results_equal(first: object, second: object) -> bool:
     """Tell whether two results are equal; unlike Python, distinguish True from 1."""
-    return one == other and isinstance(one, bool) is isinstance(other, bool)
+    return first == second and isinstance(first, bool) is isinstance(second, bool)
 
 
-def remembered(result: Result) -> Result:
+def cached_result(result: Result) -> Result:
     """Return what a session keeps of *result*; a long text is replaced by an error."""
-    return result if _characters(result) <= RESULT_CHARACTERS_MAX else TOO_LARGE
+    return result if _character_count(result) <= RESULT_CHARACTERS_MAX else RESULT_TOO_LARGE
 
 
-def is_remembered_as(result: Result, kept: object) -> bool:
-    """Tell whether a session may keep *result* as *kept*; a long pipeline keeps short parts."""
-    if same(kept, remembered(result)):
+def may_be_cached_as(result: Result, cached: object) -> bool:
+    """Tell whether a session may keep *result* as *cached*; a long pipeline keeps short parts."""
+    if results_equal(cached, cached_result(result)):
         return True
-    if not isinstance(result, tuple) or remembered(result) != TOO_LARGE:
+    if not isinstance(result, tuple) or cached_result(result) != RESULT_TOO_LARGE:
         return False
-    return kept == tuple(
-        one if _characters(one) <= PIPELINED_CHARACTERS_MAX else TOO_LARGE for one in result
+    return cached == tuple(
+        item if _character_count(item) <= PIPELINED_CHARACTERS_MAX else RESULT_TOO_LARGE
+        for item in result
     )
 
 
-def _characters(result: Result) -> int:
+def _character_count(result: Result) -> int:
     match result:
         case str(text) | Failure(text=text):
             return len(text)
         case tuple():
-            return len(result) + sum(map(_characters, result))
+            return len(result) + sum(map(_character_count, result))
         case _:
             return 0

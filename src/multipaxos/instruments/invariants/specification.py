@@ -13,6 +13,6 @@ if not PATH.exists():
 if TYPE_CHECKING:
     from spec import rules as rules  # noqa: PLC0414 - for those who import it from here
 else:
-    _found = spec_from_file_location(f"{__package__}.rules", PATH)
-    rules = sys.modules[_found.name] = module_from_spec(_found)
-    _found.loader.exec_module(rules)
+    _module_spec = spec_from_file_location(f"{__package__}.rules", PATH)
+    rules = sys.modules[_module_spec.name] = module_from_spec(_module_spec)
+    _module_spec.loader.exec_module(rules)

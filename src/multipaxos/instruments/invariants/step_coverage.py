@@ -7,17 +7,17 @@ from typing import Any, Final, Self
 from typing_extensions import override
 
 from multipaxos.chain.links import NewMaster
-from multipaxos.instruments.invariants.service_steps import ServiceSteps
+from multipaxos.instruments.invariants.refinement import LinkNode
+from multipaxos.instruments.invariants.service_refinement import ServiceRefinementChecker
 from multipaxos.instruments.invariants.specification import rules
-from multipaxos.instruments.invariants.steps import Node
 
-STEPS = tuple(name for name in vars(rules.World) if name[0] != "_" and name != "require")
+SPEC_STEPS = tuple(name for name in vars(rules.World) if name[0] != "_" and name != "require")
 HAND_OVER, NEW_MEMBERS = "decide a hand-over", "decide new members or rules"
 """Two cases of ``decide``, for which other steps have rules of their own."""
 
 FAULTS = "faults"
-NEEDS: Final[Mapping[str, tuple[str, ...]]] = {
-    **dict.fromkeys(STEPS, ()),
+PREREQUISITES: Final[Mapping[str, tuple[str, ...]]] = {
+    **dict.fromkeys(SPEC_STEPS, ()),
     **dict.fromkeys(("propose_as_master", "trust"), ("master",)),
     **dict.fromkeys(("propose_early", "vote_early"), ("pipelining",)),
     "read": ("reads",),
@@ -28,32 +28,32 @@ NEEDS: Final[Mapping[str, tuple[str, ...]]] = {
 """What a run needs to take each step: some strategies, or faults."""
 
 
-class CountedSteps(ServiceSteps):
+class StepCoverageChecker(ServiceRefinementChecker):
     """Notes the steps that are *taken*. A server's first start and first life do not count."""
 
     def __new__(cls, *_arguments: Any) -> Self:
         """Give each instance a class of its own, which intercepts the steps not yet taken."""
-        noting = {name: partialmethod(cls._note, name) for name in STEPS}
-        return super().__new__(type(cls.__name__, (cls,), noting))
+        interceptors = {name: partialmethod(cls._record_step, name) for name in SPEC_STEPS}
+        return super().__new__(type(cls.__name__, (cls,), interceptors))
 
     def __init__(self, *arguments: Any) -> None:
-        """Take the arguments of :class:`ServiceSteps`."""
+        """Take the arguments of :class:`ServiceRefinementChecker`."""
         super().__init__(*arguments)
-        self.taken: set[str] = set()
-        self._begun: set[tuple[str, rules.Server]] = set()
+        self.covered_steps: set[str] = set()
+        self._first_starts: set[tuple[str, rules.Server]] = set()
 
-    def _note(self, name: str, *arguments: Any) -> None:
+    def _record_step(self, name: str, *arguments: Any) -> None:
         getattr(rules.World, name)(self, *arguments)
-        if FAULTS in NEEDS[name] and (name, arguments[0]) not in self._begun:
-            self._begun.add((name, arguments[0]))
+        if FAULTS in PREREQUISITES[name] and (name, arguments[0]) not in self._first_starts:
+            self._first_starts.add((name, arguments[0]))
         else:
-            self.taken.add(name)
+            self.covered_steps.add(name)
             delattr(type(self), name)  # From now on the step costs nothing extra.
 
     @override
-    def count(self, v: Node) -> None:
-        super().count(v)
-        if isinstance(v.content, NewMaster) and v.office.uid != v.content.uid:
-            self.taken.add(HAND_OVER)
-        elif v.charter is v:
-            self.taken.add(NEW_MEMBERS)
+    def decide_by_votes(self, node: LinkNode) -> None:
+        super().decide_by_votes(node)
+        if isinstance(node.content, NewMaster) and node.office.uid != node.content.uid:
+            self.covered_steps.add(HAND_OVER)
+        elif node.charter is node:
+            self.covered_steps.add(NEW_MEMBERS)

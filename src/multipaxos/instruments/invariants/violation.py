@@ -5,14 +5,14 @@ from typing import TypeAlias
 
 from typing_extensions import override
 
-from multipaxos.instruments.invariants.names import NAMES
+from multipaxos.instruments.invariants.names import INVARIANT_NAMES
 
 
 class InvariantViolation(Exception):  # noqa: N818 - it is one, and the name says so
     """
     An invariant does not hold.
 
-    *name* is one of :data:`multipaxos.instruments.invariants.names.NAMES`, and *link* the link
+    *name* is one of :data:`multipaxos.instruments.invariants.names.INVARIANT_NAMES`, and *link* the link
     concerned, if any. *explanation* says which servers, quorums, numbers and values conflict.
     *first_link* is the oldest link that takes part in the conflict, if it is known. *calls* are
     the names of the clients' calls that conflict. The exception can be pickled, so that a
@@ -57,10 +57,12 @@ class InvariantViolation(Exception):  # noqa: N818 - it is one, and the name say
         }
 
 
-def blame(name: str, link: int | None, server: str, deed: str, why: str = "") -> InvariantViolation:
-    """Return a violation by a *deed* of *server*. Its explanation continues with *why*."""
-    violation = InvariantViolation(name, link, f"{server} {deed}{why}")
-    violation.server, violation.deed = server, deed
+def server_violation(
+    name: str, link: int | None, server: str, action: str, why: str = ""
+) -> InvariantViolation:
+    """Return a violation by a *action* of *server*. Its explanation continues with *why*."""
+    violation = InvariantViolation(name, link, f"{server} {action}{why}")
+    violation.server, violation.deed = server, action
     return violation
 
 
@@ -68,15 +70,15 @@ OnViolation: TypeAlias = Callable[[InvariantViolation], None]
 """Handles a violation: it raises it, or records it and lets the run continue."""
 
 
-def raise_it(violation: InvariantViolation) -> None:
+def raise_violation(violation: InvariantViolation) -> None:
     """Raise *violation*, which ends the run."""
     raise violation
 
 
-def violation_of(error: AssertionError) -> InvariantViolation:
+def violation_from_assertion(error: AssertionError) -> InvariantViolation:
     """Return the violation that an assertion names; re-raise an assertion that names none."""
-    word, _, explanation = str(error).partition(": ")
-    for name in NAMES:
-        if name.endswith(f" {word}"):
+    short_name, _, explanation = str(error).partition(": ")
+    for name in INVARIANT_NAMES:
+        if name.endswith(f" {short_name}"):
             return InvariantViolation(name, None, explanation)
     raise error

@@ -9,78 +9,86 @@ from dataclasses import dataclass, field
 from typing import TypeVarTuple
 
 from composable_paxos import LOWEST, Accepted, PeerID, ProposalID
-from multipaxos.chain.ledger import charter_of
+from multipaxos.chain.ledger import initial_charter
 from multipaxos.chain.links import EarlyVote, Founding, Link, tag_of
+from multipaxos.instruments.invariants.accept_requests import (
+    check_accept_request,
+    check_quorums_intersect,
+)
+from multipaxos.instruments.invariants.formatting import format_differing_links, format_link
 from multipaxos.instruments.invariants.names import (
     AGREEMENT,
     ONE_VALUE_PER_NUMBER,
     PROMISE_KEPT,
     RESOLVED_MEANS_CHOSEN,
 )
-from multipaxos.instruments.invariants.promises import check_binding, check_kept
-from multipaxos.instruments.invariants.quorums import QuorumsInUse, in_words
-from multipaxos.instruments.invariants.records import Ballot, ChosenLink, LinkRecord
-from multipaxos.instruments.invariants.safety import check_asked, check_meet
-from multipaxos.instruments.invariants.shown import shown, shown_apart
+from multipaxos.instruments.invariants.promises import (
+    check_accept_respects_promise,
+    check_promise_not_lowered,
+)
+from multipaxos.instruments.invariants.quorums import QuorumTables, format_names
 from multipaxos.instruments.invariants.violation import (
     InvariantViolation,
     OnViolation,
-    blame,
-    raise_it,
+    raise_violation,
+    server_violation,
 )
+from multipaxos.instruments.invariants.vote_records import Ballot, ChosenLink, LinkRecord
 from multipaxos.machines.charter import Charter
 
 Ts = TypeVarTuple("Ts")
 
 
 @dataclass(eq=False)
-class Votes:
+class VoteTracker:
     """
     The votes of the whole cluster, and the links that they have chosen.
 
     A cluster has one chain, so a number identifies a link. *on_chosen* is called at the instant of
-    each choice. *unseen* returns the servers that may have voted on a link unobserved: none, if all
+    each choice. *unobserved_voters* returns the servers that may have voted on a link unobserved: none, if all
     disks are watched. *on_violation* receives each violation; if it does not raise, the vote still
     counts. *charter_before* returns who votes on a link.
     """
 
-    quorums: QuorumsInUse
+    quorums: QuorumTables
     on_chosen: Callable[[ChosenLink], None]
-    unseen: Callable[[int], int] = lambda _link: 0
-    on_violation: OnViolation = raise_it
+    unobserved_voters: Callable[[int], int] = lambda _link: 0
+    on_violation: OnViolation = raise_violation
     charter_before: Callable[[int], Charter | None] = lambda _link: None
     chosen: dict[int, ChosenLink] = field(default_factory=dict, init=False)
     records: dict[int, LinkRecord] = field(default_factory=dict, init=False)
 
-    def quorums_on(self, link: int, value: Link | None = None) -> QuorumsInUse:
+    def quorums_on(self, link: int, value: Link | None = None) -> QuorumTables:
         """Return the quorums in use on *link*, where *value* is voted on."""
         if isinstance(value, Founding) and value.rules is not None:
-            return self.quorums.all_of(tuple(uid for uid, _ in value.founders))
-        return self.quorums.of(self.charter_before(link))
+            return self.quorums.unanimous(tuple(uid for uid, _ in value.founders))
+        return self.quorums.for_membership(self.charter_before(link))
 
-    def record(self, link: int) -> LinkRecord:
+    def link_record(self, link: int) -> LinkRecord:
         """Return the record of *link*."""
         record = self.records.get(link)
         if record is None:
-            record = self.records[link] = LinkRecord(unseen=self.unseen(link))
+            record = self.records[link] = LinkRecord(unobserved_voters=self.unobserved_voters(link))
         return record
 
-    def is_chosen_unseen(self, link: int, value: Link | None = None) -> bool:
+    def may_be_chosen_unobserved(self, link: int, value: Link | None = None) -> bool:
         """
         Tell whether *value*, or any, may have been chosen for *link* by votes that were not seen.
 
         If so, *value* is taken as chosen from now on.
         """
-        record = self.record(link)
-        if not record.unseen:
+        record = self.link_record(link)
+        if not record.unobserved_voters:
             return False
         possible = [
             (proposal_id, ballot)
             for proposal_id, ballot in record.ballots.items()
             if (value is None or ballot.value == value)
-            and self.quorums_on(link, ballot.value).chosen[ballot.accepted_by | record.unseen]
+            and self.quorums_on(link, ballot.value).is_accept_quorum[
+                ballot.accepted_by | record.unobserved_voters
+            ]
         ]
-        if self.quorums_on(link, value).chosen[record.unseen]:
+        if self.quorums_on(link, value).is_accept_quorum[record.unobserved_voters]:
             possible = [(LOWEST, Ballot())]
         if possible and value is not None:
             proposal_id, ballot = possible[0]
@@ -95,162 +103,188 @@ class Votes:
 
     # -- acceptances -------------------------------------------------------------------------------
 
-    def accepted(
-        self, link: int, proposal_id: ProposalID, value: Link | None, uid: PeerID, *, life: int
+    def record_acceptance(
+        self,
+        link: int,
+        proposal_id: ProposalID,
+        value: Link | None,
+        uid: PeerID,
+        *,
+        incarnation: int,
     ) -> None:
         """
-        Count that *uid*, in this *life* of its disk, has accepted durably: I1, I2, I3.
+        Count that *uid*, in this *incarnation* of its disk, has accepted durably: I1, I2, I3.
 
         *value* is None if only the proposal number is known. The vote is then ignored unless that
         proposal's value was seen earlier.
         """
         if value is None:
-            ballot = self.record(link).ballot(proposal_id)
+            ballot = self.link_record(link).ballot(proposal_id)
             if ballot.value is None:
                 return
         else:
-            ballot = self.travelled(link, proposal_id, value)
+            ballot = self.record_ballot_value(link, proposal_id, value)
         bit = self.quorums.bits[uid]
         if ballot.accepted_by & bit:
             return
         record = self.records[link]
-        if record.early and value is not None and proposal_id.number == 1:
-            self._check_condition(link, proposal_id, value, uid)
+        if record.early_votes and value is not None and proposal_id.number == 1:
+            self._check_early_vote_condition(link, proposal_id, value, uid)
         promised = record.promised.get(uid, LOWEST)
-        if proposal_id < promised and record.voted.get(uid, life) == life:
-            self.run_check(check_binding, link, promised, proposal_id, value, uid)
-        suffices = self.quorums_on(link, ballot.value).chosen
-        was_chosen = suffices[ballot.accepted_by]
+        if (
+            proposal_id < promised
+            and record.voter_incarnations.get(uid, incarnation) == incarnation
+        ):
+            self.run_check(check_accept_respects_promise, link, promised, proposal_id, value, uid)
+        is_quorum = self.quorums_on(link, ballot.value).is_accept_quorum
+        was_chosen = is_quorum[ballot.accepted_by]
         ballot.accepted_by |= bit
         ballot.acceptors.append(uid)
-        if not was_chosen and suffices[ballot.accepted_by]:
-            self._choose(link, proposal_id, ballot)
+        if not was_chosen and is_quorum[ballot.accepted_by]:
+            self._record_chosen(link, proposal_id, ballot)
 
-    def _check_condition(
+    def _check_early_vote_condition(
         self, link: int, proposal_id: ProposalID, value: Link, uid: PeerID
     ) -> None:
         """I2: an early request is void once another value is chosen before it."""
-        known = self.record(link).early.get((proposal_id.uid, tag_of(value)))
-        before = self.chosen.get(link - 1)
-        if known and before and tag_of(before.value) != known[0].after:
-            deed = "accepts an early request"
+        early_vote = self.link_record(link).early_votes.get((proposal_id.uid, tag_of(value)))
+        previous_link = self.chosen.get(link - 1)
+        if early_vote and previous_link and tag_of(previous_link.value) != early_vote[0].after:
+            action = "accepts an early request"
             why = f" although its condition is false: {proposal_id} may stand for another value now"
-            self.on_violation(blame(ONE_VALUE_PER_NUMBER, link, uid, deed, why))
+            self.on_violation(server_violation(ONE_VALUE_PER_NUMBER, link, uid, action, why))
 
-    def accepted_early(self, vote: EarlyVote, uid: PeerID, *, life: int) -> None:
+    def record_early_vote(self, vote: EarlyVote, uid: PeerID, *, incarnation: int) -> None:
         """Note a durable early *vote*, which counts once its condition is chosen."""
-        early = self.record(vote.link).early
+        early = self.link_record(vote.link).early_votes
         if (uid, tag_of(vote.value)) not in early:
-            early[uid, tag_of(vote.value)] = vote, life
-            self._count_if_condition_holds(vote, uid, life)
+            early[uid, tag_of(vote.value)] = vote, incarnation
+            self._count_if_condition_holds(vote, uid, incarnation)
 
-    def _count_if_condition_holds(self, vote: EarlyVote, uid: PeerID, life: int) -> None:
+    def _count_if_condition_holds(self, vote: EarlyVote, uid: PeerID, incarnation: int) -> None:
         before = self.chosen.get(vote.link - 1)
         if before is not None and tag_of(before.value) == vote.after:
-            self.voted(vote.link, vote.proposal_id, uid, life=life)
-            self.accepted(vote.link, vote.proposal_id, vote.value, uid, life=life)
+            self.record_voter(vote.link, vote.proposal_id, uid, incarnation=incarnation)
+            self.record_acceptance(
+                vote.link, vote.proposal_id, vote.value, uid, incarnation=incarnation
+            )
 
     def _count_early_votes(self, link: int) -> None:
         """Count the early votes on *link*, now that the link before it is known."""
-        for (uid, _), (vote, life) in self.records.get(link, _NOTHING).early.items():
-            self._count_if_condition_holds(vote, uid, life)
+        for (uid, _), (vote, incarnation) in self.records.get(
+            link, _EMPTY_RECORD
+        ).early_votes.items():
+            self._count_if_condition_holds(vote, uid, incarnation)
 
-    def travelled(self, link: int, proposal_id: ProposalID, value: Link) -> Ballot:
+    def record_ballot_value(self, link: int, proposal_id: ProposalID, value: Link) -> Ballot:
         """I2: under one number travels one value; number 1 has one owner."""
-        record = self.record(link)
+        record = self.link_record(link)
         ballot = record.ballot(proposal_id)
-        known = ballot.value
-        if known is None:
+        earlier_value = ballot.value
+        if earlier_value is None:
             ballot.value = value
             if proposal_id.number == 1:
-                self._check_owner(link, proposal_id, record)
-        elif known is not value:
-            self.run_check(check_one_value, link, proposal_id, known, value)
+                self._check_single_master(link, proposal_id, record)
+        elif earlier_value is not value:
+            self.run_check(check_one_value, link, proposal_id, earlier_value, value)
         return ballot
 
-    def counted(self, link: int, vote: Accepted, learner: PeerID) -> None:
+    def check_counted_vote(self, link: int, vote: Accepted, learner: PeerID) -> None:
         """I2: a *learner* counts a *vote* only for the value that was proposed under its number."""
-        ballot = self.records.get(link, _NOTHING).ballots.get(vote.proposal_id)
+        ballot = self.records.get(link, _EMPTY_RECORD).ballots.get(vote.proposal_id)
         # A proposer counts its own vote before the proposal is saved or sent.
         if ballot is None or ballot.value is None or vote.value in (ballot.value, None):
             return
-        counted, proposed = shown_apart(vote.value, ballot.value)
-        deed = f"counts {vote.acceptor}'s acceptance of {vote.proposal_id} as a vote for {counted}"
+        counted, proposed = format_differing_links(vote.value, ballot.value)
+        action = (
+            f"counts {vote.acceptor}'s acceptance of {vote.proposal_id} as a vote for {counted}"
+        )
         why = f", but that number stands for {proposed}"
-        self.on_violation(blame(ONE_VALUE_PER_NUMBER, link, learner, deed, why))
+        self.on_violation(server_violation(ONE_VALUE_PER_NUMBER, link, learner, action, why))
 
-    def announced(self, link: int, proposal_id: ProposalID, uid: PeerID) -> None:
+    def check_announced_decision(self, link: int, proposal_id: ProposalID, uid: PeerID) -> None:
         """I7: a quorum has accepted the proposal that, as *uid* tells others, decided *link*."""
-        ballot = self.records.get(link, _NOTHING).ballots.get(proposal_id)
-        if ballot is None or not self.quorums_on(link, ballot.value).chosen[ballot.accepted_by]:
-            deed = f"announces that {proposal_id} has decided it"
+        ballot = self.records.get(link, _EMPTY_RECORD).ballots.get(proposal_id)
+        if (
+            ballot is None
+            or not self.quorums_on(link, ballot.value).is_accept_quorum[ballot.accepted_by]
+        ):
+            action = f"announces that {proposal_id} has decided it"
             why = ", but no quorum accepted that"
-            self.on_violation(blame(RESOLVED_MEANS_CHOSEN, link, uid, deed, why))
+            self.on_violation(server_violation(RESOLVED_MEANS_CHOSEN, link, uid, action, why))
 
-    def _check_owner(self, link: int, proposal_id: ProposalID, record: LinkRecord) -> None:
+    def _check_single_master(self, link: int, proposal_id: ProposalID, record: LinkRecord) -> None:
         for other, ballot in record.ballots.items():
             if other.number == 1 and other != proposal_id and ballot.value is not None:
-                said = (
+                explanation = (
                     f"number 1 belongs to the one master of the link, and two used it: {other.uid}"
-                    f" for {shown(ballot.value)}, {proposal_id.uid} for "
-                    f"{shown(record.ballots[proposal_id].value)}"
+                    f" for {format_link(ballot.value)}, {proposal_id.uid} for "
+                    f"{format_link(record.ballots[proposal_id].value)}"
                 )
-                self.on_violation(InvariantViolation(ONE_VALUE_PER_NUMBER, link, said))
+                self.on_violation(InvariantViolation(ONE_VALUE_PER_NUMBER, link, explanation))
 
-    def _choose(self, link: int, proposal_id: ProposalID, ballot: Ballot) -> None:
+    def _record_chosen(self, link: int, proposal_id: ProposalID, ballot: Ballot) -> None:
         assert ballot.value is not None
-        now = ChosenLink(
+        newly_chosen = ChosenLink(
             link=link,
             proposal_id=proposal_id,
             value=ballot.value,
             acceptors=tuple(ballot.acceptors),
         )
         for higher, other in self.records[link].ballots.items():
-            if higher > proposal_id and other.is_asked:
-                asking, accepted = (higher, other), (proposal_id, ballot)
-                self.run_check(check_meet, self.quorums_on(link), link, asking, accepted)
-        before = self.chosen.get(link)
-        if before is None:
-            self.chosen[link] = now
-            self.on_chosen(now)
+            if higher > proposal_id and other.is_accept_sent:
+                proposal, accepted = (higher, other), (proposal_id, ballot)
+                self.run_check(
+                    check_quorums_intersect, self.quorums_on(link), link, proposal, accepted
+                )
+        already_chosen = self.chosen.get(link)
+        if already_chosen is None:
+            self.chosen[link] = newly_chosen
+            self.on_chosen(newly_chosen)
             self._count_early_votes(link + 1)
-        elif before.value != now.value:
-            self.on_chosen(now)
-            self.run_check(check_agreement, before, now)
+        elif already_chosen.value != newly_chosen.value:
+            self.on_chosen(newly_chosen)
+            self.run_check(check_agreement, already_chosen, newly_chosen)
 
     # -- promises ----------------------------------------------------------------------------------
 
-    def promise_reached(self, link: int, proposal_id: ProposalID, acceptor: PeerID) -> None:
+    def record_promise_delivery(self, link: int, proposal_id: ProposalID, acceptor: PeerID) -> None:
         """Note that the promise of *acceptor* reached the proposer."""
         bit = self.quorums.bits.get(acceptor, 0)
-        self.record(link).ballot(proposal_id).promises |= bit
+        self.link_record(link).ballot(proposal_id).promises |= bit
 
-    def promised(self, link: int, promised_id: ProposalID, uid: PeerID, *, life: int) -> None:
-        """Note what *uid* has promised durably: I3 while its disk has the same *life*."""
+    def record_promise(
+        self, link: int, promised_id: ProposalID, uid: PeerID, *, incarnation: int
+    ) -> None:
+        """Note what *uid* has promised durably: I3 while its disk has the same *incarnation*."""
         record = self.records.get(link)
         if record is None:
-            record = self.record(link) if promised_id.number > 0 else _NOTHING
+            record = self.link_record(link) if promised_id.number > 0 else _EMPTY_RECORD
         before = record.promised.get(uid, LOWEST)
         if before == promised_id:
             return
-        if promised_id < before and record.voted.get(uid) == life:
-            self.run_check(check_kept, link, before, promised_id, uid)
+        if promised_id < before and record.voter_incarnations.get(uid) == incarnation:
+            self.run_check(check_promise_not_lowered, link, before, promised_id, uid)
         if promised_id > before:
             record.promised[uid] = promised_id
 
-    def voted(self, link: int, proposal_id: ProposalID, uid: PeerID, *, life: int) -> None:
+    def record_voter(
+        self, link: int, proposal_id: ProposalID, uid: PeerID, *, incarnation: int
+    ) -> None:
         """I3 across a loss of memory: nobody votes twice on a link of which it forgot a vote."""
-        record = self.record(link)
-        if record.voted.setdefault(uid, life) != life and not self._is_founded_by_all(link):
+        record = self.link_record(link)
+        if record.voter_incarnations.setdefault(
+            uid, incarnation
+        ) != incarnation and not self._needs_unanimity(link):
             promised = record.promised.get(uid, LOWEST)
-            deed = f"votes on {proposal_id}"
+            action = f"votes on {proposal_id}"
             why = (
                 " although it has lost its memory since it voted there: it had promised "
                 f"{promised}, and cannot know that"
             )
-            self.on_violation(blame(PROMISE_KEPT, link, uid, deed, why))
+            self.on_violation(server_violation(PROMISE_KEPT, link, uid, action, why))
 
-    def _is_founded_by_all(self, link: int) -> bool:
+    def _needs_unanimity(self, link: int) -> bool:
         """
         Tell whether *link* needs every server's vote, so that one may safely forget its own.
 
@@ -258,24 +292,32 @@ class Votes:
         """
         if link > 0:
             return False
-        values = [ballot.value for ballot in self.record(link).ballots.values()]
+        values = [ballot.value for ballot in self.link_record(link).ballots.values()]
         return not any(isinstance(value, Founding) and value.rules is None for value in values)
 
     # -- requests to accept ------------------------------------------------------------------------
 
-    def asked(self, link: int, proposal_id: ProposalID, value: Link) -> None:
+    def record_accept_request(self, link: int, proposal_id: ProposalID, value: Link) -> None:
         """Check a request to accept: I2; and, the first time, I4 and I6."""
-        ballot = self.travelled(link, proposal_id, value)
-        if ballot.is_asked:
+        ballot = self.record_ballot_value(link, proposal_id, value)
+        if ballot.is_accept_sent:
             # Promises only grow: what was safe once is safe for ever.
             return
-        ballot.is_asked = True
+        ballot.is_accept_sent = True
         if proposal_id.number <= 1 or proposal_id.uid not in self.quorums.bits:
             return
         # A founder may lose its disk, and with it an acceptance of link 0. That is safe, because
         # all must accept, so the founders' ordinary quorums decide which value is safe.
-        charter = charter_of(value) if isinstance(value, Founding) else self.charter_before(link)
-        self.run_check(check_asked, self.quorums.of(charter), self.records[link], link, proposal_id)
+        charter = (
+            initial_charter(value) if isinstance(value, Founding) else self.charter_before(link)
+        )
+        self.run_check(
+            check_accept_request,
+            self.quorums.for_membership(charter),
+            self.records[link],
+            link,
+            proposal_id,
+        )
 
     def run_check(self, check: Callable[[*Ts], object], *arguments: *Ts) -> None:
         """Run *check* with *arguments*, and report any violation that it raises."""
@@ -285,30 +327,32 @@ class Votes:
             self.on_violation(violation)
 
 
-_NOTHING = LinkRecord()
+_EMPTY_RECORD = LinkRecord()
 """The record of a link on which nobody has voted: never changed."""
 
 
-def check_one_value(link: int, proposal_id: ProposalID, known: object, value: object) -> None:
-    """I2: the *value* that travels under *proposal_id* is the one that is *known*."""
-    if known != value:
-        one, other = shown_apart(known, value)
+def check_one_value(
+    link: int, proposal_id: ProposalID, earlier_value: object, value: object
+) -> None:
+    """I2: the *value* that travels under *proposal_id* is the one that is *earlier_value*."""
+    if earlier_value != value:
+        first, second = format_differing_links(earlier_value, value)
         raise InvariantViolation(
             ONE_VALUE_PER_NUMBER,
             link,
-            f"{proposal_id} stands for {one} and for {other}: "
+            f"{proposal_id} stands for {first} and for {second}: "
             f"{proposal_id.uid} used one number for two values",
         )
 
 
-def check_agreement(one: ChosenLink, other: ChosenLink) -> None:
+def check_agreement(earlier: ChosenLink, later: ChosenLink) -> None:
     """I1: two proposals that are chosen for the same link have the same value."""
-    if one.value != other.value:
-        first, second = shown_apart(one.value, other.value)
+    if earlier.value != later.value:
+        first, second = format_differing_links(earlier.value, later.value)
         raise InvariantViolation(
             AGREEMENT,
-            one.link,
-            f"two values are chosen: {first} under {one.proposal_id}, accepted by "
-            f"{in_words(one.acceptors)}, and {second} under {other.proposal_id}, accepted by "
-            f"{in_words(other.acceptors)}",
+            earlier.link,
+            f"two values are chosen: {first} under {earlier.proposal_id}, accepted by "
+            f"{format_names(earlier.acceptors)}, and {second} under {later.proposal_id}, accepted by "
+            f"{format_names(later.acceptors)}",
         )

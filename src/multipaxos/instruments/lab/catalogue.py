@@ -3,39 +3,41 @@
 from collections.abc import Mapping
 from typing import Any
 
-from multipaxos.composition import INDISPENSABLE, MASTER_ONLY, ON_REQUEST, STRATEGIES
+from multipaxos.composition import INDISPENSABLE, MASTER_ONLY, OPT_IN, STRATEGIES
 from multipaxos.instruments.bugs import BUGS, Bug
-from multipaxos.instruments.invariants.names import NAMES
-from multipaxos.instruments.simulation.nemesis.fault_plan import LEVELS
+from multipaxos.instruments.invariants.names import INVARIANT_NAMES
+from multipaxos.instruments.simulation.nemesis.fault_plan import FAULT_LEVELS
 from multipaxos.instruments.simulation.stage import SETTINGS
-from multipaxos.instruments.simulation.stage.setup import ONLY_IF_NAMED
+from multipaxos.instruments.simulation.stage.setup import OPT_IN_STRATEGIES
 
-LAB_BUGS = [name for name, bug in BUGS.items() if bug.plant is None and bug.breaks[0] in NAMES]
+LAB_BUGS = [
+    name for name, bug in BUGS.items() if bug.plant is None and bug.breaks[0] in INVARIANT_NAMES
+]
 """The bugs that the lab can show. Its servers have no client port, and it checks I1 to I14."""
 
 
-def catalogue() -> dict[str, Any]:
+def build_catalogue() -> dict[str, Any]:
     """Return what the switches of the page can write into a script."""
     return {
-        "strategies": [_strategy(name) for name in STRATEGIES],
-        "bugs": [_bug(BUGS[name]) for name in LAB_BUGS],
+        "strategies": [_strategy_to_json(name) for name in STRATEGIES],
+        "bugs": [_bug_to_json(BUGS[name]) for name in LAB_BUGS],
         "settings": sorted(SETTINGS),
-        "levels": list(LEVELS),
+        "levels": list(FAULT_LEVELS),
     }
 
 
-def _strategy(name: str) -> Mapping[str, object]:
-    is_on_request = name in (*ON_REQUEST, *ONLY_IF_NAMED)
+def _strategy_to_json(name: str) -> Mapping[str, object]:
+    is_opt_in = name in (*OPT_IN, *OPT_IN_STRATEGIES)
     return {
         "name": name,
         "says": str(STRATEGIES[name].__doc__).strip().splitlines()[0],
-        "removable": not is_on_request and name not in INDISPENSABLE,
+        "removable": not is_opt_in and name not in INDISPENSABLE,
         "master_only": name in MASTER_ONLY,
-        "on_request": is_on_request,
+        "on_request": is_opt_in,
     }
 
 
-def _bug(bug: Bug) -> Mapping[str, object]:
+def _bug_to_json(bug: Bug) -> Mapping[str, object]:
     return {
         "name": bug.name,
         "summary": bug.summary,

@@ -4,42 +4,47 @@ from collections.abc import Sequence
 from itertools import takewhile
 from typing import NamedTuple
 
-from multipaxos.instruments.lab.play import Played, go_on, play_unchecked, with_calls_checked
 from multipaxos.instruments.lab.script import ScriptError
-from multipaxos.instruments.simulation.stage.cut import cut
+from multipaxos.instruments.lab.script_runner import (
+    ScriptRun,
+    append_command,
+    run_final_checks,
+    run_script_unchecked,
+)
+from multipaxos.instruments.simulation.stage.truncation import truncate_script
 
 COMMANDS_MAX = 100
-TICKS_PER_SECOND = 1_000_000
+MICROSECONDS_PER_SECOND = 1_000_000
 """Times in a script that the lab writes are whole microseconds."""
 
 
 class Fork(NamedTuple):
-    """A *played* run that diverges from another after *events* events."""
+    """A *script_run* run that diverges from another after *shared_event_count* events."""
 
-    played: Played
-    events: int
+    script_run: ScriptRun
+    shared_event_count: int
 
 
-def fork(script: str, *, at: int, commands: Sequence[str], keep_time: bool) -> Fork:
+def fork(script: str, *, event_count: int, commands: Sequence[str], keep_duration: bool) -> Fork:
     """
-    Play *script* up to the step with *at* events, then perform *commands*.
+    Play *script* up to the step with *event_count* events, then perform *commands*.
 
-    With *keep_time*, a run with automatic delivery lasts as long as the original. Raises
+    With *keep_duration*, a run with automatic delivery lasts as long as the original. Raises
     ScriptError.
     """
-    _check(at, commands)
+    _validate_fork(event_count, commands)
     # Linearizability is checked at the end of a run, so its verdict is not part of a prefix.
-    before = play_unchecked(script)
-    beginning = cut(before.stage, at)
-    kept = _lines_of(before, beginning.commands)
-    after = play_unchecked("\n".join([*kept, *commands, ""]))
-    if keep_time:
-        after = _prolong(after, before)
-    return Fork(played=with_calls_checked(after), events=beginning.events)
+    original = run_script_unchecked(script)
+    prefix = truncate_script(original.stage, event_count)
+    kept_lines = _script_prefix(original, prefix.commands)
+    forked = run_script_unchecked("\n".join([*kept_lines, *commands, ""]))
+    if keep_duration:
+        forked = _advance_to_original_end(forked, original)
+    return Fork(script_run=run_final_checks(forked), shared_event_count=prefix.events)
 
 
-def _check(at: int, commands: Sequence[str]) -> None:
-    if at < 0:
+def _validate_fork(event_count: int, commands: Sequence[str]) -> None:
+    if event_count < 0:
         raise ScriptError("a run is cut at one of its events: they count from 0")
     if len(commands) > COMMANDS_MAX:
         raise ScriptError(f"at most {COMMANDS_MAX} commands change a run at once")
@@ -47,31 +52,31 @@ def _check(at: int, commands: Sequence[str]) -> None:
         raise ScriptError("a command is one line")
 
 
-def _lines_of(played: Played, commands: Sequence[str]) -> list[str]:
+def _script_prefix(script_run: ScriptRun, commands: Sequence[str]) -> list[str]:
     """Return the first lines of the script, with comments, that contain *commands*."""
-    whole = 0
-    for command, performed in zip(commands, played.stage.performed, strict=False):
+    matching_count = 0
+    for command, performed in zip(commands, script_run.stage.performed, strict=False):
         if command != performed:
             break
-        whole += 1
+        matching_count += 1
     end: int | None = None
-    if whole:
-        end = played.lines[whole - 1].number
-    elif played.lines:
-        end = played.lines[0].number - 1
-    return [*played.script.splitlines()[:end], *commands[whole:]]
+    if matching_count:
+        end = script_run.lines[matching_count - 1].number
+    elif script_run.lines:
+        end = script_run.lines[0].number - 1
+    return [*script_run.script.splitlines()[:end], *commands[matching_count:]]
 
 
-def _prolong(after: Played, before: Played) -> Played:
-    """If delivery is automatic, advance to the time at which *before* ended."""
-    if after.stage.cluster.is_manual:
-        return after
-    missing = before.stage.cluster.time.now - after.stage.cluster.time.now
-    ticks = round(missing * TICKS_PER_SECOND)
-    if ticks <= 0:
-        return after
-    command = f"advance {ticks / 1000!r}ms"
-    return go_on(after, command)
+def _advance_to_original_end(forked: ScriptRun, original: ScriptRun) -> ScriptRun:
+    """If delivery is automatic, advance to the time at which *original* ended."""
+    if forked.stage.cluster.is_manual:
+        return forked
+    missing_seconds = original.stage.cluster.time.now - forked.stage.cluster.time.now
+    microseconds = round(missing_seconds * MICROSECONDS_PER_SECOND)
+    if microseconds <= 0:
+        return forked
+    command = f"advance {microseconds / 1000!r}ms"
+    return append_command(forked, command)
 
 
 def with_strategies(script: str, *, extra: Sequence[str] = (), without: Sequence[str] = ()) -> str:
@@ -84,6 +89,6 @@ def with_strategies(script: str, *, extra: Sequence[str] = (), without: Sequence
     if not settings:
         return script
     lines = script.splitlines()
-    top = len(list(takewhile(lambda line: line.startswith("#"), lines)))
-    kept = [line for line in lines[top:] if line.split()[:1] != ["expect"]]
-    return "\n".join([*lines[:top], *settings, *kept, ""])
+    header_length = len(list(takewhile(lambda line: line.startswith("#"), lines)))
+    kept_lines = [line for line in lines[header_length:] if line.split()[:1] != ["expect"]]
+    return "\n".join([*lines[:header_length], *settings, *kept_lines, ""])

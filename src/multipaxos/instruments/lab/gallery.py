@@ -7,12 +7,12 @@ from importlib.resources import files
 from itertools import takewhile
 
 from multipaxos.errors import MultipaxosError
-from multipaxos.instruments.simulation.scenario import script_in
+from multipaxos.instruments.simulation.scenario import extract_script
 
-PARTS = {"Why": "why", "Look at": "look", "Question": "question", "Answer": "answer"}
+FIELD_BY_HEADING = {"Why": "why", "Look at": "look", "Question": "question", "Answer": "answer"}
 """The word that begins each part of a scenario's comment, and its field in a story."""
-NUMBER = re.compile(r"0*(\d+\w?)_")
-SHOWN_MAX = 60
+NUMBER_PREFIX = re.compile(r"0*(\d+\w?)_")
+QUOTED_NAME_LENGTH_MAX = 60
 
 
 class UnknownScenarioError(MultipaxosError, ValueError):
@@ -20,7 +20,7 @@ class UnknownScenarioError(MultipaxosError, ValueError):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Story:
+class GalleryScenario:
     """
     A scenario with its narration.
 
@@ -37,41 +37,47 @@ class Story:
     answer: str
     script: str
 
-    def plain(self) -> dict[str, str]:
+    def to_json(self) -> dict[str, str]:
         """Return the story as JSON data, without its script."""
         return {name: text for name, text in asdict(self).items() if name != "script"}
 
 
 @cache
-def scenarios() -> tuple[Story, ...]:
+def scenarios() -> tuple[GalleryScenario, ...]:
     """Return all stories, in the order of their numbers."""
     folder = files("multipaxos.instruments").joinpath("scenarios")
-    found = sorted((f for f in folder.iterdir() if f.name.endswith(".txt")), key=lambda f: f.name)
+    paths = sorted(
+        (path for path in folder.iterdir() if path.name.endswith(".txt")),
+        key=lambda path: path.name,
+    )
     return tuple(
-        story_of(f.name.removesuffix(".txt"), f.read_text(encoding="utf-8")) for f in found
+        parse_scenario(path.name.removesuffix(".txt"), path.read_text(encoding="utf-8"))
+        for path in paths
     )
 
 
-def find(name: str) -> Story:
+def find_scenario(name: str) -> GalleryScenario:
     """Return the story called *name*. Raises UnknownScenarioError."""
-    for story in scenarios():
-        if story.name == name:
-            return story
-    names = ", ".join(story.name for story in scenarios())
-    raise UnknownScenarioError(f"there is no scenario {name[:SHOWN_MAX]!r}; these are: {names}")
+    for scenario in scenarios():
+        if scenario.name == name:
+            return scenario
+    names = ", ".join(scenario.name for scenario in scenarios())
+    raise UnknownScenarioError(
+        f"there is no scenario {name[:QUOTED_NAME_LENGTH_MAX]!r}; these are: {names}"
+    )
 
 
-def story_of(name: str, text: str) -> Story:
+def parse_scenario(name: str, text: str) -> GalleryScenario:
     """Return the story in the *text* of a scenario file, called *name*."""
-    script = script_in(text)
-    top = takewhile(lambda line: line.startswith("#"), script.splitlines())
-    parts, part = dict.fromkeys(("title", *PARTS.values()), ""), "title"
-    for line in top:
-        said = line.lstrip("#").strip()
-        word, colon, rest = said.partition(":")
-        if colon and word in PARTS:
-            part, said = PARTS[word], rest.strip()
-        parts[part] = f"{parts[part]} {said}".strip()
-    parts["title"] = parts["title"].rstrip(".")
-    number = NUMBER.match(name)
-    return Story(name=name, number=number[1] if number else "", script=script, **parts)
+    script = extract_script(text)
+    header_lines = takewhile(lambda line: line.startswith("#"), script.splitlines())
+    sections, section = dict.fromkeys(("title", *FIELD_BY_HEADING.values()), ""), "title"
+    for line in header_lines:
+        content = line.lstrip("#").strip()
+        heading, colon, rest = content.partition(":")
+        if colon and heading in FIELD_BY_HEADING:
+            section, content = FIELD_BY_HEADING[heading], rest.strip()
+        sections[section] = f"{sections[section]} {content}".strip()
+    sections["title"] = sections["title"].rstrip(".")
+    number = NUMBER_PREFIX.match(name)
+    return GalleryScenario(name=name, number=number[1] if number else "", script=script, **sections)

@@ -8,10 +8,10 @@ import json
 from http import HTTPStatus
 from typing import NamedTuple
 
-from multipaxos.instruments.lab.service import NoSuchPageError, Service
+from multipaxos.instruments.lab.service import LabService, UnknownEndpointError
 
 
-class Reply(NamedTuple):
+class HttpResponse(NamedTuple):
     """
     A *body* of *content_type*, and its *status*.
 
@@ -23,26 +23,26 @@ class Reply(NamedTuple):
     content_type: str = "application/json"
 
 
-def answer_to(service: Service, name: str, body: bytes) -> Reply:
+def handle_request(service: LabService, name: str, body: bytes) -> HttpResponse:
     """Answer the page's request *name*. Never raises."""
     try:
         request = json.loads(body or b"{}")
     except (ValueError, RecursionError):
-        return refusal(HTTPStatus.BAD_REQUEST, "What the page sends must be JSON.")
+        return error_response(HTTPStatus.BAD_REQUEST, "What the page sends must be JSON.")
     if not isinstance(request, dict):
-        return refusal(HTTPStatus.BAD_REQUEST, "What the page sends must be a JSON object.")
+        return error_response(HTTPStatus.BAD_REQUEST, "What the page sends must be a JSON object.")
     try:
-        answer = service.call(name, request)
-    except NoSuchPageError as error:
-        return refusal(HTTPStatus.NOT_FOUND, str(error))
+        result = service.call(name, request)
+    except UnknownEndpointError as error:
+        return error_response(HTTPStatus.NOT_FOUND, str(error))
     except ValueError as error:
-        return refusal(HTTPStatus.BAD_REQUEST, str(error))
+        return error_response(HTTPStatus.BAD_REQUEST, str(error))
     except Exception as error:  # noqa: BLE001 - the lab goes on, whatever one run meets
-        fault = f"This met a fault in the program, please report it: {error!r}"
-        return refusal(HTTPStatus.INTERNAL_SERVER_ERROR, fault)
-    return Reply(json.dumps(answer, separators=(",", ":")).encode("ascii"))
+        message = f"This met a fault in the program, please report it: {error!r}"
+        return error_response(HTTPStatus.INTERNAL_SERVER_ERROR, message)
+    return HttpResponse(json.dumps(result, separators=(",", ":")).encode("ascii"))
 
 
-def refusal(status: HTTPStatus, sentence: str) -> Reply:
+def error_response(status: HTTPStatus, message: str) -> HttpResponse:
     """Return an error response."""
-    return Reply(json.dumps({"error": sentence}).encode("ascii"), status)
+    return HttpResponse(json.dumps({"error": message}).encode("ascii"), status)

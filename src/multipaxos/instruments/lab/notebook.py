@@ -8,17 +8,17 @@ from numbers import Integral, Real
 from pathlib import Path
 from typing import Any
 
-from multipaxos.instruments.lab.export import page_of
-from multipaxos.instruments.lab.play import Played, play
-from multipaxos.instruments.lab.run import Run, run_of
+from multipaxos.instruments.lab.html_bundle import render_page
+from multipaxos.instruments.lab.run_json import RunJson, script_run_to_json
 from multipaxos.instruments.lab.script import ScriptError
+from multipaxos.instruments.lab.script_runner import ScriptRun, run_script
 from multipaxos.trace import TraceEvent
 
 HEIGHT_PIXELS = 720
-REQUESTS_A_SECOND = 1.0
-CLIENTS = 2
-CALMEST = "none"
-NAMES = "ABCDEFGHI"
+DEFAULT_REQUESTS_PER_SECOND = 1.0
+DEFAULT_CLIENTS = 2
+NO_FAULTS = "none"
+SERVER_NAMES = "ABCDEFGHI"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -38,10 +38,10 @@ class Simulation:
     servers: int = 3
     seed: int = 0
     master: bool = False
-    faults: str = CALMEST
+    faults: str = NO_FAULTS
     seconds: float = 5.0
-    clients: int = CLIENTS
-    rate: float = REQUESTS_A_SECOND
+    clients: int = DEFAULT_CLIENTS
+    rate: float = DEFAULT_REQUESTS_PER_SECOND
     extra: Sequence[str] = ()
     without: Sequence[str] = ()
     bug: str | None = None
@@ -50,32 +50,38 @@ class Simulation:
 
     def __post_init__(self) -> None:
         """Check the types now, so that an error points to the caller."""
-        for name, (is_valid, wanted) in _TYPES.items():
-            if not is_valid(found := getattr(self, name)):
-                raise ScriptError(f"{name} must be {wanted}, not {found!r}")
+        for name, (is_valid, expected) in _TYPE_CHECKS.items():
+            if not is_valid(value := getattr(self, name)):
+                raise ScriptError(f"{name} must be {expected}, not {value!r}")
 
     @property
     def script(self) -> str:
         """The simulation as a script of the lab: to be shared, kept, and changed."""
-        if not 1 <= self.servers <= len(NAMES):
-            raise ScriptError(f"a simulation has 1 to {len(NAMES)} servers, not {self.servers}")
-        length = f"{_number(self.seconds)}s"
+        if not 1 <= self.servers <= len(SERVER_NAMES):
+            raise ScriptError(
+                f"a simulation has 1 to {len(SERVER_NAMES)} servers, not {self.servers}"
+            )
+        duration = f"{_format_number(self.seconds)}s"
         lines = [f"# {self._title()}"]
-        lines += [f"servers {' '.join(NAMES[: self.servers])}", f"seed {self.seed}"]
+        lines += [f"servers {' '.join(SERVER_NAMES[: self.servers])}", f"seed {self.seed}"]
         lines += ["master"] * self.master
         lines += [f"with {name}" for name in self.extra]
         lines += [f"without {name}" for name in self.without]
         lines += [] if self.bug is None else [f"bug {self.bug}"]
-        lines += [f"set {name} {_number(value)}" for name, value in (self.settings or {}).items()]
-        lines += [f"faults {self.faults} {length}"]
-        lines += [f"clients {self.clients} {_number(self.rate)} {length}"] * (self.clients > 0)
-        lines += [f"advance {length}", *self.commands]
+        lines += [
+            f"set {name} {_format_number(value)}" for name, value in (self.settings or {}).items()
+        ]
+        lines += [f"faults {self.faults} {duration}"]
+        lines += [f"clients {self.clients} {_format_number(self.rate)} {duration}"] * (
+            self.clients > 0
+        )
+        lines += [f"advance {duration}", *self.commands]
         return "\n".join([*lines, ""])
 
     def _title(self) -> str:
         parts = [f"{self.servers} servers", f"seed {self.seed}"]
         parts += ["with a master"] * self.master
-        parts += [f"{self.faults} faults"] if self.faults != CALMEST else []
+        parts += [f"{self.faults} faults"] if self.faults != NO_FAULTS else []
         parts += [f"with {name}" for name in self.extra]
         parts += [f"without {name}" for name in self.without]
         parts += [f"bug {self.bug}"] if self.bug is not None else []
@@ -83,30 +89,30 @@ class Simulation:
 
     def run(self) -> "SimulationRun":
         """Run the simulation. Raises ScriptError if it is invalid or too long."""
-        return SimulationRun(play(self.script))
+        return SimulationRun(run_script(self.script))
 
 
 class SimulationRun:
     """The result of a simulation. A notebook displays it as the lab's page."""
 
-    def __init__(self, played: Played) -> None:
+    def __init__(self, played: ScriptRun) -> None:
         """Wrap the *played* run."""
-        self._played = played
+        self._script_run = played
 
     @property
     def script(self) -> str:
         """The script that reproduces this run."""
-        return self._played.script
+        return self._script_run.script
 
     @property
     def events(self) -> list[TraceEvent]:
         """The trace."""
-        return self._played.stage.events
+        return self._script_run.stage.events
 
     @cached_property
-    def explained(self) -> Run:
+    def explained(self) -> RunJson:
         """The run as plain data, explained, as the page gets it."""
-        return run_of(self._played)
+        return script_run_to_json(self._script_run)
 
     @property
     def decisions(self) -> list[Mapping[str, Any]]:
@@ -120,25 +126,25 @@ class SimulationRun:
 
     def save_html(self, path: str | Path) -> None:
         """Write the run to *path* as one HTML page. Raises OSError."""
-        Path(path).write_text(page_of(self.explained), encoding="utf-8")
+        Path(path).write_text(render_page(self.explained), encoding="utf-8")
 
     def _repr_html_(self) -> str:
         """Return the page, in a frame that can neither reach the notebook nor the network."""
-        page = html.escape(page_of(self.explained), quote=True)
+        page = html.escape(render_page(self.explained), quote=True)
         return (
             f'<iframe srcdoc="{page}" sandbox="allow-scripts allow-downloads" width="100%" '
             f'height="{HEIGHT_PIXELS}" style="border: 0"></iframe>'
         )
 
 
-def _number(value: Any) -> str:
+def _format_number(value: Any) -> str:
     """Format *value* so that it parses back exactly."""
     # The repr of a numpy number includes its type.
     exact = int(value) if isinstance(value, Integral) else float(value)
     return repr(exact).removesuffix(".0")
 
 
-def _is_whole(value: object) -> bool:
+def _is_integer(value: object) -> bool:
     return isinstance(value, Integral) and not isinstance(value, bool)
 
 
@@ -146,28 +152,28 @@ def _is_number(value: object) -> bool:
     return isinstance(value, Real) and not isinstance(value, bool)
 
 
-def _are_texts(values: object) -> bool:
+def _is_string_list(values: object) -> bool:
     # A string is itself a sequence of strings.
     if isinstance(values, str) or not isinstance(values, Sequence):
         return False
     return all(isinstance(value, str) for value in values)
 
 
-def _are_settings(values: object) -> bool:
+def _is_settings_mapping(values: object) -> bool:
     if not isinstance(values, Mapping):
         return values is None
     return all(isinstance(name, str) and _is_number(value) for name, value in values.items())
 
 
-_TYPES: Mapping[str, tuple[Callable[[object], bool], str]] = {
-    **dict.fromkeys(("servers", "seed", "clients"), (_is_whole, "a whole number")),
+_TYPE_CHECKS: Mapping[str, tuple[Callable[[object], bool], str]] = {
+    **dict.fromkeys(("servers", "seed", "clients"), (_is_integer, "a whole number")),
     **dict.fromkeys(("seconds", "rate"), (_is_number, "a number")),
     "master": (lambda value: isinstance(value, bool), "True or False"),
     "faults": (lambda value: isinstance(value, str), "a level by name"),
     "bug": (lambda value: isinstance(value, str | None), "a name"),
-    "extra": (_are_texts, 'a list of names, as in ["thrifty"]'),
-    "without": (_are_texts, 'a list of names, as in ["sync"]'),
-    "commands": (_are_texts, 'a list of texts, as in ["crash B"]'),
-    "settings": (_are_settings, 'a dict of numbers, as in {"lease_seconds": 2}'),
+    "extra": (_is_string_list, 'a list of names, as in ["thrifty"]'),
+    "without": (_is_string_list, 'a list of names, as in ["sync"]'),
+    "commands": (_is_string_list, 'a list of texts, as in ["crash B"]'),
+    "settings": (_is_settings_mapping, 'a dict of numbers, as in {"lease_seconds": 2}'),
 }
 """Each argument's check, and its description in error messages."""

@@ -5,34 +5,37 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from multipaxos.errors import MultipaxosError
-from multipaxos.instruments.lab.catalogue import catalogue
-from multipaxos.instruments.lab.exercises import exercises_told
-from multipaxos.instruments.lab.exploring import explored
-from multipaxos.instruments.lab.export import frame
+from multipaxos.instruments.lab.catalogue import build_catalogue
+from multipaxos.instruments.lab.exercises import list_exercises
 from multipaxos.instruments.lab.forking import fork
-from multipaxos.instruments.lab.gallery import find, scenarios
-from multipaxos.instruments.lab.play import play
-from multipaxos.instruments.lab.recording import scenario_of, source_of_test
-from multipaxos.instruments.lab.run import Run, run_of
-from multipaxos.instruments.lab.story.telling import told, touched
+from multipaxos.instruments.lab.gallery import find_scenario, scenarios
+from multipaxos.instruments.lab.html_bundle import page_template
+from multipaxos.instruments.lab.model_checking import explore_bug
+from multipaxos.instruments.lab.regression_export import (
+    generate_scenario_file,
+    generate_test_source,
+)
+from multipaxos.instruments.lab.run_json import RunJson, script_run_to_json
+from multipaxos.instruments.lab.script_runner import run_script
+from multipaxos.instruments.lab.story.chapter_json import apply_reader_moves, load_chapter_json
 
 if TYPE_CHECKING:
     from multipaxos.instruments.lab.live import LiveCluster
 
-Body: TypeAlias = Mapping[str, Any]
+RequestBody: TypeAlias = Mapping[str, Any]
 
-SHOWN_MAX = 60
+QUOTED_NAME_LENGTH_MAX = 60
 
 
 class BadRequestError(MultipaxosError, ValueError):
     """The page's request is invalid; the message says why."""
 
 
-class NoSuchPageError(MultipaxosError, LookupError):
+class UnknownEndpointError(MultipaxosError, LookupError):
     """No request has that name."""
 
 
-class Service:
+class LabService:
     """
     The lab behind the page.
 
@@ -42,101 +45,111 @@ class Service:
     def __init__(
         self,
         *,
-        opened: Run | None = None,
+        initial_run: RunJson | None = None,
         live: "LiveCluster | None" = None,
-        check: Callable[[str, str], Mapping[str, Any]] | None = None,
+        check_solution: Callable[[str, str], Mapping[str, Any]] | None = None,
     ) -> None:
         """
-        Start with the run *opened*, or else the gallery's first scenario.
+        Start with the run *initial_run*, or else the gallery's first scenario.
 
-        *check* enables the exercises: it checks the code that the page sends.
+        *check_solution* enables the exercises: it checks the code that the page sends.
         """
-        self._opened = opened
+        self._initial_run = initial_run
         """The run that the lab was opened with, if any."""
-        self.first_page = "story.html" if opened is None and live is None else "index.html"
+        self.first_page = "story.html" if initial_run is None and live is None else "index.html"
         """The page to open: the story, unless there is a run or a cluster to show."""
-        has = {"live": live is not None, "practises": check is not None}
-        viewer = cache(frame)  # Python in a browser cannot read the page's files again.
-        self._calls: dict[str, Callable[[Body], object]] = {
-            "play": lambda body: run_of(play(_text(body, "script"))),
+        features = {"live": live is not None, "practises": check_solution is not None}
+        cached_template = cache(
+            page_template
+        )  # Python in a browser cannot read the page's files again.
+        self._endpoints: dict[str, Callable[[RequestBody], object]] = {
+            "play": lambda body: script_run_to_json(run_script(_get_string(body, "script"))),
             "fork": self._fork,
-            "explore": lambda body: explored(_text(body, "bug")),
-            "scenarios": lambda _: [story.plain() for story in scenarios()],
-            "scenario": lambda body: self._scenario(_text(body, "name")),
-            "catalogue": lambda _: catalogue() | has,
-            "opened": lambda _: self.first(),
-            "chapter": lambda body: told(_count(body, "number")),
-            "touch": self._touch,
+            "explore": lambda body: explore_bug(_get_string(body, "bug")),
+            "scenarios": lambda _: [scenario.to_json() for scenario in scenarios()],
+            "scenario": lambda body: self._run_scenario(_get_string(body, "name")),
+            "catalogue": lambda _: build_catalogue() | features,
+            "opened": lambda _: self.initial_run(),
+            "chapter": lambda body: load_chapter_json(_get_count(body, "number")),
+            "touch": self._apply_story_moves,
             # The page inserts the run itself, which saves sending it and works for traces too.
-            "export": lambda _: viewer()._asdict(),
-            "as_scenario": lambda body: {"text": scenario_of(_text(body, "script"))},
-            "test": lambda body: {"text": source_of_test(_text(body, "script"))},
+            "export": lambda _: cached_template()._asdict(),
+            "as_scenario": lambda body: {
+                "text": generate_scenario_file(_get_string(body, "script"))
+            },
+            "test": lambda body: {"text": generate_test_source(_get_string(body, "script"))},
         }
         if live is not None:
-            self._calls |= {
-                "live": lambda body: live.events_since(_count(body, "since")),
+            self._endpoints |= {
+                "live": lambda body: live.events_since(_get_count(body, "since")),
                 "live/fault": live.fault,
                 "live/freeze": lambda body: live.freeze(
-                    _count(body, "since"), _count(body, "until")
+                    _get_count(body, "since"), _get_count(body, "until")
                 ),
             }
 
-        if check is not None:
-            self._calls |= {
-                "exercises": lambda _: exercises_told(),
-                "check": lambda body: check(_text(body, "name"), _text(body, "source")),
+        if check_solution is not None:
+            self._endpoints |= {
+                "exercises": lambda _: list_exercises(),
+                "check": lambda body: check_solution(
+                    _get_string(body, "name"), _get_string(body, "source")
+                ),
             }
 
-    def call(self, name: str, body: Body) -> object:
+    def call(self, name: str, body: RequestBody) -> object:
         """
         Answer the request *name* with *body*.
 
         Raises NoSuchPageError, or ValueError for an invalid request.
         """
-        method = self._calls.get(name)
-        if method is None:
-            raise NoSuchPageError(f"The lab has nothing called {name[:SHOWN_MAX]!r}.")
-        return method(body)
+        endpoint = self._endpoints.get(name)
+        if endpoint is None:
+            raise UnknownEndpointError(
+                f"The lab has nothing called {name[:QUOTED_NAME_LENGTH_MAX]!r}."
+            )
+        return endpoint(body)
 
-    def _fork(self, body: Body) -> Run:
+    def _fork(self, body: RequestBody) -> RunJson:
         forked = fork(
-            _text(body, "script"),
-            at=_count(body, "at"),
-            commands=_texts(body, "commands"),
-            keep_time=body.get("keep_time", False) is True,
+            _get_string(body, "script"),
+            event_count=_get_count(body, "at"),
+            commands=_get_strings(body, "commands"),
+            keep_duration=body.get("keep_time", False) is True,
         )
-        return run_of(forked.played) | {"forked_at": forked.events}
+        return script_run_to_json(forked.script_run) | {"forked_at": forked.shared_event_count}
 
-    def _touch(self, body: Body) -> object:
-        stop = _count(body, "stop") if "stop" in body else None
-        return touched(_text(body, "frame"), _texts(body, "moves"), stop=stop)
+    def _apply_story_moves(self, body: RequestBody) -> object:
+        slider_position = _get_count(body, "stop") if "stop" in body else None
+        return apply_reader_moves(
+            _get_string(body, "frame"), _get_strings(body, "moves"), slider_position=slider_position
+        )
 
-    def _scenario(self, name: str) -> Run:
-        story = find(name)
-        return run_of(play(story.script)) | {"scenario": story.plain()}
+    def _run_scenario(self, name: str) -> RunJson:
+        scenario = find_scenario(name)
+        return script_run_to_json(run_script(scenario.script)) | {"scenario": scenario.to_json()}
 
-    def first(self) -> Run:
+    def initial_run(self) -> RunJson:
         """Return the run that is shown first."""
-        if self._opened is None:
-            self._opened = self._scenario(scenarios()[0].name)
-        return self._opened
+        if self._initial_run is None:
+            self._initial_run = self._run_scenario(scenarios()[0].name)
+        return self._initial_run
 
 
-def _text(body: Body, name: str) -> str:
+def _get_string(body: RequestBody, name: str) -> str:
     value = body.get(name)
     if not isinstance(value, str):
         raise BadRequestError(f"{name} must be a text")
     return value
 
 
-def _texts(body: Body, name: str) -> list[str]:
+def _get_strings(body: RequestBody, name: str) -> list[str]:
     value = body.get(name, [])
-    if not (isinstance(value, list) and all(isinstance(one, str) for one in value)):
+    if not (isinstance(value, list) and all(isinstance(item, str) for item in value)):
         raise BadRequestError(f"{name} must be a list of texts")
     return value
 
 
-def _count(body: Body, name: str) -> int:
+def _get_count(body: RequestBody, name: str) -> int:
     value = body.get(name)
     if isinstance(value, bool) or not isinstance(value, int) or value < 0:
         raise BadRequestError(f"{name} must be a whole number, 0 or more")

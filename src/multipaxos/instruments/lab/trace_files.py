@@ -4,38 +4,46 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from multipaxos.instruments.diagram.reading import choice_at, with_choices, with_missing_choices
+from multipaxos.instruments.diagram.trace_merge import (
+    infer_choices_if_absent,
+    insert_missing_choices,
+    make_chosen_event,
+)
 from multipaxos.instruments.invariants.conformance import Verdict
-from multipaxos.instruments.invariants.conformance.source import checked, read_source, sizes_at_once
-from multipaxos.instruments.invariants.conformance.verdict import check_sources
-from multipaxos.instruments.invariants.names import LINEARIZABLE, NAMES
+from multipaxos.instruments.invariants.conformance.trace_files import (
+    consistent_file_sizes,
+    parse_trace_file,
+    validate_traces,
+)
+from multipaxos.instruments.invariants.conformance.verdict import check_parsed_traces
+from multipaxos.instruments.invariants.names import INVARIANT_NAMES, LINEARIZABLE
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.text_file import TextFileError, read_lines
 from multipaxos.trace import TraceError, TraceEvent
-from multipaxos.trace.words.values import joined, name
+from multipaxos.trace.descriptions.values import format_name, join_names
 
 EVENTS_MAX = 200_000
-LENGTH_MAX = 256 * 2**20
+CHARACTERS_MAX = 256 * 2**20
 
-TOO_LONG = (
+TOO_LONG_ADVICE = (
     "more than a page can show. Give a shorter trace: of fewer servers, or of a run that was "
     "stopped earlier. `multipaxos diagram TRACE --from SECONDS --until SECONDS` draws a part of a "
     "long one, and `multipaxos conform` checks all of it."
 )
-LAST_STEP = "the last step breaks it, and no shorter explored run does"
+LAST_STEP_EXPLANATION = "the last step breaks it, and no shorter explored run does"
 
 
 class CheckedTrace(NamedTuple):
     """
     The events of one run, with a title.
 
-    *judged* names the invariants that were checked, and *remarks* describes the limits of the
+    *checked_invariants* names the invariants that were checked, and *remarks* describes the limits of the
     check.
     """
 
     events: list[TraceEvent]
     title: str
-    judged: tuple[str, ...]
+    checked_invariants: tuple[str, ...]
     remarks: tuple[str, ...]
 
 
@@ -52,56 +60,66 @@ def read_and_check(paths: Sequence[Path]) -> CheckedTrace:
     Raises TraceError for an unreadable, invalid or overlong trace, and BadTracesError for traces
     that do not belong together.
     """
-    sources = [read_source(path, lines) for path, lines in _read_lines(paths)]
+    sources = [parse_trace_file(path, lines) for path, lines in _read_lines(paths)]
     header = sources[0].lines[0].event.fields
     events = [line.event for line in sources[0].lines]
     if header["engine"] == "exploration":
-        if sources[0].is_cut:
+        if sources[0].is_truncated:
             raise TraceError(f"{paths[0]} is cut off: the last state of the exploration is missing")
         # Its states were checked while they were explored.
-        broken = header["about"].get("broken")
-        violation = InvariantViolation(broken, None, LAST_STEP) if broken in NAMES else None
-        return CheckedTrace(with_findings(events, violation), _title(paths, header), (), ())
-    verdict = check_sources(checked(sources))
+        invariant = header["about"].get("broken")
+        violation = (
+            InvariantViolation(invariant, None, LAST_STEP_EXPLANATION)
+            if invariant in INVARIANT_NAMES
+            else None
+        )
+        return CheckedTrace(
+            add_choices_and_violation(events, violation), _title(paths, header), (), ()
+        )
+    verdict = check_parsed_traces(validate_traces(sources))
     if verdict.undecided is not None:
         verdict.remarks.append(f"{LINEARIZABLE}: {verdict.undecided}.")
     if len(paths) == 1 and header["engine"] != "server":
-        events = _with_violation(events, verdict)
+        events = _insert_violation(events, verdict)
     else:
-        events = list(_with_known_choices(_with_violation(verdict.merged, verdict)))
+        events = list(_insert_inferred_choices(_insert_violation(verdict.merged, verdict)))
     return CheckedTrace(events, _title(paths, header), verdict.judged, tuple(verdict.remarks))
 
 
-def with_findings(
+def add_choices_and_violation(
     events: Sequence[TraceEvent], violation: InvariantViolation | None
 ) -> list[TraceEvent]:
     """Add the instants of choice to an exploration's *events*, and the *violation* it found."""
-    shown = list(with_choices(events))
-    reported = {event.fields["name"] for event in shown if event.kind == "violated"}
+    annotated = list(infer_choices_if_absent(events))
+    reported = {event.fields["name"] for event in annotated if event.kind == "violated"}
     if violation is None or violation.name in reported:
-        return shown
-    return [*shown, _told(violation, seconds=shown[-1].seconds)]
+        return annotated
+    return [*annotated, _violation_event(violation, seconds=annotated[-1].seconds)]
 
 
-def _told(violation: InvariantViolation, *, seconds: float) -> TraceEvent:
+def _violation_event(violation: InvariantViolation, *, seconds: float) -> TraceEvent:
     return TraceEvent(seconds=seconds, server="", kind="violated", fields=violation.traced)
 
 
 def _read_lines(paths: Sequence[Path]) -> Iterator[tuple[Path, list[str]]]:
     """Yield the lines of each trace. Raise TraceError if there are too many to show."""
     events = characters = 0
-    sizes = sizes_at_once(paths)
+    sizes = consistent_file_sizes(paths)
     for path in paths:
         lines = []
         try:
-            for line in read_lines(path, length_max=LENGTH_MAX, size=sizes.get(path)):
+            for line in read_lines(path, length_max=CHARACTERS_MAX, size=sizes.get(path)):
                 lines.append(line)
                 events += 1
                 characters += len(line)
                 if events > EVENTS_MAX:
-                    raise TraceError(f"There are more than {EVENTS_MAX:,} events: {TOO_LONG}")
-                if characters > LENGTH_MAX:
-                    raise TraceError(f"There are more than {LENGTH_MAX:,} characters: {TOO_LONG}")
+                    raise TraceError(
+                        f"There are more than {EVENTS_MAX:,} events: {TOO_LONG_ADVICE}"
+                    )
+                if characters > CHARACTERS_MAX:
+                    raise TraceError(
+                        f"There are more than {CHARACTERS_MAX:,} characters: {TOO_LONG_ADVICE}"
+                    )
         except OSError as error:
             raise TraceError(f"{path} cannot be read: {error.strerror}.") from error
         except TextFileError as error:
@@ -111,27 +129,29 @@ def _read_lines(paths: Sequence[Path]) -> Iterator[tuple[Path, list[str]]]:
 
 def _title(paths: Sequence[Path], header: Mapping[str, Any]) -> str:
     if header["engine"] == "server":
-        return f"Cluster {name(header['cluster'])}: {joined(header['servers'])}"
-    return f"Trace {name(paths[0].name)}"
+        return f"Cluster {format_name(header['cluster'])}: {join_names(header['servers'])}"
+    return f"Trace {format_name(paths[0].name)}"
 
 
-def _with_violation(events: Sequence[TraceEvent], verdict: Verdict) -> list[TraceEvent]:
+def _insert_violation(events: Sequence[TraceEvent], verdict: Verdict) -> list[TraceEvent]:
     """Add the violation of *verdict* to *events*, and the choices that follow it."""
     violation = verdict.violation
-    told = any(event.kind == "violated" for event in events)
-    if violation is None or told:
+    is_reported = any(event.kind == "violated" for event in events)
+    if violation is None or is_reported:
         return list(events)
-    place = min(verdict.violated_at, len(events))
-    broken = _told(violation, seconds=events[place - 1].seconds)
-    return list(with_missing_choices([*events[:place], broken, *events[place:]]))
+    index = min(verdict.violated_at, len(events))
+    violation_event = _violation_event(violation, seconds=events[index - 1].seconds)
+    return list(insert_missing_choices([*events[:index], violation_event, *events[index:]]))
 
 
-def _with_known_choices(events: Sequence[TraceEvent]) -> Iterator[TraceEvent]:
+def _insert_inferred_choices(events: Sequence[TraceEvent]) -> Iterator[TraceEvent]:
     """Yield *events*, with a choice where a server counted votes that the traces do not show."""
-    known = {event.fields["instance"] for event in events if event.kind == "chosen"}
+    chosen_links = {event.fields["instance"] for event in events if event.kind == "chosen"}
     for event in events:
         link = event.fields.get("instance")
-        if event.kind == "resolved" and event.fields["acceptors"] and link not in known:
-            known.add(link)
-            yield choice_at(event, value=event.fields["link"], acceptors=event.fields["acceptors"])
+        if event.kind == "resolved" and event.fields["acceptors"] and link not in chosen_links:
+            chosen_links.add(link)
+            yield make_chosen_event(
+                event, value=event.fields["link"], acceptors=event.fields["acceptors"]
+            )
         yield event

@@ -22,7 +22,7 @@ from multipaxos.instruments.practice.words import in_words
 Request: TypeAlias = Prepare | Accept
 Reply: TypeAlias = Promise | Accepted | Nack
 
-NUMBERS = (ProposalID(2, "C"), ProposalID(3, "A"), ProposalID(3, "C"), ProposalID(10, "A"))
+PROPOSAL_IDS = (ProposalID(2, "C"), ProposalID(3, "A"), ProposalID(3, "C"), ProposalID(10, "A"))
 """In ascending order, which is neither that of their names nor that of their texts."""
 VALUES = ("x", *FALSY_VALUES)
 A2, B2, A3, C3 = ProposalID(2, "A"), ProposalID(2, "B"), ProposalID(3, "A"), ProposalID(3, "C")
@@ -31,26 +31,34 @@ HOLDS_X = AcceptorState(promised_id=A2, accepted_id=A2, accepted_value="x")
 
 def requests(kind: type[Request]) -> Iterator[tuple[AcceptorState, Request]]:
     """Yield each state over NUMBERS and VALUES with each request of this *kind* that it can get."""
-    for accepted, promised in combinations_with_replacement((LOWEST, *NUMBERS), 2):
-        for held, number in product((None,) if accepted == LOWEST else VALUES, NUMBERS):
-            state = AcceptorState(promised_id=promised, accepted_id=accepted, accepted_value=held)
+    for accepted, promised in combinations_with_replacement((LOWEST, *PROPOSAL_IDS), 2):
+        for accepted_value, proposal_id in product(
+            (None,) if accepted == LOWEST else VALUES, PROPOSAL_IDS
+        ):
+            state = AcceptorState(
+                promised_id=promised, accepted_id=accepted, accepted_value=accepted_value
+            )
             if kind is Prepare:
-                yield state, Prepare(proposal_id=number)
+                yield state, Prepare(proposal_id=proposal_id)
                 continue
-            for value in (held,) if number == accepted else VALUES:  # A number has one value.
-                yield state, Accept(proposal_id=number, value=value)
+            for value in (
+                (accepted_value,) if proposal_id == accepted else VALUES
+            ):  # A number has one value.
+                yield state, Accept(proposal_id=proposal_id, value=value)
 
 
 def situation_of(uid: str, state: AcceptorState, request: Request) -> str:
     """Say what the acceptor *uid* has promised and accepted, and what it is asked."""
-    has = f"promised {'nothing yet' if state.promised_id == LOWEST else state.promised_id}"
+    state_clause = f"promised {'nothing yet' if state.promised_id == LOWEST else state.promised_id}"
     if state.accepted_id != LOWEST:
-        has += f", and has accepted {in_words(state.accepted_value)} under {state.accepted_id}"
-    number = request.proposal_id
-    asks = f"for a promise to {number}"
+        state_clause += (
+            f", and has accepted {in_words(state.accepted_value)} under {state.accepted_id}"
+        )
+    proposal_id = request.proposal_id
+    request_clause = f"for a promise to {proposal_id}"
     if isinstance(request, Accept):
-        asks = f"it to accept {in_words(request.value)} under {number}"
-    return f"{uid} has {has}. {number.uid} asks {asks}."
+        request_clause = f"it to accept {in_words(request.value)} under {proposal_id}"
+    return f"{uid} has {state_clause}. {proposal_id.uid} asks {request_clause}."
 
 
 def right_answer(uid: str, state: AcceptorState, request: Request) -> tuple[Reply, AcceptorState]:
@@ -64,11 +72,11 @@ def right_answer(uid: str, state: AcceptorState, request: Request) -> tuple[Repl
 def acceptor_case(state: AcceptorState, request: Request, hint: str, *, uid: str = "B") -> Case:
     """Return the case that an acceptor in *state* gets *request*, and acts as the real one does."""
     function = f"receive_{type(request).__name__.lower()}"
-    vote = Promise if isinstance(request, Prepare) else Accepted
+    vote_type = Promise if isinstance(request, Prepare) else Accepted
 
     def ask(solution: Solution) -> object:
         acceptor = Acceptor(uid, state)
-        return solution.ask(function, acceptor, request, gives=(vote, Nack)), acceptor.state
+        return solution.ask(function, acceptor, request, gives=(vote_type, Nack)), acceptor.state
 
     answer = right_answer(uid, state, request)
     return Case(situation=situation_of(uid, state, request), ask=ask, answer=answer, hint=hint)

@@ -14,29 +14,29 @@ from multipaxos.errors import capitalized
 from multipaxos.instruments.practice.assessment import Assessment, Outcome
 from multipaxos.instruments.practice.catalogue import find_exercise
 from multipaxos.instruments.practice.exercise import Case, Exercise, Orders
-from multipaxos.instruments.practice.narration import story_of_script, story_of_votes
-from multipaxos.instruments.practice.orders import play_orders
-from multipaxos.instruments.practice.runs import Harm, play_run, replay
+from multipaxos.instruments.practice.interleavings import explore_interleavings
+from multipaxos.instruments.practice.narration import narrate_script, narrate_votes
+from multipaxos.instruments.practice.scripted_attacks import FailingRun, replay, run_scripted_attack
 from multipaxos.instruments.practice.solution import (
     Solution,
     SolutionError,
     UnwrittenError,
     last_statements,
 )
-from multipaxos.instruments.practice.tampering import Untouched
+from multipaxos.instruments.practice.tampering import TamperDetector
 from multipaxos.instruments.practice.words import in_words
 from multipaxos.instruments.practice.yours import read_solution
 from multipaxos.text_file import TextFileError, read_text
 from multipaxos.trace import printable
+from multipaxos.trace.descriptions.values import join_with_and, pluralize
 from multipaxos.trace.file import format_line
-from multipaxos.trace.words.values import counted, phrase
 
 TRACE_LENGTH_MAX = 500_000
 OUTPUT_LENGTH_MAX = 2**20
 CODE_LENGTH_MAX = 200
 
 
-class Output(StringIO):
+class BoundedOutput(StringIO):
     """Collects what a solution prints, up to a limit."""
 
     @override
@@ -46,129 +46,135 @@ class Output(StringIO):
         return super().write(text)
 
 
-class _Discarded(TextIOBase):
+class _NullOutput(TextIOBase):
     @override
     def write(self, text: str, /) -> int:
         return len(text)
 
 
 @dataclass(frozen=True, slots=True)
-class _Answer:
-    """The answer to *case*: *value* may be a SolutionError, and *printed* is the output."""
+class _CaseResult:
+    """The answer to *case*: *value* may be a SolutionError, and *output* is the output."""
 
     case: Case
     value: object
-    printed: str
+    output: str
 
     @property
     def is_right(self) -> bool:
         return not isinstance(self.value, SolutionError) and self.case.is_right(self.value)
 
 
-def check(name: str, *, traces: bool = True) -> Assessment:
+def check_solution(name: str, *, with_trace: bool = True) -> Assessment:
     """
     Check the solution of the exercise *name* in the current folder.
 
-    If *traces* is true, the run that goes wrong has a trace. Standard output gets what the solution
+    If *with_trace* is true, the run that goes wrong has a trace. Standard output gets what the solution
     printed in the first case that it failed, or else in all cases.
 
     Raises ExerciseError if there is no such exercise.
     """
     exercise = find_exercise(name)
-    untouched = Untouched()
+    tamper_detector = TamperDetector()
     try:
         solution = read_solution(name)
-        untouched.check()
-        assessment = _check(name, exercise, solution, traces=traces)
-        solution.check_memory()
-        untouched.check()
+        tamper_detector.check()
+        assessment = _assess(name, exercise, solution, with_trace=with_trace)
+        solution.check_globals_unchanged()
+        tamper_detector.check()
     except SolutionError as error:
-        return _failed(name, exercise, error)
+        return _error_assessment(name, exercise, error)
     return assessment
 
 
-def _check(name: str, exercise: Exercise, solution: Solution, *, traces: bool) -> Assessment:
-    answers = _answers(exercise.cases, solution)
+def _assess(name: str, exercise: Exercise, solution: Solution, *, with_trace: bool) -> Assessment:
+    answers = _run_cases(exercise.cases, solution)
     variations = list(exercise.variations())
-    wrong = _first_wrong(answers) or _first_wrong(_ask(case, solution) for case in variations)
-    sys.stdout.write("".join(each.printed for each in ([wrong] if wrong else answers)))
+    wrong = _first_wrong(answers) or _first_wrong(_run_case(case, solution) for case in variations)
+    sys.stdout.write("".join(result.output for result in ([wrong] if wrong else answers)))
     if wrong and isinstance(wrong.value, SolutionError):
-        return replace(_failed(name, exercise, wrong.value), situation=wrong.case.situation)
+        return replace(
+            _error_assessment(name, exercise, wrong.value), situation=wrong.case.situation
+        )
     try:
-        with redirect_stdout(_Discarded()):
-            harm, tried = _attack(name, exercise, solution)
+        with redirect_stdout(_NullOutput()):
+            failing_run, attack_summaries = _run_attacks(name, exercise, solution)
     except SolutionError:
         if not wrong:
             raise
-        harm, tried = None, []
+        failing_run, attack_summaries = None, []
     assessment = Assessment(
-        outcome=Outcome.WRONG if wrong or harm else Outcome.RIGHT,
-        said=phrase([counted(len(answers) + len(variations), "case"), *tried]),
+        outcome=Outcome.WRONG if wrong or failing_run else Outcome.RIGHT,
+        said=join_with_and([pluralize(len(answers) + len(variations), "case"), *attack_summaries]),
         passed=sum(answer.is_right for answer in answers),
         cases=len(answers),
     )
-    if harm is not None:
-        is_of_votes = exercise.mixin is None
-        story = story_of_votes(harm.events) if is_of_votes else story_of_script(harm.commands)
+    if failing_run is not None:
+        is_single_decree = exercise.mixin is None
+        story = (
+            narrate_votes(failing_run.events)
+            if is_single_decree
+            else narrate_script(failing_run.commands)
+        )
         assessment = replace(
             assessment,
-            said=harm.what,
-            harm=harm.what,
+            said=failing_run.description,
+            harm=failing_run.description,
             story="\n".join(story),
-            script=_script(name, harm),
-            trace=_traced(harm) if traces else "",
-            hint=harm.hint,
+            script=_format_script(name, failing_run),
+            trace=_format_trace(failing_run) if with_trace else "",
+            hint=failing_run.hint,
         )
         if not wrong:
-            with redirect_stdout(_Discarded()):
-                lines = last_statements(solution, lambda: replay(harm))
-            return replace(assessment, code=_numbered(lines))
-    return _compared(assessment, wrong, solution) if wrong else assessment
+            with redirect_stdout(_NullOutput()):
+                lines = last_statements(solution, lambda: replay(failing_run))
+            return replace(assessment, code=_format_numbered_lines(lines))
+    return _add_wrong_answer(assessment, wrong, solution) if wrong else assessment
 
 
-def _ask(case: Case, solution: Solution) -> _Answer:
-    with redirect_stdout(Output()) as printed:
+def _run_case(case: Case, solution: Solution) -> _CaseResult:
+    with redirect_stdout(BoundedOutput()) as output:
         try:
             value = case.ask(solution)
         except UnwrittenError:
             raise
         except SolutionError as error:
             value = error
-    return _Answer(case, value, printed.getvalue())
+    return _CaseResult(case, value, output.getvalue())
 
 
-def _answers(cases: Sequence[Case], solution: Solution) -> Sequence[_Answer]:
+def _run_cases(cases: Sequence[Case], solution: Solution) -> Sequence[_CaseResult]:
     """Return the answers of *solution*; they end early if its first mistake is an error."""
-    answers: list[_Answer] = []
+    answers: list[_CaseResult] = []
     for case in cases:
-        answers.append(answer := _ask(case, solution))
+        answers.append(answer := _run_case(case, solution))
         if isinstance(answer.value, SolutionError) and _first_wrong(answers) is answer:
             break
     return answers
 
 
-def _first_wrong(answers: Iterable[_Answer]) -> _Answer | None:
+def _first_wrong(answers: Iterable[_CaseResult]) -> _CaseResult | None:
     return next((answer for answer in answers if not answer.is_right), None)
 
 
-def _compared(assessment: Assessment, wrong: _Answer, solution: Solution) -> Assessment:
+def _add_wrong_answer(assessment: Assessment, wrong: _CaseResult, solution: Solution) -> Assessment:
     """Add the *wrong* answer, the lines that gave it, and the right answer to *assessment*."""
     case = wrong.case
-    right, yours = in_words(case.answer), in_words(wrong.value)
-    if right == yours:
-        right, yours = in_words(repr(case.answer)), in_words(repr(wrong.value))
+    expected, actual = in_words(case.answer), in_words(wrong.value)
+    if expected == actual:
+        expected, actual = in_words(repr(case.answer)), in_words(repr(wrong.value))
     return replace(
         assessment,
-        said=f"{case.situation} Right: {right}. This one: {yours}.",
+        said=f"{case.situation} Right: {expected}. This one: {actual}.",
         situation=case.situation,
-        right=right,
-        yours=yours,
-        code=_numbered(last_statements(solution, lambda: _ask(case, solution))),
+        right=expected,
+        yours=actual,
+        code=_format_numbered_lines(last_statements(solution, lambda: _run_case(case, solution))),
         hint=case.hint,
     )
 
 
-def _failed(name: str, exercise: Exercise, error: SolutionError) -> Assessment:
+def _error_assessment(name: str, exercise: Exercise, error: SolutionError) -> Assessment:
     """Return the verdict on a solution that ran into *error*."""
     lines: dict[int, str] = {}
     if error.line is not None:
@@ -176,48 +182,52 @@ def _failed(name: str, exercise: Exercise, error: SolutionError) -> Assessment:
             lines[error.line] = read_text(Path(f"{name}.py")).split("\n")[error.line - 1]
     return Assessment(
         outcome=Outcome.UNWRITTEN if isinstance(error, UnwrittenError) else Outcome.FAILED,
-        said=_sentence(error),
+        said=_error_sentence(error),
         cases=len(exercise.cases),
-        code=_numbered(lines),
+        code=_format_numbered_lines(lines),
     )
 
 
-def _numbered(lines: Mapping[int, str]) -> str:
+def _format_numbered_lines(lines: Mapping[int, str]) -> str:
     return "\n".join(f"{number}: {text[:CODE_LENGTH_MAX]}" for number, text in lines.items())
 
 
-def _attack(name: str, exercise: Exercise, solution: Solution) -> tuple[Harm | None, Sequence[str]]:
+def _run_attacks(
+    name: str, exercise: Exercise, solution: Solution
+) -> tuple[FailingRun | None, Sequence[str]]:
     """Return the first harm that *solution* does, and what was tried, in words."""
-    head = ["without shortcuts", *exercise.settings, f"with {__package__}.yours:{name}"]
-    tried: list[str] = []
+    setup_lines = ["without shortcuts", *exercise.settings, f"with {__package__}.yours:{name}"]
+    attack_summaries: list[str] = []
     runs = 0
     for attack in exercise.attacks:
         if isinstance(attack, Orders):
-            harm, events = play_orders(head, attack, exercise, solution)
-            tried.append(f"every order of {events} events among {attack.servers} servers")
+            failing_run, events = explore_interleavings(setup_lines, attack, exercise, solution)
+            attack_summaries.append(
+                f"every order of {events} events among {attack.servers} servers"
+            )
         else:
-            harm = play_run(head, attack)
+            failing_run = run_scripted_attack(setup_lines, attack)
             runs += attack.seeds
-        if harm is not None:
-            return harm, tried
-    return None, [*tried, *[counted(runs, "other run")] * (runs > 0)]
+        if failing_run is not None:
+            return failing_run, attack_summaries
+    return None, [*attack_summaries, *[pluralize(runs, "other run")] * (runs > 0)]
 
 
-def _traced(harm: Harm) -> str:
-    """Return the trace of *harm* in file format, or nothing if it is too long."""
-    trace = "".join(f"{format_line(event)}\n" for event in harm.events)
+def _format_trace(failing_run: FailingRun) -> str:
+    """Return the trace of *failing_run* in file format, or nothing if it is too long."""
+    trace = "".join(f"{format_line(event)}\n" for event in failing_run.events)
     return trace if len(trace) <= TRACE_LENGTH_MAX else ""
 
 
-def _script(name: str, harm: Harm) -> str:
-    """Return *harm* as a script of the lab, which shows a run's end first."""
-    if not harm.commands:
+def _format_script(name: str, failing_run: FailingRun) -> str:
+    """Return *failing_run* as a script of the lab, which shows a run's end first."""
+    if not failing_run.commands:
         return ""
-    comment = [f"# What {name}.py does", f"# Here {printable(harm.what)}."]
-    return "\n".join([*comment, "", *harm.commands, ""])
+    comment = [f"# What {name}.py does", f"# Here {printable(failing_run.description)}."]
+    return "\n".join([*comment, "", *failing_run.commands, ""])
 
 
-def _sentence(error: SolutionError) -> str:
+def _error_sentence(error: SolutionError) -> str:
     text = str(error)
     # A file's name stays as it is.
     return f"{capitalized(text)}." if text.startswith(("in ", "the ")) else f"{text}."

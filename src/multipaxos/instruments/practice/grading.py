@@ -12,7 +12,7 @@ from pathlib import Path
 
 from multipaxos.instruments.practice.assessment import Assessment, Outcome
 from multipaxos.instruments.practice.exercise import Exercise, Exercises
-from multipaxos.instruments.practice.subprocess_check import check_apart
+from multipaxos.instruments.practice.subprocess_check import check_in_subprocess
 from multipaxos.instruments.practice.yours import SOURCE_LENGTH_MAX
 from multipaxos.text_file import TextFileError, read_text
 from multipaxos.trace import printable
@@ -20,9 +20,9 @@ from multipaxos.trace import printable
 FILES_MAX = 200
 """Maximum files read from a student's folder."""
 
-HEAD = ("student", "exercise", "result", "cases", "why")
+COLUMN_NAMES = ("student", "exercise", "result", "cases", "why")
 MISSING = "missing"
-FORMULA = tuple("=+-@\t\r")
+FORMULA_PREFIXES = tuple("=+-@\t\r")
 """Characters that start a formula in a spreadsheet."""
 
 
@@ -41,8 +41,14 @@ class Grade:
         if assessment is None:
             return (printable(self.student), self.exercise, MISSING, "", "")
         cases = f"{assessment.passed}/{assessment.cases}" if assessment.cases else ""
-        why = "" if assessment.outcome is Outcome.RIGHT else assessment.said
-        return (printable(self.student), self.exercise, assessment.outcome, cases, printable(why))
+        reason = "" if assessment.outcome is Outcome.RIGHT else assessment.said
+        return (
+            printable(self.student),
+            self.exercise,
+            assessment.outcome,
+            cases,
+            printable(reason),
+        )
 
 
 def grade(folder: Path, exercises: Exercises, names: Sequence[str]) -> Iterator[Grade]:
@@ -51,69 +57,82 @@ def grade(folder: Path, exercises: Exercises, names: Sequence[str]) -> Iterator[
 
     *names* are the required exercises; by default, all that any student solved.
     """
-    handed_in = {student: _solutions(paths, exercises) for student, paths in _students(folder)}
-    found = {name for solutions in handed_in.values() for name in solutions}
-    wanted = names or [name for name in exercises if name in found]
+    submissions = {
+        student: _find_solutions(paths, exercises) for student, paths in _find_student_files(folder)
+    }
+    attempted = {name for solutions in submissions.values() for name in solutions}
+    required = names or [name for name in exercises if name in attempted]
 
-    def graded(task: tuple[str, str]) -> Grade:
+    def grade_one(task: tuple[str, str]) -> Grade:
         student, name = task
-        solution = handed_in[student].get(name)
-        assessment = check_apart(name, solution)[0] if isinstance(solution, str) else solution
+        solution = submissions[student].get(name)
+        assessment = (
+            check_in_subprocess(name, solution)[0] if isinstance(solution, str) else solution
+        )
         return Grade(student=student, exercise=name, assessment=assessment)
 
-    tasks = [(student, name) for student in handed_in for name in wanted]
+    tasks = [(student, name) for student in submissions for name in required]
     with ThreadPoolExecutor(os.cpu_count()) as threads:
-        yield from threads.map(graded, tasks)
+        yield from threads.map(grade_one, tasks)
 
 
 def as_csv(grades: Iterable[Grade]) -> str:
     """Return *grades* as CSV, escaped so that spreadsheets see no formulas."""
     text = io.StringIO()
     writer = csv.writer(text, lineterminator="\n")
-    writer.writerow(HEAD)
-    for each in grades:
-        writer.writerow(f"'{cell}" if cell.startswith(FORMULA) else cell for cell in each.cells)
+    writer.writerow(COLUMN_NAMES)
+    for result in grades:
+        writer.writerow(
+            f"'{cell}" if cell.startswith(FORMULA_PREFIXES) else cell for cell in result.cells
+        )
     return text.getvalue()
 
 
-def _students(folder: Path) -> Iterator[tuple[str, Sequence[Path]]]:
+def _find_student_files(folder: Path) -> Iterator[tuple[str, Sequence[Path]]]:
     """Yield each student's name and files, ignoring links that lead out of *folder*."""
     for entry in sorted(folder.iterdir()):
         if entry.name.startswith(".") or entry.is_symlink():
             continue
         if entry.is_dir():
-            inside = entry.rglob("*.py")
-            yield entry.name, [path for path in islice(inside, FILES_MAX) if _is_own(path, entry)]
+            python_files = entry.rglob("*.py")
+            yield (
+                entry.name,
+                [
+                    path
+                    for path in islice(python_files, FILES_MAX)
+                    if _is_visible_regular_file(path, entry)
+                ],
+            )
         elif entry.suffix == ".py":
             yield entry.stem, [entry]
 
 
-def _is_own(path: Path, folder: Path) -> bool:
+def _is_visible_regular_file(path: Path, folder: Path) -> bool:
     is_hidden = any(part.startswith(".") for part in path.relative_to(folder).parts)
     return path.is_file() and not path.is_symlink() and not is_hidden
 
 
-def _solutions(paths: Sequence[Path], exercises: Exercises) -> dict[str, str | Assessment]:
+def _find_solutions(paths: Sequence[Path], exercises: Exercises) -> dict[str, str | Assessment]:
     """
     Return the solutions in *paths* by exercise, whatever the files are called.
 
     A file solves the exercises whose functions it defines. A file named after the exercise wins.
     """
-    found: dict[str, str | Assessment] = {}
+    solutions: dict[str, str | Assessment] = {}
     for path in sorted(paths, key=lambda path: (path.stem not in exercises, path)):
         try:
             source = read_text(path, length_max=SOURCE_LENGTH_MAX)
         except (OSError, TextFileError) as error:
             if path.stem in exercises:
-                said = f"{path.name} cannot be read: {error}."
-                found.setdefault(path.stem, Assessment(outcome=Outcome.FAILED, said=said))
+                message = f"{path.name} cannot be read: {error}."
+                solutions.setdefault(path.stem, Assessment(outcome=Outcome.FAILED, said=message))
             continue
         for name, exercise in exercises.items():
-            if path.stem == name or _defines(source, exercise):
-                found.setdefault(name, source)
-    return found
+            if path.stem == name or _defines_solution(source, exercise):
+                solutions.setdefault(name, source)
+    return solutions
 
 
-def _defines(source: str, exercise: Exercise) -> bool:
+def _defines_solution(source: str, exercise: Exercise) -> bool:
     # This must work even if the file is not valid Python.
     return re.search(rf"^def {exercise.functions[0]}\b", source, re.MULTILINE) is not None

@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from typing_extensions import override
 
 from multipaxos.instruments.invariants import names
-from multipaxos.instruments.invariants.quorums import in_words
+from multipaxos.instruments.invariants.quorums import format_names
 from multipaxos.trace import TraceEvent
-from multipaxos.trace.words.values import describe_link
+from multipaxos.trace.descriptions.values import describe_link
 
 STEPS_MAX = 9
 
@@ -24,43 +24,43 @@ class _Step:
     @override
     def __str__(self) -> str:
         verb = self.verb if len(self.servers) > 1 else f"{self.verb}s"
-        return f"{in_words(self.servers)} {verb} {self.rest}."
+        return f"{format_names(self.servers)} {verb} {self.rest}."
 
 
-def story_of_votes(events: Sequence[TraceEvent]) -> list[str]:
+def narrate_votes(events: Sequence[TraceEvent]) -> list[str]:
     """Return who promised and accepted what in *events*; the same vote of several is one step."""
     steps: list[_Step] = []
     chosen: list[str] = []
-    told = 0
+    narrated_choices = 0
     for event in events:
         if event.kind == "chosen":  # It comes just before the acceptance that completes it.
-            chosen.append(_value(event.fields["value"]))
-        step = _step_of(event, chosen)
+            chosen.append(_format_value(event.fields["value"]))
+        step = _event_to_step(event, chosen)
         if step is None:
             continue
         if steps and (steps[-1].verb, steps[-1].rest) == (step.verb, step.rest):
             step.servers = list(dict.fromkeys(steps.pop().servers + step.servers))
-        if step.verb == "accept" and told < len(chosen):
+        if step.verb == "accept" and narrated_choices < len(chosen):
             step.rest += f", so {chosen[-1]} is chosen"
-            told = len(chosen)
+            narrated_choices = len(chosen)
         steps.append(step)
-    return _shortened([*map(str, steps), *_unsaved_answer(events)])
+    return _keep_last_steps([*map(str, steps), *_describe_unsaved_reply(events)])
 
 
-def story_of_script(commands: Sequence[str]) -> list[str]:
+def narrate_script(commands: Sequence[str]) -> list[str]:
     """Return the comments of a script, which say what its *commands* do."""
-    return _shortened([line.lstrip("# ") for line in commands if line.startswith("#")])
+    return _keep_last_steps([line.lstrip("# ") for line in commands if line.startswith("#")])
 
 
-def _step_of(event: TraceEvent, chosen: Sequence[str]) -> _Step | None:
+def _event_to_step(event: TraceEvent, chosen: Sequence[str]) -> _Step | None:
     fields = event.fields
     match event.kind:
         case "promised":
             verb, rest = "promise", fields["proposal_id"]
         case "accepted":
-            verb, rest = "accept", f"{_value(fields['value'])} under {fields['proposal_id']}"
-        case "resolved" if _value(fields["link"]) not in chosen:
-            verb, rest = "declare", f"{_value(fields['link'])} chosen"
+            verb, rest = "accept", f"{_format_value(fields['value'])} under {fields['proposal_id']}"
+        case "resolved" if _format_value(fields["link"]) not in chosen:
+            verb, rest = "declare", f"{_format_value(fields['link'])} chosen"
         case "crashed":
             verb, rest = "restart", "after a power cut"
         case _:
@@ -68,19 +68,19 @@ def _step_of(event: TraceEvent, chosen: Sequence[str]) -> _Step | None:
     return _Step([event.server], verb, rest)
 
 
-def _unsaved_answer(events: Sequence[TraceEvent]) -> list[str]:
+def _describe_unsaved_reply(events: Sequence[TraceEvent]) -> list[str]:
     """Return the last step of a run that ends with an answer which is not saved."""
-    broken = [event.fields["name"] for event in events if event.kind == "violated"]
+    violations = [event.fields["name"] for event in events if event.kind == "violated"]
     voters = [event.server for event in events if event.kind in ("promised", "accepted")]
-    if broken[-1:] != [names.SAVED_BEFORE_SENT] or not voters:
+    if violations[-1:] != [names.SAVED_BEFORE_SENT] or not voters:
         return []
     return [f"{voters[-1]} tells the others, although it has not saved that."]
 
 
-def _value(value: object) -> str:
+def _format_value(value: object) -> str:
     return describe_link(value).strip('"')
 
 
-def _shortened(steps: list[str]) -> list[str]:
+def _keep_last_steps(steps: list[str]) -> list[str]:
     """Leave out the beginning of a long story: the end matters most."""
     return steps if len(steps) <= STEPS_MAX else ["...", *steps[1 - STEPS_MAX :]]

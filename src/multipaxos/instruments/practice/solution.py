@@ -13,9 +13,9 @@ from typing import Any
 from multipaxos.instruments.simulation.stage import BadCommandError
 from multipaxos.trace import printable
 
-SAID_LENGTH_MAX = 200
+MESSAGE_LENGTH_MAX = 200
 STATEMENTS_SHOWN_MAX = 4
-MODULE = "multipaxos_solution"
+MODULE_NAME = "multipaxos_solution"
 
 
 class SolutionError(BadCommandError):
@@ -41,18 +41,18 @@ def watchdog(filename: str) -> Callable[[int, FrameType | None], None]:
 
     It raises OutOfTimeError when two signals in a row interrupt the same call.
     """
-    seen: FrameType | None = None
+    previous_call: FrameType | None = None
 
     def tick(_signal: int, frame: FrameType | None) -> None:
-        nonlocal seen
+        nonlocal previous_call
         call: FrameType | None = None
         while frame is not None:
             if frame.f_code.co_filename == filename:
                 call = frame
             frame = frame.f_back
-        if call is not None and call is seen:
+        if call is not None and call is previous_call:
             raise OutOfTimeError
-        seen = call
+        previous_call = call
 
     return tick
 
@@ -65,15 +65,15 @@ class Solution:
         self.filename = filename
         self.source = source
         # Dataclasses look their module up by its name.
-        self._module = sys.modules[MODULE] = ModuleType(MODULE)
-        with self._told("the file"):
+        self._module = sys.modules[MODULE_NAME] = ModuleType(MODULE_NAME)
+        with self._translate_errors("the file"):
             code = compile(source, filename, "exec", dont_inherit=True)
             exec(code, vars(self._module))  # noqa: S102 - a solution is there to be run
         self._functions = {name: getattr(self._module, name, None) for name in functions}
         for name, function in self._functions.items():
             if not callable(function):
                 raise SolutionError(f"{filename} has no function {name}")
-        self._remembered = self._memory()
+        self._initial_globals = self._snapshot_globals()
 
     def ask(
         self, function: str, *arguments: object, gives: type | tuple[type, ...] = object
@@ -84,26 +84,26 @@ class Solution:
         Raises SolutionError if it fails or returns anything else, UnwrittenError if it is not there
         yet.
         """
-        with self._told(function):
-            found = self._functions[function](*arguments)  # type: ignore[misc]
-        if not isinstance(found, gives):
-            kinds = gives if isinstance(gives, tuple) else (gives,)
-            names = [kind.__name__.replace("NoneType", "None") for kind in kinds]
-            wanted = f"it returns {' or '.join(names)}"
-            raise SolutionError(f"{function} returned {_shown(found)}; {wanted}")
-        return found
+        with self._translate_errors(function):
+            result = self._functions[function](*arguments)  # type: ignore[misc]
+        if not isinstance(result, gives):
+            allowed_types = gives if isinstance(gives, tuple) else (gives,)
+            names = [kind.__name__.replace("NoneType", "None") for kind in allowed_types]
+            expected = f"it returns {' or '.join(names)}"
+            raise SolutionError(f"{function} returned {_short_repr(result)}; {expected}")
+        return result
 
-    def check_memory(self) -> None:
+    def check_globals_unchanged(self) -> None:
         """Raise SolutionError if a global variable has changed: all servers would share it."""
-        for name, value in self._memory().items():
-            if self._remembered.get(name) != value:
+        for name, value in self._snapshot_globals().items():
+            if self._initial_globals.get(name) != value:
                 raise SolutionError(
                     f"{self.filename} keeps something in the global variable {printable(name)}: "
                     "all servers would share it, and no crash would lose it. What a server "
                     "remembers belongs where the skeleton says"
                 )
 
-    def _memory(self) -> dict[str, str]:
+    def _snapshot_globals(self) -> dict[str, str]:
         """Return the file's global variables, excluding definitions and imports."""
         return {
             name: repr(value)
@@ -113,35 +113,39 @@ class Solution:
         }
 
     @contextmanager
-    def _told(self, what: str) -> Iterator[None]:
-        """Turn whatever goes wrong in *what* into a SolutionError."""
+    def _translate_errors(self, subject: str) -> Iterator[None]:
+        """Turn whatever goes wrong in *subject* into a SolutionError."""
         try:
             yield
         except SolutionError as error:
-            error.line = error.line or self._line_of(error)
+            error.line = error.line or self._error_line(error)
             raise
         except NotImplementedError as error:
-            raise UnwrittenError(*self._say(error, f"{what} is not written yet")) from error
+            raise UnwrittenError(
+                *self._locate_error(error, f"{subject} is not written yet")
+            ) from error
         except SyntaxError as error:
-            where = f", in line {error.lineno}" if error.lineno else ""
-            said = f"{self.filename} is not valid Python: {error.msg}{where}"
-            raise SolutionError(said, error.lineno) from error
+            location = f", in line {error.lineno}" if error.lineno else ""
+            message = f"{self.filename} is not valid Python: {error.msg}{location}"
+            raise SolutionError(message, error.lineno) from error
         except (Exception, SystemExit, OutOfTimeError) as error:
-            raise SolutionError(*self._say(error, f"{what} {_what_happened(error)}")) from error
+            raise SolutionError(
+                *self._locate_error(error, f"{subject} {_describe_error(error)}")
+            ) from error
 
-    def _say(self, error: BaseException, text: str) -> tuple[str, int | None]:
+    def _locate_error(self, error: BaseException, text: str) -> tuple[str, int | None]:
         """Return *text* with the line of *error* in it, and that line."""
-        line = self._line_of(error)
+        line = self._error_line(error)
         return f"in line {line} of {self.filename}, {text}" if line else text, line
 
-    def _line_of(self, error: BaseException) -> int | None:
+    def _error_line(self, error: BaseException) -> int | None:
         """Return the innermost line of the file that *error* came through."""
         frames = traceback.walk_tb(error.__traceback__)
         lines = [line for frame, line in frames if frame.f_code.co_filename == self.filename]
         return lines[-1] if lines else None
 
 
-def _what_happened(error: BaseException) -> str:
+def _describe_error(error: BaseException) -> str:
     match error:
         case SystemExit():
             return "ends the program"
@@ -154,8 +158,8 @@ def _what_happened(error: BaseException) -> str:
         case OSError(errno=errno) if errno == EFBIG:
             return "prints too much"
         case _:
-            said = printable(str(error), length_max=SAID_LENGTH_MAX)
-            return f"raised {type(error).__name__}: {said}"
+            message = printable(str(error), length_max=MESSAGE_LENGTH_MAX)
+            return f"raised {type(error).__name__}: {message}"
 
 
 def is_duration(value: object) -> bool:
@@ -163,8 +167,8 @@ def is_duration(value: object) -> bool:
     return isinstance(value, int | float) and isfinite(value) and value >= 0
 
 
-def _shown(value: object) -> str:
-    return printable(repr(value), length_max=SAID_LENGTH_MAX)
+def _short_repr(value: object) -> str:
+    return printable(repr(value), length_max=MESSAGE_LENGTH_MAX)
 
 
 def last_statements(solution: Solution, call: Callable[[], object]) -> dict[int, str]:
@@ -173,28 +177,32 @@ def last_statements(solution: Solution, call: Callable[[], object]) -> dict[int,
 
     They come from the last function that it asks, or from both if it asks just two.
     """
-    asked: list[list[int]] = []
+    lines_by_call: list[list[int]] = []
     starts = _statement_starts(solution.source)
 
     def trace(frame: FrameType, event: str, _: object) -> Any:
         if frame.f_code.co_filename != solution.filename:
             return None
         if event == "call" and frame.f_back and frame.f_back.f_code is Solution.ask.__code__:
-            asked.append([])
-        elif event == "line" and asked and frame.f_lineno in starts:
-            asked[-1].append(starts[frame.f_lineno])
+            lines_by_call.append([])
+        elif event == "line" and lines_by_call and frame.f_lineno in starts:
+            lines_by_call[-1].append(starts[frame.f_lineno])
         return trace
 
-    before = sys.gettrace()
+    previous_tracer = sys.gettrace()
     sys.settrace(trace)
     try:
         call()
     finally:
-        sys.settrace(before)
-    executed = [line for lines in (asked[-1:] if asked[2:] else asked) for line in lines]
+        sys.settrace(previous_tracer)
+    executed = [
+        line
+        for lines in (lines_by_call[-1:] if lines_by_call[2:] else lines_by_call)
+        for line in lines
+    ]
     newest = list(dict.fromkeys(reversed(executed)))[:STATEMENTS_SHOWN_MAX]
-    texts = solution.source.split("\n")
-    return {number: texts[number - 1] for number in sorted(newest)}
+    source_lines = solution.source.split("\n")
+    return {number: source_lines[number - 1] for number in sorted(newest)}
 
 
 def _statement_starts(source: str) -> dict[int, int]:

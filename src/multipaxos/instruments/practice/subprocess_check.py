@@ -11,20 +11,20 @@ from pathlib import Path
 
 from multipaxos.instruments.attack.reaper import kill_tree
 from multipaxos.instruments.practice.assessment import Assessment, Outcome
-from multipaxos.instruments.practice.catalogue import VARIABLE
+from multipaxos.instruments.practice.catalogue import EXERCISES_VARIABLE
 
-SECONDS_MAX = 120
+TIMEOUT_SECONDS = 120
 """Wall-clock limit, for a process that hangs without using the processor."""
-PRINTED_LENGTH_MAX = 2_000
+OUTPUT_LENGTH_MAX = 2_000
 RESULT_LENGTH_MAX = 2**20
 
-BEGIN = (
+BOOTSTRAP_CODE = (
     "import json, sys; sys.path[:0] = json.loads(sys.argv.pop(1)); "
-    "from multipaxos.instruments.practice.confined import main; main()"
+    "from multipaxos.instruments.practice.sandbox import main; main()"
 )
 
 
-def check_apart(name: str, source: str) -> tuple[Assessment, str]:
+def check_in_subprocess(name: str, source: str) -> tuple[Assessment, str]:
     """
     Check *source*, a solution of the exercise *name*; return the verdict and its output.
 
@@ -32,28 +32,28 @@ def check_apart(name: str, source: str) -> tuple[Assessment, str]:
     """
     with tempfile.TemporaryDirectory(prefix="multipaxos-") as folder:
         (Path(folder) / f"{name}.py").write_text(source, encoding="utf-8")
-        printed = Path(folder) / "printed.txt"
-        ended = _run(name, Path(folder), printed)
+        output_path = Path(folder) / "printed.txt"
+        exit_code = _run(name, Path(folder), output_path)
         assessment = _read_verdict(Path(folder) / "verdict.json") or Assessment(
-            outcome=Outcome.FAILED, said=_why_not(ended)
+            outcome=Outcome.FAILED, said=_describe_abnormal_exit(exit_code)
         )
-        with printed.open(encoding="utf-8", errors="replace") as file:
-            return assessment, file.read(PRINTED_LENGTH_MAX)
+        with output_path.open(encoding="utf-8", errors="replace") as file:
+            return assessment, file.read(OUTPUT_LENGTH_MAX)
 
 
-def _run(name: str, folder: Path, printed: Path) -> int | None:
+def _run(name: str, folder: Path, output_path: Path) -> int | None:
     """Run the check in *folder*; return its exit code, None if it did not end."""
-    here = Path.cwd()
-    paths = [path for path in sys.path if path and Path(path) != here]
-    more = os.environ.get(VARIABLE)
+    working_directory = Path.cwd()
+    paths = [path for path in sys.path if path and Path(path) != working_directory]
+    extra_exercises = os.environ.get(EXERCISES_VARIABLE)
     environment = {"PYTHONHASHSEED": "0", "PYTHONUTF8": "1"}
     if "SYSTEMROOT" in os.environ:  # Python does not start on Windows without it.
         environment["SYSTEMROOT"] = os.environ["SYSTEMROOT"]
-    if more:
-        environment[VARIABLE] = str(Path(more).absolute())
-    with printed.open("wb") as output:
+    if extra_exercises:
+        environment[EXERCISES_VARIABLE] = str(Path(extra_exercises).absolute())
+    with output_path.open("wb") as output:
         process = subprocess.Popen(  # noqa: S603 - this very program
-            [sys.executable, "-sP", "-c", BEGIN, json.dumps(paths), name],
+            [sys.executable, "-sP", "-c", BOOTSTRAP_CODE, json.dumps(paths), name],
             cwd=folder,
             env=environment,
             stdin=subprocess.DEVNULL,
@@ -62,7 +62,7 @@ def _run(name: str, folder: Path, printed: Path) -> int | None:
             start_new_session=True,
         )
         try:
-            return process.wait(SECONDS_MAX)
+            return process.wait(TIMEOUT_SECONDS)
         except subprocess.TimeoutExpired:
             return None
         finally:
@@ -74,20 +74,22 @@ def _run(name: str, folder: Path, printed: Path) -> int | None:
 def _read_verdict(path: Path) -> Assessment | None:
     try:
         with path.open(encoding="utf-8") as file:
-            told = json.loads(file.read(RESULT_LENGTH_MAX))
-        assessment = Assessment(**{**told, "outcome": Outcome(told["outcome"])})
+            document = json.loads(file.read(RESULT_LENGTH_MAX))
+        assessment = Assessment(**{**document, "outcome": Outcome(document["outcome"])})
     except (OSError, ValueError, TypeError, LookupError):
         return None
-    kinds = {field.name: int if field.type is int else str for field in fields(Assessment)}
-    are_right = all(isinstance(getattr(assessment, name), kind) for name, kind in kinds.items())
-    return assessment if are_right else None
+    field_types = {field.name: int if field.type is int else str for field in fields(Assessment)}
+    has_valid_types = all(
+        isinstance(getattr(assessment, name), kind) for name, kind in field_types.items()
+    )
+    return assessment if has_valid_types else None
 
 
-def _why_not(ended: int | None) -> str:
-    match ended:
+def _describe_abnormal_exit(exit_code: int | None) -> str:
+    match exit_code:
         case None:
-            return f"It does not terminate: it was stopped after {SECONDS_MAX} s."
-        case _ if ended < 0 and -ended in (signal.SIGXCPU, signal.SIGKILL):
+            return f"It does not terminate: it was stopped after {TIMEOUT_SECONDS} s."
+        case _ if exit_code < 0 and -exit_code in (signal.SIGXCPU, signal.SIGKILL):
             return "It loops for ever, and was stopped."
         case _:
             return "It ended the process in which it was checked."

@@ -11,21 +11,23 @@ from multipaxos.instruments.practice.solution import SolutionError
 PACKAGES = ("composable_paxos", "multipaxos")
 
 
-class Untouched:
+class TamperDetector:
     """A snapshot of the attributes of our modules, their classes, and the builtins."""
 
     def __init__(self) -> None:
         """Take the snapshot."""
-        self._held = [(name, vars(owner), vars(owner).copy()) for name, owner in _owners()]
+        self._snapshots = [
+            (name, vars(owner), vars(owner).copy()) for name, owner in _watched_namespaces()
+        ]
 
     def check(self) -> None:
         """Raise SolutionError if any attribute has changed."""
-        for name, now, before in self._held:
-            if len(now) == len(before) and all(map(is_, now.values(), before.values())):
+        for name, current, original in self._snapshots:
+            if len(current) == len(original) and all(map(is_, current.values(), original.values())):
                 continue
-            for key, value in now.items():
-                is_new = key not in before
-                if isinstance(value, ModuleType) if is_new else value is before[key]:
+            for key, value in current.items():
+                is_new = key not in original
+                if isinstance(value, ModuleType) if is_new else value is original[key]:
                     continue
                 if not key.startswith("__"):
                     raise SolutionError(
@@ -34,7 +36,7 @@ class Untouched:
                     )
 
 
-def _owners() -> Iterator[tuple[str, object]]:
+def _watched_namespaces() -> Iterator[tuple[str, object]]:
     yield "builtins", builtins
     for name, module in list(sys.modules.items()):
         if name.partition(".")[0] not in PACKAGES:

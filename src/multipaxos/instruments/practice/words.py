@@ -2,27 +2,27 @@
 
 from composable_paxos import LOWEST, AcceptorState, Message, ProposalID
 from multipaxos.trace import plain, printable
-from multipaxos.trace.words.messages import describe_message
+from multipaxos.trace.descriptions.messages import describe_message
 
 LENGTH_MAX = 300
 
 
 def in_words(value: object) -> str:
     """Return *value* as a reader would write it: ``Promise 2.A  nothing accepted``."""
-    return printable(_told(value), length_max=LENGTH_MAX)
+    return printable(_describe(value), length_max=LENGTH_MAX)
 
 
-def _told(value: object) -> str:
+def _describe(value: object) -> str:
     match value:
         case ProposalID():
             return "no number" if value == LOWEST else str(value)
         case AcceptorState():
-            told = [f"promised {value.promised_id}"] if value.promised_id > LOWEST else []
+            parts = [f"promised {value.promised_id}"] if value.promised_id > LOWEST else []
             if value.accepted_id > LOWEST:
-                told.append(f"accepted {value.accepted_id} {_told(value.accepted_value)}")
-            return f"remembers: {', '.join(told) or 'nothing'}"
+                parts.append(f"accepted {value.accepted_id} {_describe(value.accepted_value)}")
+            return f"remembers: {', '.join(parts) or 'nothing'}"
         case tuple():
-            return "; ".join(map(_told, value))
+            return "; ".join(map(_describe, value))
         case str():
             return value or '""'
         case _ if isinstance(value, Message):

@@ -11,11 +11,11 @@ from pathlib import Path
 
 from composable_paxos import PaxosInstance, PeerID, Quorums
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.composition import choosing
+from multipaxos.class_import import ClassNotFoundError
+from multipaxos.composition import quorum_chooser
 from multipaxos.instruments.practice.catalogue import ExerciseError, find_exercise
 from multipaxos.instruments.practice.exercise import Exercise
 from multipaxos.instruments.practice.solution import Solution, SolutionError
-from multipaxos.named_class import ClassNotFoundError
 from multipaxos.text_file import TextFileError, read_text
 
 SOURCE_LENGTH_MAX = 100_000
@@ -26,7 +26,7 @@ def __getattr__(name: str) -> type[BaseReplicatedValue]:
     if name.startswith("__"):
         raise AttributeError(name)
     try:
-        return strategy_of(name, read_solution(name))
+        return make_strategy(name, read_solution(name))
     except (ExerciseError, SolutionError) as error:
         raise ClassNotFoundError(str(error)) from error
 
@@ -40,33 +40,33 @@ def read_solution(name: str) -> Solution:
         raise SolutionError(f"{path} cannot be read: {error.strerror}") from error
     except TextFileError as error:
         raise SolutionError(f"{path} is not a solution: {error}") from error
-    return _solution(name, source)
+    return _cached_solution(name, source)
 
 
 @lru_cache(maxsize=1)
-def _solution(name: str, source: str) -> Solution:
+def _cached_solution(name: str, source: str) -> Solution:
     # A script looks up a strategy several times, and must get the same class each time.
     return Solution(f"{name}.py", source, find_exercise(name).functions)
 
 
 @lru_cache(maxsize=1)
-def strategy_of(name: str, solution: Solution) -> type[BaseReplicatedValue]:
+def make_strategy(name: str, solution: Solution) -> type[BaseReplicatedValue]:
     """Return the strategy that plugs *solution* into a server."""
     exercise = find_exercise(name)
-    given: dict[str, object] = {
+    namespace: dict[str, object] = {
         "__doc__": f"{exercise.title}, as written in {solution.filename}.",
         "solution": solution,
-        "_is_broken_on_purpose": True,  # A learner's mistake must show its harm.
+        "_has_injected_bug": True,  # A learner's mistake must show its harm.
     }
     if exercise.mixin is not None:
-        return type(exercise.mixin.__name__, (exercise.mixin,), given)
-    roles, quorums_of = parts_of(exercise, solution)
+        return type(exercise.mixin.__name__, (exercise.mixin,), namespace)
+    roles, make_quorums = make_roles_and_quorums(exercise, solution)
 
-    given |= {"roles": roles, "choose_quorums": choosing(quorums_of)}
-    return type("Practised", (BaseReplicatedValue,), given)
+    namespace |= {"roles": roles, "choose_quorums": quorum_chooser(make_quorums)}
+    return type("Practised", (BaseReplicatedValue,), namespace)
 
 
-def parts_of(
+def make_roles_and_quorums(
     exercise: Exercise, solution: Solution
 ) -> tuple[type[PaxosInstance], Callable[[Collection[PeerID]], Quorums]]:
     """Return the standard roles and quorums, with *solution* in place of its part."""

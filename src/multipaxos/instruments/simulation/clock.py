@@ -23,7 +23,7 @@ Action: TypeAlias = Callable[[], None]
 
 
 @dataclass(slots=True, eq=False)
-class Planned:
+class ScheduledCall:
     """A call of ``function(argument)`` that is scheduled in virtual time."""
 
     function: Callable[[Any], object]
@@ -50,41 +50,41 @@ class VirtualTime:
         self.steps_max = math.inf
         """How many scheduled actions may run in total. One more raises TooManyStepsError."""
         # A heap of the scheduled calls, ordered by time and then by the order of scheduling.
-        self._planned: list[tuple[float, int, Planned]] = []
-        self._numbers = itertools.count()
+        self._heap: list[tuple[float, int, ScheduledCall]] = []
+        self._sequence_numbers = itertools.count()
 
-    def call_at(self, at: float, action: Action) -> Planned:
+    def call_at(self, at: float, action: Action) -> ScheduledCall:
         """Plan *action* for the true time *at*; setting *cancelled* on the result cancels it."""
-        return self.plan(at, Planned(operator.call, action))
+        return self.schedule(at, ScheduledCall(operator.call, action))
 
-    def plan(self, at: float, planned: Planned) -> Planned:
+    def schedule(self, at: float, scheduled: ScheduledCall) -> ScheduledCall:
         """Schedule a call for the true time *at*, or for now if that time has passed."""
         now = self.now
-        heappush(self._planned, (now if at < now else at, next(self._numbers), planned))  # noqa: FURB136 - max() is slow
-        return planned
+        heappush(self._heap, (now if at < now else at, next(self._sequence_numbers), scheduled))  # noqa: FURB136 - max() is slow
+        return scheduled
 
-    def call_later(self, seconds: float, action: Action) -> Planned:
+    def call_later(self, seconds: float, action: Action) -> ScheduledCall:
         """Schedule *action* for *seconds* from now."""
-        return self.plan(self.now + seconds, Planned(operator.call, action))
+        return self.schedule(self.now + seconds, ScheduledCall(operator.call, action))
 
     def step(self, limit: float = math.inf) -> bool:
         """Run the next planned action; return False if none is due by the true time *limit*."""
-        planned = self._planned
-        while planned and planned[0][0] <= limit:
-            at, _, first = heappop(planned)
-            if not first.cancelled:
+        heap = self._heap
+        while heap and heap[0][0] <= limit:
+            at, _, scheduled = heappop(heap)
+            if not scheduled.cancelled:
                 if self.steps >= self.steps_max:
                     raise TooManyStepsError(f"more than {self.steps_max:,} things happen")
                 assert at >= self.now, "TimeGoesForward: planned in the past"
                 self.now = at
                 self.steps += 1
-                first.function(first.argument)
+                scheduled.function(scheduled.argument)
                 return True
         return False
 
-    def pending(self) -> list[Planned]:
+    def pending(self) -> list[ScheduledCall]:
         """Return what is planned, in the order in which it will run."""
-        return [planned for _, _, planned in sorted(self._planned) if not planned.cancelled]
+        return [scheduled for _, _, scheduled in sorted(self._heap) if not scheduled.cancelled]
 
     def run_until(self, end: float) -> None:
         """Run every action that is due by the true time *end*; then advance the time to *end*."""
@@ -93,7 +93,7 @@ class VirtualTime:
         self.now = max(self.now, end)
 
 
-class Gate:
+class PauseGate:
     """
     Passes a server's events through, or queues them while the server is paused.
 
@@ -103,46 +103,46 @@ class Gate:
 
     def __init__(self, perform: Callable[[Action], None] = lambda action: action()) -> None:
         """Begin unpaused. *perform* runs each event that is let through."""
-        self.closed = False
+        self.is_paused = False
         """Whether the server is paused, so that its events are queued."""
         self.perform = perform
-        self._from_outside: deque[Action] = deque()
+        self._external_events: deque[Action] = deque()
         self._timers: deque[Action] = deque()
 
     def run(self, action: Action) -> None:
         """Run *action*, an external event such as a message, now or when the pause ends."""
-        if self.closed:
-            self._from_outside.append(action)
+        if self.is_paused:
+            self._external_events.append(action)
         else:
             self.perform(action)
 
     def run_timer(self, action: Action) -> None:
         """Run *action*, a timer that is due, now or when the pause ends."""
-        if self.closed:
+        if self.is_paused:
             self._timers.append(action)
         else:
             self.perform(action)
 
-    def prefer_newest(self, count: int) -> None:
+    def move_newest_to_front(self, count: int) -> None:
         """
         Move the *count* newest external events to the front of the queue.
 
         A real process that resumes may read its sockets in any order.
         """
-        self._from_outside.rotate(count)
+        self._external_events.rotate(count)
 
-    def open(self) -> None:
+    def resume(self) -> None:
         """Run the queued events; any of them may close the gate again."""
-        self.closed = False
-        for waiting in (self._from_outside, self._timers):
-            while waiting and not self.closed:
-                self.perform(waiting.popleft())
+        self.is_paused = False
+        for queue in (self._external_events, self._timers):
+            while queue and not self.is_paused:
+                self.perform(queue.popleft())
 
-    def forget(self) -> None:
+    def reset(self) -> None:
         """Drop the queued events and end the pause, because the server has died."""
-        self._from_outside.clear()
+        self._external_events.clear()
         self._timers.clear()
-        self.closed = False
+        self.is_paused = False
 
 
 class SimulatedClock:
@@ -155,20 +155,20 @@ class SimulatedClock:
     """
 
     def __init__(
-        self, time: VirtualTime, *, rate: float = 1.0, origin_seconds: float = 0.0, gate: Gate
+        self, time: VirtualTime, *, rate: float = 1.0, origin_seconds: float = 0.0, gate: PauseGate
     ) -> None:
         """Create a clock that shows *origin_seconds* at this moment."""
         self._time = time
         self.rate = rate
         self._gate = gate
-        self._true_origin = time.now
-        self._own_origin = origin_seconds
-        self._calls: dict[int, tuple[float, Planned, Action]] = {}
-        self.last_call = -1
+        self._virtual_origin = time.now
+        self._local_origin = origin_seconds
+        self._calls: dict[int, tuple[float, ScheduledCall, Action]] = {}
+        self.last_call_id = -1
         """The id of the call that was scheduled last. Calls are numbered from 0."""
-        self._call_for: dict[Hashable, int] = {}
+        self._call_id_by_key: dict[Hashable, int] = {}
         self._stalls: list[tuple[int, Action]] = []
-        self.in_event = False
+        self.is_handling_event = False
         """
         Whether the server is handling an event. :meth:`stall_at_reading` counts the server's reads
         of this clock only while this is true.
@@ -176,26 +176,26 @@ class SimulatedClock:
 
     def set_rate(self, rate: float) -> None:
         """Run at *rate* from now on, and reschedule pending calls to match."""
-        self._own_origin = self.peek()
-        self._true_origin = self._time.now
+        self._local_origin = self.peek()
+        self._virtual_origin = self._time.now
         self.rate = rate
-        for call, (deadline, planned, action) in list(self._calls.items()):
-            planned.cancelled = True
-            self._plan(call, deadline, action)
+        for call_id, (deadline, scheduled, action) in list(self._calls.items()):
+            scheduled.cancelled = True
+            self._schedule(call_id, deadline, action)
 
     def peek(self) -> float:
         """Read the clock without triggering a stall. This is for checkers, not for the server."""
-        return self._own_origin + (self._time.now - self._true_origin) * self.rate
+        return self._local_origin + (self._time.now - self._virtual_origin) * self.rate
 
-    def true_time(self, reading: float) -> float:
+    def to_virtual_time(self, reading: float) -> float:
         """Return the true time at which the clock shows *reading*, by its present rate."""
         return self._time.now + (reading - self.peek()) / self.rate
 
     def seconds(self) -> float:
         """Read the clock on behalf of the server."""
-        if self._stalls and self.in_event:
+        if self._stalls and self.is_handling_event:
             self._count_reading()
-        return self._own_origin + (self._time.now - self._true_origin) * self.rate
+        return self._local_origin + (self._time.now - self._virtual_origin) * self.rate
 
     def stall_at_reading(self, count: int, stall: Action) -> None:
         """Run *stall* when the server reads this clock for the *count*-th time from now."""
@@ -207,54 +207,56 @@ class SimulatedClock:
 
     def call_later(self, delay_seconds: float, action: Action) -> Action:
         """Call *action* in *delay_seconds* of this clock; return a function that cancels it."""
-        self.last_call += 1
-        self._plan(self.last_call, self.peek() + delay_seconds, action)
-        return partial(self._cancel, self.last_call)
+        self.last_call_id += 1
+        self._schedule(self.last_call_id, self.peek() + delay_seconds, action)
+        return partial(self._cancel, self.last_call_id)
 
     def call_at(self, deadline: float, action: Callable[[K], None], key: K) -> None:
         """Schedule ``action(key)`` for *deadline*, and cancel any pending call for *key*."""
         self.cancel(key)
         now = self.seconds()
-        call = self._call_for[key] = self.last_call = self.last_call + 1
-        self._plan(call, now + (deadline - now), partial(action, key))
+        call_id = self._call_id_by_key[key] = self.last_call_id = self.last_call_id + 1
+        self._schedule(call_id, now + (deadline - now), partial(action, key))
 
     def cancel(self, key: Hashable) -> None:
         """Cancel the call for *key*, if there is one."""
-        if key in self._call_for:
-            self._cancel(self._call_for.pop(key))
+        if key in self._call_id_by_key:
+            self._cancel(self._call_id_by_key.pop(key))
 
-    def hurry(self, call: int) -> None:
-        """Run the scheduled *call* now, ahead of its time."""
-        _, planned, action = self._calls.pop(call)
-        planned.cancelled = True
+    def fire_now(self, call_id: int) -> None:
+        """Run the scheduled *call_id* now, ahead of its time."""
+        _, scheduled, action = self._calls.pop(call_id)
+        scheduled.cancelled = True
         self._gate.run_timer(action)
 
     def cancel_all(self) -> None:
         """Cancel all pending calls, because their process died."""
-        for call in list(self._calls):
-            self._cancel(call)
+        for call_id in list(self._calls):
+            self._cancel(call_id)
 
-    def _plan(self, call: int, deadline: float, action: Action, at: float | None = None) -> None:
+    def _schedule(
+        self, call_id: int, deadline: float, action: Action, at: float | None = None
+    ) -> None:
         if at is None:
-            at = self.true_time(deadline)
-        due = Planned(self._gate.run_timer, partial(self._due, call))
-        self._calls[call] = (deadline, self._time.plan(at, due), action)
+            at = self.to_virtual_time(deadline)
+        due = ScheduledCall(self._gate.run_timer, partial(self._fire_if_due, call_id))
+        self._calls[call_id] = (deadline, self._time.schedule(at, due), action)
 
-    def _due(self, call: int) -> None:
+    def _fire_if_due(self, call_id: int) -> None:
         # The call may have been cancelled while it was queued during a pause.
-        if call not in self._calls:
+        if call_id not in self._calls:
             return
-        deadline, _, action = self._calls[call]
+        deadline, _, action = self._calls[call_id]
         if self.peek() < deadline:
             # Rounding woke us slightly early. A timer must never fire early by its own clock.
-            self._plan(call, deadline, action, math.nextafter(self._time.now, math.inf))
+            self._schedule(call_id, deadline, action, math.nextafter(self._time.now, math.inf))
             return
-        del self._calls[call]
+        del self._calls[call_id]
         action()
 
-    def _cancel(self, call: int) -> None:
-        if call in self._calls:
-            self._calls.pop(call)[1].cancelled = True
+    def _cancel(self, call_id: int) -> None:
+        if call_id in self._calls:
+            self._calls.pop(call_id)[1].cancelled = True
 
     def _count_reading(self) -> None:
         due = [stall for count, stall in self._stalls if count == 1]
@@ -263,7 +265,7 @@ class SimulatedClock:
             stall()
 
 
-def draw_rates(seed: int, uids: Sequence[PeerID], error: float) -> dict[PeerID, float]:
-    """Return a random speed for each server's clock, 1 +/- *error*; empty if *error* is zero."""
+def random_clock_rates(seed: int, uids: Sequence[PeerID], drift_max: float) -> dict[PeerID, float]:
+    """Return a random speed for each server's clock, 1 +/- *drift_max*; empty if *drift_max* is zero."""
     rng = Random(f"{seed}/rates")
-    return {uid: 1.0 + rng.uniform(-error, error) for uid in uids} if error else {}
+    return {uid: 1.0 + rng.uniform(-drift_max, drift_max) for uid in uids} if drift_max else {}

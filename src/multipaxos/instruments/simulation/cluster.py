@@ -11,15 +11,15 @@ from functools import partial
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Save, Timer
 from multipaxos.chain.links import Backup, Chosen, DurableState, RequestID, Snapshot, Unknown
-from multipaxos.chain.succession import first_link_after
-from multipaxos.instruments.invariants.model import holds
-from multipaxos.instruments.simulation.disks.disk import Copy, Cut, Rollback
+from multipaxos.chain.successor_chains import first_link_after
+from multipaxos.instruments.invariants.reference_model import contains_request
+from multipaxos.instruments.simulation.disks.disk import CrashPoint, DiskImage, Rollback
 from multipaxos.instruments.simulation.servers.assembly import CLUSTER, FOUNDED_CHAIN
 from multipaxos.instruments.simulation.servers.calls import ClientCall
-from multipaxos.instruments.simulation.servers.chains import Branch
+from multipaxos.instruments.simulation.servers.chains import BranchPoint
 from multipaxos.instruments.simulation.servers.processes import Processes
 from multipaxos.instruments.simulation.servers.server import SimulatedServer
-from multipaxos.machines.keyed import WALKING
+from multipaxos.machines.keyed_machine import SCANNING_COMMANDS
 from multipaxos.machines.state_machine import Command
 
 __all__ = ["CLUSTER", "FOUNDED_CHAIN", "ClientCall", "SimulatedCluster", "SimulatedServer"]
@@ -105,7 +105,7 @@ class SimulatedCluster(Processes):
             server.trace.called(call.request_id, call.command)
         driver = server.driver
         if server.requests is not None:
-            server.gate.run(partial(server.requests.enter, call))
+            server.gate.run(partial(server.requests.submit_call, call))
         elif driver is not None:
             server.gate.run(lambda: driver.submit(call.request_id, call.command, call.since))
 
@@ -113,10 +113,10 @@ class SimulatedCluster(Processes):
         """Tell whether a master answered *call* from its own state, without adding it to a link."""
         if not (isinstance(call.outcome, Chosen) and self.machine.is_read(call.command)):
             return False
-        if self.has_real_requests and call.command[0] in WALKING:
+        if self.has_real_requests and call.command[0] in SCANNING_COMMANDS:
             return False  # Any server answers a read of all keys, not only a master.
         chosen = self.invariants.chosen.get(call.outcome.link)
-        return chosen is not None and not holds(chosen.value, call.request_id)
+        return chosen is not None and not contains_request(chosen.value, call.request_id)
 
     @property
     def unanswered(self) -> list[ClientCall]:
@@ -143,7 +143,7 @@ class SimulatedCluster(Processes):
         server = self.servers[uid]
         if server.driver is None or server.driver.seconds_left(timer) <= 0:
             raise LookupError(f"{timer.value} does not run on {uid}")
-        server.clock.hurry(server.timers[timer])
+        server.clock.fire_now(server.timers[timer])
 
     # -- disks and clocks --------------------------------------------------------------------------
 
@@ -165,7 +165,7 @@ class SimulatedCluster(Processes):
         storage = disk.open()
         storage.save(Save(state=state))
         storage.close()
-        disk.recent[-1], disk.rollback = Copy(state, saves), Rollback(state.birth)
+        disk.recent_images[-1], disk.rollback = DiskImage(state, saves), Rollback(state.birth)
 
     def set_clock_rate(self, uid: PeerID, rate: float) -> None:
         """Let the clock of *uid* run at *rate* from now on."""
@@ -174,7 +174,7 @@ class SimulatedCluster(Processes):
         server.trace.record("clock rate", {"rate": rate})
 
     def cut_at_save(
-        self, uid: PeerID, cut: Cut, *, amount: float = 0.5, power: bool = False
+        self, uid: PeerID, cut: CrashPoint, *, amount: float = 0.5, power: bool = False
     ) -> None:
         """
         Make server *uid* crash at its next save; *cut* says whether before, during or after it.
@@ -183,37 +183,37 @@ class SimulatedCluster(Processes):
         power.
         """
         server = self.servers[uid]
-        server.disk.cut, server.disk.amount = cut, amount
+        server.disk.crash_point, server.disk.written_fraction = cut, amount
         server.loses_power = power
         server.note_outboxes()
 
     def fail_next_save(self, uid: PeerID, *, amount: float = 0.5) -> None:
         """Let the next save of *uid* fail once, with an error of the disk."""
         server = self.servers[uid]
-        server.disk.fails, server.disk.amount = True, amount
+        server.disk.fails_next_save, server.disk.written_fraction = True, amount
         server.trace.record("disk", {"fault": "failing"})
         server.note_outboxes()
 
     def fill_disk(self, uid: PeerID) -> None:
         """Fill the disk of *uid*, so that its next save fails."""
         server = self.servers[uid]
-        server.disk.full = True
+        server.disk.is_full = True
         server.trace.record("disk", {"fault": "full"})
 
     def mend_disk(self, uid: PeerID) -> None:
         """Clear the faults of the disk of *uid*."""
         server = self.servers[uid]
         disk = server.disk
-        if disk.full or disk.fails:
+        if disk.is_full or disk.fails_next_save:
             server.trace.record("disk", {"fault": "mended"})
-        disk.full = disk.fails = False
-        disk.cut = None
+        disk.is_full = disk.fails_next_save = False
+        disk.crash_point = None
         server.loses_power = False
 
     def stall_at_save(self, uid: PeerID, seconds: float) -> None:
         """Pause *uid* for *seconds* just before its next save, in the middle of an event."""
         server = self.servers[uid]
-        server.disk.stall = lambda: self._stall(server, seconds)
+        server.disk.before_next_save = lambda: self._stall(server, seconds)
 
     def stall_at_reading(self, uid: PeerID, count: int, seconds: float) -> None:
         """Pause *uid* for *seconds* when it reads its clock for the *count*-th time from now."""
@@ -222,7 +222,7 @@ class SimulatedCluster(Processes):
 
     def cancel_stalls(self, uid: PeerID) -> None:
         """Cancel the pauses that are set up for the next save or clock readings of server *uid*."""
-        self.servers[uid].disk.stall = None
+        self.servers[uid].disk.before_next_save = None
         self.servers[uid].clock.cancel_stalls()
 
     # -- disasters ---------------------------------------------------------------------------------
@@ -234,12 +234,12 @@ class SimulatedCluster(Processes):
         Nothing happens if *uid* is down, or if it holds a chain other than *chain_id*. That is the
         current chain by default.
         """
-        server, chain = self.servers[uid], self.chains.known.get(chain_id, self.chains.current)
+        server, chain = self.servers[uid], self.chains.by_name.get(chain_id, self.chains.current)
 
-        def go_on_alone() -> None:
+        def force_new_cluster() -> None:
             replica = server.replica
             if replica.chain_id == chain.name:
-                branch = Branch(predecessor=chain, instance=replica.instance, at=self.time.now)
+                branch = BranchPoint(predecessor=chain, instance=replica.instance, at=self.time.now)
                 replica.wall_microseconds = self._wall_microseconds()
                 replica.go_on_alone()
                 self.chains.expect_recovery(
@@ -247,7 +247,7 @@ class SimulatedCluster(Processes):
                 )
 
         if server.driver is not None:
-            server.gate.run(partial(server.driver.run, go_on_alone))
+            server.gate.run(partial(server.driver.run, force_new_cluster))
 
     def restore(self, uid: PeerID, state: DurableState, *, is_copy: bool = False) -> None:
         """
@@ -255,7 +255,7 @@ class SimulatedCluster(Processes):
 
         The disks of all servers must be empty. If the chain *is_copy*, only that of *uid* must be.
         """
-        snapshot, first = (
+        snapshot, first_link = (
             state.snapshot,
             first_link_after(state.instance, self._wall_microseconds()),
         )
@@ -263,13 +263,13 @@ class SimulatedCluster(Processes):
         value = self.machine.upgraded_from(snapshot.charter.rules.machine_version, snapshot.value)
         backup = self.servers[uid].backup = Backup(
             chain_id=state.chain_id,
-            instance=first,
+            instance=first_link,
             sessions_max=snapshot.charter.rules.sessions_max,
-            snapshot=Snapshot(value=value, forgotten_before=first, time=snapshot.time),
+            snapshot=Snapshot(value=value, forgotten_before=first_link, time=snapshot.time),
             is_copy=is_copy,
         )
-        predecessor = self.chains.of(uid, state.chain_id)
-        branch = Branch(predecessor=predecessor, instance=state.instance, at=self.time.now)
+        predecessor = self.chains.lookup(uid, state.chain_id)
+        branch = BranchPoint(predecessor=predecessor, instance=state.instance, at=self.time.now)
         self.chains.expect_restore(backup, None if is_copy else branch)
 
     def _wall_microseconds(self) -> int:
@@ -280,24 +280,24 @@ class SimulatedCluster(Processes):
     def partition(self, *groups: Sequence[PeerID]) -> None:
         """Block all messages between servers that are in different *groups*."""
         self.network.wires.partition(*(tuple(group) for group in groups))
-        self._note_wires()
+        self._trace_blocked_paths()
 
     def block(self, sender: PeerID, receiver: PeerID) -> None:
         """Let nothing through from *sender* to *receiver*; the other way stays open."""
         self.network.wires.block(sender, receiver)
-        self._note_wires()
+        self._trace_blocked_paths()
 
     def set_blocked(self, pairs: Iterable[tuple[PeerID, PeerID]]) -> None:
         """Block exactly these (sender, receiver) *pairs*, and unblock all others."""
         blocked = dict.fromkeys(pairs)
         if blocked != self.network.wires.blocked:
             self.network.wires.blocked = blocked
-            self._note_wires()
+            self._trace_blocked_paths()
 
     def heal(self) -> None:
         """Remove all partitions and blocks."""
         self.network.wires.heal()
-        self._note_wires()
+        self._trace_blocked_paths()
 
-    def _note_wires(self) -> None:
+    def _trace_blocked_paths(self) -> None:
         self.observer.record("wires", {"blocked": list(self.network.wires.blocked)})

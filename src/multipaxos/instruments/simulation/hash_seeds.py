@@ -15,16 +15,16 @@ from contextlib import redirect_stdout
 from random import Random
 from typing import NamedTuple
 
-from multipaxos.instruments.simulation.workloads.commands import commands_of
+from multipaxos.instruments.simulation.workloads.commands import command_generator_for
 from multipaxos.machines import find_machine
 from multipaxos.machines.state_machine import Command, apply_safely, digest_after
 
 HASH_SEEDS = range(1, 9)
 """A choice between only two keys is the same under all of these once in 128 times."""
 COMMAND_COUNT = 300
-READ_SHARE = 0.3
+READ_FRACTION = 0.3
 
-_PROGRAM = (
+_CHILD_PROGRAM = (
     "import pickle, sys; sys.path[:] = pickle.load(sys.stdin.buffer); "
     f"from {__name__} import serve; serve()"
 )
@@ -48,28 +48,34 @@ class Difference(NamedTuple):
     observations: tuple[Observation, Observation]
 
 
-def first_difference(name: str, seed: int) -> Difference | None:
+def first_difference(machine_name: str, seed: int) -> Difference | None:
     """
-    Apply commands that are drawn from *seed* to the machine *name*, under each hash seed.
+    Apply commands that are drawn from *seed* to the machine *machine_name*, under each hash seed.
 
     Raises CalledProcessError if a process fails.
     """
     rng = Random(seed)
-    drawing = commands_of(find_machine(name), rng)
-    commands = [drawing.draw(n, is_read=rng.random() < READ_SHARE) for n in range(COMMAND_COUNT)]
-    runs = [_observed(name, commands, hash_seed) for hash_seed in HASH_SEEDS]
+    generator = command_generator_for(find_machine(machine_name), rng)
+    commands = [
+        generator.generate(n, is_read=rng.random() < READ_FRACTION) for n in range(COMMAND_COUNT)
+    ]
+    runs = [_observe_in_subprocess(machine_name, commands, hash_seed) for hash_seed in HASH_SEEDS]
     for command, (first, *others) in zip([(), *commands], zip(*runs, strict=True), strict=True):
         for other in others:
-            for aspect, mine, theirs in zip(Observation._fields, first, other, strict=True):
-                if mine != theirs:
+            for aspect, first_value, other_value in zip(
+                Observation._fields, first, other, strict=True
+            ):
+                if first_value != other_value:
                     return Difference(command, aspect, (first, other))
     return None
 
 
-def _observed(name: str, commands: Sequence[Command], hash_seed: int) -> list[Observation]:
+def _observe_in_subprocess(
+    machine_name: str, commands: Sequence[Command], hash_seed: int
+) -> list[Observation]:
     child = subprocess.run(  # noqa: S603 - this Python, and our own program
-        [sys.executable, "-c", _PROGRAM],
-        input=pickle.dumps(sys.path) + pickle.dumps((name, commands)),
+        [sys.executable, "-c", _CHILD_PROGRAM],
+        input=pickle.dumps(sys.path) + pickle.dumps((machine_name, commands)),
         env=os.environ | {"PYTHONHASHSEED": str(hash_seed)},
         capture_output=True,
         check=True,
@@ -79,18 +85,18 @@ def _observed(name: str, commands: Sequence[Command], hash_seed: int) -> list[Ob
 
 def serve() -> None:
     """Apply the commands on standard input, and write what was observed to standard output."""
-    name, commands = pickle.load(sys.stdin.buffer)  # noqa: S301 - from our own parent
+    machine_name, commands = pickle.load(sys.stdin.buffer)  # noqa: S301 - from our own parent
     with redirect_stdout(sys.stderr):  # The machine may print.
-        observations = [*_observations(name, commands)]
+        observations = [*_apply_and_observe(machine_name, commands)]
     pickle.dump(observations, sys.stdout.buffer)
 
 
-def _observations(name: str, commands: Sequence[Command]) -> Iterator[Observation]:
-    machine = find_machine(name)
+def _apply_and_observe(machine_name: str, commands: Sequence[Command]) -> Iterator[Observation]:
+    machine = find_machine(machine_name)
     state = machine.initial()
     yield Observation(None, digest_after(0, state, None, machine), [])
     for command in commands:
         before, (state, result) = state, apply_safely(machine, state, command)
         keys: list[object] = [key for key, _ in machine.changes(before, state, command)]
-        named = machine.keys_of_all([command])
-        yield Observation(result, digest_after(0, state, named, machine), keys)
+        command_keys = machine.keys_of_all([command])
+        yield Observation(result, digest_after(0, state, command_keys, machine), keys)

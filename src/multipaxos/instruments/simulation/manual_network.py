@@ -12,7 +12,7 @@ class NoSuchMessageError(Exception):
     """No message in flight fits the description. The error lists those that are in flight."""
 
 
-def way_of(envelope: Envelope) -> str:
+def describe_envelope(envelope: Envelope) -> str:
     """Return the sender, receiver and message type of *envelope*, such as ``A->B Prepare``."""
     return f"{envelope.sender}->{envelope.receiver} {type(envelope.message).__name__}"
 
@@ -32,32 +32,35 @@ class ManualNetwork:
     held: list[Envelope] = field(default_factory=list)
     """The messages that wait to be delivered by hand, in the order in which they were sent."""
 
-    def on_their_way(self) -> list[Envelope]:
+    def undelivered(self) -> list[Envelope]:
         """Return all undelivered messages: first those held here, then those in the network."""
         return [*self.held, *self.network.under_way()]
 
     def find(self, sender: PeerID, receiver: PeerID, kind: str) -> Envelope:
         """Return the oldest held message of type *kind* that *sender* sent to *receiver*."""
         for envelope in self.held:
-            if way_of(envelope) == f"{sender}->{receiver} {kind}":
+            if describe_envelope(envelope) == f"{sender}->{receiver} {kind}":
                 return envelope
         raise NoSuchMessageError(
             f"no {kind} from {sender} to {receiver} is in flight; in flight: {self.describe()}"
         )
 
-    def find_number(self, number: int) -> Envelope:
+    def find_by_number(self, number: int) -> Envelope:
         """Return the undelivered message numbered *number*, whether held or still travelling."""
-        for envelope in self.on_their_way():
+        for envelope in self.undelivered():
             if self.number(envelope) == number:
                 return envelope
-        flying = ", ".join(f"#{self.number(each)} {way_of(each)}" for each in self.on_their_way())
+        in_flight = ", ".join(
+            f"#{self.number(undelivered)} {describe_envelope(undelivered)}"
+            for undelivered in self.undelivered()
+        )
         raise NoSuchMessageError(
-            f"no message #{number} is in flight; in flight: {flying or 'nothing'}"
+            f"no message #{number} is in flight; in flight: {in_flight or 'nothing'}"
         )
 
     def describe(self) -> str:
         """Return a text that lists the held messages, oldest first."""
-        return ", ".join(map(way_of, self.held)) or "nothing"
+        return ", ".join(map(describe_envelope, self.held)) or "nothing"
 
     def deliver(self, envelope: Envelope) -> None:
         """Deliver *envelope* now. Raises NoSuchMessageError if a partition is in the way."""
@@ -65,38 +68,38 @@ class ManualNetwork:
             raise NoSuchMessageError(
                 f"a partition keeps {envelope.sender} from reaching {envelope.receiver}"
             )
-        self._take(envelope)
+        self._remove(envelope)
         self.network.arrive(envelope)
 
     def drop(self, envelope: Envelope) -> None:
         """Lose *envelope*."""
-        self._take(envelope)
+        self._remove(envelope)
         self.network.observer.dropped(envelope, LostBecause.LOSS)
 
     def duplicate(self, envelope: Envelope) -> None:
         """Let *envelope* arrive once more; if it is held, the copy is held right behind it."""
         self.network.observer.duplicated(envelope)
-        if (place := self._place_of(envelope)) is None:
+        if (index := self._held_index(envelope)) is None:
             self.network.carry(envelope)
         else:
-            self.held.insert(place + 1, envelope)
+            self.held.insert(index + 1, envelope)
 
     def delay(self, envelope: Envelope, seconds: float | None = None) -> None:
         """Let *envelope* arrive in *seconds*; by default the network model sets the delay."""
-        self._take(envelope)
+        self._remove(envelope)
         self.network.carry(envelope, delay_seconds=seconds)
 
-    def hold(self) -> None:
+    def hold_all(self) -> None:
         """Take all travelling messages off the network, and keep them for delivery by hand."""
         for envelope in self.network.under_way():
             self.network.take(envelope)
             self.held.append(envelope)
 
-    def _take(self, envelope: Envelope) -> None:
-        if (place := self._place_of(envelope)) is None:
+    def _remove(self, envelope: Envelope) -> None:
+        if (index := self._held_index(envelope)) is None:
             self.network.take(envelope)
         else:
-            del self.held[place]
+            del self.held[index]
 
-    def _place_of(self, envelope: Envelope) -> int | None:
-        return next((place for place, held in enumerate(self.held) if held is envelope), None)
+    def _held_index(self, envelope: Envelope) -> int | None:
+        return next((index for index, held in enumerate(self.held) if held is envelope), None)

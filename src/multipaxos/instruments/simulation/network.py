@@ -17,7 +17,7 @@ from random import Random
 from typing import Generic, Protocol, TypeAlias, TypeVar
 
 from composable_paxos import PeerID
-from multipaxos.instruments.simulation.clock import Planned, VirtualTime
+from multipaxos.instruments.simulation.clock import ScheduledCall, VirtualTime
 
 __all__ = [
     "CALM",
@@ -32,10 +32,10 @@ __all__ = [
     "Wires",
 ]
 
-Wire: TypeAlias = tuple[PeerID, PeerID]
+DirectedPath: TypeAlias = tuple[PeerID, PeerID]
 """A sender and a receiver."""
 
-Chance: TypeAlias = Callable[[], float]
+RandomFraction: TypeAlias = Callable[[], float]
 """Draws a number from [0, 1)."""
 
 
@@ -56,7 +56,7 @@ _BURSTS, _HEAVY_TAIL = DelayLaw.BURSTS, DelayLaw.HEAVY_TAIL
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Hindrance:
+class MessageFaults:
     """
     Fault probabilities for one kind of message, which replace those of the network model.
 
@@ -64,7 +64,7 @@ class Hindrance:
     Paxos down, since it waits only for the quickest answers.
 
     To slow Paxos down, there are *jams*: periods in which all messages of the kind are held up.
-    Each period lasts up to *detour_seconds_max*. The field *jam* is the fraction of the time that
+    Each period lasts up to *detour_seconds_max*. The field *congested_fraction* is the fraction of the time that
     is spent in jams.
     """
 
@@ -72,7 +72,7 @@ class Hindrance:
     duplication: float
     detour: float
     detour_seconds_max: float
-    jam: float
+    congested_fraction: float
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -96,17 +96,17 @@ class NetworkModel:
     *burst_seconds_max*. It applies only if *law* is BURSTS.
     """
     burst_seconds_max: float = 0.0
-    hindrances: Mapping[type, Hindrance] = field(default_factory=dict, hash=False)
+    hindrances: Mapping[type, MessageFaults] = field(default_factory=dict, hash=False)
     """Overrides the probabilities for some kinds of message."""
 
     def draw_delay(self, chance: Callable[[], float]) -> float:
         """Return the seconds that a message takes; *chance* draws evenly from [0, 1)."""
-        least, most = self.delay_seconds_min, self.delay_seconds_max
+        shortest, longest = self.delay_seconds_min, self.delay_seconds_max
         if self.law is _HEAVY_TAIL:
             # The delay exceeds x with a probability of about least / x (a bounded Pareto
             # distribution).
-            return least / (1.0 - chance() * (1.0 - least / most))
-        return least if least == most else least + (most - least) * chance()
+            return shortest / (1.0 - chance() * (1.0 - shortest / longest))
+        return shortest if shortest == longest else shortest + (longest - shortest) * chance()
 
 
 NONE = NetworkModel(delay_seconds_min=0.001, delay_seconds_max=0.001)
@@ -117,9 +117,9 @@ ROUGH = NetworkModel(loss=0.05, duplication=0.05, detour=0.1, detour_seconds_max
 CRUEL = NetworkModel(loss=0.2, duplication=0.2, detour=0.2, detour_seconds_max=4.0)
 
 
-def often_short(chance: float, most: float) -> float:
-    """Turn *chance*, uniform in [0, 1), into a number from 0 to *most* whose mean is *most* / 3."""
-    return most * chance * chance
+def skew_toward_zero(fraction: float, maximum: float) -> float:
+    """Turn *fraction*, uniform in [0, 1), into a number from 0 to *maximum* whose mean is *maximum* / 3."""
+    return maximum * fraction * fraction
 
 
 class LostBecause(StrEnum):
@@ -231,16 +231,16 @@ class SimulatedNetwork(Generic[E]):
         self._time = time
         self._deliver = deliver
         self.observer = postal
-        self._chance_on = cache(lambda wire: Random(f"{seed}/{wire[0]}->{wire[1]}").random)
-        self._stopped_until: dict[Wire, float] = {}
+        self._random_for_path = cache(lambda path: Random(f"{seed}/{path[0]}->{path[1]}").random)
+        self._stalled_until: dict[DirectedPath, float] = {}
         """For each (sender, receiver) pair, the time at which its latest stall ends."""
-        self._spells: dict[type, tuple[float, bool]] = {}
+        self._congestion_periods: dict[type, tuple[float, bool]] = {}
         """
         For each kind of message, time is divided into random periods. In a *jammed* period, all
         messages of that kind are held up. This maps each kind to a pair: when the current period
         ends, and whether it is jammed.
         """
-        self._spell_chance = Random(f"{seed}/jams").random
+        self._congestion_random = Random(f"{seed}/jams").random
 
     def under_way(self) -> list[E]:
         """Return the messages in flight in order of arrival; a duplicate appears twice."""
@@ -248,8 +248,8 @@ class SimulatedNetwork(Generic[E]):
 
     def take(self, envelope: E) -> None:
         """Remove the first copy of *envelope* from the network."""
-        planned = next(each for each in self._arrivals() if each.argument is envelope)
-        planned.cancelled = True
+        scheduled = next(arrival for arrival in self._arrivals() if arrival.argument is envelope)
+        scheduled.cancelled = True
         self.in_flight -= 1
 
     def arrive(self, envelope: E) -> None:
@@ -261,12 +261,14 @@ class SimulatedNetwork(Generic[E]):
         """Deliver *envelope* after *delay_seconds*; by default the network model sets the delay."""
         kind = type(envelope.message)
         if delay_seconds is None:
-            wire, own = (envelope.sender, envelope.receiver), self.weather.hindrances.get(kind)
-            self._carry_by_model(envelope, wire, self._chance_on(wire), own or self.weather)
+            path, faults = (envelope.sender, envelope.receiver), self.weather.hindrances.get(kind)
+            self._schedule_arrival(
+                envelope, path, self._random_for_path(path), faults or self.weather
+            )
         else:
             self.in_flight += 1
-            arrives_at = self._time.now + delay_seconds + self._jam_seconds(kind)
-            self._time.plan(arrives_at, Planned(self._arrive, envelope))
+            arrives_at = self._time.now + delay_seconds + self._congestion_seconds_left(kind)
+            self._time.schedule(arrives_at, ScheduledCall(self._arrive, envelope))
 
     def repeat(self, envelope: E, *, delay_seconds: float | None = None) -> None:
         """Carry one more copy of *envelope*."""
@@ -275,61 +277,69 @@ class SimulatedNetwork(Generic[E]):
 
     def send(self, envelope: E) -> None:
         """Send *envelope* on its way, or lose it."""
-        wire = (envelope.sender, envelope.receiver)
-        if wire in self.wires.blocked:
+        path = (envelope.sender, envelope.receiver)
+        if path in self.wires.blocked:
             self.observer.dropped(envelope, LostBecause.PARTITION)
             return
-        chance = self._chance_on(wire)
-        own = self.weather.hindrances.get(type(envelope.message), self.weather)
-        if own.loss and chance() < own.loss:
+        random_fraction = self._random_for_path(path)
+        faults = self.weather.hindrances.get(type(envelope.message), self.weather)
+        if faults.loss and random_fraction() < faults.loss:
             self.observer.dropped(envelope, LostBecause.LOSS)
             return
-        self._carry_by_model(envelope, wire, chance, own)
-        if own.duplication and chance() < own.duplication:
+        self._schedule_arrival(envelope, path, random_fraction, faults)
+        if faults.duplication and random_fraction() < faults.duplication:
             self.repeat(envelope)
 
-    def _arrivals(self) -> list[Planned]:
+    def _arrivals(self) -> list[ScheduledCall]:
         # Search the scheduled calls, because keeping a separate list of arrivals would slow down
         # every message.
-        return [planned for planned in self._time.pending() if planned.function == self._arrive]
+        return [
+            scheduled for scheduled in self._time.pending() if scheduled.function == self._arrive
+        ]
 
-    def _carry_by_model(
-        self, envelope: E, wire: Wire, chance: Chance, own: Hindrance | NetworkModel
+    def _schedule_arrival(
+        self,
+        envelope: E,
+        path: DirectedPath,
+        random_fraction: RandomFraction,
+        faults: MessageFaults | NetworkModel,
     ) -> None:
-        """Schedule the arrival of *envelope*, with the fault probabilities given in *own*."""
+        """Schedule the arrival of *envelope*, with the fault probabilities given in *faults*."""
         model = self.weather
-        arrives_at = self._time.now + model.draw_delay(chance)
-        if own.detour:
-            luck = chance()
-            if luck < own.detour:
+        arrives_at = self._time.now + model.draw_delay(random_fraction)
+        if faults.detour:
+            sample = random_fraction()
+            if sample < faults.detour:
                 # Given that luck is below own.detour, luck / own.detour is uniform in [0, 1). So it
                 # also serves as the draw for the length of the delay.
-                arrives_at += own.detour_seconds_max * (luck / own.detour)
-        if own is not model:
-            arrives_at += self._jam_seconds(type(envelope.message))
+                arrives_at += faults.detour_seconds_max * (sample / faults.detour)
+        if faults is not model:
+            arrives_at += self._congestion_seconds_left(type(envelope.message))
         if model.law is _BURSTS:
-            arrives_at = self._wait_for_burst(arrives_at, wire, chance)
+            arrives_at = self._wait_for_burst(arrives_at, path, random_fraction)
         self.in_flight += 1
-        self._time.plan(arrives_at, Planned(self._arrive, envelope))
+        self._time.schedule(arrives_at, ScheduledCall(self._arrive, envelope))
 
-    def _jam_seconds(self, kind: type) -> float:
+    def _congestion_seconds_left(self, kind: type) -> float:
         """Return for how much longer all messages of this *kind* are held up."""
-        own, now = self.weather.hindrances.get(kind), self._time.now
-        if own is None or not own.jam:
+        faults, now = self.weather.hindrances.get(kind), self._time.now
+        if faults is None or not faults.congested_fraction:
             return 0.0
-        until, is_jammed = self._spells.get(kind, (0.0, False))
+        until, is_congested = self._congestion_periods.get(kind, (0.0, False))
         if now >= until:
-            until = now + own.detour_seconds_max * self._spell_chance()
-            is_jammed = self._spell_chance() < own.jam
-            self._spells[kind] = (until, is_jammed)
-        return until - now if is_jammed else 0.0
+            until = now + faults.detour_seconds_max * self._congestion_random()
+            is_congested = self._congestion_random() < faults.congested_fraction
+            self._congestion_periods[kind] = (until, is_congested)
+        return until - now if is_congested else 0.0
 
-    def _wait_for_burst(self, arrives_at: float, wire: Wire, chance: Chance) -> float:
-        until = self._stopped_until.get(wire, 0.0)
-        luck = chance()
-        if self._time.now >= until and luck < self.weather.burst:
-            until = self._time.now + self.weather.burst_seconds_max * (luck / self.weather.burst)
-            self._stopped_until[wire] = until
+    def _wait_for_burst(
+        self, arrives_at: float, path: DirectedPath, random_fraction: RandomFraction
+    ) -> float:
+        until = self._stalled_until.get(path, 0.0)
+        sample = random_fraction()
+        if self._time.now >= until and sample < self.weather.burst:
+            until = self._time.now + self.weather.burst_seconds_max * (sample / self.weather.burst)
+            self._stalled_until[path] = until
         return max(arrives_at, until)
 
     def _arrive(self, envelope: E) -> None:

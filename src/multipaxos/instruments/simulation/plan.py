@@ -18,32 +18,35 @@ from composable_paxos import PeerID
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import strategy_names
 from multipaxos.errors import MultipaxosError
-from multipaxos.instruments.invariants.step_coverage import FAULTS, NEEDS
+from multipaxos.instruments.invariants.step_coverage import FAULTS, PREREQUISITES
 from multipaxos.instruments.simulation.nemesis.fault_plan import (
-    HARD_LEVELS,
-    LEVELS,
-    PARTS,
+    FAULT_LEVELS,
+    LEVELS_WITH_FAULTS,
+    SWITCHABLE_FAULTS,
     FaultPlan,
-    Gone,
-    draw_fault_plan,
+    PermanentFailure,
+    random_fault_plan,
 )
-from multipaxos.instruments.simulation.nemesis.focus import FOCUSES, focused
-from multipaxos.instruments.simulation.nemesis.schedule import SERVERS_MAX, Fault, draw_faults
-from multipaxos.instruments.simulation.nemesis.swarm import SwarmConfig, draw_swarm_config
+from multipaxos.instruments.simulation.nemesis.fault_profiles import (
+    FAULT_PROFILES,
+    apply_fault_profile,
+)
+from multipaxos.instruments.simulation.nemesis.schedule import SERVERS_MAX, Fault, generate_faults
+from multipaxos.instruments.simulation.nemesis.swarm import SwarmConfig, random_swarm_config
 from multipaxos.instruments.simulation.network import CALM
-from multipaxos.instruments.simulation.operations.schedule import OperatorStep, draw_steps
+from multipaxos.instruments.simulation.operations.schedule import OperatorStep, generate_steps
 from multipaxos.instruments.simulation.random_source import RandomSource
 from multipaxos.instruments.simulation.workloads.commands import (
-    Commands,
+    CommandGenerator,
     NoCommandError,
-    commands_of,
+    command_generator_for,
 )
 from multipaxos.instruments.simulation.workloads.schedule import (
     Request,
-    churning,
-    draw_requests,
-    filling_requests,
-    flushing,
+    generate_requests,
+    maybe_replace_with_flushdb,
+    populate_requests,
+    replace_with_mset,
 )
 from multipaxos.machines import MACHINES, UnknownMachineError, find_machine
 from multipaxos.machines.dictionary import Dictionary
@@ -55,22 +58,22 @@ from multipaxos.trace import printable
 Numbered = TypeVar("Numbered", Fault, OperatorStep, Request)
 
 STORAGES = ("simulated", "json", "log")
-CLIENTS = 3
+DEFAULT_CLIENTS = 3
 CLIENTS_MAX = 100
 SESSIONS_MAX = 10_000
 RATE_MAX = 1e6
-SHOWN_LENGTH_MAX = 40
+QUOTED_LENGTH_MAX = 40
 NUMBER_MAX = 10_000_000
 """
 The highest fault or request number that a user may write in a list such as ``1-3,7``. The limit
 keeps an expanded range small enough for memory.
 """
-SPARSENESS = 4
+REDIS_FAULT_STRIDE = 4
 """
 The factor by which faults are thinned out in a run with Redis clients. With all of the faults, few
 commands would get through.
 """
-LOST_REPLIES = (0.001, 0.003, 0.01, 0.02)
+LOST_REPLY_PROBABILITIES = (0.001, 0.003, 0.01, 0.02)
 """The choices for the probability that a server's reply to a proxy is lost or delayed."""
 VERSIONS_BEHIND = (0, 0, 0, 0, 0, 1, 2, 3)
 """
@@ -123,7 +126,7 @@ class RunPlan:
     """
     Whether an older release created the cluster, so that its log does not list the members yet.
     """
-    clients: int = CLIENTS
+    clients: int = DEFAULT_CLIENTS
     rate: float = 1.0
     reads: float = 0.4
     kept_faults: tuple[int, ...] | None = None
@@ -166,24 +169,35 @@ class RunPlan:
         """Validate the plan."""
         spares_max = SERVERS_MAX - self.servers
         sessions = 1 if self.sessions is None else self.sessions
-        for found, is_valid, wanted in (
+        for value, is_valid, requirement in (
             (self.servers, 1 <= self.servers <= SERVERS_MAX, f"1 to {SERVERS_MAX} servers"),
             (self.spares, 0 <= self.spares <= spares_max, f"0 to {spares_max} spares"),
             (self.seconds, 0 <= self.seconds < float("inf"), "seconds, zero or more"),
             (self.clients, 1 <= self.clients <= CLIENTS_MAX, f"1 to {CLIENTS_MAX} clients"),
             (self.rate, 0 < self.rate <= RATE_MAX, "requests a second, up to a million"),
             (self.reads, 0 <= self.reads <= 1, "a share of reads from 0 to 1"),
-            (self.faults, self.faults in LEVELS, f"one of {', '.join(LEVELS)}"),
+            (self.faults, self.faults in FAULT_LEVELS, f"one of {', '.join(FAULT_LEVELS)}"),
             (self.storage, self.storage in STORAGES, f"one of {', '.join(STORAGES)}"),
-            (self.focus, self.focus in (None, *FOCUSES), f"one of {', '.join(FOCUSES)}"),
+            (
+                self.focus,
+                self.focus in (None, *FAULT_PROFILES),
+                f"one of {', '.join(FAULT_PROFILES)}",
+            ),
             (sessions, 1 <= sessions <= SESSIONS_MAX, f"1 to {SESSIONS_MAX} sessions"),
-            *((part, part in PARTS, f"one of {', '.join(PARTS)}") for part in self.switched_off),
+            *(
+                (
+                    fault_name,
+                    fault_name in SWITCHABLE_FAULTS,
+                    f"one of {', '.join(SWITCHABLE_FAULTS)}",
+                )
+                for fault_name in self.switched_off
+            ),
         ):
             if not is_valid:
-                raise PlanError(f"a run needs {wanted}, not {found!r}")
+                raise PlanError(f"a run needs {requirement}, not {value!r}")
         try:
             if self.state not in MACHINES:
-                commands_of(self.machine, Random(0))
+                command_generator_for(self.machine, Random(0))
         except (UnknownMachineError, NoCommandError) as error:
             raise PlanError(str(error)) from error
         if self.operations and not self.demands_progress:
@@ -249,7 +263,7 @@ class RunPlan:
     @property
     def wants_redis_clients(self) -> bool:
         """Whether ``self.focus`` names a kind of run that calls for Redis clients."""
-        return self.focus is not None and FOCUSES[self.focus].has_redis_clients
+        return self.focus is not None and FAULT_PROFILES[self.focus].has_redis_clients
 
     @property
     def has_redis_clients(self) -> bool:
@@ -257,9 +271,12 @@ class RunPlan:
         is_possible = self.state == Dictionary.kind and not (self.inherited or self.changes_members)
         # A Redis client never switches servers, so its server must be able to forward requests to
         # the master.
-        has_way = not (self.master and {"forwarding", "detours"} & {*self.without})
+        can_forward = not (self.master and {"forwarding", "detours"} & {*self.without})
         return (
-            self.wants_redis_clients and is_possible and has_way and why_no_redis_clients() is None
+            self.wants_redis_clients
+            and is_possible
+            and can_forward
+            and why_no_redis_clients() is None
         )
 
     @property
@@ -270,8 +287,8 @@ class RunPlan:
         It is None if the run tests no upgrade.
         """
         is_possible = self.has_redis_clients and self.founded and self.focus == "service"
-        behind = RandomSource(f"{self.seed}/plan").choice("version", VERSIONS_BEHIND)
-        return self.machine.version - behind if is_possible and behind else None
+        versions_behind = RandomSource(f"{self.seed}/plan").choice("version", VERSIONS_BEHIND)
+        return self.machine.version - versions_behind if is_possible and versions_behind else None
 
     @property
     def demands_progress(self) -> bool:
@@ -286,33 +303,52 @@ class RunPlan:
     @property
     def possible_steps(self) -> tuple[str, ...]:
         """The steps of the formal specification (in spec/) that this run is able to take."""
-        has = {*self.strategies, FAULTS} if self.faults in HARD_LEVELS else {*self.strategies}
-        return tuple(step for step, needs in NEEDS.items() if has.issuperset(needs))
+        features = (
+            {*self.strategies, FAULTS} if self.faults in LEVELS_WITH_FAULTS else {*self.strategies}
+        )
+        return tuple(step for step, needs in PREREQUISITES.items() if features.issuperset(needs))
 
     def fault_plan(self) -> FaultPlan:
         """Return this run's fault probabilities."""
-        plan = self.chances or draw_fault_plan(self.seed, self.faults)
-        if self.focus is not None and self.faults in HARD_LEVELS and self.chances is None:
+        plan = self.chances or random_fault_plan(self.seed, self.faults)
+        if self.focus is not None and self.faults in LEVELS_WITH_FAULTS and self.chances is None:
             # This run aims its faults at one part of the protocol. The ordinary random faults last
             # for seconds, and would keep that part from running at all. So keep the ordinary faults
             # only if the run makes them shorter (tempo > 1).
-            chances = plan.chances if FOCUSES[self.focus].tempo > 1 else {}
-            plan = replace(plan, network=CALM, chances=chances)
+            probabilities = (
+                plan.probabilities if FAULT_PROFILES[self.focus].fault_speedup > 1 else {}
+            )
+            plan = replace(plan, network=CALM, probabilities=probabilities)
         swarm = self.swarm
         plan = replace(plan, network=swarm.network_model(plan.network))
-        if swarm.servers and self.faults in HARD_LEVELS:
-            plan = replace(plan, hand_overs=swarm.hand_overs, stale_votes=swarm.stale_votes)
+        if swarm.servers and self.faults in LEVELS_WITH_FAULTS:
+            plan = replace(
+                plan,
+                hand_over_count=swarm.hand_over_count,
+                stale_vote_probability=swarm.stale_vote_probability,
+            )
             # Replays of old messages do most harm when the sender is dead. So in a run with
             # replays, a minority of the servers stays dead after the other faults end.
             #
             # Do not replay messages if the operator may restore or recover the cluster, because the
             # new cluster could mistake the old messages for its own. A real operator prevents that
             # by changing the cluster's secret key.
-            if swarm.replay_seconds and not self.operations:
-                plan = replace(plan, replay_seconds=swarm.replay_seconds, gone=Gone.DEAD)
-            plan = replace(plan, gone=swarm.gone or plan.gone)
+            if swarm.replay_interval_seconds and not self.operations:
+                plan = replace(
+                    plan,
+                    replay_interval_seconds=swarm.replay_interval_seconds,
+                    permanent_failure=PermanentFailure.DEAD,
+                )
+            plan = replace(
+                plan, permanent_failure=swarm.permanent_failure or plan.permanent_failure
+            )
             if self.has_redis_clients:
-                plan = replace(plan, lost_replies=LOST_REPLIES[self.seed % len(LOST_REPLIES)])
+                plan = replace(
+                    plan,
+                    lost_reply_probability=LOST_REPLY_PROBABILITIES[
+                        self.seed % len(LOST_REPLY_PROBABILITIES)
+                    ],
+                )
         return plan.without(*self.switched_off)
 
     @property
@@ -330,137 +366,160 @@ class RunPlan:
         if self.variety is None and self.focus is None:
             return SwarmConfig()
         number = self.seed if self.variety is None else self.variety
-        swarm = draw_swarm_config(number, self.uids, self.strategies)
+        swarm = random_swarm_config(number, self.uids, self.strategies)
         if self.focus is not None:
-            swarm = focused(swarm, FOCUSES[self.focus], RandomSource(f"{number}/focus"))
+            swarm = apply_fault_profile(
+                swarm, FAULT_PROFILES[self.focus], RandomSource(f"{number}/focus")
+            )
         if self.has_redis_clients:
             # Switch off the conditions that only the simple, non-Redis clients support.
-            swarm = replace(swarm, patience=1, are_loyal=False, echoes=0.0, has_listeners=False)
+            swarm = replace(
+                swarm,
+                retry_interval_factor=1,
+                has_sticky_clients=False,
+                late_retry_fraction=0.0,
+                reads_after_writes=False,
+            )
         if self.changes_members:
             # Every server must keep the protocol feature "strangers", which makes it listen to
             # members that its configuration file does not name. Otherwise it would ignore the
             # members that are added during the run.
-            swarm = swarm.keeping("strangers")
+            swarm = swarm.with_strategy_everywhere("strangers")
         if self.faults == "none":
-            swarm = replace(swarm, distance=0.0)
-        if self.faults not in HARD_LEVELS:
-            swarm = replace(swarm, straggler_seconds=0.0, tempo=1, hindrances={})
+            swarm = replace(swarm, latency_seconds=0.0)
+        if self.faults not in LEVELS_WITH_FAULTS:
+            swarm = replace(swarm, duplicate_delay_seconds=0.0, fault_speedup=1, message_faults={})
         if "duplication" in self.switched_off:
-            swarm = replace(swarm, straggler_seconds=0.0)
+            swarm = replace(swarm, duplicate_delay_seconds=0.0)
         # A server may never be able to answer its clients if it lacks one of two features:
         # "forwarding" (passing requests to the leader) or "courtesy" (using plain Paxos messages
         # with peers that need them). In that case, make clients retry at other servers.
-        if not self._all_have(swarm, "forwarding", "courtesy"):
-            swarm = replace(swarm, are_loyal=False)
+        if not self._all_servers_have(swarm, "forwarding", "courtesy"):
+            swarm = replace(swarm, has_sticky_clients=False)
         # `swarm.shifted` makes the quorum of one Paxos phase larger than a majority, and that of
         # the other phase smaller. Go back to plain majorities in two cases:
         # 1. The membership changes during the run. Too few members may remain for a larger quorum.
         # 2. The phase 2 quorum is the larger one (shifted < 0), and some server does not forward
         #    requests to the leader. That server could not gather so large a quorum while the leader
         #    holds a lease.
-        all_forward = self._all_have(swarm, "forwarding")
-        can_shift = not self.changes_members and (swarm.shifted >= 0 or all_forward)
-        return swarm if can_shift else replace(swarm, shifted=0)
+        all_forward = self._all_servers_have(swarm, "forwarding")
+        can_shift = not self.changes_members and (swarm.quorum_shift >= 0 or all_forward)
+        return swarm if can_shift else replace(swarm, quorum_shift=0)
 
-    def _all_have(self, swarm: SwarmConfig, *strategies: str) -> bool:
+    def _all_servers_have(self, swarm: SwarmConfig, *strategies: str) -> bool:
         """
         Tell whether every server has all of the protocol features named in *strategies*.
 
         If the run elects no leader, return True without checking.
         """
-        lacks = [server.without for server in swarm.servers.values()]
-        return not self.master or set(self.without).union(*lacks).isdisjoint(strategies)
+        missing_by_server = [server.missing_strategies for server in swarm.servers.values()]
+        return not self.master or set(self.without).union(*missing_by_server).isdisjoint(strategies)
 
     def fault_schedule(self) -> tuple[Fault, ...]:
         """Return the run's faults, except those that *kept_faults* leaves out."""
-        tempo = self.swarm.tempo
-        drawn = tuple(
-            replace(fault, at=fault.at / tempo, seconds=fault.seconds / tempo)
-            for fault in draw_faults(self.seed, self.fault_plan(), self.seconds * tempo)
+        speedup = self.swarm.fault_speedup
+        faults = tuple(
+            replace(fault, at=fault.at / speedup, seconds=fault.seconds / speedup)
+            for fault in generate_faults(self.seed, self.fault_plan(), self.seconds * speedup)
         )
         if self.has_redis_clients:
-            drawn = drawn[::SPARSENESS]
-        if self.faults in HARD_LEVELS:
-            drawn += self.swarm.aimed
-        return _kept(drawn, self.kept_faults)
+            faults = faults[::REDIS_FAULT_STRIDE]
+        if self.faults in LEVELS_WITH_FAULTS:
+            faults += self.swarm.triggered_faults
+        return _filter_by_number(faults, self.kept_faults)
 
     def step_schedule(self) -> tuple[OperatorStep, ...]:
         """Return the operator's steps, except those that *kept_faults* leaves out."""
-        drawn = draw_steps(self.seed, self.seconds) if self.operations else ()
-        return _kept(drawn, self.kept_faults)
+        steps = generate_steps(self.seed, self.seconds) if self.operations else ()
+        return _filter_by_number(steps, self.kept_faults)
 
-    def commands(self, rng: Random) -> Commands:
+    def commands(self, rng: Random) -> CommandGenerator:
         """Return a generator of the clients' commands."""
-        return commands_of(self.asked_machine, rng)
+        return command_generator_for(self.asked_machine, rng)
 
     def request_schedule(self) -> tuple[Request, ...]:
         """Return the run's requests, except those that *kept_requests* leaves out."""
-        drawn = draw_requests(
+        requests = generate_requests(
             self.seed,
             commands=self.commands(Random(f"{self.seed}/commands")),
             rate=self.rate,
-            reads=self.reads,
+            read_fraction=self.reads,
             seconds=self.seconds,
         )
         if self.focus and self.has_redis_clients:
             # This is imported late, because only Redis clients need the libraries of a real server.
-            from multipaxos.instruments.simulation.workloads.redis import visits  # noqa: PLC0415
+            from multipaxos.instruments.simulation.workloads.redis import client_operations  # noqa: PLC0415
 
-            drawn = tuple(visits.draw_visits(drawn, self.seed, visits.MIXES[self.focus]))
-            return _kept(drawn, self.kept_requests)
-        swarm, machine, asked_machine = self.swarm, self.machine, self.asked_machine
-        if swarm.churns:
-            drawn = tuple(churning(each, machine, swarm.entries) for each in drawn)
-        if swarm.flushes:
-            drawn = tuple(flushing(each, asked_machine) for each in drawn)
-        kept = _kept((*filling_requests(machine, swarm.entries), *drawn), self.kept_requests)
-        if swarm.patience == 1:
-            return kept
-        return tuple(replace(one, retry_seconds=swarm.patience * one.retry_seconds) for one in kept)
+            requests = tuple(
+                client_operations.generate_operations(
+                    requests, self.seed, client_operations.WORKLOAD_PROFILES[self.focus]
+                )
+            )
+            return _filter_by_number(requests, self.kept_requests)
+        swarm, machine, client_machine = self.swarm, self.machine, self.asked_machine
+        if swarm.rewrites_extra_keys:
+            requests = tuple(
+                replace_with_mset(request, machine, swarm.extra_keys) for request in requests
+            )
+        if swarm.sends_flushdb:
+            requests = tuple(
+                maybe_replace_with_flushdb(request, client_machine) for request in requests
+            )
+        kept_requests = _filter_by_number(
+            (*populate_requests(machine, swarm.extra_keys), *requests), self.kept_requests
+        )
+        if swarm.retry_interval_factor == 1:
+            return kept_requests
+        return tuple(
+            replace(request, retry_seconds=swarm.retry_interval_factor * request.retry_seconds)
+            for request in kept_requests
+        )
 
     def command_line(self) -> str:
         """Return the command that repeats this run."""
-        words = ["multipaxos simulate", f"--seed {self.seed}"]
-        words.append(f"--servers {self.servers} --seconds {_render(self.seconds)}")
-        words.append(f"--faults {self.faults}")
-        words.extend(["--elect-master"] if self.master else [])
-        words.extend(f"--with {name}" for name in self.extra)
-        words.extend(f"--without {name}" for name in self.without)
-        words.extend([] if self.state == Register.kind else [f"--state-machine {self.state}"])
-        words.extend([] if self.sessions is None else [f"--sessions {self.sessions}"])
-        words.extend([] if self.bug is None else [f"--bug {self.bug}"])
-        words.extend([] if self.storage == "simulated" else [f"--storage {self.storage}"])
-        words.extend([] if self.clients == CLIENTS else [f"--clients {self.clients}"])
-        words.extend([] if self.rate == 1 else [f"--rate {_render(self.rate)}"])
-        words.extend(["--founded"] if self.founded else [])
-        words.extend(["--inherited"] if self.inherited else [])
-        words.extend([f"--spares {self.spares}"] if self.spares else [])
-        words.extend(["--operations"] if self.operations else [])
-        words.extend([] if self.variety is None else [f"--variety {self.variety}"])
-        words.extend([] if self.focus is None else [f"--focus {self.focus}"])
+        arguments = ["multipaxos simulate", f"--seed {self.seed}"]
+        arguments.append(f"--servers {self.servers} --seconds {_format_float(self.seconds)}")
+        arguments.append(f"--faults {self.faults}")
+        arguments.extend(["--elect-master"] if self.master else [])
+        arguments.extend(f"--with {name}" for name in self.extra)
+        arguments.extend(f"--without {name}" for name in self.without)
+        arguments.extend([] if self.state == Register.kind else [f"--state-machine {self.state}"])
+        arguments.extend([] if self.sessions is None else [f"--sessions {self.sessions}"])
+        arguments.extend([] if self.bug is None else [f"--bug {self.bug}"])
+        arguments.extend([] if self.storage == "simulated" else [f"--storage {self.storage}"])
+        arguments.extend([] if self.clients == DEFAULT_CLIENTS else [f"--clients {self.clients}"])
+        arguments.extend([] if self.rate == 1 else [f"--rate {_format_float(self.rate)}"])
+        arguments.extend(["--founded"] if self.founded else [])
+        arguments.extend(["--inherited"] if self.inherited else [])
+        arguments.extend([f"--spares {self.spares}"] if self.spares else [])
+        arguments.extend(["--operations"] if self.operations else [])
+        arguments.extend([] if self.variety is None else [f"--variety {self.variety}"])
+        arguments.extend([] if self.focus is None else [f"--focus {self.focus}"])
         for option, numbers in (
             ("--keep-faults", self.kept_faults),
             ("--keep-requests", self.kept_requests),
         ):
-            words.extend([] if numbers is None else [f"{option} {render_numbers(numbers)}"])
-        words.extend(f"--switch-off {part}" for part in self.switched_off)
-        return " ".join(words)
+            arguments.extend([] if numbers is None else [f"{option} {render_numbers(numbers)}"])
+        arguments.extend(f"--switch-off {part}" for part in self.switched_off)
+        return " ".join(arguments)
 
 
-def _kept(drawn: tuple[Numbered, ...], numbers: Sequence[int] | None) -> tuple[Numbered, ...]:
+def _filter_by_number(
+    items: tuple[Numbered, ...], numbers: Sequence[int] | None
+) -> tuple[Numbered, ...]:
     wanted = set(numbers or ())
-    return tuple(each for each in drawn if numbers is None or each.number in wanted)
+    return tuple(item for item in items if numbers is None or item.number in wanted)
 
 
 def render_numbers(numbers: Sequence[int]) -> str:
     """Format the sorted *numbers* as ``1-3,7``, or as ``none`` if there are none."""
-    parts: list[list[int]] = []
+    groups: list[list[int]] = []
     for number in numbers:
-        if parts and number == parts[-1][-1] + 1:
-            parts[-1].append(number)
+        if groups and number == groups[-1][-1] + 1:
+            groups[-1].append(number)
         else:
-            parts.append([number])
-    spans = [f"{p[0]}" if len(p) == 1 else f"{p[0]}-{p[-1]}" for p in parts]
+            groups.append([number])
+    spans = [f"{group[0]}" if len(group) == 1 else f"{group[0]}-{group[-1]}" for group in groups]
     return ",".join(spans) or "none"
 
 
@@ -476,22 +535,22 @@ def parse_numbers(text: str) -> tuple[int, ...]:
     for span in text.split(","):
         # The digits are checked here, because int() accepts non-ASCII digits and rejects very long
         # numbers.
-        found = re.fullmatch("0*([0-9]+)(?:-0*([0-9]+))?", span)
-        if found is None:
-            raise PlanError(f"{_shown(text)} is not a list of numbers: write 1-3,7, or none")
-        first, last = found[1], found[2] or found[1]
+        match = re.fullmatch("0*([0-9]+)(?:-0*([0-9]+))?", span)
+        if match is None:
+            raise PlanError(f"{_quote(text)} is not a list of numbers: write 1-3,7, or none")
+        first, last = match[1], match[2] or match[1]
         for digits in (first, last):
             if len(digits) > len(str(NUMBER_MAX)) or int(digits) > NUMBER_MAX:
-                raise PlanError(f"no run has as many as {_shown(digits)}")
+                raise PlanError(f"no run has as many as {_quote(digits)}")
         if int(first) > int(last):
-            raise PlanError(f"{_shown(span)} counts down: write {last}-{first}")
+            raise PlanError(f"{_quote(span)} counts down: write {last}-{first}")
         numbers.extend(range(int(first), int(last) + 1))
     return tuple(numbers)
 
 
-def _shown(text: str) -> str:
-    return f'"{printable(text, length_max=SHOWN_LENGTH_MAX)}"'
+def _quote(text: str) -> str:
+    return f'"{printable(text, length_max=QUOTED_LENGTH_MAX)}"'
 
 
-def _render(number: float) -> str:
+def _format_float(number: float) -> str:
     return f"{float(number)!r}".removesuffix(".0")

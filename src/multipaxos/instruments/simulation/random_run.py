@@ -25,36 +25,36 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.instruments.bugs import compose_with
 from multipaxos.instruments.invariants.linearizability import UndecidedError, check_linearizable
 from multipaxos.instruments.invariants.names import LINEARIZABLE, PROGRESS
-from multipaxos.instruments.invariants.step_coverage import NEEDS
-from multipaxos.instruments.invariants.violation import InvariantViolation, violation_of
-from multipaxos.instruments.simulation.clock import draw_rates
+from multipaxos.instruments.invariants.step_coverage import PREREQUISITES
+from multipaxos.instruments.invariants.violation import InvariantViolation, violation_from_assertion
+from multipaxos.instruments.simulation.clock import random_clock_rates
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
-from multipaxos.instruments.simulation.garbage import collecting_seldom
-from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, Gone
+from multipaxos.instruments.simulation.gc_tuning import collecting_seldom
+from multipaxos.instruments.simulation.nemesis.delayed_duplicates import DelayedDuplicates
+from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, PermanentFailure
 from multipaxos.instruments.simulation.nemesis.injector import Nemesis
-from multipaxos.instruments.simulation.nemesis.long_links import SlowApplication
-from multipaxos.instruments.simulation.nemesis.replays import Replays
+from multipaxos.instruments.simulation.nemesis.replays import MessageReplayer
 from multipaxos.instruments.simulation.nemesis.schedule import Fault
-from multipaxos.instruments.simulation.nemesis.stale_votes import StaleVotes
-from multipaxos.instruments.simulation.nemesis.stragglers import Stragglers
+from multipaxos.instruments.simulation.nemesis.slow_apply import SlowApplyInjector
+from multipaxos.instruments.simulation.nemesis.stale_votes import StaleVoteInjector
 from multipaxos.instruments.simulation.nemesis.triggers import TriggerWatcher
 from multipaxos.instruments.simulation.network import CALM, NONE
 from multipaxos.instruments.simulation.operations.operator import (
-    OnCall,
-    Operator,
-    keep_handing_over,
+    OnCallOperator,
+    RandomOperator,
+    schedule_hand_overs,
 )
 from multipaxos.instruments.simulation.operations.runbook import Runbook
 from multipaxos.instruments.simulation.operations.schedule import StepKind
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.servers.addresses import MessengerFactory
-from multipaxos.instruments.simulation.workloads.clients import SimulatedClient, history_of
-from multipaxos.instruments.simulation.workloads.commands import Commands
-from multipaxos.instruments.simulation.workloads.schedule import Request, by_client
+from multipaxos.instruments.simulation.workloads.clients import SimulatedClient, client_history
+from multipaxos.instruments.simulation.workloads.commands import CommandGenerator
+from multipaxos.instruments.simulation.workloads.schedule import Request, split_by_client
 from multipaxos.machines import find_machine
-from multipaxos.machines.guard import CHANGING_READ
-from multipaxos.machines.internal_errors import not_contained
+from multipaxos.machines.guard import READ_CHANGES_STATE
+from multipaxos.machines.internal_errors import reraise_bugs
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.driver import Driver
 
@@ -69,7 +69,7 @@ The longest wait for the cluster to make progress once the faults have stopped. 
 than any lease, backoff or catch-up.
 """
 
-CHANGE_SECONDS_MAX = 15.0
+MEMBERSHIP_CHANGE_SECONDS_MAX = 15.0
 """The seconds allowed for a new server to catch up and become a voter; much more than it needs."""
 
 HEALTHY_SAVE_SECONDS_MAX = 0.011
@@ -82,14 +82,14 @@ The limit is needed because a server with a slower disk may be unable to renew i
 POLL_SECONDS = 0.25
 """The seconds between two checks of the cluster's progress, once the faults have stopped."""
 
-ECHO_SECONDS_MAX = 20.0
+LATE_RETRY_SECONDS_MAX = 20.0
 """
 The longest delay, in seconds, before a client repeats a request that has already been answered.
 
 Such a repetition imitates a late retry by a proxy or a user.
 """
 
-NEWS_SECONDS = 1e-6
+READ_AFTER_WRITE_SECONDS = 1e-6
 """
 The delay, in seconds, between the answer to a write and the extra reads that check for stale data.
 
@@ -180,7 +180,7 @@ class RandomRun:
         self.plan = plan
         self.machine_error: str | None = None
         """The traceback of the first error in a user's state machine."""
-        self._changing_read: str | None = None
+        self._mutating_read_error: str | None = None
         self.fault_plan = plan.fault_plan()
         self.faults: tuple[Fault, ...] = plan.fault_schedule()
         self.requests: tuple[Request, ...] = plan.request_schedule()
@@ -192,16 +192,16 @@ class RandomRun:
             replica_class=swarm.with_quorums(replica_class),
             driver_class=driver_class,
             settings=plan.sized_settings,
-            equipment=swarm.equipment(
-                plan.strategies, plan.sized_settings, bug=plan.bug, inherited=plan.inherited
+            equipment=swarm.replica_specs(
+                plan.strategies, plan.sized_settings, bug=plan.bug, from_old_release=plan.inherited
             ),
-            machine=find_machine(plan.state, self._note_machine_error),
+            machine=find_machine(plan.state, self._record_machine_error),
             founded=plan.founded or plan.inherited,
             inherited=plan.inherited,
             first_version=plan.first_version,
             founders=plan.founders,
             weather=self.fault_plan.network,
-            rates=draw_rates(plan.seed, plan.uids, plan.clock_error),
+            rates=random_clock_rates(plan.seed, plan.uids, plan.clock_error),
             traced=plan.traced,
             about={"command": plan.command_line(), "bug": plan.bug},
             disks=disks,
@@ -211,23 +211,25 @@ class RandomRun:
         )
         self.cluster.expects_stray_chains = plan.changes_members
         self.cluster.has_real_requests = True
-        self.cluster.gathers_requests = swarm.gathers
+        self.cluster.gathers_requests = swarm.batches_requests
         self.nemesis = Nemesis(
             self.cluster,
             self.faults,
             clock_error=plan.clock_error,
-            draw_read=self._draw_read if swarm.servers and not plan.has_redis_clients else None,
+            generate_read=self._generate_read
+            if swarm.servers and not plan.has_redis_clients
+            else None,
         )
-        self.redis = self._redis_clients() if plan.has_redis_clients else None
+        self.redis = self._make_redis_run() if plan.has_redis_clients else None
         make_client = partial(
             SimulatedClient,
-            echo_of=self._echo_of,
-            on_heard=self._spread_news,
-            stays_with=self._deserves_loyalty,
+            late_retry_delay=self._late_retry_delay,
+            on_committed=self._read_after_write,
+            should_stick_to=self._should_stick_to,
         )
         self.clients = [
             make_client(self.cluster, f"client-{number}", requests)
-            for number, requests in enumerate(by_client(self.requests, plan.clients), 1)
+            for number, requests in enumerate(split_by_client(self.requests, plan.clients), 1)
             if self.redis is None
         ]
         self.listeners = [
@@ -239,29 +241,37 @@ class RandomRun:
                 self.cluster,
                 plan.step_schedule(),
                 nemesis=self.nemesis,
-                quiet_period=self._quiet_period,
+                suspend_faults=self._suspend_faults,
             )
         elif plan.spares:
-            self.operator = Operator(self.cluster, seed=plan.seed, permits=self.nemesis.permits)
-        if aims := [fault.aim for fault in self.faults if fault.aim is not None]:
-            self.cluster.watch(TriggerWatcher(self.cluster, aims, self.nemesis.meet))
+            self.operator = RandomOperator(
+                self.cluster, seed=plan.seed, permits=self.nemesis.permits
+            )
+        if conditions := [fault.condition for fault in self.faults if fault.condition is not None]:
+            self.cluster.watch(TriggerWatcher(self.cluster, conditions, self.nemesis.on_trigger))
         if plan.changes_members:
-            self.cluster.watch(OnCall(self.cluster, is_strict=plan.operations))
-        if late := swarm.straggler_seconds:
-            self.cluster.watch(Stragglers(self.cluster, delay_seconds_max=late, until=plan.seconds))
-        if share := self.fault_plan.stale_votes:
-            self.cluster.watch(StaleVotes(self.nemesis, share=share))
-        if slow := swarm.applying_seconds:
-            self.cluster.watch(SlowApplication(self.cluster, seconds_max=slow, until=plan.seconds))
+            self.cluster.watch(OnCallOperator(self.cluster, is_strict=plan.operations))
+        if duplicate_delay := swarm.duplicate_delay_seconds:
+            self.cluster.watch(
+                DelayedDuplicates(
+                    self.cluster, delay_seconds_max=duplicate_delay, until=plan.seconds
+                )
+            )
+        if probability := self.fault_plan.stale_vote_probability:
+            self.cluster.watch(StaleVoteInjector(self.nemesis, probability=probability))
+        if apply_seconds := swarm.apply_seconds_max:
+            self.cluster.watch(
+                SlowApplyInjector(self.cluster, seconds_max=apply_seconds, until=plan.seconds)
+            )
         self.replays = None
-        if every := self.fault_plan.replay_seconds:
-            self.replays = Replays(self.cluster, every_seconds=every)
+        if interval := self.fault_plan.replay_interval_seconds:
+            self.replays = MessageReplayer(self.cluster, interval_seconds=interval)
             self.cluster.watch(self.replays)
-            self.nemesis.hunts_master = True
+            self.nemesis.targets_master = True
 
         self.undecided: str | None = None
         """The reason why the linearizability check gave up, if it did."""
-        self._harm: str | None = None
+        self._rollback_violation: str | None = None
 
     def play(self) -> RunResult:
         """
@@ -277,17 +287,17 @@ class RandomRun:
         reported in the result's ``harm`` field.
         """
         try:
-            with collecting_seldom(), not_contained():
-                with self._surroundings():
-                    self._disturb()
-                    self._end_faults()
+            with collecting_seldom(), reraise_bugs():
+                with self._patched_environment():
+                    self._run_safety_phase()
+                    self._run_liveness_phase()
                 self._check_results()
         except AssertionError as error:
-            raise violation_of(error) from error
+            raise violation_from_assertion(error) from error
         except InvariantViolation as violation:
-            if violation.name == PROGRESS or not self.nemesis.old_copies.explain(violation):
+            if violation.name == PROGRESS or not self.nemesis.rollbacks.explains(violation):
                 raise
-            self._harm = str(violation)
+            self._rollback_violation = str(violation)
         return self.result()
 
     def violation(self) -> InvariantViolation | None:
@@ -302,53 +312,60 @@ class RandomRun:
         """Return the run's statistics so far. This works even after an invariant was violated."""
         cluster = self.cluster
         calls = cluster.calls.values()
-        good = [call for call in calls if isinstance(call.outcome, Chosen)]
-        followed = [chain.steps for chain in cluster.chains.known.values() if chain.steps]
-        of_redis = Counter[str]() if self.redis is None else self.redis.ended()
+        committed_calls = [call for call in calls if isinstance(call.outcome, Chosen)]
+        spec_checkers = [
+            chain.spec_checker for chain in cluster.chains.by_name.values() if chain.spec_checker
+        ]
+        redis_counts = Counter[str]() if self.redis is None else self.redis.outcome_counts()
 
         def count(kind: type[Outcome]) -> int:
             return sum(isinstance(call.outcome, kind) for call in calls)
 
         return RunResult(
-            happened=dict(self.nemesis.happened),
-            steps_taken=+self.runbook.taken if self.runbook else {},
+            happened=dict(self.nemesis.fault_counts),
+            steps_taken=+self.runbook.step_counts if self.runbook else {},
             links=len(cluster.invariants.chosen),
-            requests=len(calls) + of_redis.total(),
-            answered=len(good) + of_redis["answered"],
-            refused=count(Refused) + of_redis["refused"],
-            unknown=count(Unknown) + of_redis["unknown"],
-            answered_elsewhere=sum(call.answered_by != call.tried[0] for call in good),
-            failed_conditions=sum(call.result is False for call in good),
-            local_reads=sum(cluster.was_read_locally(call) for call in good),
+            requests=len(calls) + redis_counts.total(),
+            answered=len(committed_calls) + redis_counts["answered"],
+            refused=count(Refused) + redis_counts["refused"],
+            unknown=count(Unknown) + redis_counts["unknown"],
+            answered_elsewhere=sum(call.answered_by != call.tried[0] for call in committed_calls),
+            failed_conditions=sum(call.result is False for call in committed_calls),
+            local_reads=sum(cluster.was_read_locally(call) for call in committed_calls),
             delivered=cluster.network.delivered,
             steps=cluster.time.steps,
             seconds=cluster.time.now,
             peace_seconds=max(0.0, cluster.time.now - self.plan.seconds),
-            old_copies=self.nemesis.old_copies.counts(),
-            harm=self._harm,
+            old_copies=self.nemesis.rollbacks.counts(),
+            harm=self._rollback_violation,
             could_take=self.plan.possible_steps,
-            took=tuple(step for step in NEEDS if any(step in steps.taken for steps in followed)),
-            stopped_early=self._harm is not None or any(steps.lost for steps in followed),
+            took=tuple(
+                step
+                for step in PREREQUISITES
+                if any(step in steps.covered_steps for steps in spec_checkers)
+            ),
+            stopped_early=self._rollback_violation is not None
+            or any(steps.abandoned_reason for steps in spec_checkers),
         )
 
-    def _redis_clients(self) -> "RedisRun":
+    def _make_redis_run(self) -> "RedisRun":
         # This is imported late, because only Redis clients need the libraries of a real server.
         from multipaxos.instruments.simulation.redis.run import RedisRun  # noqa: PLC0415
 
         return RedisRun(self.plan, self.nemesis)
 
-    def _surroundings(self) -> AbstractContextManager[None]:
-        return nullcontext() if self.redis is None else self.redis.surroundings.of_servers()
+    def _patched_environment(self) -> AbstractContextManager[None]:
+        return nullcontext() if self.redis is None else self.redis.environment.patch_for_servers()
 
-    def _note_machine_error(self, traceback: str) -> None:
-        if CHANGING_READ in traceback:
-            self._changing_read = self._changing_read or traceback
+    def _record_machine_error(self, traceback: str) -> None:
+        if READ_CHANGES_STATE in traceback:
+            self._mutating_read_error = self._mutating_read_error or traceback
         else:
             self.machine_error = self.machine_error or traceback
 
-    def _disturb(self) -> None:
+    def _run_safety_phase(self) -> None:
         """Run the first phase: inject faults, while the invariants are checked at every event."""
-        self._set_conditions(are_calm=False)
+        self._set_conditions(healthy=False)
         self._start_servers()
         for client in self.clients:
             client.start()
@@ -360,8 +377,10 @@ class RandomRun:
         if self.runbook is not None:
             self.runbook.start()
         if self.replays is not None:
-            self.replays.repeat(lambda: self.nemesis.gone)
-        keep_handing_over(self.cluster, self.fault_plan.hand_overs, seconds=self.plan.seconds)
+            self.replays.replay_periodically(lambda: self.nemesis.failed_servers)
+        schedule_hand_overs(
+            self.cluster, self.fault_plan.hand_over_count, seconds=self.plan.seconds
+        )
         self.cluster.run_for(self.plan.seconds)
 
     def _start_servers(self) -> None:
@@ -373,69 +392,75 @@ class RandomRun:
             else:
                 cluster.start(uid)
 
-    def _set_conditions(self, *, are_calm: bool) -> None:
-        """Make the network and disks healthy if *are_calm* is true, else as bad as planned."""
-        calm = NONE if self.plan.faults == "none" else CALM
-        self.cluster.network.weather = calm if are_calm else self.fault_plan.network
-        for uid, own in self.swarm.servers.items():
-            seconds_max = HEALTHY_SAVE_SECONDS_MAX if are_calm else own.save_seconds
-            self.cluster.servers[uid].disk.save_seconds = min(own.save_seconds, seconds_max)
+    def _set_conditions(self, *, healthy: bool) -> None:
+        """Make the network and disks healthy if *healthy* is true, else as bad as planned."""
+        healthy_network = NONE if self.plan.faults == "none" else CALM
+        self.cluster.network.weather = healthy_network if healthy else self.fault_plan.network
+        for uid, config in self.swarm.servers.items():
+            seconds_max = HEALTHY_SAVE_SECONDS_MAX if healthy else config.save_seconds
+            self.cluster.servers[uid].disk.save_seconds = min(config.save_seconds, seconds_max)
 
     @contextmanager
-    def _quiet_period(self) -> Iterator[None]:
+    def _suspend_faults(self) -> Iterator[None]:
         """Repair all faults, and skip those that become due, for the length of a ``with`` block."""
-        self._set_conditions(are_calm=True)
+        self._set_conditions(healthy=True)
         self.nemesis.stop()
         yield
         if self.cluster.time.now < self.plan.seconds:
-            self._set_conditions(are_calm=False)
+            self._set_conditions(healthy=False)
             self.nemesis.resume()
 
-    def _echo_of(self, request: Request) -> float | None:
+    def _late_retry_delay(self, request: Request) -> float | None:
         """Return the seconds to wait before repeating the answered *request*; None for never."""
-        if not self.swarm.echoes:
+        if not self.swarm.late_retry_fraction:
             return None
         rng = Random(f"{self.plan.variety}/echo/{request.number}")
-        return rng.uniform(0.0, ECHO_SECONDS_MAX) if rng.random() < self.swarm.echoes else None
+        return (
+            rng.uniform(0.0, LATE_RETRY_SECONDS_MAX)
+            if rng.random() < self.swarm.late_retry_fraction
+            else None
+        )
 
-    def _deserves_loyalty(self, uid: PeerID) -> bool:
+    def _should_stick_to(self, uid: PeerID) -> bool:
         """
         Tell whether a client should wait for the server *uid* instead of retrying elsewhere.
 
         The client should wait only if all of these are true:
 
-        - This run's clients are set to stay with a working server (``swarm.are_loyal``).
+        - This run's clients are set to stay with a working server (``swarm.has_sticky_clients``).
         - *uid* is a member.
         - *uid* is not permanently unavailable.
         """
-        if not self.swarm.are_loyal or uid in self.nemesis.gone:
+        if not self.swarm.has_sticky_clients or uid in self.nemesis.failed_servers:
             return False
-        charter = self.cluster.charter
-        is_listed = charter is None or charter.member(uid) is not None
+        membership = self.cluster.charter
+        is_listed = membership is None or membership.member(uid) is not None
         return is_listed and self.cluster.servers[uid].replica.is_member
 
     @cached_property
-    def _reads(self) -> Commands:
+    def _read_generator(self) -> CommandGenerator:
         return self.plan.commands(Random(f"{self.plan.variety}/reads"))
 
-    def _draw_read(self) -> Command:
-        return self._reads.draw(0, is_read=True)
+    def _generate_read(self) -> Command:
+        return self._read_generator.generate(0, is_read=True)
 
-    def _spread_news(self, request: Request) -> None:
+    def _read_after_write(self, request: Request) -> None:
         """
         Read at every server right after *request* is answered, if it is a write.
 
         This checks for stale reads: once a write is acknowledged, no client may read an older
-        value. The check is made only if ``swarm.has_listeners`` is true.
+        value. The check is made only if ``swarm.reads_after_writes`` is true.
         """
-        if not self.swarm.has_listeners or self.cluster.machine.is_read(request.command):
+        if not self.swarm.reads_after_writes or self.cluster.machine.is_read(request.command):
             return
-        read = self._reads.draw(request.number, is_read=True)
-        for place, listener in enumerate(self.listeners):
-            news = replace(request, command=read, server_draw=place)
-            self.cluster.time.call_later(NEWS_SECONDS, partial(listener.ask_now, news))
+        read = self._read_generator.generate(request.number, is_read=True)
+        for index, reader in enumerate(self.listeners):
+            read_request = replace(request, command=read, server_selector=index)
+            self.cluster.time.call_later(
+                READ_AFTER_WRITE_SECONDS, partial(reader.send_now, read_request)
+            )
 
-    def _end_faults(self) -> None:
+    def _run_liveness_phase(self) -> None:
         """
         Stop the faults, and check that the cluster then makes progress.
 
@@ -443,47 +468,53 @@ class RandomRun:
         replicated log.
         """
         cluster = self.cluster
-        self._set_conditions(are_calm=True)
+        self._set_conditions(healthy=True)
         if self.runbook is not None:
-            self._complete_step(self.runbook)
+            self._complete_operator_step(self.runbook)
         if self.operator is not None:
             self.operator.stop()
-            if self.operator.asked and self.fault_plan.gone is not Gone.NOBODY:
+            if (
+                self.operator.request_count
+                and self.fault_plan.permanent_failure is not PermanentFailure.NONE
+            ):
                 # Some servers are about to be made permanently unavailable. Let pending membership
                 # changes finish first, or one of those servers might become a member afterwards.
                 self.nemesis.stop()
-                cluster.run_for(CHANGE_SECONDS_MAX)
-        self.nemesis.stop(self.fault_plan.gone)
+                cluster.run_for(MEMBERSHIP_CHANGE_SECONDS_MAX)
+        self.nemesis.stop(self.fault_plan.permanent_failure)
         if self.replays is not None and self.requests and self.redis is None:
             # Send one more request. If no request were pending, the run could not detect that
             # replayed messages keep the cluster from making progress.
-            self.listeners[0].ask_now(replace(self.requests[-1], command=self._draw_read()))
+            self.listeners[0].send_now(replace(self.requests[-1], command=self._generate_read()))
         for client in (*self.clients, *self.listeners):
             client.stop()
         if not self.plan.demands_progress:
             return
         if self.redis is not None:
-            self.redis.finish(self.nemesis.gone)
-        self._wait_until(self._all_answered, self._tell_unanswered)
-        newest = max(cluster.invariants.chosen, default=-1)
-        self._wait_until(lambda: not self._behind(newest), lambda: self._tell_behind(newest))
+            self.redis.finish(self.nemesis.failed_servers)
+        self._wait_until(self._all_answered, self._describe_unanswered)
+        newest_link = max(cluster.invariants.chosen, default=-1)
+        self._wait_until(
+            lambda: not self._lagging_servers(newest_link),
+            lambda: self._describe_lagging(newest_link),
+        )
 
-    def _complete_step(self, runbook: Runbook) -> None:
+    def _complete_operator_step(self, runbook: Runbook) -> None:
         """Stop the faults, and check that the operator then completes its current procedure."""
         runbook.stop()
         # In a quiet period they have stopped already, and a partition is the operator's own.
         if not self.nemesis.stopped:
             self.nemesis.stop()
         self._wait_until(
-            lambda: not runbook.doing,
-            lambda: f"the operator's {runbook.doing} is not complete",
+            lambda: not runbook.current_step,
+            lambda: f"the operator's {runbook.current_step} is not complete",
             seconds_max=3 * PEACE_SECONDS_MAX,
         )
 
     def _wait_until(
         self,
         condition: Callable[[], bool],
-        tell_missing: Callable[[], str],
+        describe_failure: Callable[[], str],
         seconds_max: float = PEACE_SECONDS_MAX,
     ) -> None:
         """
@@ -493,52 +524,52 @@ class RandomRun:
         livelock. The error's message begins with the text that ``tell_missing()`` returns.
         """
         cluster = self.cluster
-        end = cluster.time.now + seconds_max
+        deadline = cluster.time.now + seconds_max
         rounds: dict[tuple[PeerID, int], int] = {}
-        duels: dict[tuple[PeerID, int], int] = {}
-        while cluster.time.now < end:
+        livelock_counts: dict[tuple[PeerID, int], int] = {}
+        while cluster.time.now < deadline:
             if cluster.run_until(condition, limit_seconds=POLL_SECONDS):
                 return
-            before, rounds = rounds, self._rounds()
+            before, rounds = rounds, self._proposal_numbers()
             # For each server and log entry, count the consecutive checks at which the server's
             # Paxos proposal number has grown by more than ROUNDS_MAX. One such jump is normal: the
             # server skips rounds that it missed. Repeated jumps mean a livelock.
-            duels = {
-                key: duels.get(key, 0) + 1
+            livelock_counts = {
+                key: livelock_counts.get(key, 0) + 1
                 for key, number in rounds.items()
                 if number > before.get(key, number) + ROUNDS_MAX
             }
-            for (uid, link), checks in duels.items():
+            for (uid, link), checks in livelock_counts.items():
                 if checks == LIVELOCK_CHECKS:
-                    why = f"{uid} begins round after round of link {link}"
-                    raise InvariantViolation(PROGRESS, None, f"{tell_missing()}: {why}")
-        why = f"not in {seconds_max:g} s of peace"
-        raise InvariantViolation(PROGRESS, None, f"{tell_missing()}: {why}")
+                    reason = f"{uid} begins round after round of link {link}"
+                    raise InvariantViolation(PROGRESS, None, f"{describe_failure()}: {reason}")
+        reason = f"not in {seconds_max:g} s of peace"
+        raise InvariantViolation(PROGRESS, None, f"{describe_failure()}: {reason}")
 
     def _all_answered(self) -> bool:
-        return not any(client.waits for client in (*self.clients, *self.listeners))
+        return not any(client.is_waiting for client in (*self.clients, *self.listeners))
 
-    def _rounds(self) -> dict[tuple[PeerID, int], int]:
+    def _proposal_numbers(self) -> dict[tuple[PeerID, int], int]:
         """Return each server's current Paxos proposal number, keyed by (server, log position)."""
         # Leave out servers that are at log position 0. There, every round raises the proposal
         # number by thousands, which would look like a livelock.
         replicas = [server.replica for server in self.cluster.live() if server.replica.instance]
         return {(r.uid, r.instance): r.paxos.proposal_id.number for r in replicas}
 
-    def _behind(self, newest: int) -> list[PeerID]:
-        """Return the servers that should have the log entry numbered *newest*, but do not."""
+    def _lagging_servers(self, newest_link: int) -> list[PeerID]:
+        """Return the servers that should have the log entry numbered *newest_link*, but do not."""
         return [
             server.uid
             for server in self.cluster.live()
-            if (server.replica.instance <= newest or self._keeps_another_chain(server.replica))
-            and server.uid not in self.nemesis.gone
-            and not self._is_stranded(server.replica)
+            if (server.replica.instance <= newest_link or self._is_on_other_chain(server.replica))
+            and server.uid not in self.nemesis.failed_servers
+            and not self._may_never_catch_up(server.replica)
         ]
 
-    def _keeps_another_chain(self, replica: BaseReplicatedValue) -> bool:
+    def _is_on_other_chain(self, replica: BaseReplicatedValue) -> bool:
         return replica.chain_id not in ("", self.cluster.chains.current.name)
 
-    def _is_stranded(self, replica: BaseReplicatedValue) -> bool:
+    def _may_never_catch_up(self, replica: BaseReplicatedValue) -> bool:
         """
         Tell whether the server *replica* is a non-voter that may never learn of new log entries.
 
@@ -550,39 +581,41 @@ class RandomRun:
         - The run simulates network addresses, so it may know only outdated ones.
         - Its disk was rolled back to a time when it was the only member, so it asks nobody.
         """
-        cluster, charter = self.cluster, self.cluster.charter
-        if charter is None or replica.uid in charter.voters:
+        cluster, membership = self.cluster, self.cluster.charter
+        if membership is None or replica.uid in membership.voters:
             return False
-        if charter.member(replica.uid) is None:
+        if membership.member(replica.uid) is None:
             return True
-        if cluster.addresses.are_real or self._keeps_another_chain(replica):
+        if cluster.addresses.are_enabled or self._is_on_other_chain(replica):
             return True
-        if cluster.servers[replica.uid].disk.is_old_copy and replica.voters == (replica.uid,):
+        if cluster.servers[replica.uid].disk.has_undetected_rollback and replica.voters == (
+            replica.uid,
+        ):
             return replica.is_member
-        reachable = {*cluster.listed_by(replica.uid)} - {*self.nemesis.gone}
-        return replica.founding is None and all(charter.member(uid) is None for uid in reachable)
+        reachable = {*cluster.listed_by(replica.uid)} - {*self.nemesis.failed_servers}
+        return replica.founding is None and all(membership.member(uid) is None for uid in reachable)
 
-    def _tell_unanswered(self) -> str:
+    def _describe_unanswered(self) -> str:
         open_calls = [str(call.request_id) for call in self.cluster.unanswered]
         return f"{', '.join(open_calls)} {'were' if open_calls[1:] else 'was'} not answered"
 
-    def _tell_behind(self, newest: int) -> str:
+    def _describe_lagging(self, newest_link: int) -> str:
         servers = self.cluster.servers
-        at = [
+        positions = [
             f"{uid} stays at link {servers[uid].replica.instance}"
-            + (" of another chain" if self._keeps_another_chain(servers[uid].replica) else "")
-            for uid in self._behind(newest)
+            + (" of another chain" if self._is_on_other_chain(servers[uid].replica) else "")
+            for uid in self._lagging_servers(newest_link)
         ]
-        return f"link {newest} is chosen, and {', '.join(at)}"
+        return f"link {newest_link} is chosen, and {', '.join(positions)}"
 
     def _check_results(self) -> None:
         """Check that what the clients saw is linearizable."""
-        if self._changing_read is not None:
-            raise InvariantViolation(LINEARIZABLE, None, self._changing_read)
+        if self._mutating_read_error is not None:
+            raise InvariantViolation(LINEARIZABLE, None, self._mutating_read_error)
         try:
             if self.redis is not None:
-                self.redis.judge()
+                self.redis.check()
             else:
-                check_linearizable(history_of(self.cluster), self.cluster.machine)
+                check_linearizable(client_history(self.cluster), self.cluster.machine)
         except UndecidedError as error:
             self.undecided = str(error)

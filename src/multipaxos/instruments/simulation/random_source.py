@@ -15,7 +15,7 @@ class RandomSource:
 
     seed: str
 
-    def of(self, name: str) -> "RandomSource":
+    def child(self, name: str) -> "RandomSource":
         """Return an independent source for all draws that belong to *name*."""
         return RandomSource(f"{self.seed}/{name}")
 
@@ -23,13 +23,13 @@ class RandomSource:
         """Draw a number from [0, 1)."""
         return int.from_bytes(sha256(f"{self.seed}/{name}".encode()).digest()[:6]) / 2**48
 
-    def happens(self, name: str, chance: float) -> bool:
+    def happens(self, name: str, probability: float) -> bool:
         """
-        Return True with probability *chance*.
+        Return True with probability *probability*.
 
         The result is independent of what :meth:`choice` returns for the same *name*.
         """
-        return self.fraction(f"{name}?") < chance
+        return self.fraction(f"{name}?") < probability
 
     def choice(self, name: str, options: Sequence[T]) -> T:
         """Draw one of *options*."""

@@ -40,7 +40,7 @@ class Scenario:
         """Play the script, and return the stage. Raises ScenarioError and InvariantViolation."""
         stage = Stage()
         for number, line in enumerate(self.script.splitlines(), start=1):
-            command = command_of(line)
+            command = strip_comment(line)
             if command:
                 try:
                     stage.perform(command)
@@ -53,7 +53,7 @@ class Scenario:
         self.path.write_text(f"{self.script}{SEPARATOR}\n{golden}", encoding="utf-8")
 
 
-def command_of(line: str) -> str:
+def strip_comment(line: str) -> str:
     """
     Return the command on a *line* of a script; an empty text if it has none.
 
@@ -61,9 +61,9 @@ def command_of(line: str) -> str:
     number, such as ``#12``, does not begin a comment.
     """
     words = line.split(" ")
-    for place, word in enumerate(words):
+    for index, word in enumerate(words):
         if word.startswith("#") and not word.rstrip(",")[1:].isdigit():
-            return " ".join(words[:place]).strip()
+            return " ".join(words[:index]).strip()
     return line.strip()
 
 
@@ -74,11 +74,11 @@ def read_scenario(path: Path) -> Scenario:
     Raises :class:`~multipaxos.text_file.TextFileError` if it is not a text file.
     """
     text = read_text(path)
-    script = script_in(text)
+    script = extract_script(text)
     return Scenario(path=path, script=script, golden=text[len(script) :].partition("\n")[2])
 
 
-def script_in(text: str) -> str:
+def extract_script(text: str) -> str:
     """Return the script in the *text* of a scenario file: everything above ``----``."""
     lines = text.splitlines(keepends=True)
     return "".join(takewhile(lambda line: line.splitlines() != [SEPARATOR], lines))

@@ -18,7 +18,7 @@ from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
 from multipaxos.instruments.simulation.random_run import RunResult
 
 
-class Sometimes(StrEnum):
+class CoverageEvent(StrEnum):
     """
     Events that a batch of simulated runs must see at least once, to prove that it has tested them.
 
@@ -37,24 +37,24 @@ class Sometimes(StrEnum):
     LOCAL_READ = "local reads"
 
 
-MEANINGS: Mapping[Sometimes, str] = {
-    Sometimes.DUEL: "two servers outbid each other in turn for one link",
-    Sometimes.TAKEOVER: "a server finishes what a silent proposer began",
-    Sometimes.CATCH_UP: "a server that was behind is told what it missed",
-    Sometimes.LEASE_LOSS: "a master's lease ends before it could be renewed",
-    Sometimes.FORWARDED: "a server hands a client's request to the master",
-    Sometimes.REFUSED_ACCEPT: "an acceptor refuses an accept request",
-    Sometimes.ANSWERED_ELSEWHERE: "a request is answered by a server that was not asked first",
-    Sometimes.FAILED_CONDITION: "a compare-and-set finds an unexpected value",
-    Sometimes.LOCAL_READ: "a master answers a read alone",
+EVENT_DESCRIPTIONS: Mapping[CoverageEvent, str] = {
+    CoverageEvent.DUEL: "two servers outbid each other in turn for one link",
+    CoverageEvent.TAKEOVER: "a server finishes what a silent proposer began",
+    CoverageEvent.CATCH_UP: "a server that was behind is told what it missed",
+    CoverageEvent.LEASE_LOSS: "a master's lease ends before it could be renewed",
+    CoverageEvent.FORWARDED: "a server hands a client's request to the master",
+    CoverageEvent.REFUSED_ACCEPT: "an acceptor refuses an accept request",
+    CoverageEvent.ANSWERED_ELSEWHERE: "a request is answered by a server that was not asked first",
+    CoverageEvent.FAILED_CONDITION: "a compare-and-set finds an unexpected value",
+    CoverageEvent.LOCAL_READ: "a master answers a read alone",
 }
-"""A one-line explanation of each event in :class:`Sometimes`."""
+"""A one-line explanation of each event in :class:`CoverageEvent`."""
 
 _COUNTED_EVENTS = {
-    EventKind.TAKEOVER: Sometimes.TAKEOVER,
-    EventKind.CAUGHT_UP: Sometimes.CATCH_UP,
-    EventKind.LEASE_ENDED: Sometimes.LEASE_LOSS,
-    EventKind.FORWARDED: Sometimes.FORWARDED,
+    EventKind.TAKEOVER: CoverageEvent.TAKEOVER,
+    EventKind.CAUGHT_UP: CoverageEvent.CATCH_UP,
+    EventKind.LEASE_ENDED: CoverageEvent.LEASE_LOSS,
+    EventKind.FORWARDED: CoverageEvent.FORWARDED,
 }
 _REFUSED = EventKind.REFUSED
 
@@ -91,29 +91,29 @@ class Statistics:
     """The number of Paxos rounds that did not decide their log entry."""
     seconds: float = 0.0
     """The simulated time."""
-    seen: Counter[Sometimes] = field(default_factory=Counter)
-    copies_in_time: int = 0
+    event_counts: Counter[CoverageEvent] = field(default_factory=Counter)
+    rollbacks_detected_early: int = 0
     """
     How often a disk was rolled back to an old copy, and its server noticed the rollback before it
     acted on the old data.
     """
-    copies_late: int = 0
+    rollbacks_detected_late: int = 0
     """
     How often a disk was rolled back to an old copy, and its server noticed the rollback only after
     it had acted on the old data.
     """
-    copies_missed: int = 0
+    rollbacks_undetected: int = 0
     """How often a disk was rolled back to an old copy, and its server never noticed."""
-    harmed: int = 0
+    rollback_violations: int = 0
     """The number of runs in which an invariant was violated because a disk was rolled back."""
-    could_take: Counter[str] = field(default_factory=Counter)
+    possible_spec_steps: Counter[str] = field(default_factory=Counter)
     """
     For each step of the formal specification (in spec/), the number of runs in which that step was
     possible, given the run's servers and faults.
     """
-    took: Counter[str] = field(default_factory=Counter)
+    taken_spec_steps: Counter[str] = field(default_factory=Counter)
     """For each step of the specification, the number of runs that took it."""
-    stopped_early: int = 0
+    incomplete_spec_checks: int = 0
     """
     The number of runs that were checked against the formal specification for only a part of their
     length, because the check stopped early.
@@ -124,7 +124,7 @@ class Statistics:
         return Statistics(*map(add, vars(self).values(), vars(other).values()))
 
 
-class Counting:
+class StatisticsCollector:
     """Counts what the servers and the network do in one run, with very little overhead."""
 
     def __init__(self) -> None:
@@ -132,7 +132,7 @@ class Counting:
         self.counts: Counter[str] = Counter()
         """The counts so far, keyed by the names of the matching fields of Statistics."""
         self._sent = 0
-        self.seen = Counter[Sometimes]()
+        self.event_counts = Counter[CoverageEvent]()
         self.rounds: dict[int, dict[ProposalID, None]] = {}
         """The proposal numbers that were sent for each link, as an ordered set."""
         self._newest_request: Prepare | Accept | None = None
@@ -158,24 +158,24 @@ class Counting:
         """Count a protocol event."""
         counted = _COUNTED_EVENTS.get(event.kind)
         if counted is not None:
-            self.seen[counted] += 1
+            self.event_counts[counted] += 1
         elif event.kind is _REFUSED and isinstance(event.details["message"], Accept):
-            self.seen[Sometimes.REFUSED_ACCEPT] += 1
+            self.event_counts[CoverageEvent.REFUSED_ACCEPT] += 1
 
     def result(self, chosen: Mapping[int, ChosenLink], result: RunResult) -> Statistics:
         """Return the statistics of a finished run. *chosen* holds its decided log entries."""
         faults = result.happened
-        rounds = sum(len(of_link) for of_link in self.rounds.values())
-        chosen_in = sum(
-            chosen[link].proposal_id in of_link
-            for link, of_link in self.rounds.items()
+        rounds = sum(len(proposal_ids) for proposal_ids in self.rounds.values())
+        winning_rounds = sum(
+            chosen[link].proposal_id in proposal_ids
+            for link, proposal_ids in self.rounds.items()
             if link in chosen
         )
-        in_the_end = {
-            Sometimes.DUEL: sum(map(is_duel, self.rounds.values())),
-            Sometimes.ANSWERED_ELSEWHERE: result.answered_elsewhere,
-            Sometimes.FAILED_CONDITION: result.failed_conditions,
-            Sometimes.LOCAL_READ: result.local_reads,
+        final_counts = {
+            CoverageEvent.DUEL: sum(map(is_duel, self.rounds.values())),
+            CoverageEvent.ANSWERED_ELSEWHERE: result.answered_elsewhere,
+            CoverageEvent.FAILED_CONDITION: result.failed_conditions,
+            CoverageEvent.LOCAL_READ: result.local_reads,
         }
         return Statistics(
             runs=1,
@@ -187,16 +187,16 @@ class Counting:
             crashes=sum(faults.get(kind, 0) for kind in CRASHES),
             partitions=sum(faults.get(kind, 0) for kind in PARTITIONS),
             rounds=rounds,
-            wasted_rounds=rounds - chosen_in,
+            wasted_rounds=rounds - winning_rounds,
             seconds=result.seconds,
-            seen=self.seen + Counter(in_the_end),
-            copies_in_time=result.old_copies.get("in time", 0),
-            copies_late=result.old_copies.get("late", 0),
-            copies_missed=result.old_copies.get("missed", 0),
-            harmed=int(result.harm is not None),
-            could_take=Counter({*result.could_take, *result.took}),
-            took=Counter(result.took),
-            stopped_early=int(result.stopped_early),
+            event_counts=self.event_counts + Counter(final_counts),
+            rollbacks_detected_early=result.old_copies.get("in time", 0),
+            rollbacks_detected_late=result.old_copies.get("late", 0),
+            rollbacks_undetected=result.old_copies.get("missed", 0),
+            rollback_violations=int(result.harm is not None),
+            possible_spec_steps=Counter({*result.could_take, *result.took}),
+            taken_spec_steps=Counter(result.took),
+            incomplete_spec_checks=int(result.stopped_early),
             **self.counts,
         )
 
@@ -207,12 +207,12 @@ def is_duel(rounds: Mapping[ProposalID, None]) -> bool:
 
     *rounds* holds the proposal numbers that were used for one link.
     """
-    outbid: set[PeerID] = set()
-    before: PeerID | None = None
+    preempted: set[PeerID] = set()
+    previous_proposer: PeerID | None = None
     for proposal_id in sorted(rounds):
-        if proposal_id.uid in outbid:
+        if proposal_id.uid in preempted:
             return True
-        if before is not None and before != proposal_id.uid:
-            outbid.add(before)
-        before = proposal_id.uid
+        if previous_proposer is not None and previous_proposer != proposal_id.uid:
+            preempted.add(previous_proposer)
+        previous_proposer = proposal_id.uid
     return False

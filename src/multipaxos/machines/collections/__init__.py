@@ -1,1 +1,1 @@
-"""Redis' collection types (``kinds.py``, ``streams.py``), and the B+ tree that stores them."""
+"""Redis' collection types (``data_types.py``, ``streams.py``), and the B+ tree that stores them."""

@@ -17,94 +17,97 @@ order as comparing their names.
 """
 
 
-def cut(text: str, count: int, begin: int, end: int) -> tuple[list[str], int]:
+def split_around(leaf: str, count: int, begin: int, end: int) -> tuple[list[str], int]:
     r"""
-    Split the leaf *text* just enough to separate the records at the positions ``begin:end``.
+    Split the leaf *leaf* just enough to separate the records at the positions ``begin:end``.
 
     *count* is the number of records in the leaf. Each record in the range becomes a string of its
     own, while the other records may stay joined. Return the list of strings, and the index in that
     list of the record at the position *begin*.
 
-    >>> cut("a\nb\nc\nd", 4, 0, 1), cut("a\nb\nc\nd", 4, 2, 3)
+    >>> split_around("a\nb\nc\nd", 4, 0, 1), split_around("a\nb\nc\nd", 4, 2, 3)
     ((['a', 'b\nc\nd'], 0), (['a\nb', 'c', 'd'], 1))
     """
     if not count:
         return [], 0
     if end <= count - begin:
-        return text.split("\n", end), begin
-    return text.rsplit("\n", count - begin), 1
+        return leaf.split("\n", end), begin
+    return leaf.rsplit("\n", count - begin), 1
 
 
-def seek(text: str, name: str, low: int = 0, *, is_likely: bool = False) -> int:
+def seek(leaf: str, sort_key: str, low: int = 0, *, probably_exists: bool = False) -> int:
     r"""
-    Return the offset in the sorted leaf *text* of the first record whose sort key is >= *name*.
+    Return the offset in the sorted leaf *leaf* of the first record whose sort key is >= *sort_key*.
 
     The search starts at the offset *low*. If there is no such record, return the offset at which an
     appended record would begin.
 
-    *is_likely* says that a record with the key *name* probably exists. A plain substring search is
+    *probably_exists* says that a record with the key *sort_key* probably exists. A plain substring search is
     then tried first, because it takes a third of the time of the binary search.
 
     >>> seek("a\nc", "b"), seek("a\nc", "d")
     (2, 4)
     """
-    high, length = len(text), len(name)
-    if low >= high or text[low : low + length] >= name:
+    high, length = len(leaf), len(sort_key)
+    if low >= high or leaf[low : low + length] >= sort_key:
         return low
-    if is_likely and (record := text.find("\n" + name, low) + 1):
-        return record
+    if probably_exists and (record_start := leaf.find("\n" + sort_key, low) + 1):
+        return record_start
     while low < high:
-        record = text.rfind("\n", 0, (low + high) // 2) + 1
-        if text[record : record + length] < name:
-            low = text.find("\n", record) + 1 or len(text) + 1
+        record_start = leaf.rfind("\n", 0, (low + high) // 2) + 1
+        if leaf[record_start : record_start + length] < sort_key:
+            low = leaf.find("\n", record_start) + 1 or len(leaf) + 1
         else:
-            high = record
+            high = record_start
     return low
 
 
-def record_at(text: str, begin: int, name: str) -> str | None:
-    """Return the record at the offset *begin* of *text* if its sort key is *name*, else None."""
-    if not text.startswith(name, begin):
+def record_at(leaf: str, begin: int, sort_key: str) -> str | None:
+    """Return the record at the offset *begin* of *leaf* if its sort key is *sort_key*, else None."""
+    if not leaf.startswith(sort_key, begin):
         return None
-    end = text.find("\n", begin)
-    record = text[begin:] if end < 0 else text[begin:end]
-    return record if len(record) == len(name) or record[len(name)] == TAB else None
+    end = leaf.find("\n", begin)
+    record = leaf[begin:] if end < 0 else leaf[begin:end]
+    return record if len(record) == len(sort_key) or record[len(sort_key)] == TAB else None
 
 
-def merged(
-    text: str, names: Iterable[str], records: Mapping[str, str | None], found: dict[str, str]
+def merge_into_leaf(
+    leaf: str,
+    sort_keys: Iterable[str],
+    records: Mapping[str, str | None],
+    old_records: dict[str, str],
 ) -> tuple[list[str], int, list[str]]:
     """
-    Insert, replace or delete records in the leaf *text*.
+    Insert, replace or delete records in the leaf *leaf*.
 
-    *names* lists the sort keys of the records to change, in ascending order. *records* maps each
+    *sort_keys* lists the sort keys of the records to change, in ascending order. *records* maps each
     key to its new record, or to None for a deletion. Each old record with one of these keys is
-    added to *found*. Return three things:
+    added to *old_records*. Return three things:
 
     - the strings that form the new leaf when they are joined with line feeds;
     - the net change in the number of records;
     - a list that describes the changes, from which the caller updates the collection's checksum.
     """
-    pieces, change = [], []
-    kept = begin = added = 0
-    for name in names:
-        new = records[name]
-        begin = seek(text, name, begin, is_likely=new is None)
-        old = record_at(text, begin, name)
+    chunks, changes = [], []
+    copied_up_to = begin = added = 0
+    for sort_key in sort_keys:
+        new = records[sort_key]
+        begin = seek(leaf, sort_key, begin, probably_exists=new is None)
+        old = record_at(leaf, begin, sort_key)
         if old is not None:
-            found[name] = old
+            old_records[sort_key] = old
         if new == old:
             continue
-        if kept < begin:
-            pieces.append(text[kept : begin - 1])
+        if copied_up_to < begin:
+            chunks.append(leaf[copied_up_to : begin - 1])
         if old is not None:
             begin += len(old) + 1
             added -= 1
         if new is not None:
-            pieces.append(new)
+            chunks.append(new)
             added += 1
-        change.append(new or TAB + name)
-        kept = begin
-    if kept < len(text):
-        pieces.append(text[kept:])
-    return pieces, added, change
+        changes.append(new or TAB + sort_key)
+        copied_up_to = begin
+    if copied_up_to < len(leaf):
+        chunks.append(leaf[copied_up_to:])
+    return chunks, added, changes

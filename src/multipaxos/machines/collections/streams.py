@@ -4,7 +4,7 @@ The class through which commands read and change a Redis stream, which is stored
 The tree (``tree.py``) holds sorted *records*. A record is one line of text. In this table of the
 records, a quoted letter is a literal, and a comma stands for a tab:
 
-    ...                                         the consumer groups (see ``groups.py``)
+    ...                                         the consumer groups (see ``consumer_groups.py``)
     "x" id, field, value, field, value ...      an entry
     "z", length, last id, added, deleted id     the counters, which even an empty stream has
 
@@ -19,29 +19,29 @@ from typing import TypeAlias
 from typing_extensions import override
 
 from multipaxos.machines import texts
-from multipaxos.machines.collections.kinds import (
+from multipaxos.machines.collections.data_types import (
     ELEMENT_BYTES_MAX,
-    ELEMENT_WORK,
-    TOO_LARGE,
+    ELEMENT_COST,
+    ELEMENT_SIZE_ERROR,
     Collection,
 )
 from multipaxos.machines.collections.leaves import TAB
 from multipaxos.machines.collections.tree import Tree
+from multipaxos.machines.keyspace.cost import OBJECT_BYTES
 from multipaxos.machines.keyspace.entries import INTEGER_MAX
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.pages import STREAM
-from multipaxos.machines.keyspace.work import OBJECT_BYTES
-from multipaxos.machines.state_machine import FailedError
+from multipaxos.machines.state_machine import CommandFailedError
 
-SEQUENCES = 2**64
+IDS_PER_MILLISECOND = 2**64
 """How many sequence numbers, and so how many ids, there are for each millisecond."""
-ID_MAX = SEQUENCES**2 - 1
+ID_MAX = IDS_PER_MILLISECOND**2 - 1
 ID_DIGITS = 32
-ENTRY_WORK = 6 * ELEMENT_WORK
+ENTRY_COST = 6 * ELEMENT_COST
 """
 The work, in estimated nanoseconds, of putting a stream entry into a reply, apart from its fields.
 """
-BESIDE_LARGE_BYTES_MAX = 2**20
+OTHER_FIELDS_BYTES_MAX = 2**20
 """
 The maximum total bytes of a stream entry's other fields and values, if one value is very large.
 
@@ -50,9 +50,9 @@ command can still read the whole entry.
 """
 ENTRY_TOO_LARGE = (
     f"ERR an entry of a stream has at most {ELEMENT_BYTES_MAX} bytes, or one larger value and "
-    f"{BESIDE_LARGE_BYTES_MAX} bytes beside it"
+    f"{OTHER_FIELDS_BYTES_MAX} bytes beside it"
 )
-REFILL_RECORDS_MIN = 10_000
+REBUILD_RECORDS_MIN = 10_000
 """
 The number of records that a removal must exceed for the stream's B+ tree to be rebuilt.
 
@@ -63,10 +63,10 @@ those is quicker than removing the others leaf by leaf.
 StreamEntry: TypeAlias = tuple[int, tuple[str, ...]]
 """An entry of a stream: its id, and its alternating fields and values."""
 
-_ENTRY, _COUNTERS = "x", "z"
+_ENTRY_PREFIX, _COUNTERS_PREFIX = "x", "z"
 
 
-def digits_of(entry_id: int) -> str:
+def encode_id(entry_id: int) -> str:
     """Return *entry_id* as it is written in a record. An id beyond ID_MAX sorts last."""
     return f"{entry_id:032x}" if entry_id <= ID_MAX else "g"
 
@@ -74,7 +74,7 @@ def digits_of(entry_id: int) -> str:
 def is_entry_allowed(sizes: Iterable[int]) -> bool:
     """Tell whether fields and values of these *sizes* are small enough together for one entry."""
     *others, largest = sorted(sizes)
-    has_one_large = largest > ELEMENT_BYTES_MAX and sum(others) <= BESIDE_LARGE_BYTES_MAX
+    has_one_large = largest > ELEMENT_BYTES_MAX and sum(others) <= OTHER_FIELDS_BYTES_MAX
     return has_one_large or sum(others, largest) <= ELEMENT_BYTES_MAX
 
 
@@ -86,25 +86,25 @@ class Stream(Collection[StreamEntry]):
     :meth:`save`.
     """
 
-    kind = STREAM
+    type_name = STREAM
 
-    def __init__(self, keys: Keyspace, key: str) -> None:
+    def __init__(self, keyspace: Keyspace, key: str) -> None:
         """Open *key*; raise FailedError if it holds another type."""
-        super().__init__(keys, key)
+        super().__init__(keyspace, key)
         self._length = 0
         """The number of entries."""
         self.last_id = 0
         """The highest id that was ever given to an entry."""
-        self.added = 0
+        self.entries_added = 0
         """How many entries were ever added."""
-        self.deleted_id = 0
+        self.max_deleted_id = 0
         """The highest id that XDEL has removed. Trimming does not count."""
-        if records := self._tree.head.records:
+        if records := self._tree.header.record_count:
             _, length, last_id, added, deleted_id = self._tree.records(records - 1, records)[
                 0
             ].split(TAB)
-            self._length, self.added = int(length), int(added)
-            self.last_id, self.deleted_id = int(last_id, 16), int(deleted_id, 16)
+            self._length, self.entries_added = int(length), int(added)
+            self.last_id, self.max_deleted_id = int(last_id, 16), int(deleted_id, 16)
 
     @override
     def __len__(self) -> int:
@@ -113,7 +113,7 @@ class Stream(Collection[StreamEntry]):
     @property
     def exists(self) -> bool:
         """Whether the key holds a stream, which may be empty."""
-        return self._tree.head.records > 0
+        return self._tree.header.record_count > 0
 
     @property
     def tree(self) -> Tree:
@@ -121,48 +121,52 @@ class Stream(Collection[StreamEntry]):
         return self._tree
 
     @property
-    def entry_bytes(self) -> int:
+    def average_entry_bytes(self) -> int:
         """The approximate average size of an entry's fields and values; at least 1."""
-        head = self._tree.head
-        return max(1, head.characters // max(1, head.records) - ID_DIGITS)
+        header = self._tree.header
+        return max(1, header.characters // max(1, header.record_count) - ID_DIGITS)
 
     @property
-    def _first(self) -> int:
+    def _first_entry_position(self) -> int:
         """The position of the first entry in the tree, after the records of the groups."""
-        return max(0, self._tree.head.records - 1 - self._length)
+        return max(0, self._tree.header.record_count - 1 - self._length)
 
     # -- reading -----------------------------------------------------------------------------------
 
-    def below(self, entry_id: int) -> int:
+    def count_below(self, entry_id: int) -> int:
         """Return how many entries have a lower id."""
         if entry_id > self.last_id:
             return self._length
-        return self._tree.below(_ENTRY + digits_of(entry_id)) - self._first
+        return (
+            self._tree.count_below(_ENTRY_PREFIX + encode_id(entry_id)) - self._first_entry_position
+        )
 
     def __contains__(self, entry_id: int) -> bool:
         """Tell whether an entry has that id."""
-        return self._tree.get(_ENTRY + digits_of(entry_id)) is not None
+        return self._tree.get(_ENTRY_PREFIX + encode_id(entry_id)) is not None
 
     def fields(self, entry_id: int) -> tuple[str, ...] | None:
         """Return the fields and values of an entry, if it exists."""
-        record = self._tree.get(_ENTRY + digits_of(entry_id))
-        return None if record is None else self._item(record)[1]
+        record = self._tree.get(_ENTRY_PREFIX + encode_id(entry_id))
+        return None if record is None else self._parse_record(record)[1]
 
     def first_id(self) -> int:
         """Return the id of the first entry, or 0."""
-        return _id_in(self._records(0, 1)[0]) if self._length else 0
+        return _record_id(self._read_records(0, 1)[0]) if self._length else 0
 
     @override
-    def _records(self, begin: int, end: int) -> list[str]:
-        self._keys.charge(ENTRY_WORK * max(0, end - begin))
-        return self._tree.records(self._first + begin, self._first + end)
+    def _read_records(self, begin: int, end: int) -> list[str]:
+        self._keyspace.add_command_cost(ENTRY_COST * max(0, end - begin))
+        return self._tree.records(
+            self._first_entry_position + begin, self._first_entry_position + end
+        )
 
     @override
-    def _item(self, record: str) -> StreamEntry:
-        words = record.count(TAB)
-        self._keys.charge(ELEMENT_WORK * words + len(record))
-        self._keys.hold(OBJECT_BYTES * words + len(record))
-        return _id_in(record), tuple(map(self._value, record.split(TAB)[1:]))
+    def _parse_record(self, record: str) -> StreamEntry:
+        string_count = record.count(TAB)
+        self._keyspace.add_command_cost(ELEMENT_COST * string_count + len(record))
+        self._keyspace.track_memory(OBJECT_BYTES * string_count + len(record))
+        return _record_id(record), tuple(map(self._decode, record.split(TAB)[1:]))
 
     # -- changing ----------------------------------------------------------------------------------
 
@@ -172,53 +176,53 @@ class Stream(Collection[StreamEntry]):
 
         Any *records* given are stored in the same step. The stream is created if it does not exist.
         """
-        record = f"{_COUNTERS}\t{self._length}\t{self.last_id:x}\t{self.added}\t{self.deleted_id:x}"
+        record = f"{_COUNTERS_PREFIX}\t{self._length}\t{self.last_id:x}\t{self.entries_added}\t{self.max_deleted_id:x}"
         if not self.exists:
             self._tree.touch()
-        self._tree.merge({_COUNTERS: record, **(records or {})})
+        self._tree.merge({_COUNTERS_PREFIX: record, **(records or {})})
 
     def append(self, entry_id: int, fields: Sequence[str]) -> None:
         """Add an entry. Its id must be higher than ``last_id``."""
-        name = _ENTRY + digits_of(entry_id)
-        record = TAB.join([name, *map(self._spelled, fields)])
-        if len(record) > ELEMENT_BYTES_MAX and not is_entry_allowed(map(texts.length_of, fields)):
-            is_new = self._keys.coding.names_its_limits
-            raise FailedError(ENTRY_TOO_LARGE if is_new else TOO_LARGE)
+        sort_key = _ENTRY_PREFIX + encode_id(entry_id)
+        record = TAB.join([sort_key, *map(self._encode, fields)])
+        if len(record) > ELEMENT_BYTES_MAX and not is_entry_allowed(map(texts.byte_length, fields)):
+            has_new_errors = self._keyspace.encoding.has_specific_size_errors
+            raise CommandFailedError(ENTRY_TOO_LARGE if has_new_errors else ELEMENT_SIZE_ERROR)
         self._length += 1
-        self.last_id, self.added = entry_id, min(self.added + 1, INTEGER_MAX)
+        self.last_id, self.entries_added = entry_id, min(self.entries_added + 1, INTEGER_MAX)
         self._tree.touch()
-        self.save({name: record})
+        self.save({sort_key: record})
 
     def remove(self, ids: Iterable[int]) -> int:
         """Remove the entries with these *ids*; return how many were removed."""
-        gone = self._tree.merge({_ENTRY + digits_of(one): None for one in ids})
-        if gone:
-            self._length -= len(gone)
-            self.deleted_id = max(self.deleted_id, _id_in(max(gone)))
+        removed = self._tree.merge({_ENTRY_PREFIX + encode_id(entry_id): None for entry_id in ids})
+        if removed:
+            self._length -= len(removed)
+            self.max_deleted_id = max(self.max_deleted_id, _record_id(max(removed)))
             self._tree.touch()
             self.save()
-        return len(gone)
+        return len(removed)
 
     def trim(self, count: int) -> None:
         """Remove the first *count* entries, which must exist."""
         if count:
-            self.cut_records(self._first, self._first + count)
+            self.remove_records(self._first_entry_position, self._first_entry_position + count)
             self._length -= count
             self._tree.touch()
             self.save()
 
-    def cut_records(self, begin: int, end: int) -> None:
+    def remove_records(self, begin: int, end: int) -> None:
         """Remove the records of the tree from *begin* up to *end*."""
-        tree, staying = self._tree, self._tree.head.records - (end - begin)
-        if end - begin > max(REFILL_RECORDS_MIN, 4 * staying):
-            self._keys.charge(2 * ELEMENT_WORK * staying)
-            records = tree.records(0, begin) + tree.records(end, tree.head.records)
+        tree, remaining = self._tree, self._tree.header.record_count - (end - begin)
+        if end - begin > max(REBUILD_RECORDS_MIN, 4 * remaining):
+            self._keyspace.add_command_cost(2 * ELEMENT_COST * remaining)
+            records = tree.records(0, begin) + tree.records(end, tree.header.record_count)
             tree.clear()
             tree.splice(0, 0, records)
         else:
-            self._keys.charge(ELEMENT_WORK // 2 * (end - begin))
+            self._keyspace.add_command_cost(ELEMENT_COST // 2 * (end - begin))
             tree.splice(begin, end, ())
 
 
-def _id_in(record: str) -> int:
+def _record_id(record: str) -> int:
     return int(record[1 : 1 + ID_DIGITS], 16)

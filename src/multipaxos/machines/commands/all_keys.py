@@ -8,17 +8,22 @@ serve other clients in between.
 from collections.abc import Iterable, Iterator
 from zlib import crc32
 
-from multipaxos.machines.declaring.declarations import Table
-from multipaxos.machines.declaring.syntax import KEY_CHARACTERS_MAX, SYNTAX, at_least, whole
+from multipaxos.machines.declaring.command_parser import (
+    KEY_CHARACTERS_MAX,
+    SYNTAX_ERROR,
+    int_at_least,
+    parse_int,
+)
+from multipaxos.machines.declaring.declarations import DeclarationTable
 from multipaxos.machines.keyspace.databases import FLUSHALL
+from multipaxos.machines.keyspace.incremental_scan import KEYS_PER_STEP, Steps, sort_incrementally
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.pages import STRING
-from multipaxos.machines.keyspace.steps import KEYS_TOGETHER, Steps, in_order
-from multipaxos.machines.state_machine import FailedError, Result
-from multipaxos.machines.texts.patterns import literal
-from multipaxos.machines.texts.sizes import REPLY_CHARACTERS_MAX, TOO_LONG
+from multipaxos.machines.state_machine import CommandFailedError, Result
+from multipaxos.machines.texts.patterns import escape_pattern
+from multipaxos.machines.texts.sizes import REPLY_CHARACTERS_MAX, REPLY_TOO_LONG
 
-SCAN_COUNT = 10
+SCAN_COUNT_DEFAULT = 10
 """The approximate number of keys that a SCAN returns by default."""
 SCAN_STEPS_MAX = 64
 """
@@ -26,120 +31,126 @@ The maximum number of calls that a full SCAN takes.
 
 The number is limited because every single call may have to visit all keys.
 """
-CURSORS = 2**32
+CURSOR_COUNT = 2**32
 """
 The number of possible cursors. SCAN visits keys in the order of their checksums, and a cursor is
 the checksum at which it continues.
 """
 
-COMMANDS = Table()
+COMMANDS = DeclarationTable()
 reads, writes = COMMANDS.reads, COMMANDS.writes
 
 
-def _sorted(keys: Keyspace, groups: Iterable[list[str]]) -> Steps[tuple[str, ...]]:
-    """Return the keys in *groups*, in the order of their bytes."""
-    found: list[str] = []
-    unspelled: dict[str, str] = {}
-    for some in groups:
-        spelled = keys.spelled(some)
-        found += spelled
-        unspelled.update(() if spelled is some else zip(spelled, some, strict=True))
+def _sort_keys(keyspace: Keyspace, batches: Iterable[list[str]]) -> Steps[tuple[str, ...]]:
+    """Return the keys in *batches*, in the order of their bytes."""
+    unsorted: list[str] = []
+    originals: dict[str, str] = {}
+    for batch in batches:
+        latin1_keys = keyspace.as_latin1(batch)
+        unsorted += latin1_keys
+        originals.update(() if latin1_keys is batch else zip(latin1_keys, batch, strict=True))
         yield
-    ordered = yield from in_order(found)
-    for begin in range(0, len(ordered) if unspelled else 0, KEYS_TOGETHER):
-        some = ordered[begin : begin + KEYS_TOGETHER]
-        ordered[begin : begin + KEYS_TOGETHER] = map(unspelled.pop, some, some)
+    ordered = yield from sort_incrementally(unsorted)
+    for begin in range(0, len(ordered) if originals else 0, KEYS_PER_STEP):
+        batch = ordered[begin : begin + KEYS_PER_STEP]
+        ordered[begin : begin + KEYS_PER_STEP] = map(originals.pop, batch, batch)
         yield
     return tuple(ordered)
 
 
-def _of_kind(keys: Keyspace, kind: str, groups: Iterator[list[str]]) -> Iterator[list[str]]:
-    if not keys.coding.heads:
+def _filter_by_type(
+    keyspace: Keyspace, type_name: str, batches: Iterator[list[str]]
+) -> Iterator[list[str]]:
+    if not keyspace.encoding.header_prefixes:
         # The cluster runs an old version of the commands, in which every value is a string. A
         # search for any other type finds nothing, so it need not visit the keys.
-        return groups if kind == STRING else iter(())
-    return ([key for key in some if keys.kind(key) == kind] for some in groups)
+        return batches if type_name == STRING else iter(())
+    return ([key for key in batch if keyspace.type_name(key) == type_name] for batch in batches)
 
 
 @reads("KEYS pattern")
-def _keys(keys: Keyspace, pattern: str) -> Steps[Result]:
-    return (yield from _sorted(keys, keys.matching(pattern)))
+def _keys(keyspace: Keyspace, pattern: str) -> Steps[Result]:
+    return (yield from _sort_keys(keyspace, keyspace.matching_keys(pattern)))
 
 
 @reads("GETPREFIX prefix")
-def _get_prefix(keys: Keyspace, prefix: str) -> Steps[Result]:
+def _get_prefix(keyspace: Keyspace, prefix: str) -> Steps[Result]:
     """
     Return each key that begins with *prefix* and holds a string, followed by its value.
 
     The keys are sorted.
     """
-    pattern = literal(keys.coding.as_escaped(prefix)[: KEY_CHARACTERS_MAX + 1]) + "*"
-    groups = keys.matching(keys.coding.from_escaped(pattern))
-    names = yield from _sorted(keys, _of_kind(keys, STRING, groups))
-    found: list[str] = []
+    pattern = escape_pattern(keyspace.encoding.as_escaped(prefix)[: KEY_CHARACTERS_MAX + 1]) + "*"
+    batches = keyspace.matching_keys(keyspace.encoding.from_escaped(pattern))
+    key_names = yield from _sort_keys(keyspace, _filter_by_type(keyspace, STRING, batches))
+    reply: list[str] = []
     characters_left = REPLY_CHARACTERS_MAX
-    for begin in range(0, len(names), KEYS_TOGETHER):
-        some = names[begin : begin + KEYS_TOGETHER]
-        pairs = [part for key in some for part in (key, keys.get(key) or "")]
-        found += pairs
+    for begin in range(0, len(key_names), KEYS_PER_STEP):
+        batch = key_names[begin : begin + KEYS_PER_STEP]
+        pairs = [item for key in batch for item in (key, keyspace.get(key) or "")]
+        reply += pairs
         characters_left -= sum(map(len, pairs))
         yield
-    return tuple(found) if characters_left >= 0 else TOO_LONG
+    return tuple(reply) if characters_left >= 0 else REPLY_TOO_LONG
 
 
-def _cursor(word: str) -> int:
-    is_number = word.isascii() and word.isdigit() and len(word) <= len(str(CURSORS))
-    if not is_number or int(word) >= CURSORS:
-        raise FailedError("ERR invalid cursor")
-    return int(word)
+def _parse_cursor(argument: str) -> int:
+    is_number = (
+        argument.isascii() and argument.isdigit() and len(argument) <= len(str(CURSOR_COUNT))
+    )
+    if not is_number or int(argument) >= CURSOR_COUNT:
+        raise CommandFailedError("ERR invalid cursor")
+    return int(argument)
 
 
-SCAN_KINDS = {"cursor": _cursor, "count": at_least(1, SYNTAX, whole)}
+SCAN_CONVERTERS = {"cursor": _parse_cursor, "count": int_at_least(1, SYNTAX_ERROR, parse_int)}
 
 
-@reads("SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]", kinds=SCAN_KINDS)
+@reads("SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]", converters=SCAN_CONVERTERS)
 def _scan(
-    keys: Keyspace,
+    keyspace: Keyspace,
     cursor: int,
     pattern: str | None = None,
     count: int | None = None,
-    kind: str | None = None,
+    type_name: str | None = None,
 ) -> Steps[Result]:
-    calls = min(SCAN_STEPS_MAX, max(1, keys.count() // (count or SCAN_COUNT)))
-    part = range(cursor, min(CURSORS, cursor + CURSORS // calls))
-    groups = keys.matching("*" if pattern is None else pattern, part)
-    if kind is not None:
-        groups = _of_kind(keys, kind.lower() if kind.isascii() else kind, groups)
-    return str(part.stop % CURSORS), (yield from _sorted(keys, groups))
+    calls = min(SCAN_STEPS_MAX, max(1, keyspace.count() // (count or SCAN_COUNT_DEFAULT)))
+    checksum_range = range(cursor, min(CURSOR_COUNT, cursor + CURSOR_COUNT // calls))
+    batches = keyspace.matching_keys("*" if pattern is None else pattern, checksum_range)
+    if type_name is not None:
+        batches = _filter_by_type(
+            keyspace, type_name.lower() if type_name.isascii() else type_name, batches
+        )
+    return str(checksum_range.stop % CURSOR_COUNT), (yield from _sort_keys(keyspace, batches))
 
 
 @reads("RANDOMKEY [draw]")
-def _any_key(keys: Keyspace, draw: int = 0) -> Steps[Result]:
+def _random_key(keyspace: Keyspace, seed: int = 0) -> Steps[Result]:
     """
     Return a random key; None if the database is empty.
 
-    The random number *draw* is part of the replicated command, so all servers pick the same key.
+    The random number *seed* is part of the replicated command, so all servers pick the same key.
     """
     nearest: list[tuple[int, str]] = []
-    for some in keys.matching("*"):
-        nearest += [(crc32(key.encode()) ^ draw, key) for key in some]
+    for batch in keyspace.matching_keys("*"):
+        nearest += [(crc32(key.encode()) ^ seed, key) for key in batch]
         nearest = [min(nearest)] if nearest else []
         yield
     return nearest[0][1] if nearest else None
 
 
-@reads("DBSIZE", is_light=True)
-def _size(keys: Keyspace) -> Result:
-    return keys.count()
+@reads("DBSIZE", is_cheap=True)
+def _size(keyspace: Keyspace) -> Result:
+    return keyspace.count()
 
 
-@writes("FLUSHDB [ASYNC | SYNC]", is_light=True)
-def _clear(keys: Keyspace, _: str | None = None) -> Result:
-    keys.clear()
+@writes("FLUSHDB [ASYNC | SYNC]", is_cheap=True)
+def _clear(keyspace: Keyspace, _: str | None = None) -> Result:
+    keyspace.clear()
     return True
 
 
-@writes(f"{FLUSHALL} [ASYNC | SYNC]", is_light=True)
-def _clear_all(keys: Keyspace, _: str | None = None) -> Result:
-    keys.clear_all()
+@writes(f"{FLUSHALL} [ASYNC | SYNC]", is_cheap=True)
+def _clear_all(keyspace: Keyspace, _: str | None = None) -> Result:
+    keyspace.clear_all()
     return True

@@ -3,33 +3,33 @@
 from typing import NamedTuple
 
 from multipaxos.machines.commands.strings import STRING_BYTES_MAX
-from multipaxos.machines.declaring.clauses import Clause, Clauses
-from multipaxos.machines.declaring.declarations import Table
-from multipaxos.machines.declaring.syntax import integer, whole
+from multipaxos.machines.declaring.clause_parser import Clause, ClauseParser
+from multipaxos.machines.declaring.command_parser import parse_int, try_parse_int
+from multipaxos.machines.declaring.declarations import DeclarationTable
 from multipaxos.machines.keyspace.keyspace import Keyspace
-from multipaxos.machines.state_machine import FailedError, Result
+from multipaxos.machines.state_machine import CommandFailedError, Result
 
-FIELD_WORK = 8000
+FIELD_COST = 8000
 """The work, in estimated nanoseconds, of reading or changing a field."""
-NO_OFFSET = "ERR bit offset is not an integer or out of range"
+INVALID_OFFSET = "ERR bit offset is not an integer or out of range"
 
 _WIDTHS = {"i": range(1, 65), "u": range(1, 64)}
 
-COMMANDS = Table()
+COMMANDS = DeclarationTable()
 
 
-class Field(NamedTuple):
+class BitField(NamedTuple):
     """An integer that is stored in some bits of a string."""
 
     width: int
     """Its number of bits."""
-    least: int
+    minimum: int
     """The lowest number that it can hold: 0 if it is unsigned, and otherwise negative."""
     offset: int
     """The position of its first bit in the string."""
 
     @property
-    def span(self) -> slice:
+    def byte_slice(self) -> slice:
         """The slice of the string's bytes that contains the field."""
         return slice(self.offset // 8, (self.offset + self.width + 7) // 8)
 
@@ -39,16 +39,18 @@ class Field(NamedTuple):
 
         Bits beyond the end of the string count as zero.
         """
-        part = string[self.span].ljust(self.span.stop - self.span.start, b"\0")
-        return self._wrapped(int.from_bytes(part) >> self._bits_after)
+        field_bytes = string[self.byte_slice].ljust(
+            self.byte_slice.stop - self.byte_slice.start, b"\0"
+        )
+        return self._wrap(int.from_bytes(field_bytes) >> self._bits_after)
 
     def write(self, string: bytearray, number: int) -> None:
         """Store *number* in this field of *string*, which must be long enough."""
-        part, flipped = string[self.span], (self.read(string) ^ number) % 2**self.width
-        bits = int.from_bytes(part) ^ (flipped << self._bits_after)
-        string[self.span] = bits.to_bytes(len(part))
+        field_bytes, flipped = string[self.byte_slice], (self.read(string) ^ number) % 2**self.width
+        bits = int.from_bytes(field_bytes) ^ (flipped << self._bits_after)
+        string[self.byte_slice] = bits.to_bytes(len(field_bytes))
 
-    def fitted(self, number: int, overflow: str) -> int | None:
+    def handle_overflow(self, number: int, overflow: str) -> int | None:
         """
         Return *number*, wrapped around or clamped so that it fits into the field.
 
@@ -56,95 +58,102 @@ class Field(NamedTuple):
         fit.
         """
         if overflow == "SAT":
-            return max(self.least, min(number, self.least + (1 << self.width) - 1))
-        wrapped = self._wrapped(number)
+            return max(self.minimum, min(number, self.minimum + (1 << self.width) - 1))
+        wrapped = self._wrap(number)
         return None if overflow == "FAIL" and wrapped != number else wrapped
 
     @property
     def _bits_after(self) -> int:
         return -(self.offset + self.width) % 8
 
-    def _wrapped(self, number: int) -> int:
-        return (number - self.least) % (1 << self.width) + self.least
+    def _wrap(self, number: int) -> int:
+        return (number - self.minimum) % (1 << self.width) + self.minimum
 
 
-def _encoding(word: str) -> tuple[int, int]:
+def _parse_encoding(argument: str) -> tuple[int, int]:
     """Return the width and the lowest number of an integer type such as ``u8``."""
-    width = integer(word[1:]) or 0
-    if width not in _WIDTHS.get(word[:1], ()):
-        raise FailedError(
+    width = try_parse_int(argument[1:]) or 0
+    if width not in _WIDTHS.get(argument[:1], ()):
+        raise CommandFailedError(
             "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported "
             "but i64 is."
         )
-    return width, -(1 << (width - 1)) if word[0] == "i" else 0
+    return width, -(1 << (width - 1)) if argument[0] == "i" else 0
 
 
-def _field(encoding: tuple[int, int], position: str) -> Field:
+def _parse_field(encoding: tuple[int, int], position: str) -> BitField:
     """Return the field at *position*: a bit offset, or ``#n`` for n times the field's width."""
     unit = encoding[0] if position.startswith("#") else 1
-    return Field(*encoding, offset_in(position.removeprefix("#"), unit))
+    return BitField(*encoding, parse_bit_offset(position.removeprefix("#"), unit))
 
 
-def offset_in(word: str, unit: int = 1) -> int:
-    """Parse *word* as an offset in multiples of *unit* bits, and return it in bits."""
-    count = integer(word)
+def parse_bit_offset(argument: str, unit: int = 1) -> int:
+    """Parse *argument* as an offset in multiples of *unit* bits, and return it in bits."""
+    count = try_parse_int(argument)
     if count is None or not 0 <= count * unit < 8 * STRING_BYTES_MAX:
-        raise FailedError(NO_OFFSET)
+        raise CommandFailedError(INVALID_OFFSET)
     return count * unit
 
 
-def check_length(keys: Keyspace, length: int) -> None:
+def check_length(keyspace: Keyspace, length: int) -> None:
     """Raise FailedError unless a string may be padded to this *length*."""
-    if length > keys.size_max:
+    if length > keyspace.size_max:
         # In versions 1 to 7 of the commands, the error names Redis' setting instead of ours.
-        is_new = keys.coding.names_its_limits
-        setting = "limits.value_bytes_max" if is_new else "proto-max-bulk-len"
-        raise FailedError(f"ERR string exceeds maximum allowed size ({setting})")
+        has_new_errors = keyspace.encoding.has_specific_size_errors
+        setting = "limits.value_bytes_max" if has_new_errors else "proto-max-bulk-len"
+        raise CommandFailedError(f"ERR string exceeds maximum allowed size ({setting})")
 
 
-_KINDS = {"encoding": _encoding, "number": whole}
+_CONVERTERS = {"encoding": _parse_encoding, "number": parse_int}
 
 
 @COMMANDS.reads(
-    "BITFIELD_RO key [GET encoding position] [OVERFLOW WRAP|SAT|FAIL]", parser=Clauses, kinds=_KINDS
+    "BITFIELD_RO key [GET encoding position] [OVERFLOW WRAP|SAT|FAIL]",
+    parser_class=ClauseParser,
+    converters=_CONVERTERS,
 )
 @COMMANDS.writes(
     "BITFIELD key [GET encoding position] [SET encoding position number] "
     "[INCRBY encoding position increment] [OVERFLOW WRAP|SAT|FAIL]",
-    parser=Clauses,
-    kinds=_KINDS,
+    parser_class=ClauseParser,
+    converters=_CONVERTERS,
 )
-def _bit_field(keys: Keyspace, key: str, *clauses: Clause) -> Result:
-    keys.charge(FIELD_WORK * len(clauses))
+def _bit_field(keyspace: Keyspace, key: str, *clauses: Clause) -> Result:
+    keyspace.add_command_cost(FIELD_COST * len(clauses))
     operations, overflow = [], "WRAP"
-    for word, *arguments in clauses:
-        if word == "OVERFLOW":
+    for subcommand, *arguments in clauses:
+        if subcommand == "OVERFLOW":
             (overflow,) = arguments
         else:
-            operations.append((word, _field(*arguments[:2]), arguments[-1], overflow))
-    end = max((field.span.stop for word, field, *_ in operations if word != "GET"), default=0)
-    old = keys.read(key)
-    check_length(keys, end)
-    keys.spend(max(end, len(old)))
+            operations.append((subcommand, _parse_field(*arguments[:2]), arguments[-1], overflow))
+    end = max(
+        (field.byte_slice.stop for subcommand, field, *_ in operations if subcommand != "GET"),
+        default=0,
+    )
+    old = keyspace.read(key)
+    check_length(keyspace, end)
+    keyspace.add_cost(max(end, len(old)))
     string = bytearray(old.ljust(end, b"\0"))
-    results = tuple([_operate(string, *operation) for operation in operations])
+    results = tuple([_run_subcommand(string, *operation) for operation in operations])
     if end:
-        keys.write(key, bytes(string), added=len(string))
+        keyspace.write(key, bytes(string), added=len(string))
         if string == old:
-            keys.untouch()
+            keyspace.untouch()
     return results
 
 
-def _operate(string: bytearray, word: str, field: Field, number: int, overflow: str) -> int | None:
+def _run_subcommand(
+    string: bytearray, subcommand: str, field: BitField, number: int, overflow: str
+) -> int | None:
     old = field.read(string)
-    if word == "GET":
+    if subcommand == "GET":
         return old
-    if word == "INCRBY":
+    if subcommand == "INCRBY":
         number += old
-    elif not field.least:
+    elif not field.minimum:
         number %= 2**64  # As in Redis, a negative number wraps to a huge unsigned one.
-    new = field.fitted(number, overflow)
+    new = field.handle_overflow(number, overflow)
     if new is None:
         return None
     field.write(string, new)
-    return old if word == "SET" else new
+    return old if subcommand == "SET" else new

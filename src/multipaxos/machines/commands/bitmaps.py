@@ -3,115 +3,118 @@
 from collections.abc import Callable, Sequence
 from operator import and_, or_, xor
 
-from multipaxos.machines.commands.bit_fields import Field, check_length, offset_in
-from multipaxos.machines.declaring.declarations import Table
-from multipaxos.machines.declaring.grammar import Given, Grammar
-from multipaxos.machines.declaring.syntax import integer, whole
+from multipaxos.machines.commands.bit_fields import BitField, check_length, parse_bit_offset
+from multipaxos.machines.declaring.command_parser import parse_int, try_parse_int
+from multipaxos.machines.declaring.declarations import DeclarationTable
+from multipaxos.machines.declaring.grammar_parser import GrammarParser, ParsedArguments
 from multipaxos.machines.keyspace.keyspace import Keyspace
-from multipaxos.machines.state_machine import FailedError, Result
+from multipaxos.machines.state_machine import CommandFailedError, Result
 
-BYTE_WORK = 2
+BYTE_COST = 2
 """
 The work, in estimated nanoseconds, of processing one byte of a bitmap.
 
 It covers converting the byte to or from a long integer, and the bit operation itself.
 """
-OPERAND_WORK = 1500
+OPERAND_COST = 1500
 """The work, in estimated nanoseconds, of looking up an operand of BITOP, however short it is."""
 
-COMMANDS = Table()
+COMMANDS = DeclarationTable()
 reads, writes = COMMANDS.reads, COMMANDS.writes
 
 # -------------------------------------------------------------------------------------- single bits
 
 
-def _bit(error: str, parse: Callable[[str], int | None]) -> Callable[[str], int]:
+def _bit_converter(error: str, parse: Callable[[str], int | None]) -> Callable[[str], int]:
     """Return a parser that accepts only 0 or 1. *error* is its error message for other input."""
 
-    def checked(word: str) -> int:
-        if parse(word) not in (0, 1):
-            raise FailedError(error)
-        return int(word)
+    def convert(argument: str) -> int:
+        if parse(argument) not in (0, 1):
+            raise CommandFailedError(error)
+        return int(argument)
 
-    return checked
-
-
-@reads("GETBIT key offset", kinds={"offset": offset_in})
-def _get(keys: Keyspace, key: str, offset: int) -> Result:
-    byte = keys.read(key, offset // 8, offset // 8 + 1)
-    return Field(width=1, least=0, offset=offset % 8).read(bytearray(byte))
+    return convert
 
 
-def _set_each(keys: Keyspace, key: str, series: Sequence[Sequence[int]]) -> list[int]:
-    old, length = keys.read(key), max(offset for offset, _ in series) // 8 + 1
-    check_length(keys, length)
-    keys.spend(BYTE_WORK * max(length, len(old)))
+@reads("GETBIT key offset", converters={"offset": parse_bit_offset})
+def _get(keyspace: Keyspace, key: str, offset: int) -> Result:
+    byte = keyspace.read(key, offset // 8, offset // 8 + 1)
+    return BitField(width=1, minimum=0, offset=offset % 8).read(bytearray(byte))
+
+
+def _set_batch(keyspace: Keyspace, key: str, batch: Sequence[Sequence[int]]) -> list[int]:
+    old, length = keyspace.read(key), max(offset for offset, _ in batch) // 8 + 1
+    check_length(keyspace, length)
+    keyspace.add_cost(BYTE_COST * max(length, len(old)))
     string, old_bits = bytearray(old.ljust(length, b"\0")), []
     has_changed = len(string) > len(old)
-    for offset, bit in series:
-        place, mask = offset // 8, 0x80 >> offset % 8
-        old_bits.append(int(string[place] & mask > 0))
+    for offset, bit in batch:
+        index, mask = offset // 8, 0x80 >> offset % 8
+        old_bits.append(int(string[index] & mask > 0))
         if bit != old_bits[-1]:
-            string[place] ^= mask
+            string[index] ^= mask
             has_changed = True
     if has_changed:
-        keys.write(key, bytes(string), added=len(string))
+        keyspace.write(key, bytes(string), added=len(string))
     return old_bits
 
 
 @writes(
     "SETBIT key offset bit",
-    kinds={"offset": offset_in, "bit": _bit("ERR bit is not an integer or out of range", integer)},
-    series=_set_each,
+    converters={
+        "offset": parse_bit_offset,
+        "bit": _bit_converter("ERR bit is not an integer or out of range", try_parse_int),
+    },
+    run_batch=_set_batch,
 )
-def _set(keys: Keyspace, key: str, offset: int, bit: int) -> Result:
-    return _set_each(keys, key, [(offset, bit)])[0]
+def _set(keyspace: Keyspace, key: str, offset: int, bit: int) -> Result:
+    return _set_batch(keyspace, key, [(offset, bit)])[0]
 
 
 # ------------------------------------------------------------------------------------------- ranges
 
 
-def _offsets(keys: Keyspace, given: Given) -> range:
-    """Return the bit offsets that a command's range covers. *given* holds the parsed arguments."""
-    unit = 1 if "BIT" in given else 8
-    length = 8 * keys.length(given["key"]) // unit
+def _bit_range(keyspace: Keyspace, parsed: ParsedArguments) -> range:
+    """Return the bit offsets that a command's range covers. *parsed* holds the parsed arguments."""
+    unit = 1 if "BIT" in parsed else 8
+    length = 8 * keyspace.length(parsed["key"]) // unit
     # A negative index counts from the end. As in GETRANGE, one that reaches too far back becomes 0.
-    ends = given.get("start", 0), given.get("end", -1)
+    ends = parsed.get("start", 0), parsed.get("end", -1)
     start, end = (max(0, index + length) if index < 0 else index for index in ends)
     return range(start * unit, min(end + 1, length) * unit)
 
 
-def _bits_at(keys: Keyspace, key: str, offsets: range) -> int:
+def _bits_at(keyspace: Keyspace, key: str, offsets: range) -> int:
     """Return the bits at these *offsets* as one integer. The last offset gives its lowest bit."""
-    keys.spend(2 * BYTE_WORK * len(offsets) // 8)
-    part = keys.read(key, offsets.start // 8, (offsets.stop + 7) // 8)
-    return int.from_bytes(part) >> (-offsets.stop % 8) & ((1 << len(offsets)) - 1)
+    keyspace.add_cost(2 * BYTE_COST * len(offsets) // 8)
+    range_bytes = keyspace.read(key, offsets.start // 8, (offsets.stop + 7) // 8)
+    return int.from_bytes(range_bytes) >> (-offsets.stop % 8) & ((1 << len(offsets)) - 1)
 
 
-@reads("BITCOUNT key [start end [BYTE|BIT]]", parser=Grammar)
-def _count(keys: Keyspace, given: Given) -> Result:
-    offsets = _offsets(keys, given)
-    if "end" in given and given["end"] < given["start"] < 0:
+@reads("BITCOUNT key [start end [BYTE|BIT]]", parser_class=GrammarParser)
+def _count(keyspace: Keyspace, parsed: ParsedArguments) -> Result:
+    offsets = _bit_range(keyspace, parsed)
+    if "end" in parsed and parsed["end"] < parsed["start"] < 0:
         return 0
-    return _bits_at(keys, given["key"], offsets).bit_count()
+    return _bits_at(keyspace, parsed["key"], offsets).bit_count()
 
 
 @reads(
     "BITPOS key bit [start [end [BYTE|BIT]]]",
-    parser=Grammar,
-    kinds={"bit": _bit("ERR The bit argument must be 1 or 0.", whole)},
+    parser_class=GrammarParser,
+    converters={"bit": _bit_converter("ERR The bit argument must be 1 or 0.", parse_int)},
 )
-def _find(keys: Keyspace, given: Given) -> Result:
-    key, seeks_zero = given["key"], given["bit"] == 0
-    if not keys.exists(key):
+def _find(keyspace: Keyspace, parsed: ParsedArguments) -> Result:
+    key, seeks_zero = parsed["key"], parsed["bit"] == 0
+    if not keyspace.exists(key):
         return 0 if seeks_zero else -1
-    offsets = _offsets(keys, given)
-    matches = _bits_at(keys, key, offsets)
+    offsets = _bit_range(keyspace, parsed)
+    matches = _bits_at(keyspace, key, offsets)
     if seeks_zero:
         matches ^= (1 << len(offsets)) - 1
     # If the command gave no end index, the string is treated as if zeros followed it. A search for
     # 0 that finds nothing then returns the first offset after the string.
-    is_found = matches or (offsets and seeks_zero and "end" not in given)
+    is_found = matches or (offsets and seeks_zero and "end" not in parsed)
     return offsets.stop - matches.bit_length() if is_found else -1
 
 
@@ -121,22 +124,22 @@ _OPERATIONS = {"AND": and_, "OR": or_, "XOR": xor}
 
 
 @writes("BITOP AND|OR|XOR|NOT destinationkey key [key ...]")
-def _combine(keys: Keyspace, operation: str, destination: str, *names: str) -> Result:
-    if operation == "NOT" and names[1:]:
-        raise FailedError("ERR BITOP NOT must be called with a single source key.")
-    keys.charge(OPERAND_WORK * len(names))
-    length = max(map(keys.length, names))
-    keys.charge(BYTE_WORK * length * (len(names) + 1))
+def _combine(keyspace: Keyspace, operation: str, destination: str, *key_names: str) -> Result:
+    if operation == "NOT" and key_names[1:]:
+        raise CommandFailedError("ERR BITOP NOT must be called with a single source key.")
+    keyspace.add_command_cost(OPERAND_COST * len(key_names))
+    length = max(map(keyspace.length, key_names))
+    keyspace.add_command_cost(BYTE_COST * length * (len(key_names) + 1))
     # The strings are read as little-endian integers, so a shorter one acts as if it were padded
     # with zeros at its end.
-    operands = (int.from_bytes(keys.read(key), "little") for key in names)
+    operands = (int.from_bytes(keyspace.read(key), "little") for key in key_names)
     bits = next(operands)
     if operation == "NOT":
         bits ^= (1 << 8 * length) - 1
     for operand in operands:
         bits = _OPERATIONS[operation](bits, operand)
     if length:
-        keys.put(destination, keys.value_of(bits.to_bytes(length, "little")))
+        keyspace.put(destination, keyspace.value_from_bytes(bits.to_bytes(length, "little")))
     else:
-        keys.delete(destination)
+        keyspace.delete(destination)
     return length

@@ -12,61 +12,68 @@ from math import ceil
 from typing import Any
 
 from multipaxos.machines.commands import lists, sorted_sets
-from multipaxos.machines.commands.numbers import arithmetic, decimal
-from multipaxos.machines.commands.selections import SOME
-from multipaxos.machines.declaring.declarations import Table
-from multipaxos.machines.declaring.reply_shapes import ARRAY, DOUBLE, PLAIN, SCORED, array
+from multipaxos.machines.commands.collection_access import parse_positive_count
+from multipaxos.machines.commands.numbers import decimal_context, parse_decimal
+from multipaxos.machines.declaring.declarations import DeclarationTable
+from multipaxos.machines.declaring.reply_shapes import ARRAY, DOUBLE, MEMBER_AND_SCORE, PLAIN, array
 from multipaxos.machines.keyspace.entries import INTEGER_MAX
 from multipaxos.machines.keyspace.keyspace import Keyspace
-from multipaxos.machines.state_machine import FailedError, Result
+from multipaxos.machines.state_machine import CommandFailedError, Result
 
-COMMANDS = Table()
+COMMANDS = DeclarationTable()
 
 SIDES = {"BLPOP": "LEFT", "BRPOP": "RIGHT", "BZPOPMIN": "MIN", "BZPOPMAX": "MAX"}
 _SECONDS_MAX = Decimal(f"{INTEGER_MAX}e-3")
 _TIMEOUT_DIGITS = 28
 
 
-def _seconds(word: str) -> float:
+def _parse_timeout(argument: str) -> float:
     """Parse a timeout, and round it up to milliseconds."""
-    seconds = decimal(word, "ERR timeout is not a float or out of range")
+    seconds = parse_decimal(argument, "ERR timeout is not a float or out of range")
     if seconds > _SECONDS_MAX:
-        raise FailedError("ERR timeout is out of range")
-    milliseconds = ceil(arithmetic(_TIMEOUT_DIGITS).multiply(1000, seconds))
+        raise CommandFailedError("ERR timeout is out of range")
+    milliseconds = ceil(decimal_context(_TIMEOUT_DIGITS).multiply(1000, seconds))
     if milliseconds < 0:
-        raise FailedError("ERR timeout is negative")
+        raise CommandFailedError("ERR timeout is negative")
     return milliseconds / 1000
 
 
-_writes = partial(COMMANDS.writes, kinds={"timeout": _seconds, "count": SOME}, returns_old=True)
+_writes = partial(
+    COMMANDS.writes,
+    converters={"timeout": _parse_timeout, "count": parse_positive_count},
+    returns_old_value=True,
+)
 
 
-def _pop_one(name: str, keys: Keyspace, *names_and_timeout: Any) -> Result:
+def _pop_from_first_nonempty(name: str, keyspace: Keyspace, *keys_and_timeout: Any) -> Result:
     pop = sorted_sets.pop if name.startswith("BZ") else lists.pop
-    popped = ((key, *pop(keys, key, SIDES[name], 1)) for key in names_and_timeout[:-1])
-    return next((one for one in popped if one[1:]), None)
+    popped = ((key, *pop(keyspace, key, SIDES[name], 1)) for key in keys_and_timeout[:-1])
+    return next((reply for reply in popped if reply[1:]), None)
 
 
 for _name in SIDES:
     _shape = array(PLAIN, PLAIN, DOUBLE) if _name.startswith("BZ") else ARRAY
-    _writes(f"{_name} key [key ...] timeout", shape=_shape)(partial(_pop_one, _name))
+    _writes(f"{_name} key [key ...] timeout", reply_shape=_shape)(
+        partial(_pop_from_first_nonempty, _name)
+    )
 
 
 @_writes(
     "BLMOVE sourcekey destinationkey LEFT|RIGHT LEFT|RIGHT timeout",
     "BRPOPLPUSH sourcekey destinationkey timeout",
 )
-def _move(keys: Keyspace, *arguments: Any) -> Result:
-    return lists.move(keys, *arguments[:-1])
+def _move(keyspace: Keyspace, *arguments: Any) -> Result:
+    return lists.move(keyspace, *arguments[:-1])
 
 
-@_writes("BLMPOP timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]", shape=ARRAY)
-def _pop_elements(keys: Keyspace, _: float, *arguments: Any) -> Result:
-    return lists.pop_first(keys, *arguments)
+@_writes("BLMPOP timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]", reply_shape=ARRAY)
+def _pop_elements(keyspace: Keyspace, _: float, *arguments: Any) -> Result:
+    return lists.pop_first_nonempty(keyspace, *arguments)
 
 
 @_writes(
-    "BZMPOP timeout numkeys key [key ...] MIN|MAX [COUNT count]", shape=array(PLAIN, array(SCORED))
+    "BZMPOP timeout numkeys key [key ...] MIN|MAX [COUNT count]",
+    reply_shape=array(PLAIN, array(MEMBER_AND_SCORE)),
 )
-def _pop_members(keys: Keyspace, _: float, *arguments: Any) -> Result:
-    return sorted_sets.pop_first(keys, *arguments)
+def _pop_members(keyspace: Keyspace, _: float, *arguments: Any) -> Result:
+    return sorted_sets.pop_first_nonempty(keyspace, *arguments)

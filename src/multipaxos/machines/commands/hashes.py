@@ -5,82 +5,90 @@ from decimal import Decimal
 from functools import partial
 from typing import Any
 
-from multipaxos.machines.collections.kinds import Hash
+from multipaxos.machines.collections.data_types import Hash
 from multipaxos.machines.commands import numbers
-from multipaxos.machines.commands.all_keys import SCAN_KINDS
-from multipaxos.machines.commands.selections import SCAN, any_pairs, remove_each, scanned, signed
-from multipaxos.machines.declaring.declarations import Table
+from multipaxos.machines.commands.all_keys import SCAN_CONVERTERS
+from multipaxos.machines.commands.collection_access import (
+    SCAN_USAGE,
+    parse_signed_count,
+    random_pairs_reply,
+    remove_batch,
+    scan_reply,
+)
+from multipaxos.machines.declaring.command_parser import try_parse_int
+from multipaxos.machines.declaring.declarations import DeclarationTable
 from multipaxos.machines.declaring.reply_shapes import MAP, PAIRS
-from multipaxos.machines.declaring.syntax import integer
 from multipaxos.machines.keyspace.keyspace import Keyspace
-from multipaxos.machines.state_machine import FailedError, Result
-from multipaxos.machines.texts.sizes import REPLY_CHARACTERS_MAX, TOO_LONG
+from multipaxos.machines.state_machine import CommandFailedError, Result
+from multipaxos.machines.texts.sizes import REPLY_CHARACTERS_MAX, REPLY_TOO_LONG
 
-COMMANDS = Table()
+COMMANDS = DeclarationTable()
 reads, writes = COMMANDS.reads, COMMANDS.writes
 
 # ------------------------------------------------------------------------------------- named fields
 
 
-def _set_each(keys: Keyspace, key: str, series: list[Sequence[str]]) -> list[int]:
-    return Hash(keys, key).update_each(zip(one[::2], one[1::2], strict=True) for one in series)
+def _set_batch(keyspace: Keyspace, key: str, batch: list[Sequence[str]]) -> list[int]:
+    return Hash(keyspace, key).update_batch(
+        zip(pairs[::2], pairs[1::2], strict=True) for pairs in batch
+    )
 
 
-@writes("HSET key field value [field value ...]", is_light=True, series=_set_each)
-def _set(keys: Keyspace, key: str, *pairs: str) -> Result:
-    return Hash(keys, key).update(zip(pairs[::2], pairs[1::2], strict=True))
+@writes("HSET key field value [field value ...]", is_cheap=True, run_batch=_set_batch)
+def _set(keyspace: Keyspace, key: str, *pairs: str) -> Result:
+    return Hash(keyspace, key).update(zip(pairs[::2], pairs[1::2], strict=True))
 
 
-@writes("HMSET key field value [field value ...]", is_light=True)
-def _set_many(keys: Keyspace, key: str, *pairs: str) -> Result:
-    _set(keys, key, *pairs)
+@writes("HMSET key field value [field value ...]", is_cheap=True)
+def _set_many(keyspace: Keyspace, key: str, *pairs: str) -> Result:
+    _set(keyspace, key, *pairs)
     return True
 
 
-@writes("HSETNX key field value", is_light=True)
-def _set_if_new(keys: Keyspace, key: str, field: str, value: str) -> Result:
-    fields = Hash(keys, key)
+@writes("HSETNX key field value", is_cheap=True)
+def _set_if_new(keyspace: Keyspace, key: str, field: str, value: str) -> Result:
+    fields = Hash(keyspace, key)
     return fields.update([(field, value)]) if fields.get(field) is None else 0
 
 
-@reads("HGET key field", is_light=True)
-def _get(keys: Keyspace, key: str, field: str) -> Result:
-    return Hash(keys, key).get(field)
+@reads("HGET key field", is_cheap=True)
+def _get(keyspace: Keyspace, key: str, field: str) -> Result:
+    return Hash(keyspace, key).get(field)
 
 
-@reads("HMGET key field [field ...]", is_light=True)
-def _get_many(keys: Keyspace, key: str, *fields: str) -> Result:
+@reads("HMGET key field [field ...]", is_cheap=True)
+def _get_many(keyspace: Keyspace, key: str, *fields: str) -> Result:
     values, characters = list[str | None](), 0
-    for value in map(Hash(keys, key).get, fields):
+    for value in map(Hash(keyspace, key).get, fields):
         values.append(value)
         characters += len(value or "")
-        if characters > REPLY_CHARACTERS_MAX and keys.coding.takes_large_requests:
+        if characters > REPLY_CHARACTERS_MAX and keyspace.encoding.allows_large_requests:
             break  # Stop early: each value is a copy, and too many copies would exhaust memory.
-    return tuple(values) if characters <= REPLY_CHARACTERS_MAX else TOO_LONG
+    return tuple(values) if characters <= REPLY_CHARACTERS_MAX else REPLY_TOO_LONG
 
 
-@reads("HEXISTS key field", is_light=True)
-def _exists(keys: Keyspace, key: str, field: str) -> Result:
-    return int(Hash(keys, key).get(field) is not None)
+@reads("HEXISTS key field", is_cheap=True)
+def _exists(keyspace: Keyspace, key: str, field: str) -> Result:
+    return int(Hash(keyspace, key).get(field) is not None)
 
 
 @reads("HSTRLEN key field")
-def _length_of_value(keys: Keyspace, key: str, field: str) -> Result:
-    return keys.coding.length_of(Hash(keys, key).get(field) or "")
+def _length_of_value(keyspace: Keyspace, key: str, field: str) -> Result:
+    return keyspace.encoding.byte_length(Hash(keyspace, key).get(field) or "")
 
 
-@writes("HDEL key field [field ...]", is_light=True, series=partial(remove_each, Hash))
-def _delete(keys: Keyspace, key: str, *fields: str) -> Result:
-    return Hash(keys, key).remove(fields)
+@writes("HDEL key field [field ...]", is_cheap=True, run_batch=partial(remove_batch, Hash))
+def _delete(keyspace: Keyspace, key: str, *fields: str) -> Result:
+    return Hash(keyspace, key).remove(fields)
 
 
-@writes("HINCRBY key field increment", is_light=True)
-def _add(keys: Keyspace, key: str, field: str, increment: int) -> Result:
-    fields = Hash(keys, key)
+@writes("HINCRBY key field increment", is_cheap=True)
+def _increment(keyspace: Keyspace, key: str, field: str, increment: int) -> Result:
+    fields = Hash(keyspace, key)
     value = fields.get(field)
-    number = 0 if value is None else integer(value)
+    number = 0 if value is None else try_parse_int(value)
     if number is None:
-        raise FailedError("ERR hash value is not an integer")
+        raise CommandFailedError("ERR hash value is not an integer")
     total = numbers.sum_of_integers(number, increment)
     fields.update([(field, str(total))])
     return total
@@ -88,13 +96,13 @@ def _add(keys: Keyspace, key: str, field: str, increment: int) -> Result:
 
 @writes(
     "HINCRBYFLOAT key field increment",
-    kinds={"increment": partial(numbers.finite, "ERR value is NaN or Infinity")},
+    converters={"increment": partial(numbers.parse_finite, "ERR value is NaN or Infinity")},
 )
-def _add_float(keys: Keyspace, key: str, field: str, increment: Decimal) -> Result:
-    fields = Hash(keys, key)
+def _increment_float(keyspace: Keyspace, key: str, field: str, increment: Decimal) -> Result:
+    fields = Hash(keyspace, key)
     value = fields.get(field)
-    keys.charge(numbers.work_to_add(value, increment))
-    number = numbers.decimal("0" if value is None else value, "ERR hash value is not a float")
+    keyspace.add_command_cost(numbers.cost_to_add(value, increment))
+    number = numbers.parse_decimal("0" if value is None else value, "ERR hash value is not a float")
     total = numbers.sum_of_decimals(number, increment)
     fields.update([(field, total)])
     return total
@@ -103,36 +111,36 @@ def _add_float(keys: Keyspace, key: str, field: str, increment: Decimal) -> Resu
 # --------------------------------------------------------------------------------------- all fields
 
 
-@reads("HLEN key", is_light=True)
-def _length(keys: Keyspace, key: str) -> Result:
-    return len(Hash(keys, key))
+@reads("HLEN key", is_cheap=True)
+def _length(keyspace: Keyspace, key: str) -> Result:
+    return len(Hash(keyspace, key))
 
 
-@reads("HGETALL key", shape=MAP)
-def _get_all(keys: Keyspace, key: str) -> Result:
+@reads("HGETALL key", reply_shape=MAP)
+def _get_all(keyspace: Keyspace, key: str) -> Result:
     # A generator lets other threads run.
-    return tuple(word for pair in Hash(keys, key).all() for word in pair)
+    return tuple(item for pair in Hash(keyspace, key).all() for item in pair)
 
 
 @reads("HKEYS key")
-def _fields(keys: Keyspace, key: str) -> Result:
-    return tuple([field for field, _ in Hash(keys, key).all()])
+def _fields(keyspace: Keyspace, key: str) -> Result:
+    return tuple([field for field, _ in Hash(keyspace, key).all()])
 
 
 @reads("HVALS key")
-def _values(keys: Keyspace, key: str) -> Result:
-    return tuple([value for _, value in Hash(keys, key).all()])
+def _values(keyspace: Keyspace, key: str) -> Result:
+    return tuple([value for _, value in Hash(keyspace, key).all()])
 
 
 @reads(
     "HRANDFIELD key [count] [WITHVALUES] [DRAW draw]",
-    kinds={"count": signed},
-    shape_with={"WITHVALUES": PAIRS},
+    converters={"count": parse_signed_count},
+    shape_by_option={"WITHVALUES": PAIRS},
 )
-def _any_fields(keys: Keyspace, *arguments: Any) -> Result:
-    return any_pairs(Hash, str, keys, *arguments)
+def _random_fields(keyspace: Keyspace, *arguments: Any) -> Result:
+    return random_pairs_reply(Hash, str, keyspace, *arguments)
 
 
-@reads(f"HSCAN {SCAN}", kinds=SCAN_KINDS)
-def _scan(keys: Keyspace, key: str, *arguments: Any) -> Result:
-    return scanned(keys, Hash(keys, key), tuple, *arguments)
+@reads(f"HSCAN {SCAN_USAGE}", converters=SCAN_CONVERTERS)
+def _scan(keyspace: Keyspace, key: str, *arguments: Any) -> Result:
+    return scan_reply(keyspace, Hash(keyspace, key), tuple, *arguments)

@@ -6,43 +6,45 @@ because old replicated logs contain those EVALSHA commands, and because programs
 still send them. Today, an EVALSHA from a Redis client runs the real Lua script.
 """
 
-from multipaxos.machines.declaring.declarations import Table
-from multipaxos.machines.declaring.syntax import SYNTAX, integer
-from multipaxos.machines.keyspace.entries import MILLISECOND, TIME_MAX
+from multipaxos.machines.declaring.command_parser import SYNTAX_ERROR, try_parse_int
+from multipaxos.machines.declaring.declarations import DeclarationTable
+from multipaxos.machines.keyspace.entries import MILLISECOND, TTL_MICROSECONDS_MAX
 from multipaxos.machines.keyspace.keyspace import Keyspace
-from multipaxos.machines.state_machine import Command, FailedError, Result
+from multipaxos.machines.state_machine import Command, CommandFailedError, Result
 
-_RELEASE = "c3f8721cbb97f72bc19e972846bd7aaf91901658"
-_EXTEND = "f335028e570b0f7f958d558097d9857b8dd9b09b"
-_REACQUIRE = "86adac77e1e4eac7090cbbe12386ad98a2b4124c"
+_RELEASE_SHA = "c3f8721cbb97f72bc19e972846bd7aaf91901658"
+_EXTEND_SHA = "f335028e570b0f7f958d558097d9857b8dd9b09b"
+_REACQUIRE_SHA = "86adac77e1e4eac7090cbbe12386ad98a2b4124c"
 
-COMMANDS = Table()
+COMMANDS = DeclarationTable()
 
 
 def _check_script(command: Command) -> None:
     _, digest, count, _, *arguments = command
-    needed = {_RELEASE: 1, _REACQUIRE: 2, _EXTEND: 3}.get(digest.lower())
-    if needed is None:
-        raise FailedError("NOSCRIPT No matching script. Please use EVAL.")
-    span = integer(arguments[1]) if arguments[1:] else 0
+    argument_count = {_RELEASE_SHA: 1, _REACQUIRE_SHA: 2, _EXTEND_SHA: 3}.get(digest.lower())
+    if argument_count is None:
+        raise CommandFailedError("NOSCRIPT No matching script. Please use EVAL.")
+    ttl_ms = try_parse_int(arguments[1]) if arguments[1:] else 0
     if (
-        (count, len(arguments)) != ("1", needed)
-        or span is None
-        or abs(span) * MILLISECOND > TIME_MAX
+        (count, len(arguments)) != ("1", argument_count)
+        or ttl_ms is None
+        or abs(ttl_ms) * MILLISECOND > TTL_MICROSECONDS_MAX
     ):
-        raise FailedError(SYNTAX)
+        raise CommandFailedError(SYNTAX_ERROR)
 
 
 @COMMANDS.writes("EVALSHA digest numkeys key [argument ...]", check=_check_script)
-def _evaluate(keys: Keyspace, digest: str, _: str, key: str, token: str, *numbers: str) -> Result:
-    expiry = keys.expiry(key)
-    if not keys.holds(key, token) or (digest.lower() == _EXTEND and not expiry):
+def _evaluate(
+    keyspace: Keyspace, digest: str, _: str, key: str, token: str, *numbers: str
+) -> Result:
+    expiry = keyspace.expiry(key)
+    if not keyspace.has_value(key, token) or (digest.lower() == _EXTEND_SHA and not expiry):
         return 0
     if not numbers:
-        return int(keys.delete(key))
-    end = (expiry[0] if expiry and numbers[1:] == ("0",) else keys.time) + int(
+        return int(keyspace.delete(key))
+    expires_at = (expiry[0] if expiry and numbers[1:] == ("0",) else keyspace.time) + int(
         numbers[0]
     ) * MILLISECOND
-    if end > keys.time:
-        keys.expire(key, (end,))
+    if expires_at > keyspace.time:
+        keyspace.expire(key, (expires_at,))
     return 1

@@ -18,20 +18,32 @@ import re
 from collections.abc import Container
 from itertools import accumulate
 
-from multipaxos.machines.declaring.declarations import Table
+from multipaxos.machines.declaring.declarations import DeclarationTable
 from multipaxos.machines.keyspace import lock_records
-from multipaxos.machines.keyspace.codings import TODAY, Coding
-from multipaxos.machines.keyspace.entries import TIED, Entries, Expiry, Span, text_at
+from multipaxos.machines.keyspace.cost import ESCAPE_COST, MATCHED_KEY_COST, cost_to_copy
+from multipaxos.machines.keyspace.encodings import CURRENT_ENCODING, Encoding
+from multipaxos.machines.keyspace.entries import (
+    ATTACHED,
+    Entries,
+    Expiry,
+    TimeToLive,
+    value_at_time,
+)
 from multipaxos.machines.keyspace.keyspace import Keyspace
-from multipaxos.machines.keyspace.lock_records import COUNTER, HEIR, HELD, WAITING, bell_key
-from multipaxos.machines.keyspace.work import ESCAPE_WORK, FOUND_WORK, work_to_copy
+from multipaxos.machines.keyspace.lock_records import (
+    HANDOFF_SEPARATOR,
+    HELD_PREFIX,
+    TOKEN_COUNTER_SUFFIX,
+    WAITING_PREFIX,
+    wakeup_key,
+)
 from multipaxos.machines.state_machine import Change, Command, Result
-from multipaxos.machines.texts import is_packed
+from multipaxos.machines.texts import is_base64
 
 CLAIM_BYTES_MAX = 2048
 """The most bytes that one CLAIM may add to the data when the storage quota is already used up."""
 
-_KEYS = "key linekey ticketkey"
+_KEYS_USAGE = "key linekey ticketkey"
 _SPACES = (
     "\t\n\v\f\r\x1c\x1d\x1e\x1f \x85\xa0\u1680\u2000\u2001\u2002\u2003\u2004\u2005\u2006\u2007"
     "\u2008\u2009\u200a\u2028\u2029\u202f\u205f\u3000"
@@ -41,28 +53,30 @@ The characters that separate the names in a queue: the white space of Unicode 14
 
 They are listed here so that they do not depend on the version of Python.
 """
-_NAME = re.compile(f"[^{_SPACES}]+")
+_WAITER_NAME = re.compile(f"[^{_SPACES}]+")
 
-COMMANDS = Table()
+COMMANDS = DeclarationTable()
 
 
-def would_wait(entries: Entries, lock: Command) -> bool:
+def would_wait(entries: Entries, command: Command) -> bool:
     """
-    Tell whether *lock*, an ACQUIRE or LOCK command, asks for a lock that is held exclusively.
+    Tell whether *command*, an ACQUIRE or LOCK command, asks for a lock that is held exclusively.
 
     This does not check whether the holder's lease has expired.
     """
-    return (text_at(0, entries.get(lock[1])) or "").startswith(HELD)
+    return (value_at_time(0, entries.get(command[1])) or "").startswith(HELD_PREFIX)
 
 
-def concerns(name: str, named: Container[str]) -> bool:
-    """Tell whether the key *name* is one of the *named*, or could be its counter or its ticket."""
+def is_related_key(name: str, lock_keys: Container[str]) -> bool:
+    """Tell whether the key *name* is one of the *lock_keys*, or could be its counter or its ticket."""
     queues = accumulate(name.split("/"), "{}/{}".format)
-    return name.removesuffix(COUNTER) in named or any(map(named.__contains__, queues))
+    return name.removesuffix(TOKEN_COUNTER_SUFFIX) in lock_keys or any(
+        map(lock_keys.__contains__, queues)
+    )
 
 
-def rings(
-    before: Entries, after: Entries, command: Command, coding: Coding = TODAY
+def wakeup_notifications(
+    before: Entries, after: Entries, command: Command, encoding: Encoding = CURRENT_ENCODING
 ) -> tuple[Change, ...]:
     """
     Return the key changes that notify a waiter, if *command* has handed the lock to one.
@@ -70,166 +84,237 @@ def rings(
     Each waiter watches a notification key, called its bell. The changes say that this key was set
     to the waiter's name and then deleted, although the key is never really stored.
     """
-    as_text = coding.as_text
-    _, key, queue, _, text, *free = map(as_text, command)
-    old, new = (text_at(0, entries.get(key)) for entries in (before, after))
-    if (old and as_text(old)) != text or (new and as_text(new)) in (None, text, *free):
+    as_text = encoding.as_text
+    _, key, queue_key, _, lock_value, *free_value = map(as_text, command)
+    old, new = (value_at_time(0, entries.get(key)) for entries in (before, after))
+    if (old and as_text(old)) != lock_value or (new and as_text(new)) in (
+        None,
+        lock_value,
+        *free_value,
+    ):
         return ()
-    listed, left = (as_text(text_at(0, entries.get(queue)) or "") for entries in (before, after))
-    heir = listed.removesuffix(left).rstrip(_SPACES).rpartition(" ")[2]
-    bell = coding.joined(key, bell_key("", heir))
-    return ((bell, heir), (bell, None)) if heir else ()
+    old_waiters, new_waiters = (
+        as_text(value_at_time(0, entries.get(queue_key)) or "") for entries in (before, after)
+    )
+    next_waiter = old_waiters.removesuffix(new_waiters).rstrip(_SPACES).rpartition(" ")[2]
+    wakeup = encoding.append_suffix(key, wakeup_key("", next_waiter))
+    return ((wakeup, next_waiter), (wakeup, None)) if next_waiter else ()
 
 
-@COMMANDS.writes(f"ACQUIRE {_KEYS} value milliseconds", is_light=True, waits=would_wait)
-def _acquire(keys: Keyspace, key: str, queue: str, ticket: str, text: str, lease: Span) -> Result:
+@COMMANDS.writes(f"ACQUIRE {_KEYS_USAGE} value milliseconds", is_cheap=True, may_delay=would_wait)
+def _acquire(
+    keyspace: Keyspace, key: str, queue_key: str, entry_key: str, lock_value: str, lease: TimeToLive
+) -> Result:
     """
     Take the lock if it is free and nobody waits for it, or else join its queue.
 
     Return True if the caller got the lock. If the caller has joined the queue and can expect to be
     handed the lock directly, return the number of waiters ahead of it. Otherwise return None.
 
-    *ticket* is an expiring key that shows that the caller is still waiting. The key *queue* is made
-    to live at least as long as *ticket*.
+    *entry_key* is an expiring key that shows that the caller is still waiting. The key *queue_key* is made
+    to live at least as long as *entry_key*.
     """
-    end, before = keys.ending(lease), keys.expiry(queue)
-    result = _enter(keys, key, queue, ticket, text, end, is_free=keys.get(key) is None)
+    lease_expiry, queue_expiry = keyspace.expiry_after(lease), keyspace.expiry(queue_key)
+    result = _acquire_or_enqueue(
+        keyspace,
+        key,
+        queue_key,
+        entry_key,
+        lock_value,
+        lease_expiry,
+        is_free=keyspace.get(key) is None,
+    )
     if result is not True:
-        keys.expire(queue, max(end, before[:1]) if keys.left(before) else end)
+        keyspace.expire(
+            queue_key,
+            max(lease_expiry, queue_expiry[:1])
+            if keyspace.time_until(queue_expiry)
+            else lease_expiry,
+        )
     return result
 
 
-@COMMANDS.writes(f"RELEASE {_KEYS} value", is_light=True, is_exempt=True, announces=rings)
-def _release(keys: Keyspace, key: str, queue: str, own_ticket: str, text: str) -> Result:
+@COMMANDS.writes(
+    f"RELEASE {_KEYS_USAGE} value",
+    is_cheap=True,
+    is_quota_exempt=True,
+    notifications=wakeup_notifications,
+)
+def _release(
+    keyspace: Keyspace, key: str, queue_key: str, entry_key: str, lock_value: str
+) -> Result:
     """Hand the lock straight to the first waiter if possible, or else delete the lock's key."""
-    if not keys.holds(key, text):
+    if not keyspace.has_value(key, lock_value):
         return False
-    expiry = keys.expiry(queue)
-    if not _hand_over(keys, key, queue, own_ticket):
-        keys.delete(key)
-    if keys.get(queue):
-        keys.expire(queue, expiry)
+    expiry = keyspace.expiry(queue_key)
+    if not _hand_off(keyspace, key, queue_key, entry_key):
+        keyspace.delete(key)
+    if keyspace.get(queue_key):
+        keyspace.expire(queue_key, expiry)
     else:
-        keys.delete(queue)
+        keyspace.delete(queue_key)
     return True
 
 
-@COMMANDS.writes(f"LOCK {_KEYS} value milliseconds", is_light=True, waits=would_wait)
-def _lock(keys: Keyspace, key: str, queue: str, ticket: str, text: str, lease: Span) -> Result:
+@COMMANDS.writes(f"LOCK {_KEYS_USAGE} value milliseconds", is_cheap=True, may_delay=would_wait)
+def _lock(
+    keyspace: Keyspace, key: str, queue_key: str, entry_key: str, lock_value: str, lease: TimeToLive
+) -> Result:
     """
     Take the lock if it is free and nobody waits for it, or else join its queue.
 
     This is the older form of ACQUIRE, for a lock whose key exists even while the lock is free. The
     value of a free lock is a record without an owner. The queue key gets no expiry.
     """
-    record = _text(keys, key)
-    is_free = (record.isascii() or keys.coding.asks_unicode) and lock_records.is_free(record)
-    return _enter(keys, key, queue, ticket, text, keys.ending(lease), is_free=is_free)
+    record = _read_string(keyspace, key)
+    is_free = (record.isascii() or keyspace.encoding.uses_unicode_tables) and lock_records.is_free(
+        record
+    )
+    return _acquire_or_enqueue(
+        keyspace,
+        key,
+        queue_key,
+        entry_key,
+        lock_value,
+        keyspace.expiry_after(lease),
+        is_free=is_free,
+    )
 
 
-@COMMANDS.writes(f"UNLOCK {_KEYS} value free", is_light=True, is_exempt=True, announces=rings)
-def _unlock(keys: Keyspace, key: str, queue: str, own_ticket: str, text: str, free: str) -> Result:
+@COMMANDS.writes(
+    f"UNLOCK {_KEYS_USAGE} value free",
+    is_cheap=True,
+    is_quota_exempt=True,
+    notifications=wakeup_notifications,
+)
+def _unlock(
+    keyspace: Keyspace, key: str, queue_key: str, entry_key: str, lock_value: str, free_value: str
+) -> Result:
     """
-    Hand the lock straight to the first waiter if possible, or else set *key* to the value *free*.
+    Hand the lock straight to the first waiter if possible, or else set *key* to the value *free_value*.
 
     This is the older form of RELEASE, which deletes the key of a free lock.
     """
-    if not keys.holds(key, text):
+    if not keyspace.has_value(key, lock_value):
         return False
-    if not _hand_over(keys, key, queue, own_ticket):
-        keys.put(key, free)
+    if not _hand_off(keyspace, key, queue_key, entry_key):
+        keyspace.put(key, free_value)
     return True
 
 
-@COMMANDS.writes("CLAIM key itemkey value milliseconds", is_light=True)
-def _claim(keys: Keyspace, key: str, item: str, text: str, lease: Span) -> Result:
+@COMMANDS.writes("CLAIM key itemkey value milliseconds", is_cheap=True)
+def _claim(
+    keyspace: Keyspace, key: str, item_key: str, lock_value: str, lease: TimeToLive
+) -> Result:
     """
-    Claim an item of a work queue: set *key* if it is missing and the key *item* exists.
+    Claim an item of a work queue: set *key* if it is missing and the key *item_key* exists.
 
     This works even when the storage quota is used up. Otherwise workers could not free any space,
     because a worker must claim an item before it can remove it.
     """
-    if keys.get(key) is not None or keys.get(item) is None:
+    if keyspace.get(key) is not None or keyspace.get(item_key) is None:
         return False
-    growth = keys.growth
-    keys.put(key, text, keys.ending(lease))
-    keys.exempt += min(max(0, keys.growth - growth), CLAIM_BYTES_MAX)
+    growth = keyspace.growth_bytes
+    keyspace.put(key, lock_value, keyspace.expiry_after(lease))
+    keyspace.quota_exempt_bytes += min(max(0, keyspace.growth_bytes - growth), CLAIM_BYTES_MAX)
     return True
 
 
-def _enter(
-    keys: Keyspace, key: str, queue: str, ticket: str, text: str, end: Expiry, *, is_free: bool
+def _acquire_or_enqueue(
+    keyspace: Keyspace,
+    key: str,
+    queue_key: str,
+    entry_key: str,
+    lock_value: str,
+    lease_expiry: Expiry,
+    *,
+    is_free: bool,
 ) -> Result:
-    listing, held = _from_first(keys, queue), _text(keys, key)
-    if is_free and not listing and not _has_counter(keys, key):
-        keys.put(key, text, end)
+    waiters, current_value = _read_queue(keyspace, queue_key), _read_string(keyspace, key)
+    if is_free and not waiters and not _has_token_counter(keyspace, key):
+        keyspace.put(key, lock_value, lease_expiry)
         return True
-    if listing.count(" ").bit_count() == 1:
+    if waiters.count(" ").bit_count() == 1:
         # Search the whole queue for expired waiters only when its length is a power of two. That
         # keeps the average cost low.
-        listing = _without_gone(keys, queue, listing, only_leading=False)
-    ahead = listing.count(" ")
-    escaped = keys.coding.as_escaped
-    keys.put(queue, f"{listing}{escaped(ticket).removeprefix(f'{escaped(queue)}/')} ")
-    keys.put(ticket, WAITING + keys.coding.as_text(text), end)
-    return ahead if held.startswith(HELD) and listing.count(HEIR) == ahead else None
+        waiters = _drop_expired_waiters(keyspace, queue_key, waiters, only_leading=False)
+    ahead = waiters.count(" ")
+    escaped = keyspace.encoding.as_escaped
+    keyspace.put(
+        queue_key, f"{waiters}{escaped(entry_key).removeprefix(f'{escaped(queue_key)}/')} "
+    )
+    keyspace.put(entry_key, WAITING_PREFIX + keyspace.encoding.as_text(lock_value), lease_expiry)
+    return (
+        ahead
+        if current_value.startswith(HELD_PREFIX) and waiters.count(HANDOFF_SEPARATOR) == ahead
+        else None
+    )
 
 
-def _hand_over(keys: Keyspace, key: str, queue: str, own_ticket: str) -> bool:
+def _hand_off(keyspace: Keyspace, key: str, queue_key: str, entry_key: str) -> bool:
     """
     Hand the lock to the first waiter if that is possible, and return whether it was handed over.
 
-    In either case, delete *own_ticket*, the key that marked the caller as waiting.
+    In either case, delete *entry_key*, the key that marked the caller as waiting.
     """
-    keys.delete(own_ticket)
-    listing = _from_first(keys, queue)
-    first, _, later = listing.partition(" ")
-    end = keys.expiry(keys.coding.joined(queue, f"/{first}"))[:1]
-    if HEIR in first and end not in ((), (TIED,)) and not _has_counter(keys, key):
-        handed = _ticket(keys, queue, first).removeprefix(WAITING)
-        keys.put(queue, later)
-        keys.put(key, handed, end)
+    keyspace.delete(entry_key)
+    waiters = _read_queue(keyspace, queue_key)
+    first, _, later = waiters.partition(" ")
+    lease_expiry = keyspace.expiry(keyspace.encoding.append_suffix(queue_key, f"/{first}"))[:1]
+    if (
+        HANDOFF_SEPARATOR in first
+        and lease_expiry not in ((), (ATTACHED,))
+        and not _has_token_counter(keyspace, key)
+    ):
+        next_lock_value = _read_queue_entry(keyspace, queue_key, first).removeprefix(WAITING_PREFIX)
+        keyspace.put(queue_key, later)
+        keyspace.put(key, next_lock_value, lease_expiry)
         return True
-    if keys.entry(queue) is not None:
-        keys.put(queue, listing)
+    if keyspace.entry(queue_key) is not None:
+        keyspace.put(queue_key, waiters)
     return False
 
 
-def _from_first(keys: Keyspace, queue: str) -> str:
-    """Return the value of the key *queue*, without the expired waiters at its front."""
-    listing = _text(keys, queue)
-    keys.spend(work_to_copy(listing))
-    return _without_gone(keys, queue, listing, only_leading=True)
+def _read_queue(keyspace: Keyspace, queue_key: str) -> str:
+    """Return the value of the key *queue_key*, without the expired waiters at its front."""
+    waiters = _read_string(keyspace, queue_key)
+    keyspace.add_cost(cost_to_copy(waiters))
+    return _drop_expired_waiters(keyspace, queue_key, waiters, only_leading=True)
 
 
-def _without_gone(keys: Keyspace, queue: str, listing: str, *, only_leading: bool) -> str:
+def _drop_expired_waiters(
+    keyspace: Keyspace, queue_key: str, waiters: str, *, only_leading: bool
+) -> str:
     """
-    Return *listing*, a list of waiters' names, without those that are no longer waiting.
+    Return *waiters*, a list of waiters' names, without those that are no longer waiting.
 
     With *only_leading*, remove names only from the front. If the search takes too long, it stops
     early and leaves the remaining names for the next command to check.
     """
-    kept, spent_max = list[str](), keys.spent + keys.coding.search_work_max
-    for name in _NAME.finditer(listing):
-        is_there = _ticket(keys, queue, name[0])
-        if (is_there and only_leading) or keys.spent > spent_max:
-            return "".join(kept) + listing[name.start() :]
-        if is_there:
-            kept.append(f"{name[0]} ")
-    return "".join(kept)
+    still_waiting, cost_max = (
+        list[str](),
+        keyspace.total_cost + keyspace.encoding.waiter_search_cost_max,
+    )
+    for name in _WAITER_NAME.finditer(waiters):
+        is_waiting = _read_queue_entry(keyspace, queue_key, name[0])
+        if (is_waiting and only_leading) or keyspace.total_cost > cost_max:
+            return "".join(still_waiting) + waiters[name.start() :]
+        if is_waiting:
+            still_waiting.append(f"{name[0]} ")
+    return "".join(still_waiting)
 
 
-def _has_counter(keys: Keyspace, key: str) -> bool:
-    return keys.entry(keys.coding.joined(key, COUNTER)) is not None
+def _has_token_counter(keyspace: Keyspace, key: str) -> bool:
+    return keyspace.entry(keyspace.encoding.append_suffix(key, TOKEN_COUNTER_SUFFIX)) is not None
 
 
-def _ticket(keys: Keyspace, queue: str, name: str) -> str:
-    keys.spend(FOUND_WORK + len(queue))
-    return _text(keys, keys.coding.joined(queue, f"/{name}"))
+def _read_queue_entry(keyspace: Keyspace, queue_key: str, name: str) -> str:
+    keyspace.add_cost(MATCHED_KEY_COST + len(queue_key))
+    return _read_string(keyspace, keyspace.encoding.append_suffix(queue_key, f"/{name}"))
 
 
-def _text(keys: Keyspace, key: str) -> str:
+def _read_string(keyspace: Keyspace, key: str) -> str:
     """Return the value of *key* as text that can be split, decoding it if stored in base64."""
-    value = keys.get(key) or ""
-    keys.spend(ESCAPE_WORK * len(value) if is_packed(value) else 0)
-    return keys.coding.as_text(value)
+    value = keyspace.get(key) or ""
+    keyspace.add_cost(ESCAPE_COST * len(value) if is_base64(value) else 0)
+    return keyspace.encoding.as_text(value)

@@ -5,19 +5,19 @@ from decimal import MAX_EMAX, MIN_EMIN, ROUND_HALF_EVEN, Context, Decimal, Inval
 from math import isinf
 
 from multipaxos.machines.keyspace.entries import INTEGER_MAX
-from multipaxos.machines.state_machine import FailedError
+from multipaxos.machines.state_machine import CommandFailedError
 
 FLOAT_CHARACTERS_MAX = 5 * 1024
 FLOAT_EXPONENT_MAX = 4932
 FLOAT_DIGITS = 17
 """The maximum number of decimal places in the result of INCRBYFLOAT or HINCRBYFLOAT."""
-DIGIT_WORK = 30
-NO_FLOAT = "ERR value is not a valid float"
+DIGIT_COST = 30
+NOT_A_FLOAT = "ERR value is not a valid float"
 
 _FLOAT = re.compile(r"[+-]?(?:[0-9]++(?:\.[0-9]*+)?|\.[0-9]++)(?:[eE][+-]?[0-9]{1,5})?")
 _INFINITE = re.compile(r"[+-]?inf(?:inity)?", re.IGNORECASE | re.ASCII)
 _LAST_PLACE = Decimal(f"1e-{FLOAT_DIGITS}")
-_ZEROS = 7
+_SCIENTIFIC_DIGITS_MIN = 7
 """
 The number of digits at which Redis switches to scientific notation for a score.
 
@@ -25,40 +25,40 @@ Redis switches if both of these conditions hold:
 
 - The plain form would have at least this many decimal places, or more than this many trailing
   zeros.
-- The absolute value of the exponent would be at least :data:`_NEAR_ONE`.
+- The absolute value of the exponent would be at least :data:`_SCIENTIFIC_EXPONENT_MIN`.
 """
-_NEAR_ONE = 4
+_SCIENTIFIC_EXPONENT_MIN = 4
 """The smallest absolute value of the exponent when Redis writes a score in scientific notation."""
 
 
 def sum_of_integers(number: int, increment: int) -> int:
     """Return the sum, or raise FailedError if it does not fit 64 bits."""
     if not -INTEGER_MAX - 1 <= number + increment <= INTEGER_MAX:
-        raise FailedError("ERR increment or decrement would overflow")
+        raise CommandFailedError("ERR increment or decrement would overflow")
     return number + increment
 
 
-def decimal(text: str, error: str = NO_FLOAT) -> Decimal:
+def parse_decimal(text: str, error: str = NOT_A_FLOAT) -> Decimal:
     """Parse *text* as a finite number, or fail with *error*."""
     is_number = len(text) < FLOAT_CHARACTERS_MAX and _FLOAT.fullmatch(text)
     if not is_number or Decimal(text).adjusted() > FLOAT_EXPONENT_MAX:
-        raise FailedError(error)
+        raise CommandFailedError(error)
     return Decimal(text)
 
 
-def finite(error: str, word: str) -> Decimal:
-    """Parse *word* as an increment. If it is infinite, raise FailedError with the text *error*."""
-    if _INFINITE.fullmatch(word):
-        raise FailedError(error)
-    return decimal(word)
+def parse_finite(error: str, argument: str) -> Decimal:
+    """Parse *argument* as an increment. If it is infinite, raise FailedError with the text *error*."""
+    if _INFINITE.fullmatch(argument):
+        raise CommandFailedError(error)
+    return parse_decimal(argument)
 
 
-def work_to_add(text: str | None, increment: Decimal) -> int:
+def cost_to_add(text: str | None, increment: Decimal) -> int:
     """Estimate the nanoseconds that it takes to add *increment* to the number in *text*."""
-    return DIGIT_WORK * max(min(len(text or ""), FLOAT_CHARACTERS_MAX), increment.adjusted())
+    return DIGIT_COST * max(min(len(text or ""), FLOAT_CHARACTERS_MAX), increment.adjusted())
 
 
-def arithmetic(digits: int) -> Context:
+def decimal_context(digits: int) -> Context:
     """
     Return a context for decimal arithmetic with a precision of *digits*.
 
@@ -69,27 +69,29 @@ def arithmetic(digits: int) -> Context:
 
 def sum_of_decimals(number: Decimal, increment: Decimal) -> str:
     """Return the sum as text. Decimal arithmetic gives the same result on all platforms."""
-    context = arithmetic(FLOAT_CHARACTERS_MAX)
+    context = decimal_context(FLOAT_CHARACTERS_MAX)
     total = context.add(number, increment)
     text = f"{total.quantize(_LAST_PLACE, context=context):f}"
     text = text.rstrip("0").rstrip(".")
     return "0" if text == "-0" else text
 
 
-def double(word: str, error: str = NO_FLOAT, *, may_round_off: bool = False) -> float:
+def parse_double(
+    argument: str, error: str = NOT_A_FLOAT, *, allows_out_of_range: bool = False
+) -> float:
     """
-    Parse *word* as a score, or raise FailedError with the text *error*.
+    Parse *argument* as a score, or raise FailedError with the text *error*.
 
-    A number that is too large or too small for a double is an error, unless *may_round_off* lets it
+    A number that is too large or too small for a double is an error, unless *allows_out_of_range* lets it
     become infinite or 0.
     """
-    if len(word) >= FLOAT_CHARACTERS_MAX or not _FLOAT.fullmatch(word):
-        if _INFINITE.fullmatch(word):
-            return float(word)
-        raise FailedError(error)
-    number = float(word)
-    if not may_round_off and (isinf(number) or (not number and Decimal(word))):
-        raise FailedError(error)
+    if len(argument) >= FLOAT_CHARACTERS_MAX or not _FLOAT.fullmatch(argument):
+        if _INFINITE.fullmatch(argument):
+            return float(argument)
+        raise CommandFailedError(error)
+    number = float(argument)
+    if not allows_out_of_range and (isinf(number) or (not number and Decimal(argument))):
+        raise CommandFailedError(error)
     return number
 
 
@@ -104,19 +106,22 @@ def as_unsigned(number: float) -> int:
     return int(number) % (1 << 64) if number >= -INTEGER_MAX - 1 else INTEGER_MAX + 1
 
 
-def text_of_double(number: float) -> str:
+def format_double(number: float) -> str:
     """
     Return the shortest text for a score, written as Redis 7.2 does.
 
-    >>> [*map(text_of_double, (3.0, 0.1, 1e-5, 1.5e-7, 1e20, float("-inf")))]
+    >>> [*map(format_double, (3.0, 0.1, 1e-5, 1.5e-7, 1e20, float("-inf")))]
     ['3', '0.1', '0.00001', '1.5e-7', '1e+20', '-inf']
     """
     if number.is_integer() and abs(number) <= (INTEGER_MAX + 1) // 2:
         return str(int(number))
     text = repr(number)
-    if isinf(number) or ("e" not in text and len(text) - text.index(".") <= _ZEROS):
+    if isinf(number) or ("e" not in text and len(text) - text.index(".") <= _SCIENTIFIC_DIGITS_MIN):
         return text
     shortest = Decimal(text)
     exponent = int(shortest.as_tuple().exponent)
-    is_plain = -_ZEROS < exponent <= _ZEROS or abs(shortest.adjusted()) < _NEAR_ONE
+    is_plain = (
+        -_SCIENTIFIC_DIGITS_MIN < exponent <= _SCIENTIFIC_DIGITS_MIN
+        or abs(shortest.adjusted()) < _SCIENTIFIC_EXPONENT_MIN
+    )
     return f"{shortest:f}" if is_plain else f"{shortest:e}"

@@ -8,45 +8,53 @@ transaction or script takes effect.
 
 from collections.abc import Iterable, Iterator
 
-from multipaxos.machines.declaring.declarations import Table
-from multipaxos.machines.declaring.syntax import KEY_CHARACTERS_MAX
+from multipaxos.machines.declaring.command_parser import KEY_CHARACTERS_MAX
+from multipaxos.machines.declaring.declarations import DeclarationTable
 from multipaxos.machines.keyspace.keyspace import Keyspace
-from multipaxos.machines.pipelines import commands_of, names_in
-from multipaxos.machines.state_machine import Command, FailedError, Failure, Result, StateMachine
+from multipaxos.machines.pipelines import commands_of, possible_command_names
+from multipaxos.machines.state_machine import (
+    Command,
+    CommandFailedError,
+    Failure,
+    Result,
+    StateMachine,
+)
 from multipaxos.machines.texts import as_escaped
-from multipaxos.machines.texts.sizes import TOO_LARGE
+from multipaxos.machines.texts.sizes import RESULT_TOO_LARGE
 
-PUBLISH, SPUBLISH = PUBLISHING = "PUBLISH", "SPUBLISH"
+PUBLISH, SPUBLISH = PUBLISH_COMMANDS = "PUBLISH", "SPUBLISH"
 """
 The names of the commands that publish.
 
 SPUBLISH has its own set of channels, which PSUBSCRIBE does not match.
 """
-SWITCH, REPLICA = OF_SENTINEL = "+switch-master", "+slave"
+SWITCH_MASTER_CHANNEL, REPLICA_CHANNEL = SENTINEL_CHANNELS = "+switch-master", "+slave"
 """
 The channels on which servers announce a newly elected leader, as Sentinel announces a new master.
 
 ``+slave`` is included because the client node-redis listens only to that channel.
 """
 
-COMMANDS = Table()
+COMMANDS = DeclarationTable()
 
 
-def _channel(name: str) -> str:
-    if name in OF_SENTINEL:
-        raise FailedError(f"ERR only servers publish on {name}: clients follow it to a new master")
+def _check_channel(name: str) -> str:
+    if name in SENTINEL_CHANNELS:
+        raise CommandFailedError(
+            f"ERR only servers publish on {name}: clients follow it to a new master"
+        )
     if len(as_escaped(name)) > KEY_CHARACTERS_MAX:
-        raise FailedError(f"ERR a channel has at most {KEY_CHARACTERS_MAX} characters")
+        raise CommandFailedError(f"ERR a channel has at most {KEY_CHARACTERS_MAX} characters")
     return name
 
 
 @COMMANDS.writes(
-    *(f"{name} channel message" for name in PUBLISHING),
-    kinds={"channel": _channel},
-    is_light=True,
+    *(f"{name} channel message" for name in PUBLISH_COMMANDS),
+    converters={"channel": _check_channel},
+    is_cheap=True,
     publishes=True,
 )
-def _publish(_keys: Keyspace, _name: str, _message: str) -> Result:
+def _publish(_keyspace: Keyspace, _name: str, _message: str) -> Result:
     """Return 0 as a placeholder. The server puts the number of subscribers in the actual reply."""
     return 0
 
@@ -56,31 +64,31 @@ def can_publish(machine: StateMachine, name: str = PUBLISH) -> bool:
     return name in COMMANDS and machine.forms.get(name) == COMMANDS[name].form
 
 
-def is_message(machine: StateMachine, command: Command) -> bool:
+def is_publish(machine: StateMachine, command: Command) -> bool:
     """Tell whether *command* is a valid PUBLISH or SPUBLISH."""
     return can_publish(machine, command[0]) and machine.refusal(command) is None
 
 
 def may_publish(request: Command) -> bool:
     """Tell whether *request* may contain a PUBLISH or SPUBLISH, without unpacking it."""
-    names = names_in(request)
-    return PUBLISH in names or SPUBLISH in names
+    command_names = possible_command_names(request)
+    return PUBLISH in command_names or SPUBLISH in command_names
 
 
 def has_published(machine: StateMachine, request: Command, result: Result) -> bool:
     """Tell whether *request* has published a message, given that it had this *result*."""
     if result is None or not may_publish(request):
         return False
-    has_run = result == TOO_LARGE or not isinstance(result, Failure)
-    return has_run and any(messages_in(machine, [request]))
+    has_run = result == RESULT_TOO_LARGE or not isinstance(result, Failure)
+    return has_run and any(publish_commands(machine, [request]))
 
 
-def messages_in(machine: StateMachine, requests: Iterable[Command]) -> Iterator[Command]:
+def publish_commands(machine: StateMachine, requests: Iterable[Command]) -> Iterator[Command]:
     """Yield each valid PUBLISH or SPUBLISH command in these already executed *requests*."""
     for request in filter(may_publish, requests):
-        yield from (one for one in commands_of(request) if is_message(machine, one))
+        yield from (command for command in commands_of(request) if is_publish(machine, command))
 
 
-def touched_by(machine: StateMachine, command: Command) -> tuple[str, ...]:
+def keys_or_channel(machine: StateMachine, command: Command) -> tuple[str, ...]:
     """Return the keys that *command* names, or the channel on which it publishes."""
-    return command[1:2] if is_message(machine, command) else machine.keys(command)
+    return command[1:2] if is_publish(machine, command) else machine.keys(command)

@@ -6,57 +6,65 @@ from itertools import islice
 from math import isnan
 from typing import Any, NamedTuple, TypeAlias
 
-from multipaxos.machines.collections.kinds import Set, SortedSet
-from multipaxos.machines.commands.all_keys import SCAN_KINDS
-from multipaxos.machines.commands.numbers import double, text_of_double
-from multipaxos.machines.commands.selections import (
-    LIMIT,
-    POSITIVE,
-    SCAN,
-    SOME,
-    any_pairs,
-    each_of,
-    gathered,
-    remove_each,
-    scanned,
-    signed,
+from multipaxos.machines.chunking import sorted_in_chunks
+from multipaxos.machines.collections.data_types import Set, SortedSet
+from multipaxos.machines.commands.all_keys import SCAN_CONVERTERS
+from multipaxos.machines.commands.collection_access import (
+    SCAN_USAGE,
+    collect_items,
+    iter_items,
+    parse_limit,
+    parse_nonnegative_count,
+    parse_positive_count,
+    parse_signed_count,
+    random_pairs_reply,
+    remove_batch,
+    scan_reply,
 )
-from multipaxos.machines.declaring.declarations import Table
-from multipaxos.machines.declaring.reply_shapes import DOUBLE, PLAIN, SCORED, SCORED_PAIRS, array
-from multipaxos.machines.declaring.syntax import NUMKEYS, at_least, whole
+from multipaxos.machines.commands.numbers import format_double, parse_double
+from multipaxos.machines.declaring.command_parser import NUMKEYS, int_at_least, parse_int
+from multipaxos.machines.declaring.declarations import DeclarationTable
+from multipaxos.machines.declaring.reply_shapes import (
+    DOUBLE,
+    MEMBER_AND_SCORE,
+    PLAIN,
+    SCORED_PAIRS,
+    array,
+)
+from multipaxos.machines.keyspace.cost import OBJECT_BYTES
 from multipaxos.machines.keyspace.keyspace import Keyspace
-from multipaxos.machines.keyspace.work import OBJECT_BYTES
-from multipaxos.machines.pieces import sorted_in_pieces
-from multipaxos.machines.state_machine import FailedError, Result
+from multipaxos.machines.state_machine import CommandFailedError, Result
 
-Scored: TypeAlias = tuple[str, float]
+ScoredMember: TypeAlias = tuple[str, float]
 """A member and its score."""
 
-SORT_WORK = 2000
+SORT_COST = 2000
 """The work, in estimated nanoseconds, of sorting one member of a reply."""
 WITH_SCORES = {"WITHSCORES": SCORED_PAIRS}
 
-COMMANDS = Table()
+COMMANDS = DeclarationTable()
 reads, writes = COMMANDS.reads, COMMANDS.writes
 
 
-def listed(pairs: Iterable[Scored], with_scores: str | None = "WITHSCORES") -> tuple[str, ...]:
+def members_reply(
+    pairs: Iterable[ScoredMember], with_scores: str | None = "WITHSCORES"
+) -> tuple[str, ...]:
     """Return the members of *pairs* as a result, each followed by its score if that is wanted."""
     if not with_scores:
         return tuple([member for member, _ in pairs])
-    return tuple([word for member, score in pairs for word in (member, text_of_double(score))])
+    return tuple([item for member, score in pairs for item in (member, format_double(score))])
 
 
-def replace(keys: Keyspace, key: str, pairs: Sequence[Scored]) -> int:
+def replace(keyspace: Keyspace, key: str, pairs: Sequence[ScoredMember]) -> int:
     """Replace whatever *key* holds with a sorted set of *pairs*; return its size."""
-    keys.delete(key)
-    return SortedSet(keys, key).update(pairs)
+    keyspace.delete(key)
+    return SortedSet(keyspace, key).update(pairs)
 
 
 # ------------------------------------------------------------------------------------ named members
 
 
-class Conditions(NamedTuple):
+class AddConditions(NamedTuple):
     """
     The options NX, XX, GT and LT of ZADD.
 
@@ -64,57 +72,59 @@ class Conditions(NamedTuple):
     """
 
     only_new: str | None = None
-    only_old: str | None = None
+    only_existing: str | None = None
     only_greater: str | None = None
     only_less: str | None = None
 
     def check(self) -> None:
         """Raise FailedError if the options contradict each other."""
-        if self.only_new and self.only_old:
-            raise FailedError("ERR XX and NX options at the same time are not compatible")
+        if self.only_new and self.only_existing:
+            raise CommandFailedError("ERR XX and NX options at the same time are not compatible")
         if sum(map(bool, (self.only_new, self.only_greater, self.only_less))) > 1:
-            raise FailedError("ERR GT, LT, and/or NX options at the same time are not compatible")
+            raise CommandFailedError(
+                "ERR GT, LT, and/or NX options at the same time are not compatible"
+            )
 
     def allow(self, old: float | None, new: float) -> bool:
         """Tell whether a member with the *old* score, if any, may get the *new* one."""
         if old is None:
-            return not self.only_old
+            return not self.only_existing
         return not (
             self.only_new or (self.only_greater and new <= old) or (self.only_less and new >= old)
         )
 
 
-def _add_each(keys: Keyspace, key: str, series: list[Sequence[Any]]) -> list[int] | None:
-    if any(any(one[:6]) for one in series):
+def _add_batch(keyspace: Keyspace, key: str, batch: list[Sequence[Any]]) -> list[int] | None:
+    if any(any(arguments[:6]) for arguments in batch):
         return None  # With options, each command depends on the scores that the others have set.
-    each = (zip(one[7::2], one[6::2], strict=True) for one in series)
-    return SortedSet(keys, key).update_each(each)
+    pairs_per_command = (zip(arguments[7::2], arguments[6::2], strict=True) for arguments in batch)
+    return SortedSet(keyspace, key).update_batch(pairs_per_command)
 
 
 @writes(
     "ZADD key [NX] [XX] [GT] [LT] [CH] [INCR] score member [score member ...]",
-    kinds={"score": double},
-    shape_with={"INCR": DOUBLE},
-    is_light=True,
-    series=_add_each,
+    converters={"score": parse_double},
+    shape_by_option={"INCR": DOUBLE},
+    is_cheap=True,
+    run_batch=_add_batch,
 )
-def _add(keys: Keyspace, key: str, *arguments: Any) -> Result:
+def _add(keyspace: Keyspace, key: str, *arguments: Any) -> Result:
     if not any(arguments[:6]):
-        return SortedSet(keys, key).update(zip(arguments[7::2], arguments[6::2], strict=True))
+        return SortedSet(keyspace, key).update(zip(arguments[7::2], arguments[6::2], strict=True))
     counts_changes, increments, *pairs = arguments[4:]
-    conditions = Conditions(*arguments[:4])
+    conditions = AddConditions(*arguments[:4])
     conditions.check()
     if increments and pairs[2:]:
-        raise FailedError("ERR INCR option supports a single increment-element pair")
+        raise CommandFailedError("ERR INCR option supports a single increment-element pair")
     if increments:
-        return _increment(keys, key, pairs[0], pairs[1], conditions)
+        return _increment(keyspace, key, pairs[0], pairs[1], conditions)
     scored = zip(pairs[::2], pairs[1::2], strict=True)
-    added, changed = add_if(SortedSet(keys, key), scored, conditions)
+    added, changed = add_conditionally(SortedSet(keyspace, key), scored, conditions)
     return changed if counts_changes else added
 
 
-def add_if(
-    members: SortedSet, pairs: Iterable[tuple[float, str]], conditions: Conditions
+def add_conditionally(
+    members: SortedSet, pairs: Iterable[tuple[float, str]], conditions: AddConditions
 ) -> tuple[int, int]:
     """
     Store each (score, member) pair in *pairs* if the *conditions* allow it.
@@ -130,115 +140,130 @@ def add_if(
     return members.update([*scores.items()]), changed
 
 
-@writes("ZINCRBY key increment member", kinds={"increment": double}, shape=DOUBLE, is_light=True)
+@writes(
+    "ZINCRBY key increment member",
+    converters={"increment": parse_double},
+    reply_shape=DOUBLE,
+    is_cheap=True,
+)
 def _increment(
-    keys: Keyspace, key: str, increment: float, member: str, conditions: Conditions | None = None
+    keyspace: Keyspace,
+    key: str,
+    increment: float,
+    member: str,
+    conditions: AddConditions | None = None,
 ) -> Result:
-    members = SortedSet(keys, key)
+    members = SortedSet(keyspace, key)
     old = members.score(member)
     score = (old or 0.0) + increment
     if conditions and not conditions.allow(old, score):
         return None
     if isnan(score):
-        raise FailedError("ERR resulting score is not a number (NaN)")
+        raise CommandFailedError("ERR resulting score is not a number (NaN)")
     members.update([(member, score)])
-    return text_of_double(score)
+    return format_double(score)
 
 
-@writes("ZREM key member [member ...]", is_light=True, series=partial(remove_each, SortedSet))
-def _remove(keys: Keyspace, key: str, *members: str) -> Result:
-    return SortedSet(keys, key).remove(members)
+@writes("ZREM key member [member ...]", is_cheap=True, run_batch=partial(remove_batch, SortedSet))
+def _remove(keyspace: Keyspace, key: str, *members: str) -> Result:
+    return SortedSet(keyspace, key).remove(members)
 
 
-@reads("ZMSCORE key member [member ...]", shape=array(DOUBLE), is_light=True)
-def _scores(keys: Keyspace, key: str, *members: str) -> tuple[str | None, ...]:
-    scores = map(SortedSet(keys, key).score, members)
-    return tuple([None if score is None else text_of_double(score) for score in scores])
+@reads("ZMSCORE key member [member ...]", reply_shape=array(DOUBLE), is_cheap=True)
+def _scores(keyspace: Keyspace, key: str, *members: str) -> tuple[str | None, ...]:
+    scores = map(SortedSet(keyspace, key).score, members)
+    return tuple([None if score is None else format_double(score) for score in scores])
 
 
-@reads("ZSCORE key member", shape=DOUBLE, is_light=True)
-def _score(keys: Keyspace, key: str, member: str) -> Result:
-    return _scores(keys, key, member)[0]
+@reads("ZSCORE key member", reply_shape=DOUBLE, is_cheap=True)
+def _score(keyspace: Keyspace, key: str, member: str) -> Result:
+    return _scores(keyspace, key, member)[0]
 
 
-def _rank(side: str, keys: Keyspace, key: str, member: str, with_score: str = "") -> Result:
-    members = SortedSet(keys, key)
+def _rank(side: str, keyspace: Keyspace, key: str, member: str, with_score: str = "") -> Result:
+    members = SortedSet(keyspace, key)
     rank = members.rank(member)
     if rank is None:
         return None
     rank = rank if side == "MIN" else len(members) - 1 - rank
-    return (rank, _score(keys, key, member)) if with_score else rank
+    return (rank, _score(keyspace, key, member)) if with_score else rank
 
 
 for _name, _side in {"ZRANK": "MIN", "ZREVRANK": "MAX"}.items():
-    reads(f"{_name} key member [WITHSCORE]", shape_with={"WITHSCORE": SCORED}, is_light=True)(
-        partial(_rank, _side)
-    )
+    reads(
+        f"{_name} key member [WITHSCORE]",
+        shape_by_option={"WITHSCORE": MEMBER_AND_SCORE},
+        is_cheap=True,
+    )(partial(_rank, _side))
 
 
 # -------------------------------------------------------------------------------------- any members
 
 
-@reads("ZCARD key", is_light=True)
-def _size(keys: Keyspace, key: str) -> Result:
-    return len(SortedSet(keys, key))
+@reads("ZCARD key", is_cheap=True)
+def _size(keyspace: Keyspace, key: str) -> Result:
+    return len(SortedSet(keyspace, key))
 
 
-def pop(keys: Keyspace, key: str, side: str, count: int) -> tuple[str, ...]:
+def pop(keyspace: Keyspace, key: str, side: str, count: int) -> tuple[str, ...]:
     """Remove up to *count* members from the MIN or MAX *side*; return them with their scores."""
-    members = SortedSet(keys, key)
+    members = SortedSet(keyspace, key)
     if side == "MIN":
         pairs = members.range(0, count)
     else:
         pairs = members.range(max(0, len(members) - count), len(members))[::-1]
-    members.remove(listed(pairs, None))
-    return listed(pairs)
+    members.remove(members_reply(pairs, None))
+    return members_reply(pairs)
 
 
-def _pop(side: str, keys: Keyspace, key: str, count: int = 1) -> Result:
-    return pop(keys, key, side, count)
+def _pop(side: str, keyspace: Keyspace, key: str, count: int = 1) -> Result:
+    return pop(keyspace, key, side, count)
 
 
 for _side in ("MIN", "MAX"):
     writes(
         f"ZPOP{_side} key [count]",
-        kinds={"count": POSITIVE},
-        shape=SCORED,
-        shape_with={"count": SCORED_PAIRS},
-        returns_old=True,
+        converters={"count": parse_nonnegative_count},
+        reply_shape=MEMBER_AND_SCORE,
+        shape_by_option={"count": SCORED_PAIRS},
+        returns_old_value=True,
     )(partial(_pop, _side))
 
 
 @writes(
     "ZMPOP numkeys key [key ...] MIN|MAX [COUNT count]",
-    kinds={"count": SOME},
-    shape=array(PLAIN, array(SCORED)),
-    returns_old=True,
+    converters={"count": parse_positive_count},
+    reply_shape=array(PLAIN, array(MEMBER_AND_SCORE)),
+    returns_old_value=True,
 )
-def pop_first(keys: Keyspace, names: tuple[str, ...], side: str, count: int | None) -> Result:
+def pop_first_nonempty(
+    keyspace: Keyspace, key_names: tuple[str, ...], side: str, count: int | None
+) -> Result:
     """
-    Pop from the first key in *names* whose sorted set is not empty.
+    Pop from the first key in *key_names* whose sorted set is not empty.
 
     Return that key, and the popped members with their scores.
     """
-    for key in names:
-        if words := pop(keys, key, side, count or 1):
-            return key, tuple(zip(words[::2], words[1::2], strict=True))
+    for key in key_names:
+        if popped := pop(keyspace, key, side, count or 1):
+            return key, tuple(zip(popped[::2], popped[1::2], strict=True))
     return None
 
 
 @reads(
     "ZRANDMEMBER key [count] [WITHSCORES] [DRAW draw]",
-    kinds={"count": signed},
-    shape_with=WITH_SCORES,
+    converters={"count": parse_signed_count},
+    shape_by_option=WITH_SCORES,
 )
-def _any(keys: Keyspace, *arguments: Any) -> Result:
-    return any_pairs(SortedSet, text_of_double, keys, *arguments)
+def _random_members(keyspace: Keyspace, *arguments: Any) -> Result:
+    return random_pairs_reply(SortedSet, format_double, keyspace, *arguments)
 
 
-@reads(f"ZSCAN {SCAN}", kinds=SCAN_KINDS)
-def _scan(keys: Keyspace, key: str, *arguments: Any) -> Result:
-    return scanned(keys, SortedSet(keys, key), lambda pair: listed([pair]), *arguments)
+@reads(f"ZSCAN {SCAN_USAGE}", converters=SCAN_CONVERTERS)
+def _scan(keyspace: Keyspace, key: str, *arguments: Any) -> Result:
+    return scan_reply(
+        keyspace, SortedSet(keyspace, key), lambda pair: members_reply([pair]), *arguments
+    )
 
 
 # ------------------------------------------------------------------------------ several sorted sets
@@ -251,17 +276,22 @@ class _Operand:
     It is a sorted set, or a set whose members all count as having the score 1.
     """
 
-    def __init__(self, keys: Keyspace, key: str, weight: float) -> None:
-        self.members = Set(keys, key) if keys.kind(key) == "set" else SortedSet(keys, key)
-        self.keys, self.weight = keys, weight
+    def __init__(self, keyspace: Keyspace, key: str, weight: float) -> None:
+        self.members = (
+            Set(keyspace, key) if keyspace.type_name(key) == "set" else SortedSet(keyspace, key)
+        )
+        self.keyspace, self.weight = keyspace, weight
 
     def __len__(self) -> int:
         return len(self.members)
 
-    def __iter__(self) -> Iterator[Scored]:
+    def __iter__(self) -> Iterator[ScoredMember]:
         if isinstance(self.members, Set):
-            return ((member, self.weight) for member in each_of(self.members))
-        return ((member, _or_zero(self.weight * score)) for member, score in each_of(self.members))
+            return ((member, self.weight) for member in iter_items(self.members))
+        return (
+            (member, _nan_to_zero(self.weight * score))
+            for member, score in iter_items(self.members)
+        )
 
     def score(self, member: str) -> float | None:
         if isinstance(self.members, Set):
@@ -270,19 +300,19 @@ class _Operand:
         return None if score is None else self.weight * score
 
 
-def _or_zero(score: float) -> float:
+def _nan_to_zero(score: float) -> float:
     return 0.0 if isnan(score) else score
 
 
 _Aggregate: TypeAlias = Callable[[float, float], float]
 _AGGREGATES: dict[str, _Aggregate] = {
-    "SUM": lambda total, score: _or_zero(total + score),
+    "SUM": lambda total, score: _nan_to_zero(total + score),
     "MIN": min,
     "MAX": max,
 }
 
 
-def _union(operands: Sequence[_Operand], aggregate: _Aggregate) -> Iterable[Scored]:
+def _union(operands: Sequence[_Operand], aggregate: _Aggregate) -> Iterable[ScoredMember]:
     totals: dict[str, float] = {}
     # Begin with the smallest set, as Redis does, because the order of the terms affects how a sum
     # is rounded.
@@ -291,12 +321,12 @@ def _union(operands: Sequence[_Operand], aggregate: _Aggregate) -> Iterable[Scor
             if member in totals:
                 totals[member] = aggregate(totals[member], score)
             else:
-                operand.keys.hold(OBJECT_BYTES + len(member))
+                operand.keyspace.track_memory(OBJECT_BYTES + len(member))
                 totals[member] = score
     return totals.items()
 
 
-def _intersection(operands: Sequence[_Operand], aggregate: _Aggregate) -> Iterator[Scored]:
+def _intersection(operands: Sequence[_Operand], aggregate: _Aggregate) -> Iterator[ScoredMember]:
     smallest, *others = sorted(operands, key=len)
     for member, first in smallest:
         total = first
@@ -308,57 +338,64 @@ def _intersection(operands: Sequence[_Operand], aggregate: _Aggregate) -> Iterat
             yield member, total
 
 
-def _difference(operands: Sequence[_Operand], _: _Aggregate) -> Iterator[Scored]:
+def _difference(operands: Sequence[_Operand], _: _Aggregate) -> Iterator[ScoredMember]:
     first, *others = operands
-    return (pair for pair in first if all(one.score(pair[0]) is None for one in others))
+    return (pair for pair in first if all(other.score(pair[0]) is None for other in others))
 
 
-_Combine: TypeAlias = Callable[[Sequence[_Operand], _Aggregate], Iterable[Scored]]
+_Combine: TypeAlias = Callable[[Sequence[_Operand], _Aggregate], Iterable[ScoredMember]]
 
 
-def _combined(
+def _combine_sets(
     combine: _Combine,
-    keys: Keyspace,
-    names: tuple[str, ...],
+    keyspace: Keyspace,
+    key_names: tuple[str, ...],
     weights: tuple[float, ...] | None = None,
     aggregate: str | None = None,
-) -> Iterable[Scored]:
-    weighted = zip(names, weights or [1.0] * len(names), strict=True)
-    return combine([_Operand(keys, *one) for one in weighted], _AGGREGATES[aggregate or "SUM"])
+) -> Iterable[ScoredMember]:
+    weighted = zip(key_names, weights or [1.0] * len(key_names), strict=True)
+    return combine(
+        [_Operand(keyspace, *key_and_weight) for key_and_weight in weighted],
+        _AGGREGATES[aggregate or "SUM"],
+    )
 
 
-def _show(combine: _Combine, keys: Keyspace, *arguments: Any) -> Result:
-    pairs = gathered(keys, _combined(combine, keys, *arguments[:-1]))
-    order = keys.spelled([member for member, _ in pairs])
-    keys.charge(SORT_WORK * len(pairs))
-    ranked = sorted_in_pieces([*zip([score for _, score in pairs], order, pairs, strict=True)])
-    return listed([pair for _, _, pair in ranked], arguments[-1])
+def _combined_reply(combine: _Combine, keyspace: Keyspace, *arguments: Any) -> Result:
+    pairs = collect_items(keyspace, _combine_sets(combine, keyspace, *arguments[:-1]))
+    order = keyspace.as_latin1([member for member, _ in pairs])
+    keyspace.add_command_cost(SORT_COST * len(pairs))
+    ranked = sorted_in_chunks([*zip([score for _, score in pairs], order, pairs, strict=True)])
+    return members_reply([pair for _, _, pair in ranked], arguments[-1])
 
 
-def _store(combine: _Combine, keys: Keyspace, destination: str, *arguments: Any) -> Result:
-    return replace(keys, destination, gathered(keys, _combined(combine, keys, *arguments)))
+def _store(combine: _Combine, keyspace: Keyspace, destination: str, *arguments: Any) -> Result:
+    return replace(
+        keyspace, destination, collect_items(keyspace, _combine_sets(combine, keyspace, *arguments))
+    )
 
 
-def _kinds_of(name: str) -> dict[str, Callable[[str], Any]]:
-    weight = partial(double, error="ERR weight value is not a float")
+def _converters_for(name: str) -> dict[str, Callable[[str], Any]]:
+    weight = partial(parse_double, error="ERR weight value is not a float")
     no_key = f"ERR at least 1 input key is needed for '{name.lower()}' command"
-    return {NUMKEYS: at_least(1, no_key, whole), "weight": weight, "limit": LIMIT}
+    return {NUMKEYS: int_at_least(1, no_key, parse_int), "weight": weight, "limit": parse_limit}
 
 
-_WEIGHTED = f"{NUMKEYS} [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX]"
+_WEIGHTED_USAGE = f"{NUMKEYS} [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX]"
 for _name, _combine, _usage in (
-    ("ZUNION", _union, _WEIGHTED),
-    ("ZINTER", _intersection, _WEIGHTED),
+    ("ZUNION", _union, _WEIGHTED_USAGE),
+    ("ZINTER", _intersection, _WEIGHTED_USAGE),
     ("ZDIFF", _difference, NUMKEYS),
 ):
-    reads(f"{_name} {_usage} [WITHSCORES]", kinds=_kinds_of(_name), shape_with=WITH_SCORES)(
-        partial(_show, _combine)
-    )
-    writes(f"{_name}STORE destinationkey {_usage}", kinds=_kinds_of(f"{_name}STORE"))(
+    reads(
+        f"{_name} {_usage} [WITHSCORES]",
+        converters=_converters_for(_name),
+        shape_by_option=WITH_SCORES,
+    )(partial(_combined_reply, _combine))
+    writes(f"{_name}STORE destinationkey {_usage}", converters=_converters_for(f"{_name}STORE"))(
         partial(_store, _combine)
     )
 
 
-@reads("ZINTERCARD numkeys key [key ...] [LIMIT limit]", kinds=_kinds_of("ZINTERCARD"))
-def _count_common(keys: Keyspace, names: tuple[str, ...], limit: int | None) -> Result:
-    return sum(1 for _ in islice(_combined(_intersection, keys, names), limit or None))
+@reads("ZINTERCARD numkeys key [key ...] [LIMIT limit]", converters=_converters_for("ZINTERCARD"))
+def _intersection_size(keyspace: Keyspace, key_names: tuple[str, ...], limit: int | None) -> Result:
+    return sum(1 for _ in islice(_combine_sets(_intersection, keyspace, key_names), limit or None))

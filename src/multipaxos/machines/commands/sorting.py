@@ -9,29 +9,29 @@ among its arguments. Texts are compared by their bytes, whatever the locale.
 from functools import partial
 from typing import NamedTuple
 
-from multipaxos.machines.collections.kinds import ELEMENT_WORK, Hash, List, Set, SortedSet
-from multipaxos.machines.commands.encodings import ascending, compact_items
-from multipaxos.machines.commands.numbers import double
-from multipaxos.machines.declaring.clauses import Clause, Clauses
-from multipaxos.machines.declaring.declarations import Table
-from multipaxos.machines.declaring.syntax import KEY_CHARACTERS_MAX, KINDS, whole
+from multipaxos.machines.chunking import sorted_in_chunks
+from multipaxos.machines.collections.data_types import ELEMENT_COST, Hash, List, Set, SortedSet
+from multipaxos.machines.commands.numbers import parse_double
+from multipaxos.machines.commands.object_encoding import compact_items, sort_if_intset
+from multipaxos.machines.declaring.clause_parser import Clause, ClauseParser
+from multipaxos.machines.declaring.command_parser import CONVERTERS, KEY_CHARACTERS_MAX, parse_int
+from multipaxos.machines.declaring.declarations import DeclarationTable
+from multipaxos.machines.keyspace.cost import ESCAPE_COST, OBJECT_BYTES, cost_to_copy
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.quota import ITEM_BYTES
-from multipaxos.machines.keyspace.work import ESCAPE_WORK, OBJECT_BYTES, work_to_copy
-from multipaxos.machines.pieces import sorted_in_pieces
 from multipaxos.machines.state_machine import Result
 from multipaxos.machines.texts import bytes_of, text_of
 
-LOOKUP_WORK = 3000
+LOOKUP_COST = 3000
 """The work, in estimated nanoseconds, of one lookup for the BY or GET option of SORT."""
-RANK_WORK = 3000
+SORT_COST = 3000
 """The work, in estimated nanoseconds, of sorting one element."""
-NO_SCORE = "ERR One or more scores can't be converted into double"
+INVALID_SCORE = "ERR One or more scores can't be converted into double"
 
-COMMANDS = Table()
+COMMANDS = DeclarationTable()
 
 
-class Template(NamedTuple):
+class KeyPattern(NamedTuple):
     """The parsed pattern of a BY or GET option."""
 
     prefix: bytes
@@ -44,103 +44,126 @@ class Template(NamedTuple):
     """The name of the hash field, taken from after ``->``; empty if the pattern has no field."""
 
 
-def _template(word: str) -> Template:
-    prefix, star, rest = bytes_of(KINDS["key"](word)).partition(b"*")  # type: ignore[operator]
+def _parse_pattern(argument: str) -> KeyPattern:
+    prefix, star, rest = bytes_of(CONVERTERS["key"](argument)).partition(b"*")  # type: ignore[operator]
     suffix, _, field = rest.partition(b"->")
-    return Template(prefix, star, suffix if field else rest, text_of(field))
+    return KeyPattern(prefix, star, suffix if field else rest, text_of(field))
 
 
-_ITSELF = _template("#")
+_ELEMENT_ITSELF = _parse_pattern("#")
 _OPTIONS = "[BY template] [LIMIT offset count] [GET template] [ASC | DESC] [ALPHA]"
-_KINDS = {"template": _template, "offset": whole, "count": whole}
+_CONVERTERS = {"template": _parse_pattern, "offset": parse_int, "count": parse_int}
 
 
-def _prefixes(_key: str, *clauses: Clause) -> list[str]:
-    templates = (clause[1] for clause in clauses if clause[0] in ("BY", "GET"))
-    return [text_of(one.prefix) for one in templates if one.star]
+def _pattern_prefixes(_key: str, *clauses: Clause) -> list[str]:
+    patterns = (clause[1] for clause in clauses if clause[0] in ("BY", "GET"))
+    return [text_of(pattern.prefix) for pattern in patterns if pattern.star]
 
 
-_FIELDS = {"parser": Clauses, "kinds": _KINDS, "also_reads": _prefixes}
+_SORT_DECLARATION = {
+    "parser_class": ClauseParser,
+    "converters": _CONVERTERS,
+    "extra_read_prefixes": _pattern_prefixes,
+}
 
 
-@COMMANDS.reads(f"SORT_RO key {_OPTIONS}", **_FIELDS)
-@COMMANDS.writes(f"SORT key {_OPTIONS} [STORE destinationkey]", **_FIELDS)
-def _sort(keys: Keyspace, key: str, *clauses: Clause) -> Result:
-    last = {word: arguments for word, *arguments in clauses}
-    is_descending = [one for one in clauses if one[0] in ("ASC", "DESC")][-1:] == [("DESC",)]
-    offset, count = last.get("LIMIT", (0, -1))
-    part = slice(max(0, offset), None if count < 0 else max(0, offset) + count)
-    if all(one[1].star for one in clauses if one[0] == "BY"):
-        rank = partial(_rank, keys, *last.get("BY", [_ITSELF]), is_alphabetic="ALPHA" in last)
-        unsorted = _elements(keys, key, slice(None))
-        elements = sorted_in_pieces(unsorted, rank, reverse=is_descending)[part]
-    elif "STORE" not in last and (numbers := _integers(keys, key)):
+@COMMANDS.reads(f"SORT_RO key {_OPTIONS}", **_SORT_DECLARATION)
+@COMMANDS.writes(f"SORT key {_OPTIONS} [STORE destinationkey]", **_SORT_DECLARATION)
+def _sort(keyspace: Keyspace, key: str, *clauses: Clause) -> Result:
+    options = {keyword: arguments for keyword, *arguments in clauses}
+    is_descending = [clause for clause in clauses if clause[0] in ("ASC", "DESC")][-1:] == [
+        ("DESC",)
+    ]
+    offset, count = options.get("LIMIT", (0, -1))
+    limit = slice(max(0, offset), None if count < 0 else max(0, offset) + count)
+    if all(clause[1].star for clause in clauses if clause[0] == "BY"):
+        sort_key = partial(
+            _sort_key,
+            keyspace,
+            *options.get("BY", [_ELEMENT_ITSELF]),
+            is_alphabetic="ALPHA" in options,
+        )
+        unsorted = _read_elements(keyspace, key, slice(None))
+        elements = sorted_in_chunks(unsorted, sort_key, reverse=is_descending)[limit]
+    elif "STORE" not in options and (numbers := _intset_members(keyspace, key)):
         # As in Redis, a small set of integers stays in ascending order here, even with DESC.
-        elements = numbers[part]
+        elements = numbers[limit]
     else:
-        elements = _elements(keys, key, part, is_descending=is_descending)
-    templates = [one[1] for one in clauses if one[0] == "GET"] or [_ITSELF]
-    found = [_value(keys, template, element) for element in elements for template in templates]
-    if "STORE" not in last:
-        return tuple(found)
-    (destination,) = last["STORE"]
-    keys.delete(destination)
-    if found:
-        List(keys, destination).splice(0, 0, (value or "" for value in found))
-    return len(found)
+        elements = _read_elements(keyspace, key, limit, is_descending=is_descending)
+    patterns = [clause[1] for clause in clauses if clause[0] == "GET"] or [_ELEMENT_ITSELF]
+    values = [_look_up(keyspace, pattern, element) for element in elements for pattern in patterns]
+    if "STORE" not in options:
+        return tuple(values)
+    (destination,) = options["STORE"]
+    keyspace.delete(destination)
+    if values:
+        List(keyspace, destination).splice(0, 0, (value or "" for value in values))
+    return len(values)
 
 
-def _integers(keys: Keyspace, key: str) -> list[str] | None:
+def _intset_members(keyspace: Keyspace, key: str) -> list[str] | None:
     """If *key* holds a small set of integers, return them in ascending order; otherwise None."""
-    members = compact_items(keys, Set(keys, key)) if keys.kind(key) == Set.kind else None
-    return members and ascending(keys, members)
+    members = (
+        compact_items(keyspace, Set(keyspace, key))
+        if keyspace.type_name(key) == Set.type_name
+        else None
+    )
+    return members and sort_if_intset(keyspace, members)
 
 
-def _elements(keys: Keyspace, key: str, part: slice, *, is_descending: bool = False) -> list[str]:
-    """Return a *part* of the collection at *key*, in its own order or the reverse."""
-    step, kind = -1 if is_descending else 1, keys.kind(key)
-    if kind == Set.kind:
-        return Set(keys, key).all()[::step][part]
-    collection = SortedSet(keys, key) if kind == SortedSet.kind else List(keys, key)
-    places = range(len(collection))[::step][part][::step]
-    items = collection.range(places.start, places.stop) if places else []
+def _read_elements(
+    keyspace: Keyspace, key: str, limit: slice, *, is_descending: bool = False
+) -> list[str]:
+    """Return a *limit* of the collection at *key*, in its own order or the reverse."""
+    step, type_name = -1 if is_descending else 1, keyspace.type_name(key)
+    if type_name == Set.type_name:
+        return Set(keyspace, key).all()[::step][limit]
+    collection = (
+        SortedSet(keyspace, key) if type_name == SortedSet.type_name else List(keyspace, key)
+    )
+    indices = range(len(collection))[::step][limit][::step]
+    items = collection.range(indices.start, indices.stop) if indices else []
     return [item if isinstance(item, str) else item[0] for item in items][::step]
 
 
-def _rank(
-    keys: Keyspace, template: Template, element: str, *, is_alphabetic: bool
+def _sort_key(
+    keyspace: Keyspace, pattern: KeyPattern, element: str, *, is_alphabetic: bool
 ) -> tuple[float, bytes, bytes]:
-    keys.charge(RANK_WORK)
-    keys.hold(2 * OBJECT_BYTES + len(element))
-    weight = _value(keys, template, element)
+    keyspace.add_command_cost(SORT_COST)
+    keyspace.track_memory(2 * OBJECT_BYTES + len(element))
+    weight = _look_up(keyspace, pattern, element)
     if is_alphabetic:
-        return weight is not None, _bytes(keys, weight or ""), _bytes(keys, element)
-    return double(weight.lstrip(" "), NO_SCORE) if weight else 0, b"", _bytes(keys, element)
+        return weight is not None, _to_bytes(keyspace, weight or ""), _to_bytes(keyspace, element)
+    return (
+        parse_double(weight.lstrip(" "), INVALID_SCORE) if weight else 0,
+        b"",
+        _to_bytes(keyspace, element),
+    )
 
 
-def _value(keys: Keyspace, template: Template, element: str) -> str | None:
+def _look_up(keyspace: Keyspace, pattern: KeyPattern, element: str) -> str | None:
     """
-    Look up a value for the BY or GET pattern *template*, with *element* in place of its star.
+    Look up a value for the BY or GET pattern *pattern*, with *element* in place of its star.
 
     Return None if there is no such value. For the pattern ``#``, return *element* itself.
     """
-    value = element if template == _ITSELF else None
-    if template.star:
-        name = template.prefix + _bytes(keys, element) + template.suffix
+    value = element if pattern == _ELEMENT_ITSELF else None
+    if pattern.star:
+        name = pattern.prefix + _to_bytes(keyspace, element) + pattern.suffix
         # Cut a very long name to save time. The result is the same, because the cut name is still
         # too long to be a key.
         name = name[: 4 * KEY_CHARACTERS_MAX + 1]
-        keys.charge(LOOKUP_WORK + len(name) * (1 if name.isascii() else ESCAPE_WORK))
+        keyspace.add_command_cost(LOOKUP_COST + len(name) * (1 if name.isascii() else ESCAPE_COST))
         key = text_of(name)
-        if not template.field:
-            value = keys.string(key)
-        elif keys.kind(key) == Hash.kind:
-            value = Hash(keys, key).get(template.field)
-    keys.charge(ELEMENT_WORK + len(value or ""))
-    keys.hold(ITEM_BYTES + len(value or ""))
+        if not pattern.field:
+            value = keyspace.get_if_string(key)
+        elif keyspace.type_name(key) == Hash.type_name:
+            value = Hash(keyspace, key).get(pattern.field)
+    keyspace.add_command_cost(ELEMENT_COST + len(value or ""))
+    keyspace.track_memory(ITEM_BYTES + len(value or ""))
     return value
 
 
-def _bytes(keys: Keyspace, value: str) -> bytes:
-    keys.charge(len(value) + work_to_copy(value))
+def _to_bytes(keyspace: Keyspace, value: str) -> bytes:
+    keyspace.add_command_cost(len(value) + cost_to_copy(value))
     return bytes_of(value)

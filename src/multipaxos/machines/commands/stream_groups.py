@@ -4,31 +4,36 @@ from collections.abc import Iterable
 from functools import partial
 from itertools import islice
 
-from multipaxos.machines.collections.groups import Group, Pending
+from multipaxos.machines.collections.consumer_groups import ConsumerGroup, PendingEntry
 from multipaxos.machines.collections.streams import ID_MAX, Stream
-from multipaxos.machines.commands.stream_words import (
-    LAST,
-    NEW,
-    STREAM_KINDS,
-    id_in,
-    id_or_end,
-    id_text,
-    shown,
+from multipaxos.machines.commands.stream_arguments import (
+    LAST_ID,
+    STREAM_CONVERTERS,
+    UNDELIVERED_ID,
+    format_entries,
+    format_id,
+    parse_id,
+    parse_range_id,
 )
-from multipaxos.machines.commands.streams import count_in, entries_after
-from multipaxos.machines.declaring.declarations import Table
-from multipaxos.machines.declaring.grammar import WHOLE, Given, Grammar
-from multipaxos.machines.declaring.reply_shapes import ARRAY, PLAIN, array, rows
-from multipaxos.machines.declaring.syntax import NO_TIME_OF_DAY, at_least, integer, whole
+from multipaxos.machines.commands.streams import entries_after, read_count
+from multipaxos.machines.declaring.command_parser import (
+    NO_TIME_OF_DAY,
+    int_at_least,
+    parse_int,
+    try_parse_int,
+)
+from multipaxos.machines.declaring.declarations import DeclarationTable
+from multipaxos.machines.declaring.grammar_parser import FINAL_CHECK, GrammarParser, ParsedArguments
+from multipaxos.machines.declaring.reply_shapes import ARRAY, PLAIN, array, named_rows
 from multipaxos.machines.keyspace.entries import INTEGER_MAX, MILLISECOND
 from multipaxos.machines.keyspace.keyspace import Keyspace
-from multipaxos.machines.state_machine import FailedError, Result
+from multipaxos.machines.state_machine import CommandFailedError, Result
 from multipaxos.machines.texts import bytes_of
 
-COMMANDS = Table()
-_delivers = partial(COMMANDS.writes, parser=Grammar, returns_old=True)
+COMMANDS = DeclarationTable()
+_declare_delivery = partial(COMMANDS.writes, parser_class=GrammarParser, returns_old_value=True)
 
-CLAIM_COUNT = 100
+AUTOCLAIM_COUNT_DEFAULT = 100
 EXAMINED_PER_CLAIM = 10
 """A multiplier that limits XAUTOCLAIM: it examines at most this many entries per unit of COUNT."""
 IDLE_MILLISECONDS_MAX = 2**42
@@ -39,27 +44,27 @@ A longer idle time would have begun before 1970, so XCLAIM replaces it with 0.
 """
 
 
-def group_at(keys: Keyspace, key: str, name: str, where: str = "") -> Group:
+def require_group(keyspace: Keyspace, key: str, name: str, error_suffix: str = "") -> ConsumerGroup:
     """
     Return the group *name* of the stream at *key*, or raise FailedError if there is none.
 
-    *where* is appended to the error's text.
+    *error_suffix* is appended to the error's text.
     """
-    group = Group(keys, Stream(keys, key), name)
+    group = ConsumerGroup(keyspace, Stream(keyspace, key), name)
     if not group.exists:
-        raise FailedError(
-            f"NOGROUP No such key {_quoted(key)} or consumer group {_quoted(name)}{where}"
+        raise CommandFailedError(
+            f"NOGROUP No such key {_quote(key)} or consumer group {_quote(name)}{error_suffix}"
         )
     return group
 
 
-def no_group(given: Given) -> FailedError:
-    """Return the NOGROUP error for the key and the group in *given*, the parsed arguments."""
-    group, key = _quoted(given["group"]), _quoted(given["key"])
-    return FailedError(f"NOGROUP No such consumer group {group} for key name {key}")
+def no_group_error(parsed: ParsedArguments) -> CommandFailedError:
+    """Return the NOGROUP error for the key and the group in *parsed*, the parsed arguments."""
+    group, key = _quote(parsed["group"]), _quote(parsed["key"])
+    return CommandFailedError(f"NOGROUP No such consumer group {group} for key name {key}")
 
 
-def _quoted(name: str) -> str:
+def _quote(name: str) -> str:
     readable = bytes_of(name).partition(b"\0")[0].decode(errors="replace")
     return f"'{readable}'"
 
@@ -78,195 +83,225 @@ _SUBCOMMANDS = (
 
 @COMMANDS.writes(
     f"XGROUP {' | '.join(_SUBCOMMANDS)}",
-    parser=Grammar,
-    kinds={
-        **STREAM_KINDS,
-        "id": lambda word: None if word == LAST else id_in(word),
-        "last-id": lambda word: None if word == LAST else id_or_end(word),
-        "read": at_least(-1, "ERR value for ENTRIESREAD must be positive or -1", whole),
+    parser_class=GrammarParser,
+    converters={
+        **STREAM_CONVERTERS,
+        "id": lambda word: None if word == LAST_ID else parse_id(word),
+        "last-id": lambda word: None if word == LAST_ID else parse_range_id(word),
+        "read": int_at_least(-1, "ERR value for ENTRIESREAD must be positive or -1", parse_int),
     },
 )
-def _manage(keys: Keyspace, given: Given) -> Result:
-    if "HELP" in given:
+def _xgroup(keyspace: Keyspace, parsed: ParsedArguments) -> Result:
+    if "HELP" in parsed:
         return _SUBCOMMANDS
-    group = Group(keys, _existing_stream(keys, given), given["group"])
-    if "DESTROY" in given:
+    group = ConsumerGroup(keyspace, _existing_stream(keyspace, parsed), parsed["group"])
+    if "DESTROY" in parsed:
         group.destroy()
         return int(group.exists)
-    if "CREATE" in given:
+    if "CREATE" in parsed:
         if group.exists:
-            raise FailedError("BUSYGROUP Consumer Group name already exists")
-        return _place(group, given["id"], given)
+            raise CommandFailedError("BUSYGROUP Consumer Group name already exists")
+        return _set_position(group, parsed["id"], parsed)
     if not group.exists:
-        raise no_group(given)
-    if "SETID" in given:
-        return _place(group, given["last-id"], given)
-    if "DELCONSUMER" in given:
-        return group.remove_consumer(given["consumer"])
-    if is_new := group.consumer(given["consumer"]) is None:
-        group.see(given["consumer"])
+        raise no_group_error(parsed)
+    if "SETID" in parsed:
+        return _set_position(group, parsed["last-id"], parsed)
+    if "DELCONSUMER" in parsed:
+        return group.remove_consumer(parsed["consumer"])
+    if is_new := group.consumer(parsed["consumer"]) is None:
+        group.touch_consumer(parsed["consumer"])
     return int(is_new)
 
 
-def _existing_stream(keys: Keyspace, given: Given) -> Stream:
-    stream = Stream(keys, given["key"])
-    if "MKSTREAM" in given:
+def _existing_stream(keyspace: Keyspace, parsed: ParsedArguments) -> Stream:
+    stream = Stream(keyspace, parsed["key"])
+    if "MKSTREAM" in parsed:
         stream.save()
     if not stream.exists:
-        raise FailedError(
+        raise CommandFailedError(
             "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may "
             "want to use the MKSTREAM option to create an empty stream automatically."
         )
     return stream
 
 
-def _place(group: Group, last_id: int | None, given: Given) -> Result:
-    read = given.get("read", -1)
-    group.move_to(group.stream.last_id if last_id is None else last_id, None if read < 0 else read)
+def _set_position(group: ConsumerGroup, last_id: int | None, parsed: ParsedArguments) -> Result:
+    entries_read = parsed.get("read", -1)
+    group.set_position(
+        group.stream.last_id if last_id is None else last_id,
+        None if entries_read < 0 else entries_read,
+    )
     return True
 
 
 # ------------------------------------------------------------------------ reading and acknowledging
 
 
-@_delivers(
+@_declare_delivery(
     "XREADGROUP <GROUP group consumer> [COUNT count] [BLOCK timeout] [NOACK] "
     "STREAMS key [key ...] id [id ...]",
-    kinds={**STREAM_KINDS, "id": lambda word: ID_MAX if word == NEW else id_in(word)},
-    shape=rows(array(array(PLAIN, ARRAY))),
+    converters={
+        **STREAM_CONVERTERS,
+        "id": lambda word: ID_MAX if word == UNDELIVERED_ID else parse_id(word),
+    },
+    reply_shape=named_rows(array(array(PLAIN, ARRAY))),
 )
-def _read(keys: Keyspace, given: Given) -> Result:
+def _read(keyspace: Keyspace, parsed: ParsedArguments) -> Result:
     """
     Run XREADGROUP once, without blocking.
 
     BLOCK is handled elsewhere: the server waits and then runs the command again (:mod:`.waits`).
     """
-    found: list[Result] = []
-    for key, after in zip(given["key"], given["id"], strict=True):
-        group = group_at(keys, key, given["group"], " in XREADGROUP with GROUP option")
-        if after != ID_MAX:
-            found.append((key, _deliver_again(group, after, given)))
-        elif entries := _deliver_new(group, given):
-            found.append((key, entries))
-    return tuple(found) or None
+    reply: list[Result] = []
+    for key, after_id in zip(parsed["key"], parsed["id"], strict=True):
+        group = require_group(keyspace, key, parsed["group"], " in XREADGROUP with GROUP option")
+        if after_id != ID_MAX:
+            reply.append((key, _deliver_again(group, after_id, parsed)))
+        elif entries := _deliver_new(group, parsed):
+            reply.append((key, entries))
+    return tuple(reply) or None
 
 
-def _deliver_new(group: Group, given: Given) -> Result:
-    consumer, entries = given["consumer"], entries_after(group.stream, group.last_id, given)
+def _deliver_new(group: ConsumerGroup, parsed: ParsedArguments) -> Result:
+    consumer, entries = parsed["consumer"], entries_after(group.stream, group.last_id, parsed)
     ids = [entry_id for entry_id, _ in entries]
-    held = [] if "NOACK" in given else [Pending(one, consumer, group.now, 1) for one in ids]
+    pending = (
+        []
+        if "NOACK" in parsed
+        else [PendingEntry(entry_id, consumer, group.now_ms, 1) for entry_id in ids]
+    )
     if ids:
         group.advance(ids)
-    group.hold(held)
-    group.see(consumer, is_active=bool(held))
-    return shown(entries)
+    group.put_pending(pending)
+    group.touch_consumer(consumer, is_active=bool(pending))
+    return format_entries(entries)
 
 
-def _deliver_again(group: Group, after: int, given: Given) -> Result:
-    held = islice(group.pending(given["consumer"], after + 1), count_in(given))
-    found = [(one, group.stream.fields(one.id)) for one in held]
-    group.hold(_passed_on(one, given, group.now) for one, fields in found if fields)
-    group.see(given["consumer"])
-    return tuple([(id_text(one.id), fields) for one, fields in found])
+def _deliver_again(group: ConsumerGroup, after_id: int, parsed: ParsedArguments) -> Result:
+    pending = islice(group.pending(parsed["consumer"], after_id + 1), read_count(parsed))
+    entries = [(entry, group.stream.fields(entry.id)) for entry in pending]
+    group.put_pending(_reassign(entry, parsed, group.now_ms) for entry, fields in entries if fields)
+    group.touch_consumer(parsed["consumer"])
+    return tuple([(format_id(entry.id), fields) for entry, fields in entries])
 
 
-@COMMANDS.writes("XACK key group id [id ...]", kinds=STREAM_KINDS, is_light=True)
-def _acknowledge(keys: Keyspace, key: str, name: str, *ids: int) -> Result:
-    return Group(keys, Stream(keys, key), name).release(ids)
+@COMMANDS.writes("XACK key group id [id ...]", converters=STREAM_CONVERTERS, is_cheap=True)
+def _acknowledge(keyspace: Keyspace, key: str, name: str, *ids: int) -> Result:
+    return ConsumerGroup(keyspace, Stream(keyspace, key), name).remove_pending(ids)
 
 
 # ----------------------------------------------------------------------------------------- claiming
 
 
-def _check_claim(given: Given) -> None:
-    if "TIME" in given and "now" not in given:
-        raise FailedError(NO_TIME_OF_DAY)
+def _check_claim(parsed: ParsedArguments) -> None:
+    if "TIME" in parsed and "now" not in parsed:
+        raise CommandFailedError(NO_TIME_OF_DAY)
 
 
-@_delivers(
+@_declare_delivery(
     "XCLAIM key group consumer min-idle id [id ...] [IDLE idle] [TIME time] "
     "[RETRYCOUNT deliveries] [FORCE] [JUSTID] [LASTID last-id] [NOW now]",
-    kinds={**STREAM_KINDS, "idle": whole, "time": whole, "deliveries": whole, WHOLE: _check_claim},
+    converters={
+        **STREAM_CONVERTERS,
+        "idle": parse_int,
+        "time": parse_int,
+        "deliveries": parse_int,
+        FINAL_CHECK: _check_claim,
+    },
 )
-def _claim(keys: Keyspace, given: Given) -> Result:
-    group = group_at(keys, given["key"], given["group"])
-    if given.get("last-id", 0) > group.last_id:
-        group.move_to(given["last-id"], group.read)
-    delivered = group.now - _idle_in(given)
-    claimed: dict[int, Pending] = {}
+def _claim(keyspace: Keyspace, parsed: ParsedArguments) -> Result:
+    group = require_group(keyspace, parsed["key"], parsed["group"])
+    if parsed.get("last-id", 0) > group.last_id:
+        group.set_position(parsed["last-id"], group.entries_read)
+    delivered_at_ms = group.now_ms - _requested_idle_ms(parsed)
+    claimed: dict[int, PendingEntry] = {}
     ids, deleted = [], []
-    for entry_id in given["id"]:
-        held = claimed.get(entry_id) or group.find(entry_id)
+    for entry_id in parsed["id"]:
+        pending = claimed.get(entry_id) or group.find_pending(entry_id)
         if entry_id not in group.stream:
             deleted.append(entry_id)
-        elif is_idle(keys, held, given) if held else "FORCE" in given:
-            claimed[entry_id] = _passed_on(held or Pending(entry_id, "", 0, 1), given, delivered)
+        elif is_idle(keyspace, pending, parsed) if pending else "FORCE" in parsed:
+            claimed[entry_id] = _reassign(
+                pending or PendingEntry(entry_id, "", 0, 1), parsed, delivered_at_ms
+            )
             ids.append(entry_id)
-    return _hand_over(group, [claimed[one] for one in ids], deleted, given)
+    return _finish_claim(group, [claimed[claimed_id] for claimed_id in ids], deleted, parsed)
 
 
-def _idle_in(given: Given) -> int:
+def _requested_idle_ms(parsed: ParsedArguments) -> int:
     """Return the idle time that XCLAIM sets. If both IDLE and TIME are given, the last counts."""
     idle = 0
-    for name, number in given.items():
+    for name, number in parsed.items():
         if name == "idle":
             idle = number
         elif name == "time":
-            idle = given["now"] - number if number >= 0 else 0
+            idle = parsed["now"] - number if number >= 0 else 0
     return idle if 0 <= idle <= IDLE_MILLISECONDS_MAX else 0
 
 
-def _claim_count(word: str) -> int:
-    count = integer(word) or 0
+def _parse_claim_count(argument: str) -> int:
+    count = try_parse_int(argument) or 0
     if not 0 < count <= INTEGER_MAX // 16:
-        raise FailedError("ERR COUNT must be > 0")
+        raise CommandFailedError("ERR COUNT must be > 0")
     return count
 
 
-@_delivers(
+@_declare_delivery(
     "XAUTOCLAIM key group consumer min-idle start [COUNT count] [JUSTID]",
-    kinds={**STREAM_KINDS, "count": _claim_count},
+    converters={**STREAM_CONVERTERS, "count": _parse_claim_count},
 )
-def _claim_next(keys: Keyspace, given: Given) -> Result:
-    group, count = group_at(keys, given["key"], given["group"]), given.get("count", CLAIM_COUNT)
-    claimed: list[Pending] = []
+def _autoclaim(keyspace: Keyspace, parsed: ParsedArguments) -> Result:
+    group, count = (
+        require_group(keyspace, parsed["key"], parsed["group"]),
+        parsed.get("count", AUTOCLAIM_COUNT_DEFAULT),
+    )
+    claimed: list[PendingEntry] = []
     deleted: list[int] = []
     cursor = 0
-    for examined, held in enumerate(group.pending(start=given["start"])):
+    for examined, pending in enumerate(group.pending(start=parsed["start"])):
         if len(claimed) + len(deleted) == count or examined == EXAMINED_PER_CLAIM * count:
-            cursor = held.id
+            cursor = pending.id
             break
-        if held.id not in group.stream:
-            deleted.append(held.id)
-        elif is_idle(keys, held, given):
-            claimed.append(_passed_on(held, given, group.now))
-    return id_text(cursor), _hand_over(group, claimed, deleted, given), (*map(id_text, deleted),)
+        if pending.id not in group.stream:
+            deleted.append(pending.id)
+        elif is_idle(keyspace, pending, parsed):
+            claimed.append(_reassign(pending, parsed, group.now_ms))
+    return (
+        format_id(cursor),
+        _finish_claim(group, claimed, deleted, parsed),
+        (*map(format_id, deleted),),
+    )
 
 
-def is_idle(keys: Keyspace, held: Pending, given: Given) -> bool:
-    """Tell whether the pending entry *held* has been idle for at least the command's min-idle."""
-    least = given.get("min-idle")
-    return not least or keys.has_reached((held.delivered + least) * MILLISECOND)
+def is_idle(keyspace: Keyspace, pending: PendingEntry, parsed: ParsedArguments) -> bool:
+    """Tell whether the pending entry *pending* has been idle for at least the command's min-idle."""
+    min_idle_ms = parsed.get("min-idle")
+    return not min_idle_ms or keyspace.has_reached(
+        (pending.delivered_at_ms + min_idle_ms) * MILLISECOND
+    )
 
 
-def _passed_on(held: Pending, given: Given, delivered: int) -> Pending:
-    deliveries = given.get("deliveries", -1)
+def _reassign(pending: PendingEntry, parsed: ParsedArguments, delivered_at_ms: int) -> PendingEntry:
+    deliveries = parsed.get("deliveries", -1)
     if deliveries < 0:
-        deliveries = held.deliveries + ("JUSTID" not in given)
-    return Pending(held.id, given["consumer"], delivered, deliveries)
+        deliveries = pending.delivery_count + ("JUSTID" not in parsed)
+    return PendingEntry(pending.id, parsed["consumer"], delivered_at_ms, deliveries)
 
 
-def _hand_over(
-    group: Group, claimed: list[Pending], deleted: Iterable[int], given: Given
+def _finish_claim(
+    group: ConsumerGroup,
+    claimed: list[PendingEntry],
+    deleted: Iterable[int],
+    parsed: ParsedArguments,
 ) -> Result:
     """
     Give the *claimed* entries to their new consumer, and return them for the reply.
 
     The ids in *deleted* are gone from the stream, and are removed from the pending entries.
     """
-    group.release(deleted)
-    group.hold(claimed)
-    group.see(given["consumer"], is_active=bool(claimed))
-    if "JUSTID" in given:
-        return tuple([id_text(one.id) for one in claimed])
-    return tuple([(id_text(one.id), group.stream.fields(one.id)) for one in claimed])
+    group.remove_pending(deleted)
+    group.put_pending(claimed)
+    group.touch_consumer(parsed["consumer"], is_active=bool(claimed))
+    if "JUSTID" in parsed:
+        return tuple([format_id(entry.id) for entry in claimed])
+    return tuple([(format_id(entry.id), group.stream.fields(entry.id)) for entry in claimed])

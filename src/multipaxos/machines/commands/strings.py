@@ -4,163 +4,183 @@ from decimal import Decimal
 from functools import partial
 
 from multipaxos.machines.commands import numbers
-from multipaxos.machines.declaring.declarations import Table
+from multipaxos.machines.declaring.command_parser import (
+    SYNTAX_ERROR,
+    ascii_upper,
+    int_at_least,
+    parse_int,
+    try_parse_int,
+)
+from multipaxos.machines.declaring.declarations import DeclarationTable
 from multipaxos.machines.declaring.reply_shapes import STATUS
-from multipaxos.machines.declaring.syntax import SYNTAX, at_least, capitals, integer, whole
-from multipaxos.machines.keyspace.entries import INTEGER_MAX, Span
+from multipaxos.machines.keyspace.entries import INTEGER_MAX, TimeToLive
 from multipaxos.machines.keyspace.keyspace import Keyspace
-from multipaxos.machines.state_machine import FailedError, Result
-from multipaxos.machines.texts.sizes import REPLY_CHARACTERS_MAX, TOO_LONG
+from multipaxos.machines.state_machine import CommandFailedError, Result
+from multipaxos.machines.texts.sizes import REPLY_CHARACTERS_MAX, REPLY_TOO_LONG
 
 STRING_BYTES_MAX = 512 * 1024 * 1024
 """The maximum size of a Redis string, in bytes."""
 
-WHEN = "EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds"
+EXPIRY_OPTIONS = "EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds"
 
-COMMANDS = Table()
+COMMANDS = DeclarationTable()
 reads, writes = COMMANDS.reads, COMMANDS.writes
 
 # ------------------------------------------------------------------------------------- whole values
 
 
-@writes(f"SET key value [NX | XX] [GET] [{WHEN} | KEEPTTL]", is_light=True)
+@writes(f"SET key value [NX | XX] [GET] [{EXPIRY_OPTIONS} | KEEPTTL]", is_cheap=True)
 def _set(
-    keys: Keyspace,
+    keyspace: Keyspace,
     key: str,
     value: str,
-    only: str | None = None,
+    condition: str | None = None,
     get: str | None = None,
-    lifetime: Span | str | None = None,
+    ttl: TimeToLive | str | None = None,
 ) -> Result:
-    old = keys.get(key) if get else None
-    if only and (only == "NX") == keys.exists(key):
+    old = keyspace.get(key) if get else None
+    if condition and (condition == "NX") == keyspace.exists(key):
         return old if get else False
-    if lifetime is None:
-        keys.put(key, value)
+    if ttl is None:
+        keyspace.put(key, value)
     else:
-        keys.put(key, value, keys.ending(lifetime) if type(lifetime) is Span else keys.expiry(key))
+        keyspace.put(
+            key,
+            value,
+            keyspace.expiry_after(ttl) if type(ttl) is TimeToLive else keyspace.expiry(key),
+        )
     return old if get else True
 
 
-@writes("SETEX key seconds value", "PSETEX key milliseconds value", is_light=True)
-def _set_for(keys: Keyspace, key: str, lifetime: Span, value: str) -> Result:
-    return _set(keys, key, value, lifetime=lifetime)
+@writes("SETEX key seconds value", "PSETEX key milliseconds value", is_cheap=True)
+def _set_with_ttl(keyspace: Keyspace, key: str, ttl: TimeToLive, value: str) -> Result:
+    return _set(keyspace, key, value, ttl=ttl)
 
 
-@writes("SETNX key value", "MSETNX key value [key value ...]", is_light=True)
-def _set_if_new(keys: Keyspace, *pairs: str) -> Result:
-    are_new = not any(map(keys.exists, pairs[::2]))
-    return int(are_new and _set_many(keys, *pairs))
+@writes("SETNX key value", "MSETNX key value [key value ...]", is_cheap=True)
+def _set_if_new(keyspace: Keyspace, *pairs: str) -> Result:
+    are_new = not any(map(keyspace.exists, pairs[::2]))
+    return int(are_new and _set_many(keyspace, *pairs))
 
 
-@writes("MSET key value [key value ...]", is_light=True)
-def _set_many(keys: Keyspace, *pairs: str) -> bool:
+@writes("MSET key value [key value ...]", is_cheap=True)
+def _set_many(keyspace: Keyspace, *pairs: str) -> bool:
     for key, value in zip(pairs[::2], pairs[1::2], strict=True):
-        keys.put(key, value)
+        keyspace.put(key, value)
     return True
 
 
-@writes("GETSET key value", is_light=True, returns_old=True)
-def _get_and_set(keys: Keyspace, key: str, value: str) -> Result:
-    return _set(keys, key, value, get="GET")
+@writes("GETSET key value", is_cheap=True, returns_old_value=True)
+def _get_and_set(keyspace: Keyspace, key: str, value: str) -> Result:
+    return _set(keyspace, key, value, get="GET")
 
 
-@writes("CAS key expected new", is_light=True)
-def _compare_and_set(keys: Keyspace, key: str, expected: str, new: str) -> Result:
-    return keys.holds(key, expected) and _set(keys, key, new)
+@writes("CAS key expected new", is_cheap=True)
+def _compare_and_set(keyspace: Keyspace, key: str, expected: str, new: str) -> Result:
+    return keyspace.has_value(key, expected) and _set(keyspace, key, new)
 
 
-@reads("GET key", is_light=True)
-def _get(keys: Keyspace, key: str) -> Result:
-    return keys.get(key)
+@reads("GET key", is_cheap=True)
+def _get(keyspace: Keyspace, key: str) -> Result:
+    return keyspace.get(key)
 
 
-@reads("MGET key [key ...]", is_light=True)
-def _get_many(keys: Keyspace, *names: str) -> Result:
-    values = tuple(map(keys.string, names))
-    return values if sum(map(len, filter(None, values))) <= REPLY_CHARACTERS_MAX else TOO_LONG
+@reads("MGET key [key ...]", is_cheap=True)
+def _get_many(keyspace: Keyspace, *key_names: str) -> Result:
+    values = tuple(map(keyspace.get_if_string, key_names))
+    return values if sum(map(len, filter(None, values))) <= REPLY_CHARACTERS_MAX else REPLY_TOO_LONG
 
 
-@writes("DEL key [key ...]", "UNLINK key [key ...]", is_light=True)
-def _delete(keys: Keyspace, *names: str) -> Result:
-    return sum(map(keys.delete, names))
+@writes("DEL key [key ...]", "UNLINK key [key ...]", is_cheap=True)
+def _delete(keyspace: Keyspace, *key_names: str) -> Result:
+    return sum(map(keyspace.delete, key_names))
 
 
-@writes("GETDEL key", is_light=True, returns_old=True)
-def _get_and_delete(keys: Keyspace, key: str) -> Result:
-    value = keys.get(key)
-    keys.delete(key)
+@writes("GETDEL key", is_cheap=True, returns_old_value=True)
+def _get_and_delete(keyspace: Keyspace, key: str) -> Result:
+    value = keyspace.get(key)
+    keyspace.delete(key)
     return value
 
 
-@reads("EXISTS key [key ...]", "TOUCH key [key ...]", is_light=True)
-def _exists(keys: Keyspace, *names: str) -> Result:
-    return sum(map(keys.exists, names))
+@reads("EXISTS key [key ...]", "TOUCH key [key ...]", is_cheap=True)
+def _exists(keyspace: Keyspace, *key_names: str) -> Result:
+    return sum(map(keyspace.exists, key_names))
 
 
-@reads("TYPE key", is_light=True, shape=STATUS)
-def _type(keys: Keyspace, key: str) -> Result:
-    return keys.kind(key) or "none"
+@reads("TYPE key", is_cheap=True, reply_shape=STATUS)
+def _type(keyspace: Keyspace, key: str) -> Result:
+    return keyspace.type_name(key) or "none"
 
 
 @writes("RENAME key newkey")
-def _rename(keys: Keyspace, key: str, new_key: str) -> Result:
-    if not keys.exists(key):
-        raise FailedError("ERR no such key")
-    keys.move(key, new_key)
+def _rename(keyspace: Keyspace, key: str, new_key: str) -> Result:
+    if not keyspace.exists(key):
+        raise CommandFailedError("ERR no such key")
+    keyspace.move(key, new_key)
     if key == new_key:
-        keys.untouch()
+        keyspace.untouch()
     return True
 
 
 @writes("RENAMENX key newkey")
-def _rename_unless_taken(keys: Keyspace, key: str, new_key: str) -> Result:
-    if keys.exists(key) and keys.exists(new_key):
+def _rename_if_new(keyspace: Keyspace, key: str, new_key: str) -> Result:
+    if keyspace.exists(key) and keyspace.exists(new_key):
         return 0
-    _rename(keys, key, new_key)
+    _rename(keyspace, key, new_key)
     return 1
 
 
 @writes("COPY sourcekey destinationkey [DB database] [REPLACE]")
 def _copy(
-    keys: Keyspace, key: str, new_key: str, database: int | None = None, replace: str | None = None
+    keyspace: Keyspace,
+    key: str,
+    new_key: str,
+    database: int | None = None,
+    replace: str | None = None,
 ) -> Result:
-    return int(keys.copy(key, new_key, database, replaces=bool(replace)))
+    return int(keyspace.copy(key, new_key, database, replaces=bool(replace)))
 
 
 @writes("MOVE key database")
-def _move(keys: Keyspace, key: str, database: int) -> Result:
-    return int(keys.copy(key, key, database, replaces=False) and keys.delete(key))
+def _move(keyspace: Keyspace, key: str, database: int) -> Result:
+    return int(keyspace.copy(key, key, database, replaces=False) and keyspace.delete(key))
 
 
 # ------------------------------------------------------------------------------------------ numbers
 
 
-@writes("INCR key", "INCRBY key increment", is_light=True)
-def _add(keys: Keyspace, key: str, increment: int = 1) -> Result:
-    value = keys.get(key)
-    total = numbers.sum_of_integers(0 if value is None else whole(value), increment)
-    keys.put(key, str(total), keys.expiry(key))
+@writes("INCR key", "INCRBY key increment", is_cheap=True)
+def _increment(keyspace: Keyspace, key: str, increment: int = 1) -> Result:
+    value = keyspace.get(key)
+    total = numbers.sum_of_integers(0 if value is None else parse_int(value), increment)
+    keyspace.put(key, str(total), keyspace.expiry(key))
     return total
 
 
-_decrement = at_least(-INTEGER_MAX, "ERR decrement would overflow", whole)
+_parse_decrement = int_at_least(-INTEGER_MAX, "ERR decrement would overflow", parse_int)
 
 
-@writes("DECR key", "DECRBY key decrement", kinds={"decrement": _decrement}, is_light=True)
-def _subtract(keys: Keyspace, key: str, decrement: int = 1) -> Result:
-    return _add(keys, key, -decrement)
+@writes(
+    "DECR key", "DECRBY key decrement", converters={"decrement": _parse_decrement}, is_cheap=True
+)
+def _subtract(keyspace: Keyspace, key: str, decrement: int = 1) -> Result:
+    return _increment(keyspace, key, -decrement)
 
 
 @writes(
     "INCRBYFLOAT key increment",
-    kinds={"increment": partial(numbers.finite, "ERR increment would produce NaN or Infinity")},
+    converters={
+        "increment": partial(numbers.parse_finite, "ERR increment would produce NaN or Infinity")
+    },
 )
-def _add_float(keys: Keyspace, key: str, increment: Decimal) -> Result:
-    value = keys.get(key)
-    keys.spend(numbers.work_to_add(value, increment))
-    total = numbers.sum_of_decimals(numbers.decimal("0" if value is None else value), increment)
-    keys.put(key, total, keys.expiry(key))
+def _increment_float(keyspace: Keyspace, key: str, increment: Decimal) -> Result:
+    value = keyspace.get(key)
+    keyspace.add_cost(numbers.cost_to_add(value, increment))
+    total = numbers.sum_of_decimals(
+        numbers.parse_decimal("0" if value is None else value), increment
+    )
+    keyspace.put(key, total, keyspace.expiry(key))
     return total
 
 
@@ -168,59 +188,72 @@ def _add_float(keys: Keyspace, key: str, increment: Decimal) -> Result:
 
 
 @writes("APPEND key value [bytes_max]")
-def _append(keys: Keyspace, key: str, value: str, bytes_max: str | None = None) -> Result:
-    size_max, suffix = None if bytes_max is None else whole(bytes_max), keys.coding.bytes_of(value)
-    data = keys.read(key) + suffix
-    keys.write(key, data, added=len(suffix), size_max=size_max)
+def _append(keyspace: Keyspace, key: str, value: str, bytes_max: str | None = None) -> Result:
+    size_max, suffix = (
+        None if bytes_max is None else parse_int(bytes_max),
+        keyspace.encoding.bytes_of(value),
+    )
+    data = keyspace.read(key) + suffix
+    keyspace.write(key, data, added=len(suffix), size_max=size_max)
     return len(data)
 
 
-_offset = at_least(0, "ERR offset is out of range", whole)
+_parse_offset = int_at_least(0, "ERR offset is out of range", parse_int)
 
 
-@writes("SETRANGE key offset value [bytes_max]", kinds={"offset": _offset})
+@writes("SETRANGE key offset value [bytes_max]", converters={"offset": _parse_offset})
 def _set_range(
-    keys: Keyspace, key: str, offset: int, value: str, bytes_max: str | None = None
+    keyspace: Keyspace, key: str, offset: int, value: str, bytes_max: str | None = None
 ) -> Result:
-    part = keys.coding.bytes_of(value)
-    end = offset + len(part)
-    if not part:
-        return keys.length(key)
+    new_bytes = keyspace.encoding.bytes_of(value)
+    end = offset + len(new_bytes)
+    if not new_bytes:
+        return keyspace.length(key)
     # This raises for a key of the wrong type, which Redis reports before any other error.
-    keys.get(key)
-    if end > STRING_BYTES_MAX or (bytes_max is not None and offset > (integer(bytes_max) or 0)):
-        raise FailedError("ERR string exceeds maximum allowed size (proto-max-bulk-len)")
-    size_max, old = None if bytes_max is None else whole(bytes_max), keys.read(key)
-    keys.spend(offset // 4)
-    data = old[:offset].ljust(offset, b"\0") + part + old[end:]
-    keys.write(key, data, added=end - min(offset, len(old)), size_max=size_max)
+    keyspace.get(key)
+    if end > STRING_BYTES_MAX or (
+        bytes_max is not None and offset > (try_parse_int(bytes_max) or 0)
+    ):
+        raise CommandFailedError("ERR string exceeds maximum allowed size (proto-max-bulk-len)")
+    size_max, old = None if bytes_max is None else parse_int(bytes_max), keyspace.read(key)
+    keyspace.add_cost(offset // 4)
+    data = old[:offset].ljust(offset, b"\0") + new_bytes + old[end:]
+    keyspace.write(key, data, added=end - min(offset, len(old)), size_max=size_max)
     return len(data)
 
 
 @reads("GETRANGE key start end")
-def _get_range(keys: Keyspace, key: str, start: int, end: int) -> Result:
-    if keys.get(key) is None or end < start < 0:
+def _get_range(keyspace: Keyspace, key: str, start: int, end: int) -> Result:
+    if keyspace.get(key) is None or end < start < 0:
         return ""
     # A negative index counts from the end. One that reaches too far back becomes 0.
-    start, end = (max(0, at + keys.length(key)) if at < 0 else at for at in (start, end))
-    return keys.value_of(keys.read(key, start, end + 1))
+    start, end = (
+        max(0, index + keyspace.length(key)) if index < 0 else index for index in (start, end)
+    )
+    return keyspace.value_from_bytes(keyspace.read(key, start, end + 1))
 
 
 @reads("STRLEN key")
-def _length(keys: Keyspace, key: str) -> Result:
-    return keys.length(key)
+def _length(keyspace: Keyspace, key: str) -> Result:
+    return keyspace.length(key)
 
 
-def _usage(word: str) -> None:
-    if capitals(word) != "USAGE":
-        raise FailedError(f"ERR unknown subcommand '{word}'.")
+def _check_memory_subcommand(argument: str) -> None:
+    if ascii_upper(argument) != "USAGE":
+        raise CommandFailedError(f"ERR unknown subcommand '{argument}'.")
 
 
 @reads(
-    "MEMORY USAGE key [SAMPLES count]", kinds={"USAGE": _usage, "count": at_least(0, SYNTAX, whole)}
+    "MEMORY USAGE key [SAMPLES count]",
+    converters={
+        "USAGE": _check_memory_subcommand,
+        "count": int_at_least(0, SYNTAX_ERROR, parse_int),
+    },
 )
-def _memory(keys: Keyspace, _: object, key: str, *_samples: object) -> Result:
-    if not keys.exists(key):
+def _memory(keyspace: Keyspace, _: object, key: str, *_samples: object) -> Result:
+    if not keyspace.exists(key):
         return None
-    head = keys.head(key)
-    return keys.coding.length_of(key) + (head.characters if head else keys.length(key))
+    header = keyspace.header(key)
+    return keyspace.encoding.byte_length(key) + (
+        header.characters if header else keyspace.length(key)
+    )

@@ -5,29 +5,29 @@ from multipaxos.machines.commands import (
     bit_fields,
     bitmaps,
     blocking_pops,
-    encodings,
+    expiry,
     geo,
     hashes,
     hyperloglogs,
-    lifetimes,
     lists,
     lock_scripts,
     locks,
+    object_encoding,
     publishing,
     sets,
     sorted_set_ranges,
     sorted_sets,
     sorting,
     stream_groups,
-    stream_reports,
+    stream_info,
     streams,
     strings,
 )
-from multipaxos.machines.declaring.declarations import Table
+from multipaxos.machines.declaring.declarations import DeclarationTable
 
 _MODULES = (
     strings,
-    lifetimes,
+    expiry,
     all_keys,
     locks,
     lists,
@@ -39,13 +39,15 @@ _MODULES = (
     publishing,
     streams,
     stream_groups,
-    stream_reports,
+    stream_info,
     sorting,
     bit_fields,
     bitmaps,
     hyperloglogs,
     geo,
-    encodings,
+    object_encoding,
     lock_scripts,
 )
-COMMANDS = Table({name: one for module in _MODULES for name, one in module.COMMANDS.items()})
+COMMANDS = DeclarationTable(
+    {name: one for module in _MODULES for name, one in module.COMMANDS.items()}
+)

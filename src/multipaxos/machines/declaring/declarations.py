@@ -18,20 +18,26 @@ from dataclasses import dataclass, field
 from inspect import isgeneratorfunction
 from typing import Any, TypeAlias, TypeVar
 
-from multipaxos.machines.declaring.reply_shapes import PLAIN, Shape
-from multipaxos.machines.declaring.syntax import KINDS, Kind, Syntax
-from multipaxos.machines.declaring.usage import read_usage
-from multipaxos.machines.keyspace.additions import without_limit
-from multipaxos.machines.keyspace.allowances import MANY_WORDS
-from multipaxos.machines.keyspace.codings import Coding
-from multipaxos.machines.keyspace.databases import TAG, untagged
+from multipaxos.machines.declaring.command_parser import CONVERTERS, CommandParser, Converter
+from multipaxos.machines.declaring.reply_shapes import PLAIN, ReplyShape
+from multipaxos.machines.declaring.usage import parse_usage
+from multipaxos.machines.keyspace.databases import DATABASE_MARKER, split_database
+from multipaxos.machines.keyspace.encodings import Encoding
 from multipaxos.machines.keyspace.entries import Entries
+from multipaxos.machines.keyspace.incremental_scan import Steps
+from multipaxos.machines.keyspace.injected_arguments import split_size_limit
 from multipaxos.machines.keyspace.keyspace import Keyspace
-from multipaxos.machines.keyspace.steps import Steps
-from multipaxos.machines.state_machine import Change, Command, CommandForm, FailedError, Result
-from multipaxos.machines.texts.sizes import LIMIT
+from multipaxos.machines.keyspace.legacy_cost_limits import MANY_ARGUMENTS
+from multipaxos.machines.state_machine import (
+    Change,
+    Command,
+    CommandFailedError,
+    CommandForm,
+    Result,
+)
+from multipaxos.machines.texts.sizes import SIZE_LIMIT_PREFIX
 
-_ADDED = LIMIT, TAG
+_INJECTED_PREFIXES = SIZE_LIMIT_PREFIX, DATABASE_MARKER
 
 F = TypeVar("F", bound=Callable[..., Result | Steps[Result]])
 
@@ -41,7 +47,7 @@ class Declaration:
     """
     All that is known about one command.
 
-    Only *usage*, *function* and *reads* are required. The defaults of the other fields are correct
+    Only *usage*, *function* and *is_read* are required. The defaults of the other fields are correct
     for most commands, though not always the fastest choice.
     """
 
@@ -49,19 +55,19 @@ class Declaration:
     """Its usage line, such as ``GET key``: see :mod:`.usage`."""
     function: Callable[..., Any]
     """Runs the command. It gets the keyspace, and then the parsed arguments."""
-    reads: bool
+    is_read: bool
     """Whether it never changes the state."""
-    kinds: Mapping[str, Kind] = field(default_factory=dict)
+    converters: Mapping[str, Converter] = field(default_factory=dict)
     """
     Functions that check and convert its arguments, by argument name.
 
-    They add to or replace the common ones in :data:`~.syntax.KINDS`.
+    They add to or replace the common ones in :data:`~.syntax.CONVERTERS`.
     """
     check: Callable[[Command], None] | None = None
     """A function that validates the whole command, in place of the usual parsing of its options."""
-    parser: type[Syntax] = Syntax
-    """The class that parses it. An irregular usage line needs a subclass of :class:`Syntax`."""
-    is_light: bool = False
+    parser_class: type[CommandParser] = CommandParser
+    """The class that parses it. An irregular usage line needs a subclass of :class:`CommandParser`."""
+    is_cheap: bool = False
     """
     Whether the command is cheap: it neither copies a value nor visits all keys.
 
@@ -74,47 +80,47 @@ class Declaration:
     - It must access a collection only through a class such as ``List`` or ``Hash``. The raw stored
       value may not yet include the changes made by preceding cheap commands.
     """
-    returns_old: bool = False
+    returns_old_value: bool = False
     """
     Whether the command returns a value that it replaces or removes, as GETSET and LPOP do.
 
     Servers keep the results of writes in order to answer retries. For these commands they allow a
     kept result to be larger than usual, because the client could not read the value again.
     """
-    tells_time: bool = False
+    depends_on_time: bool = False
     """Whether its result depends on the time."""
-    shape: Shape = PLAIN
+    reply_shape: ReplyShape = PLAIN
     """The RESP types of the reply. The default covers strings, integers and arrays of them."""
-    shape_with: Mapping[str, Shape] = field(default_factory=dict)
+    shape_by_option: Mapping[str, ReplyShape] = field(default_factory=dict)
     """
     The RESP types of the reply when certain options, such as WITHSCORES, are given.
 
     Each key of this mapping is one option, or several separated by spaces. The first entry whose
     options are all present in the command is used. If no entry matches, ``shape`` is used.
     """
-    is_exempt: bool = False
+    is_quota_exempt: bool = False
     """
     Whether the command is exempt from the memory quota, as one that releases a lock is.
     """
     publishes: bool = False
     """Whether it publishes a message. It then changes no key, but is replicated like a write."""
-    also_reads: Callable[..., list[str]] | None = None
+    extra_read_prefixes: Callable[..., list[str]] | None = None
     """
     A function that gets the command's arguments, and returns the prefixes of the keys that the
     command reads without naming them.
     """
-    waits: Callable[[Entries, Command], bool] | None = None
+    may_delay: Callable[[Entries, Command], bool] | None = None
     """
     A function that tells whether the command may be delayed a little, because its client must wait
     for another client anyway. An example is a request for a lock that is held.
     """
-    announces: Callable[[Entries, Entries, Command, Coding], tuple[Change, ...]] | None = None
+    notifications: Callable[[Entries, Entries, Command, Encoding], tuple[Change, ...]] | None = None
     """
     A function that returns extra notifications for clients that watch keys. They are sent along
     with the usual notifications about the keys that the command has changed.
     """
 
-    series: Callable[[Keyspace, str, list[Sequence[Any]]], Sequence[Result] | None] | None = None
+    run_batch: Callable[[Keyspace, str, list[Sequence[Any]]], Sequence[Result] | None] | None = None
     """
     A function that runs several of these commands on one key together, and returns their results.
 
@@ -122,38 +128,42 @@ class Declaration:
     or raises FailedError, the commands run one by one, so it must not have written anything.
     """
 
-    syntax: Syntax = field(init=False)
+    syntax: CommandParser = field(init=False)
     form: CommandForm = field(init=False)
-    walks: bool = field(init=False)
+    scans_keys: bool = field(init=False)
     """Whether its function is a generator that visits all keys, and can be paused on the way."""
-    builds: bool = field(init=False)
+    builds_values: bool = field(init=False)
     """Whether it may store a long value that is not one of its arguments, as APPEND does."""
-    plain_words: int = field(init=False)
+    fast_path_length: int = field(init=False)
     """
     The length in words of a form of the command that is simple enough to skip the parser: 2 for
     ``GET key``, 3 for ``SET key value``. It is 0 if the command must always be parsed.
     """
     has_one_key: bool = field(init=False)
     """Whether its first argument is its only key."""
-    crosses: bool = field(init=False)
+    crosses_databases: bool = field(init=False)
     """Whether an argument of the command can name another database, as in COPY and MOVE."""
-    clears: bool = field(init=False)
+    flushes: bool = field(init=False)
     """Whether it changes keys without naming them, as FLUSHDB does."""
 
     def __post_init__(self) -> None:
         """Derive the remaining fields from the given ones."""
-        self.syntax = self.parser(read_usage(self.usage), {**KINDS, **self.kinds}, self.check)
-        self.form = self.syntax.form(reads=self.reads, tells_time=self.tells_time)
-        self.walks = isgeneratorfunction(self.function)
-        self.builds = not (self.reads or self.is_light)
-        self.plain_words = 0 if self.is_exempt or self.builds else self.syntax.plain_words
-        self.crosses = " database" in self.usage
-        self.has_one_key = not self.crosses and (
+        self.syntax = self.parser_class(
+            parse_usage(self.usage), {**CONVERTERS, **self.converters}, self.check
+        )
+        self.form = self.syntax.form(reads=self.is_read, tells_time=self.depends_on_time)
+        self.scans_keys = isgeneratorfunction(self.function)
+        self.builds_values = not (self.is_read or self.is_cheap)
+        self.fast_path_length = (
+            0 if self.is_quota_exempt or self.builds_values else self.syntax.fast_path_length
+        )
+        self.crosses_databases = " database" in self.usage
+        self.has_one_key = not self.crosses_databases and (
             self.form.first_key == self.form.last_key == 0 and type(self.form) is CommandForm
         )
-        self.clears = not (self.reads or self.publishes) and self.form.first_key is None
+        self.flushes = not (self.is_read or self.publishes) and self.form.first_key is None
 
-    def is_as_declared(self, command: Command) -> bool:
+    def is_ready_to_parse(self, command: Command) -> bool:
         """
         Tell whether *command* can go to the parser as it is.
 
@@ -161,75 +171,85 @@ class Declaration:
         if the store is a single register). Second, the last word is not one that a server has
         appended, such as the word that selects the database.
         """
-        return len(command) > len(self.syntax.needed) and not command[-1].startswith(_ADDED)
+        return len(command) > len(self.syntax.required) and not command[-1].startswith(
+            _INJECTED_PREFIXES
+        )
 
     def prefixes_read_by(self, command: Command) -> list[str]:
         """Return the prefixes of the keys that *command* reads without naming them."""
-        if self.also_reads is not None:
-            with suppress(FailedError):
-                return self.also_reads(*self.syntax.parse(without_limit(untagged(command)[0])[0]))
+        if self.extra_read_prefixes is not None:
+            with suppress(CommandFailedError):
+                return self.extra_read_prefixes(
+                    *self.syntax.parse(split_size_limit(split_database(command)[0])[0])
+                )
         return []
 
-    def shape_of(self, command: Command) -> Shape:
+    def reply_shape_for(self, command: Command) -> ReplyShape:
         """Return the RESP types of the reply to *command*, which must be valid."""
-        if not self.shape_with:
-            return self.shape
-        if given := {*self.syntax.given(without_limit(untagged(command)[0])[0])}:
-            for words, shape in self.shape_with.items():
-                if given.issuperset(words.split()):
+        if not self.shape_by_option:
+            return self.reply_shape
+        if present_options := {
+            *self.syntax.present_options(split_size_limit(split_database(command)[0])[0])
+        }:
+            for options, shape in self.shape_by_option.items():
+                if present_options.issuperset(options.split()):
                     return shape
-        return self.shape
+        return self.reply_shape
 
-    def run(self, keys: Keyspace, command: Command, size_max: int | None = None) -> Result:
+    def run(self, keyspace: Keyspace, command: Command, size_max: int | None = None) -> Result:
         """
-        Run *command* on *keys* to its end, and undo its writes if it raises FailedError.
+        Run *command* on *keyspace* to its end, and undo its writes if it raises FailedError.
 
         *size_max* replaces the default limit on the size of values.
         """
-        growth, written = keys.growth, len(keys.written)
-        keys.journal, keys.size_max = [], size_max or keys.coding.size_max
-        if len(command) > MANY_WORDS and self.is_light and keys.coding.takes_large_requests:
-            keys.allow_for_words(command)
+        growth, written = keyspace.growth_bytes, len(keyspace.written_keys)
+        keyspace.undo_log, keyspace.size_max = [], size_max or keyspace.encoding.size_max
+        if (
+            len(command) > MANY_ARGUMENTS
+            and self.is_cheap
+            and keyspace.encoding.allows_large_requests
+        ):
+            keyspace.credit_arguments(command)
         try:
-            result: Any = self.function(keys, *self.syntax.parse(command))
-            result = finished(result) if self.walks else result
-        except FailedError:
-            keys.undo()
-            del keys.written[written:]
+            result: Any = self.function(keyspace, *self.syntax.parse(command))
+            result = run_to_completion(result) if self.scans_keys else result
+        except CommandFailedError:
+            keyspace.undo()
+            del keyspace.written_keys[written:]
             raise
         finally:
-            keys.journal, keys.size_max = None, keys.coding.size_max
-        if self.is_exempt:
-            keys.exempt += max(0, keys.growth - growth)
+            keyspace.undo_log, keyspace.size_max = None, keyspace.encoding.size_max
+        if self.is_quota_exempt:
+            keyspace.quota_exempt_bytes += max(0, keyspace.growth_bytes - growth)
         return result  # type: ignore[no-any-return]
 
 
-Commands: TypeAlias = Mapping[str, Declaration]
+Declarations: TypeAlias = Mapping[str, Declaration]
 """Declarations by name."""
 
 
-class Table(dict[str, Declaration]):
+class DeclarationTable(dict[str, Declaration]):
     """Collects the declarations of a module. One function may have several usage lines."""
 
     def reads(self, *usages: str, **fields: Any) -> Callable[[F], F]:
         """Declare a function that changes nothing; *fields* are those of :class:`Declaration`."""
-        return self._declaring(usages, reads=True, **fields)
+        return self._decorator(usages, is_read=True, **fields)
 
     def writes(self, *usages: str, **fields: Any) -> Callable[[F], F]:
         """Declare a function that may change keys; *fields* are those of :class:`Declaration`."""
-        return self._declaring(usages, reads=False, **fields)
+        return self._decorator(usages, is_read=False, **fields)
 
-    def _declaring(self, usages: tuple[str, ...], **fields: Any) -> Callable[[F], F]:
+    def _decorator(self, usages: tuple[str, ...], **fields: Any) -> Callable[[F], F]:
         def declare(function: F) -> F:
             for usage in usages:
-                declared = Declaration(usage=usage, function=function, **fields)
-                self[declared.syntax.name] = declared
+                declaration = Declaration(usage=usage, function=function, **fields)
+                self[declaration.syntax.name] = declaration
             return function
 
         return declare
 
 
-def finished(steps: Steps[Result]) -> Result:
+def run_to_completion(steps: Steps[Result]) -> Result:
     """Run the generator *steps* to its end, and return its result."""
     try:
         while True:

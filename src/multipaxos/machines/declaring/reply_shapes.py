@@ -12,7 +12,7 @@ from itertools import chain
 from typing import Any, NamedTuple
 
 
-class Type(Enum):
+class ReplyType(Enum):
     """A type of reply."""
 
     PLAIN = auto()
@@ -28,35 +28,44 @@ class Type(Enum):
     """A list of (name, value) pairs, which RESP3 sends as a map. None is sent as a null array."""
 
 
-class Shape(NamedTuple):
+class ReplyShape(NamedTuple):
     """The RESP type of a reply, and of its items."""
 
-    type: Type
-    items: tuple["Shape", ...] = ()
+    type: ReplyType
+    items: tuple["ReplyShape", ...] = ()
     """
     The shapes of a list's items, repeated in a cycle; empty if all items have the shape PLAIN.
     """
 
 
-PLAIN, STATUS, DOUBLE = Shape(Type.PLAIN), Shape(Type.STATUS), Shape(Type.DOUBLE)
-ARRAY, SET, MAP, PAIRS = Shape(Type.ARRAY), Shape(Type.SET), Shape(Type.MAP), Shape(Type.PAIRS)
+PLAIN, STATUS, DOUBLE = (
+    ReplyShape(ReplyType.PLAIN),
+    ReplyShape(ReplyType.STATUS),
+    ReplyShape(ReplyType.DOUBLE),
+)
+ARRAY, SET, MAP, PAIRS = (
+    ReplyShape(ReplyType.ARRAY),
+    ReplyShape(ReplyType.SET),
+    ReplyShape(ReplyType.MAP),
+    ReplyShape(ReplyType.PAIRS),
+)
 
 
-def array(*items: Shape) -> Shape:
+def array(*items: ReplyShape) -> ReplyShape:
     """Return the shape of an array whose items have the shapes *items*, repeated in a cycle."""
-    return Shape(Type.ARRAY, items)
+    return ReplyShape(ReplyType.ARRAY, items)
 
 
-def rows(value: Shape) -> Shape:
+def named_rows(value: ReplyShape) -> ReplyShape:
     """Return the shape of a list of (name, value) pairs, whose values have the shape *value*."""
-    return Shape(Type.ROWS, (array(PLAIN, value),))
+    return ReplyShape(ReplyType.ROWS, (array(PLAIN, value),))
 
 
-def as_map(pairs: Any, shape: Shape) -> tuple[Any, Shape]:
+def as_map(pairs: Any, shape: ReplyShape) -> tuple[Any, ReplyShape]:
     """Flatten *pairs* into a map reply; return it with its shape. *shape* must have type ROWS."""
-    return tuple(chain.from_iterable(pairs)), Shape(Type.MAP, shape.items[0].items)
+    return tuple(chain.from_iterable(pairs)), ReplyShape(ReplyType.MAP, shape.items[0].items)
 
 
-SCORED = array(PLAIN, DOUBLE)
+MEMBER_AND_SCORE = array(PLAIN, DOUBLE)
 """The shape of a member followed by its score."""
-SCORED_PAIRS = Shape(Type.PAIRS, SCORED.items)
+SCORED_PAIRS = ReplyShape(ReplyType.PAIRS, MEMBER_AND_SCORE.items)

@@ -29,24 +29,24 @@ class Repetition(NamedTuple):
     """A group of arguments that may be repeated, such as ``[field value ...]``."""
 
     names: list[str]
-    least: int
+    minimum: int
     """The minimum number of times that the group must be given: 0 or 1."""
 
 
 class Brackets(NamedTuple):
     """One pair of brackets in a usage line."""
 
-    alternatives: list["Parts"]
+    alternatives: list["SyntaxElements"]
     """The alternatives inside the brackets. In the usage line, they are separated by ``|``."""
-    is_needed: bool
+    is_required: bool
     """Whether one of the alternatives must be given: true for ``<...>``, false for ``[...]``."""
 
 
-class Options(NamedTuple):
+class OptionGroup(NamedTuple):
     """A series of neighbouring pairs of brackets, whose options may be given in any order."""
 
     brackets: list[Brackets]
-    by_word: dict[str, "Parts"]
+    by_keyword: dict[str, "SyntaxElements"]
     """
     Maps the keyword that begins an alternative, such as ``EX``, to that alternative.
 
@@ -54,18 +54,18 @@ class Options(NamedTuple):
     """
 
 
-Part: TypeAlias = str | Repetition | Options
-Parts: TypeAlias = list[Part]
+SyntaxElement: TypeAlias = str | Repetition | OptionGroup
+SyntaxElements: TypeAlias = list[SyntaxElement]
 
 
-class Usage(NamedTuple):
+class CommandUsage(NamedTuple):
     """A parsed usage line."""
 
     line: str
     """The text of the usage line."""
     name: str
     """The command's name."""
-    variants: list[Parts]
+    variants: list[SyntaxElements]
     """
     The parsed syntax that follows the command's name, with one list for each subcommand.
 
@@ -74,90 +74,103 @@ class Usage(NamedTuple):
 
 
 @cache
-def read_usage(line: str) -> Usage:
+def parse_usage(line: str) -> CommandUsage:
     """
     Return the structure of a usage *line*. The result is cached, so it must not be changed.
 
-    >>> read_usage("HDEL key field [field ...]").variants
-    [['key', Repetition(names=['field'], least=1)]]
+    >>> parse_usage("HDEL key field [field ...]").variants
+    [['key', Repetition(names=['field'], minimum=1)]]
     """
     name, *tokens = _TOKENS.findall(line)
-    return Usage(line, name, _alternatives(iter(tokens)))
+    return CommandUsage(line, name, _parse_alternatives(iter(tokens)))
 
 
-def subcommand_of(parts: Parts) -> str:
-    """Return the keyword with which *parts* begin, or the empty string if there is none."""
-    first = parts[0] if parts else ""
+def subcommand_of(elements: SyntaxElements) -> str:
+    """Return the keyword with which *elements* begin, or the empty string if there is none."""
+    first = elements[0] if elements else ""
     return first if isinstance(first, str) and first.isupper() and "|" not in first else ""
 
 
-def needed_names(parts: Parts) -> list[str]:
-    """Return the mandatory keywords and argument names in *parts*, ignoring ``<...>`` choices."""
+def required_names(elements: SyntaxElements) -> list[str]:
+    """Return the mandatory keywords and argument names in *elements*, ignoring ``<...>`` choices."""
     names = []
-    for part in parts:
-        if isinstance(part, str):
-            names.append(part)
-        elif isinstance(part, Repetition):
-            names += part.names * part.least
+    for element in elements:
+        if isinstance(element, str):
+            names.append(element)
+        elif isinstance(element, Repetition):
+            names += element.names * element.minimum
     return names
 
 
-def leading_names(parts: Parts) -> list[str]:
-    """Return the keywords and argument names in *parts* that precede the first brackets."""
-    count = len([*takewhile(lambda part: isinstance(part, str), parts)])
-    return needed_names(parts[: count + 1])
+def leading_names(elements: SyntaxElements) -> list[str]:
+    """Return the keywords and argument names in *elements* that precede the first brackets."""
+    count = len([*takewhile(lambda element: isinstance(element, str), elements)])
+    return required_names(elements[: count + 1])
 
 
-def brackets_in(parts: Parts) -> list[Brackets]:
-    """Return the outermost bracket pairs in *parts*, omitting repetitions like ``[key ...]``."""
-    return [one for part in parts if isinstance(part, Options) for one in part.brackets]
+def outer_brackets(elements: SyntaxElements) -> list[Brackets]:
+    """Return the outermost bracket pairs in *elements*, omitting repetitions like ``[key ...]``."""
+    return [
+        brackets
+        for element in elements
+        if isinstance(element, OptionGroup)
+        for brackets in element.brackets
+    ]
 
 
-def all_names(parts: Parts) -> Iterator[str]:
-    """Yield all keywords and argument names in *parts*, including those in nested brackets."""
-    for part in parts:
-        if isinstance(part, Options):
-            for brackets in part.brackets:
+def all_names(elements: SyntaxElements) -> Iterator[str]:
+    """Yield all keywords and argument names in *elements*, including those in nested brackets."""
+    for element in elements:
+        if isinstance(element, OptionGroup):
+            for brackets in element.brackets:
                 for alternative in brackets.alternatives:
                     yield from all_names(alternative)
         else:
-            yield from [part] if isinstance(part, str) else part.names
+            yield from [element] if isinstance(element, str) else element.names
 
 
-def words_min(parts: Parts) -> int:
-    """Return the smallest number of arguments, counting keywords, that can match *parts*."""
-    needed = (one.alternatives for one in brackets_in(parts) if one.is_needed)
-    return len(needed_names(parts)) + sum(min(map(words_min, each)) for each in needed)
+def arguments_min(elements: SyntaxElements) -> int:
+    """Return the smallest number of arguments, counting keywords, that can match *elements*."""
+    required = (
+        brackets.alternatives for brackets in outer_brackets(elements) if brackets.is_required
+    )
+    return len(required_names(elements)) + sum(
+        min(map(arguments_min, alternatives)) for alternatives in required
+    )
 
 
-def words_max(parts: Parts) -> float:
+def arguments_max(elements: SyntaxElements) -> float:
     """
-    Return the largest number of arguments, counting keywords, that can match *parts*.
+    Return the largest number of arguments, counting keywords, that can match *elements*.
 
     The result is infinite if an argument may be repeated.
     """
-    if any(isinstance(part, Repetition) for part in parts):
+    if any(isinstance(element, Repetition) for element in elements):
         return inf
-    longest = (max(map(words_max, one.alternatives)) for one in brackets_in(parts))
-    return len(needed_names(parts)) + sum(longest)
+    longest = (
+        max(map(arguments_max, brackets.alternatives)) for brackets in outer_brackets(elements)
+    )
+    return len(required_names(elements)) + sum(longest)
 
 
-def _alternatives(tokens: Iterator[str]) -> list[Parts]:
+def _parse_alternatives(tokens: Iterator[str]) -> list[SyntaxElements]:
     """Consume *tokens* up to a closing bracket, and return the parsed alternatives."""
-    found: list[Parts] = [[]]
-    for word in takewhile(lambda word: word not in ("]", ">"), tokens):
-        if word == "|":
-            found.append([])
-        elif word == "...":
-            found[-1] = _repeating(needed_names(found[-1]))
-        elif word in ("[", "<"):
-            _add(found[-1], Brackets(_alternatives(tokens), is_needed=word == "<"))
+    alternatives: list[SyntaxElements] = [[]]
+    for token in takewhile(lambda token: token not in ("]", ">"), tokens):
+        if token == "|":
+            alternatives.append([])
+        elif token == "...":
+            alternatives[-1] = _parse_repetition(required_names(alternatives[-1]))
+        elif token in ("[", "<"):
+            _append_brackets(
+                alternatives[-1], Brackets(_parse_alternatives(tokens), is_required=token == "<")
+            )
         else:
-            found[-1].append(word)
-    return found
+            alternatives[-1].append(token)
+    return alternatives
 
 
-def _repeating(names: list[str]) -> Parts:
+def _parse_repetition(names: list[str]) -> SyntaxElements:
     """
     Return the parsed form of a repetition, given the *names* that precede its ``...``.
 
@@ -165,29 +178,29 @@ def _repeating(names: list[str]) -> Parts:
     Otherwise, as in ``[field value ...]``, the whole group is repeated.
     """
     if names[0].islower():
-        return [Repetition(names, least=0)]
-    return [*names[:-1], Repetition(names[-1:], least=1)]
+        return [Repetition(names, minimum=0)]
+    return [*names[:-1], Repetition(names[-1:], minimum=1)]
 
 
-def _add(parts: Parts, brackets: Brackets) -> None:
+def _append_brackets(elements: SyntaxElements, brackets: Brackets) -> None:
     """
-    Append a pair of *brackets* to *parts*, merging it with the end of *parts* where possible.
+    Append a pair of *brackets* to *elements*, merging it with the end of *elements* where possible.
 
     For example, ``field [field ...]`` becomes one Repetition that must be given at least once, and
     ``[NX] [GET]`` becomes one Options object.
     """
     first = brackets.alternatives[0][0]
     if isinstance(first, Repetition):
-        if parts[-len(first.names) :] == first.names:
-            parts[-len(first.names) :] = [first._replace(least=1)]
+        if elements[-len(first.names) :] == first.names:
+            elements[-len(first.names) :] = [first._replace(minimum=1)]
         else:
-            parts.append(first)
+            elements.append(first)
         return
-    options = parts[-1] if parts else None
-    if not isinstance(options, Options):
-        parts.append(options := Options([], {}))
+    options = elements[-1] if elements else None
+    if not isinstance(options, OptionGroup):
+        elements.append(options := OptionGroup([], {}))
     options.brackets.append(brackets)
     for alternative in brackets.alternatives:
         first = alternative[0]
-        words = first if isinstance(first, str) and not first.islower() else ""
-        options.by_word.update(dict.fromkeys(words.split("|"), alternative))
+        keywords = first if isinstance(first, str) and not first.islower() else ""
+        options.by_keyword.update(dict.fromkeys(keywords.split("|"), alternative))

@@ -4,31 +4,31 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import cast
 
-from multipaxos.machines.execution.pipelined import inner
-from multipaxos.machines.keyed import COMMANDS, KeyedMachine
+from multipaxos.machines.execution.pipelined import unwrap_machine
+from multipaxos.machines.keyed_machine import COMMANDS, KeyedMachine
 from multipaxos.machines.keyspace.databases import (
-    stored_name,
-    tagged,
+    append_database,
+    qualify_key,
 )
 from multipaxos.machines.pipelines import (
     EXPECT,
-    NAMES,
     PIPELINE_CHARACTERS_MAX,
+    PIPELINE_NAMES,
     WATCHED,
-    is_bounded,
+    has_cost_limit,
     pack,
-    read_of,
+    read_for_condition,
     unpack,
 )
 from multipaxos.machines.state_machine import Command, StateMachine
-from multipaxos.machines.texts import as_text, is_packed, text_of
+from multipaxos.machines.texts import as_text, is_base64, text_of
 from multipaxos.machines.texts.sizes import (
     compact_value_of,
 )
-from multipaxos.thresholds import LONG_WORDS
+from multipaxos.thresholds import LARGE_ARGUMENT_COUNT
 
 
-def command_from(machine: StateMachine, name: str, arguments: Iterable[bytes]) -> Command:
+def decode_command(machine: StateMachine, name: str, arguments: Iterable[bytes]) -> Command:
     """
     Convert the bytes that a client has sent into a command, which consists of strings.
 
@@ -36,33 +36,33 @@ def command_from(machine: StateMachine, name: str, arguments: Iterable[bytes]) -
     keys, only the bytes that are not valid UTF-8 are escaped, so that the argument stays readable.
     See :mod:`multipaxos.machines.texts`.
     """
-    keyed = inner(machine)
-    if not (is_bounded(machine) and isinstance(keyed, KeyedMachine)):
+    unwrapped = unwrap_machine(machine)
+    if not (has_cost_limit(machine) and isinstance(unwrapped, KeyedMachine)):
         return (name, *map(text_of, arguments))
-    if name in NAMES and (plain := _plain_texts(arguments := [*arguments])):
-        return (name, *plain)
+    if name in PIPELINE_NAMES and (decoded := _decode_if_ascii(arguments := [*arguments])):
+        return (name, *decoded)
     # Encoding in base64 ("packing") is quick, and escaping is slow. So first pack every binary
     # argument. Afterwards, escape only the arguments that are not stored values, such as keys.
     command = (name, *map(compact_value_of, arguments))
-    if not any(map(is_packed, command)):
+    if not any(map(is_base64, command)):
         return command
-    if name not in NAMES:
-        return _with_escapes(keyed, command)
+    if name not in PIPELINE_NAMES:
+        return _escape_non_values(unwrapped, command)
     with suppress(ValueError):
-        commands = [_with_escapes(keyed, one) for one in unpack(command)]
+        commands = [_escape_non_values(unwrapped, subcommand) for subcommand in unpack(command)]
         return (name, *pack(commands, reads=False)[1:])
     return command  # The pipeline is malformed, and will be refused later.
 
 
-def _plain_texts(words: Sequence[bytes]) -> list[str] | None:
-    """Decode all *words* in one go; None unless they are short, and ASCII without zeros."""
-    if len(words) > LONG_WORDS or sum(map(len, words)) > PIPELINE_CHARACTERS_MAX:
+def _decode_if_ascii(arguments: Sequence[bytes]) -> list[str] | None:
+    """Decode all *arguments* in one go; None unless they are short, and ASCII without zeros."""
+    if len(arguments) > LARGE_ARGUMENT_COUNT or sum(map(len, arguments)) > PIPELINE_CHARACTERS_MAX:
         return None
-    joined = b"".join(words)
-    return [*map(bytes.decode, words)] if joined.isascii() and 0 not in joined else None
+    joined = b"".join(arguments)
+    return [*map(bytes.decode, arguments)] if joined.isascii() and 0 not in joined else None
 
 
-def _with_escapes(machine: KeyedMachine, command: Command) -> Command:
+def _escape_non_values(machine: KeyedMachine, command: Command) -> Command:
     """
     Return *command* with its base64-encoded ("packed") arguments converted to escaped text.
 
@@ -72,13 +72,16 @@ def _with_escapes(machine: KeyedMachine, command: Command) -> Command:
         # The command has no key, which only the state machine called "register" allows. All its
         # arguments are therefore values, and none needs converting.
         return command
-    declared = machine.commands.get("SET" if command[0] == WATCHED else command[0])
-    is_value = declared.syntax.is_value if declared else lambda _: False
-    words = (word if is_value(at) else as_text(word) for at, word in enumerate(command[1:]))
-    return (command[0], *words)
+    declaration = machine.commands.get("SET" if command[0] == WATCHED else command[0])
+    is_value = declaration.syntax.is_value if declaration else lambda _: False
+    arguments = (
+        argument if is_value(index) else as_text(argument)
+        for index, argument in enumerate(command[1:])
+    )
+    return (command[0], *arguments)
 
 
-def in_database(machine: StateMachine, command: Command, database: int) -> Command:
+def bind_to_database(machine: StateMachine, command: Command, database: int) -> Command:
     """
     Rewrite *command* so that it runs in the database with the number *database*.
 
@@ -89,10 +92,14 @@ def in_database(machine: StateMachine, command: Command, database: int) -> Comma
     if not database:
         return command
     if name in COMMANDS and not COMMANDS[name].publishes:
-        return tagged(cast("KeyedMachine", inner(machine)).with_key(command), database)
-    if name in NAMES:
-        parts = [in_database(machine, part, database) for part in unpack(command)]
-        return (name, *pack(parts, reads=False)[1:])
+        return append_database(
+            cast("KeyedMachine", unwrap_machine(machine)).with_key(command), database
+        )
+    if name in PIPELINE_NAMES:
+        subcommands = [
+            bind_to_database(machine, subcommand, database) for subcommand in unpack(command)
+        ]
+        return (name, *pack(subcommands, reads=False)[1:])
     if name == EXPECT:
-        return (*command[:2], *in_database(machine, read_of(command), database))
-    return (name, stored_name(database, command[1]), *command[2:]) if name == WATCHED else command
+        return (*command[:2], *bind_to_database(machine, read_for_condition(command), database))
+    return (name, qualify_key(database, command[1]), *command[2:]) if name == WATCHED else command

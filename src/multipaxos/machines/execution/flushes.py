@@ -4,53 +4,58 @@ from collections.abc import Iterable, Sequence
 from itertools import chain
 from typing import cast
 
-from multipaxos.machines.execution.pipelined import inner
-from multipaxos.machines.keyed import KeyedMachine
+from multipaxos.machines.execution.pipelined import unwrap_machine
+from multipaxos.machines.keyed_machine import KeyedMachine
 from multipaxos.machines.keyspace.databases import (
-    Flushed,
-    only,
-    split_name,
-    stored_name,
+    FlushChanges,
+    isolate_database,
+    qualify_key,
+    split_qualified_key,
 )
+from multipaxos.machines.keyspace.lock_revocation import flush_survivors
 from multipaxos.machines.keyspace.quota import (
     SizedState,
 )
-from multipaxos.machines.keyspace.revocation import survivors
 from multipaxos.machines.pipelines import (
     commands_of,
-    knows_databases,
+    supports_databases,
 )
 from multipaxos.machines.state_machine import Command, StateMachine
 
 
-def cleared_by(machine: StateMachine, requests: Iterable[Command]) -> frozenset[int]:
+def flushed_databases(machine: StateMachine, requests: Iterable[Command]) -> frozenset[int]:
     """Return the numbers of the databases that *requests* flush. *machine* must be built in."""
-    keyed = cast("KeyedMachine", inner(machine))
+    built_in = cast("KeyedMachine", unwrap_machine(machine))
     commands = chain.from_iterable(map(commands_of, requests))
-    return frozenset(chain.from_iterable(map(keyed.cleared_by, commands)))
+    return frozenset(chain.from_iterable(map(built_in.flushed_databases, commands)))
 
 
-def flushed_by(
+def flush_changes(
     machine: StateMachine, requests: Sequence[Command], after: SizedState
-) -> Flushed | None:
+) -> FlushChanges | None:
     """
     Return the databases flushed by *requests*, and the keys that the requests may have written.
 
     *after* is the state once the requests have run. Return None if *machine* does not support
     multiple databases.
     """
-    keyed = inner(machine)
-    if not (knows_databases(machine) and isinstance(keyed, KeyedMachine)):
+    built_in = unwrap_machine(machine)
+    if not (supports_databases(machine) and isinstance(built_in, KeyedMachine)):
         return None
-    commands, cleared = chain.from_iterable(map(commands_of, requests)), cleared_by(keyed, requests)
-    names = {*chain.from_iterable(map(keyed.keys, commands))}
-    if not keyed.coding.spares_valkeys:
-        names = {name for name in names if split_name(name)[0] not in cleared}
-    for number in cleared:
-        entries = only(after.state, number)
-        left: Iterable[str] = entries
-        if keyed.coding.spares_valkeys:
+    commands, cleared = (
+        chain.from_iterable(map(commands_of, requests)),
+        flushed_databases(built_in, requests),
+    )
+    qualified_keys = {*chain.from_iterable(map(built_in.keys, commands))}
+    if not built_in.encoding.flush_preserves_valkeys:
+        qualified_keys = {
+            key for key in qualified_keys if split_qualified_key(key)[0] not in cleared
+        }
+    for database in cleared:
+        entries = isolate_database(after.state, database)
+        surviving_keys: Iterable[str] = entries
+        if built_in.encoding.flush_preserves_valkeys:
             # A Valkey's keys are unchanged, and too many to list. Only locks have survived besides.
-            left = dict(survivors(0, entries, after.notable_of(number).keys))
-        names.update(stored_name(number, key) for key in left)
-    return Flushed(cleared, tuple(sorted(names)))
+            surviving_keys = dict(flush_survivors(0, entries, after.key_index_of(database).keys))
+        qualified_keys.update(qualify_key(database, key) for key in surviving_keys)
+    return FlushChanges(cleared, tuple(sorted(qualified_keys)))

@@ -9,43 +9,43 @@ from operator import itemgetter
 
 from typing_extensions import override
 
-from multipaxos.machines.execution.announcements import announced
+from multipaxos.machines.chunking import IndexedKeyTuple, ShardedKeySet
+from multipaxos.machines.execution.notifications import transaction_notifications
 from multipaxos.machines.execution.running import (
-    pipeline_result,
+    run_pipeline,
     run_within_limits,
 )
-from multipaxos.machines.internal_errors import contain
-from multipaxos.machines.keyed import KeyedMachine
-from multipaxos.machines.keyspace import allowances
+from multipaxos.machines.internal_errors import report_bug
+from multipaxos.machines.keyed_machine import KeyedMachine
+from multipaxos.machines.keyspace import legacy_cost_limits
+from multipaxos.machines.keyspace.cost import (
+    REQUEST_COST_MAX,
+)
 from multipaxos.machines.keyspace.databases import (
-    untagged,
+    split_database,
 )
-from multipaxos.machines.keyspace.work import (
-    WORK_MAX,
-)
-from multipaxos.machines.pieces import ManyKeys, SeenKeys
 from multipaxos.machines.pipelines import (
-    AT,
+    AT_TIME,
     MALFORMED,
-    NAMES,
     PIPELINE,
-    READS,
-    REPLY,
+    PIPELINE_NAMES,
+    READ_PIPELINE,
+    SCRIPT_REPLY,
     TRANSACTION,
     UNWRITTEN,
     WATCHED,
     WRITTEN,
-    LongRequest,
+    LargeRequest,
     commands_of,
-    each_in,
-    is_bounded,
+    has_cost_limit,
     is_stepwise,
-    knows_effects,
-    knows_fingerprints,
-    knows_transactions,
-    knows_watches,
-    parts_of,
-    read_of,
+    map_commands,
+    read_for_condition,
+    split_request,
+    supports_fingerprints,
+    supports_script_effects,
+    supports_transactions,
+    supports_watches,
 )
 from multipaxos.machines.state_machine import (
     Change,
@@ -56,7 +56,7 @@ from multipaxos.machines.state_machine import (
     changes_of,
 )
 
-_UNCHANGED = (
+_COPIED_ATTRIBUTES = (
     "kind",
     "forms",
     "examples",
@@ -70,11 +70,11 @@ _UNCHANGED = (
     "can_wait",
     "summary",
 )
-"""The attributes that :class:`Pipelined` copies unchanged from the machine that it wraps."""
+"""The attributes that :class:`PipelinedMachine` copies unchanged from the machine that it wraps."""
 _NUMBER = re.compile("[0-9]{1,18}")
 
 
-class Pipelined(StateMachine):
+class PipelinedMachine(StateMachine):
     """
     Wraps a state machine, so that it also accepts pipelines and transactions.
 
@@ -86,11 +86,16 @@ class Pipelined(StateMachine):
     def __init__(self, machine: StateMachine) -> None:
         """Wrap *machine*, which runs the individual commands."""
         self.machine = machine
-        for name in _UNCHANGED:
+        for name in _COPIED_ATTRIBUTES:
             setattr(self, name, getattr(machine, name))
         self.own_keyed = machine.own_keyed if isinstance(machine, KeyedMachine) else None
-        self._names = NAMES if knows_transactions(machine) else NAMES - {TRANSACTION}
-        self._reads = {READS, *(name for name, form in machine.forms.items() if form.reads)}
+        self._pipeline_names = (
+            PIPELINE_NAMES if supports_transactions(machine) else PIPELINE_NAMES - {TRANSACTION}
+        )
+        self._read_names = {
+            READ_PIPELINE,
+            *(name for name, form in machine.forms.items() if form.reads),
+        }
 
     @override
     def initial(self) -> State:
@@ -100,23 +105,27 @@ class Pipelined(StateMachine):
     @override
     def of_version(self, version: int) -> StateMachine:
         """Return the given *version* of the machine, also wrapped in a Pipelined."""
-        return self if version == self.version else Pipelined(self.machine.of_version(version))
+        return (
+            self if version == self.version else PipelinedMachine(self.machine.of_version(version))
+        )
 
     @override
     def at(self, time: int) -> StateMachine:
         """Return a wrapped machine that applies commands at *time*."""
         if not self.keeps_time:
             return self
-        there = copy(self)
-        there.machine = self.machine.at(time)
-        return there
+        machine_at_time = copy(self)
+        machine_at_time.machine = self.machine.at(time)
+        return machine_at_time
 
     @override
     def dated(self, command: Command, wall_milliseconds: int) -> Command:
         """Return *command* with the time of day added to each command in it that needs the time."""
-        if command[0] not in self._names:
+        if command[0] not in self._pipeline_names:
             return self.machine.dated(command, wall_milliseconds)
-        return each_in(command, lambda one: self.machine.dated(one, wall_milliseconds))
+        return map_commands(
+            command, lambda subcommand: self.machine.dated(subcommand, wall_milliseconds)
+        )
 
     @override
     def refusal(self, command: Command) -> str | None:
@@ -126,30 +135,30 @@ class Pipelined(StateMachine):
         The commands of a plain pipeline are not checked, because each may fail by itself. The
         commands of a transaction are all checked.
         """
-        if command[0] not in self._names:
+        if command[0] not in self._pipeline_names:
             return self.machine.refusal(command)
-        conditions, commands = parts_of(command)
-        if commands == (command,) or not all(map(self._is_condition, conditions)):
+        conditions, commands = split_request(command)
+        if commands == (command,) or not all(map(self._is_valid_condition, conditions)):
             return MALFORMED
         if command[0] != TRANSACTION:
             return None if commands else MALFORMED
         return next(filter(None, map(self.machine.refusal, commands)), None)
 
-    def _is_condition(self, condition: Command) -> bool:
+    def _is_valid_condition(self, condition: Command) -> bool:
         if condition[0] == WATCHED:
             return len(condition) in (2, 3)
-        if condition[0] == REPLY:
-            return knows_effects(self.machine)
+        if condition[0] == SCRIPT_REPLY:
+            return supports_script_effects(self.machine)
         if condition[0] == WRITTEN:
-            return knows_watches(self.machine)
-        if condition[0] == AT:
-            is_time = len(condition) == len((AT, "time")) and _NUMBER.fullmatch(condition[1])
-            return bool(is_time) and is_bounded(self.machine)
+            return supports_watches(self.machine)
+        if condition[0] == AT_TIME:
+            is_time = len(condition) == len((AT_TIME, "time")) and _NUMBER.fullmatch(condition[1])
+            return bool(is_time) and has_cost_limit(self.machine)
         if condition[0] == UNWRITTEN and not _NUMBER.fullmatch("".join(condition[1:2])):
             return False
-        read = read_of(condition)
+        read = read_for_condition(condition)
         return (
-            knows_fingerprints(self.machine)
+            supports_fingerprints(self.machine)
             and bool(read)
             and self.machine.is_read(read)
             and self.machine.refusal(read) is None
@@ -158,26 +167,28 @@ class Pipelined(StateMachine):
     @override
     def apply(self, state: State, command: Command) -> tuple[State, Result]:
         """Apply *command*, or each command of a pipeline."""
-        if command[0] not in self._names:
+        if command[0] not in self._pipeline_names:
             return self.machine.apply(state, command)
         if isinstance(self.machine, KeyedMachine):
             try:
                 new_keyspace = partial(self.machine.keyspace_of, state)
-                keys, result = run_within_limits(self.machine, new_keyspace, command)
-                return state if keys is None else self.machine.state_after(state, keys), result
+                keyspace, result = run_within_limits(self.machine, new_keyspace, command)
+                return state if keyspace is None else self.machine.state_after(
+                    state, keyspace
+                ), result
             except Exception as error:  # noqa: BLE001 - it is contained
-                failure = contain(error)
+                failure = report_bug(error)
             if command[0] == TRANSACTION:
                 return state, failure
             # The commands of a pipeline may come from many clients. They are run again below, so
             # that only the one that hit the bug fails.
 
-        def perform(commands: Iterable[Command]) -> Sequence[Result]:
+        def run_commands(commands: Iterable[Command]) -> Sequence[Result]:
             nonlocal state
             state, results = self.machine.apply_all(state, commands)
             return results
 
-        result = pipeline_result(self.machine, command[0], commands_of(command), perform)
+        result = run_pipeline(self.machine, command[0], commands_of(command), run_commands)
         return state, result
 
     @override
@@ -186,7 +197,7 @@ class Pipelined(StateMachine):
     ) -> tuple[State, tuple[Result, ...]]:
         """Apply *commands*; if they include no pipeline, let the wrapped machine apply them all."""
         commands = tuple(commands)
-        if self._names.isdisjoint(map(itemgetter(0), commands)):
+        if self._pipeline_names.isdisjoint(map(itemgetter(0), commands)):
             return self.machine.apply_all(state, commands)
         return super().apply_all(state, commands)
 
@@ -197,25 +208,27 @@ class Pipelined(StateMachine):
 
         For a pipeline or transaction, this is done to each command in it.
         """
-        if command[0] not in self._names:
+        if command[0] not in self._pipeline_names:
             return self.machine.bounded(command, bytes_max)
-        return each_in(command, lambda one: self.machine.bounded(one, bytes_max))
+        return map_commands(command, lambda subcommand: self.machine.bounded(subcommand, bytes_max))
 
     @override
     def is_read(self, command: Command) -> bool:
         """Tell whether *command* is read-only."""
-        return command[0] in self._reads
+        return command[0] in self._read_names
 
     @override
     def keys(self, command: Command) -> tuple[str, ...]:
         """Return the keys that *command* names, each once."""
-        if command[0] not in self._names:
+        if command[0] not in self._pipeline_names:
             return self.machine.keys(command)
-        named = self.machine.keys_of_all(commands_of(command))
-        if named is None or command[0] != TRANSACTION:
-            return named or ()
-        read = self.machine.keys_of_all(filter(None, map(read_of, parts_of(command).conditions)))
-        return tuple(dict.fromkeys((*named, *(read or ()))))
+        named_keys = self.machine.keys_of_all(commands_of(command))
+        if named_keys is None or command[0] != TRANSACTION:
+            return named_keys or ()
+        read = self.machine.keys_of_all(
+            filter(None, map(read_for_condition, split_request(command).conditions))
+        )
+        return tuple(dict.fromkeys((*named_keys, *(read or ()))))
 
     @override
     def keys_of_all(self, commands: Iterable[Command]) -> tuple[str, ...] | None:
@@ -224,23 +237,25 @@ class Pipelined(StateMachine):
 
         Return None if a command may change keys that it does not name, as FLUSHDB does.
         """
-        each: list[Command] = []
+        flattened: list[Command] = []
         for command in (requests := [*commands]):
-            if type(command) is LongRequest and len(requests) == 1 and self.is_built_in:
-                return command.once((ManyKeys, self.kind, self.version), self._many_keys)
-            if command[0] not in NAMES:
-                each.append(command)
+            if type(command) is LargeRequest and len(requests) == 1 and self.is_built_in:
+                return command.cached(
+                    (IndexedKeyTuple, self.kind, self.version), self._keys_of_large_request
+                )
+            if command[0] not in PIPELINE_NAMES:
+                flattened.append(command)
             else:
-                each += commands_of(command)
-        return self.machine.keys_of_all(each)
+                flattened += commands_of(command)
+        return self.machine.keys_of_all(flattened)
 
-    def _many_keys(self, pipeline: Command) -> ManyKeys | None:
-        named: list[str] = []
+    def _keys_of_large_request(self, pipeline: Command) -> IndexedKeyTuple | None:
+        named_keys: list[str] = []
         for command in commands_of(pipeline):
             if (keys := self.machine.keys_of_all([command])) is None:
                 return None
-            named += keys
-        return ManyKeys(named)
+            named_keys += keys
+        return IndexedKeyTuple(named_keys)
 
     @override
     def steps(self, command: Command) -> tuple[Command, ...]:
@@ -250,7 +265,7 @@ class Pipelined(StateMachine):
     @override
     def changes(self, before: State, after: State, command: Command) -> tuple[Change, ...]:
         """Return what *command* changed; a key that changed twice usually appears only once."""
-        if command[0] not in self._names:
+        if command[0] not in self._pipeline_names:
             return self.machine.changes(before, after, command)
         machine, commands = self.machine, commands_of(command)
         if after is not before and is_stepwise(commands, machine):
@@ -258,41 +273,56 @@ class Pipelined(StateMachine):
         # Commands that name no keys are compared only once for each name and database, so that a
         # thousand FLUSHDBs cost no more than one.
         distinct = {
-            one if machine.keys(one) else (one[0], untagged(one)[1]): one for one in commands
+            subcommand
+            if machine.keys(subcommand)
+            else (subcommand[0], split_database(subcommand)[1]): subcommand
+            for subcommand in commands
         }.values()
-        keyed = machine if isinstance(machine, KeyedMachine) and is_bounded(machine) else None
-        compare = machine.changes if keyed is None else keyed.differences
-        found = chain.from_iterable(compare(before, after, one) for one in distinct)
+        built_in = (
+            machine if isinstance(machine, KeyedMachine) and has_cost_limit(machine) else None
+        )
+        compare = machine.changes if built_in is None else built_in.differences
+        changes = chain.from_iterable(compare(before, after, subcommand) for subcommand in distinct)
         merged: Iterable[Change]
-        if keyed is not None and type(command) is LongRequest:
+        if built_in is not None and type(command) is LargeRequest:
             # Every command reports the same final value for a key, so the first report is enough.
-            seen = SeenKeys()
-            merged = (change for change in found if seen.add(change[0]))
+            seen = ShardedKeySet()
+            merged = (change for change in changes if seen.add(change[0]))
         else:
-            merged = dict(found).items()
-        return *merged, *(() if keyed is None else announced(keyed, before, command))
+            merged = dict(changes).items()
+        return *merged, *(
+            () if built_in is None else transaction_notifications(built_in, before, command)
+        )
 
 
-def inner(machine: StateMachine) -> StateMachine:
-    """Unwrap *machine* if it is a :class:`Pipelined`; otherwise return it as it is."""
-    return machine.machine if isinstance(machine, Pipelined) else machine
+def unwrap_machine(machine: StateMachine) -> StateMachine:
+    """Unwrap *machine* if it is a :class:`PipelinedMachine`; otherwise return it as it is."""
+    return machine.machine if isinstance(machine, PipelinedMachine) else machine
 
 
-def has_one_bound(machine: StateMachine) -> bool:
+def has_uniform_cost_limit(machine: StateMachine) -> bool:
     """Tell whether *machine* is of a version in which all requests have the same bound on work."""
-    keyed = inner(machine)
-    return isinstance(keyed, KeyedMachine) and not keyed.coding.has_allowances
+    built_in = unwrap_machine(machine)
+    return isinstance(built_in, KeyedMachine) and not built_in.encoding.has_legacy_cost_limits
 
 
-def for_brief_reads(machine: StateMachine, time: int) -> StateMachine:
+def for_quick_reads(machine: StateMachine, time: int) -> StateMachine:
     """Return *machine* at *time*, for reads that get the result NOT_BRIEF if they take long."""
-    there = machine.at(time)
-    keyed = inner(there)
-    if isinstance(keyed, KeyedMachine) and keyed.is_ours and not keyed.coding.has_allowances:
-        keyed.is_brief = True  # at() has made a copy.
-    return there
+    machine_at_time = machine.at(time)
+    built_in = unwrap_machine(machine_at_time)
+    if (
+        isinstance(built_in, KeyedMachine)
+        and built_in.is_from_this_package
+        and not built_in.encoding.has_legacy_cost_limits
+    ):
+        built_in.quick_reads_only = True  # at() has made a copy.
+    return machine_at_time
 
 
-def work_allowed(machine: StateMachine, request: Command) -> int:
+def request_cost_limit(machine: StateMachine, request: Command) -> int:
     """Return the most work that *machine* lets *request* spend, if that is a pipeline."""
-    return WORK_MAX if has_one_bound(machine) else allowances.work_allowed(request)
+    return (
+        REQUEST_COST_MAX
+        if has_uniform_cost_limit(machine)
+        else legacy_cost_limits.pipeline_cost_limit(request)
+    )

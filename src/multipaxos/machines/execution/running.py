@@ -6,47 +6,47 @@ from itertools import filterfalse
 from math import inf
 from operator import itemgetter
 
+from multipaxos.machines.chunking import count_characters
 from multipaxos.machines.json_values import fingerprint
-from multipaxos.machines.keyed import KeyedMachine
-from multipaxos.machines.keyspace import allowances
+from multipaxos.machines.keyed_machine import KeyedMachine
+from multipaxos.machines.keyspace import legacy_cost_limits
+from multipaxos.machines.keyspace.cost import (
+    BYTES_PER_COST_UNIT,
+    KEY_COST,
+    QUICK_COST_MAX,
+    READ_TOO_SLOW,
+    REQUEST_COST_MAX,
+    TOO_COSTLY,
+    TooCostlyError,
+)
 from multipaxos.machines.keyspace.databases import (
-    TAG,
+    DATABASE_MARKER,
 )
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.pages import STRING
-from multipaxos.machines.keyspace.work import (
-    BRIEF_WORK,
-    BYTES_PER_WORK,
-    KEY_WORK,
-    NOT_BRIEF,
-    TOO_COSTLY,
-    WORK_MAX,
-    TooCostlyError,
-)
-from multipaxos.machines.pieces import characters_in
 from multipaxos.machines.pipelines import (
-    AT,
+    AT_TIME,
     EXPECT,
-    NAMES,
     PIPELINE_COMMANDS_MAX,
-    READS,
-    REPLY,
+    PIPELINE_NAMES,
+    READ_PIPELINE,
+    SCRIPT_REPLY,
     WATCHED,
     WRITTEN,
-    is_bounded,
-    parts_of,
-    read_of,
+    has_cost_limit,
+    read_for_condition,
+    split_request,
 )
 from multipaxos.machines.state_machine import Command, Failure, Result, StateMachine
 from multipaxos.machines.texts.sizes import (
     REPLY_CHARACTERS_MAX,
-    TOO_LARGE,
-    TOO_LONG,
-    characters_of,
+    REPLY_TOO_LONG,
+    RESULT_TOO_LARGE,
+    result_characters,
 )
-from multipaxos.machines.version_gates import Since
+from multipaxos.machines.version_gates import SinceVersion
 
-BUILT_BYTES_MAX = BYTES_PER_WORK * BRIEF_WORK
+ALLOCATED_BYTES_MAX = BYTES_PER_COST_UNIT * QUICK_COST_MAX
 """
 The most bytes of memory that a long request may allocate for its results and for the data that it
 stores. The memory taken by the request's own text is allowed on top of this.
@@ -55,15 +55,15 @@ BYTES_PER_CHARACTER = 4
 """The most bytes of memory that one character of a Python string takes."""
 ITEM_BYTES = 128
 """The most bytes of memory that an item of a result takes, apart from its characters."""
-MEASURED_TOGETHER = 16
+COMMANDS_PER_SIZE_CHECK = 16
 """
 How many commands of a very long pipeline or transaction run between two checks of the size of its
 results.
 """
-SERIES_COMMANDS_MAX = 16 * 1024
+BATCH_COMMANDS_MAX = 16 * 1024
 """The most consecutive writes to one key that run as one change."""
 
-NO_READS = Failure("ERR a pipeline of reads holds something else")
+NOT_ONLY_READS = Failure("ERR a pipeline of reads holds something else")
 
 
 def run_within_limits(
@@ -74,60 +74,66 @@ def run_within_limits(
 
     Return that copy and the result. The copy is None if the pipeline is too costly.
     """
-    if machine.coding.has_allowances:
-        bound = allowances.work_allowed(pipeline) if is_bounded(machine) else inf
-        attempts: Sequence[float] = (bound,)
+    if machine.encoding.has_legacy_cost_limits:
+        cost_limit = (
+            legacy_cost_limits.pipeline_cost_limit(pipeline) if has_cost_limit(machine) else inf
+        )
+        cost_limits: Sequence[float] = (cost_limit,)
     else:
         # Measuring the memory of each command would slow down all pipelines, so it is only done in
         # a second attempt.
-        attempts = (BRIEF_WORK,) if machine.is_brief else (BRIEF_WORK, WORK_MAX)
-    for work_max in attempts:
-        keys = new_keyspace()
-        keys.work_max = work_max
+        cost_limits = (
+            (QUICK_COST_MAX,) if machine.quick_reads_only else (QUICK_COST_MAX, REQUEST_COST_MAX)
+        )
+    for cost_max in cost_limits:
+        keyspace = new_keyspace()
+        keyspace.cost_max = cost_max
         try:
-            return keys, run(machine, keys, pipeline)
+            return keyspace, run_request(machine, keyspace, pipeline)
         except TooCostlyError:
             continue
-    if machine.coding.has_allowances:
-        return None, allowances.TOO_MANY_TOGETHER
-    return None, NOT_BRIEF if machine.is_brief else TOO_COSTLY
+    if machine.encoding.has_legacy_cost_limits:
+        return None, legacy_cost_limits.PIPELINE_TOO_COSTLY
+    return None, READ_TOO_SLOW if machine.quick_reads_only else TOO_COSTLY
 
 
-def run(machine: KeyedMachine, keys: Keyspace, command: Command) -> Result:
+def run_request(machine: KeyedMachine, keyspace: Keyspace, command: Command) -> Result:
     """
-    Run *command* in *keys*, a working copy of the state, and return the result.
+    Run *command* in *keyspace*, a working copy of the state, and return the result.
 
     *command* may be a pipeline or a transaction, which must be valid. Raise TooCostlyError if it
     needs too much time or memory.
     """
-    if command[0] not in NAMES:
-        return machine.result_in(keys, command)
-    conditions, commands = parts_of(command)
+    if command[0] not in PIPELINE_NAMES:
+        return machine.run_command(keyspace, command)
+    conditions, commands = split_request(command)
     if conditions:
-        if not all(map(partial(holds, machine, keys), conditions)):
+        if not all(map(partial(condition_holds, machine, keyspace), conditions)):
             return None
-        if AT in map(itemgetter(0), conditions):
-            keys.time = time_of(conditions, keys.time)
-        if conditions[0][0] == REPLY:
+        if AT_TIME in map(itemgetter(0), conditions):
+            keyspace.time = transaction_time(conditions, keyspace.time)
+        if conditions[0][0] == SCRIPT_REPLY:
             # These are a script's writes. The server that ran the script has already enforced the
             # limits of scripts, so no limit applies here.
-            keys.work_max = keys.charge_max = keys.held_max = inf
-            keys.repeats_script = True
-            machine.results_in(keys, commands)
+            keyspace.cost_max = keyspace.command_cost_max = keyspace.memory_bytes_max = inf
+            keyspace.replays_script = True
+            machine.run_commands(keyspace, commands)
             return conditions[0][1:]
-    perform = partial(machine.results_in, keys)
+    run_commands = partial(machine.run_commands, keyspace)
     if (
-        keys.work_max > BRIEF_WORK
+        keyspace.cost_max > QUICK_COST_MAX
         and machine.is_built_in
-        and machine.version >= Since.BOUNDED_MEMORY
+        and machine.version >= SinceVersion.BOUNDED_MEMORY
     ):
-        keys.free_bytes = BUILT_BYTES_MAX + BYTES_PER_CHARACTER * characters_in(command)
-        perform = partial(_results_within_memory, machine, keys)
-    return pipeline_result(machine, command[0], commands, perform)
+        keyspace.allocation_budget_bytes = (
+            ALLOCATED_BYTES_MAX + BYTES_PER_CHARACTER * count_characters(command)
+        )
+        run_commands = partial(_run_within_memory_limit, machine, keyspace)
+    return run_pipeline(machine, command[0], commands, run_commands)
 
 
-def _results_within_memory(
-    machine: KeyedMachine, keys: Keyspace, commands: Iterable[Command]
+def _run_within_memory_limit(
+    machine: KeyedMachine, keyspace: Keyspace, commands: Iterable[Command]
 ) -> list[Result]:
     """
     Run the *commands* of a long request; raise TooCostlyError if they allocate too much memory.
@@ -136,96 +142,106 @@ def _results_within_memory(
     could fill the server's memory.
     """
     results: list[Result] = []
-    for some in _pieces(machine, tuple(commands), 1):
-        spent, growth, keys.held = keys.spent, keys.growth, 0
-        found = machine.results_in(keys, some) if some[1:] else [machine.result_in(keys, some[0])]
-        results += found
-        if keys.spent > spent:
+    for chunk in _split_into_chunks(machine, tuple(commands), 1):
+        cost_before, growth, keyspace.memory_bytes = keyspace.total_cost, keyspace.growth_bytes, 0
+        chunk_results = (
+            machine.run_commands(keyspace, chunk)
+            if chunk[1:]
+            else [machine.run_command(keyspace, chunk[0])]
+        )
+        results += chunk_results
+        if keyspace.total_cost > cost_before:
             # Count memory only if the command has recorded some work in keys.spent. A command that
             # records none allocates nothing: its strings are its own arguments, or are shared with
             # the state.
-            size = BYTES_PER_CHARACTER * max(0, keys.growth - growth) + sum(map(memory_of, found))
-            keys.build(min(size, BYTES_PER_WORK * (keys.spent - spent)))
+            size = BYTES_PER_CHARACTER * max(0, keyspace.growth_bytes - growth) + sum(
+                map(result_memory_bytes, chunk_results)
+            )
+            keyspace.track_allocation(
+                min(size, BYTES_PER_COST_UNIT * (keyspace.total_cost - cost_before))
+            )
     return results
 
 
-def memory_of(result: Result) -> int:
+def result_memory_bytes(result: Result) -> int:
     """Return the most memory that *result* takes."""
     items = len(result) if type(result) is tuple else 0
-    return BYTES_PER_CHARACTER * characters_of(result) + ITEM_BYTES * items
+    return BYTES_PER_CHARACTER * result_characters(result) + ITEM_BYTES * items
 
 
-def _pieces(
+def _split_into_chunks(
     machine: StateMachine, commands: Sequence[Command], count: int
 ) -> Iterator[Sequence[Command]]:
     """Cut *commands* into pieces of *count*, but never within a series on one key."""
-    begin, keyed = 0, machine if isinstance(machine, KeyedMachine) else None
+    begin, built_in = 0, machine if isinstance(machine, KeyedMachine) else None
     while begin < len(commands):
-        end, end_max = begin + count, min(len(commands), begin + SERIES_COMMANDS_MAX)
-        while keyed and end < end_max and keyed.continues(commands[end - 1], commands[end]):
+        end, end_max = begin + count, min(len(commands), begin + BATCH_COMMANDS_MAX)
+        while built_in and end < end_max and built_in.can_batch(commands[end - 1], commands[end]):
             end += 1
         yield commands[begin:end]
         begin = end
 
 
-def holds(machine: KeyedMachine, keys: Keyspace, condition: Command) -> bool:
-    """Tell whether a transaction's *condition* holds in *keys*, a working copy of the state."""
+def condition_holds(machine: KeyedMachine, keyspace: Keyspace, condition: Command) -> bool:
+    """Tell whether a transaction's *condition* holds in *keyspace*, a working copy of the state."""
     if condition[0] == EXPECT:
-        result = machine.result_in(keys, read_of(condition))
-        keys.spend(
-            characters_of(result) + (KEY_WORK // 2 * len(result) if type(result) is tuple else 0)
+        result = machine.run_command(keyspace, read_for_condition(condition))
+        keyspace.add_cost(
+            result_characters(result)
+            + (KEY_COST // 2 * len(result) if type(result) is tuple else 0)
         )
         return fingerprint(result) == condition[1]
     if condition[0] == WATCHED:
-        if not condition[1].startswith(TAG):
-            return _has_value(keys, *condition[1:])
+        if not condition[1].startswith(DATABASE_MARKER):
+            return _has_value(keyspace, *condition[1:])
         (is_same,) = [
-            _has_value(keys, key, *condition[2:]) for key in keys.visiting(condition[1:2])
+            _has_value(keyspace, key, *condition[2:])
+            for key in keyspace.select_for_each(condition[1:2])
         ]
         return is_same
     return condition[0] != WRITTEN
 
 
-def _has_value(keys: Keyspace, key: str, value: str | None = None) -> bool:
+def _has_value(keyspace: Keyspace, key: str, value: str | None = None) -> bool:
     """Tell whether *key* holds the string *value*, or is missing if that is None."""
     if value is None:
-        return not keys.exists(key)
-    return keys.kind(key) == STRING and keys.holds(key, value)
+        return not keyspace.exists(key)
+    return keyspace.type_name(key) == STRING and keyspace.has_value(key, value)
 
 
-def time_of(conditions: Iterable[Command], otherwise: int) -> int:
+def transaction_time(conditions: Iterable[Command], default: int) -> int:
     """Return the time at which a transaction with these *conditions* runs, if they name one."""
-    return next((int(one[1]) for one in conditions if one[0] == AT), otherwise)
+    return next((int(condition[1]) for condition in conditions if condition[0] == AT_TIME), default)
 
 
-def pipeline_result(
+def run_pipeline(
     machine: StateMachine,
     kind: str,
     commands: Sequence[Command],
-    perform: Callable[[Iterable[Command]], Sequence[Result]],
+    run_commands: Callable[[Iterable[Command]], Sequence[Result]],
 ) -> Result:
     """
-    Run the *commands* of a pipeline with *perform*, and return the pipeline's result.
+    Run the *commands* of a pipeline with *run_commands*, and return the pipeline's result.
 
     *kind* is the pipeline's first word. Once the results are too long to be sent, only the writes
     are still run, and the result is an error.
     """
-    if kind == READS and any(
-        _may_write(machine, one) for one in filterfalse(machine.is_read, commands)
+    if kind == READ_PIPELINE and any(
+        _may_write(machine, command) for command in filterfalse(machine.is_read, commands)
     ):
-        return (NO_READS,) * len(commands)
+        return (NOT_ONLY_READS,) * len(commands)
     if len(commands) <= PIPELINE_COMMANDS_MAX:
-        return tuple(perform(commands))
+        return tuple(run_commands(commands))
     results: list[Result] = []
     characters_left = REPLY_CHARACTERS_MAX
-    for some in _pieces(machine, commands, MEASURED_TOGETHER):
+    for chunk in _split_into_chunks(machine, commands, COMMANDS_PER_SIZE_CHECK):
         if characters_left < 0:
-            perform(filterfalse(machine.is_read, some))
+            run_commands(filterfalse(machine.is_read, chunk))
         else:
-            results += (found := tuple(perform(some)))
-            characters_left -= characters_of(found)
+            results += (chunk_results := tuple(run_commands(chunk)))
+            characters_left -= result_characters(chunk_results)
     if characters_left < 0:
-        return TOO_LONG if kind == READS else TOO_LARGE
+        return REPLY_TOO_LONG if kind == READ_PIPELINE else RESULT_TOO_LARGE
     return tuple(results)
 
 

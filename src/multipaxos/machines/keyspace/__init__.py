@@ -1,8 +1,8 @@
 """
 How the state is stored, and the keyspace: the interface through which commands access the state.
 
-Begin with ``keyspace.py``. Its class, Keyspace, is built from the base classes in ``work.py``,
-``draft.py``, ``page_store.py``, ``search.py`` and ``selection.py``.
+Begin with ``keyspace.py``. Its class, Keyspace, is built from the base classes in ``cost.py``,
+``working_copy.py``, ``page_store.py``, ``search.py`` and ``database_selection.py``.
 
-The stored data is described in ``entries.py``, ``pages.py``, ``databases.py`` and ``flat.py``.
+The stored data is described in ``entries.py``, ``pages.py``, ``databases.py`` and ``flat_view.py``.
 """

@@ -14,22 +14,22 @@ from typing import Any, NamedTuple, TypeAlias
 
 from immutables import Map
 
-from multipaxos.machines.keyspace.lock_records import HELD
+from multipaxos.machines.keyspace.lock_records import HELD_PREFIX
 
 INTEGER_MAX = 2**63 - 1
 MILLISECOND = 1000
 SECOND = 1000 * MILLISECOND
-TIME_MAX = INTEGER_MAX // 4
+TTL_MICROSECONDS_MAX = INTEGER_MAX // 4
 """The maximum time to live in microseconds, about 73,000 years."""
-TIED = INTEGER_MAX
+ATTACHED = INTEGER_MAX
 """
 The placeholder for the expiry time of a key that is tied to another key.
 
 The clock never reaches this time. Servers remove the tied key once the other key is gone.
 """
-NO_KEY = -2
+TTL_NO_KEY = -2
 """The time to live that TTL reports for a missing key."""
-NO_END = -1
+TTL_NO_EXPIRY = -1
 """The time to live that TTL reports for a key without an expiry."""
 
 Expiry: TypeAlias = tuple[()] | tuple[int] | tuple[int, int | str]
@@ -37,7 +37,7 @@ Expiry: TypeAlias = tuple[()] | tuple[int] | tuple[int, int | str]
 A key's expiry: the empty tuple for never, or else a tuple that begins with the expiry time.
 
 If a client gave an absolute time, the second item is that time in Unix milliseconds. If the first
-item is :data:`TIED`, the second item is the anchor: the key that this one expires with.
+item is :data:`ATTACHED`, the second item is the anchor: the key that this one expires with.
 """
 Entry: TypeAlias = str | tuple[Any, ...] | None
 """
@@ -47,22 +47,22 @@ None stands for a missing key.
 
 A key may also have a *stamp*, a random version id that lasts until the key is next written. Its
 entry is then ``(text, *expiry, (stamp,))``. If a key has a stamp but never expires, its entry is
-``(text, TIED, (stamp,))``, where :data:`TIED` serves as a time that is never reached.
+``(text, TIED, (stamp,))``, where :data:`ATTACHED` serves as a time that is never reached.
 """
 Entries: TypeAlias = Map[str, Any]
 """The :data:`Entry` of each key."""
 
 
-class Span(NamedTuple):
+class TimeToLive(NamedTuple):
     """A time to live, as a command's argument gives it."""
 
     microseconds: int
     """The time from now until the expiry."""
-    moment: int | None = None
+    unix_ms: int | None = None
     """The expiry in Unix milliseconds, if the client gave an absolute time."""
 
 
-def by_key(state: Any) -> Entries:
+def as_entries(state: Any) -> Entries:
     """
     Return *state* as a Map from keys to entries.
 
@@ -73,7 +73,7 @@ def by_key(state: Any) -> Entries:
     return Map() if state is None else Map({"": state})
 
 
-def text_at(time: int, entry: Entry) -> str | None:
+def value_at_time(time: int, entry: Entry) -> str | None:
     """Return the value of *entry* at *time*; None if it has expired."""
     if isinstance(entry, tuple):
         return entry[0] if time < entry[1] else None
@@ -85,13 +85,13 @@ def expiry_of(entry: Entry) -> Expiry:
     if type(entry) is not tuple:
         return ()
     expiry = entry[1:-1] if type(entry[-1]) is tuple else entry[1:]
-    return () if expiry == (TIED,) else expiry
+    return () if expiry == (ATTACHED,) else expiry
 
 
-def is_held(entry: object) -> bool:
+def is_held_lock(entry: object) -> bool:
     """Tell whether *entry* looks like a lock (or similar) that is held via our client library."""
     text = entry[0] if type(entry) is tuple and entry else None
-    return type(text) is str and text.startswith(HELD)
+    return type(text) is str and text.startswith(HELD_PREFIX)
 
 
 def stamp_of(entry: Entry) -> str | None:
@@ -99,17 +99,17 @@ def stamp_of(entry: Entry) -> str | None:
     return entry[-1][0] if isinstance(entry, tuple) and isinstance(entry[-1], tuple) else None
 
 
-def due(find: Callable[[str], Entry], entry: Entry) -> int | str | None:
+def expiry_time_or_lease_key(get_entry: Callable[[str], Entry], entry: Entry) -> int | str | None:
     """
     Return the time at which *entry* expires; None if it never does.
 
     For an entry that is tied to another key, return the name of the other key, or 0 if the other
-    key is gone. *find* looks up the entry of a key.
+    key is gone. *get_entry* looks up the entry of a key.
     """
     match expiry_of(entry):
-        case (_, str(anchor)):
-            return 0 if find(anchor) is None else anchor
-        case (end, *_):
-            return end
+        case (_, str(lease_key)):
+            return 0 if get_entry(lease_key) is None else lease_key
+        case (expires_at, *_):
+            return expires_at
         case _:
             return None

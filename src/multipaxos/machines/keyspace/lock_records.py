@@ -7,12 +7,12 @@ unique to this one acquisition. Such an acquisition is called a *hold*. FLUSHDB 
 field of that text to ``lost``. A free lock normally has no key. The exception is a lock that an
 older version of the library has used: its key remains, and stores a *record* with counters.
 
->>> text = held_text('"ann"', since=17, hold_id="5f")
+>>> text = held_lock_value('"ann"', since=17, acquisition_id="5f")
 >>> text
 '{"holder": "ann", "since": "17", "hold": "5f"}'
->>> revoked(marked(text, "taken", '"job"'))
+>>> mark_lost(add_field(text, "taken", '"job"'))
 '{"holder": "ann", "since": "17", "taken": "job", "lost": "5f"}'
->>> is_free(record_text(7)), is_free(record_text(7, owner='"ann"'))
+>>> is_free(legacy_lock_value(7)), is_free(legacy_lock_value(7, owner='"ann"'))
 (True, False)
 
 Both kinds of value are JSON, but the servers' state machine never parses JSON. It accepts exactly
@@ -20,78 +20,88 @@ the layout that this module writes, and the replay of old logs depends on that. 
 names and keys already quoted as JSON strings.
 """
 
-HELD = '{"holder"'
+HELD_PREFIX = '{"holder"'
 """The prefix of the value of a lock that is held."""
-WAITING = "waiting"
+WAITING_PREFIX = "waiting"
 """
 The start of the value of a ticket, the expiring key that shows that a client still awaits a lock.
 
 If the lock can be handed straight to that client, the rest of the ticket's value is what the lock's
 key is set to at the hand-over.
 """
-HEIR = ":"
+HANDOFF_SEPARATOR = ":"
 """
 The separator in the name of an heir: a waiter to which the lock can be handed directly.
 
 The part before the separator identifies the key that the heir watches to learn of the hand-over.
 The part after it is the heir's own id.
 """
-BELL = "#bell/"
+WAKEUP_INFIX = "#bell/"
 """The middle part of the key that a waiter watches to learn that it was handed the lock."""
-COUNTER = "#token"
+TOKEN_COUNTER_SUFFIX = "#token"
 """
 The suffix of the key in which some locks keep a counter for their fencing tokens.
 
 A lock with such a counter is never handed straight to a waiter. A hand-over would bypass the
 counter, because the new owner would use the position in the replicated log as its token.
 """
-SCHEDULE_RECORD = "#last"
+LAST_RUN_SUFFIX = "#last"
 """The suffix of the key in which the holder of a schedule's lock records its run."""
 
 
-def bell_key(key: str, heir: str) -> str:
-    """Return the key that the waiter *heir* watches to learn that it was handed the lock *key*."""
-    return f"{key}{BELL}{heir.partition(HEIR)[0]}"
+def wakeup_key(key: str, waiter: str) -> str:
+    """Return the key that the waiter *waiter* watches to learn that it was handed the lock *key*."""
+    return f"{key}{WAKEUP_INFIX}{waiter.partition(HANDOFF_SEPARATOR)[0]}"
 
 
-def held_text(holder: str, *, since: int, hold_id: str) -> str:
+def held_lock_value(holder: str, *, since: int, acquisition_id: str) -> str:
     """Return the value for a lock that *holder* has held since the Unix time *since*."""
-    return _ended(f'{HELD}: {holder}, "since": "{since}"', "hold", hold_id)
+    return _append_last_field(
+        f'{HELD_PREFIX}: {holder}, "since": "{since}"', "hold", acquisition_id
+    )
 
 
-def marked(text: str, mark: str, key: str) -> str:
+def add_field(value: str, field_name: str, key: str) -> str:
     """
-    Return *text*, the value of a held lock, with one more JSON field.
+    Return *value*, the value of a held lock, with one more JSON field.
 
-    *mark* is the name of the new field, and *key* is its value. The new field is inserted before
+    *field_name* is the name of the new field, and *key* is its value. The new field is inserted before
     the last field, because FLUSHDB recognizes a held lock by its last field.
     """
-    head, comma, last = text.rpartition(", ")
-    return f'{head}, "{mark}": {key}{comma}{last}'
+    leading_fields, comma, last = value.rpartition(", ")
+    return f'{leading_fields}, "{field_name}": {key}{comma}{last}'
 
 
-def revoked(text: str) -> str | None:
+def mark_lost(value: str) -> str | None:
     """
-    Mark a lock's value *text* as lost, by renaming its last field from ``hold`` to ``lost``.
+    Mark a lock's value *value* as lost, by renaming its last field from ``hold`` to ``lost``.
 
-    Return the new value, or *text* itself if it is marked already. Return None if *text* is not the
+    Return the new value, or *value* itself if it is marked already. Return None if *value* is not the
     value of a held or lost lock.
     """
-    head, _, last = text.rpartition(", ")
-    hold_id = last.removesuffix('"}').rpartition('"')[2]
-    has_holder = head.endswith('"') and head[:-1].startswith(f'{HELD}: "') and "\n" not in head
-    is_hexadecimal = hold_id and not hold_id.strip("0123456789abcdef")
+    leading_fields, _, last = value.rpartition(", ")
+    acquisition_id = last.removesuffix('"}').rpartition('"')[2]
+    has_holder = (
+        leading_fields.endswith('"')
+        and leading_fields[:-1].startswith(f'{HELD_PREFIX}: "')
+        and "\n" not in leading_fields
+    )
+    is_hexadecimal = acquisition_id and not acquisition_id.strip("0123456789abcdef")
     if not (has_holder and is_hexadecimal):
         return None
-    lost = _ended(head, "lost", hold_id)
-    return lost if text in (lost, _ended(head, "hold", hold_id)) else None
+    lost = _append_last_field(leading_fields, "lost", acquisition_id)
+    return (
+        lost
+        if value in (lost, _append_last_field(leading_fields, "hold", acquisition_id))
+        else None
+    )
 
 
-def _ended(head: str, state: str, hold_id: str) -> str:
-    return f'{head}, "{state}": "{hold_id}"}}'
+def _append_last_field(leading_fields: str, state: str, acquisition_id: str) -> str:
+    return f'{leading_fields}, "{state}": "{acquisition_id}"}}'
 
 
-def record_text(token: int | str, *, owner: str = "null", renewals: int | str = 0) -> str:
+def legacy_lock_value(token: int | str, *, owner: str = "null", renewals: int | str = 0) -> str:
     """
     Return a lock's value in the format that older versions of the client library use.
 
@@ -100,9 +110,9 @@ def record_text(token: int | str, *, owner: str = "null", renewals: int | str = 
     return f'{{"token": {token}, "owner": {owner}, "renewals": {renewals}}}'
 
 
-def is_free(text: str) -> bool:
-    """Tell whether *text* is the value of a free lock, in the format of older library versions."""
-    token = text.partition(",")[0].rpartition(" ")[2]
-    renewals = text.rpartition(" ")[2].removesuffix("}")
-    is_counted = token.isdecimal() and renewals.isdecimal()
-    return is_counted and text == record_text(token, renewals=renewals)
+def is_free(value: str) -> bool:
+    """Tell whether *value* is the value of a free lock, in the format of older library versions."""
+    token = value.partition(",")[0].rpartition(" ")[2]
+    renewals = value.rpartition(" ")[2].removesuffix("}")
+    has_counters = token.isdecimal() and renewals.isdecimal()
+    return has_counters and value == legacy_lock_value(token, renewals=renewals)

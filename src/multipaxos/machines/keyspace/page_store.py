@@ -10,11 +10,11 @@ from collections.abc import Callable, Sequence
 from itertools import repeat
 from typing import Any
 
-from multipaxos.machines.keyspace.draft import Draft
+from multipaxos.machines.keyspace.cost import BYTES_PER_COST_UNIT, PAGE_COST
 from multipaxos.machines.keyspace.pages import (
-    HIDDEN,
-    PAGE,
-    ROLL,
+    HIDDEN_EXPIRY,
+    META_PAGE_KEY,
+    PAGE_PREFIX,
     Page,
     size_of_page,
 )
@@ -22,9 +22,9 @@ from multipaxos.machines.keyspace.quota import (
     ENTRY_BYTES,
     ITEM_BYTES,
 )
-from multipaxos.machines.keyspace.work import BYTES_PER_WORK, PAGE_WORK
+from multipaxos.machines.keyspace.working_copy import WorkingCopy
 
-FREED_TOGETHER = 2000
+PAGES_FREED_PER_WRITE = 2000
 """
 How many pages of deleted collections one write may free. The limit rises by one for each page that
 the write adds.
@@ -36,7 +36,7 @@ The estimated memory overhead of replacing one entry of an immutable Map.
 The Map copies some of its inner nodes, and the old nodes stay in memory while the old state is
 kept.
 """
-WAITING_MAX = 256
+GARBAGE_ROOTS_MAX = 256
 """
 The maximum length of the list of deleted collections whose pages are waiting to be freed.
 
@@ -45,10 +45,10 @@ page, and a single reference to the new page replaces them in the list.
 """
 
 
-class PageStore(Draft):
+class PageStore(WorkingCopy):
     """The part of the keyspace that manages the pages of collections."""
 
-    replaced = 0
+    replaced_bytes = 0
     """
     The bytes of the pages that were replaced or freed.
 
@@ -56,7 +56,7 @@ class PageStore(Draft):
     """
     _pages_added = 0
     """How many pages the commands have added."""
-    repeats_script = False
+    replays_script = False
     """
     Whether the commands are the writes of a script.
 
@@ -77,88 +77,93 @@ class PageStore(Draft):
 
     def put_page(self, key: str, page: Page | None) -> None:
         """Store *page* under *key*; None removes the page."""
-        self.new_era = object()
+        self.new_change_marker = object()
         old = self._entries.get(key)
         if old is None:
             if page is not None:
-                self._put(key, None, (page, HIDDEN), ENTRY_BYTES + size_of_page(page))
+                self._put(key, None, (page, HIDDEN_EXPIRY), ENTRY_BYTES + size_of_page(page))
             return
-        last = old[0]
-        if old is self._before.get(key):
-            self.replaced += NODE_BYTES + (
-                len(last) if type(last) is str else ITEM_BYTES * len(last[0])
+        old_page = old[0]
+        if old is self._original_entries.get(key):
+            self.replaced_bytes += NODE_BYTES + (
+                len(old_page) if type(old_page) is str else ITEM_BYTES * len(old_page[0])
             )
         if page is None:
-            self._put(key, old, None, -ENTRY_BYTES - size_of_page(last))
+            self._put(key, old, None, -ENTRY_BYTES - size_of_page(old_page))
         elif type(page) is str:
-            self._put(key, old, (page, HIDDEN), len(page) - len(last))
+            self._put(key, old, (page, HIDDEN_EXPIRY), len(page) - len(old_page))
         else:
-            growth = 0 if page[0] is last[0] else size_of_page(page) - size_of_page(last)
-            self._put(key, old, (page, HIDDEN), growth)
+            growth = 0 if page[0] is old_page[0] else size_of_page(page) - size_of_page(old_page)
+            self._put(key, old, (page, HIDDEN_EXPIRY), growth)
 
     def free_page(self, key: str) -> None:
         """Remove the page *key*, but not its children. Do nothing if *key* is empty."""
         if key:
             self.put_page(key, None)
-            waiting, (number, count), _ = self.page(ROLL)
-            self._put_roll(waiting, number, count - 1)
+            garbage, (next_number, count), _ = self.page(META_PAGE_KEY)
+            self._put_meta_page(garbage, next_number, count - 1)
 
     def add_pages(self, pages: list[Page]) -> tuple[str, ...]:
         """Store new *pages*, and return their keys."""
         if not pages:
             return ()
-        waiting, (number, count), _ = self.page(ROLL) or ((), (0, 0), ())
-        keys = tuple([f"{PAGE}{number + place}" for place in range(len(pages))])
+        garbage, (next_number, count), _ = self.page(META_PAGE_KEY) or ((), (0, 0), ())
+        keys = tuple([f"{PAGE_PREFIX}{next_number + index}" for index in range(len(pages))])
         self._put_new_pages(dict(zip(keys, pages, strict=True)))
-        self._put_roll(waiting, number + len(pages), count + len(pages))
+        self._put_meta_page(garbage, next_number + len(pages), count + len(pages))
         self._pages_added += len(pages)
         return keys
 
     def _put_new_pages(self, pages: dict[str, Page]) -> None:
         """Store new *pages* under their keys. This is three times as fast as :meth:`put_page`."""
-        if self.journal is not None:
-            self.journal += zip(pages, repeat(None))
-        if self._entries is not self._changed:
-            self._entries = self._changed = self._entries.mutate()
-        self._entries.update(zip(pages, zip(pages.values(), repeat(HIDDEN)), strict=True))
-        self.growth += ENTRY_BYTES * len(pages) + sum(map(size_of_page, pages.values()))
-        self.peak = max(self.peak, self.growth)
+        if self.undo_log is not None:
+            self.undo_log += zip(pages, repeat(None))
+        if self._entries is not self._mutable_entries:
+            self._entries = self._mutable_entries = self._entries.mutate()
+        self._entries.update(zip(pages, zip(pages.values(), repeat(HIDDEN_EXPIRY)), strict=True))
+        self.growth_bytes += ENTRY_BYTES * len(pages) + sum(map(size_of_page, pages.values()))
+        self.peak_growth_bytes = max(self.peak_growth_bytes, self.growth_bytes)
 
-    def _copy_pages(self, keys: Sequence[str], find: Callable[[str], Any]) -> tuple[str, ...]:
+    def _copy_pages(self, keys: Sequence[str], get_entry: Callable[[str], Any]) -> tuple[str, ...]:
         """
         Copy the pages *keys* with all their descendants, and return the keys of the copies.
 
-        *find* looks up an entry in the source database. A leaf page is a string, so its copy is the
+        *get_entry* looks up an entry in the source database. A leaf page is a string, so its copy is the
         same object as the original.
         """
-        pages = [find(key)[0] for key in keys]
-        sizes, long_bytes = map(size_of_page, pages), self.coding.long_bytes
-        self.charge(sum(PAGE_WORK + (size > long_bytes) * size // BYTES_PER_WORK for size in sizes))
+        pages = [get_entry(key)[0] for key in keys]
+        sizes, large_value_bytes = map(size_of_page, pages), self.encoding.large_value_bytes
+        self.add_command_cost(
+            sum(
+                PAGE_COST + (size > large_value_bytes) * size // BYTES_PER_COST_UNIT
+                for size in sizes
+            )
+        )
         return self.add_pages(
             [
                 page
                 if isinstance(page, str)
-                else (self._copy_pages(page[0], find), page[1], page[2])
+                else (self._copy_pages(page[0], get_entry), page[1], page[2])
                 for page in pages
             ]
         )
 
-    def _let_go(self, root: str) -> None:
+    def _free_lazily(self, root: str) -> None:
         """Schedule the page *root* and its descendants to be freed, by this or later writes."""
-        waiting = self.page(ROLL)[0]
-        if len(waiting) >= WAITING_MAX:
-            waiting = self.add_pages([(waiting, (), ())])
-        self._put_roll((*waiting, root), *self.page(ROLL)[1])
+        garbage = self.page(META_PAGE_KEY)[0]
+        if len(garbage) >= GARBAGE_ROOTS_MAX:
+            garbage = self.add_pages([(garbage, (), ())])
+        self._put_meta_page((*garbage, root), *self.page(META_PAGE_KEY)[1])
 
-    def _free_waiting(self) -> None:
-        (*waiting,), (number, count), _ = self.page(ROLL)
+    def _collect_garbage(self) -> None:
+        (*garbage,), (next_number, count), _ = self.page(META_PAGE_KEY)
         freed = 0
-        while waiting and freed < FREED_TOGETHER + self._pages_added:
-            page = self.page(key := waiting.pop())
-            waiting += () if isinstance(page, str) else page[0]
+        while garbage and freed < PAGES_FREED_PER_WRITE + self._pages_added:
+            page = self.page(key := garbage.pop())
+            garbage += () if isinstance(page, str) else page[0]
             self.put_page(key, None)
             freed += 1
-        self._put_roll(tuple(waiting), number, count - freed)
+        self._put_meta_page(tuple(garbage), next_number, count - freed)
 
-    def _put_roll(self, waiting: tuple[str, ...], number: int, count: int) -> None:
-        self.put_page(ROLL, (waiting, (number, count), ()) if count else None)
+    def _put_meta_page(self, garbage: tuple[str, ...], next_number: int, count: int) -> None:
+        self.put_page(META_PAGE_KEY, (garbage, (next_number, count), ()) if count else None)

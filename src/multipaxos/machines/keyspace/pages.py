@@ -17,19 +17,19 @@ from typing import Any, TypeAlias
 
 from immutables import Map
 
-from multipaxos.machines.keyspace.entries import Entries, Entry, text_at
+from multipaxos.machines.keyspace.entries import Entries, Entry, value_at_time
 from multipaxos.machines.state_machine import State
-from multipaxos.machines.texts import PACKED
+from multipaxos.machines.texts import BASE64_PREFIX
 
-HEAD = f"{PACKED}§"
+HEADER_PREFIX = f"{BASE64_PREFIX}§"
 """
 The prefix of a collection's head.
 
 It is not ASCII, so the keyspace's fast path for ASCII strings never applies to a head.
 """
-PAGE = f"{PACKED}#"
+PAGE_PREFIX = f"{BASE64_PREFIX}#"
 """The prefix of a page's key. The page's number follows."""
-ROLL = PAGE
+META_PAGE_KEY = PAGE_PREFIX
 """
 The key of the bookkeeping page, which exists only while there are other pages.
 
@@ -37,9 +37,9 @@ Like a :data:`Branch`, that page consists of three tuples. The first lists the p
 collections that have yet to be freed. The second holds two integers: the number that the next new
 page will get, and the count of existing pages. The third is empty.
 """
-OTHERS = f"{PAGE}databases"
+OTHER_DATABASES_KEY = f"{PAGE_PREFIX}databases"
 """The key of the entry that holds databases 1 to 15. It is hidden from clients like a page."""
-HIDDEN = 0
+HIDDEN_EXPIRY = 0
 """
 The expiry time in a page's entry.
 
@@ -49,13 +49,13 @@ CHILD_BYTES = 32
 """
 The fixed number of bytes that each child of a branch counts against the memory quota.
 """
-FIELDS_CHARACTERS = 160
+HEADER_FIELDS_CHARACTERS_MAX = 160
 """
 An upper bound on the length of the fields at the start of a head, in characters.
 
 The head of a small collection can be longer, because the collection's content follows the fields.
 """
-JOINED_BOUNDS_MIN = 8
+JOINED_SEPARATORS_MIN = 8
 STRING, STREAM = "string", "stream"
 
 Branch: TypeAlias = tuple[tuple[str, ...], tuple[int, ...], tuple[str, ...]]
@@ -71,17 +71,17 @@ Page: TypeAlias = str | Branch
 
 
 @dataclass(slots=True)
-class Head:
+class CollectionHeader:
     """
     The summary of a collection, which is stored as a text under the collection's key.
 
     A small collection has no pages. Its content is stored at the end of that text: see
-    :func:`leaf_in`. With or without pages, two collections are equal if their texts are equal.
+    :func:`inline_leaf_of`. With or without pages, two collections are equal if their texts are equal.
     """
 
-    kind: str
+    type_name: str
     """The collection's type, as the command TYPE names it."""
-    records: int = 0
+    record_count: int = 0
     """The number of records (the lines of text that store the elements) in the collection."""
     characters: int = 0
     """The total number of characters in the collection's records (the lines of stored text)."""
@@ -91,37 +91,37 @@ class Head:
     """The key of its root page; empty if it has no pages."""
 
     @classmethod
-    def parse(cls, text: str) -> "Head":
+    def parse(cls, text: str) -> "CollectionHeader":
         """
         Parse the stored *text* of a head.
 
         In a small collection, the content follows the head's fields. Only the start of *text* is
         split, to avoid copying that content: a single element may take megabytes.
         """
-        kind, records, characters, digest, root, _ = text[:FIELDS_CHARACTERS].split(" ", 5)
-        return cls(kind[len(HEAD) :], int(records), int(characters), digest, root)
+        type_name, records, characters, digest, root, _ = text[:HEADER_FIELDS_CHARACTERS_MAX].split(
+            " ", 5
+        )
+        return cls(type_name[len(HEADER_PREFIX) :], int(records), int(characters), digest, root)
 
-    def text(self, leaf: str = "") -> str:
+    def serialize(self, leaf: str = "") -> str:
         """
         Return the text that stores this head.
 
         For a collection too small to have pages, pass its content as *leaf*, to be appended.
         """
-        return (
-            f"{HEAD}{self.kind} {self.records} {self.characters} {self.digest} {self.root} {leaf}"
-        )
+        return f"{HEADER_PREFIX}{self.type_name} {self.record_count} {self.characters} {self.digest} {self.root} {leaf}"
 
     @property
-    def elements(self) -> int:
+    def element_count(self) -> int:
         """
         The number of elements in the collection. For a stream, this number has no meaning.
 
         A sorted set stores two records for each element, so its count of records is halved.
         """
-        return self.records // 2 if self.kind == "zset" else self.records
+        return self.record_count // 2 if self.type_name == "zset" else self.record_count
 
 
-def leaf_in(text: str) -> str:
+def inline_leaf_of(text: str) -> str:
     """
     Return the content that a small collection stores at the end of its head, *text*.
 
@@ -132,19 +132,19 @@ def leaf_in(text: str) -> str:
 
 def is_page(key: str, entry: State) -> bool:
     """Tell whether *entry*, which is stored under *key*, is a page."""
-    return type(entry) is tuple and key.startswith(PAGE) and entry[1:] == (HIDDEN,)
+    return type(entry) is tuple and key.startswith(PAGE_PREFIX) and entry[1:] == (HIDDEN_EXPIRY,)
 
 
 def size_of_page(page: Page) -> int:
     """Return the bytes that the content of *page* counts against the quota."""
     if isinstance(page, str):
         return len(page)
-    children, _, bounds = page
+    children, _, separators = page
     # We need the total length of the strings in bounds. Joining them is quicker than summing their
     # lengths, but copies them. If there are only a few, each may take megabytes, so we sum instead.
-    are_few = len(bounds) < JOINED_BOUNDS_MIN
+    are_few = len(separators) < JOINED_SEPARATORS_MIN
     return CHILD_BYTES * len(children) + (
-        sum(map(len, bounds)) if are_few else len("".join(bounds))
+        sum(map(len, separators)) if are_few else len("".join(separators))
     )
 
 
@@ -152,66 +152,75 @@ def key_count(state: State) -> int:
     """Return how many keys *state* has, without hidden entries; 0 if it is not a Map."""
     if not isinstance(state, Map):
         return 0
-    roll = state.get(ROLL)
-    pages: int = 1 + roll[0][1][1] if is_page(ROLL, roll) else 0  # type: ignore[index]
-    return len(state) - pages - is_page(OTHERS, state.get(OTHERS))
+    meta_page = state.get(META_PAGE_KEY)
+    pages: int = 1 + meta_page[0][1][1] if is_page(META_PAGE_KEY, meta_page) else 0  # type: ignore[index]
+    return len(state) - pages - is_page(OTHER_DATABASES_KEY, state.get(OTHER_DATABASES_KEY))
 
 
 def has_pages_to_free(state: State) -> bool:
     """Tell whether *state* has pages of a deleted collection that are yet to be freed."""
-    roll = state.get(ROLL) if isinstance(state, Map) else None
-    return is_page(ROLL, roll) and bool(roll[0][0])  # type: ignore[index]
+    meta_page = state.get(META_PAGE_KEY) if isinstance(state, Map) else None
+    return is_page(META_PAGE_KEY, meta_page) and bool(meta_page[0][0])  # type: ignore[index]
 
 
-def head_in(entry: Entry, time: int = 0) -> Head | None:
+def collection_header(entry: Entry, time: int = 0) -> CollectionHeader | None:
     """
     Return the head of the collection in *entry*.
 
     Return None if the entry holds no collection, or has expired by *time*.
     """
-    text = text_at(time, entry)
-    return Head.parse(text) if text and text.startswith(HEAD) else None
+    text = value_at_time(time, entry)
+    return CollectionHeader.parse(text) if text and text.startswith(HEADER_PREFIX) else None
 
 
-def root_in(entry: Entry) -> str:
+def root_page_key(entry: Entry) -> str:
     """Return the key of the root page of the collection in *entry*; empty if there is none."""
-    text = text_at(0, entry)
+    text = value_at_time(0, entry)
     # A head that names a root page always ends in a space. Checking the last character first avoids
     # parsing most of the heads that name no root page.
-    return Head.parse(text).root if text and text[-1] == " " and text.startswith(HEAD) else ""
+    return (
+        CollectionHeader.parse(text).root
+        if text and text[-1] == " " and text.startswith(HEADER_PREFIX)
+        else ""
+    )
 
 
-def stream_counters(find: Callable[[str], Any], text: str) -> list[str]:
+def stream_counters(get_entry: Callable[[str], Any], text: str) -> list[str]:
     """
     Return a stream's counters, given its head, *text*. The first counter is the stream's length.
 
-    The counters are stored, separated by tabs, in the last line of the stream's last leaf. *find*
+    The counters are stored, separated by tabs, in the last line of the stream's last leaf. *get_entry*
     looks up the entry of a page.
     """
-    root = Head.parse(text).root
-    page = find(root)[0] if root else text
+    root = CollectionHeader.parse(text).root
+    page = get_entry(root)[0] if root else text
     while not isinstance(page, str):
-        page = find(page[0][-1])[0]
+        page = get_entry(page[0][-1])[0]
     return page[page.rfind("\n") + 1 :].split("\t")[1:]
 
 
-def changed_pages(then: Entries, now: Entries, keys: Iterable[str]) -> Iterator[str]:
+def changed_pages(old_state: Entries, new_state: Entries, keys: Iterable[str]) -> Iterator[str]:
     """
-    Yield the keys of the pages that differ between the states *then* and *now*.
+    Yield the keys of the pages that differ between the states *old_state* and *new_state*.
 
     Only the collections stored under *keys* are searched, so pass every key that a command has
     named between the two states. A change to a page also replaces all its ancestors in the tree. So
     if a page is the same object in both states, the search skips its descendants.
     """
-    if ROLL not in then and ROLL not in now:
+    if META_PAGE_KEY not in old_state and META_PAGE_KEY not in new_state:
         return
-    heads = [head_in(entries.get(key)) for key in keys for entries in (then, now)]
-    left, seen = [ROLL, *(head.root for head in heads if head and head.root)], set[str]()
-    while left:
-        key = left.pop()
-        old, new = then.get(key), now.get(key)
+    headers = [
+        collection_header(entries.get(key)) for key in keys for entries in (old_state, new_state)
+    ]
+    to_visit, seen = (
+        [META_PAGE_KEY, *(header.root for header in headers if header and header.root)],
+        set[str](),
+    )
+    while to_visit:
+        key = to_visit.pop()
+        old, new = old_state.get(key), new_state.get(key)
         if old is not new and key not in seen:
             seen.add(key)
             yield key
             for entry in (old, new):
-                left += entry[0][0] if entry and type(entry[0]) is tuple else ()
+                to_visit += entry[0][0] if entry and type(entry[0]) is tuple else ()

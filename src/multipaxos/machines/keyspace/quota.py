@@ -3,10 +3,10 @@ The quota: a limit on the size of the state, which is replicated like the state 
 
 All servers measure the state alike, so they refuse the same writes. A write that does not make the
 state larger is never refused, so a state above its quota loses nothing, and clients can shrink it.
-Some other writes may exceed the quota too: see :mod:`multipaxos.runtime.node.reserve`.
+Some other writes may exceed the quota too: see :mod:`multipaxos.runtime.node.quota_reserve`.
 
 A collection is stored as a tree, whose nodes are called *pages*. A *notable* key is one of the few
-that must be found without visiting all keys, such as a held lock: see :func:`is_notable`.
+that must be found without visiting all keys, such as a held lock: see :func:`is_indexed`.
 """
 
 from collections import Counter
@@ -17,58 +17,58 @@ from typing import NamedTuple
 
 from immutables import Map
 
-from multipaxos.machines.keyspace.databases import only, others_in
-from multipaxos.machines.keyspace.entries import Entries, Entry, is_held, text_at
+from multipaxos.machines.keyspace.cost import raise_if_abandoned
+from multipaxos.machines.keyspace.databases import isolate_database, other_databases
+from multipaxos.machines.keyspace.entries import Entries, Entry, is_held_lock, value_at_time
 from multipaxos.machines.keyspace.pages import is_page, size_of_page
-from multipaxos.machines.keyspace.valkeys import PREFIX, Valkeys, owner_of
-from multipaxos.machines.keyspace.work import end_if_abandoned
+from multipaxos.machines.keyspace.valkey_index import VALKEY_PREFIX, ValkeyIndex, valkey_name_of
 from multipaxos.machines.state_machine import Failure, State
-from multipaxos.machines.texts import PACKED
+from multipaxos.machines.texts import BASE64_PREFIX
 
 MIB = 2**20
 ENTRY_BYTES = 128
 """The approximate memory overhead of one entry, in bytes. It is added to each entry's size."""
 ITEM_BYTES = 8
 """The bytes added to the size of each item of a tuple, for its overhead in memory."""
-ROUTINE_CHARACTERS = 512
+SHORT_VALUE_CHARACTERS_MAX = 512
 """
 The maximum number of characters in a value that counts as short.
 
 When a short value is overwritten, the server does not track how much memory is freed. See
-:attr:`SizedState.era`.
+:attr:`SizedState.change_marker`.
 """
 
 _OVER_QUOTA = "OOM the state would exceed its quota"
 
 
-class Notable(NamedTuple):
+class KeyIndex(NamedTuple):
     """What FLUSHDB or an upgrade must find in a database without visiting all its keys."""
 
     keys: Entries = Map()
-    """The keys for which :func:`is_notable` holds. The Map is used as a set."""
-    valkeys: Valkeys = Valkeys()
+    """The keys for which :func:`is_indexed` holds. The Map is used as a set."""
+    valkeys: ValkeyIndex = ValkeyIndex()
 
-    def after(self, key: str, entry: Entry) -> "Notable":
+    def with_entry(self, key: str, entry: Entry) -> "KeyIndex":
         """Return the index once *key* has this *entry*."""
         keys, valkeys = self
-        if is_notable(key, entry) != (key in keys):
+        if is_indexed(key, entry) != (key in keys):
             keys = keys.delete(key) if key in keys else keys.set(key, None)
-        old, name = valkeys.entries.get(key), owner_of(key, entry)
-        new = entry if name else None
-        if name := name or owner_of(key, old):
-            valkeys = valkeys.changed(name, key, new, growth_of(key, old, new))
-        return Notable(keys, valkeys)
+        old, valkey_name = valkeys.entries.get(key), valkey_name_of(key, entry)
+        new = entry if valkey_name else None
+        if valkey_name := valkey_name or valkey_name_of(key, old):
+            valkeys = valkeys.with_entry(valkey_name, key, new, entry_growth_bytes(key, old, new))
+        return KeyIndex(keys, valkeys)
 
 
-class Share(NamedTuple):
+class DatabaseSummary(NamedTuple):
     """Facts about one of the databases 1 to 15: its size, and an index of a few special keys."""
 
     bytes: int
     """The size of the database."""
-    notable: Notable
+    key_index: KeyIndex
 
 
-NO_SHARE = Share(0, Notable())
+EMPTY_SUMMARY = DatabaseSummary(0, KeyIndex())
 
 
 @dataclass(slots=True)
@@ -82,9 +82,9 @@ class SizedState:
     state: State
     bytes: int
     """The size of the state with all its databases, as it counts against the quota."""
-    notable: Notable
+    key_index: KeyIndex
     """The index of database 0."""
-    era: object = field(compare=False)
+    change_marker: object = field(compare=False)
     """
     A marker that stays the same object as long as all writes are routine.
 
@@ -92,49 +92,58 @@ class SizedState:
     stays the same, the server need not search for new expiries, or measure the values that were
     replaced.
     """
-    replaced: int = field(default=0, compare=False)
+    replaced_bytes: int = field(default=0, compare=False)
     """
     A running total of the bytes in replaced pages of collections.
 
     The server cannot work this out from the keys in the commands, because pages are hidden.
     """
-    others: Mapping[int, Share] = field(default_factory=dict)
+    other_databases: Mapping[int, DatabaseSummary] = field(default_factory=dict)
     """The size and the index of special keys of each non-empty database except 0, by number."""
 
-    def bytes_of(self, database: int) -> int:
+    def database_bytes(self, database: int) -> int:
         """Return the size of *database*."""
         if database:
-            return self.others.get(database, NO_SHARE).bytes
-        return self.bytes - sum(share.bytes for share in self.others.values())
+            return self.other_databases.get(database, EMPTY_SUMMARY).bytes
+        return self.bytes - sum(summary.bytes for summary in self.other_databases.values())
 
-    def notable_of(self, database: int) -> Notable:
+    def key_index_of(self, database: int) -> KeyIndex:
         """Return the index of *database*."""
-        return self.others.get(database, NO_SHARE).notable if database else self.notable
+        return (
+            self.other_databases.get(database, EMPTY_SUMMARY).key_index
+            if database
+            else self.key_index
+        )
 
     def has_valkey(self, databases: Iterable[int], time: int) -> bool:
         """Tell whether one of these *databases* stores a Valkey."""
-        return any(self.notable_of(database).valkeys.names(time) for database in databases)
+        return any(self.key_index_of(database).valkeys.valid_names(time) for database in databases)
 
 
-def sized_state_of(state: State) -> SizedState:
+def measure_state(state: State) -> SizedState:
     """Measure *state* from scratch, which takes long if it is large."""
-    notable = notable_in(state) if isinstance(state, Map) else Notable()
-    others = {int(at): Share(size_of(one), notable_in(one)) for at, one in others_in(state).items()}
-    size = size_of(only(state, 0) if others else state) + sum(one.bytes for one in others.values())
-    return SizedState(state, size, notable, object(), others=others)
+    key_index = build_key_index(state) if isinstance(state, Map) else KeyIndex()
+    others = {
+        int(number): DatabaseSummary(size_of(database), build_key_index(database))
+        for number, database in other_databases(state).items()
+    }
+    size = size_of(isolate_database(state, 0) if others else state) + sum(
+        database.bytes for database in others.values()
+    )
+    return SizedState(state, size, key_index, object(), other_databases=others)
 
 
-def resized(before: SizedState, state: State, keys: Iterable[str] | None) -> SizedState:
+def remeasure_state(before: SizedState, state: State, keys: Iterable[str] | None) -> SizedState:
     """Measure *state*, which differs from *before* only at *keys*; anywhere if that is None."""
-    old, size, notable = before.state, before.bytes, before.notable
+    old, size, key_index = before.state, before.bytes, before.key_index
     are_maps = type(old) is Map and type(state) is Map
-    if keys is None or not are_maps or before.others or others_in(state):
-        return sized_state_of(state)
+    if keys is None or not are_maps or before.other_databases or other_databases(state):
+        return measure_state(state)
     for key in keys:
         size -= _size_of_entry(key, old[key]) if key in old else 0
         size += _size_of_entry(key, state[key]) if key in state else 0
-        notable = notable.after(key, state.get(key))
-    return SizedState(state, size, notable, object())
+        key_index = key_index.with_entry(key, state.get(key))
+    return SizedState(state, size, key_index, object())
 
 
 def size_of(state: State) -> int:
@@ -147,10 +156,10 @@ def size_of(state: State) -> int:
     if isinstance(state, str):
         if state.isascii():
             return len(state)
-        if len(state) > ROUTINE_CHARACTERS:
+        if len(state) > SHORT_VALUE_CHARACTERS_MAX:
             # Measuring large values is the slow part of deleting them. This is the only point at
             # which the server can interrupt such a deletion.
-            end_if_abandoned()
+            raise_if_abandoned()
         return len(state.encode(errors="surrogatepass"))
     if not isinstance(state, tuple):
         return sum(starmap(_size_of_entry, state.items())) if isinstance(state, Map) else 0
@@ -166,39 +175,39 @@ def size_of(state: State) -> int:
     return ITEM_BYTES * len(state) + sum(map(size_of, state))
 
 
-def is_notable(key: str, entry: Entry) -> bool:
+def is_indexed(key: str, entry: Entry) -> bool:
     """
     Tell whether *key* is one of the few that must be found without visiting all keys.
 
     There are two kinds. The keys of held locks must be found because FLUSHDB keeps them. Keys whose
     names are stored in base64 must be found because an upgrade may have to re-encode the names.
     """
-    if key.startswith(PACKED):
+    if key.startswith(BASE64_PREFIX):
         return entry is not None and not is_page(key, entry)
-    return is_held(entry)
+    return is_held_lock(entry)
 
 
-def notable_in(entries: Entries) -> Notable:
+def build_key_index(entries: Entries) -> KeyIndex:
     """Build the index of a database from scratch."""
-    keys, stored, sizes = dict[str, None](), dict[str, Entry](), Counter[str]()
+    keys, valkey_entries, sizes = dict[str, None](), dict[str, Entry](), Counter[str]()
     for key, entry in entries.items():
-        if is_notable(key, entry):
+        if is_indexed(key, entry):
             keys[key] = None
-        if key.startswith(PREFIX) and (name := owner_of(key, entry)):
-            stored[key] = entry
-            sizes[name] += _size_of_entry(key, entry)
-    return Notable(Map(keys), Valkeys(Map(stored), Map(sizes)))
+        if key.startswith(VALKEY_PREFIX) and (valkey_name := valkey_name_of(key, entry)):
+            valkey_entries[key] = entry
+            sizes[valkey_name] += _size_of_entry(key, entry)
+    return KeyIndex(Map(keys), ValkeyIndex(Map(valkey_entries), Map(sizes)))
 
 
-def growth_of(key: str, old: Entry, new: Entry) -> int:
+def entry_growth_bytes(key: str, old: Entry, new: Entry) -> int:
     """Return by how many bytes a state grows when the entry of *key* turns from *old* to *new*."""
     if old is None or new is None:
         return _size_of_entry(key, new) if old is None else -_size_of_entry(key, old)
     if type(old) is tuple and type(new) is tuple and old[1:] == new[1:] and old[0] is not new[0]:
         old, new = old[0], new[0]
-    elif text_at(0, old) is text_at(0, new):
+    elif value_at_time(0, old) is value_at_time(0, new):
         # Only the expiry changes, so the text need not be measured.
-        old, new = (("", *one[1:]) if type(one) is tuple else "" for one in (old, new))
+        old, new = (("", *entry[1:]) if type(entry) is tuple else "" for entry in (old, new))
     return size_of(new) - size_of(old)
 
 
@@ -219,7 +228,7 @@ def is_over_quota(result: object) -> bool:
     return isinstance(result, Failure) and result.text.startswith(_OVER_QUOTA)
 
 
-def over_quota(quota_mib: int) -> Failure:
+def over_quota_failure(quota_mib: int) -> Failure:
     """Return the result of a command that the quota refuses."""
     return Failure(
         f"{_OVER_QUOTA} of {quota_mib} MiB, so nothing was changed: delete keys, or raise it with "

@@ -8,12 +8,16 @@ from collections.abc import Iterable, Iterator
 from itertools import compress, filterfalse, islice
 
 from multipaxos.machines import texts
-from multipaxos.machines.keyspace.draft import Draft
-from multipaxos.machines.keyspace.steps import KEYS_TOGETHER, ScanOrder, within
-from multipaxos.machines.keyspace.work import ESCAPE_WORK, FOUND_WORK, KEY_WORK
-from multipaxos.machines.texts.patterns import matcher, work_to_compile, work_to_match
+from multipaxos.machines.keyspace.cost import ESCAPE_COST, KEY_COST, MATCHED_KEY_COST
+from multipaxos.machines.keyspace.incremental_scan import (
+    KEYS_PER_STEP,
+    ScanIndex,
+    filter_by_checksum,
+)
+from multipaxos.machines.keyspace.working_copy import WorkingCopy
+from multipaxos.machines.texts.patterns import cost_to_compile, cost_to_match, matcher
 
-SPELLED_TOGETHER = 25
+NON_ASCII_KEYS_PER_STEP = 25
 """
 How many keys a search visits in one step if some of them are not ASCII.
 
@@ -21,55 +25,61 @@ Such keys are slow to convert, and the search can be paused only between steps.
 """
 
 
-class KeySearch(Draft):
+class KeySearch(WorkingCopy):
     """The part of the keyspace that finds keys by pattern."""
 
-    order: ScanOrder | None = None
+    scan_index: ScanIndex | None = None
     """An optional index of the keys in SCAN order. With it, SCAN need not visit all keys."""
 
-    def matching(self, pattern: str, part: range | None = None) -> Iterator[list[str]]:
+    def matching_keys(
+        self, pattern: str, checksum_range: range | None = None
+    ) -> Iterator[list[str]]:
         """
         Yield the keys that match *pattern*, a few at a time.
 
-        If the range *part* is given, yield only the keys whose CRC-32 is in it. Each call of SCAN
+        If the range *checksum_range* is given, yield only the keys whose CRC-32 is in it. Each call of SCAN
         covers one such range.
         """
-        pattern = self.coding.spelled(pattern)
-        per_key, per_character = work_to_match(pattern)
-        self.spend(work_to_compile(pattern) + (KEY_WORK + per_key) * len(self._entries))
+        pattern = self.encoding.as_latin1(pattern)
+        per_key, per_character = cost_to_match(pattern)
+        self.add_cost(cost_to_compile(pattern) + (KEY_COST + per_key) * len(self._entries))
         matches = matcher(pattern)
-        for some in self._groups(part, max(1, KEYS_TOGETHER // (1 + per_character // 8))):
-            self.spend(per_character and per_character * sum(map(len, some)))
-            named = [*within(part, some)]
-            matched = compress(named, map(matches, self.spelled(named)))
-            found = [key for key in matched if self.stored(key) is not None]
-            self.spend(FOUND_WORK * len(found))
-            yield found
+        for batch in self._key_batches(
+            checksum_range, max(1, KEYS_PER_STEP // (1 + per_character // 8))
+        ):
+            self.add_cost(per_character and per_character * sum(map(len, batch)))
+            candidates = [*filter_by_checksum(checksum_range, batch)]
+            matched = compress(candidates, map(matches, self.as_latin1(candidates)))
+            live_keys = [key for key in matched if self.raw_value(key) is not None]
+            self.add_cost(MATCHED_KEY_COST * len(live_keys))
+            yield live_keys
 
-    def spelled(self, keys: list[str]) -> list[str]:
+    def as_latin1(self, keys: list[str]) -> list[str]:
         """
         Return *keys* with one character for each of their bytes, for matching and sorting.
 
         If all are ASCII, return the same list object.
         """
-        if not self.coding.is_bytewise or _are_plain(keys):
+        if not self.encoding.is_bytewise or _are_plain_ascii(keys):
             return keys
         # Count the estimated time only for the keys that are not ASCII, although all are converted.
         # All servers must arrive at the same total, but each groups the keys into different lists.
-        self.spend(ESCAPE_WORK * sum(map(len, filterfalse(texts.is_plain, keys))))
-        return [*map(self.coding.spelled, keys)]
+        self.add_cost(ESCAPE_COST * sum(map(len, filterfalse(texts.is_plain_ascii, keys))))
+        return [*map(self.encoding.as_latin1, keys)]
 
-    def _groups(self, part: range | None, together: int) -> Iterator[tuple[str, ...]]:
-        groups: Iterable[Iterable[str]] = [self._all()]
-        if part is not None and self.order is not None:
-            yield from (() for _ in self.order.complete())
-            groups = self.order.between(part)
-        for group in map(iter, groups):
-            while some := tuple(islice(group, together)):
-                step = len(some) if _are_plain(some) else SPELLED_TOGETHER
-                yield from (some[begin : begin + step] for begin in range(0, len(some), step))
+    def _key_batches(
+        self, checksum_range: range | None, batch_size: int
+    ) -> Iterator[tuple[str, ...]]:
+        buckets: Iterable[Iterable[str]] = [self._freeze_entries()]
+        if checksum_range is not None and self.scan_index is not None:
+            yield from (() for _ in self.scan_index.build())
+            buckets = self.scan_index.buckets_in_range(checksum_range)
+        for bucket in map(iter, buckets):
+            while batch := tuple(islice(bucket, batch_size)):
+                step = len(batch) if _are_plain_ascii(batch) else NON_ASCII_KEYS_PER_STEP
+                yield from (batch[begin : begin + step] for begin in range(0, len(batch), step))
 
 
-def _are_plain(keys: Iterable[str]) -> bool:
+def _are_plain_ascii(keys: Iterable[str]) -> bool:
     joined = "".join(keys)
-    return joined.isascii() and texts.PACKED not in joined
+    return joined.isascii() and texts.BASE64_PREFIX not in joined

@@ -9,11 +9,11 @@ texts.
 
 import re
 
-BEGINNING = b"\xf4\x8f"
+ESCAPE_LEAD_BYTES = b"\xf4\x8f"
 """The first two bytes of every escape character, when it is encoded in UTF-8."""
 
-_FIRST = 0x10FF00
-_CHARACTER = re.compile(BEGINNING + rb"[\xbe\xbf][\x80-\xbf]")
+_ESCAPE_BASE = 0x10FF00
+_ESCAPE_PATTERN = re.compile(ESCAPE_LEAD_BYTES + rb"[\xbe\xbf][\x80-\xbf]")
 
 
 def text_of(data: bytes) -> str:
@@ -24,13 +24,15 @@ def text_of(data: bytes) -> str:
     'é\U0010ffff'
     """
     text = data.decode(errors="surrogateescape")
-    if text.isascii() or (text.encode(errors="ignore") == data and BEGINNING not in data):
+    if text.isascii() or (text.encode(errors="ignore") == data and ESCAPE_LEAD_BYTES not in data):
         return text
     # Python's "surrogateescape" has turned each invalid byte into a surrogate from U+DC80 on. In
     # UTF-8, such a surrogate has the same last byte as our escape character. So replacing its first
     # two bytes turns it into the escape.
-    data = _CHARACTER.sub(_escaped, text.encode(errors="surrogatepass"))
-    data = data.replace(b"\xed\xb2", BEGINNING + b"\xbe").replace(b"\xed\xb3", BEGINNING + b"\xbf")
+    data = _ESCAPE_PATTERN.sub(_escape_match, text.encode(errors="surrogatepass"))
+    data = data.replace(b"\xed\xb2", ESCAPE_LEAD_BYTES + b"\xbe").replace(
+        b"\xed\xb3", ESCAPE_LEAD_BYTES + b"\xbf"
+    )
     return data.decode()
 
 
@@ -42,20 +44,20 @@ def bytes_of(text: str) -> bytes:
     b'\xff!'
     """
     data = text.encode()
-    if text.isascii() or BEGINNING not in data:
+    if text.isascii() or ESCAPE_LEAD_BYTES not in data:
         return data
     # Replace each escape (four bytes) by the byte that it stands for, without a loop in Python:
     # 1. Double the data. Each byte from 0x80 on becomes \xc2 or \xc3, followed by its low six bits.
     # 2. Turn each doubled escape into its doubled byte. Both end with the same six bits, so it is
     #    enough to replace what comes before those bits.
     # 3. Undo the doubling.
-    twice = data.decode("latin-1").encode()
-    twice = twice.replace(b"\xc3\xb4\xc2\x8f\xc2\xbf\xc2", b"\xc3")
-    twice = twice.replace(b"\xc3\xb4\xc2\x8f\xc2\xbe\xc2", b"\xc2")
-    return twice.decode().encode("latin-1")
+    double_encoded = data.decode("latin-1").encode()
+    double_encoded = double_encoded.replace(b"\xc3\xb4\xc2\x8f\xc2\xbf\xc2", b"\xc3")
+    double_encoded = double_encoded.replace(b"\xc3\xb4\xc2\x8f\xc2\xbe\xc2", b"\xc2")
+    return double_encoded.decode().encode("latin-1")
 
 
-def readable(data: bytes) -> str:
+def decode_with_backslashes(data: bytes) -> str:
     """Decode *data* as ``errors="backslashreplace"`` does, but faster for invalid bytes."""
     # "backslashreplace" is quick only when encoding. So decode invalid bytes to surrogates, encode
     # those (0xff gives \udcff), and replace "\udc" with "\x". To protect any literal "\u" in the
@@ -67,8 +69,8 @@ def readable(data: bytes) -> str:
 
 def has_escapes(text: str) -> bool:
     """Tell whether *text* may contain escape characters. False means that it has none."""
-    return BEGINNING in text.encode(errors="surrogatepass")
+    return ESCAPE_LEAD_BYTES in text.encode(errors="surrogatepass")
 
 
-def _escaped(character: re.Match[bytes]) -> bytes:
-    return "".join(chr(_FIRST + byte) for byte in character[0]).encode()
+def _escape_match(character: re.Match[bytes]) -> bytes:
+    return "".join(chr(_ESCAPE_BASE + byte) for byte in character[0]).encode()

@@ -5,20 +5,20 @@ from collections.abc import Callable
 from functools import lru_cache
 
 PATTERN_CHARACTERS_MAX = 1024
-PATTERNS_REMEMBERED = 128
+PATTERN_CACHE_SIZE = 128
 NOTHING_MATCHES = "(?!)"
 
-_SIGN = re.compile(r"(\\.?|\[(?:\\.|[^\]\\]++)*+\]|[^\[])|(.+)", re.DOTALL)
+_TOKEN = re.compile(r"(\\.?|\[(?:\\.|[^\]\\]++)*+\]|[^\[])|(.+)", re.DOTALL)
 """
 Matches one token of a pattern: an escaped character, a class in brackets, or another character.
 
 If a bracket is never closed, the second group matches that bracket and everything after it.
 """
 _LITERAL = re.compile(r"\\?.", re.DOTALL)
-_MEMBER = re.compile(r"\\.|.-[^\\]|.", re.DOTALL)
+_CLASS_MEMBER = re.compile(r"\\.|.-[^\\]|.", re.DOTALL)
 
 
-@lru_cache(maxsize=PATTERNS_REMEMBERED)
+@lru_cache(maxsize=PATTERN_CACHE_SIZE)
 def matcher(pattern: str) -> Callable[[str], object]:
     """
     Return a predicate for keys that match the Redis *pattern*, such as ``h?llo*[0-9]``.
@@ -28,15 +28,15 @@ def matcher(pattern: str) -> Callable[[str], object]:
     """
     if pattern == "*":
         return lambda _: True
-    first, *others = _parts(pattern)
+    first, *others = _split_at_stars(pattern)
     if not others:
         return re.compile(first, re.DOTALL).fullmatch
     *middle, last = others
-    jumps = "".join(f"(?>.*?{part})" for part in middle if part)
-    return re.compile(f"{first}{jumps}.*{last}", re.DOTALL).fullmatch
+    middle_regex = "".join(f"(?>.*?{part})" for part in middle if part)
+    return re.compile(f"{first}{middle_regex}.*{last}", re.DOTALL).fullmatch
 
 
-def work_to_compile(pattern: str) -> int:
+def cost_to_compile(pattern: str) -> int:
     """
     Estimate the nanoseconds that :func:`matcher` takes to compile *pattern*.
 
@@ -46,16 +46,16 @@ def work_to_compile(pattern: str) -> int:
     return 20_000 * min(len(pattern), PATTERN_CHARACTERS_MAX) + 4_000_000 * classes
 
 
-def work_to_match(pattern: str) -> tuple[int, int]:
+def cost_to_match(pattern: str) -> tuple[int, int]:
     """
     Estimate the nanoseconds that matching a key against *pattern* takes at worst.
 
     Return the fixed time for each key, and the further time for each character of the key.
     """
-    return 2 * len(pattern), 2 * searched_length(pattern)
+    return 2 * len(pattern), 2 * length_after_first_star(pattern)
 
 
-def searched_length(pattern: str) -> int:
+def length_after_first_star(pattern: str) -> int:
     """
     Return the length of *pattern* after its first star.
 
@@ -64,54 +64,56 @@ def searched_length(pattern: str) -> int:
     return len(pattern.partition("*")[2].rstrip("*"))
 
 
-def literal(text: str) -> str:
+def escape_pattern(text: str) -> str:
     r"""
     Return a pattern that matches exactly *text*, by escaping its special characters.
 
-    >>> literal("why?")
+    >>> escape_pattern("why?")
     'why\\?'
     """
-    return "".join(f"\\{sign}" if sign in "*?[]\\" else sign for sign in text)
+    return "".join(f"\\{character}" if character in "*?[]\\" else character for character in text)
 
 
-def _signs(pattern: str) -> list[str]:
+def _tokenize(pattern: str) -> list[str]:
     """Split *pattern* into its elements: characters, wildcards and sets in brackets."""
     # From the first "[" that is never closed, take the rest of the pattern literally. No later "["
     # is closed either, and searching for a "]" after each of them would take quadratic time.
-    found = _SIGN.findall(pattern)
-    rest = found[-1][1] if found else ""
-    return [sign for sign, _ in found if sign] + _LITERAL.findall(rest)
+    matches = _TOKEN.findall(pattern)
+    rest = matches[-1][1] if matches else ""
+    return [token for token, _ in matches if token] + _LITERAL.findall(rest)
 
 
-def _parts(pattern: str) -> list[str]:
+def _split_at_stars(pattern: str) -> list[str]:
     """Split *pattern* at its stars into fixed-length regular expressions."""
     parts = [""]
-    for sign in _signs(pattern):
-        if sign == "*":
+    for token in _tokenize(pattern):
+        if token == "*":
             parts.append("")
         else:
-            parts[-1] += _expression(*_ranges_of(sign))
+            parts[-1] += _ranges_to_regex(*_character_ranges(token))
     return parts
 
 
-def _ranges_of(sign: str) -> tuple[bool, list[list[str]]]:
+def _character_ranges(token: str) -> tuple[bool, list[list[str]]]:
     """
-    Return which characters *sign*, one token of a pattern, matches.
+    Return which characters *token*, one token of a pattern, matches.
 
     The result is a flag and a list of character ranges. If the flag is true, the ranges are
     negated: the token matches any character outside them.
     """
-    if sign == "?":
+    if token == "?":
         return True, []
-    if sign[0] != "[" or len(sign) == 1:
-        return False, [[sign[-1], sign[-1]]]
-    is_negated = sign[1] == "^"
-    members = dict.fromkeys(_MEMBER.findall(sign[1 + is_negated : -1]))
+    if token[0] != "[" or len(token) == 1:
+        return False, [[token[-1], token[-1]]]
+    is_negated = token[1] == "^"
+    members = dict.fromkeys(_CLASS_MEMBER.findall(token[1 + is_negated : -1]))
     # As in Redis, the ends of a range may be in either order.
-    return is_negated, [sorted(one[::2]) if one[1:-1] else [one[-1], one[-1]] for one in members]
+    return is_negated, [
+        sorted(member[::2]) if member[1:-1] else [member[-1], member[-1]] for member in members
+    ]
 
 
-def _expression(is_negated: bool, ranges: list[list[str]]) -> str:  # noqa: FBT001 - see above
+def _ranges_to_regex(is_negated: bool, ranges: list[list[str]]) -> str:  # noqa: FBT001 - see above
     members = "".join(f"{re.escape(first)}-{re.escape(last)}" for first, last in ranges)
     if not members:
         return "." if is_negated else NOTHING_MATCHES

@@ -2,9 +2,15 @@
 
 from typing import Any
 
-from multipaxos.machines.pieces import PIECE_WORDS, interruptible, pieces_of
+from multipaxos.machines.chunking import CHUNK_ITEMS, chunks_of, interruptible
 from multipaxos.machines.state_machine import Failure, Result
-from multipaxos.machines.texts import PACKED, is_packed, length_of, packed, value_of
+from multipaxos.machines.texts import (
+    BASE64_PREFIX,
+    byte_length,
+    is_base64,
+    to_base64,
+    value_from_bytes,
+)
 
 VALUE_BYTES_DEFAULT = 2 * 2**20
 """
@@ -19,9 +25,9 @@ The default limit on a value's size in version 8 and later of the state machine,
 Bytes that JSON adds by escaping do not count. The configuration's ``value_bytes_max`` has the same
 default.
 """
-UNPACKED_BYTES_MAX = 64 * 2**20
+LEGACY_JSON_BYTES_MAX = 64 * 2**20
 """The most bytes that a stored text could take as JSON in versions 1 to 7 of the state machine."""
-LIMIT = f"{PACKED}<"
+SIZE_LIMIT_PREFIX = f"{BASE64_PREFIX}<"
 """
 The prefix of an extra argument that gives the maximum size of a value.
 
@@ -37,11 +43,13 @@ It leaves space for the rest of the message that carries the command.
 REPLY_CHARACTERS_MAX = 128 * 2**20
 """The limit on the characters in the result of an MGET, or of a long transaction."""
 
-TOO_LONG = Failure(
+REPLY_TOO_LONG = Failure(
     f"REFUSED the reply would have more than {REPLY_CHARACTERS_MAX} characters: ask for less"
 )
 """The result of a read whose reply would exceed :data:`REPLY_CHARACTERS_MAX`."""
-TOO_LARGE = Failure("ERR this was done before, and its result was too large to be remembered")
+RESULT_TOO_LARGE = Failure(
+    "ERR this was done before, and its result was too large to be remembered"
+)
 """
 The error that replaces an applied command's result if that result is too large to be kept.
 
@@ -49,7 +57,7 @@ Servers remember this error in place of the result, and answer the client's retr
 """
 RESULT_LOST = "it was applied, but its result was too large to be kept"
 """
-The text that a client gets for :data:`TOO_LARGE`.
+The text that a client gets for :data:`RESULT_TOO_LARGE`.
 
 The client is told that the outcome is unknown, because an ordinary error would promise that nothing
 has changed.
@@ -70,11 +78,11 @@ This is enough for any integer, and for the quotes and the comma around a string
 """
 
 
-def bytes_in_message(text: str) -> int:
+def json_string_bytes(text: str) -> int:
     r"""
     Return how many bytes *text* takes as JSON, with quotes and escapes.
 
-    >>> bytes_in_message("é\n")
+    >>> json_string_bytes("é\n")
     6
     """
     encoded = text.encode(errors="surrogatepass")
@@ -86,56 +94,56 @@ def compact_value_of(data: bytes) -> str:
     """
     Convert the value *data* to text, in base64 if it is binary or would be too long as JSON.
 
-    The result differs from that of ``value_of`` only for texts that take more than
+    The result differs from that of ``value_from_bytes`` only for texts that take more than
     UNPACKED_BYTES_MAX as JSON. No earlier release could store a text that long. So old and new
     releases never store the same bytes in different forms.
     """
-    value = value_of(data)
-    if ESCAPE_BYTES_MAX * len(value) < UNPACKED_BYTES_MAX or is_packed(value):
+    value = value_from_bytes(data)
+    if ESCAPE_BYTES_MAX * len(value) < LEGACY_JSON_BYTES_MAX or is_base64(value):
         return value
-    is_too_long = bytes_in_message(value) > max(UNPACKED_BYTES_MAX, 2 * len(data))
-    return packed(data) if is_too_long else value
+    is_too_long = json_string_bytes(value) > max(LEGACY_JSON_BYTES_MAX, 2 * len(data))
+    return to_base64(data) if is_too_long else value
 
 
-def size_of_value(text: str) -> int:
+def legacy_value_size(text: str) -> int:
     """
     Return the size of the value *text*, as versions 1 to 7 of the state machine measure it.
 
     That size is compared with the limit on a value's size. A packed (base64) text counts with the
     length of its decoded bytes. Any other text counts with its size in JSON.
     """
-    return length_of(text) + len('""') if is_packed(text) else bytes_in_message(text)
+    return byte_length(text) + len('""') if is_base64(text) else json_string_bytes(text)
 
 
 def fits_message(content: Result, bytes_max: int) -> bool:
     """Tell whether *content*, a command or a result, takes at most *bytes_max* as JSON."""
-    characters = characters_of(content)
+    characters = result_characters(content)
     if characters > bytes_max:
         return False
     # No character and no short item of a list takes more than ITEM_BYTES_MAX bytes as JSON, and
     # characters_of() counts both. So the product below is an upper bound on the size. That bound
     # nearly always fits, which saves measuring exactly.
-    return ITEM_BYTES_MAX * (characters + 1) <= bytes_max or bytes_of_content(content) <= bytes_max
+    return ITEM_BYTES_MAX * (characters + 1) <= bytes_max or json_size(content) <= bytes_max
 
 
-def bytes_of_content(content: Result) -> int:
+def json_size(content: Result) -> int:
     """Return how many bytes *content*, a command or a result, takes as JSON."""
     match content:
         case str():
-            return bytes_in_message(content)
+            return json_string_bytes(content)
         case Failure(text=text):
-            return bytes_in_message(text) + len('{"error":}')
+            return json_string_bytes(text) + len('{"error":}')
         case tuple() if {*map(type, content)} == {str}:
             # Each text has two quotes, and a comma or a bracket after it.
-            pieces = map("".join, pieces_of(content))  # type: ignore[arg-type]
-            return sum(bytes_in_message(piece) - 2 for piece in pieces) + 3 * len(content) + 1
+            chunks = map("".join, chunks_of(content))  # type: ignore[arg-type]
+            return sum(json_string_bytes(chunk) - 2 for chunk in chunks) + 3 * len(content) + 1
         case tuple():
-            return sum(map(bytes_of_content, content)) + max(1, len(content)) + 1
+            return sum(map(json_size, content)) + max(1, len(content)) + 1
         case _:
             return len(str(content))
 
 
-def characters_of(result: Result) -> int:
+def result_characters(result: Result) -> int:
     """
     Estimate how many characters *result* has.
 
@@ -146,14 +154,16 @@ def characters_of(result: Result) -> int:
         case str():
             return len(result)
         case tuple():
-            each: Any = iter if len(result) <= PIECE_WORDS else interruptible
-            kinds = {*map(type, each(result))}
-            if kinds <= {bool}:
+            iterate: Any = iter if len(result) <= CHUNK_ITEMS else interruptible
+            item_types = {*map(type, iterate(result))}
+            if item_types <= {bool}:
                 return 2 * len(result)
-            if kinds == {int}:
+            if item_types == {int}:
                 return len(result)
-            return sum(map(len if kinds == {str} else characters_of, each(result))) + len(result)
+            return sum(
+                map(len if item_types == {str} else result_characters, iterate(result))
+            ) + len(result)
         case Failure(text=text):
-            return REPLY_CHARACTERS_MAX if result is TOO_LONG else len(text)
+            return REPLY_CHARACTERS_MAX if result is REPLY_TOO_LONG else len(text)
         case _:
             return 0

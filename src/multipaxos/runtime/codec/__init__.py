@@ -25,7 +25,7 @@ and ``to``, which make up the *envelope*. A proposal's id is written as ``[numbe
 A client's data may be any text without lone surrogates, which UTF-8 cannot encode.
 
 The module ``wire`` defines the fields of links and envelopes, with their character sets and ranges.
-The module ``derived`` takes each message's other fields from its dataclass.
+The module ``message_formats`` takes each message's other fields from its dataclass.
 
 Encoding and decoding round-trip exactly. Decoding raises :class:`MalformedDatagramError` for any
 invalid input, and encoding raises it for anything that decoding would refuse.
@@ -36,8 +36,8 @@ All storage formats use the same encoding for durable state. That state has two 
 
 import msgspec
 
-from multipaxos.chain.fields import is_client_id
 from multipaxos.chain.links import DurableState, Snapshot
+from multipaxos.chain.message_fields import is_client_id
 from multipaxos.chain.messages import Envelope
 from multipaxos.configuration.limits import (
     VALUE_BYTES_DEFAULT,
@@ -46,9 +46,9 @@ from multipaxos.configuration.limits import (
     is_uid,
 )
 from multipaxos.machines.texts.sizes import COMMAND_BYTES_MAX
-from multipaxos.runtime.codec import envelopes, parts, wire
-from multipaxos.runtime.codec.parts import decode_link, encode_link
-from multipaxos.runtime.codec.text import MalformedDatagramError, as_json, decode, encode
+from multipaxos.runtime.codec import conversions, envelopes, wire
+from multipaxos.runtime.codec.chunked_json import MalformedDatagramError, decode, encode, to_json
+from multipaxos.runtime.codec.conversions import decode_link, encode_link
 
 __all__ = [
     "COMMAND_BYTES_MAX",
@@ -73,31 +73,31 @@ __all__ = [
 ]
 
 
-class _State(wire.Part):
+class _WireState(wire.StrictStruct):
     """A whole durable state in one object."""
 
-    votes: wire.Votes
-    snapshot: wire.Snapshot
+    votes: wire.WireVotes
+    snapshot: wire.WireSnapshot
 
 
-_votes = msgspec.json.Decoder(wire.Votes)
-_snapshots = msgspec.json.Decoder(wire.Snapshot)
-_states = msgspec.json.Decoder(_State)
+_votes_decoder = msgspec.json.Decoder(wire.WireVotes)
+_snapshot_decoder = msgspec.json.Decoder(wire.WireSnapshot)
+_state_decoder = msgspec.json.Decoder(_WireState)
 
 
 def encode_snapshot(snapshot: Snapshot) -> bytes:
     """Return *snapshot* as JSON."""
-    return encode(parts.snapshot_to_wire(snapshot), _snapshots)
+    return encode(conversions.snapshot_to_wire(snapshot), _snapshot_decoder)
 
 
 def decode_snapshot(text: bytes) -> Snapshot:
     """Decode a snapshot from the JSON *text* that :func:`encode_snapshot` wrote."""
-    return parts.snapshot_from_wire(decode(text, _snapshots))
+    return conversions.snapshot_from_wire(decode(text, _snapshot_decoder))
 
 
 def encode_votes(state: DurableState) -> bytes:
     """Return the server's own Paxos state as JSON: all of *state* except its snapshot."""
-    return encode(parts.votes_to_wire(state), _votes)
+    return encode(conversions.votes_to_wire(state), _votes_decoder)
 
 
 def decode_votes(text: bytes, snapshot: Snapshot) -> DurableState:
@@ -106,26 +106,29 @@ def decode_votes(text: bytes, snapshot: Snapshot) -> DurableState:
 
     *text* is the JSON that :func:`encode_votes` wrote.
     """
-    return parts.state_from_wire(decode(text, _votes), snapshot)
+    return conversions.state_from_wire(decode(text, _votes_decoder), snapshot)
 
 
 def encode_state(state: DurableState) -> bytes:
     """Return the whole *state* as JSON."""
-    whole = _State(
-        votes=parts.votes_to_wire(state), snapshot=parts.snapshot_to_wire(state.snapshot)
+    wire_state = _WireState(
+        votes=conversions.votes_to_wire(state),
+        snapshot=conversions.snapshot_to_wire(state.snapshot),
     )
-    return encode(whole, _states)
+    return encode(wire_state, _state_decoder)
 
 
 def decode_state(text: bytes) -> DurableState:
     """Decode a whole durable state from the JSON *text* that :func:`encode_state` wrote."""
-    whole = decode(text, _states)
-    return parts.state_from_wire(whole.votes, parts.snapshot_from_wire(whole.snapshot))
+    wire_state = decode(text, _state_decoder)
+    return conversions.state_from_wire(
+        wire_state.votes, conversions.snapshot_from_wire(wire_state.snapshot)
+    )
 
 
 def value_bytes(value: str) -> int:
     """Return the size of *value* in a message: as a JSON string, with escapes and quotes."""
-    return len(as_json(value))
+    return len(to_json(value))
 
 
 def encode_envelope(envelope: Envelope) -> bytes:

@@ -14,13 +14,13 @@ import msgspec
 from msgspec.structs import astuple
 
 from composable_paxos import Promise
-from multipaxos.chain.fields import fault_in_message
 from multipaxos.chain.links import RequestID
+from multipaxos.chain.message_fields import why_message_unsendable
 from multipaxos.chain.messages import Answered, Envelope, IAmAt, WhereAreYou, snake_name
-from multipaxos.runtime.codec import derived, wire
+from multipaxos.runtime.codec import message_formats, wire
+from multipaxos.runtime.codec.chunked_json import MalformedDatagramError, decode, to_json
+from multipaxos.runtime.codec.conversions import check_acceptance, to_proposal_id
 from multipaxos.runtime.codec.notices import KnownCommands, LongMessageComing, Subscribers
-from multipaxos.runtime.codec.parts import as_proposal, check_acceptance
-from multipaxos.runtime.codec.text import MalformedDatagramError, as_json, decode
 
 RELEASE_DIGITS_MAX = 4
 
@@ -29,39 +29,50 @@ class UnknownMessageError(MalformedDatagramError):
     """The datagram holds a type of message that none of this server's strategies declares."""
 
 
-class _Typed(msgspec.Struct):
+class _TypeField(msgspec.Struct):
     type: wire.Name
 
 
-_typed = msgspec.json.Decoder(_Typed)
-_head_of = attrgetter(
+_type_field_decoder = msgspec.json.Decoder(_TypeField)
+_envelope_fields = attrgetter(
     "cluster", "chain_id", "instance", "sender", "receiver", "decided_by", "save_count"
 )
 """Returns the fields of an envelope in the order of :class:`wire.Datagram`."""
-_RESHAPED = frozenset({derived.Answered, WhereAreYou, IAmAt, Promise})
+_NEEDS_CONVERSION = frozenset({message_formats.Answered, WhereAreYou, IAmAt, Promise})
 
 
 @cache
-def _built_in() -> frozenset[type]:
+def _built_in_types() -> frozenset[type]:
     # This import loads all strategies. It is done late, so that command-line tools that use this
     # package only to validate their input need not load them.
     from multipaxos.composition import MESSAGES  # noqa: PLC0415
 
     notices = {KnownCommands, LongMessageComing, Subscribers}
-    return frozenset(MESSAGES.values()) - {Answered} | {derived.Answered} | notices
+    return frozenset(MESSAGES.values()) - {Answered} | {message_formats.Answered} | notices
 
 
 @cache
-def _plain_formats() -> dict[type, derived.Format]:
+def _direct_formats() -> dict[type, message_formats.MessageFormat]:
     """Return the formats of the built-in messages whose fields need no rearranging or checking."""
-    return {kind: derived.format_of(kind) for kind in _built_in() - _RESHAPED}
+    return {
+        message_type: message_formats.message_format(message_type)
+        for message_type in _built_in_types() - _NEEDS_CONVERSION
+    }
 
 
 @lru_cache
-def _decoder(own: tuple[type, ...]) -> msgspec.json.Decoder[Any]:
-    """Return a decoder for the built-in message types plus the user-defined types in *own*."""
-    kinds = _built_in().union(own) - {Answered}
-    return msgspec.json.Decoder(reduce(or_, (derived.format_of(kind).structure for kind in kinds)))
+def _decoder(custom_types: tuple[type, ...]) -> msgspec.json.Decoder[Any]:
+    """Return a decoder for the built-in message types plus the user-defined types in *custom_types*."""
+    message_types = _built_in_types().union(custom_types) - {Answered}
+    return msgspec.json.Decoder(
+        reduce(
+            or_,
+            (
+                message_formats.message_format(message_type).struct_type
+                for message_type in message_types
+            ),
+        )
+    )
 
 
 # ---------------------------------------------------------------------------------------- envelopes
@@ -76,48 +87,53 @@ class Encoder:
     """
 
     def __init__(self) -> None:
-        self._message: object = None
-        self._with_head: Callable[..., wire.Datagram]
+        self._cached_message: object = None
+        self._build_datagram: Callable[..., wire.Datagram]
 
-    def encode(self, envelope: Envelope, *, at_once: bool = False) -> bytes:
+    def encode(self, envelope: Envelope, *, fail_if_slow: bool = False) -> bytes:
         """
         Return *envelope* as JSON; raise MalformedDatagramError if it cannot be encoded.
 
-        If *at_once* is true, a message that is slow to encode raises TakesLongError instead.
+        If *fail_if_slow* is true, a message that is slow to encode raises TakesLongError instead.
 
         This method validates only log entries and user-defined messages. The receiver validates
         everything else, and the transports enforce the size limits.
         """
-        if envelope.message is not self._message:
-            self._with_head, self._message = _to_wire(envelope.message), envelope.message
-        return as_json(self._with_head(*_head_of(envelope)), at_once=at_once)
+        if envelope.message is not self._cached_message:
+            self._build_datagram, self._cached_message = (
+                _to_wire(envelope.message),
+                envelope.message,
+            )
+        return to_json(self._build_datagram(*_envelope_fields(envelope)), fail_if_slow=fail_if_slow)
 
 
 def _to_wire(message: Any) -> Callable[..., wire.Datagram]:
     """Return a function that takes an envelope's fields and returns *message* in its wire form."""
-    its = _plain_formats().get(type(message))
-    if its is None:
-        message = _as_sent(message)
-        its = derived.format_of(message.__class__)
-    values = map(call, its.to_wire, map(message.__getattribute__, its.names))
-    return partial(its.structure, **dict(zip(its.attributes, values)))  # noqa: B905
+    wire_format = _direct_formats().get(type(message))
+    if wire_format is None:
+        message = _to_wire_layout(message)
+        wire_format = message_formats.message_format(message.__class__)
+    values = map(call, wire_format.to_wire, map(message.__getattribute__, wire_format.field_names))
+    return partial(wire_format.struct_type, **dict(zip(wire_format.struct_attributes, values)))  # noqa: B905
 
 
-def decode_envelope(text: bytes, own: tuple[type, ...] = ()) -> Envelope:
+def decode_envelope(encoded: bytes, custom_types: tuple[type, ...] = ()) -> Envelope:
     """
-    Decode the envelope in *text*; raise MalformedDatagramError if it is invalid.
+    Decode the envelope in *encoded*; raise MalformedDatagramError if it is invalid.
 
-    *own* lists the user-defined message types, which are accepted besides the built-in ones.
+    *custom_types* lists the user-defined message types, which are accepted besides the built-in ones.
     """
     try:
-        datagram = decode(text, _decoder(own))
+        datagram = decode(encoded, _decoder(custom_types))
     except MalformedDatagramError:
-        _check_known(text, own)
+        _check_type_is_known(encoded, custom_types)
         raise
-    its = datagram.format
+    wire_format = datagram.format
     cluster, chain_id, instance, sender, receiver, decided, save_count, *values = astuple(datagram)
     try:
-        message = its.kind(**dict(zip(its.names, map(call, its.from_wire, values))))  # noqa: B905
+        message = wire_format.message_type(
+            **dict(zip(wire_format.field_names, map(call, wire_format.from_wire, values)))
+        )  # noqa: B905
     except (AssertionError, ValueError) as error:  # The message's constructor rejected a field.
         raise MalformedDatagramError(str(error)) from error
     return Envelope(
@@ -126,23 +142,25 @@ def decode_envelope(text: bytes, own: tuple[type, ...] = ()) -> Envelope:
         instance=instance,
         sender=sender,
         receiver=receiver,
-        message=_as_meant(message) if its.kind in _RESHAPED else message,
-        decided_by=decided and as_proposal(decided),
+        message=_from_wire_layout(message)
+        if wire_format.message_type in _NEEDS_CONVERSION
+        else message,
+        decided_by=decided and to_proposal_id(decided),
         save_count=save_count,
     )
 
 
-def _check_known(text: bytes, own: tuple[type, ...]) -> None:
-    """Raise UnknownMessageError if *text* has a type that is neither built in nor in *own*."""
+def _check_type_is_known(encoded: bytes, custom_types: tuple[type, ...]) -> None:
+    """Raise UnknownMessageError if *encoded* has a type that is neither built in nor in *custom_types*."""
     try:
-        name = decode(text, _typed).type
+        name = decode(encoded, _type_field_decoder).type
     except MalformedDatagramError:
         return
-    if name not in map(snake_name, (*_built_in(), *own)):
+    if name not in map(snake_name, (*_built_in_types(), *custom_types)):
         raise UnknownMessageError(f"no strategy of this server takes a message of type {name}")
 
 
-def _as_sent(message: Any) -> Any:
+def _to_wire_layout(message: Any) -> Any:
     """
     Return *message* with its fields arranged as the first release expects them.
 
@@ -150,33 +168,35 @@ def _as_sent(message: Any) -> Any:
     """
     match message:
         case Answered(request_id=(client, sequence), link=link, result=result):
-            return derived.Answered(client=client, sequence=sequence, at=link, result=result)
+            return message_formats.Answered(
+                client=client, sequence=sequence, at=link, result=result
+            )
         case WhereAreYou():
-            return WhereAreYou(birth=_with_release(message.birth, message.release))
+            return WhereAreYou(birth=_append_release(message.birth, message.release))
         case IAmAt():
-            asked_in = _with_release(message.asked_in, message.release, is_answer=True)
+            asked_in = _append_release(message.asked_in, message.release, is_reply=True)
             return replace(message, asked_in=asked_in, release=0)
-    if type(message) not in _built_in() and (fault := fault_in_message(message)):
-        raise MalformedDatagramError(fault)
+    if type(message) not in _built_in_types() and (problem := why_message_unsendable(message)):
+        raise MalformedDatagramError(problem)
     return message
 
 
-def _as_meant(message: Any) -> Any:
+def _from_wire_layout(message: Any) -> Any:
     """
     Convert a received *message* from the first release's layout to the one that the code uses.
 
-    This undoes :func:`_as_sent`. A Promise has the same layout in both, so it is only checked for
+    This undoes :func:`_to_wire_layout`. A Promise has the same layout in both, so it is only checked for
     fields that contradict each other.
     """
     match message:
-        case derived.Answered():
+        case message_formats.Answered():
             request_id = RequestID(message.client, message.sequence)
             return Answered(request_id=request_id, link=message.at, result=message.result)
         case WhereAreYou():
-            birth, release = _without_release(message.birth)
-            return WhereAreYou(birth=birth, release=release)
+            incarnation_id, release = _split_release(message.birth)
+            return WhereAreYou(birth=incarnation_id, release=release)
         case IAmAt():
-            asked_in, release = _without_release(message.asked_in, is_answer=True)
+            asked_in, release = _split_release(message.asked_in, is_reply=True)
             return replace(message, asked_in=asked_in, release=release)
     check_acceptance(message.accepted_id, message.accepted_value, message.proposal_id)
     return message
@@ -191,18 +211,18 @@ def _as_meant(message: Any) -> Any:
 # number for the answering server's release.
 
 
-def _with_release(birth: str, release: int, *, is_answer: bool = False) -> str:
-    return f"{birth}{'::' if is_answer else ':'}{release}" if release else birth
+def _append_release(incarnation_id: str, release: int, *, is_reply: bool = False) -> str:
+    return f"{incarnation_id}{'::' if is_reply else ':'}{release}" if release else incarnation_id
 
 
-def _without_release(name: str, *, is_answer: bool = False) -> tuple[str, int]:
+def _split_release(name: str, *, is_reply: bool = False) -> tuple[str, int]:
     """
     Split *name* into the asker's random id and the release number that was appended to it.
 
     The release is 0 if the sender appended no number. A server of the first release appends none:
     its answer only repeats the name from the question, including the asker's number.
     """
-    birth, colons, release = name.partition("::" if is_answer else ":")
-    if colons and birth and release.isdigit() and len(release) < RELEASE_DIGITS_MAX:
-        return birth, int(release)
+    incarnation_id, colons, release = name.partition("::" if is_reply else ":")
+    if colons and incarnation_id and release.isdigit() and len(release) < RELEASE_DIGITS_MAX:
+        return incarnation_id, int(release)
     return name.partition(":")[0] or name, 0

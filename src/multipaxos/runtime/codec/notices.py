@@ -3,13 +3,13 @@
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from multipaxos.chain.fields import Natural
+from multipaxos.chain.message_fields import Natural
 
 NOTICES_RELEASE = 7
-COMMANDS_RELEASE = 10
+KNOWN_COMMANDS_RELEASE = 10
 
-Counts: TypeAlias = tuple[tuple[str, Natural], ...]
-Form: TypeAlias = tuple[int, str, int, int | None]
+SubscriberCounts: TypeAlias = tuple[tuple[str, Natural], ...]
+CommandSignature: TypeAlias = tuple[int, str, int, int | None]
 """A version of a machine, the name of a command, and its least and most arguments."""
 
 
@@ -18,9 +18,9 @@ class Subscribers:
     """Tells all other servers how many subscribers each channel had at the time *sent_at*."""
 
     sent_at: float
-    channels: Counts = ()
-    patterns: Counts = ()
-    shard_channels: Counts = ()
+    channels: SubscriberCounts = ()
+    patterns: SubscriberCounts = ()
+    shard_channels: SubscriberCounts = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,4 +32,4 @@ class LongMessageComing:
 class KnownCommands:
     """Tells a server which commands the sender's state machine has, if that is a user's own."""
 
-    forms: tuple[Form, ...]
+    forms: tuple[CommandSignature, ...]

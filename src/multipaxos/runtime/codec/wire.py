@@ -15,7 +15,7 @@ from typing import Annotated, Any, ClassVar, TypeAlias
 
 from msgspec import Meta, Raw, Struct, field
 
-from multipaxos.chain.fields import CLIENT_PATTERN, INTEGER_MAX, NUMBER_MAX
+from multipaxos.chain.message_fields import CLIENT_PATTERN, INTEGER_MAX, NUMBER_MAX
 from multipaxos.chain.messages import DIGEST_MAX
 from multipaxos.configuration.limits import CLUSTER_PATTERN
 from multipaxos.machines.charter import ADDRESS_LENGTH_MAX, MEMBERS_MAX, UID_LENGTH_MAX, UID_PATTERN
@@ -27,8 +27,8 @@ NAME_LENGTH_MAX = 32
 NAME_PATTERN = rf"\A[A-Za-z0-9_.:-]{{1,{NAME_LENGTH_MAX}}}\Z"
 
 Uid: TypeAlias = Annotated[str, Meta(pattern=UID_PATTERN)]
-Cluster: TypeAlias = Annotated[str, Meta(pattern=CLUSTER_PATTERN)]
-Client: TypeAlias = Annotated[str, Meta(pattern=CLIENT_PATTERN)]
+ClusterName: TypeAlias = Annotated[str, Meta(pattern=CLUSTER_PATTERN)]
+ClientId: TypeAlias = Annotated[str, Meta(pattern=CLIENT_PATTERN)]
 Name: TypeAlias = Annotated[str, Meta(pattern=NAME_PATTERN)]
 """
 A short name, such as the id of a replicated log or the kind of a state machine.
@@ -40,12 +40,12 @@ Address: TypeAlias = Annotated[str, Meta(max_length=ADDRESS_LENGTH_MAX)]
 """A server's address, such as ``10.0.0.4:7101``; empty if the configuration file supplies it."""
 Integer: TypeAlias = Annotated[int, Meta(ge=0, le=INTEGER_MAX)]
 Digest: TypeAlias = Annotated[int, Meta(ge=0, le=DIGEST_MAX)]
-Number: TypeAlias = Annotated[int, Meta(ge=1, le=NUMBER_MAX)]
-Size: TypeAlias = Annotated[int, Meta(ge=0, le=SERVERS_MAX)]
+PositiveInteger: TypeAlias = Annotated[int, Meta(ge=1, le=NUMBER_MAX)]
+QuorumSize: TypeAlias = Annotated[int, Meta(ge=0, le=SERVERS_MAX)]
 Seconds: TypeAlias = Annotated[float, Meta(ge=0, le=INTEGER_MAX)]
-Lease: TypeAlias = Annotated[float, Meta(gt=0, le=LEASE_SECONDS_MAX)]
+LeaseSeconds: TypeAlias = Annotated[float, Meta(gt=0, le=LEASE_SECONDS_MAX)]
 
-Proposal: TypeAlias = tuple[Number, Uid]
+Proposal: TypeAlias = tuple[PositiveInteger, Uid]
 """A Paxos proposal's id, as in ``[2,"A"]``: its number and the server that made it."""
 Founders: TypeAlias = Annotated[tuple[tuple[Uid, Name], ...], Meta(max_length=SERVERS_MAX)]
 """Each founder's name and birth (random id), as in ``[["A","4f1c"],["B","a200"]]``."""
@@ -64,14 +64,14 @@ A command's result, such as ``true``, ``7``, ``["a",null]`` or ``{"error":"ERR �
 
 Any JSON is accepted here; ``parts.result_from_wire`` validates it.
 """
-SessionRow: TypeAlias = tuple[Client, Integer, Integer, Result]
+SessionRow: TypeAlias = tuple[ClientId, Integer, Integer, Result]
 """
 A client's session, which records its newest request, as in ``["client",7,12,true]``.
 
 The four items are the client's id, the request's sequence number, the number of the log entry that
 holds the request, and the request's result.
 """
-ProxyRow: TypeAlias = tuple[Client, Integer, Integer, Result, Integer, Integer]
+ProxySessionRow: TypeAlias = tuple[ClientId, Integer, Integer, Result, Integer, Integer]
 """
 The session of a client that is a proxy. It records the proxy's newest request, in six items.
 
@@ -81,17 +81,17 @@ microseconds. The sixth is the size of the result.
 """
 
 
-class Part(Struct, forbid_unknown_fields=True, kw_only=True):
+class StrictStruct(Struct, forbid_unknown_fields=True, kw_only=True):
     """A JSON object that allows no unknown fields."""
 
 
 # -------------------------------------------------------------------------------- updates and links
 
 
-class Update(Part):
+class WireUpdate(StrictStruct):
     """A client's request: ``{"client":"c","sequence":7,"since":5,"do":["SET","hello"]}``."""
 
-    client: Client
+    client: ClientId
     sequence: Integer
     since: Integer
     command: Annotated[tuple[str, ...], Meta(min_length=1)] = field(name="do")
@@ -99,7 +99,7 @@ class Update(Part):
     request_id = property(attrgetter("client", "sequence"))
 
 
-class ChainRules(Part, omit_defaults=True):
+class WireRules(StrictStruct, omit_defaults=True):
     """
     The settings that all servers of a cluster must share.
 
@@ -108,14 +108,14 @@ class ChainRules(Part, omit_defaults=True):
     The quota limits the size of the stored data, in MiB. 0 means that no quota is set.
     """
 
-    sessions_max: Number = field(name="sessions")
-    machine_version: Number = field(name="machine")
-    promise_size: Size = field(name="promises")
-    accept_size: Size = field(name="acceptances")
+    sessions_max: PositiveInteger = field(name="sessions")
+    machine_version: PositiveInteger = field(name="machine")
+    promise_size: QuorumSize = field(name="promises")
+    accept_size: QuorumSize = field(name="acceptances")
     quota_mib: Integer = field(name="quota", default=0)
 
 
-class Founding(Part, tag_field="kind", tag="founding", omit_defaults=True):
+class WireFounding(StrictStruct, tag_field="kind", tag="founding", omit_defaults=True):
     """
     The first entry (link 0) of a replicated log.
 
@@ -128,56 +128,56 @@ class Founding(Part, tag_field="kind", tag="founding", omit_defaults=True):
     chain_id: Name = field(name="chain")
     machine_kind: Name = field(name="machine")
     founders: Founders
-    rules: ChainRules | None = None
+    rules: WireRules | None = None
     succeeds: ChainId = ""
 
 
-class Updates(Part, tag_field="kind", tag="updates", omit_defaults=True):
+class WireUpdates(StrictStruct, tag_field="kind", tag="updates", omit_defaults=True):
     """
     A link with requests: ``{"kind":"updates","updates":[…],"passed":1500}``.
 
     A field that is zero or empty is omitted.
     """
 
-    updates: tuple[Update, ...]
+    updates: tuple[WireUpdate, ...]
     passed: Integer = 0
     tag: ChainId = ""
 
 
-class NewMaster(Part, tag_field="kind", tag="master"):
+class WireNewMaster(StrictStruct, tag_field="kind", tag="master"):
     """A link that elects a master: ``{"kind":"master","uid":"A","lease":2.0,"bid":"…"}``."""
 
     uid: Uid
-    lease_seconds: Lease = field(name="lease")
+    lease_seconds: LeaseSeconds = field(name="lease")
     bid: Name
 
 
-class Nothing(Part, tag_field="kind", tag="nothing"):
+class WireNothing(StrictStruct, tag_field="kind", tag="nothing"):
     """A link that does nothing: ``{"kind":"nothing"}``."""
 
 
-Link: TypeAlias = Founding | Updates | NewMaster | Nothing
+WireLink: TypeAlias = WireFounding | WireUpdates | WireNewMaster | WireNothing
 
 
-class RawUpdate(Update):
+class RawUpdate(WireUpdate):
     """An update whose command is decoded separately, because it may be long."""
 
     command: Raw = field(name="do")  # type: ignore[assignment]
 
 
-class RawUpdates(Updates, tag="updates"):
+class RawUpdates(WireUpdates, tag="updates"):
     """A link whose updates are RawUpdates."""
 
     updates: tuple[RawUpdate, ...]
 
 
-RawLink: TypeAlias = Founding | RawUpdates | NewMaster | Nothing
+RawLink: TypeAlias = WireFounding | RawUpdates | WireNewMaster | WireNothing
 
 
 # ------------------------------------------------------------------------------------ durable state
 
 
-class Member(Part):
+class WireMember(StrictStruct):
     """
     A member of the cluster.
 
@@ -191,7 +191,7 @@ class Member(Part):
     replaces: Annotated[str, Meta(max_length=UID_LENGTH_MAX)]
 
 
-class UsersFile(Part):
+class WireUsersFile(StrictStruct):
     """The users: ``{"digest":"3fa9c1d2","number":7,"changed_at":7,"replaced":[…],"text":"…"}``."""
 
     digest: Name
@@ -201,20 +201,20 @@ class UsersFile(Part):
     text: str
 
 
-class Charter(Part, omit_defaults=True):
+class WireCharter(StrictStruct, omit_defaults=True):
     """
     The cluster's members and rules: ``{"members":[…],"rules":{…},"since":0}``.
 
     The field ``"users"`` is missing until a server has shared its users' file.
     """
 
-    members: Annotated[tuple[Member, ...], Meta(min_length=1, max_length=SERVERS_MAX)]
-    rules: ChainRules
+    members: Annotated[tuple[WireMember, ...], Meta(min_length=1, max_length=SERVERS_MAX)]
+    rules: WireRules
     since: Integer
-    users: UsersFile | None = None
+    users: WireUsersFile | None = None
 
 
-class Snapshot(Part, omit_defaults=True):
+class WireSnapshot(StrictStruct, omit_defaults=True):
     """
     The replicated data at one point in the log.
 
@@ -227,15 +227,15 @@ class Snapshot(Part, omit_defaults=True):
     value: Any
     sessions: tuple[SessionRow, ...]
     forgotten_before: Integer
-    master: NewMaster | None
-    charter: Charter | None = None
+    master: WireNewMaster | None
+    charter: WireCharter | None = None
     digest: Digest = 0
     time: Integer = 0
     tag: ChainId = ""
-    proxies: tuple[tuple[ProxyRow, ...], Integer] | None = None
+    proxies: tuple[tuple[ProxySessionRow, ...], Integer] | None = None
 
 
-class EarlyVote(Part):
+class WireEarlyVote(StrictStruct):
     """
     The server's acceptance of a Paxos proposal for a later link than the one it is working on.
 
@@ -248,25 +248,25 @@ class EarlyVote(Part):
     value: Raw
 
 
-class Votes(Part, omit_defaults=True):
+class WireVotes(StrictStruct, omit_defaults=True):
     """A server's own Paxos state: all durable state but the snapshot. It is saved, never sent."""
 
     birth: Name
     founders: Founders
-    founding: Founding | None
+    founding: WireFounding | None
     instance: Integer
     votes_from: Integer
     promised: Proposal | None
     accepted: Proposal | None
-    value: Link | None
-    early: tuple[EarlyVote, ...] = ()
+    value: WireLink | None
+    early: tuple[WireEarlyVote, ...] = ()
 
 
 # ---------------------------------------------------------------------------------------- datagrams
 
 
 class Datagram(
-    Part, rename={"sender": "from", "receiver": "to"}, tag_field="type", omit_defaults=True
+    StrictStruct, rename={"sender": "from", "receiver": "to"}, tag_field="type", omit_defaults=True
 ):
     """
     The envelope: the fields that every message has, such as its sender and receiver.
@@ -276,7 +276,7 @@ class Datagram(
     ``"from_stamp"`` says how many times the sender has saved its state.
     """
 
-    cluster: Cluster
+    cluster: ClusterName
     chain: ChainId
     link: Integer
     sender: Uid

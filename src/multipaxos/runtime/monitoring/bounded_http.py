@@ -23,37 +23,37 @@ HEADERS = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Bounds:
+class HttpLimits:
     """The limits on the number of connections, their idle time, and a request's body."""
 
-    connections: int
-    idle_seconds: int
-    body_bytes: int
-    too_large: bytes
+    connections_max: int
+    idle_seconds_max: int
+    body_bytes_max: int
+    too_large_body: bytes
     """The body of the error response to a request whose body exceeds *body_bytes*."""
     content_type: str
     """The content type of *too_large*."""
 
 
-class BoundedConnections(WrappingFactory):
+class BoundedHttpFactory(WrappingFactory):
     """
-    Creates HTTP connections, and enforces the limits in a :class:`Bounds` on them.
+    Creates HTTP connections, and enforces the limits in a :class:`HttpLimits` on them.
 
     Invariant: no input raises an exception in the reactor, which would stop the process.
     """
 
     noisy = False
 
-    def __init__(self, pages: Resource, *, reactor: Any, bounds: Bounds) -> None:
-        """Serve *pages* within *bounds*."""
-        super().__init__(_Site(pages, reactor, bounds))  # type: ignore[no-untyped-call]
-        self.protocol = _Connection
-        self.bounds = bounds
+    def __init__(self, pages: Resource, *, reactor: Any, limits: HttpLimits) -> None:
+        """Serve *pages* within *limits*."""
+        super().__init__(_Site(pages, reactor, limits))  # type: ignore[no-untyped-call]
+        self.protocol = _HttpConnection
+        self.limits = limits
 
     @override
     def buildProtocol(self, addr: IAddress | None) -> Any:
         """Return a connection, or None to refuse it if there are too many."""
-        if len(self.protocols) >= self.bounds.connections:
+        if len(self.protocols) >= self.limits.connections_max:
             return None
         return super().buildProtocol(addr)
 
@@ -75,14 +75,14 @@ class _BodyTooLargeError(Exception):
     """A request's body is too large, or has no declared length."""
 
 
-class _Request(Request):
+class _BoundedRequest(Request):
     """A request with a size-limited, unparsed body. An oversized body is never read."""
 
     @override
     def gotLength(self, length: int | None) -> None:
         # A body of unknown length could be arbitrarily long, so refuse it like an oversized one.
         channel: Any = self.channel
-        if length is None or length > channel.site.bounds.body_bytes:
+        if length is None or length > channel.site.limits.body_bytes_max:
             raise _BodyTooLargeError
         # No page takes a form. Remove this header, or Twisted would parse the body as a form before
         # the page has checked where the request comes from.
@@ -95,18 +95,18 @@ class _Site(Site):
 
     noisy = False
 
-    def __init__(self, pages: Resource, reactor: Any, bounds: Bounds) -> None:
+    def __init__(self, pages: Resource, reactor: Any, limits: HttpLimits) -> None:
         super().__init__(  # type: ignore[no-untyped-call]
-            pages, _Request, reactor=reactor, timeout=bounds.idle_seconds
+            pages, _BoundedRequest, reactor=reactor, timeout=limits.idle_seconds_max
         )
-        self.bounds = bounds
+        self.limits = limits
 
     @override
     def log(self, request: Any) -> None:
         pass
 
 
-class _Connection(ProtocolWrapper):
+class _HttpConnection(ProtocolWrapper):
     """A connection that closes on any error."""
 
     def setTcpNoDelay(self, enabled: bool) -> None:  # noqa: FBT001, N802 - Twisted calls it
@@ -118,16 +118,16 @@ class _Connection(ProtocolWrapper):
         try:
             super().dataReceived(data)  # type: ignore[no-untyped-call]
         except _BodyTooLargeError:
-            self.write(_too_large(self.factory.bounds))  # type: ignore[no-untyped-call]
+            self.write(_too_large_response(self.factory.limits))  # type: ignore[no-untyped-call]
             self.unregisterProducer()  # type: ignore[no-untyped-call]
             self.loseConnection()  # type: ignore[no-untyped-call]
         except Exception:  # noqa: BLE001 - such as a Content-Length of more digits than Python reads
             self.abortConnection()
 
 
-def _too_large(bounds: Bounds) -> bytes:
+def _too_large_response(limits: HttpLimits) -> bytes:
     return (
         b"HTTP/1.1 413 Content Too Large\r\nConnection: close\r\nContent-Type: %b\r\n"
         b"Content-Length: %d\r\n\r\n%b"
-        % (bounds.content_type.encode(), len(bounds.too_large), bounds.too_large)
+        % (limits.content_type.encode(), len(limits.too_large_body), limits.too_large_body)
     )

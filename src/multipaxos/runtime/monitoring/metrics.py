@@ -30,7 +30,7 @@ from multipaxos.composition import MESSAGES
 from multipaxos.front_end.statistics import Statistics
 from multipaxos.machines.state_machine import Command, StateMachine
 
-COUNTED = {
+EVENT_COUNTERS = {
     EventKind.RESOLVED: (
         "links_resolved",
         "Links that this server learned by counting acceptances.",
@@ -51,23 +51,23 @@ COUNTED = {
     EventKind.FORWARDED: ("requests_forwarded", "Requests forwarded to the master."),
 }
 """The name and the help text of the counter for each kind of protocol event."""
-REFUSED = "Messages that the protocol ignored, by reason."
-SENT = "Messages to other servers, by type."
-RECEIVED = "Messages from other servers, by type."
-REQUESTS = "Finished requests of clients, by command and outcome."
-COMMANDS_REFUSED = "Commands that were refused for a limit, or as unknown; the log names them."
-REQUEST_SECONDS = (
+REFUSED_HELP = "Messages that the protocol ignored, by reason."
+SENT_HELP = "Messages to other servers, by type."
+RECEIVED_HELP = "Messages from other servers, by type."
+REQUESTS_HELP = "Finished requests of clients, by command and outcome."
+COMMANDS_REFUSED_HELP = "Commands that were refused for a limit, or as unknown; the log names them."
+REQUEST_SECONDS_HELP = (
     "Time from a client's request to its answer, for chosen ones; a batch counts once."
 )
-SAVE_SECONDS = "Time to make the state durable."
+SAVE_SECONDS_HELP = "Time to make the state durable."
 
 Labels: TypeAlias = tuple[str, ...]
 
-OUTCOMES = {Chosen: "chosen", Refused: "refused", Unknown: "unknown"}
+OUTCOME_LABELS = {Chosen: "chosen", Refused: "refused", Unknown: "unknown"}
 SAVE_BUCKETS = (1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 5e-3, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5)
 REQUEST_BUCKETS = (*SAVE_BUCKETS[1:], 5.0, 10.0)
 
-_name_of = itemgetter(0)
+_command_name = itemgetter(0)
 
 
 class Histogram:
@@ -92,21 +92,21 @@ class Metrics(Collector):
     def __init__(self, machine: StateMachine) -> None:
         """Start all counts at zero. The state machine *machine* supplies the command names."""
         self._machine = machine
-        self._created = time.time()
-        self.counter = partial(counter_family, self._created)
+        self._created_at = time.time()
+        self.counter = partial(counter_family, self._created_at)
         """Builds a Prometheus counter whose creation time is the start of this server."""
-        self._happened: Counter[EventKind] = Counter()
+        self._event_counts: Counter[EventKind] = Counter()
         self._refused: Counter[object] = Counter()
         self._sent: Counter[type] = Counter(dict.fromkeys(MESSAGES.values(), 0))
         self._received = self._sent.copy()
         # Only known commands get a label. Otherwise clients could fill the memory with invented
         # names.
-        labels = product((*machine.forms, "other"), OUTCOMES.values())
-        self._ended: dict[Labels, int] = dict.fromkeys(labels, 0)
+        labels = product((*machine.forms, "other"), OUTCOME_LABELS.values())
+        self._request_counts: dict[Labels, int] = dict.fromkeys(labels, 0)
         self._read_seconds = Histogram(REQUEST_BUCKETS)
         self._write_seconds = Histogram(REQUEST_BUCKETS)
         self.save_seconds = Histogram(SAVE_BUCKETS)
-        self.stopped_because = "it was stopped"
+        self.stop_reason = "it was stopped"
         """
         Why the server has stopped, for the health page. It is shown only once the server has
         halted.
@@ -117,17 +117,19 @@ class Metrics(Collector):
     @override
     def collect(self) -> Iterator[Metric]:
         """Yield the counters and the histograms. Unused labels are shown as zero."""
-        for kind, (name, text) in COUNTED.items():
-            yield self.counter(name, text, (), {(): self._happened[kind]})
+        for kind, (name, help_text) in EVENT_COUNTERS.items():
+            yield self.counter(name, help_text, (), {(): self._event_counts[kind]})
         refused: dict[Labels, int] = {(reason.value,): self._refused[reason] for reason in Reason}
-        yield self.counter("messages_refused", REFUSED, ["reason"], refused)
-        yield self.counter("messages_sent", SENT, ["type"], _by_name(self._sent))
-        yield self.counter("messages_received", RECEIVED, ["type"], _by_name(self._received))
-        yield self.counter("requests", REQUESTS, ["command", "outcome"], self._ended)
+        yield self.counter("messages_refused", REFUSED_HELP, ["reason"], refused)
+        yield self.counter("messages_sent", SENT_HELP, ["type"], _label_by_type_name(self._sent))
+        yield self.counter(
+            "messages_received", RECEIVED_HELP, ["type"], _label_by_type_name(self._received)
+        )
+        yield self.counter("requests", REQUESTS_HELP, ["command", "outcome"], self._request_counts)
         reads, writes = self._read_seconds, self._write_seconds
         kinds: dict[Labels, Histogram] = {("read",): reads, ("write",): writes}
-        yield self._histogram("request", REQUEST_SECONDS, ["kind"], kinds)
-        yield self._histogram("save", SAVE_SECONDS, (), {(): self.save_seconds})
+        yield self._histogram("request", REQUEST_SECONDS_HELP, ["kind"], kinds)
+        yield self._histogram("save", SAVE_SECONDS_HELP, (), {(): self.save_seconds})
 
     def render(self, accept: str) -> tuple[bytes, str]:
         """Return the metrics and their content type. The header *accept* selects the format."""
@@ -145,49 +147,57 @@ class Metrics(Collector):
 
     def happened(self, event: Event) -> None:
         """Count a protocol event."""
-        self._happened[event.kind] += 1
+        self._event_counts[event.kind] += 1
         if event.kind is EventKind.REFUSED:
             self._refused[event.details["reason"]] += 1
 
     def halted(self, reason: str) -> None:
         """Remember the *reason* for which the server has halted."""
-        self.stopped_because = reason
+        self.stop_reason = reason
 
     # -- clients -----------------------------------------------------------------------------------
 
-    def served(self, commands: Collection[Command], kind: type[Outcome], seconds: float) -> None:
+    def record_requests(
+        self, commands: Collection[Command], outcome_type: type[Outcome], seconds: float
+    ) -> None:
         """
-        Count *commands*, which ended together after *seconds* with an outcome of type *kind*.
+        Count *commands*, which ended together after *seconds* with an outcome of type *outcome_type*.
 
         If they were applied, their duration is recorded as a single measurement.
         """
-        ended = OUTCOMES[kind]
-        for name, (*same,) in groupby(sorted(map(_name_of, commands))):
-            label = name if (name, ended) in self._ended else "other"
-            self._ended[label, ended] += len(same)
-        if kind is Chosen:
+        outcome_label = OUTCOME_LABELS[outcome_type]
+        for name, (*occurrences,) in groupby(sorted(map(_command_name, commands))):
+            label = name if (name, outcome_label) in self._request_counts else "other"
+            self._request_counts[label, outcome_label] += len(occurrences)
+        if outcome_type is Chosen:
             is_read = all(map(self._machine.is_read, commands))
             (self._read_seconds if is_read else self._write_seconds).observe(seconds)
 
     # -- internals ---------------------------------------------------------------------------------
 
     def _histogram(
-        self, what: str, text: str, labels: Sequence[str], histograms: Mapping[Labels, Histogram]
+        self,
+        name: str,
+        help_text: str,
+        labels: Sequence[str],
+        histograms: Mapping[Labels, Histogram],
     ) -> Metric:
-        family = HistogramMetricFamily(f"multipaxos_{what}_seconds", text, labels=labels)
-        for values, each in histograms.items():
-            buckets = zip(map(floatToGoString, each.bounds), accumulate(each.counts), strict=True)
-            family.add_metric(values, list(buckets), each.sum)
-            named = dict(zip(labels, values, strict=True))
-            family.add_sample(f"{family.name}_created", named, self._created)
+        family = HistogramMetricFamily(f"multipaxos_{name}_seconds", help_text, labels=labels)
+        for label_values, histogram in histograms.items():
+            buckets = zip(
+                map(floatToGoString, histogram.bounds), accumulate(histogram.counts), strict=True
+            )
+            family.add_metric(label_values, list(buckets), histogram.sum)
+            sample_labels = dict(zip(labels, label_values, strict=True))
+            family.add_sample(f"{family.name}_created", sample_labels, self._created_at)
         return family
 
 
 def counter_family(
-    created: float, name: str, text: str, labels: Sequence[str], counts: Mapping[Labels, int]
+    created: float, name: str, help_text: str, labels: Sequence[str], counts: Mapping[Labels, int]
 ) -> Metric:
     """Return a Prometheus counter with the values *counts*. *created* is its creation time."""
-    family = CounterMetricFamily(f"multipaxos_{name}", text, labels=labels)
+    family = CounterMetricFamily(f"multipaxos_{name}", help_text, labels=labels)
     for values, count in counts.items():
         family.add_metric(values, count, created)
     return family
@@ -207,5 +217,5 @@ def render(registry: CollectorRegistry, accept: str) -> tuple[bytes, str]:
     return encode(registry), content_type
 
 
-def _by_name(counts: Mapping[type, int]) -> dict[Labels, int]:
+def _label_by_type_name(counts: Mapping[type, int]) -> dict[Labels, int]:
     return {(kind.__name__,): count for kind, count in counts.items()}

@@ -16,28 +16,28 @@ class Observers:
 
     def __init__(self, *observers: object) -> None:
         """Find the listeners of each event in advance, so that events cost little."""
-        listeners = partial(calls_of, observers=observers)
-        self.delivered: Listener = together(listeners("delivered"))
-        self.sent: Listener = together(listeners("sent"))
-        self.saved: Listener = together(listeners("saved"))
-        self.happened: Listener = together(listeners("happened"))
-        self.timer_set: Listener = together_with_two(listeners("timer_set"))
-        self.timer_cancelled: Listener = together(listeners("timer_cancelled"))
-        self.timer_fired: Listener = together(listeners("timer_fired"))
-        self.answered: Listener = together(listeners("answered"))
-        self.halted: Listener = together(listeners("halted"))
+        listeners = partial(find_listeners, observers=observers)
+        self.delivered: Listener = fan_out(listeners("delivered"))
+        self.sent: Listener = fan_out(listeners("sent"))
+        self.saved: Listener = fan_out(listeners("saved"))
+        self.happened: Listener = fan_out(listeners("happened"))
+        self.timer_set: Listener = fan_out_two_arguments(listeners("timer_set"))
+        self.timer_cancelled: Listener = fan_out(listeners("timer_cancelled"))
+        self.timer_fired: Listener = fan_out(listeners("timer_fired"))
+        self.answered: Listener = fan_out(listeners("answered"))
+        self.halted: Listener = fan_out(listeners("halted"))
 
 
-def calls_of(name: str, observers: Iterable[object]) -> list[Listener]:
+def find_listeners(name: str, observers: Iterable[object]) -> list[Listener]:
     """Return the methods called *name* of those *observers* that have one."""
     return [getattr(observer, name) for observer in observers if hasattr(observer, name)]
 
 
-def together(calls: Sequence[Listener]) -> Listener:
-    """Return a function that takes one argument and passes it to each of *calls*, in order."""
-    if len(calls) <= 1:
-        return calls[0] if calls else _do_nothing
-    first, rest = calls[0], together(calls[1:])
+def fan_out(listeners: Sequence[Listener]) -> Listener:
+    """Return a function that takes one argument and passes it to each of *listeners*, in order."""
+    if len(listeners) <= 1:
+        return listeners[0] if listeners else _do_nothing
+    first, rest = listeners[0], fan_out(listeners[1:])
 
     # The calls are nested for speed. A loop, or a variable argument list, would take twice as long.
     def call_each(argument: object) -> None:
@@ -47,14 +47,14 @@ def together(calls: Sequence[Listener]) -> Listener:
     return call_each
 
 
-def together_with_two(calls: Sequence[Listener]) -> Listener:
-    """Return a function that takes two arguments and passes them to each of *calls*, in order."""
-    if len(calls) == 1:
-        return calls[0]
+def fan_out_two_arguments(listeners: Sequence[Listener]) -> Listener:
+    """Return a function that takes two arguments and passes them to each of *listeners*, in order."""
+    if len(listeners) == 1:
+        return listeners[0]
 
     def call_each(first: object, second: object) -> None:
-        for call in calls:
-            call(first, second)
+        for listener in listeners:
+            listener(first, second)
 
     return call_each
 

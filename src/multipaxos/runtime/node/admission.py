@@ -4,7 +4,7 @@ Decides when a request is handed to the Paxos protocol, and whether it is refuse
 The cost of each request is estimated once, when it arrives. There are three kinds:
 
 - A *cheap* request is handed over at once.
-- A *costly* request may have to wait for its turn (:mod:`.turns`). Reads and writes have a queue
+- A *costly* request may have to wait for its turn (:mod:`.admission_queue`). Reads and writes have a queue
   each, so that neither waits for the other.
 - A read of all keys, such as KEYS, bypasses the queue, because it runs in short time slices.
 
@@ -15,11 +15,11 @@ Where a costly read is answered depends on this server's role.
   usually answers from its own state too.
 
 A read that turns out to take long, wherever it ran, gives up its turn and starts again at this
-server (:mod:`.long_reads`).
+server (:mod:`.costly_reads`).
 
 A write is refused if it would make the state too large for the server's memory. The *reserve* is
 extra space beyond that limit and beyond the cluster's quota. Some writes may use a fraction of the
-reserve, which is called their *share*; see :mod:`.reserve`.
+reserve, which is called their *share*; see :mod:`.quota_reserve`.
 
 A *dry run* measures a request by applying it and discarding the result.
 :mod:`multipaxos.thresholds` has the figures that this module uses, and their reasons.
@@ -29,59 +29,68 @@ from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
-from multipaxos.chain.links import Chosen, Code, Outcome, Refused, RequestID, busy
+from multipaxos.chain.links import Chosen, Code, Outcome, Refused, RequestID, busy_refusal
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.request_queue import Request
-from multipaxos.loop.long_work import in_thread
 from multipaxos.loop.reactor import Scheduler
-from multipaxos.loop.slices import Slices
+from multipaxos.loop.time_slices import TimeSlicer
+from multipaxos.loop.worker_thread import in_thread
 from multipaxos.machines.charter import quota_mib_of
-from multipaxos.machines.execution.pipelined import has_one_bound, work_allowed
-from multipaxos.machines.keyspace.allowances import TOO_MANY_TOGETHER
+from multipaxos.machines.chunking import count_characters
+from multipaxos.machines.execution.pipelined import has_uniform_cost_limit, request_cost_limit
+from multipaxos.machines.keyspace.cost import (
+    BYTES_PER_COST_UNIT,
+    COMMAND_MEMORY_BYTES_MAX,
+    READ_TOO_SLOW,
+)
+from multipaxos.machines.keyspace.legacy_cost_limits import PIPELINE_TOO_COSTLY
 from multipaxos.machines.keyspace.quota import MIB
-from multipaxos.machines.keyspace.work import BYTES_PER_WORK, HELD_BYTES_MAX, NOT_BRIEF
-from multipaxos.machines.pieces import characters_in
-from multipaxos.machines.pipelines import NAMES, is_bounded, knows_transactions
+from multipaxos.machines.pipelines import PIPELINE_NAMES, has_cost_limit, supports_transactions
 from multipaxos.machines.requests import needs_link
 from multipaxos.machines.state_machine import Command
-from multipaxos.machines.version_gates import Since
-from multipaxos.runtime.node.dates import dated_anew
-from multipaxos.runtime.node.estimates import FREE, Estimate, dry_run, estimate_of
-from multipaxos.runtime.node.long_reads import MAY_BE_LOCAL, LongReads
-from multipaxos.runtime.node.older_chains import ERASES_VALKEY, erases_valkey
-from multipaxos.runtime.node.reserve import PROTECTED_PART, with_reserve
-from multipaxos.runtime.node.turns import Turns
-from multipaxos.system.memory import Headroom, memory_bytes
+from multipaxos.machines.version_gates import SinceVersion
+from multipaxos.runtime.node.admission_queue import AdmissionQueue
+from multipaxos.runtime.node.cost_estimates import (
+    NO_COST,
+    CostEstimate,
+    estimate_cost,
+    prepare_dry_run,
+)
+from multipaxos.runtime.node.costly_reads import MAY_BE_LOCAL, CostlyReads
+from multipaxos.runtime.node.quota_reserve import PROTECTED_FRACTION, annotate_with_reserve
+from multipaxos.runtime.node.rolling_upgrade import ERASES_VALKEY, erases_valkey
+from multipaxos.runtime.node.timestamps import refresh_timestamp
+from multipaxos.system.memory import Headroom, memory_limit_bytes
 from multipaxos.thresholds import (
     ABANDONED_CHARACTERS_MAX,
-    FREE_WORK,
+    CHEAP_COST_MAX,
+    IN_FLIGHT_COST_MAX,
     NEAR_LIMIT_MIB,
-    SHORT_CHARACTERS,
-    WORK_UNDER_WAY,
+    SMALL_REQUEST_CHARACTERS,
 )
 
 if TYPE_CHECKING:
     # It needs msgspec, which the lab lacks in a browser.
     from multipaxos.runtime.node.peer_commands import PeerCommands
 
-CHEAP_WORDS_MAX = 100
+CHEAP_ARGUMENTS_MAX = 100
 """The most words of a stale read that is answered without a thread."""
 
-SHORT_OF_MEMORY = Refused(
+STATE_EXCEEDS_MEMORY = Refused(
     reason="this server's memory has no room for a larger state: delete keys, or give it more",
     code=Code.NO_MEMORY,
 )
-TOO_LITTLE_MEMORY = Refused(
+WRITE_EXCEEDS_MEMORY = Refused(
     reason="this write needs more memory than this server has: do it in parts"
 )
-TOO_MANY_ABANDONED = busy("too many long requests wait already")
-TOO_COSTLY_TOGETHER = Refused(reason="these commands cost too much to share a request")
+TOO_MANY_ABANDONED = busy_refusal("too many long requests wait already")
+PIPELINE_MUST_BE_SPLIT = Refused(reason="these commands cost too much to share a request")
 """
 The refusal of a pipeline that should be split.
 
 No client sees it, because the front end submits the commands again in smaller groups.
 """
-TOO_COSTLY_FOR_OLDER = Refused(reason=TOO_MANY_TOGETHER.text.removeprefix("REFUSED "))
+TOO_COSTLY_FOR_OLD_VERSION = Refused(reason=PIPELINE_TOO_COSTLY.text.removeprefix("REFUSED "))
 """
 The refusal of a request that would take too much processor time.
 
@@ -96,7 +105,7 @@ class Admission:
     def __init__(
         self,
         replica: BaseReplicatedValue,
-        long_reads: LongReads,
+        costly_reads: CostlyReads,
         clock: Scheduler,
         stopwatch: Callable[[], float],
         *,
@@ -115,22 +124,22 @@ class Admission:
         *on_outcome* gets the refusals, and the results of the reads that this server answers
         itself.
         """
-        self.headroom = Headroom(memory_bytes())
+        self.headroom = Headroom(memory_limit_bytes())
         self.protects_database_0 = False
         self.peer_commands: PeerCommands | None = None
         """Set if the state machine is a user's own."""
-        self._held_max = min(HELD_BYTES_MAX, memory_bytes() // 2)
+        self._dry_run_bytes_max = min(COMMAND_MEMORY_BYTES_MAX, memory_limit_bytes() // 2)
         """The most memory that a command may hold in a dry run at this server."""
-        self._replica, self._long_reads = replica, long_reads
-        self._slices, self._stopwatch = Slices(clock), stopwatch
+        self._replica, self._costly_reads = replica, costly_reads
+        self._time_slicer, self._stopwatch = TimeSlicer(clock), stopwatch
         self._on_admitted, self._on_outcome, self._flush = on_admitted, on_outcome, flush
-        self._reads = Turns(clock, self._take_turn, flush, self._keys_of)
-        self._writes = Turns(clock, self._take_turn, flush, self._keys_of)
-        self._costly: set[RequestID] = set()
+        self._read_queue = AdmissionQueue(clock, self._start_costly, flush, self._command_keys)
+        self._write_queue = AdmissionQueue(clock, self._start_costly, flush, self._command_keys)
+        self._costly_requests: set[RequestID] = set()
         """The requests that are in one of these two queues, or have their turn."""
         self._running: dict[RequestID, Callable[[], None]] = {}
         """Maps each local read, dry run or wait for the peers to the function that cancels it."""
-        self._abandoned: dict[RequestID, int] = {}
+        self._abandoned_sizes: dict[RequestID, int] = {}
         """The length in characters of each long, unfinished request whose client has left."""
 
     def admit(self, request: Request, *, is_divisible: bool) -> None:
@@ -143,21 +152,23 @@ class Admission:
         request_id, command, _ = request
         if request_id in self._running:
             return  # Ignore a retry of a request that is still running.
-        if self._abandoned and self._is_one_too_many(request_id, command):
+        if self._abandoned_sizes and self._exceeds_abandoned_limit(request_id, command):
             self._on_outcome(request_id, TOO_MANY_ABANDONED)
             return
-        if command[0] in MAY_BE_LOCAL and self._long_reads.takes(command):
-            self._read_here(request_id, command, is_quick=False)
+        if command[0] in MAY_BE_LOCAL and self._costly_reads.must_run_locally(command):
+            self._read_locally(request_id, command, is_quick=False)
             return
         is_read = self._replica.machine.is_read(command)
-        is_unspared = self._replica.machine.version < Since.SPARED_VALKEYS
-        if is_unspared and erases_valkey(self._replica, command):
-            self._on_outcome(request_id, TOO_COSTLY_TOGETHER if is_divisible else ERASES_VALKEY)
+        flush_may_erase_valkey = (
+            self._replica.machine.version < SinceVersion.FLUSH_PRESERVES_VALKEYS
+        )
+        if flush_may_erase_valkey and erases_valkey(self._replica, command):
+            self._on_outcome(request_id, PIPELINE_MUST_BE_SPLIT if is_divisible else ERASES_VALKEY)
             return
-        if self.peer_commands and not self._suits_peers(request, is_divisible=is_divisible):
+        if self.peer_commands and not self._check_peers_support(request, is_divisible=is_divisible):
             return
         if not is_read and self._is_near_limit():
-            estimate = estimate_of(
+            estimate = estimate_cost(
                 self._replica,
                 command,
                 self._stopwatch,
@@ -165,12 +176,12 @@ class Admission:
                 protected_bytes=self.protected_bytes(),
             )
         else:
-            estimate = estimate_of(self._replica, command, self._stopwatch)
-        if estimate is FREE and not self._costly:
+            estimate = estimate_cost(self._replica, command, self._stopwatch)
+        if estimate is NO_COST and not self._costly_requests:
             self._on_admitted(request)
         else:
-            turns = self._reads if is_read else self._writes
-            self._schedule(turns, request, estimate, is_divisible=is_divisible)
+            queue = self._read_queue if is_read else self._write_queue
+            self._schedule(queue, request, estimate, is_divisible=is_divisible)
 
     def limit_bytes(self) -> int:
         """Return the lower of the quota and the size of state that this server has memory for."""
@@ -183,51 +194,51 @@ class Admission:
         """Return the size to which database 0 may grow, however large the other databases are."""
         if not self.protects_database_0:
             return 0
-        return int(PROTECTED_PART * self.limit_bytes())
+        return int(PROTECTED_FRACTION * self.limit_bytes())
 
-    def conclude_read(self, request_id: RequestID, read: Command, outcome: Outcome) -> None:
+    def finish_read(self, request_id: RequestID, read: Command, outcome: Outcome) -> None:
         """Report the *outcome* of *read*; or if that says that it takes long, start it again."""
-        if isinstance(outcome, Chosen) and outcome.result == NOT_BRIEF:
-            self.end(request_id)
+        if isinstance(outcome, Chosen) and outcome.result == READ_TOO_SLOW:
+            self.release(request_id)
             on_outcome = partial(self._on_outcome, request_id)
-            self._running[request_id] = self._long_reads.begin_unlimited(read, on_outcome)
+            self._running[request_id] = self._costly_reads.begin_unlimited(read, on_outcome)
         else:
             self._on_outcome(request_id, outcome)
 
     def is_cheap(self, read: Command) -> bool:
         """Tell whether *read* takes so little time that it need not wait for other requests."""
-        estimate = estimate_of(self._replica, read, self._stopwatch)
+        estimate = estimate_cost(self._replica, read, self._stopwatch)
         # Each argument of a light command may lead to a page with a large element.
-        return estimate.work <= FREE_WORK and len(read) <= CHEAP_WORDS_MAX
+        return estimate.cost <= CHEAP_COST_MAX and len(read) <= CHEAP_ARGUMENTS_MAX
 
-    def end(self, request_id: RequestID) -> None:
+    def release(self, request_id: RequestID) -> None:
         """Forget a request that has ended or is withdrawn, so that a waiting one can start."""
-        if not (self._costly or self._running or self._abandoned):
+        if not (self._costly_requests or self._running or self._abandoned_sizes):
             return
-        self._abandoned.pop(request_id, None)
+        self._abandoned_sizes.pop(request_id, None)
         if cancel := self._running.pop(request_id, None):
             cancel()
-        if request_id in self._costly:
-            self._costly.remove(request_id)
-            self._reads.end(request_id)
-            self._writes.end(request_id)
+        if request_id in self._costly_requests:
+            self._costly_requests.remove(request_id)
+            self._read_queue.release(request_id)
+            self._write_queue.release(request_id)
 
-    def hold(self, request_id: RequestID, command: Command) -> None:
+    def block_on_script(self, request_id: RequestID, command: Command) -> None:
         """Give the turn of a request that waits for a slow script to requests on other keys."""
-        self._reads.hold(request_id, command)
-        self._writes.hold(request_id, command)
+        self._read_queue.block_on_script(request_id, command)
+        self._write_queue.block_on_script(request_id, command)
 
-    def is_held(self, request_id: RequestID) -> bool:
+    def is_blocked_by_script(self, request_id: RequestID) -> bool:
         """Tell whether a write is queued here behind one that waits for a slow script."""
-        return request_id in self._writes.behind_held
+        return request_id in self._write_queue.behind_blocked
 
     def close(self) -> None:
         """Drop the queued requests, and cancel the local reads and dry runs in progress."""
-        self._reads.clear()
-        self._writes.clear()
+        self._read_queue.clear()
+        self._write_queue.clear()
         while self._running:
             self._running.popitem()[1]()
-        self._long_reads.close()
+        self._costly_reads.close()
 
     def abandon(self, request_id: RequestID) -> None:
         """
@@ -237,37 +248,39 @@ class Admission:
         client from sending it again.
         """
         update = self._replica.queue.get(request_id)
-        is_waiting = self._reads.is_queued(request_id) or self._writes.is_queued(request_id)
+        is_waiting = self._read_queue.is_queued(request_id) or self._write_queue.is_queued(
+            request_id
+        )
         if is_waiting or request_id in self._running:
-            self.end(request_id)
-        elif update is not None and update.characters > SHORT_CHARACTERS:
-            self._abandoned[request_id] = update.characters
+            self.release(request_id)
+        elif update is not None and update.characters > SMALL_REQUEST_CHARACTERS:
+            self._abandoned_sizes[request_id] = update.characters
 
     # -- when a request goes -----------------------------------------------------------------------
 
     def _schedule(
-        self, turns: Turns, request: Request, estimate: Estimate, *, is_divisible: bool
+        self, queue: AdmissionQueue, request: Request, estimate: CostEstimate, *, is_divisible: bool
     ) -> None:
         """
-        Start *request* now, or queue it in *turns*.
+        Start *request* now, or queue it in *queue*.
 
         A pipeline that can be split (*is_divisible*) is never queued. If it would have to wait, or
         costs too much time or memory, it is refused, and the front end resubmits it in parts.
         """
-        is_costly = turns.is_needed_by(request, estimate)
+        is_costly = queue.needs_slot(request, estimate)
         if is_divisible and (
-            (is_costly and turns.must_wait())
-            or estimate.work >= WORK_UNDER_WAY
+            (is_costly and queue.must_wait())
+            or estimate.cost >= IN_FLIGHT_COST_MAX
             or not self._fits_memory(estimate)
         ):
-            self._on_outcome(request[0], TOO_COSTLY_TOGETHER)
+            self._on_outcome(request[0], PIPELINE_MUST_BE_SPLIT)
         elif is_costly:
-            self._costly.add(request[0])
-            turns.add(request, estimate)
+            self._costly_requests.add(request[0])
+            queue.add(request, estimate)
         else:
             self._propose(request, estimate)
 
-    def _take_turn(self, request: Request, estimate: Estimate) -> None:
+    def _start_costly(self, request: Request, estimate: CostEstimate) -> None:
         """
         Start a costly *request* in one of three ways.
 
@@ -275,43 +288,47 @@ class Admission:
         first measured by a dry run in a thread. Any other request is proposed at once.
         """
         replica, (request_id, command, since) = self._replica, request
-        command = dated_anew(replica.machine, command)
+        command = refresh_timestamp(replica.machine, command)
         request = request_id, command, since
         # A follower answers costly reads itself. If it forwarded them, the master might have to
         # send the long results of a thousand reads at once.
         is_follower = replica.lease is None and replica.master is not None
-        is_local = knows_transactions(replica.machine) and replica.machine.is_read(command)
+        is_local = supports_transactions(replica.machine) and replica.machine.is_read(command)
         if is_local and not needs_link(command) and (is_follower or not estimate.is_complete):
-            self._read_here(request_id, command, is_quick=estimate.is_complete)
+            self._read_locally(request_id, command, is_quick=estimate.is_complete)
         elif not self._needs_full_dry_run(command, estimate):
             self._propose(request, estimate)
         else:
-            work_max = work_allowed(replica.machine, command)
-            attempt = dry_run(
+            cost_max = request_cost_limit(replica.machine, command)
+            measure = prepare_dry_run(
                 replica,
                 command,
-                work_max,
-                self._held_max,
-                finds_shares=True,
+                cost_max,
+                self._dry_run_bytes_max,
+                computes_reserve=True,
                 protected_bytes=self.protected_bytes(),
             )
-            mark = self._marker_of(command)
+            annotate = self._make_reserve_annotator(command)
             # After the dry run, mark() writes into the request how far it may exceed the quota.
             # That runs in the thread too, because it recomputes the request's size, which would
             # take too long on the event loop.
-            steps = in_thread(lambda: (found := attempt(), mark(found.shares)))
-            self._running[request_id] = self._slices.begin(steps, partial(self._dry_ran, request))
+            steps = in_thread(
+                lambda: (measured_cost := measure(), annotate(measured_cost.reserve_fractions))
+            )
+            self._running[request_id] = self._time_slicer.begin(
+                steps, partial(self._finish_dry_run, request)
+            )
 
-    def _keys_of(self, command: Command) -> Collection[str] | None:
+    def _command_keys(self, command: Command) -> Collection[str] | None:
         return self._replica.machine.keys_of_all([command])
 
-    def _read_here(self, request_id: RequestID, read: Command, *, is_quick: bool) -> None:
-        on_outcome = partial(self.conclude_read, request_id, read)
-        self._running[request_id] = self._long_reads.begin(read, on_outcome, is_quick=is_quick)
+    def _read_locally(self, request_id: RequestID, read: Command, *, is_quick: bool) -> None:
+        on_outcome = partial(self.finish_read, request_id, read)
+        self._running[request_id] = self._costly_reads.begin(read, on_outcome, is_quick=is_quick)
 
     # -- whether it goes at all --------------------------------------------------------------------
 
-    def _suits_peers(self, request: Request, *, is_divisible: bool) -> bool:
+    def _check_peers_support(self, request: Request, *, is_divisible: bool) -> bool:
         """Tell whether the members have the commands of *request*; else refuse it, or wait."""
         peers, (request_id, command, _) = self.peer_commands, request
         assert peers is not None, "the machine is a user's own"
@@ -322,23 +339,23 @@ class Admission:
             self._flush()
 
         if refusal := peers.refusal(command):
-            self._on_outcome(request_id, TOO_COSTLY_TOGETHER if is_divisible else refusal)
+            self._on_outcome(request_id, PIPELINE_MUST_BE_SPLIT if is_divisible else refusal)
         elif peers.are_known():
             return True
         else:
             self._running[request_id] = peers.when_known(resume)
         return False
 
-    def _is_one_too_many(self, request_id: RequestID, command: Command) -> bool:
+    def _exceeds_abandoned_limit(self, request_id: RequestID, command: Command) -> bool:
         """
         Tell whether to refuse *command*: it is long, and too many abandoned requests are queued.
 
         A request is abandoned if its client has left. A retry of such a request is not refused.
         """
         return (
-            self._abandoned.pop(request_id, None) is None
-            and characters_in(command) > SHORT_CHARACTERS
-            and sum(self._abandoned.values()) > ABANDONED_CHARACTERS_MAX
+            self._abandoned_sizes.pop(request_id, None) is None
+            and count_characters(command) > SMALL_REQUEST_CHARACTERS
+            and sum(self._abandoned_sizes.values()) > ABANDONED_CHARACTERS_MAX
         )
 
     def _is_near_limit(self) -> bool:
@@ -349,25 +366,27 @@ class Admission:
             quota_mib > 0 and size > (quota_mib - NEAR_LIMIT_MIB) * MIB
         )
 
-    def _needs_full_dry_run(self, command: Command, estimate: Estimate) -> bool:
+    def _needs_full_dry_run(self, command: Command, estimate: CostEstimate) -> bool:
         """Tell whether *command* may exceed a limit, and so must be measured by a dry run."""
         if estimate.is_complete:
             # Check the state's size again: it may have neared its limit while the request waited.
             is_write = not self._replica.machine.is_read(command)
-            return is_write and not estimate.shares and self._is_near_limit()
+            return is_write and not estimate.reserve_fractions and self._is_near_limit()
         machine, size = self._replica.machine, self._replica.snapshot.tally().bytes
-        if has_one_bound(machine):
+        if has_uniform_cost_limit(machine):
             # A write adds no more than its own words, what it may hold, and a copy of other keys.
-            growth_max = characters_in(command) + HELD_BYTES_MAX + size
+            growth_max = count_characters(command) + COMMAND_MEMORY_BYTES_MAX + size
         else:
-            growth_max = BYTES_PER_WORK * work_allowed(machine, command)
+            growth_max = BYTES_PER_COST_UNIT * request_cost_limit(machine, command)
         return (
             self.headroom.free_bytes(size) <= growth_max
             or self._is_near_limit()
-            or (command[0] in NAMES and not is_bounded(machine))
+            or (command[0] in PIPELINE_NAMES and not has_cost_limit(machine))
         )
 
-    def _dry_ran(self, request: Request, result: Callable[[], tuple[Estimate, Command]]) -> None:
+    def _finish_dry_run(
+        self, request: Request, result: Callable[[], tuple[CostEstimate, Command]]
+    ) -> None:
         """
         Propose or refuse *request*, now that a dry run has measured its cost.
 
@@ -375,28 +394,38 @@ class Admission:
         """
         request_id, command, _ = request
         del self._running[request_id]
-        estimate, marked = result()
-        if estimate.held > self._held_max and self._held_max < HELD_BYTES_MAX:
-            self._on_outcome(request_id, TOO_LITTLE_MEMORY)
-        elif estimate.is_complete or is_bounded(self._replica.machine) or command[0] not in NAMES:
-            self._propose(request, estimate, marked)
+        estimate, annotated = result()
+        if (
+            estimate.memory_bytes > self._dry_run_bytes_max
+            and self._dry_run_bytes_max < COMMAND_MEMORY_BYTES_MAX
+        ):
+            self._on_outcome(request_id, WRITE_EXCEEDS_MEMORY)
+        elif (
+            estimate.is_complete
+            or has_cost_limit(self._replica.machine)
+            or command[0] not in PIPELINE_NAMES
+        ):
+            self._propose(request, estimate, annotated)
             self._flush()
         else:
-            self._on_outcome(request_id, TOO_COSTLY_FOR_OLDER)
+            self._on_outcome(request_id, TOO_COSTLY_FOR_OLD_VERSION)
 
-    def _fits_memory(self, estimate: Estimate) -> bool:
+    def _fits_memory(self, estimate: CostEstimate) -> bool:
         """
         Tell whether the state still fits in memory after growing by *estimate*.
 
         Some requests may exceed the normal limit by a fraction (``estimate.shares``) of a reserve.
         """
-        if estimate.growth <= 0:
+        if estimate.growth_bytes <= 0:
             return True
         size = self._replica.snapshot.tally().bytes
         limit = self.headroom.limit(size)
-        return size + estimate.growth <= limit.bytes + min(estimate.shares or [0]) * limit.reserve
+        return (
+            size + estimate.growth_bytes
+            <= limit.bytes + min(estimate.reserve_fractions or [0]) * limit.reserve
+        )
 
-    def _marker_of(self, command: Command) -> Callable[[Sequence[float]], Command]:
+    def _make_reserve_annotator(self, command: Command) -> Callable[[Sequence[float]], Command]:
         """
         Return a thread-safe function that writes into *command* how far it may exceed the quota.
 
@@ -404,19 +433,19 @@ class Admission:
         the quota. It returns the new command.
         """
         quota_mib = quota_mib_of(self._replica.snapshot.charter)
-        return partial(with_reserve, self._replica.machine, command, quota_mib=quota_mib)
+        return partial(annotate_with_reserve, self._replica.machine, command, quota_mib=quota_mib)
 
-    def _propose(self, request: Request, estimate: Estimate, marked: Command = ()) -> None:
+    def _propose(self, request: Request, estimate: CostEstimate, annotated: Command = ()) -> None:
         """
         Admit *request*, or refuse it if the state would become too large for this server's memory.
 
         If *estimate* allows the request to exceed the quota, that allowance is written into its
-        command. A caller that has done this already passes the resulting command as *marked*.
+        command. A caller that has done this already passes the resulting command as *annotated*.
         """
         request_id, command, since = request
         if not self._fits_memory(estimate):
-            self._on_outcome(request_id, SHORT_OF_MEMORY)
+            self._on_outcome(request_id, STATE_EXCEEDS_MEMORY)
             return
-        if estimate.shares:
-            command = marked or self._marker_of(command)(estimate.shares)
+        if estimate.reserve_fractions:
+            command = annotated or self._make_reserve_annotator(command)(estimate.reserve_fractions)
         self._on_admitted((request_id, command, since))

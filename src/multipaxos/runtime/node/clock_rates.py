@@ -31,9 +31,9 @@ RESTART_SECONDS = 60.0
 class Sample:
     """The fastest reply of one peer within one window of time."""
 
-    began: float
+    window_start: float
     """When the window began, by our clock."""
-    at: float
+    received_at: float
     """When the reply arrived, by our clock."""
     offset: float
     """How far our clock was then ahead of the reading in the reply."""
@@ -49,38 +49,40 @@ class ClockRates:
     slower than ours.
     """
 
-    def __init__(self, seconds: Callable[[], float]) -> None:
-        """Compare the peers' clocks with this server's clock, which *seconds* reads."""
-        self._seconds = seconds
+    def __init__(self, now: Callable[[], float]) -> None:
+        """Compare the peers' clocks with this server's clock, which *now* reads."""
+        self._now = now
         self._samples: dict[str, deque[Sample]] = {}
         """For each peer, one sample for each recent window, oldest first."""
         self._last_reading: dict[str, float] = {}
         """The clock reading in each peer's last reply, to notice a reboot."""
 
-    def heard(self, uid: str, reading: float) -> None:
+    def record_reading(self, uid: str, reading: float) -> None:
         """Record the clock reading in a reply from *uid*."""
-        now = self._seconds()
+        now = self._now()
         samples = self._samples.setdefault(uid, deque(maxlen=WINDOWS_KEPT))
         if reading < self._last_reading.get(uid, 0.0) - RESTART_SECONDS:
             samples.clear()
         self._last_reading[uid] = reading
         offset = now - reading
-        if not samples or now - samples[-1].began >= WINDOW_SECONDS:
+        if not samples or now - samples[-1].window_start >= WINDOW_SECONDS:
             samples.append(Sample(now, now, offset))
         elif offset < samples[-1].offset:
-            samples[-1] = Sample(samples[-1].began, now, offset)
+            samples[-1] = Sample(samples[-1].window_start, now, offset)
 
-    def differences(self) -> dict[str, float]:
+    def rate_differences(self) -> dict[str, float]:
         """
         Return how much faster our clock runs than each peer's: 0.01 means 1 %.
 
         Peers with too few samples are omitted, and so are those that have long been gone.
         """
-        found, long_ago = {}, self._seconds() - 2 * WINDOWS_KEPT * WINDOW_SECONDS
+        drift_by_peer, cutoff = {}, self._now() - 2 * WINDOWS_KEPT * WINDOW_SECONDS
         for uid, samples in self._samples.items():
             # Compare the oldest window with the last finished one; the current window may have only
             # slow replies so far. The two are minutes apart, so network delay has little effect.
-            if len(samples) >= WINDOWS_MIN and samples[-1].began > long_ago:
+            if len(samples) >= WINDOWS_MIN and samples[-1].window_start > cutoff:
                 first, last = samples[0], samples[-2]
-                found[uid] = (last.offset - first.offset) / (last.at - first.at)
-        return found
+                drift_by_peer[uid] = (last.offset - first.offset) / (
+                    last.received_at - first.received_at
+                )
+        return drift_by_peer

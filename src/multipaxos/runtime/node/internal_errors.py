@@ -6,7 +6,7 @@ from threading import Lock
 from traceback import walk_tb
 
 from multipaxos.machines import internal_errors
-from multipaxos.machines.guard import traceback_of
+from multipaxos.machines.guard import format_traceback
 from multipaxos.runtime.node.operator_log import LOGGER
 
 ALARM_SECONDS = 900
@@ -24,16 +24,16 @@ Longer lines are cut, because an exception's message may quote an entire stored 
 class InternalErrors:
     """Observes the internal errors of this process, from :meth:`start` until :meth:`stop`."""
 
-    def __init__(self, uid: str | None, seconds: Callable[[], float]) -> None:
-        """Log for the server *uid*, or for a proxy if that is None. *seconds* tells the time."""
+    def __init__(self, uid: str | None, now: Callable[[], float]) -> None:
+        """Log for the server *uid*, or for a proxy if that is None. *now* tells the time."""
         self.count = 0
         """
         The number of internal errors so far.
 
         A request may count twice if the server first tries it out to estimate its cost.
         """
-        self._uid, self._seconds = uid, seconds
-        self._newest_at = -inf
+        self._uid, self._now = uid, now
+        self._last_error_at = -inf
         self._logged_at: dict[object, float] = {}
         """Maps an exception type and the line that raised it to the time it was last logged."""
         self._lock = Lock()
@@ -41,7 +41,7 @@ class InternalErrors:
     @property
     def are_recent(self) -> bool:
         """Whether there was an internal error in the last ALARM_SECONDS."""
-        return self._seconds() - self._newest_at < ALARM_SECONDS
+        return self._now() - self._last_error_at < ALARM_SECONDS
 
     def start(self) -> None:
         """Begin to count and log."""
@@ -54,14 +54,17 @@ class InternalErrors:
 
     def _report(self, error: Exception) -> None:
         lines = [(frame.f_code, line) for frame, line in walk_tb(error.__traceback__)]
-        place = type(error), *lines[-1:]
+        origin = type(error), *lines[-1:]
         with self._lock:
             self.count += 1
-            self._newest_at = now = self._seconds()
-            if now - self._logged_at.get(place, -inf) < REPEAT_SECONDS:
+            self._last_error_at = now = self._now()
+            if now - self._logged_at.get(origin, -inf) < REPEAT_SECONDS:
                 return
-            self._logged_at[place] = now
-        traceback = "\n".join(one[:LINE_CHARACTERS_MAX] for one in traceback_of(error).splitlines())
+            self._logged_at[origin] = now
+        traceback = "\n".join(
+            traceback_line[:LINE_CHARACTERS_MAX]
+            for traceback_line in format_traceback(error).splitlines()
+        )
         text = "has failed a request because of a bug in multipaxos; please report it"
         fields = {"traceback": traceback}
         extra = {"server": self._uid, "event": "internal error", "text": text, "fields": fields}

@@ -10,11 +10,22 @@ from hmac import compare_digest
 
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.config import Config
-from multipaxos.configuration.password import spellings
-from multipaxos.configuration.password_hash import matches
-from multipaxos.configuration.users import DEFAULT_USER, User, Users, changes_between, digest_of
-from multipaxos.front_end.guessing import DELAY_SECONDS, Guessing, RefusalLog, host_of
-from multipaxos.front_end.logins import NO_PROOF, STRANGER, Attempt, Login, Proof
+from multipaxos.configuration.password import whitespace_variants
+from multipaxos.configuration.password_hash import verify_password
+from multipaxos.configuration.users import DEFAULT_USER, User, Users, changes_between, users_digest
+from multipaxos.front_end.login_throttle import (
+    DELAY_SECONDS,
+    FailedLoginLog,
+    LoginThrottle,
+    host_of,
+)
+from multipaxos.front_end.logins import (
+    NO_AUTH_REQUIRED,
+    UNAUTHENTICATED,
+    AuthMethod,
+    Login,
+    LoginAttempt,
+)
 from multipaxos.front_end.rights import ALL_RIGHTS, NO_RIGHTS, Rights
 from multipaxos.loop.reactor import Reactor, Timeout
 from multipaxos.runtime.node.operator_log import OperatorLog
@@ -22,7 +33,7 @@ from multipaxos.runtime.node.operator_log import OperatorLog
 MISMATCHES_MAX = 4096
 """The maximum number of wrong passwords that are remembered, so as not to hash them again."""
 
-OLD_PASSWORD: Proof = "client_password_file", ""
+SHARED_PASSWORD: AuthMethod = "client_password_file", ""
 """
 The *proof* that is recorded for a client that has logged in with the shared password.
 
@@ -54,16 +65,18 @@ class Logins:
         """The users; None if there is no users' file."""
         self.digest: str | None = None
         """A digest of the users, by which an operator can compare servers."""
-        self.wrong = 0
+        self.wrong_password_count = 0
         """How many wrong passwords were offered."""
         self.on_revoked: Callable[[], None] = lambda: None
         """Called after the users have changed, so that revoked connections can close."""
-        self._old_passwords = [] if password is None else [*map(str.encode, spellings(password))]
+        self._shared_passwords = (
+            [] if password is None else [*map(str.encode, whitespace_variants(password))]
+        )
         self._reactor = reactor
         self._log = log
-        self._logins: dict[tuple[str, Proof], Login] = {}
+        self._logins: dict[tuple[str, AuthMethod], Login] = {}
         """The logins handed out so far, by user name and credential. Connections share them."""
-        self._key = secrets.token_bytes(32)
+        self._digest_key = secrets.token_bytes(32)
         """
         A random key for the *quick digests*: cheap keyed hashes, which are remembered instead of
         passwords.
@@ -72,31 +85,31 @@ class Logins:
         """Maps each hash from the users' file to a cheap digest of the password that matched it."""
         self._mismatches: set[tuple[str, bytes]] = set()
         """Known mismatches, each as (hash from the users' file, cheap digest of a password)."""
-        self._waiting: dict[tuple[str, str], deque[Attempt]] = {}
+        self._waiting: dict[tuple[str, str], deque[LoginAttempt]] = {}
         """The login attempts that are waiting to be hashed, in one queue per host and user."""
-        self._guessing = Guessing(reactor.seconds)
-        self._delayed: dict[tuple[str, str], tuple[Timeout, dict[Attempt, Proof]]] = {}
+        self._throttle = LoginThrottle(reactor.seconds)
+        self._delayed: dict[tuple[str, str], tuple[Timeout, dict[LoginAttempt, AuthMethod]]] = {}
         """
         The login attempts whose answers are held back, to slow down password guessing.
 
         There is one queue per host and user. Each queue has a timer that releases its next answer.
         """
         self._is_hashing = False
-        self._refusals = RefusalLog(reactor, log.alert)
+        self._refusal_log = FailedLoginLog(reactor, log.warning_event)
 
-    def take(self, users: Users, *, is_from_chain: bool = False) -> None:
+    def set_users(self, users: Users, *, is_from_chain: bool = False) -> None:
         """Switch to *users*. Revoke each login that has lost a right or its credential."""
         changes = [] if self.users is None else changes_between(self.users, users)
-        self.users, self.digest = users, digest_of(users)
+        self.users, self.digest = users, users_digest(users)
         source = " from the chain" * is_from_chain
         text = "; ".join([f"loaded the users' file {self.digest}{source}", *changes])
-        self._log.note("users", text, digest=self.digest)
-        if self._old_passwords and DEFAULT_USER in users:
-            ignored = f"ignores the user {DEFAULT_USER} while it has a client_password_file"
-            self._log.alert("users", ignored, digest=self.digest)
+        self._log.info_event("users", text, digest=self.digest)
+        if self._shared_passwords and DEFAULT_USER in users:
+            warning = f"ignores the user {DEFAULT_USER} while it has a client_password_file"
+            self._log.warning_event("users", warning, digest=self.digest)
         for key, login in tuple(self._logins.items()):
-            before, login.rights = login.rights, self._rights_of(*key)
-            if login.rights is NO_RIGHTS or login.rights.refusal_of_any(before):
+            old_rights, login.rights = login.rights, self._look_up_rights(*key)
+            if login.rights is NO_RIGHTS or login.rights.refusal_of_rights(old_rights):
                 self._logins.pop(key).is_revoked = True
         self.on_revoked()
 
@@ -106,11 +119,11 @@ class Logins:
         while self._delayed:
             _, (timer, _) = self._delayed.popitem()
             timer.cancel()
-        self._refusals.close()
+        self._refusal_log.close()
 
     # -- logging in --------------------------------------------------------------------------------
 
-    def without_password(self, certificate: str | None = None) -> Login:
+    def initial_login(self, certificate: str | None = None) -> Login:
         """
         Return the login of a new connection.
 
@@ -118,10 +131,10 @@ class Logins:
         """
         for name, user in (self.users or {}).items() if certificate is not None else ():
             if certificate in user.certificates:
-                return self._login(name, ("certificate", certificate)) or STRANGER
-        return self._login(DEFAULT_USER, NO_PROOF) or STRANGER
+                return self._login(name, ("certificate", certificate)) or UNAUTHENTICATED
+        return self._login(DEFAULT_USER, NO_AUTH_REQUIRED) or UNAUTHENTICATED
 
-    def check(self, attempt: Attempt) -> None:
+    def check(self, attempt: LoginAttempt) -> None:
         """
         Accept or reject the login *attempt*.
 
@@ -129,12 +142,12 @@ class Logins:
         to slow down guessing. Otherwise it comes at once.
         """
         if self._hash_to_compute(attempt) is None:
-            self._judge(attempt)
+            self._decide(attempt)
         else:
             self._waiting.setdefault(_queue_key(attempt), deque()).append(attempt)
             self._hash_next()
 
-    def withdraw(self, attempt: Attempt) -> bool:
+    def withdraw(self, attempt: LoginAttempt) -> bool:
         """Forget *attempt*; tell whether it was waiting for its verdict."""
         if (delayed := self._delayed.get(_queue_key(attempt))) and delayed[1].pop(attempt, None):
             return True
@@ -143,138 +156,157 @@ class Logins:
             queue.remove(attempt)
         return is_waiting
 
-    def _login(self, name: str, proof: Proof) -> Login | None:
-        rights = self._rights_of(name, proof)
+    def _login(self, name: str, credential: AuthMethod) -> Login | None:
+        rights = self._look_up_rights(name, credential)
         if rights is NO_RIGHTS:
             return None
-        return self._logins.setdefault((name, proof), Login(name, rights, proof))
+        return self._logins.setdefault((name, credential), Login(name, rights, credential))
 
-    def _rights_of(self, name: str, proof: Proof) -> Rights:
-        is_open = self.users is None and not self._old_passwords
-        if name == DEFAULT_USER and (is_open or self._old_passwords):
-            return ALL_RIGHTS if proof == (NO_PROOF if is_open else OLD_PASSWORD) else NO_RIGHTS
-        match proof, (self.users or {}).get(name):
-            case ("hash", hashed), User() as user if hashed in user.passwords:
-                return Rights.of(name, user)
+    def _look_up_rights(self, name: str, credential: AuthMethod) -> Rights:
+        needs_no_password = self.users is None and not self._shared_passwords
+        if name == DEFAULT_USER and (needs_no_password or self._shared_passwords):
+            return (
+                ALL_RIGHTS
+                if credential == (NO_AUTH_REQUIRED if needs_no_password else SHARED_PASSWORD)
+                else NO_RIGHTS
+            )
+        match credential, (self.users or {}).get(name):
+            case ("hash", stored_hash), User() as user if stored_hash in user.passwords:
+                return Rights.from_user(name, user)
             case ("certificate", common_name), User() as user if common_name in user.certificates:
-                return Rights.of(name, user)
+                return Rights.from_user(name, user)
             case _:
                 return NO_RIGHTS
 
-    def _hashes_of(self, attempt: Attempt) -> tuple[str, ...]:
+    def _stored_hashes(self, attempt: LoginAttempt) -> tuple[str, ...]:
         return (self.users or {}).get(attempt.user, User()).passwords[::-1]
 
-    def _quick_digest(self, attempt: Attempt) -> bytes:
+    def _quick_digest(self, attempt: LoginAttempt) -> bytes:
         # scrypt ignores trailing zero bytes in a password, so strip them here as well. Otherwise
         # one stored hash could match passwords with different digests, and only one of those
         # digests would be remembered.
-        return blake2b(attempt.password.rstrip(b"\0"), key=self._key).digest()
+        return blake2b(attempt.password.rstrip(b"\0"), key=self._digest_key).digest()
 
-    def _proof_of(self, attempt: Attempt) -> Proof:
+    def _matching_credential(self, attempt: LoginAttempt) -> AuthMethod:
         """Return the credential that the password of *attempt* is known to match, or NO_PROOF."""
         if attempt.user == DEFAULT_USER and any(
-            compare_digest(attempt.password, each) for each in self._old_passwords
+            compare_digest(attempt.password, password) for password in self._shared_passwords
         ):
-            return OLD_PASSWORD
-        quick = self._quick_digest(attempt)
-        for hashed in self._hashes_of(attempt):
-            if compare_digest(self._matched.get(hashed, b""), quick):
-                return "hash", hashed
-        return NO_PROOF
+            return SHARED_PASSWORD
+        quick_digest = self._quick_digest(attempt)
+        for stored_hash in self._stored_hashes(attempt):
+            if compare_digest(self._matched.get(stored_hash, b""), quick_digest):
+                return "hash", stored_hash
+        return NO_AUTH_REQUIRED
 
-    def _hash_to_compute(self, attempt: Attempt) -> str | None:
+    def _hash_to_compute(self, attempt: LoginAttempt) -> str | None:
         """Return a stored hash that the attempt's password must still be tested against, if any."""
-        quick = self._quick_digest(attempt)
-        for hashed in self._hashes_of(attempt) if self._proof_of(attempt) == NO_PROOF else ():
-            if hashed not in self._matched and (hashed, quick) not in self._mismatches:
-                return hashed
+        quick_digest = self._quick_digest(attempt)
+        for stored_hash in (
+            self._stored_hashes(attempt)
+            if self._matching_credential(attempt) == NO_AUTH_REQUIRED
+            else ()
+        ):
+            if (
+                stored_hash not in self._matched
+                and (stored_hash, quick_digest) not in self._mismatches
+            ):
+                return stored_hash
         return None
 
-    def _judge(self, attempt: Attempt) -> None:
+    def _decide(self, attempt: LoginAttempt) -> None:
         # As in Redis, a server without any password accepts every password for the default user.
-        proof = self._proof_of(attempt)
-        is_right = self._rights_of(attempt.user, proof) is not NO_RIGHTS
+        credential = self._matching_credential(attempt)
+        is_right = self._look_up_rights(attempt.user, credential) is not NO_RIGHTS
         if not is_right:
-            self._count_wrong(attempt)
-        if self._guessing.must_wait(host_of(attempt.address), attempt.user, is_right=is_right):
-            self._delay(attempt, proof)
+            self._count_wrong_password(attempt)
+        if self._throttle.should_delay(host_of(attempt.address), attempt.user, is_correct=is_right):
+            self._delay(attempt, credential)
         else:
-            self._tell(attempt, proof)
+            self._reply(attempt, credential)
 
-    def _delay(self, attempt: Attempt, proof: Proof) -> None:
+    def _delay(self, attempt: LoginAttempt, credential: AuthMethod) -> None:
         key = _queue_key(attempt)
         if key not in self._delayed:
             self._delayed[key] = (timer := Timeout()), {}
-            timer.set(self._reactor, DELAY_SECONDS, partial(self._tell_next, key))
-        self._delayed[key][1][attempt] = proof
+            timer.set(self._reactor, DELAY_SECONDS, partial(self._reply_to_next, key))
+        self._delayed[key][1][attempt] = credential
 
-    def _tell_next(self, key: tuple[str, str]) -> None:
+    def _reply_to_next(self, key: tuple[str, str]) -> None:
         """Answer the oldest attempt in the queue *key*, and all others with the same password."""
         timer, attempts = self._delayed[key]
-        oldest = next((attempt.password for attempt in attempts), b"")
-        for attempt in [one for one in attempts if compare_digest(one.password, oldest)]:
-            if proof := attempts.pop(attempt, None):
-                self._tell(attempt, proof)
+        oldest_password = next((attempt.password for attempt in attempts), b"")
+        for attempt in [
+            delayed for delayed in attempts if compare_digest(delayed.password, oldest_password)
+        ]:
+            if credential := attempts.pop(attempt, None):
+                self._reply(attempt, credential)
         if attempts:
-            timer.set(self._reactor, DELAY_SECONDS, partial(self._tell_next, key))
+            timer.set(self._reactor, DELAY_SECONDS, partial(self._reply_to_next, key))
         else:
             self._delayed.pop(key, None)
 
-    def _tell(self, attempt: Attempt, proof: Proof) -> None:
-        login = self._login(attempt.user, proof)
+    def _reply(self, attempt: LoginAttempt, credential: AuthMethod) -> None:
+        login = self._login(attempt.user, credential)
         if login is not None:
-            self._guessing.logged_in(host_of(attempt.address), attempt.user)
-        attempt.on_verdict(login)
+            self._throttle.record_login(host_of(attempt.address), attempt.user)
+        attempt.on_checked(login)
 
     # -- slow hashes -------------------------------------------------------------------------------
 
     def _hash_next(self) -> None:
         """Accept or reject the waiting attempts in turn, until one needs its password hashed."""
         while self._waiting and not self._is_hashing:
-            first = next(iter(self._waiting))
-            queue = self._waiting.pop(first)
+            queue_key = next(iter(self._waiting))
+            queue = self._waiting.pop(queue_key)
             if not queue:
                 continue
-            self._waiting[first] = queue
-            if (hashed := self._hash_to_compute(queue[0])) is None:
-                self._judge(queue.popleft())
+            self._waiting[queue_key] = queue
+            if (stored_hash := self._hash_to_compute(queue[0])) is None:
+                self._decide(queue.popleft())
             else:
-                threading.Thread(target=self._hash, args=(queue[0], hashed), daemon=True).start()
+                threading.Thread(
+                    target=self._hash, args=(queue[0], stored_hash), daemon=True
+                ).start()
                 self._is_hashing = True
 
-    def _hash(self, attempt: Attempt, hashed: str) -> None:
+    def _hash(self, attempt: LoginAttempt, stored_hash: str) -> None:
         try:
-            is_right = matches(attempt.password, hashed)
-            then = partial(self._remember, attempt, hashed, is_right=is_right)
+            is_right = verify_password(attempt.password, stored_hash)
+            callback = partial(self._cache_hash_result, attempt, stored_hash, is_right=is_right)
         except (ValueError, MemoryError) as error:
-            then = partial(self._fail, attempt, error)
-        self._reactor.callFromThread(then)
+            callback = partial(self._on_hash_error, attempt, error)
+        self._reactor.callFromThread(callback)
 
-    def _remember(self, attempt: Attempt, hashed: str, *, is_right: bool) -> None:
-        quick = self._quick_digest(attempt)
+    def _cache_hash_result(
+        self, attempt: LoginAttempt, stored_hash: str, *, is_right: bool
+    ) -> None:
+        quick_digest = self._quick_digest(attempt)
         if len(self._mismatches) >= MISMATCHES_MAX:
             self._mismatches.clear()
         if is_right:
-            self._matched[hashed] = quick
+            self._matched[stored_hash] = quick_digest
         else:
-            self._mismatches.add((hashed, quick))
+            self._mismatches.add((stored_hash, quick_digest))
         self._is_hashing = False
         self._hash_next()
 
-    def _fail(self, attempt: Attempt, error: Exception) -> None:
+    def _on_hash_error(self, attempt: LoginAttempt, error: Exception) -> None:
         """Refuse *attempt* after hashing has failed. Cache nothing: its password may be right."""
-        if not self._refusals.is_quiet:
-            self._log.alert("wrong password", f"cannot compute a password's hash: {error!r}")
+        if not self._refusal_log.is_throttled:
+            self._log.warning_event(
+                "wrong password", f"cannot compute a password's hash: {error!r}"
+            )
         if self.withdraw(attempt):
-            self._judge(attempt)
+            self._decide(attempt)
         self._is_hashing = False
         self._hash_next()
 
-    def _count_wrong(self, attempt: Attempt) -> None:
-        self.wrong += 1
+    def _count_wrong_password(self, attempt: LoginAttempt) -> None:
+        self.wrong_password_count += 1
         is_known = attempt.user == DEFAULT_USER or attempt.user in (self.users or {})
-        self._refusals.note(attempt.user if is_known else None, attempt.address)
+        self._refusal_log.record_failure(attempt.user if is_known else None, attempt.address)
 
 
-def _queue_key(attempt: Attempt) -> tuple[str, str]:
+def _queue_key(attempt: LoginAttempt) -> tuple[str, str]:
     return host_of(attempt.address), attempt.user

@@ -1,7 +1,7 @@
 """
 One server of the cluster: connects the consensus protocol to the disk, the peers and the clients.
 
-A server is *cut off* if no majority answers it, or if it stays behind; see :mod:`.contact`.
+A server is *cut off* if no majority answers it, or if it stays behind; see :mod:`.connectivity`.
 
 A *node* is a server without the sockets for its clients.
 """
@@ -18,45 +18,49 @@ from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Chosen, DecidedLink, Link, NewMaster, Update, Updates
 from multipaxos.chain.messages import ChainMessage, Envelope, Forward, IAmAt, WhereAreYou
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.composition import SHORTCUTS, own_messages
-from multipaxos.configuration.advice import after_lost_votes, with_options
-from multipaxos.configuration.cluster_key import names_of
+from multipaxos.composition import SHORTCUTS, custom_messages
+from multipaxos.configuration.advice import lost_quorum_advice, with_options
+from multipaxos.configuration.cluster_key import fingerprints_of
 from multipaxos.configuration.config import Address
 from multipaxos.front_end.role import Role
 from multipaxos.loop.garbage_collection import free_gradually
 from multipaxos.loop.reactor import Timeout
 from multipaxos.loop.save_thread import SaveThread
-from multipaxos.loop.slices import Slices
+from multipaxos.loop.time_slices import TimeSlicer
 from multipaxos.loop.timers import BootTimeClock
 from multipaxos.machines.charter import Charter
-from multipaxos.machines.keyspace.steps import Steps
-from multipaxos.machines.pipelines import SCRIPT, TRANSACTION, LongRequest, measured
+from multipaxos.machines.keyspace.incremental_scan import Steps
+from multipaxos.machines.pipelines import SCRIPT, TRANSACTION, LargeRequest, measure_if_large
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.driver import Driver, Observer
 from multipaxos.runtime.node import status
-from multipaxos.runtime.node.alarms import UNDECIDED_SECONDS, alarms_of
-from multipaxos.runtime.node.announcer import Announcer
-from multipaxos.runtime.node.background import LinkThread
+from multipaxos.runtime.node.alarms import UNDECIDED_SECONDS, active_alarms
 from multipaxos.runtime.node.change_log import ChangeLog
-from multipaxos.runtime.node.contact import Contact
-from multipaxos.runtime.node.dismissal import Dismissal
+from multipaxos.runtime.node.cluster_key_reloader import ClusterKeyReloader
+from multipaxos.runtime.node.connectivity import ConnectivityMonitor
 from multipaxos.runtime.node.health import SLOW_SAVE_SECONDS, Health
 from multipaxos.runtime.node.internal_errors import InternalErrors
-from multipaxos.runtime.node.key_watch import KeyWatch
 from multipaxos.runtime.node.logins import Logins
-from multipaxos.runtime.node.majority import CannotGoOnError, MajorityCheck, StillAskingError
 from multipaxos.runtime.node.operator_log import OperatorLog
 from multipaxos.runtime.node.peer_commands import PeerCommands
+from multipaxos.runtime.node.quorum_loss import (
+    QuorumLossCheck,
+    RecoveryRefusedError,
+    StillProbingError,
+)
+from multipaxos.runtime.node.removal_notifier import RemovalNotifier
+from multipaxos.runtime.node.removal_record import RemovalRecordFile
 from multipaxos.runtime.node.requests import ServerRequests
-from multipaxos.runtime.node.status import Addresses
-from multipaxos.runtime.node.users_watch import UsersWatch
-from multipaxos.runtime.old_copies import OldCopyAlarm
+from multipaxos.runtime.node.slow_link_thread import SlowLinkThread
+from multipaxos.runtime.node.status import ServerAddresses
+from multipaxos.runtime.node.users_reloader import UsersReloader
 from multipaxos.runtime.options import ServerOptions
-from multipaxos.runtime.peers.address_book import Position
+from multipaxos.runtime.peers.address_book import PeerPosition
 from multipaxos.runtime.peers.faults import FaultyMessenger, parse_faults
 from multipaxos.runtime.peers.messenger import PeerMessenger
 from multipaxos.runtime.peers.stream_sender import RETRY_SECONDS_MAX
-from multipaxos.runtime.ports import Host, Storage, StorageError
+from multipaxos.runtime.ports import DriverHost, Storage, StorageError
+from multipaxos.runtime.rollback_detection import RollbackDetector
 from multipaxos.runtime.storage import LogStorage
 from multipaxos.runtime.storage.base import FileStorage
 from multipaxos.speed.express import Express
@@ -64,13 +68,13 @@ from multipaxos.strategies.hand_over import HandingOver
 from multipaxos.system.clock import clock_name, wall_milliseconds
 from multipaxos.system.memory import OUT_OF_MEMORY, is_out_of_memory
 from multipaxos.trace import TraceObserver
-from multipaxos.trace.quorums import told_quorums
+from multipaxos.trace.quorums import quorums_for_header
 
 if TYPE_CHECKING:
     from multipaxos.runtime.tls.certificate import ServerCertificate
 
 
-PROBE_SECONDS = 60.0
+DISK_PROBE_SECONDS = 60.0
 """A server that has saved nothing for this long saves its state again, to test its disk."""
 POLLS_PER_ALARM_CHECK = 10
 """
@@ -79,7 +83,7 @@ The number of periodic health checks (polls) between two checks of the alarms.
 The alarms are checked less often because checking them needs calls to the file system.
 """
 
-FAULT = "there is a bug in the program, shown in the log; please report it"
+BUG_HALT_REASON = "there is a bug in the program, shown in the log; please report it"
 """The reason that a server gives when an exception stops it."""
 
 
@@ -98,21 +102,21 @@ class Node:
         replica: BaseReplicatedValue,
         storage: Storage,
         observer: TraceObserver,
-        watching: Observer | None,
+        driver_observer: Observer | None,
         certificate: "ServerCertificate | None",
         clock: BootTimeClock,
         reactor: Any,
         on_halt: Callable[[str], None],
-        tell: Callable[[str], None],
+        warn: Callable[[str], None],
     ) -> None:
         """
         Put the parts together; nothing happens before :meth:`start`.
 
-        *observer* writes the trace, a record of the protocol's events. The argument *watching* is
+        *observer* writes the trace, a record of the protocol's events. The argument *driver_observer* is
         None unless the server has metrics. In that case it is a second observer, which passes each
         event to both the trace and the metrics.
 
-        *on_halt* receives the reason if the server stops by itself. *tell* receives warnings for
+        *on_halt* receives the reason if the server stops by itself. *warn* receives warnings for
         the operator.
         """
         self.options = options
@@ -125,59 +129,61 @@ class Node:
         self.clock = clock
         self.reactor = reactor
         # For each peer, the id of its replicated log and the entry number in its first message.
-        self.first_heard_at: dict[str, Position] = {}
-        self.tell = tell
-        self.is_plain = SHORTCUTS in options.without  # As with --plain: no optimizations.
+        self.first_peer_positions: dict[str, PeerPosition] = {}
+        self.warn = warn
+        self.is_unoptimized = SHORTCUTS in options.without  # As with --plain: no optimizations.
         self._saves_seen, self._saved_at = storage.saves, clock.seconds()
         self.replica = replica
         self.log = OperatorLog(replica, clock.seconds)
         self.internal_errors = InternalErrors(self.uid, clock.seconds)
-        self._dismissal = Dismissal(replica, options.directory, tell)
+        self._removal_record = RemovalRecordFile(replica, options.directory, warn)
         self.messenger = PeerMessenger(
             self.config,
             options.uid,
             lambda *_: None,  # A placeholder: the real message handler is set below.
             self.observer.datagram_refused,
             position=lambda: (replica.chain_id, replica.instance),
-            ask=self._ask_where,
+            send_probe=self._send_probe,
             tcp_only=options.transport == "tcp",
-            own_messages=own_messages(replica),
+            custom_messages=custom_messages(replica),
             rng=replica.rng,
-            on_greeting=self._greeted,
-            seconds=clock.seconds,
+            on_peer_status=self._on_peer_status,
+            now=clock.seconds,
         )
-        self.messenger.blocked_streams.on_change = self.log.stream_changed
+        self.messenger.blocked_tcp.on_change = self.log.report_tcp_status
         self.last_heard = self.messenger.last_heard  # The time of each peer's last message.
-        self.contact = Contact(
+        self.connectivity = ConnectivityMonitor(
             replica,
             clock.seconds,
-            ask=self._ask_where,
-            ask_for_help=self._ask_for_help,
+            send_probe=self._send_probe,
+            request_catch_up=self._request_catch_up,
             log=self.log,
-            advise=self.firewall_advice,
+            advice_for=self.firewall_advice,
         )
         self.health = Health(replica, self.messenger, clock.seconds)
-        self._saves = self.health.saves.counts
-        self.key_watch = KeyWatch(self.config, self.messenger.seals, reactor, tell)
+        self._save_counts = self.health.saves.counts
+        self.key_reloader = ClusterKeyReloader(
+            self.config, self.messenger.encryption, reactor, warn
+        )
         self.logins = Logins(self.config, reactor, self.log)
-        self.faulty = (
+        self.fault_injector = (
             FaultyMessenger(self.messenger, reactor.callLater, replica.rng, observer.dropped)
             if options.takes_faults
             else None
         )
         self.certificate = certificate
         # Creating event objects takes time, so the protocol does it only if they are observed.
-        if watching is None and observer.sinks:
-            watching = observer
-        replica.is_watched = watching is not None
+        if driver_observer is None and observer.sinks:
+            driver_observer = observer
+        replica.is_watched = driver_observer is not None
         if isinstance(replica, Express):
-            replica.is_only_counted = replica.is_watched and not observer.sinks
+            replica.events_are_only_counted = replica.is_watched and not observer.sinks
         self.change_log = ChangeLog(self.replica.instance, partial(free_gradually, reactor))
-        self.slices = Slices(reactor)
+        self.time_slicer = TimeSlicer(reactor)
         self.requests = ServerRequests(
             replica,
             reactor,
-            self.slices,
+            self.time_slicer,
             self.change_log,
             value_bytes_max=self.value_bytes_max,
             trace=observer if observer.sinks else None,
@@ -185,43 +191,52 @@ class Node:
         )
         self.requests.admission.protects_database_0 = options.protects_database_0
         if not self.machine.is_built_in:
-            commands = PeerCommands(replica, self._notify, self.contact.peers_gone)
+            commands = PeerCommands(
+                replica, self._send_notice, self.connectivity.unresponsive_peers
+            )
             self.requests.admission.peer_commands = commands
-        self.users_watch = UsersWatch(
-            self.config, self.logins, reactor, tell, replica=replica, requests=self.requests
+        self.users_reloader = UsersReloader(
+            self.config, self.logins, reactor, warn, replica=replica, requests=self.requests
         )
         self.driver = self.requests.driver = self._make_driver(
-            Host(
+            DriverHost(
                 on_answer=self.requests.answer,
                 stopwatch=clock.seconds,
-                on_saved=self.note_save,
-                on_halt=partial(self._halted, on_halt),
-                on_changes=self.change_log.take,
+                on_saved=self.record_save,
+                on_halt=partial(self._on_halted, on_halt),
+                on_changes=self.change_log.record,
                 on_learned=self.link_learned,
-                on_fault=lambda: self.halt_for(sys.exception()),
-                on_charter=self._charter_changed,
-                on_warning=tell,
+                on_exception=lambda: self.halt_after_error(sys.exception()),
+                on_cluster_config=self._membership_changed,
+                on_warning=warn,
                 on_idle=self.requests.resume,
-                peers_busy_seconds=self.messenger.long_messages.seconds_left,
+                peers_busy_seconds=self.messenger.large_messages.busy_seconds,
             ),
-            watching,
+            driver_observer,
         )
-        self.messenger.on_long = self.driver.expect_long_save
-        self.messenger.takes_request, self.messenger.prepare = self._takes_request, self._prepare
-        self._link_thread = replica.background = LinkThread(
+        self.messenger.on_large_message = self.driver.expect_slow_save
+        self.messenger.accepts_large_request, self.messenger.preprocess = (
+            self._accepts_large_request,
+            self._preprocess_large_message,
+        )
+        self._link_thread = replica.background = SlowLinkThread(
             self.driver, self.change_log, reactor, clock.seconds
         )
         self.messenger.on_envelopes = self.driver.receive
-        self._announcer = Announcer(replica, self.messenger, self.contact, self.config, tell)
-        self.messenger.on_turned_away = self._announcer.refused
-        self.messenger.on_bulletin = lambda news, at: self.driver.run(news.tell, replica, at)
-        observer.began = lambda: self.driver.event_began
-        self._majority = MajorityCheck(replica, self.last_heard, clock.seconds)
+        self._removal_notifier = RemovalNotifier(
+            replica, self.messenger, self.connectivity, self.config, warn
+        )
+        self.messenger.on_datagram_refused = self._removal_notifier.on_message_refused
+        self.messenger.on_removal_notice = lambda notice, source: self.driver.run(
+            notice.apply_to, replica, source
+        )
+        observer.began = lambda: self.driver.event_started_at
+        self._quorum_loss = QuorumLossCheck(replica, self.last_heard, clock.seconds)
         self._poll_timer = Timeout()
         self._polls = 0
         self._is_started = False
 
-    def _make_driver(self, host: Host, watching: Observer | None) -> Driver:
+    def _make_driver(self, host: DriverHost, driver_observer: Observer | None) -> Driver:
         """
         Return the driver that runs the protocol on the real disk, network and clock.
 
@@ -232,13 +247,13 @@ class Node:
             self.replica,
             host=host,
             storage=self.storage,
-            messenger=self.faulty or self.messenger,
+            messenger=self.fault_injector or self.messenger,
             clock=self.clock,
-            observer=watching,
+            observer=driver_observer,
             worker=SaveThread(self.reactor.callFromThread) if options.owns_process else None,
-            alarm=OldCopyAlarm(
+            rollback_detector=RollbackDetector(
                 self.replica,
-                run=os.urandom(6).hex(),
+                run_id=os.urandom(6).hex(),
                 saves=self.storage.saves,
                 # Over TCP, wait longer for the peers' answers: a peer that failed to connect while
                 # this server was down pauses before it tries again.
@@ -262,15 +277,15 @@ class Node:
                 "storage": self.options.storage,
                 "state": self.machine.kind,
                 "sessions_max": self.config.settings.sessions_max,
-                **told_quorums(self.replica.usual_quorums),
+                **quorums_for_header(self.replica.usual_quorums),
             },
         )
         self.observer.started(memory=self.replica.saved is not None)
-        self.log.started(has_crashed=self._mark_storage(is_running=True))
+        self.log.report_start(has_crashed=self._set_running_flag(is_running=True))
         self.internal_errors.start()
         self.driver.start()
-        self.key_watch.start()
-        self.users_watch.start()
+        self.key_reloader.start()
+        self.users_reloader.start()
         self._schedule_poll()
         if self.certificate is not None:
             self.certificate.start(self.reactor)
@@ -282,8 +297,8 @@ class Node:
         self.internal_errors.stop()
         self._link_thread.cancel()
         self.clock.stop()
-        self.key_watch.stop()
-        self.users_watch.stop()
+        self.key_reloader.stop()
+        self.users_reloader.stop()
         self.logins.close()
         self._poll_timer.cancel()
         if self.certificate is not None:
@@ -292,31 +307,31 @@ class Node:
         self.requests.admission.close()
         self.messenger.close()
         if self._is_started:
-            self._mark_storage(is_running=False)
+            self._set_running_flag(is_running=False)
         self.storage.close()
         if is_running:
             self.observer.stopped()
-            self.log.note("stop", f"stops after link {self.instance - 1}")
+            self.log.info_event("stop", f"stops after link {self.instance - 1}")
         elif self._is_started:
-            self.log.alert("halt", f"has halted by itself, after link {self.instance - 1}")
+            self.log.warning_event("halt", f"has halted by itself, after link {self.instance - 1}")
         self._is_started = False
         self.observer.close()
 
-    def halt_for(self, error: BaseException | None) -> None:
+    def halt_after_error(self, error: BaseException | None) -> None:
         """Halt the server, because the unexpected *error* may have left its state half updated."""
-        self.driver.halt(OUT_OF_MEMORY if is_out_of_memory(error) else FAULT)
+        self.driver.halt(OUT_OF_MEMORY if is_out_of_memory(error) else BUG_HALT_REASON)
 
-    def note_save(self, seconds: float) -> None:
+    def record_save(self, seconds: float) -> None:
         """Count a save that took *seconds*, and log it if it was slow."""
         is_slow = seconds > SLOW_SAVE_SECONDS and not (
             # Do not blame the disk while a thread is busy with a large log entry or message.
-            self.replica.is_applying or self.messenger.long_messages.seconds_left() > 0
+            self.replica.is_applying or self.messenger.large_messages.busy_seconds() > 0
         )
-        self._saves[is_slow] += 1
+        self._save_counts[is_slow] += 1
         if is_slow:
-            self.log.saved_slowly(seconds)
+            self.log.report_slow_save(seconds)
         if getattr(self.driver.storage, "is_writing_checkpoint", False):
-            self.driver.expect_long_save()
+            self.driver.expect_slow_save()
 
     def link_learned(self, link: Link) -> None:
         """React to *link*, a newly decided entry of the replicated log."""
@@ -332,7 +347,7 @@ class Node:
     def transaction_learned(self, update: Update) -> None:
         """React to a decided transaction, such as a script's writes. Does nothing by default."""
 
-    def found_cut_off(self, reason: str) -> None:
+    def on_cut_off(self, reason: str) -> None:
         """
         React to a health check that has found this server cut off from the cluster.
 
@@ -353,44 +368,52 @@ class Node:
     def phase(self) -> str:
         """The server's state in words, such as "joining", "serving" or "cut off"."""
         phase = status.phase(self.replica)
-        return "cut off" if phase == "serving" and self.contact.why_cut_off else phase
+        return "cut off" if phase == "serving" and self.connectivity.why_cut_off else phase
 
     def read_stale(self, command: Command) -> Chosen | None:
         """Read from this server's own state; return None while it has no state yet."""
-        return None if self.replica.memoryless else self.requests.long_reads.at_once(command)
+        return None if self.replica.memoryless else self.requests.costly_reads.read_now(command)
 
-    def stale_steps(self, command: Command) -> Steps[Chosen] | None:
+    def stale_read_steps(self, command: Command) -> Steps[Chosen] | None:
         """
         Return a generator that runs the read *command* on this server's own state, in short steps.
 
         Return None if *command* is quick, or if the server has no state yet. The caller then uses
         :meth:`read_stale`.
         """
-        long_reads = self.requests.long_reads
-        is_long = long_reads.takes(command) or not self.requests.admission.is_cheap(command)
-        return long_reads.steps(command) if is_long and not self.replica.memoryless else None
+        long_reads = self.requests.costly_reads
+        is_long = long_reads.must_run_locally(command) or not self.requests.admission.is_cheap(
+            command
+        )
+        return (
+            long_reads.read_in_steps(command) if is_long and not self.replica.memoryless else None
+        )
 
     def status(self) -> str:
         """Return the server's status as JSON."""
         refused = self.messenger.refused
         return json.dumps(
             {
-                **status.of_replica(self.replica, self.driver.seconds_left),
+                **status.replica_status(self.replica, self.driver.seconds_left),
                 "phase": self.phase,
                 "peers": self.silence_seconds(),
-                "peers_gone": sorted(self.contact.peers_gone()),
-                "lost_votes": self.contact.lost_votes(),
+                "peers_gone": sorted(self.connectivity.unresponsive_peers()),
+                "lost_votes": self.connectivity.voters_without_state(),
                 "outsiders": [
-                    {"uid": caller.uid, "host": caller.host} for caller in self.health.outsiders()
+                    {"uid": peer.uid, "host": peer.host} for peer in self.health.non_members()
                 ],
                 "refused_datagrams": refused.total(),
                 "refused_by_reason": refused,
-                "cluster_keys": names_of(self.messenger.seals.keys),
+                "cluster_keys": fingerprints_of(self.messenger.encryption.keys),
                 "users": self.logins.digest,
-                "users_file": self.users_watch.own_digest,
-                **status.of_charter(self.replica.snapshot.charter, self.addresses()),
-                **status.of_size(self.replica, self.requests.admission.headroom.state_bytes_max),
-                "fault_layer": "off" if self.faulty is None else self.faulty.faults.plain(),
+                "users_file": self.users_reloader.local_digest,
+                **status.membership_status(self.replica.snapshot.charter, self.addresses()),
+                **status.size_status(
+                    self.replica, self.requests.admission.headroom.state_bytes_max
+                ),
+                "fault_layer": "off"
+                if self.fault_injector is None
+                else self.fault_injector.faults.to_dict(),
                 "alarms": self.alarms(),
             }
         )
@@ -398,33 +421,35 @@ class Node:
     def alarms(self) -> dict[str, str]:
         """Return the description of each active alarm, by name."""
         return dict(
-            alarms_of(
+            active_alarms(
                 self.replica,
                 self.health,
                 why_not_ready=self.why_not_ready(),
-                refused_files=self.refused_files(),
-                has_met_bug=self.internal_errors.are_recent,
-                certificate_ends=None if self.certificate is None else self.certificate.ends,
+                reload_errors=self.reload_errors(),
+                has_internal_error=self.internal_errors.are_recent,
+                certificate_expires_at=None
+                if self.certificate is None
+                else self.certificate.expires_at,
                 state_bytes_max=self.requests.admission.headroom.state_bytes_max,
                 state_path=self.options.state_path,
             )
         )
 
-    def members(self, *, asks_around: bool) -> str:
+    def members(self, *, probes_peers: bool) -> str:
         """
         Return the members as JSON.
 
-        With *asks_around*, also probe the members. Their answers show only in later calls.
+        With *probes_peers*, also probe the members. Their answers show only in later calls.
         """
-        if asks_around:
-            self._ask_around()
+        if probes_peers:
+            self._probe_all_peers()
         return status.members(
             self.replica,
-            silence_seconds=self._ages(self.contact.answered_at()),
+            silence_seconds=self._ages(self.connectivity.last_reply_times()),
             addresses=self.addresses(),
         )
 
-    def go_on_alone(self, chain_id: str) -> str:
+    def force_new_cluster(self, chain_id: str) -> str:
         """
         Start a new replicated log with this server as its only member, and return the log's id.
 
@@ -433,20 +458,20 @@ class Node:
         """
         replica = self.replica
         if not replica.chain_id or chain_id != replica.chain_id:
-            raise CannotGoOnError(
+            raise RecoveryRefusedError(
                 f"server {self.uid} keeps "
                 + (f"chain {replica.chain_id}" if replica.chain_id else "no chain")
                 + f", not {chain_id}"
             )
         if self.driver.is_starting:
-            raise StillAskingError("it has just started")
-        self._ask_around()
-        self._majority.check_gone()
+            raise StillProbingError("it has just started")
+        self._probe_all_peers()
+        self._quorum_loss.require_quorum_lost()
         replica.wall_microseconds = 1000 * wall_milliseconds()
         self.driver.run(replica.go_on_alone)
         self.driver.wait_for_save()
         if replica.chain_id == chain_id:
-            raise CannotGoOnError(
+            raise RecoveryRefusedError(
                 f"server {self.uid} was started with --plain or without its strategy 'recovery': "
                 "start it without these options, and ask again"
             )
@@ -472,31 +497,37 @@ class Node:
     def role(self) -> Role:
         """Return this server's current role, as Redis clients see it."""
         master = self.replica.master
-        is_respected = self.driver.seconds_left(Timer.FOREIGN_LEASE) > 0
+        has_valid_lease = self.driver.seconds_left(Timer.FOREIGN_LEASE) > 0
         return Role(
             link=self.instance - 1,
             # The master's address may be unknown, because the configuration may have changed since
             # its election.
             master=None if master in (None, self.uid) else self.client_addresses().get(master),
-            is_followed=is_respected or self.contact.has_master_beyond_a_cut(),
-            is_cut_off=self.contact.why_cut_off is not None,
+            master_has_lease=has_valid_lease or self.connectivity.has_master_behind_partition(),
+            lacks_quorum=self.connectivity.why_cut_off is not None,
         )
 
     def client_addresses(self) -> dict[PeerID, Address]:
         """Return each server's client address, where known."""
         return {
-            uid: where.client for uid, where in self.addresses().items() if where.client is not None
+            uid: addresses.client
+            for uid, addresses in self.addresses().items()
+            if addresses.client is not None
         }
 
-    def addresses(self) -> dict[PeerID, Addresses]:
+    def addresses(self) -> dict[PeerID, ServerAddresses]:
         """Return each server's addresses, where known."""
-        charter, book = self.replica.snapshot.charter, self.messenger.address_book
-        return status.addresses(charter, self.config, book.address_of)
+        charter, address_book = self.replica.snapshot.charter, self.messenger.address_book
+        return status.addresses(charter, self.config, address_book.address_of)
 
-    def refused_files(self) -> tuple[str, ...]:
+    def reload_errors(self) -> tuple[str, ...]:
         """Return an error for each file that failed to reload: cluster keys, users or TLS."""
-        watches = (self.key_watch, self.users_watch, self.certificate)
-        return tuple(each.trouble for each in watches if each is not None and each.trouble)
+        reloaders = (self.key_reloader, self.users_reloader, self.certificate)
+        return tuple(
+            reloader.reload_error
+            for reloader in reloaders
+            if reloader is not None and reloader.reload_error
+        )
 
     def silence_seconds(self) -> dict[str, float | None]:
         """Return the seconds since each peer was last heard from, or None if it never was."""
@@ -504,35 +535,35 @@ class Node:
 
     def why_not_ready(self) -> str | None:
         """Describe what the server is waiting for; return None if it is ready."""
-        if lost := self.contact.lost_votes():
-            return with_options(after_lost_votes(lost), {"--config": self.config.path})
-        why_not_in_touch = self.contact.why_not_in_touch()
-        return status.why_not_ready(self.replica, why_not_in_touch, self.first_heard_at)
+        if lost := self.connectivity.voters_without_state():
+            return with_options(lost_quorum_advice(lost), {"--config": self.config.path})
+        why_unhealthy = self.connectivity.why_unhealthy()
+        return status.why_not_ready(self.replica, why_unhealthy, self.first_peer_positions)
 
-    def firewall_advice(self, *silent: PeerID) -> str:
+    def firewall_advice(self, *unresponsive: PeerID) -> str:
         """Return a clause that names the ports needed to hear the *silent* peers, if any."""
-        if not silent:
+        if not unresponsive:
             return ""
-        own = self.config.server(self.uid).peer
-        addresses = [own, *map(self.messenger.address_book.address_of, silent)]
+        local_address = self.config.server(self.uid).peer
+        addresses = [local_address, *map(self.messenger.address_book.address_of, unresponsive)]
         ports = sorted({address.port for address in addresses if address is not None})
         noun = "port" if len(ports) == 1 else "ports"
         protocols = "TCP" if self.options.transport == "tcp" else "UDP and TCP"
-        listed = ", ".join(map(str, ports))
-        return f"; between the servers, {noun} {listed} must be open for {protocols}"
+        port_list = ", ".join(map(str, ports))
+        return f"; between the servers, {noun} {port_list} must be open for {protocols}"
 
-    def take_faults(self, line: bytes) -> None:
+    def set_faults(self, line: bytes) -> None:
         """
         Inject the network faults that *line* describes, or raise FaultLineError.
 
         The server must have been started with the option *takes_faults*.
         """
-        assert self.faulty is not None, "fault injection must be enabled"
-        self.faulty.faults = parse_faults(line, self.replica.membership.servers)
+        assert self.fault_injector is not None, "fault injection must be enabled"
+        self.fault_injector.faults = parse_faults(line, self.replica.membership.servers)
 
     # -- internals ---------------------------------------------------------------------------------
 
-    def _mark_storage(self, *, is_running: bool) -> bool:
+    def _set_running_flag(self, *, is_running: bool) -> bool:
         """Record on disk whether the server runs; tell whether it was marked as running before."""
         return isinstance(self.storage, FileStorage) and self.storage.mark(is_running=is_running)
 
@@ -543,7 +574,7 @@ class Node:
         }
 
     def _schedule_poll(self) -> None:
-        busy_seconds = self.messenger.long_messages.seconds_left()
+        busy_seconds = self.messenger.large_messages.busy_seconds()
         seconds = max(self.config.settings.retransmit_seconds, busy_seconds)
         self._poll_timer.set(self.reactor, seconds, self._poll)
 
@@ -560,10 +591,12 @@ class Node:
             self.storage.check()
         except StorageError as error:
             self.driver.halt(str(error))
-        has_work = isinstance(self.storage, LogStorage) and self.storage.is_writing_checkpoint
+        is_checkpointing = (
+            isinstance(self.storage, LogStorage) and self.storage.is_writing_checkpoint
+        )
         if self._saves_seen != self.storage.saves:
             self._saves_seen, self._saved_at = self.storage.saves, self.clock.seconds()
-        if has_work or self.clock.seconds() - self._saved_at >= PROBE_SECONDS:
+        if is_checkpointing or self.clock.seconds() - self._saved_at >= DISK_PROBE_SECONDS:
             self.driver.probe_disk()
 
     def _poll(self) -> None:
@@ -571,27 +604,27 @@ class Node:
         self._schedule_poll()
         self._check_disk()
         self.health.poll()
-        self.contact.poll()
-        hears_majority = self.replica.quorums.can_decide(self.contact.present_voters())
-        self.health.check_progress(hears_majority=hears_majority)
-        self._announcer.poll()
-        if self.contact.why_cut_off:
-            self.found_cut_off(self.contact.why_cut_off)
+        self.connectivity.poll()
+        reaches_majority = self.replica.quorums.can_decide(self.connectivity.responsive_voters())
+        self.health.check_progress(reaches_majority=reaches_majority)
+        self._removal_notifier.poll()
+        if self.connectivity.why_cut_off:
+            self.on_cut_off(self.connectivity.why_cut_off)
         self._log_changes()
 
     def _log_changes(self) -> None:
         self.log.report_chain()
-        is_hopeless = bool(self.contact.lost_votes())
+        needs_operator = bool(self.connectivity.voters_without_state())
         why_not_ready = self.why_not_ready()
         if why_not_ready and not self.replica.chain_id:  # Later, each silent peer gets a warning.
-            why_not_ready += self.firewall_advice(*self.contact.peers_gone())
-        self.log.report_readiness(why_not_ready, is_hopeless=is_hopeless)
+            why_not_ready += self.firewall_advice(*self.connectivity.unresponsive_peers())
+        self.log.report_readiness(why_not_ready, needs_operator=needs_operator)
         is_stuck = self.health.undecided_seconds >= UNDECIDED_SECONDS
         if is_stuck or self._polls % POLLS_PER_ALARM_CHECK == 0:
             self.log.report_alarms(self.alarms())
         self._polls += 1
 
-    def _takes_request(self, size: int) -> bool:
+    def _accepts_large_request(self, size: int) -> bool:
         """
         Tell whether to accept a long forwarded request of *size* bytes.
 
@@ -599,34 +632,34 @@ class Node:
         others again later.
         """
         queued = [*self.replica.queue.values()]  # Copy it: this runs in another thread.
-        has_long = any(type(update.command) is LongRequest for update in queued)
-        return not has_long or self.requests.admission.headroom.can_hold(size)
+        has_large_request = any(type(update.command) is LargeRequest for update in queued)
+        return not has_large_request or self.requests.admission.headroom.can_hold(size)
 
-    def _prepare(self, long: Envelope) -> None:
+    def _preprocess_large_message(self, envelope: Envelope) -> None:
         """
         Parse and measure the requests in a long message, to spare the event loop that work.
 
         This runs in the thread that has decoded the message.
         """
-        for update in long.message.updates if isinstance(long.message, Forward) else ():
+        for update in envelope.message.updates if isinstance(envelope.message, Forward) else ():
             if update.command[0] == SCRIPT and self.replica.evaluator is not None:
                 self.replica.evaluator.prepare(update.command)
             else:
-                measured(update.command, self.replica.machine)
+                measure_if_large(update.command, self.replica.machine)
 
-    def _halted(self, on_halt: Callable[[str], None], reason: str) -> None:
-        self._dismissal.save()
-        self._dismissal.report(self.log, self.messenger.address_book.address_of)
+    def _on_halted(self, on_halt: Callable[[str], None], reason: str) -> None:
+        self._removal_record.save()
+        self._removal_record.log_if_superseded(self.log, self.messenger.address_book.address_of)
         on_halt(reason)
 
-    def _charter_changed(self, charter: Charter) -> None:
-        self._dismissal.save()
-        self.messenger.follow(charter)
-        self.contact.charter_changed()
-        self.users_watch.charter_changed()
+    def _membership_changed(self, charter: Charter) -> None:
+        self._removal_record.save()
+        self.messenger.update_members(charter)
+        self.connectivity.membership_changed()
+        self.users_reloader.cluster_config_changed()
         self.log.report_chain()
 
-    def _greeted(self, envelope: Envelope) -> None:
+    def _on_peer_status(self, envelope: Envelope) -> None:
         """
         Record what *envelope* reveals about its sender.
 
@@ -637,18 +670,18 @@ class Node:
         each answer to a probe (``IAmAt``).
         """
         sender, message = envelope.sender, envelope.message
-        self.first_heard_at.setdefault(sender, (envelope.chain_id, envelope.instance))
+        self.first_peer_positions.setdefault(sender, (envelope.chain_id, envelope.instance))
         if isinstance(message, IAmAt):
-            self.contact.hear(envelope)
-            self.health.heard(envelope, message.clock)
+            self.connectivity.record_reply(envelope)
+            self.health.record_position(envelope, message.clock)
         elif isinstance(message, WhereAreYou):
             # Take the peer's software release from its probes, and not from its answers. A peer
             # that uses ``hold_version`` to delay an upgrade claims an older release in its answers.
             self.log.report_peer_release(sender, message.release)
         if commands := self.requests.admission.peer_commands:
-            commands.hear(envelope)
+            commands.receive(envelope)
 
-    def _notify(self, uid: PeerID, notice: ChainMessage) -> None:
+    def _send_notice(self, uid: PeerID, notice: ChainMessage) -> None:
         """Send *uid* a message that is no part of the protocol."""
         envelope = Envelope(
             cluster=self.cluster,
@@ -660,13 +693,13 @@ class Node:
         )
         self.driver.messenger.send(envelope)
 
-    def _ask_where(self, uid: PeerID) -> None:
+    def _send_probe(self, uid: PeerID) -> None:
         self.driver.run(self.replica.ask_where, uid)
 
-    def _ask_for_help(self, uid: PeerID) -> None:
+    def _request_catch_up(self, uid: PeerID) -> None:
         self.driver.run(self.replica.ask_for_help, uid)
 
-    def _ask_around(self) -> None:
+    def _probe_all_peers(self) -> None:
         self.driver.run(self.replica.ask_around)
 
     def _newest_links(self, count: int) -> list[DecidedLink]:

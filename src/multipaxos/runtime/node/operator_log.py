@@ -15,12 +15,12 @@ from math import inf
 
 from multipaxos.chain.messages import RELEASE
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.chain.succession import predecessor_of
+from multipaxos.chain.successor_chains import predecessor_of
 from multipaxos.machines.charter import Charter
 from multipaxos.trace import printable
 
 LOGGER = logging.getLogger("multipaxos")
-SLOW_SAVES_SECONDS = 10.0
+SLOW_SAVE_LOG_INTERVAL_SECONDS = 10.0
 """The minimum time between two log lines about slow saves."""
 
 
@@ -42,10 +42,10 @@ class OperatorLog:
     write.
     """
 
-    def __init__(self, replica: BaseReplicatedValue, seconds: Callable[[], float]) -> None:
-        """Log on behalf of *replica*. *seconds* returns the current time, for rate limiting."""
+    def __init__(self, replica: BaseReplicatedValue, now: Callable[[], float]) -> None:
+        """Log on behalf of *replica*. *now* returns the current time, for rate limiting."""
         self._replica = replica
-        self._seconds = seconds
+        self._now = now
         self._chain = ""
         self._charter: Charter | None = None
         self._master: str | None = None
@@ -61,11 +61,11 @@ class OperatorLog:
         self._slow_saves = 0
         """The number of slow saves since the last one that was logged."""
 
-    def note(self, event: str, text: str, **fields: object) -> None:
+    def info_event(self, event: str, text: str, **fields: object) -> None:
         """Log *text*, prefixed with the server's name. JSON logs also get *event* and *fields*."""
         self._log(logging.INFO, event, text, fields)
 
-    def alert(self, event: str, text: str, **fields: object) -> None:
+    def warning_event(self, event: str, text: str, **fields: object) -> None:
         """
         Log *text* as a warning, because it may need the operator's attention.
 
@@ -73,21 +73,23 @@ class OperatorLog:
         """
         self._log(logging.WARNING, event, text, fields)
 
-    def started(self, *, has_crashed: bool = False) -> None:
+    def report_start(self, *, has_crashed: bool = False) -> None:
         """
         Log that the server has started, and describe the state that it has loaded.
 
         If *has_crashed* is true, also log that the previous run ended in a crash.
         """
-        holding = ", and holds the chain at its version" * self._replica.holds_version
-        self.note("start", f"starts with release {release()}{holding}", release=release())
+        version_clause = ", and holds the chain at its version" * self._replica.holds_version
+        self.info_event(
+            "start", f"starts with release {release()}{version_clause}", release=release()
+        )
         if has_crashed:
             # This is not a warning, because a program that embeds a server may simply exit.
-            self.note("crash", "starts after a crash: its last run ended without a stop")
+            self.info_event("crash", "starts after a crash: its last run ended without a stop")
         if (backup := self._replica.backup) is not None:
-            text = f"will restore a backup of chain {backup.chain_id}, taken {backup.taken}"
+            text = f"will restore a backup of chain {backup.chain_id}, taken {backup.taken_at}"
             text += ", as a copy" * backup.is_copy
-            self.note("restore", text, chain=backup.chain_id)
+            self.info_event("restore", text, chain=backup.chain_id)
         self.report_chain()
 
     def report_chain(self, *, lease_seconds: float | None = None) -> None:
@@ -99,18 +101,20 @@ class OperatorLog:
         """
         replica = self._replica
         if replica.founding is not None and replica.chain_id != self._chain:
-            self._chain, before = replica.chain_id, predecessor_of(replica.founding)
-            origin = f", which was restored or recovered from chain {before}" if before else ""
-            self.note("chain", f"keeps chain {self._chain}{origin}", chain=self._chain)
+            self._chain, predecessor = replica.chain_id, predecessor_of(replica.founding)
+            origin = (
+                f", which was restored or recovered from chain {predecessor}" if predecessor else ""
+            )
+            self.info_event("chain", f"keeps chain {self._chain}{origin}", chain=self._chain)
         old, new = self._charter, replica.snapshot.charter
         if new is not None and new != old:
             self._charter = new
             self._log_members(old, new)
-            self._log_rules(old, new)
+            self._log_settings(old, new)
         if replica.master != self._master:
             self._log_master(lease_seconds)
 
-    def report_readiness(self, why_not_ready: str | None, *, is_hopeless: bool = False) -> None:
+    def report_readiness(self, why_not_ready: str | None, *, needs_operator: bool = False) -> None:
         """
         Log any change in whether the server is ready to take part in decisions.
 
@@ -123,9 +127,9 @@ class OperatorLog:
             return
         was_ready, self._readiness = self._readiness == "", readiness
         if why_not_ready is None:
-            self.note("serving", "takes part in decisions")
+            self.info_event("serving", "takes part in decisions")
         else:
-            log = self.alert if was_ready or is_hopeless else self.note
+            log = self.warning_event if was_ready or needs_operator else self.info_event
             log("not serving", f"does not take part: {why_not_ready}")
 
     def report_alarms(self, alarms: Mapping[str, str]) -> None:
@@ -136,9 +140,9 @@ class OperatorLog:
         """
         names = alarms.keys() - {"MultipaxosServerMissing"}
         for name in sorted(names - self._alarms):
-            self.alert("alarm", f"{alarms[name]} ({name})", alarm=name)
+            self.warning_event("alarm", f"{alarms[name]} ({name})", alarm=name)
         for name in sorted(self._alarms - names):
-            self.note("alarm ended", f"the alarm {name} has ended", alarm=name)
+            self.info_event("alarm ended", f"the alarm {name} has ended", alarm=name)
         self._alarms = names
 
     def report_peer_release(self, uid: str, protocol: int) -> None:
@@ -150,40 +154,44 @@ class OperatorLog:
         """
         if protocol != self._releases.get(uid, RELEASE):
             self._releases[uid] = protocol
-            which = (
+            relative_age = (
                 "an older" if protocol < RELEASE else "a newer" if protocol > RELEASE else "this"
             )
-            text = f"{uid} runs {which} release, with protocol {protocol}"
-            self.note("peer release", text, peer=uid, protocol=protocol)
+            text = f"{uid} runs {relative_age} release, with protocol {protocol}"
+            self.info_event("peer release", text, peer=uid, protocol=protocol)
 
-    def stream_changed(self, uid: str, trouble: str | None) -> None:
+    def report_tcp_status(self, uid: str, error: str | None) -> None:
         """
         Log that the peer *uid* is running but cannot be reached by TCP.
 
-        *trouble* describes the failure. If it is None, log that TCP works again.
+        *error* describes the failure. If it is None, log that TCP works again.
         """
-        if trouble is None:
-            self.note("tcp open", f"reaches {uid} by TCP again", peer=uid)
+        if error is None:
+            self.info_event("tcp open", f"reaches {uid} by TCP again", peer=uid)
         else:
             text = f"hears {uid}, but cannot reach its peer port by TCP; check the firewall"
-            self.alert("tcp blocked", f"{text} ({trouble.rstrip('.')})", peer=uid)
+            self.warning_event("tcp blocked", f"{text} ({error.rstrip('.')})", peer=uid)
 
-    def saved_slowly(self, seconds: float) -> None:
+    def report_slow_save(self, seconds: float) -> None:
         """Log a slow save that took *seconds*, unless another was logged just now."""
         self._slow_saves += 1
-        if self._seconds() - self._slow_logged_at >= SLOW_SAVES_SECONDS:
-            more = self._slow_saves - 1
-            others = f", and {more} more were slow since the last such line" if more else ""
-            text = f"has a slow disk: a save took {seconds:.1f} s{others}"
-            self.alert("slow disk", text, seconds=round(seconds, 3))
-            self._slow_logged_at, self._slow_saves = self._seconds(), 0
+        if self._now() - self._slow_logged_at >= SLOW_SAVE_LOG_INTERVAL_SECONDS:
+            unlogged_count = self._slow_saves - 1
+            suffix = (
+                f", and {unlogged_count} more were slow since the last such line"
+                if unlogged_count
+                else ""
+            )
+            text = f"has a slow disk: a save took {seconds:.1f} s{suffix}"
+            self.warning_event("slow disk", text, seconds=round(seconds, 3))
+            self._slow_logged_at, self._slow_saves = self._now(), 0
 
     def _log_master(self, lease_seconds: float | None) -> None:
         old, self._master = self._master, self._replica.master
         reason = None if old is None else self._why_replaced(old, lease_seconds)
         instead = f", instead of {old}: {reason}" if reason else ""
         text = f"the master is {self._master or 'nobody'}{instead}"
-        self.note("master", text, master=self._master, reason=reason)
+        self.info_event("master", text, master=self._master, reason=reason)
 
     def _why_replaced(self, old: str, lease_seconds: float | None) -> str:
         """
@@ -206,29 +214,29 @@ class OperatorLog:
         return f"{old} handed over" if has_handed_over else f"{old} did not renew its lease in time"
 
     def _log_members(self, old: Charter | None, new: Charter) -> None:
-        births = {member.uid: member.birth for member in (old or new).members}
-        changes = [f"{uid} was removed" for uid in births if new.member(uid) is None]
+        incarnations = {member.uid: member.birth for member in (old or new).members}
+        changes = [f"{uid} was removed" for uid in incarnations if new.member(uid) is None]
         for member in new.members:
-            before = births.get(member.uid)
-            if before is None:
+            old_incarnation = incarnations.get(member.uid)
+            if old_incarnation is None:
                 changes.append(f"{member.uid} was added")
-            elif before != member.birth:
-                how = "again, without its earlier votes" if before else "now"
+            elif old_incarnation != member.birth:
+                how = "again, without its earlier votes" if old_incarnation else "now"
                 changes.append(f"{member.uid} votes {how}")
         if changes or old is None:
-            text = f"{'; '.join([*changes, new.in_words()])} (link {new.since})"
-            self.note("membership", text, members=list(new.voters), link=new.since)
+            text = f"{'; '.join([*changes, new.describe_members()])} (link {new.since})"
+            self.info_event("membership", text, members=list(new.voters), link=new.since)
 
-    def _log_rules(self, old: Charter | None, new: Charter) -> None:
-        rules = asdict(new.rules)
+    def _log_settings(self, old: Charter | None, new: Charter) -> None:
+        settings = asdict(new.rules)
         if old is None:
-            listed = ", ".join(f"{name} {value}" for name, value in rules.items())
-            self.note("rules", f"the rules are {listed}", rules=rules, link=new.since)
+            summary = ", ".join(f"{name} {value}" for name, value in settings.items())
+            self.info_event("rules", f"the rules are {summary}", rules=settings, link=new.since)
             return
-        for name, before in asdict(old.rules).items():
-            if before != rules[name]:
-                text = f"the rule {name} changed from {before} to {rules[name]} (link {new.since})"
-                self.note("rules", text, rules=rules, link=new.since)
+        for name, old_value in asdict(old.rules).items():
+            if old_value != settings[name]:
+                text = f"the rule {name} changed from {old_value} to {settings[name]} (link {new.since})"
+                self.info_event("rules", text, rules=settings, link=new.since)
 
     def _log(self, level: int, event: str, text: str, fields: Mapping[str, object]) -> None:
         uid, text = self._replica.uid, printable(text)

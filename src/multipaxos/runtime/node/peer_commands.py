@@ -17,7 +17,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Command, StateMachine, UnknownVersionError
-from multipaxos.runtime.codec.notices import COMMANDS_RELEASE, Form, KnownCommands
+from multipaxos.runtime.codec.notices import KNOWN_COMMANDS_RELEASE, CommandSignature, KnownCommands
 
 
 class PeerCommands:
@@ -26,23 +26,29 @@ class PeerCommands:
     def __init__(
         self,
         replica: BaseReplicatedValue,
-        tell: Callable[[PeerID, KnownCommands], None],
-        peers_gone: Callable[[], set[PeerID]],
+        send: Callable[[PeerID, KnownCommands], None],
+        unresponsive_peers: Callable[[], set[PeerID]],
     ) -> None:
-        self._replica, self._tell, self._peers_gone = replica, tell, peers_gone
-        self._own = KnownCommands(forms=tuple(_forms_of(replica.newest_machine)))
-        self._told: dict[PeerID, KnownCommands] = {}
+        self._replica, self._send, self._unresponsive_peers = replica, send, unresponsive_peers
+        self._local_commands = KnownCommands(
+            forms=tuple(_command_signatures(replica.newest_machine))
+        )
+        self._commands_by_peer: dict[PeerID, KnownCommands] = {}
         self._waiting: dict[Callable[[], None], None] = {}
 
-    def hear(self, envelope: Envelope) -> None:
+    def receive(self, envelope: Envelope) -> None:
         """Note a peer's commands, or answer its greeting with ours."""
         match message := envelope.message:
             case KnownCommands():
-                self._told[envelope.sender] = self._own if message == self._own else message
-            case WhereAreYou() | IAmAt() if message.release < COMMANDS_RELEASE:
-                self._told[envelope.sender] = self._own  # An older release cannot say.
+                self._commands_by_peer[envelope.sender] = (
+                    self._local_commands if message == self._local_commands else message
+                )
+            case WhereAreYou() | IAmAt() if message.release < KNOWN_COMMANDS_RELEASE:
+                self._commands_by_peer[envelope.sender] = (
+                    self._local_commands
+                )  # An older release cannot say.
             case WhereAreYou() | IAmAt() if self._replica.lists(envelope.sender):
-                self._tell(envelope.sender, self._own)
+                self._send(envelope.sender, self._local_commands)
         while self._waiting and self.are_known():
             resume = next(iter(self._waiting))
             del self._waiting[resume]
@@ -51,11 +57,13 @@ class PeerCommands:
     def are_known(self) -> bool:
         """Tell whether a quorum has told its commands, or at least every peer that we can reach."""
         replica = self._replica
-        heard = {replica.uid, *self._told}
+        reported = {replica.uid, *self._commands_by_peer}
         return (
             replica.is_outsider
-            or replica.quorums.can_decide(heard.intersection(replica.voters))
-            or bool(self._told and {*replica.peers} <= heard | self._peers_gone())
+            or replica.quorums.can_decide(reported.intersection(replica.voters))
+            or bool(
+                self._commands_by_peer and {*replica.peers} <= reported | self._unresponsive_peers()
+            )
         )
 
     def when_known(self, resume: Callable[[], None]) -> Callable[[], None]:
@@ -67,17 +75,23 @@ class PeerCommands:
         """Refuse *request* if it has a command that is valid here, but not at some member."""
         version = self._replica.machine.version
         for uid in self._replica.peers:
-            told = self._told.get(uid, self._own)
-            if _has_version(self._own, request) and not _has_version(told, request):
+            peer_commands = self._commands_by_peer.get(uid, self._local_commands)
+            if _switches_to_known_version(
+                self._local_commands, request
+            ) and not _switches_to_known_version(peer_commands, request):
                 return Refused(
                     reason=f"the state machine of server {uid} lacks version {request[-1]}: "
                     f"deploy the same code on all members first, or remove {uid}"
                 )
             # A server that lacks the whole version stops, and so applies nothing wrongly.
-            if told is self._own or all(form[0] != version for form in told.forms):
+            if peer_commands is self._local_commands or all(
+                signature[0] != version for signature in peer_commands.forms
+            ):
                 continue
             for command in commands_of(request):
-                if _takes(self._own, version, command) and not _takes(told, version, command):
+                if _supports(self._local_commands, version, command) and not _supports(
+                    peer_commands, version, command
+                ):
                     return Refused(
                         reason=f"the state machine of server {uid} lacks {command[0]}, or this "
                         f"form of it: deploy the same code on all members first, or remove {uid}"
@@ -85,22 +99,24 @@ class PeerCommands:
         return None
 
 
-def _forms_of(machine: StateMachine) -> Iterator[Form]:
+def _command_signatures(machine: StateMachine) -> Iterator[CommandSignature]:
     with suppress(UnknownVersionError):
         for version in range(machine.version, 0, -1):
-            for name, form in machine.of_version(version).forms.items():
-                yield version, name, form.arguments_min, form.arguments_max
+            for name, signature in machine.of_version(version).forms.items():
+                yield version, name, signature.arguments_min, signature.arguments_max
 
 
-def _has_version(known: KnownCommands, request: Command) -> bool:
-    """Tell whether *request* is a switch to one of the *known* versions."""
+def _switches_to_known_version(commands: KnownCommands, request: Command) -> bool:
+    """Tell whether *request* is a switch to one of the *commands* versions."""
     is_switch = request[:3] == (MULTIPAXOS, "RULES", "SET") and request[-2] == "machine_version"
-    return is_switch and any(str(form[0]) == request[-1] for form in known.forms)
+    return is_switch and any(str(signature[0]) == request[-1] for signature in commands.forms)
 
 
-def _takes(known: KnownCommands, version: int, command: Command) -> bool:
+def _supports(commands: KnownCommands, version: int, command: Command) -> bool:
     count = len(command) - 1
     return any(
-        (at, name) == (version, command[0]) and least <= count and (most is None or count <= most)
-        for at, name, least, most in known.forms
+        (machine_version, name) == (version, command[0])
+        and arguments_min <= count
+        and (arguments_max is None or count <= arguments_max)
+        for machine_version, name, arguments_min, arguments_max in commands.forms
     )

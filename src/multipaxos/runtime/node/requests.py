@@ -9,20 +9,20 @@ from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.request_queue import Request
 from multipaxos.chain.watches import WriteHistory
-from multipaxos.front_end.commands.notes import NOTHING
-from multipaxos.front_end.requests.ids import client_id
+from multipaxos.front_end.commands.broadcasts import NOOP_REQUEST
+from multipaxos.front_end.requests.ids import new_client_id
 from multipaxos.front_end.requests.interface import OnOutcome
 from multipaxos.loop.reactor import Scheduler, Timeout
-from multipaxos.loop.slices import Slices
+from multipaxos.loop.time_slices import TimeSlicer
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts.sizes import VALUE_LIMIT_DEFAULT
-from multipaxos.machines.versions.conversions import is_unpacked, told_by
-from multipaxos.machines.versions.earlier import NEWEST_VERSION
+from multipaxos.machines.versions.conversions import predates_base64, upgrade_output
+from multipaxos.machines.versions.definitions import NEWEST_VERSION
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.node.admission import Admission
 from multipaxos.runtime.node.change_log import ChangeLog
-from multipaxos.runtime.node.long_reads import BARRIER, LongReads
-from multipaxos.runtime.node.older_chains import in_known_form
+from multipaxos.runtime.node.costly_reads import READ_BARRIER, CostlyReads
+from multipaxos.runtime.node.rolling_upgrade import to_compatible_request
 from multipaxos.thresholds import GATHERED_MAX
 from multipaxos.trace.events import TraceObserver
 
@@ -55,7 +55,7 @@ class ServerRequests:
         self,
         replica: BaseReplicatedValue,
         clock: Scheduler,
-        slices: Slices,
+        time_slicer: TimeSlicer,
         change_log: ChangeLog,
         *,
         value_bytes_max: int = VALUE_LIMIT_DEFAULT,
@@ -72,35 +72,37 @@ class ServerRequests:
         into one request, they appear in the trace as one call.
         """
         self.on_ready: Callable[[], None] = lambda: None
-        self.on_held: Callable[[], None] = lambda: None
-        self.write_history = replica.write_history = WriteHistory(forgotten=replica.instance - 1)
-        self.barriers = Submitter("look", self, clock)
+        self.on_blocked_by_script: Callable[[], None] = lambda: None
+        self.write_history = replica.write_history = WriteHistory(
+            forgotten_until=replica.instance - 1
+        )
+        self.barrier_client = InternalClient("look", self, clock)
         """
         The submitter of read barriers.
 
         A barrier is an empty read. It completes once this server has applied every write that was
         acknowledged before the barrier was submitted.
         """
-        self.long_reads = LongReads(replica, self.after_barrier, slices, clock, change_log)
+        self.costly_reads = CostlyReads(replica, self.after_barrier, time_slicer, clock, change_log)
         self.admission = Admission(
             replica,
-            self.long_reads,
+            self.costly_reads,
             clock,
             stopwatch,
-            on_admitted=self._gather,
-            on_outcome=self._conclude,
+            on_admitted=self._add_to_batch,
+            on_outcome=self._finish,
             flush=self.flush,
         )
         self._replica, self._clock, self._value_bytes_max = replica, clock, value_bytes_max
-        self._waiting: dict[RequestID, list[OnOutcome]] = {}
+        self._callbacks: dict[RequestID, list[OnOutcome]] = {}
         """The callbacks that wait for each request. A retry of a request adds a second callback."""
-        self._gathered: list[Request] = []
+        self._batch: list[Request] = []
         """The admitted requests that go to the protocol with the next flush."""
         self._reads: dict[RequestID, Command] = {}
         """The reads that were admitted, and that the protocol has yet to answer."""
-        self._is_planned = False
+        self._is_flush_scheduled = False
         """Whether a flush is scheduled for the next turn of the reactor."""
-        self._poll = Timeout()
+        self._poll_timer = Timeout()
         self._trace = trace
         self._traced: dict[RequestID, Command] = {}
         """The requests whose start is recorded in the trace, but whose end is not yet."""
@@ -121,17 +123,17 @@ class ServerRequests:
 
         The callback may be called before this method returns.
         """
-        self._waiting.setdefault(request_id, []).append(on_outcome)
+        self._callbacks.setdefault(request_id, []).append(on_outcome)
         if self._trace is not None:
             self._traced[request_id] = command
             self._trace.called(request_id, command)
         self.admission.admit((request_id, command, since), is_divisible=is_divisible)
-        if len(self._gathered) >= GATHERED_MAX:
+        if len(self._batch) >= GATHERED_MAX:
             self.flush()
-        elif self._gathered and not (will_flush or self._is_planned):
-            self._is_planned = True
+        elif self._batch and not (will_flush or self._is_flush_scheduled):
+            self._is_flush_scheduled = True
             # Flush without delay, so that a lone request does not wait for others to join it.
-            self._clock.callLater(0, self._flush_as_planned)
+            self._clock.callLater(0, self._run_scheduled_flush)
 
     def flush(self) -> None:
         """
@@ -139,9 +141,9 @@ class ServerRequests:
 
         In that case, :meth:`resume` hands the requests over when the save has finished.
         """
-        if self.driver.is_saving or not self._gathered:
+        if self.driver.is_saving or not self._batch:
             return
-        requests, self._gathered = self._gathered, []
+        requests, self._batch = self._batch, []
         self.driver.run(self._replica.propose_updates, requests)
 
     def resume(self) -> None:
@@ -163,22 +165,24 @@ class ServerRequests:
         if for_reads and replica.lease is not None:
             # The master can always accept a read, which is neither queued nor saved to disk.
             return True
-        ahead = len(self._gathered)
-        if len(replica.queue) + ahead >= replica.queue_max and not replica.has_room(ahead):
-            self._poll.set(self._clock, FULL_QUEUE_POLL_SECONDS, self.resume)
+        batch_size = len(self._batch)
+        if len(replica.queue) + batch_size >= replica.queue_max and not replica.has_room(
+            batch_size
+        ):
+            self._poll_timer.set(self._clock, FULL_QUEUE_POLL_SECONDS, self.resume)
             return False
         return not self.driver.is_saving
 
-    def is_held(self, request_id: RequestID) -> bool:
+    def is_blocked_by_script(self, request_id: RequestID) -> bool:
         """Tell whether a request waits for a slow script."""
-        return request_id in self._replica.held or self.admission.is_held(request_id)
+        return request_id in self._replica.held or self.admission.is_blocked_by_script(request_id)
 
-    def note_held(self, request_ids: Iterable[RequestID]) -> None:
+    def mark_blocked_by_script(self, request_ids: Iterable[RequestID]) -> None:
         """Let other requests start in place of these, which wait for a slow script."""
         if not self.driver.halted:
             for update in filter(None, map(self._replica.queue.get, request_ids)):
-                self.admission.hold(update.request_id, update.command)
-            self.on_held()
+                self.admission.block_on_script(update.request_id, update.command)
+            self.on_blocked_by_script()
 
     def after_barrier(self, on_outcome: OnOutcome) -> Callable[[], None]:
         """
@@ -186,43 +190,43 @@ class ServerRequests:
 
         Return a function that cancels the wait.
         """
-        return self.barriers.submit(BARRIER, on_outcome)
+        return self.barrier_client.submit(READ_BARRIER, on_outcome)
 
     def answer(self, answer: Answer) -> None:
         """Pass an *answer* of the protocol on to those who wait for it."""
         outcome, machine = answer.outcome, self._replica.machine
         if machine.version < NEWEST_VERSION and isinstance(outcome, Chosen):
-            outcome = Chosen(link=outcome.link, result=told_by(machine, outcome.result))
+            outcome = Chosen(link=outcome.link, result=upgrade_output(machine, outcome.result))
         if self._reads and (read := self._reads.pop(answer.request_id, None)):
-            self.admission.conclude_read(answer.request_id, read, outcome)
+            self.admission.finish_read(answer.request_id, read, outcome)
         else:
-            self._conclude(answer.request_id, outcome)
+            self._finish(answer.request_id, outcome)
 
-    def forget(self, request_id: RequestID, on_outcome: OnOutcome) -> None:
+    def remove_callback(self, request_id: RequestID, on_outcome: OnOutcome) -> None:
         """
         Cancel *on_outcome*, a callback that waits for the request with *request_id*.
 
         If that request has already been handed to the protocol, it will still be applied.
         """
-        waiting = self._waiting.get(request_id, [])
-        if on_outcome in waiting:
-            waiting.remove(on_outcome)
-        if not waiting:
-            self._waiting.pop(request_id, None)
+        callbacks = self._callbacks.get(request_id, [])
+        if on_outcome in callbacks:
+            callbacks.remove(on_outcome)
+        if not callbacks:
+            self._callbacks.pop(request_id, None)
             self._reads.pop(request_id, None)
             self.admission.abandon(request_id)
             self._trace_return(request_id, ABANDONED)
 
     def withdraw(self, request_id: RequestID) -> None:
         """Drop a request, unless the protocol has proposed it already. Nobody gets its outcome."""
-        self._gathered = [each for each in self._gathered if each[0] != request_id]
-        self._waiting.pop(request_id, None)
+        self._batch = [request for request in self._batch if request[0] != request_id]
+        self._callbacks.pop(request_id, None)
         self._reads.pop(request_id, None)
-        self.admission.end(request_id)
+        self.admission.release(request_id)
         self._trace_return(request_id, ABANDONED)
         self.driver.run(self._replica.withdraw_update, request_id)
 
-    def take_back(self, request_id: RequestID, *, is_shared: bool) -> bool:  # noqa: ARG002 - for a proxy
+    def cancel_if_unsent(self, request_id: RequestID, *, is_shared: bool) -> bool:  # noqa: ARG002 - for a proxy
         """
         Return False, because a server cannot take a request back.
 
@@ -238,39 +242,39 @@ class ServerRequests:
         servers apply whichever of the two reaches the replicated log first, and the outcome tells
         which that was.
         """
-        self.submit(request_id, NOTHING, lambda _: None, since=since)
+        self.submit(request_id, NOOP_REQUEST, lambda _: None, since=since)
 
-    def _gather(self, request: Request) -> None:
+    def _add_to_batch(self, request: Request) -> None:
         """Keep *request* for the next flush, unless it can be answered or refused at once."""
         replica, (request_id, command, _) = self._replica, request
         machine = replica.machine
         is_read = machine.is_read(command)
-        if is_read and not is_unpacked(machine):
-            found = self.driver.read_at_once({request_id: command})
-            if found:
-                outcome = Chosen(link=replica.instance - 1, result=found[request_id])
-                self._conclude(request_id, outcome)
+        if is_read and not predates_base64(machine):
+            results = self.driver.read_under_lease({request_id: command})
+            if results:
+                outcome = Chosen(link=replica.instance - 1, result=results[request_id])
+                self._finish(request_id, outcome)
                 return
         if machine.version < NEWEST_VERSION or replica.snapshot.charter is None:
-            known = in_known_form(replica, request, self._value_bytes_max)
-            if isinstance(known, Refused):
-                self._conclude(request_id, known)
+            compatible = to_compatible_request(replica, request, self._value_bytes_max)
+            if isinstance(compatible, Refused):
+                self._finish(request_id, compatible)
                 return
-            request = known
+            request = compatible
         if is_read:
             self._reads[request_id] = command
-        self._gathered.append(request)
+        self._batch.append(request)
 
-    def _flush_as_planned(self) -> None:
-        self._is_planned = False
+    def _run_scheduled_flush(self) -> None:
+        self._is_flush_scheduled = False
         self.flush()
 
-    def _conclude(self, request_id: RequestID, outcome: Outcome) -> None:
-        self.admission.end(request_id)
+    def _finish(self, request_id: RequestID, outcome: Outcome) -> None:
+        self.admission.release(request_id)
         if self._traced:
             self._trace_return(request_id, outcome)
         # There may be no callback left to call, if the client has gone away.
-        for on_outcome in self._waiting.pop(request_id, ()):
+        for on_outcome in self._callbacks.pop(request_id, ()):
             on_outcome(outcome)
 
     def _trace_return(self, request_id: RequestID, outcome: Outcome) -> None:
@@ -278,7 +282,7 @@ class ServerRequests:
             self._trace.returned(request_id, self._traced.pop(request_id), outcome)
 
 
-class Submitter:
+class InternalClient:
     """
     Submits the server's own requests, as if the server were a client.
 
@@ -288,10 +292,10 @@ class Submitter:
 
     def __init__(self, name: str, requests: ServerRequests, clock: Scheduler) -> None:
         """Take a random client id that begins with *name*."""
-        self.client = client_id(name)
+        self.client_id = new_client_id(name)
         self._requests = requests
         self._clock = clock
-        self._numbers = count(1)
+        self._sequence_numbers = count(1)
         self._unanswered: set[RequestID] = set()
 
     def submit(self, command: Command, on_outcome: Callable[[Outcome], None]) -> Callable[[], None]:
@@ -300,32 +304,32 @@ class Submitter:
 
         Return a function that cancels the request.
         """
-        request_id, later = RequestID(self.client, next(self._numbers)), Timeout()
+        request_id, timer = RequestID(self.client_id, next(self._sequence_numbers)), Timeout()
         self._unanswered.add(request_id)
 
-        def answered(outcome: Outcome) -> None:
+        def on_answer(outcome: Outcome) -> None:
             self._unanswered.discard(request_id)
             # Report later, because the driver is still handling the event that has produced the
             # answer.
-            later.set(self._clock, 0, partial(tell_when_applied, outcome))
+            timer.set(self._clock, 0, partial(report_when_applied, outcome))
 
-        def tell_when_applied(outcome: Outcome) -> None:
+        def report_when_applied(outcome: Outcome) -> None:
             driver = self._requests.driver
             if driver.halted:
                 return
             if isinstance(outcome, Chosen) and driver.replica.instance <= outcome.link:
                 # The outcome came from a peer, and refers to a log entry that this server has not
                 # applied yet. Check again shortly.
-                later.set(self._clock, BARRIER_POLL_SECONDS, partial(tell_when_applied, outcome))
+                timer.set(self._clock, BARRIER_POLL_SECONDS, partial(report_when_applied, outcome))
             else:
                 on_outcome(outcome)
 
         def cancel() -> None:
-            later.cancel()
+            timer.cancel()
             if request_id in self._unanswered:
                 self._unanswered.remove(request_id)
-                self._requests.forget(request_id, answered)
+                self._requests.remove_callback(request_id, on_answer)
                 self._requests.withdraw(request_id)
 
-        self._requests.submit(request_id, command, answered)
+        self._requests.submit(request_id, command, on_answer)
         return cancel

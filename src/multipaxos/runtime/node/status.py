@@ -11,20 +11,20 @@ from composable_paxos import LOWEST, PeerID, ProposalID
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import DecidedLink
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.chain.succession import predecessor_of
+from multipaxos.chain.successor_chains import predecessor_of
 from multipaxos.configuration.address import Address, address_or_none
 from multipaxos.configuration.config import Config
 from multipaxos.machines.charter import Charter
 from multipaxos.machines.keyspace.databases import key_counts
-from multipaxos.machines.keyspace.pages import HEAD
-from multipaxos.runtime.node.majority import link_at
+from multipaxos.machines.keyspace.pages import HEADER_PREFIX
 from multipaxos.runtime.node.operator_log import release
-from multipaxos.runtime.peers.address_book import Position
+from multipaxos.runtime.node.quorum_loss import member_link_number
+from multipaxos.runtime.peers.address_book import PeerPosition
 from multipaxos.trace import plain, quoted
 
 HISTORY_BYTES_MAX = 16 * 2**20
 """The maximum size, in bytes, of a reply that lists the latest log entries."""
-HISTORY_LINKS_AT_FIRST = 256
+HISTORY_INITIAL_LINKS = 256
 """
 The number of log entries that are loaded in the first attempt to build a history reply.
 
@@ -35,13 +35,13 @@ NOT_A_MEMBER_YET = "it is not a member of the cluster yet"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Addresses:
+class ServerAddresses:
     """A server's *peer* and *client* addresses; None if unknown."""
 
     peer: Address | None
     client: Address | None
 
-    def plain(self) -> dict[str, str | None]:
+    def to_dict(self) -> dict[str, str | None]:
         """Return the addresses as strings."""
         return {
             "peer": None if self.peer is None else str(self.peer),
@@ -51,7 +51,7 @@ class Addresses:
 
 def addresses(
     charter: Charter | None, config: Config, peer_in_use: Callable[[PeerID], Address | None]
-) -> dict[PeerID, Addresses]:
+) -> dict[PeerID, ServerAddresses]:
     """
     Return each server's addresses.
 
@@ -62,15 +62,22 @@ def addresses(
     in use. ``peer_in_use(uid)`` returns the address to which messages for that server are actually
     sent.
     """
-    found = {uid: Addresses(peer=at.peer, client=at.client) for uid, at in config.servers.items()}
+    by_server = {
+        uid: ServerAddresses(peer=server.peer, client=server.client)
+        for uid, server in config.servers.items()
+    }
     for member in () if charter is None else charter.members:
-        told = Addresses(peer=address_or_none(member.peer), client=address_or_none(member.client))
-        if member.uid not in found or (told.peer and told.peer == peer_in_use(member.uid)):
-            found[member.uid] = told
-    return found
+        replicated = ServerAddresses(
+            peer=address_or_none(member.peer), client=address_or_none(member.client)
+        )
+        if member.uid not in by_server or (
+            replicated.peer and replicated.peer == peer_in_use(member.uid)
+        ):
+            by_server[member.uid] = replicated
+    return by_server
 
 
-def of_replica(
+def replica_status(
     replica: BaseReplicatedValue, seconds_left: Callable[[Timer], float]
 ) -> dict[str, object]:
     """Return the part of the status that *replica* knows; *seconds_left* queries its timers."""
@@ -85,42 +92,51 @@ def of_replica(
         "release": release(),
         "machine_version": replica.newest_machine.version,
         "holds_version": replica.holds_version,
-        "value": None if is_dismissed(replica) else replica.machine.summary(replica.snapshot.value),
+        "value": None
+        if is_out_of_cluster(replica)
+        else replica.machine.summary(replica.snapshot.value),
         "has_keys": isinstance(replica.snapshot.value, Map),
         "master": replica.master,
-        "lease": _lease(replica, seconds_left),
-        "promised": _proposal(acceptor.promised_id),
-        "accepted": _proposal(acceptor.accepted_id),
+        "lease": _lease_status(replica, seconds_left),
+        "promised": _format_proposal(acceptor.promised_id),
+        "accepted": _format_proposal(acceptor.accepted_id),
         "queue_length": len(replica.queue),
-        "waits_for": [] if replica.chain_id or _is_turned_away(replica) else [*replica.waits_for()],
-        "sits_out": _sits_out(replica),
+        "waits_for": []
+        if replica.chain_id or _is_rejected_by_members(replica)
+        else [*replica.waits_for()],
+        "sits_out": _may_not_vote_yet(replica),
     }
 
 
-def of_size(replica: BaseReplicatedValue, state_bytes_max: int) -> dict[str, object]:
+def size_status(replica: BaseReplicatedValue, state_bytes_max: int) -> dict[str, object]:
     """Return the size of the state, what the server has memory for, and the stored Valkeys."""
     return {
         "quota_used_bytes": replica.snapshot.tally().bytes,
         "memory_for_state_bytes": state_bytes_max,
         "database_bytes": database_sizes(replica),
-        "valkeys": [] if is_dismissed(replica) else valkeys_of(replica),
+        "valkeys": [] if is_out_of_cluster(replica) else stored_valkeys(replica),
     }
 
 
 def database_sizes(replica: BaseReplicatedValue) -> dict[int, int]:
     """Return the size in bytes of each database that has keys."""
-    sized = replica.snapshot.tally()
-    return {number: sized.bytes_of(number) for number in key_counts(replica.snapshot.value)}
+    sized_state = replica.snapshot.tally()
+    return {
+        number: sized_state.database_bytes(number) for number in key_counts(replica.snapshot.value)
+    }
 
 
-def valkeys_of(replica: BaseReplicatedValue) -> list[dict[str, Any]]:
+def stored_valkeys(replica: BaseReplicatedValue) -> list[dict[str, Any]]:
     """Return the name, the database and the size of each stored Valkey."""
-    sized = replica.snapshot.tally()
-    indexes = {number: sized.notable_of(number).valkeys for number in (0, *sorted(sized.others))}
+    sized_state = replica.snapshot.tally()
+    indexes = {
+        number: sized_state.key_index_of(number).valkeys
+        for number in (0, *sorted(sized_state.other_databases))
+    }
     return [
         {"name": name, "database": number, "bytes": valkeys.sizes[name]}
         for number, valkeys in indexes.items()
-        for name in sorted(valkeys.names(replica.snapshot.time))
+        for name in sorted(valkeys.valid_names(replica.snapshot.time))
     ]
 
 
@@ -128,24 +144,24 @@ def members(
     replica: BaseReplicatedValue,
     *,
     silence_seconds: Mapping[str, float | None],
-    addresses: Mapping[PeerID, Addresses],
+    addresses: Mapping[PeerID, ServerAddresses],
 ) -> str:
     """
     Return the members and their last known status, as JSON.
 
     *silence_seconds* has the time since each peer last answered, or None if it never did.
     """
-    told = of_charter(replica.snapshot.charter, addresses)
+    membership = membership_status(replica.snapshot.charter, addresses)
     silence = {**silence_seconds, replica.uid: 0.0}
-    for member in told["members"] or ():
+    for member in membership["members"] or ():
         uid = member["uid"]
-        member["link"] = link_at(replica, uid)
+        member["link"] = member_link_number(replica, uid)
         member["silent_seconds"] = silence.get(uid)
-    if told["rules"] is not None:
+    if membership["rules"] is not None:
         # List the quota apart from the other rules, because an old release of the client library
         # fails on a rule that it does not know.
-        told["later_rules"] = {"quota_mib": told["rules"].pop("quota_mib")}
-    about = {
+        membership["later_rules"] = {"quota_mib": membership["rules"].pop("quota_mib")}
+    identity = {
         "uid": replica.uid,
         "cluster": replica.membership.cluster,
         "chain": replica.chain_id,
@@ -153,10 +169,12 @@ def members(
         "link": replica.instance - 1,
         "master": replica.master,
     }
-    return json.dumps({**about, **told})
+    return json.dumps({**identity, **membership})
 
 
-def of_charter(charter: Charter | None, addresses: Mapping[PeerID, Addresses]) -> dict[str, Any]:
+def membership_status(
+    charter: Charter | None, addresses: Mapping[PeerID, ServerAddresses]
+) -> dict[str, Any]:
     """Return the cluster's members and rules as plain values, ready for JSON."""
     if charter is None:
         return {"members": None, "rules": None, "charter_since": None}
@@ -166,7 +184,7 @@ def of_charter(charter: Charter | None, addresses: Mapping[PeerID, Addresses]) -
                 "uid": member.uid,
                 "votes": bool(member.birth),
                 "replaces": member.replaces or None,
-                **addresses[member.uid].plain(),
+                **addresses[member.uid].to_dict(),
             }
             for member in charter.members
         ],
@@ -175,7 +193,7 @@ def of_charter(charter: Charter | None, addresses: Mapping[PeerID, Addresses]) -
     }
 
 
-def is_dismissed(replica: BaseReplicatedValue) -> bool:
+def is_out_of_cluster(replica: BaseReplicatedValue) -> bool:
     """
     Tell whether the server is not a member of the cluster, or holds a log that has been replaced.
 
@@ -187,7 +205,7 @@ def is_dismissed(replica: BaseReplicatedValue) -> bool:
 
 def phase(replica: BaseReplicatedValue) -> str:
     """Describe the server's progress towards serving."""
-    if _is_turned_away(replica):
+    if _is_rejected_by_members(replica):
         return WAITS_TO_BE_ADDED
     if not replica.chain_id:
         return f"no memory: waiting for {', '.join(replica.waits_for()) or 'the others'}"
@@ -195,54 +213,56 @@ def phase(replica: BaseReplicatedValue) -> str:
         return "removed" if replica.was_member else WAITS_TO_BE_ADDED
     if not replica.is_member:
         return "joining"
-    if _sits_out(replica):
+    if _may_not_vote_yet(replica):
         return f"sitting out until link {replica.votes_from}"
     return "serving"
 
 
-def _sits_out(replica: BaseReplicatedValue) -> bool:
+def _may_not_vote_yet(replica: BaseReplicatedValue) -> bool:
     """Tell whether the server is a member that may not vote yet."""
     return bool(replica.chain_id) and replica.is_member and replica.instance < replica.votes_from
 
 
-def _is_turned_away(replica: BaseReplicatedValue) -> bool:
+def _is_rejected_by_members(replica: BaseReplicatedValue) -> bool:
     """
     Tell whether the server has not joined the cluster yet, and is being turned away.
 
     It is turned away if some members have answered it, and none of them lists it as a voter.
     """
-    answers = [at for at in replica.whereabouts.values() if at.founding is not None]
-    is_unlisted = bool(answers) and all(at.turns_away(replica.uid) for at in answers)
+    positions = [
+        position for position in replica.whereabouts.values() if position.founding is not None
+    ]
+    is_unlisted = bool(positions) and all(position.excludes(replica.uid) for position in positions)
     return is_unlisted and not replica.chain_id
 
 
 def why_not_ready(
     replica: BaseReplicatedValue,
-    why_not_in_touch: str | None,
-    first_heard_at: Mapping[PeerID, Position],
+    why_unhealthy: str | None,
+    first_peer_positions: Mapping[PeerID, PeerPosition],
 ) -> str | None:
     """
     Describe what the server is waiting for; return None if it is ready.
 
-    *first_heard_at* maps each peer to the position (log id and entry number) that the peer reported
+    *first_peer_positions* maps each peer to the position (log id and entry number) that the peer reported
     in the first message that this server process received from it.
     """
-    why_not = _why_not_voting(replica) or why_not_in_touch
-    if why_not is not None:
-        return why_not
-    others_at = _link_of_others(replica, first_heard_at)
-    if replica.instance < others_at:
-        return f"it is at link {replica.instance}, and the others were at {others_at} already"
+    reason = _why_not_voting(replica) or why_unhealthy
+    if reason is not None:
+        return reason
+    target_link = _catch_up_target(replica, first_peer_positions)
+    if replica.instance < target_link:
+        return f"it is at link {replica.instance}, and the others were at {target_link} already"
     return None
 
 
 def _why_not_voting(replica: BaseReplicatedValue) -> str | None:
-    if replica.is_outsider or _is_turned_away(replica):
+    if replica.is_outsider or _is_rejected_by_members(replica):
         is_removed = phase(replica) == "removed"
         return "it was removed from the cluster" if is_removed else NOT_A_MEMBER_YET
     if replica.memoryless:
-        whom = ", ".join(replica.waits_for())
-        return f"it has no memory yet, and is waiting for {whom or 'the others'}"
+        awaited_peers = ", ".join(replica.waits_for())
+        return f"it has no memory yet, and is waiting for {awaited_peers or 'the others'}"
     if not replica.chain_id:
         return "it does not know the chain yet, and is waiting for link 0"
     if not replica.is_member:
@@ -255,7 +275,9 @@ def _why_not_voting(replica: BaseReplicatedValue) -> str | None:
     return None
 
 
-def _link_of_others(replica: BaseReplicatedValue, first_heard_at: Mapping[PeerID, Position]) -> int:
+def _catch_up_target(
+    replica: BaseReplicatedValue, first_peer_positions: Mapping[PeerID, PeerPosition]
+) -> int:
     """
     Return the number of the log entry that this server must reach to count as caught up.
 
@@ -265,46 +287,52 @@ def _link_of_others(replica: BaseReplicatedValue, first_heard_at: Mapping[PeerID
     it. The result is the highest of those numbers. Once a majority has reported, every entry that
     was decided before this process started has a lower number, because any two majorities overlap.
     """
-    links = (link for chain, link in first_heard_at.values() if chain == replica.chain_id)
+    links = (link for chain, link in first_peer_positions.values() if chain == replica.chain_id)
     return max(links, default=0)
 
 
-def position(replica: BaseReplicatedValue) -> str:
+def describe_position(replica: BaseReplicatedValue) -> str:
     """Describe the link that the server has reached."""
     if replica.memoryless:
         return "no state yet"
     if replica.instance == 0:
         return "no link yet"
-    return f"link {replica.instance - 1}, {_value(replica)}"
+    return f"link {replica.instance - 1}, {_describe_value(replica)}"
 
 
-def _value(replica: BaseReplicatedValue) -> str:
+def _describe_value(replica: BaseReplicatedValue) -> str:
     value = replica.snapshot.value
-    if value is None or (isinstance(value, str) and not value.startswith(HEAD)):
+    if value is None or (isinstance(value, str) and not value.startswith(HEADER_PREFIX)):
         return quoted(value)
     return replica.machine.summary(value) or "nothing"
 
 
-def history(newest: Callable[[int], Sequence[DecidedLink]], count: int) -> str:
+def history(load_newest: Callable[[int], Sequence[DecidedLink]], count: int) -> str:
     """
     Return the latest log entries as JSON: the number and the content of each.
 
     The content has the same format as in a trace file. ``newest(n)`` loads the latest n entries.
     At most *count* entries are returned, and fewer if their size would exceed HISTORY_BYTES_MAX.
     """
-    asked = min(count, HISTORY_LINKS_AT_FIRST)
+    load_count = min(count, HISTORY_INITIAL_LINKS)
     while True:
-        links = newest(asked)
-        told = [json.dumps({"link": each.number, "holds": plain(each.link)}) for each in links]
-        if sum(map(len, told)) > HISTORY_BYTES_MAX or len(links) < asked or asked >= count:
+        links = load_newest(load_count)
+        encoded = [
+            json.dumps({"link": decided.number, "holds": plain(decided.link)}) for decided in links
+        ]
+        if (
+            sum(map(len, encoded)) > HISTORY_BYTES_MAX
+            or len(links) < load_count
+            or load_count >= count
+        ):
             break
-        asked = min(count, 4 * asked)
-    while len(told) > 1 and sum(map(len, told)) > HISTORY_BYTES_MAX:
-        del told[0]
-    return f"[{', '.join(told)}]"
+        load_count = min(count, 4 * load_count)
+    while len(encoded) > 1 and sum(map(len, encoded)) > HISTORY_BYTES_MAX:
+        del encoded[0]
+    return f"[{', '.join(encoded)}]"
 
 
-def _lease(
+def _lease_status(
     replica: BaseReplicatedValue, seconds_left: Callable[[Timer], float]
 ) -> dict[str, object] | None:
     kind = "respected" if replica.lease is None else "held"
@@ -312,5 +340,5 @@ def _lease(
     return {"kind": kind, "seconds_left": round(seconds, 3)} if seconds > 0 else None
 
 
-def _proposal(proposal_id: ProposalID) -> str | None:
+def _format_proposal(proposal_id: ProposalID) -> str | None:
     return None if proposal_id == LOWEST else str(proposal_id)

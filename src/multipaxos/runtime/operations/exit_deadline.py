@@ -10,7 +10,7 @@ EXIT_SECONDS_MAX = 20
 
 
 @cache
-def exit_at_the_latest() -> None:
+def arm_exit_watchdog() -> None:
     """
     Exit with code 1 if the process still runs after :data:`EXIT_SECONDS_MAX`.
 
@@ -20,5 +20,5 @@ def exit_at_the_latest() -> None:
     """
     # If the system has run out of file descriptors or threads, go on without the watchdog.
     with suppress(OSError, RuntimeError):
-        nowhere = os.open(os.devnull, os.O_WRONLY)
-        faulthandler.dump_traceback_later(EXIT_SECONDS_MAX, file=nowhere, exit=True)
+        devnull = os.open(os.devnull, os.O_WRONLY)
+        faulthandler.dump_traceback_later(EXIT_SECONDS_MAX, file=devnull, exit=True)

@@ -15,52 +15,58 @@ from contextlib import suppress
 from pathlib import Path
 
 from multipaxos.chain.effects import Save
-from multipaxos.chain.ledger import charter_of
+from multipaxos.chain.ledger import initial_charter
 from multipaxos.chain.links import DurableState, Founding, Snapshot
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.runtime.codec import MalformedDatagramError, decode_link, encode_link
-from multipaxos.runtime.operations.restore import COPYING, REPLACING
+from multipaxos.runtime.operations.restore import COPY_SUFFIX, REPLACE_SUFFIX
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.ports import Storage, StorageError
 from multipaxos.runtime.storage.base import SUFFIXES
-from multipaxos.system.files import patiently, sync_directory
+from multipaxos.system.files import retry_while_locked, sync_directory
 from multipaxos.system.native import native
 
-TICKET = ".first"
-BACKUPS = frozenset({REPLACING, COPYING})
+BOOTSTRAP_SUFFIX = ".first"
+BACKUP_SUFFIXES = frozenset({REPLACE_SUFFIX, COPY_SUFFIX})
 PROBE_SECONDS = 5.0
 """Windows tries a closed port for two seconds before it reports the refusal."""
 
 
 def save_first_state(
-    options: ServerOptions, make_blank: Callable[[], BaseReplicatedValue], storage: Storage
+    options: ServerOptions, make_empty_replica: Callable[[], BaseReplicatedValue], storage: Storage
 ) -> None:
     """Give a server without state the state from its ticket, if it has or may write a ticket."""
-    ticket = options.directory / f"{options.uid}{TICKET}"
-    if not (options.shares_directory or os.path.lexists(ticket)):
+    bootstrap_file = options.directory / f"{options.uid}{BOOTSTRAP_SUFFIX}"
+    if not (options.shares_directory or os.path.lexists(bootstrap_file)):
         return
     try:
         with native.locked_directory(options.directory):
-            _use_ticket(ticket, options, make_blank(), storage)
+            _use_bootstrap_file(bootstrap_file, options, make_empty_replica(), storage)
     except OSError as error:
         raise StorageError(f"cannot found a cluster in {options.directory}: {error}") from error
 
 
-def _use_ticket(
-    ticket: Path, options: ServerOptions, blank: BaseReplicatedValue, storage: Storage
+def _use_bootstrap_file(
+    bootstrap_file: Path,
+    options: ServerOptions,
+    empty_replica: BaseReplicatedValue,
+    storage: Storage,
 ) -> None:
     suffixes = {path.suffix for path in options.directory.iterdir()}
-    is_empty, has_backup = suffixes.isdisjoint(SUFFIXES.values()), bool(suffixes & BACKUPS)
+    is_empty, has_backup = suffixes.isdisjoint(SUFFIXES.values()), bool(suffixes & BACKUP_SUFFIXES)
     if is_empty and options.shares_directory and not (has_backup or _is_any_running(options)):
-        _write_tickets(options, blank)
+        _write_bootstrap_files(options, empty_replica)
     elif is_empty or has_backup:
-        ticket.unlink(missing_ok=True)  # It is left over from an earlier cluster.
+        bootstrap_file.unlink(missing_ok=True)  # It is left over from an earlier cluster.
     with suppress(FileNotFoundError, MalformedDatagramError):
-        founding = decode_link(patiently(ticket.read_bytes))
-        if isinstance(founding, Founding) and founding.machine_kind == blank.machine.kind:
-            patiently(ticket.unlink)
+        first_link = decode_link(retry_while_locked(bootstrap_file.read_bytes))
+        if (
+            isinstance(first_link, Founding)
+            and first_link.machine_kind == empty_replica.machine.kind
+        ):
+            retry_while_locked(bootstrap_file.unlink)
             sync_directory(options.directory)
-            storage.save(Save(state=_state_after(founding, blank)))
+            storage.save(Save(state=_initial_state(first_link, empty_replica)))
 
 
 def _is_any_running(options: ServerOptions) -> bool:
@@ -74,25 +80,27 @@ def _is_any_running(options: ServerOptions) -> bool:
     return False
 
 
-def _write_tickets(options: ServerOptions, blank: BaseReplicatedValue) -> None:
-    founding = Founding(
-        chain_id=blank.draw_name(),
-        machine_kind=blank.machine.kind,
-        founders=tuple((uid, blank.draw_name()) for uid in sorted(options.config.servers)),
-        rules=blank.first_rules(),
+def _write_bootstrap_files(options: ServerOptions, empty_replica: BaseReplicatedValue) -> None:
+    first_link = Founding(
+        chain_id=empty_replica.draw_name(),
+        machine_kind=empty_replica.machine.kind,
+        founders=tuple((uid, empty_replica.draw_name()) for uid in sorted(options.config.servers)),
+        rules=empty_replica.first_rules(),
     )
     for uid in options.config.servers:
-        with (options.directory / f"{uid}{TICKET}").open("wb") as file:
-            file.write(encode_link(founding))
+        with (options.directory / f"{uid}{BOOTSTRAP_SUFFIX}").open("wb") as file:
+            file.write(encode_link(first_link))
             file.flush()
             os.fsync(file.fileno())
 
 
-def _state_after(founding: Founding, blank: BaseReplicatedValue) -> DurableState:
+def _initial_state(first_link: Founding, empty_replica: BaseReplicatedValue) -> DurableState:
     return DurableState(
-        birth=dict(founding.founders)[blank.uid],
-        founders=founding.founders,
-        founding=founding,
+        birth=dict(first_link.founders)[empty_replica.uid],
+        founders=first_link.founders,
+        founding=first_link,
         instance=1,
-        snapshot=Snapshot(value=blank.machine.initial(), charter=charter_of(founding)),
+        snapshot=Snapshot(
+            value=empty_replica.machine.initial(), charter=initial_charter(first_link)
+        ),
     )

@@ -19,7 +19,7 @@ from typing_extensions import override
 from multipaxos.trace import TraceEvent
 from multipaxos.trace.console import HIDDEN, line_of
 
-MESSAGE = "message"
+MESSAGE_EVENT = "message"
 """The value of the "event" field in a log line that holds plain text and no specific event."""
 LEVELS = {
     "sent": "debug",
@@ -35,21 +35,23 @@ LEVELS = {
 """Log levels by kind of trace event; the default is info."""
 
 
-def line_of_json(
+def format_json_line(
     server: str, level: str, event: str, text: str, fields: Mapping[str, object]
 ) -> str:
     """Return one line of the JSON log. *event* is the kind of event, and *text* describes it."""
-    head = {
+    common_fields = {
         "time": datetime.now(UTC).isoformat(timespec="microseconds"),
         "level": level,
         "server": server,
         "event": event,
     }
-    assert head.keys().isdisjoint(fields), "a field may not hide time, level, server or event"
-    return f"{json.dumps({**head, **fields, 'text': text})}\n"
+    assert common_fields.keys().isdisjoint(fields), (
+        "a field may not hide time, level, server or event"
+    )
+    return f"{json.dumps({**common_fields, **fields, 'text': text})}\n"
 
 
-def speak_json(server: str) -> None:
+def switch_output_to_json(server: str) -> None:
     """Convert all further output on standard output and standard error to JSON lines."""
     sys.stdout = cast("TextIO", JsonLines(sys.stdout, server=server, level="info"))
     sys.stderr = cast("TextIO", JsonLines(sys.stderr, server=server, level="error"))
@@ -64,10 +66,10 @@ class JsonLines(io.TextIOBase):
         self._stream = stream
         self._server = server
         self._level = level
-        self._rest = ""
+        self._buffer = ""
         """The text that was written since the last complete line."""
 
-    def say(
+    def log(
         self,
         event: str,
         text: str,
@@ -77,13 +79,13 @@ class JsonLines(io.TextIOBase):
     ) -> None:
         """Write one JSON log line with the kind of *event*, its *text* and any extra *fields*."""
         self._stream.write(
-            line_of_json(self._server, level or self._level, event, text, fields or {})
+            format_json_line(self._server, level or self._level, event, text, fields or {})
         )
         self._stream.flush()
 
     @override
     def write(self, text: str, /) -> int:
-        self._rest += text
+        self._buffer += text
         if text.endswith("\n"):
             self.flush()
         return len(text)
@@ -91,9 +93,9 @@ class JsonLines(io.TextIOBase):
     @override
     def flush(self) -> None:
         """Log the buffered text as one message, even if it has several lines."""
-        said, self._rest = self._rest.strip("\n"), ""
-        if said.strip():
-            self.say(MESSAGE, said)
+        message, self._buffer = self._buffer.strip("\n"), ""
+        if message.strip():
+            self.log(MESSAGE_EVENT, message)
 
     @override
     def writable(self) -> bool:
@@ -118,7 +120,7 @@ class JsonConsole:
     """
     Logs trace events as JSON lines.
 
-    It is used in place of :class:`~multipaxos.trace.ConsoleSink` once :func:`speak_json` has
+    It is used in place of :class:`~multipaxos.trace.ConsoleSink` once :func:`switch_output_to_json` has
     switched the output to JSON.
     """
 
@@ -131,11 +133,11 @@ class JsonConsole:
         """Log *event*, unless its kind appears only in trace files."""
         if event.kind not in HIDDEN:
             level = LEVELS.get(event.kind, "info")
-            self._lines.say(event.kind, line_of(event).plain, level=level, fields=event.fields)
+            self._lines.log(event.kind, line_of(event).plain, level=level, fields=event.fields)
 
     def print(self, text: Text) -> None:
         """Log one line."""
-        self._lines.say(MESSAGE, text.plain.strip())
+        self._lines.log(MESSAGE_EVENT, text.plain.strip())
 
     def close(self) -> None:
         """Do nothing: the stream belongs to the caller."""

@@ -25,23 +25,23 @@ from typing_extensions import Buffer, override
 from multipaxos.system.native import native
 from multipaxos.system.platforms import IS_WINDOWS
 
-WAITING_BYTES_MAX = 2**20
+BUFFERED_BYTES_MAX = 2**20
 """The buffer size; when it overflows, the oldest lines are dropped."""
 BLOCK_BYTES = 2**16
 """The approximate size of each write."""
-GATHER_SECONDS = 0.01
+BATCH_DELAY_SECONDS = 0.01
 """
 The writing thread's pause after each write.
 
 Lines pile up meanwhile and are written together. Waking the thread for each line would be slow.
 """
-PAUSE_SECONDS = 1.0
+RETRY_SECONDS = 1.0
 """The retry delay after an error, such as a full disk."""
-END_SECONDS_MAX = 2.0
+DRAIN_SECONDS_MAX = 2.0
 """How long an exiting process waits for its output to drain."""
 
 
-def make_output_nonblocking(line_of: Callable[[str], str] = "... {}\n".format) -> None:
+def make_output_nonblocking(format_notice: Callable[[str], str] = "... {}\n".format) -> None:
     """
     Make writes to standard output and standard error non-blocking in this process.
 
@@ -49,47 +49,56 @@ def make_output_nonblocking(line_of: Callable[[str], str] = "... {}\n".format) -
     the process waits up to END_SECONDS_MAX for the output to drain.
 
     If too much output piles up, the oldest lines are replaced by a notice that says how many were
-    dropped. *line_of* formats that notice.
+    dropped. *format_notice* formats that notice.
     """
-    old = (sys.stdout, sys.stderr)
+    original_streams = (sys.stdout, sys.stderr)
     try:
-        out, err = (stream.fileno() for stream in old)
+        stdout_fd, stderr_fd = (stream.fileno() for stream in original_streams)
     except OSError:
         return  # The streams have been replaced; leave them to their owner.
-    errors = LogOutput(err, line_of=line_of)
+    stderr_output = LogOutput(stderr_fd, format_notice=format_notice)
     # If both streams have the same destination, they share one buffer, which keeps their order.
-    is_one = not IS_WINDOWS and os.path.sameopenfile(out, err)  # There, all pipes look alike.
-    prints = errors if is_one else LogOutput(out, on_error=_report_lost_output, line_of=line_of)
-    for stream in old:
+    is_same_file = not IS_WINDOWS and os.path.sameopenfile(
+        stdout_fd, stderr_fd
+    )  # There, all pipes look alike.
+    stdout_output = (
+        stderr_output
+        if is_same_file
+        else LogOutput(stdout_fd, on_error=_report_lost_output, format_notice=format_notice)
+    )
+    for stream in original_streams:
         stream.flush()
-    sys.stdout, sys.stderr = _text_on(prints, like=old[0]), _text_on(errors, like=old[1])
-    atexit.register(_end_output, (prints, errors), old)
+    sys.stdout, sys.stderr = (
+        _wrap_as_text(stdout_output, like=original_streams[0]),
+        _wrap_as_text(stderr_output, like=original_streams[1]),
+    )
+    atexit.register(_drain_at_exit, (stdout_output, stderr_output), original_streams)
 
 
-def _text_on(output: "LogOutput", *, like: TextIO) -> TextIO:
+def _wrap_as_text(output: "LogOutput", *, like: TextIO) -> TextIO:
     return io.TextIOWrapper(
         cast("IO[bytes]", output), encoding=like.encoding, errors=like.errors, line_buffering=True
     )
 
 
 def _report_lost_output(error: OSError) -> None:
-    why = "the reader closed the pipe" if isinstance(error, BrokenPipeError) else error.strerror
-    sys.stderr.write(f"Standard output cannot be written, but the server continues: {why}.\n")
+    reason = "the reader closed the pipe" if isinstance(error, BrokenPipeError) else error.strerror
+    sys.stderr.write(f"Standard output cannot be written, but the server continues: {reason}.\n")
 
 
-def _end_output(outputs: Iterable["LogOutput"], old: tuple[TextIO, TextIO]) -> None:
-    deadline = time.monotonic() + END_SECONDS_MAX
-    are_done = [output.finish(max(0.0, deadline - time.monotonic())) for output in outputs]
+def _drain_at_exit(outputs: Iterable["LogOutput"], original_streams: tuple[TextIO, TextIO]) -> None:
+    deadline = time.monotonic() + DRAIN_SECONDS_MAX
+    are_done = [output.drain(max(0.0, deadline - time.monotonic())) for output in outputs]
     # Restore the original, blocking streams for the interpreter's shutdown only if all output could
     # be written. Otherwise the shutdown might block on them.
-    sys.stdout, sys.stderr = old if all(are_done) else (None, None)
+    sys.stdout, sys.stderr = original_streams if all(are_done) else (None, None)
 
 
 class LogOutput(io.RawIOBase):
     """
     Buffers bytes without blocking, and writes them to *descriptor* from its own thread.
 
-    If the buffer exceeds *waiting_bytes_max*, the oldest lines are replaced by a line that counts
+    If the buffer exceeds *buffered_bytes_max*, the oldest lines are replaced by a line that counts
     them. The thread calls *on_error* when a write fails, but only for the first of several failures
     in a row.
     """
@@ -99,25 +108,25 @@ class LogOutput(io.RawIOBase):
         descriptor: int,
         *,
         on_error: Callable[[OSError], None] = lambda _: None,
-        line_of: Callable[[str], str] = "... {}\n".format,
-        waiting_bytes_max: int = WAITING_BYTES_MAX,
+        format_notice: Callable[[str], str] = "... {}\n".format,
+        buffered_bytes_max: int = BUFFERED_BYTES_MAX,
     ) -> None:
         """Write to *descriptor*, which stays open."""
         super().__init__()
         self._descriptor = descriptor
         self._on_error = on_error
-        self._line_of = line_of
-        self._waiting_bytes_max = waiting_bytes_max
+        self._format_notice = format_notice
+        self._buffered_bytes_max = buffered_bytes_max
         self._buffer: deque[bytes] = deque()
-        self._waiting_bytes = 0
-        self._dropped = 0
+        self._buffered_bytes = 0
+        self._dropped_lines = 0
         """The number of dropped lines that no notice has reported yet."""
         self._why_dropped = ""
         self._error: OSError | None = None
         """The error of the last write, if it failed."""
         self._is_idle = True
         """Whether the thread has written everything, and waits for more."""
-        self._is_ending = False
+        self._is_exiting = False
         """Whether the process is exiting, so that a failed write is not retried."""
         self._thread: Thread | None = None
         # This condition's lock must be reentrant: a finalizer may print in the middle of a write.
@@ -138,11 +147,11 @@ class LogOutput(io.RawIOBase):
     @override
     def write(self, text: Buffer, /) -> int:
         """Buffer *text* for the thread."""
-        taken = bytes(text)
+        chunk = bytes(text)
         with self._changed:
-            self._buffer.append(taken)
-            self._waiting_bytes += len(taken)
-            if self._waiting_bytes > self._waiting_bytes_max:
+            self._buffer.append(chunk)
+            self._buffered_bytes += len(chunk)
+            if self._buffered_bytes > self._buffered_bytes_max:
                 self._drop_oldest()
             if self._is_idle:
                 self._is_idle = False
@@ -150,12 +159,12 @@ class LogOutput(io.RawIOBase):
             if self._thread is None:
                 self._thread = Thread(target=self._run, daemon=True, name="write the output")
                 self._thread.start()
-        return len(taken)
+        return len(chunk)
 
-    def finish(self, seconds: float) -> bool:
+    def drain(self, seconds: float) -> bool:
         """Wait up to *seconds* for the buffer to drain; return whether everything was written."""
         with self._changed:
-            self._is_ending = True
+            self._is_exiting = True
             self._changed.notify_all()
             self._changed.wait_for(lambda: self._is_idle, seconds)
             return self._is_idle and self._error is None
@@ -164,19 +173,19 @@ class LogOutput(io.RawIOBase):
 
     def _run(self) -> None:
         while True:
-            block = self._take()
+            block = self._next_block()
             while block:
                 block = block[self._write_some(block) :]
-            time.sleep(GATHER_SECONDS)
+            time.sleep(BATCH_DELAY_SECONDS)
 
-    def _take(self) -> bytes:
+    def _next_block(self) -> bytes:
         """Wait for something to write, and return it."""
         with self._changed:
             if not self._buffer:
                 self._is_idle = True
                 self._changed.notify_all()
                 self._changed.wait_for(lambda: self._buffer)
-            block = bytearray(self._note_of_dropped())
+            block = bytearray(self._dropped_lines_notice())
             while self._buffer and len(block) < BLOCK_BYTES:
                 block += self._pop_oldest()
             return bytes(block)
@@ -192,7 +201,7 @@ class LogOutput(io.RawIOBase):
         except BlockingIOError:
             # Another process that shares the open file has made the file non-blocking. Wait for it
             # to become writable; the caller then tries again.
-            select.select([], [self._descriptor], [], PAUSE_SECONDS)
+            select.select([], [self._descriptor], [], RETRY_SECONDS)
             return 0
         except OSError as error:
             return len(block) if self._pause_or_give_up(error) else 0
@@ -209,11 +218,11 @@ class LogOutput(io.RawIOBase):
             self._on_error(error)
         with self._changed:
             self._error = error
-            if self._is_ending:
+            if self._is_exiting:
                 while self._buffer:
                     self._pop_oldest()
                 return True
-            self._changed.wait_for(lambda: self._is_ending, PAUSE_SECONDS)
+            self._changed.wait_for(lambda: self._is_exiting, RETRY_SECONDS)
             return False
 
     # -- the buffer --------------------------------------------------------------------------------
@@ -222,20 +231,20 @@ class LogOutput(io.RawIOBase):
         self._why_dropped = (
             "nobody read them in time" if self._error is None else str(self._error.strerror)
         )
-        is_cut = False
-        while self._buffer and (is_cut or self._waiting_bytes > self._waiting_bytes_max):
+        is_mid_line = False
+        while self._buffer and (is_mid_line or self._buffered_bytes > self._buffered_bytes_max):
             oldest = self._pop_oldest()
-            self._dropped += oldest.count(b"\n")
-            is_cut = not oldest.endswith(b"\n")
+            self._dropped_lines += oldest.count(b"\n")
+            is_mid_line = not oldest.endswith(b"\n")
 
     def _pop_oldest(self) -> bytes:
         oldest = self._buffer.popleft()
-        self._waiting_bytes -= len(oldest)
+        self._buffered_bytes -= len(oldest)
         return oldest
 
-    def _note_of_dropped(self) -> bytes:
-        dropped, self._dropped = self._dropped, 0
+    def _dropped_lines_notice(self) -> bytes:
+        dropped, self._dropped_lines = self._dropped_lines, 0
         if dropped == 0:
             return b""
         lines = "one line is" if dropped == 1 else f"{dropped:,} lines are"
-        return self._line_of(f"{lines} missing here: {self._why_dropped}").encode()
+        return self._format_notice(f"{lines} missing here: {self._why_dropped}").encode()

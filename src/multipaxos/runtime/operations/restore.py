@@ -11,57 +11,65 @@ from pathlib import Path
 
 from multipaxos.chain.links import Backup, Snapshot
 from multipaxos.chain.settings import Settings
-from multipaxos.chain.succession import first_link_after
+from multipaxos.chain.successor_chains import first_link_after
 from multipaxos.machines.json_values import freeze
-from multipaxos.machines.keyspace.flat import StateBuilder
+from multipaxos.machines.keyspace.flat_view import StateBuilder
 from multipaxos.machines.keyspace.quota import ENTRY_BYTES, MIB
 from multipaxos.machines.state_machine import State, StateMachine
-from multipaxos.machines.version_gates import Since
+from multipaxos.machines.version_gates import SinceVersion
 from multipaxos.runtime.ports import NotStartedError
 from multipaxos.runtime.storage.backup_file import (
     BackupError,
+    BackupHeader,
     BackupReader,
     Entry,
-    Header,
     open_backup,
 )
 from multipaxos.system.clock import wall_milliseconds
-from multipaxos.system.memory import RESTORED_SHARE, memory_bytes
+from multipaxos.system.memory import RESTORED_FRACTION, memory_limit_bytes
 
-REPLACING, COPYING = ".backup", ".copy"
+REPLACE_SUFFIX, COPY_SUFFIX = ".backup", ".copy"
 """
 The suffix of the backup in a state directory says what it is for: to replace its chain, or to copy
 it. An earlier release knows only the first, so it never takes a copy for a replacement.
 """
 
 
-def beginning_path(directory: Path, uid: str) -> Path:
+def backup_path(directory: Path, uid: str) -> Path:
     """Return the path in *directory* at which the server *uid* looks for a backup to restore."""
-    copy = directory / f"{uid}{COPYING}"
-    return copy if os.path.lexists(copy) else copy.with_suffix(REPLACING)
+    copy = directory / f"{uid}{COPY_SUFFIX}"
+    return copy if os.path.lexists(copy) else copy.with_suffix(REPLACE_SUFFIX)
 
 
-def read_beginning(path: Path, machine: StateMachine, *, is_held: bool = False) -> Backup | None:
+def load_backup_file(
+    path: Path, machine: StateMachine, *, holds_version: bool = False
+) -> Backup | None:
     """
     Read the backup at *path*, and return the initial state of a new replicated log.
 
-    Return None if there is no such file. *machine* and *is_held* determine which version of the
-    state machine the state gets; see :func:`beginning_of`.
+    Return None if there is no such file. *machine* and *holds_version* determine which version of the
+    state machine the state gets; see :func:`load_backup`.
     """
     if not os.path.lexists(path):
         return None
     try:
         with open_backup(path) as reader:
-            backup = beginning_of(reader, machine, 1000 * wall_milliseconds(), is_held=is_held)
-            return replace(backup, is_copy=path.suffix == COPYING)
+            backup = load_backup(
+                reader, machine, 1000 * wall_milliseconds(), holds_version=holds_version
+            )
+            return replace(backup, is_copy=path.suffix == COPY_SUFFIX)
     except (BackupError, OSError) as error:
         raise NotStartedError(
             f"{path} cannot be used: {error}. Without that file, the server begins without data"
         ) from error
 
 
-def beginning_of(
-    reader: BackupReader, machine: StateMachine, now_microseconds: int, *, is_held: bool = False
+def load_backup(
+    reader: BackupReader,
+    machine: StateMachine,
+    now_microseconds: int,
+    *,
+    holds_version: bool = False,
 ) -> Backup:
     """
     Read the backup from *reader*, and return the initial state of a new replicated log.
@@ -69,7 +77,7 @@ def beginning_of(
     The state is upgraded to the newest version of the state machine *machine*. It keeps the version
     that it has in the backup only if all of these are true:
 
-    - *is_held* is true.
+    - *holds_version* is true.
     - The state machine is a built-in one.
     - The backup has version 3 or later.
 
@@ -77,10 +85,12 @@ def beginning_of(
     """
     header = reader.header
     check_machine(header, machine)
-    is_held = is_held and machine.is_built_in and header.version >= Since.EXACT_EXPIRY
-    if is_held:
+    holds_version = (
+        holds_version and machine.is_built_in and header.version >= SinceVersion.EXACT_EXPIRY
+    )
+    if holds_version:
         machine = machine.of_version(header.version)
-    state = state_of(_entries_that_fit(reader))
+    state = build_state(_entries_that_fit(reader))
     try:
         state = machine.upgraded_from(header.version, state)
     except Exception as error:
@@ -96,8 +106,8 @@ def beginning_of(
         instance=instance,
         sessions_max=header.rules.get("sessions_max", Settings().sessions_max),
         quota_mib=header.rules.get("quota_mib", 0),
-        held_at=header.version if is_held else None,
-        taken=f"at {header.taken_at}, after link {header.link}",
+        pinned_version=header.version if holds_version else None,
+        taken_at=f"at {header.taken_at}, after link {header.link}",
         # Because of `forgotten_before`, a client that retries a request from before the restore is
         # told that the outcome is unknown. The old cluster may have applied that request, either
         # before or after the backup was taken.
@@ -107,24 +117,24 @@ def beginning_of(
 
 def _entries_that_fit(reader: BackupReader) -> Iterator[Entry]:
     """Yield the backup's entries; raise BackupError before they would fill the memory."""
-    memory = memory_bytes()
+    memory = memory_limit_bytes()
     for entries in reader.entries():
-        if reader.bytes_read + ENTRY_BYTES * reader.header.entries > RESTORED_SHARE * memory:
+        if reader.bytes_read + ENTRY_BYTES * reader.header.entries > RESTORED_FRACTION * memory:
             raise BackupError(f"it is too large for this server's {memory // MIB} MiB of memory")
         yield from entries
 
 
-def state_of(entries: Iterable[Entry]) -> State:
+def build_state(entries: Iterable[Entry]) -> State:
     """Build the state from a backup's *entries*."""
-    found = StateBuilder()
-    for key, item in entries:
+    builder = StateBuilder()
+    for key, value in entries:
         if key is None:
-            return freeze(item)
-        found.put(key, item if type(item) is str else freeze(item))
-    return found.finish()
+            return freeze(value)
+        builder.put(key, value if type(value) is str else freeze(value))
+    return builder.finish()
 
 
-def check_machine(header: Header, machine: StateMachine) -> None:
+def check_machine(header: BackupHeader, machine: StateMachine) -> None:
     """Raise BackupError unless a backup with this *header* suits the state machine *machine*."""
     if header.machine != machine.kind:
         raise BackupError(

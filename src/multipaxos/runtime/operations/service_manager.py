@@ -15,18 +15,18 @@ from multipaxos.trace import printable
 
 CHECK_SECONDS = 1.0
 """The longest interval between status checks."""
-CHECKS_PER_ALARM = 60
+CHECKS_PER_ALARM_REFRESH = 60
 """
 The number of status checks between two refreshes of the warnings in the status line.
 
 The warnings contain numbers that keep changing. They are refreshed rarely, so that the status line
 does not change at every check.
 """
-BEAT_SECONDS = 10.0
+HEARTBEAT_SECONDS = 10.0
 """The longest interval between heartbeats."""
-BEATS_PER_WATCHDOG = 4
+HEARTBEATS_PER_TIMEOUT = 4
 """The minimum number of heartbeats to send within the service manager's watchdog timeout."""
-EXTENSION = "EXTEND_TIMEOUT_USEC=60000000"
+EXTEND_TIMEOUT = "EXTEND_TIMEOUT_USEC=60000000"
 """
 The message that extends the manager's start-up timeout to a minute from now.
 
@@ -49,15 +49,17 @@ class ServiceManager:
     """
 
     def __init__(
-        self, environment: Mapping[str, str], pid: int, complain: Callable[[str], object]
+        self, environment: Mapping[str, str], pid: int, warn: Callable[[str], object]
     ) -> None:
         """Read the manager's settings for process *pid* from *environment*; send nothing yet."""
         self._address = environment.get("NOTIFY_SOCKET", "")
-        self._complain = complain
-        self.beat_seconds = BEAT_SECONDS
-        limit = environment.get("WATCHDOG_USEC", "").lstrip("0")
-        if limit.isdecimal() and environment.get("WATCHDOG_PID", str(pid)) == str(pid):
-            self.beat_seconds = min(BEAT_SECONDS, int(limit) / 1e6 / BEATS_PER_WATCHDOG)
+        self._warn = warn
+        self.heartbeat_seconds = HEARTBEAT_SECONDS
+        watchdog_timeout = environment.get("WATCHDOG_USEC", "").lstrip("0")
+        if watchdog_timeout.isdecimal() and environment.get("WATCHDOG_PID", str(pid)) == str(pid):
+            self.heartbeat_seconds = min(
+                HEARTBEAT_SECONDS, int(watchdog_timeout) / 1e6 / HEARTBEATS_PER_TIMEOUT
+            )
         self._server: Node | None = None
         """The server; None while it is still loading its state."""
         self._loop_has_run = False
@@ -69,40 +71,42 @@ class ServiceManager:
         self._alarms = ""
         self._checks = 0
         """The number of consecutive status checks that have found the server ready."""
-        self._has_complained = False
+        self._has_warned = False
         """Whether a failure to notify the manager has been logged."""
 
     @property
-    def is_there(self) -> bool:
+    def is_present(self) -> bool:
         """Whether a service manager expects notifications."""
         return bool(self._address)
 
-    def begin(self) -> None:
+    def start_heartbeats(self) -> None:
         """Start sending heartbeats."""
-        if self.is_there:
-            self.say("Loading its state.")
-            Thread(target=self._beat_forever, daemon=True, name="tell the service manager").start()
+        if self.is_present:
+            self.set_status("Loading its state.")
+            Thread(
+                target=self._heartbeat_loop, daemon=True, name="tell the service manager"
+            ).start()
 
-    def follow(self, server: Node, reactor: Scheduler) -> None:
+    def monitor_server(self, server: Node, reactor: Scheduler) -> None:
         """Start reporting the status of *server*."""
-        if self.is_there:
+        if self.is_present:
             self._server = server
             self._check(server, reactor)
 
-    def follow_proxy(self, why_not_ready: Callable[[], str | None], reactor: Scheduler) -> None:
+    def monitor_proxy(self, why_not_ready: Callable[[], str | None], reactor: Scheduler) -> None:
         """
         Report the status of a proxy, now and periodically.
 
         A proxy counts as started as soon as it listens, because it queues commands until it can
         forward them.
         """
-        if self.is_there:
-            why_not, seconds = why_not_ready(), min(CHECK_SECONDS, self.beat_seconds)
+        if self.is_present:
+            reason, seconds = why_not_ready(), min(CHECK_SECONDS, self.heartbeat_seconds)
             self._notify("READY=1", "WATCHDOG=1")
-            self.say("Serving." if why_not is None else f"Not ready: {why_not}.")
-            reactor.callLater(seconds, lambda: self.follow_proxy(why_not_ready, reactor))
+            self.set_status("Serving." if reason is None else f"Not ready: {reason}.")
+            reactor.callLater(seconds, lambda: self.monitor_proxy(why_not_ready, reactor))
 
-    def say(self, status: str) -> None:
+    def set_status(self, status: str) -> None:
         """Set the *status* line that the manager displays."""
         if status != self._status and self._notify(f"STATUS={printable(status)}"):
             self._status = status
@@ -111,39 +115,39 @@ class ServiceManager:
         """Report that the server is stopping."""
         self._notify("STOPPING=1")
 
-    def beat(self) -> None:
+    def send_heartbeat(self) -> None:
         """Send a heartbeat, unless the server is hung."""
-        is_at_disk = self._server is None or self._server.driver.is_saving
-        if self._loop_has_run or is_at_disk:
-            self._notify("WATCHDOG=1", *(() if self._is_ready else (EXTENSION,)))
-        if self._server is not None and is_at_disk and not self._loop_has_run:
-            self.say("Waiting for a slow disk.")
+        is_waiting_for_disk = self._server is None or self._server.driver.is_saving
+        if self._loop_has_run or is_waiting_for_disk:
+            self._notify("WATCHDOG=1", *(() if self._is_ready else (EXTEND_TIMEOUT,)))
+        if self._server is not None and is_waiting_for_disk and not self._loop_has_run:
+            self.set_status("Waiting for a slow disk.")
         self._loop_has_run = False
 
-    def _beat_forever(self) -> None:
+    def _heartbeat_loop(self) -> None:
         while True:
-            sleep(self.beat_seconds)
-            self.beat()
+            sleep(self.heartbeat_seconds)
+            self.send_heartbeat()
 
     def _check(self, server: Node, reactor: Scheduler) -> None:
         self._loop_has_run = True
-        why_not = server.why_not_ready()
-        if why_not is None and not self._is_ready:
+        reason = server.why_not_ready()
+        if reason is None and not self._is_ready:
             self._is_ready = self._notify("READY=1")
-        if self._checks % CHECKS_PER_ALARM == 0:
+        if self._checks % CHECKS_PER_ALARM_REFRESH == 0:
             self._alarms = "".join(f" It {alarm}." for alarm in server.alarms().values())
         # Reset the count while the server is not ready, so that the alarms are refreshed as soon as
         # it becomes ready.
-        self._checks = self._checks + 1 if why_not is None else 0
-        self.say(
-            _serving_status(server) + self._alarms if why_not is None else f"Not ready: {why_not}."
+        self._checks = self._checks + 1 if reason is None else 0
+        self.set_status(
+            _serving_status(server) + self._alarms if reason is None else f"Not ready: {reason}."
         )
-        seconds = min(CHECK_SECONDS, self.beat_seconds / 2)
+        seconds = min(CHECK_SECONDS, self.heartbeat_seconds / 2)
         reactor.callLater(seconds, lambda: self._check(server, reactor))
 
     def _notify(self, *lines: str) -> bool:
         """Send *lines* without blocking; return whether they were sent."""
-        if not self.is_there:
+        if not self.is_present:
             return False
         # In Linux's abstract namespace, a leading @ stands for the NUL character.
         address = "\0" * self._address.startswith("@") + self._address.removeprefix("@")
@@ -153,9 +157,9 @@ class ServiceManager:
         except BlockingIOError:
             return False
         except OSError as error:
-            if not self._has_complained:
-                self._has_complained = True
-                self._complain(
+            if not self._has_warned:
+                self._has_warned = True
+                self._warn(
                     "cannot notify the service manager: "
                     f"NOTIFY_SOCKET is {self._address}, {error.strerror or error}"
                 )

@@ -17,16 +17,16 @@ from multipaxos.runtime.peers.faults import LINE_BYTES_MAX, FaultLineError
 BLOCK_BYTES = 65_536
 
 
-def heed_input(
+def watch_stdin(
     reactor: Reactor,
-    take: Callable[[bytes], None],
-    say: Callable[[str], object],
-    on_end: Callable[[], None],
+    on_line: Callable[[bytes], None],
+    warn: Callable[[str], object],
+    on_eof: Callable[[], None],
 ) -> None:
     """
-    Call *take* with each line of standard input, and *on_end* when the input closes.
+    Call *on_line* with each line of standard input, and *on_eof* when the input closes.
 
-    If a line is invalid, call *say* with an error message. These three callbacks run in the thread
+    If a line is invalid, call *warn* with an error message. These three callbacks run in the thread
     of *reactor*.
 
     A separate thread does the reading. Twisted's StandardIO is not used, because it would make the
@@ -39,36 +39,40 @@ def heed_input(
         # another file.
         if sys.stdin is not None:
             with suppress(OSError):  # An error, such as a terminal's hangup, ends the input.
-                for line in lines_in(iter(partial(os.read, sys.stdin.fileno(), BLOCK_BYTES), b"")):
-                    reactor.callFromThread(partial(take_line, line, take, say))
-        reactor.callFromThread(on_end)
+                for line in split_lines(
+                    iter(partial(os.read, sys.stdin.fileno(), BLOCK_BYTES), b"")
+                ):
+                    reactor.callFromThread(partial(handle_line, line, on_line, warn))
+        reactor.callFromThread(on_eof)
 
     Thread(target=read, daemon=True, name="read the input").start()
 
 
-def lines_in(pieces: Iterable[bytes]) -> Iterator[bytes]:
+def split_lines(chunks: Iterable[bytes]) -> Iterator[bytes]:
     """
-    Yield the complete lines in *pieces*, the consecutive chunks of a byte stream.
+    Yield the complete lines in *chunks*, the consecutive chunks of a byte stream.
 
     Part of a line that is longer than LINE_BYTES_MAX may be dropped. What remains is still longer
-    than that limit, so :func:`take_line` will reject it.
+    than that limit, so :func:`handle_line` will reject it.
     """
     rest = b""
-    for piece in pieces:
-        *lines, rest = (rest[: LINE_BYTES_MAX + 1] + piece).split(b"\n")
+    for chunk in chunks:
+        *lines, rest = (rest[: LINE_BYTES_MAX + 1] + chunk).split(b"\n")
         yield from lines
 
 
-def take_line(line: bytes, take: Callable[[bytes], None], say: Callable[[str], object]) -> None:
+def handle_line(
+    line: bytes, on_line: Callable[[bytes], None], warn: Callable[[str], object]
+) -> None:
     """
-    Call *take* with *line*, which specifies the network faults to simulate.
+    Call *on_line* with *line*, which specifies the network faults to simulate.
 
-    If the line is invalid, call *say* with an error message.
+    If the line is invalid, call *warn* with an error message.
     """
     if len(line) > LINE_BYTES_MAX:
-        say(f"the faults were not changed: a line may have at most {LINE_BYTES_MAX} bytes")
+        warn(f"the faults were not changed: a line may have at most {LINE_BYTES_MAX} bytes")
         return
     try:
-        take(line)
+        on_line(line)
     except FaultLineError as error:
-        say(f"the faults were not changed: {error}")
+        warn(f"the faults were not changed: {error}")

@@ -20,8 +20,8 @@ from multipaxos.runtime.ports import Messenger
 LINE_BYTES_MAX = 65_536
 DELAY_SECONDS_MAX = 60.0
 FIELDS = frozenset({"blocked", "loss", "delay_seconds"})
-LOST = "loss on purpose"
-CUT_OFF = "partition on purpose"
+INJECTED_LOSS = "loss on purpose"
+INJECTED_PARTITION = "partition on purpose"
 
 
 class FaultLineError(MultipaxosError, ValueError):
@@ -42,7 +42,7 @@ class NetworkFaults:
     loss: float = 0.0
     delay_seconds: float = 0.0
 
-    def plain(self) -> dict[str, object]:
+    def to_dict(self) -> dict[str, object]:
         """Return the faults as JSON-compatible data."""
         return {
             "blocked": [list(pair) for pair in sorted(self.blocked)],
@@ -55,30 +55,32 @@ def parse_faults(line: str | bytes, servers: Collection[str]) -> NetworkFaults:
     """
     Parse *line*, a JSON object that describes faults; raise FaultLineError if it is invalid.
 
-    The object has the form that :meth:`NetworkFaults.plain` returns.
+    The object has the form that :meth:`NetworkFaults.to_dict` returns.
     """
     try:
-        told = json.loads(line)
+        decoded = json.loads(line)
     except (ValueError, RecursionError) as error:
         raise FaultLineError("each line must be a JSON object") from error
-    return faults_of(told, servers)
+    return faults_from_json(decoded, servers)
 
 
-def faults_of(told: Any, servers: Collection[str]) -> NetworkFaults:
-    """Convert *told*, a decoded JSON object, to faults. Raises FaultLineError if it is invalid."""
-    if not (isinstance(told, dict) and told.keys() <= FIELDS):
+def faults_from_json(decoded: Any, servers: Collection[str]) -> NetworkFaults:
+    """Convert *decoded*, a decoded JSON object, to faults. Raises FaultLineError if it is invalid."""
+    if not (isinstance(decoded, dict) and decoded.keys() <= FIELDS):
         raise FaultLineError(f"the object may only have {', '.join(sorted(FIELDS))}")
     return NetworkFaults(
-        blocked=_pairs(told.get("blocked", []), servers),
-        loss=_number(told.get("loss", 0.0), "loss", 1.0),
-        delay_seconds=_number(told.get("delay_seconds", 0.0), "delay_seconds", DELAY_SECONDS_MAX),
+        blocked=_parse_pairs(decoded.get("blocked", []), servers),
+        loss=_parse_number(decoded.get("loss", 0.0), "loss", 1.0),
+        delay_seconds=_parse_number(
+            decoded.get("delay_seconds", 0.0), "delay_seconds", DELAY_SECONDS_MAX
+        ),
     )
 
 
-def _pairs(told: Any, servers: Collection[str]) -> frozenset[tuple[str, str]]:
-    if not (isinstance(told, list) and all(_is_pair(pair, servers) for pair in told)):
+def _parse_pairs(decoded: Any, servers: Collection[str]) -> frozenset[tuple[str, str]]:
+    if not (isinstance(decoded, list) and all(_is_pair(pair, servers) for pair in decoded)):
         raise FaultLineError(f"blocked must be a list of pairs of the servers {', '.join(servers)}")
-    return frozenset((sender, receiver) for sender, receiver in told)
+    return frozenset((sender, receiver) for sender, receiver in decoded)
 
 
 def _is_pair(pair: Any, servers: Collection[str]) -> bool:
@@ -89,11 +91,11 @@ def _is_pair(pair: Any, servers: Collection[str]) -> bool:
             return False
 
 
-def _number(told: Any, name: str, most: float) -> float:
-    is_number = isinstance(told, int | float) and not isinstance(told, bool)
-    if not (is_number and isfinite(told) and 0 <= told <= most):
-        raise FaultLineError(f"{name} must be a number from 0 to {most:g}")
-    return float(told)
+def _parse_number(decoded: Any, name: str, maximum: float) -> float:
+    is_number = isinstance(decoded, int | float) and not isinstance(decoded, bool)
+    if not (is_number and isfinite(decoded) and 0 <= decoded <= maximum):
+        raise FaultLineError(f"{name} must be a number from 0 to {maximum:g}")
+    return float(decoded)
 
 
 @dataclass(eq=False)
@@ -114,9 +116,9 @@ class FaultyMessenger:
         """Send *envelope*, now or later, or lose it."""
         faults = self.faults
         if (envelope.sender, envelope.receiver) in faults.blocked:
-            self.on_lost(envelope, CUT_OFF)
+            self.on_lost(envelope, INJECTED_PARTITION)
         elif faults.loss and self.rng.random() < faults.loss:
-            self.on_lost(envelope, LOST)
+            self.on_lost(envelope, INJECTED_LOSS)
         elif faults.delay_seconds:
             self.call_later(faults.delay_seconds, partial(self.messenger.send, envelope))
         else:

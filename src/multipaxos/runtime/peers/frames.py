@@ -9,15 +9,15 @@ import struct
 from io import BytesIO
 
 from multipaxos.runtime.codec import MalformedDatagramError
-from multipaxos.runtime.peers.seals import SEAL_BYTES
-from multipaxos.thresholds import LONG_BYTES
+from multipaxos.runtime.peers.encryption import ENCRYPTION_OVERHEAD_BYTES
+from multipaxos.thresholds import LARGE_MESSAGE_BYTES
 
 DATAGRAM_BYTES_MAX = 65_507
 """The largest UDP payload over IPv4: 65,535 bytes minus the IP (20) and UDP (8) headers."""
 UNFRAGMENTED_BYTES = 1232
 """The largest UDP payload that an MTU of 1280 carries whole, after the IPv6 and UDP headers."""
 
-CONFIRMATION = b"\x06"
+ACK_BYTE = b"\x06"
 """
 The only byte that a receiver sends on a connection, while messages arrive from a peer's host.
 
@@ -33,12 +33,12 @@ each client. The limit leaves room for one value of the largest allowed size, pl
 largest allowed size for every client.
 """
 
-FRAME_BYTES_MAX = MESSAGE_BYTES_MAX + SEAL_BYTES
+FRAME_BYTES_MAX = MESSAGE_BYTES_MAX + ENCRYPTION_OVERHEAD_BYTES
 
 _LENGTH = struct.Struct("!I")
 
 
-def header(message: bytes) -> bytes:
+def length_prefix(message: bytes) -> bytes:
     """Return the length prefix for *message*."""
     assert len(message) <= FRAME_BYTES_MAX
     return _LENGTH.pack(len(message))
@@ -55,7 +55,7 @@ class FrameReader:
         """Start with an empty buffer."""
         self._buffer = bytearray()
         """The bytes that have been received and not consumed yet."""
-        self._long = BytesIO()
+        self._large_buffer = BytesIO()
         """
         The part of a long message that has arrived so far.
 
@@ -65,7 +65,7 @@ class FrameReader:
     @property
     def buffered_bytes(self) -> int:
         """The number of bytes that were received but not yet returned in a message."""
-        return len(self._buffer) + self._long.tell()
+        return len(self._buffer) + self._large_buffer.tell()
 
     @property
     def announced_bytes(self) -> int:
@@ -88,22 +88,22 @@ class FrameReader:
         length = self.announced_bytes
         if length > FRAME_BYTES_MAX:
             raise MalformedDatagramError(f"a frame of {length} bytes, more than {FRAME_BYTES_MAX}")
-        if length > LONG_BYTES:
-            return self._next_long(length)
+        if length > LARGE_MESSAGE_BYTES:
+            return self._next_large_message(length)
         end = _LENGTH.size + length
         if len(self._buffer) < end:
             return None
-        with memoryview(self._buffer) as whole:
-            message = bytes(whole[_LENGTH.size : end])
+        with memoryview(self._buffer) as view:
+            message = bytes(view[_LENGTH.size : end])
         del self._buffer[:end]
         return message
 
-    def _next_long(self, length: int) -> bytes | None:
-        rest = slice(_LENGTH.size, _LENGTH.size + length - self._long.tell())
-        self._long.write(self._buffer[rest])
-        del self._buffer[rest]
-        if self._long.tell() < length:
+    def _next_large_message(self, length: int) -> bytes | None:
+        body_range = slice(_LENGTH.size, _LENGTH.size + length - self._large_buffer.tell())
+        self._large_buffer.write(self._buffer[body_range])
+        del self._buffer[body_range]
+        if self._large_buffer.tell() < length:
             return None
         del self._buffer[: _LENGTH.size]
-        message, self._long = self._long.getvalue(), BytesIO()
+        message, self._large_buffer = self._large_buffer.getvalue(), BytesIO()
         return message

@@ -7,7 +7,7 @@ from twisted.internet.error import CannotListenError
 from multipaxos.configuration.config import Address
 from multipaxos.loop.keepalive import Keepalive
 from multipaxos.loop.reactor import Reactor
-from multipaxos.runtime.peers.resolver import look_up_own
+from multipaxos.runtime.peers.resolver import look_up_listen_address
 from multipaxos.runtime.ports import NotStartedError
 
 BACKLOG = 4096
@@ -17,17 +17,17 @@ BACKLOG = 4096
 def listen_tcp(reactor: Reactor, address: Address, factory: Any, keepalive: Keepalive) -> Any:
     """Serve *factory* at *address*; return the listening port, or raise NotStartedError."""
     try:
-        _, (host, port) = look_up_own(address)
-        listening = reactor.listenTCP(port, factory, backlog=BACKLOG, interface=host)
+        _, (host, port) = look_up_listen_address(address)
+        listener = reactor.listenTCP(port, factory, backlog=BACKLOG, interface=host)
     except (OSError, CannotListenError) as error:
         raise NotStartedError(
-            f"cannot listen on TCP {address}: {why_not_listening(error)}"
+            f"cannot listen on TCP {address}: {describe_listen_error(error)}"
         ) from error
-    keepalive.cover(listening)
-    return listening
+    keepalive.watch_port(listener)
+    return listener
 
 
-def why_not_listening(error: OSError | CannotListenError) -> str:
+def describe_listen_error(error: OSError | CannotListenError) -> str:
     """Return the operating system's reason why listening failed."""
     cause = error.socketError if isinstance(error, CannotListenError) else error
     return (cause.strerror if isinstance(cause, OSError) else None) or str(cause)

@@ -28,6 +28,7 @@ from multipaxos.configuration.config import Address, Config
 from multipaxos.loop.reactor import Reactor
 from multipaxos.machines.charter import Charter
 from multipaxos.runtime.codec import MalformedDatagramError
+from multipaxos.runtime.codec.chunked_json import SlowEncodingError
 from multipaxos.runtime.codec.envelopes import Encoder, UnknownMessageError, decode_envelope
 from multipaxos.runtime.codec.notices import (
     NOTICES_RELEASE,
@@ -35,26 +36,35 @@ from multipaxos.runtime.codec.notices import (
     LongMessageComing,
     Subscribers,
 )
-from multipaxos.runtime.codec.text import TakesLongError
-from multipaxos.runtime.peers.address_book import AddressBook, Position
-from multipaxos.runtime.peers.arrivals import Arrivals, Arrived, Refusal, RefusedError
-from multipaxos.runtime.peers.blocked_streams import BlockedStreams
-from multipaxos.runtime.peers.bulletins import BULLETIN_MARK, Bulletin, checked
-from multipaxos.runtime.peers.callers import Callers
+from multipaxos.runtime.peers.address_book import AddressBook, PeerPosition
+from multipaxos.runtime.peers.blocked_tcp import BlockedTcpDetector
+from multipaxos.runtime.peers.encryption import ENCRYPTED_PREFIX, PeerEncryption
 from multipaxos.runtime.peers.frames import (
     DATAGRAM_BYTES_MAX,
     MESSAGE_BYTES_MAX,
     UNFRAGMENTED_BYTES,
 )
-from multipaxos.runtime.peers.listening import why_not_listening
-from multipaxos.runtime.peers.long_messages import Announcements, LongMessages, is_long, work_in
-from multipaxos.runtime.peers.questions import Questions, port_in
-from multipaxos.runtime.peers.resolver import SocketAddress, look_up_own
-from multipaxos.runtime.peers.seals import MARK, Seals
+from multipaxos.runtime.peers.large_messages import (
+    LargeMessageAnnouncer,
+    LargeMessages,
+    is_large,
+    processing_cost,
+)
+from multipaxos.runtime.peers.listening import describe_listen_error
+from multipaxos.runtime.peers.probes import ProbeTracker, advertised_port
+from multipaxos.runtime.peers.probing_peers import ProbingPeers
+from multipaxos.runtime.peers.receiving import (
+    DropReason,
+    IncomingMessage,
+    MessageDroppedError,
+    MessageReceiver,
+)
+from multipaxos.runtime.peers.removal_notices import NOTICE_PREFIX, RemovalNotice, verify_notice
+from multipaxos.runtime.peers.resolver import SocketAddress, look_up_listen_address
 from multipaxos.runtime.peers.stream_port import StreamPort
-from multipaxos.runtime.peers.stream_sender import Message, StreamSender
+from multipaxos.runtime.peers.stream_sender import QueuedMessage, StreamSender
 from multipaxos.runtime.ports import NotStartedError
-from multipaxos.thresholds import LONG_BYTES
+from multipaxos.thresholds import LARGE_MESSAGE_BYTES
 
 BUFFER_BYTES = 4 * 2**20
 """The requested socket buffer size; the system may grant less. Datagrams that overflow are lost."""
@@ -64,16 +74,16 @@ The size of the buffer into which one datagram is read, in bytes.
 
 It exceeds the size of any valid datagram, so an oversized one is detected instead of truncated.
 """
-AT_ONCE_MAX = 64
+READ_BATCH_MAX = 64
 """The limit on datagrams read per reactor turn, so that other sockets are not starved."""
 
-_TOO_MANY = "a long message was dropped, because too many others wait here"
-_FORWARD = b'{"type":"forward"'
-_READS = (PACKET_BYTES_MAX,) * AT_ONCE_MAX
-_MARKED = frozenset({WhereAreYou, IAmAt})
-_NOTICES = frozenset({KnownCommands, Subscribers})
-_GREETINGS = _MARKED | _NOTICES
-_SPEAKER_OF: dict[type, Callable[[Any], str]] = {
+_QUEUE_FULL_REASON = "a long message was dropped, because too many others wait here"
+_FORWARD_PREFIX = b'{"type":"forward"'
+_READ_SIZES = (PACKET_BYTES_MAX,) * READ_BATCH_MAX
+_PROBE_TYPES = frozenset({WhereAreYou, IAmAt})
+_NOTICE_TYPES = frozenset({KnownCommands, Subscribers})
+_PEER_STATUS_TYPES = _PROBE_TYPES | _NOTICE_TYPES
+_CLAIMED_SENDER: dict[type, Callable[[Any], str]] = {
     **dict.fromkeys((Prepare, Accept), attrgetter("proposal_id.uid")),
     **dict.fromkeys((Promise, Accepted, Nack), attrgetter("acceptor")),
 }
@@ -88,9 +98,9 @@ class PeerMessenger:
     """
     Sends and receives messages for the server *uid* of the cluster that *config* describes.
 
-    Incoming messages are passed to *on_envelopes* in batches. Some are passed to *on_greeting*
+    Incoming messages are passed to *on_envelopes* in batches. Some are passed to *on_peer_status*
     first: the first message from each peer, every WhereAreYou probe, and every IAmAt answer.
-    Messages of the types ``Subscribers`` and ``KnownCommands`` are passed only to *on_greeting*.
+    Messages of the types ``Subscribers`` and ``KnownCommands`` are passed only to *on_peer_status*.
 
     If *tcp_only* is true, no datagrams are sent. They are still accepted, so the servers need not
     agree on this setting.
@@ -106,7 +116,7 @@ class PeerMessenger:
     - ``address_book`` must accept its source address.
 
     Two callbacks help to check a sender at an unknown address. *position* returns how far this
-    server is in the replicated log, and *ask* sends that sender a WhereAreYou probe.
+    server is in the replicated log, and *send_probe* sends that sender a WhereAreYou probe.
 
     If the cluster has a key, authenticated encryption (``seals``) keeps out attackers: a message
     that fails authentication is not even parsed.
@@ -122,66 +132,66 @@ class PeerMessenger:
         on_envelopes: Callable[..., None],
         on_refused: Callable[[str, str], None],
         *,
-        position: Callable[[], Position] = lambda: ("", 0),
-        ask: Callable[[str], None] = lambda _: None,
+        position: Callable[[], PeerPosition] = lambda: ("", 0),
+        send_probe: Callable[[str], None] = lambda _: None,
         tcp_only: bool = False,
-        own_messages: tuple[type, ...] = (),
+        custom_messages: tuple[type, ...] = (),
         rng: Random | None = None,
-        on_greeting: Callable[[Envelope], None] = lambda _: None,
-        seconds: Callable[[], float] = lambda: 0.0,
+        on_peer_status: Callable[[Envelope], None] = lambda _: None,
+        now: Callable[[], float] = lambda: 0.0,
     ) -> None:
         self._uid = uid
-        self._own = config.server(uid).peer
+        self._local_address = config.server(uid).peer
         configured = {peer: server.peer for peer, server in config.servers.items() if peer != uid}
         self.address_book = AddressBook(configured, position)
         self._cluster = config.cluster
-        self._own_messages = own_messages
-        self.seals = Seals(config.cluster, uid)
-        self._questions = Questions(self._own.port)
+        self._custom_messages = custom_messages
+        self.encryption = PeerEncryption(config.cluster, uid)
+        self._probes = ProbeTracker(self._local_address.port)
         self.on_envelopes = on_envelopes
-        self._on_greeting = on_greeting
-        self._seconds = seconds
+        self._on_peer_status = on_peer_status
+        self._now = now
         self.last_heard: dict[str, float] = {}
         """The time at which each peer's latest message arrived."""
         self._encoder = Encoder()
         self._on_refused = on_refused
-        self._ask = ask
-        self.long_messages = LongMessages(seconds)
-        self.blocked_streams = BlockedStreams(
-            self.last_heard, seconds, config.settings.retransmit_seconds
+        self._send_probe = send_probe
+        self.large_messages = LargeMessages(now)
+        self.blocked_tcp = BlockedTcpDetector(
+            self.last_heard, now, config.settings.retransmit_seconds
         )
-        self.on_long: Callable[[], None] = lambda: None
+        self.on_large_message: Callable[[], None] = lambda: None
         """Called just before a long message is encoded, and just before one is delivered."""
-        self._announcements: Announcements | None = None
-        self.takes_request: Callable[[int], bool] = lambda _: True
+        self._announcer: LargeMessageAnnouncer | None = None
+        self.accepts_large_request: Callable[[int], bool] = lambda _: True
         """
         A callback that decides whether to accept a long client request that a peer has forwarded.
 
         It gets the request's size. If it returns False, the request is dropped without being
         decoded.
         """
-        self.prepare: Callable[[Envelope], None] = lambda _: None
+        self.preprocess: Callable[[Envelope], None] = lambda _: None
         """
         Called with each long message right after decoding, still in the background thread. It can
         do slow work there that would otherwise block the event loop.
         """
-        self.callers = Callers(seconds, position)
-        self.on_bulletin: Callable[[Bulletin, str], None] = lambda *_: None
+        self.probing_peers = ProbingPeers(now, position)
+        self.on_removal_notice: Callable[[RemovalNotice, str], None] = lambda *_: None
         """Called with each bulletin (such as "this server was removed") and its source address."""
-        self.on_turned_away: Callable[[Refusal, SocketAddress], None] = lambda *_: None
+        self.on_datagram_refused: Callable[[DropReason, SocketAddress], None] = lambda *_: None
         """
         Called with the reason and the source when a datagram is refused.
 
         It is not called for malformed datagrams, for bulletins, or for messages over TCP.
         """
-        self.refused: Counter[Refusal] = Counter()
+        self.refused: Counter[DropReason] = Counter()
         """How many messages were refused or could not be sent, by reason."""
-        self.last_refused: dict[Refusal, str] = {}
+        self.last_refused_address: dict[DropReason, str] = {}
         """For each reason of refusal, the address of the last message that was refused for it."""
-        self.udp = Datagrams(self)
+        self.udp = UdpPort(self)
         self.stream_port = StreamPort(self)
         self._stream_sender = StreamSender(
-            self, self.seals, rng or SystemRandom(), tcp_only=tcp_only
+            self, self.encryption, rng or SystemRandom(), tcp_only=tcp_only
         )
         self._uses_udp = not tcp_only
 
@@ -191,70 +201,73 @@ class PeerMessenger:
 
         The default is the configured peer address.
         """
-        address = address or self._own
+        address = address or self._local_address
         transport = "UDP"
         try:
-            family, own = look_up_own(address)
-            self.udp.listen(reactor, own)
+            family, local_address = look_up_listen_address(address)
+            self.udp.listen(reactor, local_address)
             transport = "TCP"
-            self.stream_port.listen(reactor, own)
+            self.stream_port.listen(reactor, local_address)
         except (OSError, CannotListenError) as error:
             self.udp.close()
             raise NotStartedError(
                 f"server {self._uid} cannot listen on {transport} {address}: "
-                f"{why_not_listening(error)}"
+                f"{describe_listen_error(error)}"
             ) from error
-        self.long_messages.start(reactor)
-        self._announcements = Announcements(reactor, self._send_notice)
-        self._stream_sender.start(reactor, own[0])
+        self.large_messages.start(reactor)
+        self._announcer = LargeMessageAnnouncer(reactor, self._send_notice)
+        self._stream_sender.start(reactor, local_address[0])
         self.address_book.resolver.start(reactor, family)
 
     def close(self) -> None:
         """Stop receiving and sending."""
         self.address_book.resolver.stop()
-        self.long_messages.close()
-        if self._announcements is not None:
-            self._announcements.close()
+        self.large_messages.close()
+        if self._announcer is not None:
+            self._announcer.close()
         self._stream_sender.close()
         self.stream_port.close()
         self.udp.close()
 
-    def follow(self, charter: Charter) -> None:
+    def update_members(self, charter: Charter) -> None:
         """Take the members' addresses from *charter*, the replicated record of the members."""
-        self.address_book.follow(charter, self._uid)
+        self.address_book.update_members(charter, self._uid)
 
     def send(self, envelope: Envelope) -> None:
         """Send *envelope*. If that fails, count and report the failure, but never raise."""
         receiver = envelope.receiver
-        if type(envelope.message) in _MARKED or receiver not in self._questions.counting:
-            envelope = self._questions.marked(envelope)
+        if (
+            type(envelope.message) in _PROBE_TYPES
+            or receiver not in self._probes.peers_with_save_counts
+        ):
+            envelope = self._probes.add_nonce(envelope)
         try:
-            text = self._encoder.encode(envelope, at_once=True)
-        except TakesLongError:
-            self._send_long(envelope)
+            payload = self._encoder.encode(envelope, fail_if_slow=True)
+        except SlowEncodingError:
+            self._send_large(envelope)
             return
         except MalformedDatagramError as error:
-            self.refuse(Refusal.UNSENDABLE, f"cannot be sent: {error}", receiver)
+            self.report_drop(DropReason.UNSENDABLE, f"cannot be sent: {error}", receiver)
             return
-        address = self.address_book.settled.get(receiver)
-        is_plain = not self.seals.extra_bytes and not self.blocked_streams.peers
-        if address and is_plain and self._uses_udp and len(text) <= UNFRAGMENTED_BYTES:
-            self.udp.send(text, receiver, address)
-        elif is_long(text):
-            self._send_long(envelope, text)
+        address = self.address_book.cached_addresses.get(receiver)
+        can_use_fast_path = not self.encryption.overhead_bytes and not self.blocked_tcp.peers
+        if address and can_use_fast_path and self._uses_udp and len(payload) <= UNFRAGMENTED_BYTES:
+            self.udp.send(payload, receiver, address)
+        elif is_large(payload):
+            self._send_large(envelope, payload)
         else:
-            self._route(text, envelope)
+            self._route(payload, envelope)
 
-    def send_bulletin(self, message: bytes, address: SocketAddress) -> None:
-        """Send *message*, a signed notice (see :mod:`.bulletins`), to *address*."""
+    def send_removal_notice(self, message: bytes, address: SocketAddress) -> None:
+        """Send *message*, a signed notice (see :mod:`.removal_notices`), to *address*."""
         receiver = str(Address(host=address[0], port=address[1]))
         if self._uses_udp:
             self.udp.send(message, receiver, address)
         else:
-            whole = Message(text=message, supersedes=True, sealed=[message])
-            self._stream_sender.send(whole, receiver, address)
+            queued = QueuedMessage(payload=message, supersedes=True, encrypted=[message])
+            self._stream_sender.send(queued, receiver, address)
 
-    def _send_long(self, envelope: Envelope, encoded: bytes = b"") -> None:
+    def _send_large(self, envelope: Envelope, encoded: bytes = b"") -> None:
         """
         Encode and encrypt *envelope* in a thread, and then send it.
 
@@ -262,136 +275,146 @@ class PeerMessenger:
 
         *encoded* is the envelope's JSON text, if the caller already has it.
         """
-        announcements = self._announcements
-        if announcements is None or envelope in announcements.coming:
+        announcer = self._announcer
+        if announcer is None or envelope in announcer.pending:
             return
         # Give the thread a copy of the encryption keys, because they may change while it runs.
-        receiver, seals = envelope.receiver, copy(self.seals)
+        receiver, encryption = envelope.receiver, copy(self.encryption)
 
         def convert() -> tuple[bytes, list[bytes], int]:
-            text = encoded or Encoder().encode(envelope)
-            return text, seals.seal(text, receiver), work_in(text)
+            payload = encoded or Encoder().encode(envelope)
+            return payload, encryption.encrypt(payload, receiver), processing_cost(payload)
 
         def send(converted: Callable[[], tuple[bytes, list[bytes], int]]) -> None:
-            announcements.coming.remove(envelope)
+            announcer.pending.remove(envelope)
             try:
-                text, sealed, work = converted()
+                payload, encrypted, cost = converted()
             except MalformedDatagramError as error:
-                self.refuse(Refusal.UNSENDABLE, f"cannot be sent: {error}", receiver)
+                self.report_drop(DropReason.UNSENDABLE, f"cannot be sent: {error}", receiver)
             else:
-                self.long_messages.note(work)
-                self._route(text, envelope, sealed)
+                self.large_messages.record_in_transit(cost)
+                self._route(payload, envelope, encrypted)
 
-        self.on_long()
-        if self.long_messages.convert(len(encoded) or LONG_BYTES, convert, send):
-            announcements.add(envelope)
+        self.on_large_message()
+        if self.large_messages.convert_in_thread(
+            len(encoded) or LARGE_MESSAGE_BYTES, convert, send
+        ):
+            announcer.add(envelope)
         else:
-            self.refuse(Refusal.DISPLACED, _TOO_MANY, receiver)
+            self.report_drop(DropReason.QUEUE_FULL, _QUEUE_FULL_REASON, receiver)
 
     def _send_notice(self, envelope: Envelope) -> None:
-        if self._questions.releases.get(envelope.receiver, 0) >= NOTICES_RELEASE:
+        if self._probes.releases.get(envelope.receiver, 0) >= NOTICES_RELEASE:
             self.send(envelope)
 
-    def _route(self, text: bytes, envelope: Envelope, sealed: Sequence[bytes] = ()) -> None:
-        """Send the *text* of *envelope* to each address of its receiver, by UDP or by TCP."""
+    def _route(self, payload: bytes, envelope: Envelope, encrypted: Sequence[bytes] = ()) -> None:
+        """Send the *payload* of *envelope* to each address of its receiver, by UDP or by TCP."""
         receiver = envelope.receiver
         addresses = self.address_book.destinations(receiver)
-        size = len(text) + self.seals.extra_bytes
+        size = len(payload) + self.encryption.overhead_bytes
         fits_datagram = self._uses_udp and size <= DATAGRAM_BYTES_MAX
         if not addresses:
-            reason = f"cannot reach {receiver}: {self.address_book.trouble(receiver)}"
-            self.refuse(Refusal.UNREACHABLE, reason, receiver)
-        elif fits_datagram and receiver not in self.blocked_streams.peers:
-            if size > UNFRAGMENTED_BYTES and self._stream_sender.offer(text, receiver, addresses):
+            reason = f"cannot reach {receiver}: {self.address_book.why_unreachable(receiver)}"
+            self.report_drop(DropReason.UNREACHABLE, reason, receiver)
+        elif fits_datagram and receiver not in self.blocked_tcp.peers:
+            if size > UNFRAGMENTED_BYTES and self._stream_sender.try_send(
+                payload, receiver, addresses
+            ):
                 return
-            for datagram in self.seals.seal(text, receiver):
+            for datagram in self.encryption.encrypt(payload, receiver):
                 for address in addresses:
                     self.udp.send(datagram, receiver, address)
-        elif len(text) <= MESSAGE_BYTES_MAX:
+        elif len(payload) <= MESSAGE_BYTES_MAX:
             # A CatchUp holds a copy of the whole state, so it makes any queued CatchUp obsolete.
             supersedes = isinstance(envelope.message, CatchUp)
-            message = Message(text=text, supersedes=supersedes, sealed=sealed)
+            message = QueuedMessage(payload=payload, supersedes=supersedes, encrypted=encrypted)
             self._stream_sender.send(message, receiver, *addresses)
         else:
-            reason = f"cannot be sent: {len(text)} bytes, more than {MESSAGE_BYTES_MAX}"
-            self.refuse(Refusal.UNSENDABLE, reason, addresses[0])
+            reason = f"cannot be sent: {len(payload)} bytes, more than {MESSAGE_BYTES_MAX}"
+            self.report_drop(DropReason.UNSENDABLE, reason, addresses[0])
 
-    def receive(self, arrived: Iterable[Arrived], *, by_stream: bool = False) -> None:
+    def receive(self, messages: Iterable[IncomingMessage], *, via_tcp: bool = False) -> None:
         """
-        Deliver or refuse each message in *arrived*, which holds (message, source address) pairs.
+        Deliver or refuse each message in *messages*, which holds (message, source address) pairs.
 
-        *by_stream* is true if the messages came over TCP. In that case they may be longer than a
+        *via_tcp* is true if the messages came over TCP. In that case they may be longer than a
         datagram, and may have any source port.
         """
-        opened: list[Envelope] = []
-        for message, source in arrived:
+        envelopes: list[Envelope] = []
+        for message, source in messages:
             try:
-                opened += self._open(message, source, by_stream=by_stream)
-            except (RefusedError, MalformedDatagramError) as error:
-                if message.startswith(BULLETIN_MARK):
-                    self._receive_bulletin(message, source)
+                envelopes += self._decode_and_check(message, source, via_tcp=via_tcp)
+            except (MessageDroppedError, MalformedDatagramError) as error:
+                if message.startswith(NOTICE_PREFIX):
+                    self._receive_removal_notice(message, source)
                 else:
-                    self._refuse_for(error, source)
-                    if isinstance(error, RefusedError) and not by_stream:
-                        self.on_turned_away(error.refusal, source[:2])
-        if opened:
-            self.on_envelopes(*opened)
+                    self._report_error(error, source)
+                    if isinstance(error, MessageDroppedError) and not via_tcp:
+                        self.on_datagram_refused(error.drop_reason, source[:2])
+        if envelopes:
+            self.on_envelopes(*envelopes)
 
-    def _receive_bulletin(self, message: bytes, source: SocketAddress) -> None:
-        bulletin = checked(message, self.seals.keys)
-        if bulletin is None:
+    def _receive_removal_notice(self, message: bytes, source: SocketAddress) -> None:
+        notice = verify_notice(message, self.encryption.keys)
+        if notice is None:
             reason = "a bulletin that none of this server's keys has signed"
-            self.refuse(Refusal.UNKNOWN_KEY, reason, source)
+            self.report_drop(DropReason.UNKNOWN_KEY, reason, source)
         else:
-            self.on_bulletin(bulletin, str(Address(host=source[0], port=source[1])))
+            self.on_removal_notice(notice, str(Address(host=source[0], port=source[1])))
 
-    def _receive_long(self, message: bytes, source: SocketAddress) -> None:
+    def _receive_large(self, message: bytes, source: SocketAddress) -> None:
         """Decrypt and decode *message* in a thread, and then deliver or refuse it."""
         # Give the thread a copy of the encryption keys, because they may change while it runs.
-        seals = copy(self.seals)
+        encryption = copy(self.encryption)
 
         def convert() -> tuple[Envelope, ClusterKey | None, int]:
-            text, key = seals.open(message)
-            work = work_in(text)
-            if text.startswith(_FORWARD) and not self.takes_request(work):
-                raise RefusedError(Refusal.DISPLACED, _TOO_MANY)
-            self.prepare(envelope := decode_envelope(text, self._own_messages))
-            return envelope, key, work
+            payload, key = encryption.decrypt(message)
+            cost = processing_cost(payload)
+            if payload.startswith(_FORWARD_PREFIX) and not self.accepts_large_request(cost):
+                raise MessageDroppedError(DropReason.QUEUE_FULL, _QUEUE_FULL_REASON)
+            self.preprocess(envelope := decode_envelope(payload, self._custom_messages))
+            return envelope, key, cost
 
         def deliver(converted: Callable[[], tuple[Envelope, ClusterKey | None, int]]) -> None:
             try:
-                envelope, key, work = converted()
-                admitted = self._admit(envelope, key, source, by_stream=True)
-            except (RefusedError, MalformedDatagramError) as error:
-                self._refuse_for(error, source)
+                envelope, key, cost = converted()
+                admitted = self._check_envelope(envelope, key, source, via_tcp=True)
+            except (MessageDroppedError, MalformedDatagramError) as error:
+                self._report_error(error, source)
             else:
-                self.long_messages.note(work)
-                self.on_long()
+                self.large_messages.record_in_transit(cost)
+                self.on_large_message()
                 self.on_envelopes(*admitted)
 
-        if not self.long_messages.convert(len(message), convert, deliver):
-            self.refuse(Refusal.DISPLACED, _TOO_MANY, source)
+        if not self.large_messages.convert_in_thread(len(message), convert, deliver):
+            self.report_drop(DropReason.QUEUE_FULL, _QUEUE_FULL_REASON, source)
 
-    def _refuse_for(
-        self, error: RefusedError | MalformedDatagramError, source: SocketAddress
+    def _report_error(
+        self, error: MessageDroppedError | MalformedDatagramError, source: SocketAddress
     ) -> None:
-        if isinstance(error, RefusedError):
-            self.refuse(error.refusal, str(error), source)
+        if isinstance(error, MessageDroppedError):
+            self.report_drop(error.drop_reason, str(error), source)
         elif isinstance(error, UnknownMessageError):
-            self.refuse(Refusal.NO_STRATEGY, str(error), source)
+            self.report_drop(DropReason.UNKNOWN_MESSAGE_TYPE, str(error), source)
         else:
-            self.refuse(Refusal.MALFORMED, f"malformed datagram: {error}", source)
+            self.report_drop(DropReason.MALFORMED, f"malformed datagram: {error}", source)
 
-    def refuse(self, refusal: Refusal, reason: str, where: SocketAddress | str) -> None:
-        """Count and report a dropped message. *where* is its source or its destination."""
-        self.refused[refusal] += 1
-        if refusal is Refusal.WRONG_ADDRESS:
-            self.address_book.resolver.doubt()
-        text = where if isinstance(where, str) else str(Address(host=where[0], port=where[1]))
-        self.last_refused[refusal] = text
-        self._on_refused(reason, text)
+    def report_drop(
+        self, drop_reason: DropReason, reason: str, address: SocketAddress | str
+    ) -> None:
+        """Count and report a dropped message. *address* is its source or its destination."""
+        self.refused[drop_reason] += 1
+        if drop_reason is DropReason.WRONG_ADDRESS:
+            self.address_book.resolver.refresh_soon()
+        formatted_address = (
+            address if isinstance(address, str) else str(Address(host=address[0], port=address[1]))
+        )
+        self.last_refused_address[drop_reason] = formatted_address
+        self._on_refused(reason, formatted_address)
 
-    def _open(self, message: bytes, source: SocketAddress, *, by_stream: bool) -> list[Envelope]:
+    def _decode_and_check(
+        self, message: bytes, source: SocketAddress, *, via_tcp: bool
+    ) -> list[Envelope]:
         """
         Decrypt, decode and check *message*; return a list that holds its envelope.
 
@@ -400,19 +423,21 @@ class PeerMessenger:
 
         Raises RefusedError or MalformedDatagramError if the message must be dropped.
         """
-        if len(message) > DATAGRAM_BYTES_MAX and not by_stream:
+        if len(message) > DATAGRAM_BYTES_MAX and not via_tcp:
             raise MalformedDatagramError(f"{len(message)} bytes, more than {DATAGRAM_BYTES_MAX}")
-        text, key = message, None
-        if (self.seals.extra_bytes or text.startswith(MARK)) and len(text) <= LONG_BYTES:
-            text, key = self.seals.open(message)
-        if by_stream and is_long(text):
-            self._receive_long(message, source)
+        payload, key = message, None
+        if (self.encryption.overhead_bytes or payload.startswith(ENCRYPTED_PREFIX)) and len(
+            payload
+        ) <= LARGE_MESSAGE_BYTES:
+            payload, key = self.encryption.decrypt(message)
+        if via_tcp and is_large(payload):
+            self._receive_large(message, source)
             return []
-        envelope = decode_envelope(text, self._own_messages)
-        return self._admit(envelope, key, source, by_stream=by_stream)
+        envelope = decode_envelope(payload, self._custom_messages)
+        return self._check_envelope(envelope, key, source, via_tcp=via_tcp)
 
-    def _admit(
-        self, envelope: Envelope, key: ClusterKey | None, source: SocketAddress, *, by_stream: bool
+    def _check_envelope(
+        self, envelope: Envelope, key: ClusterKey | None, source: SocketAddress, *, via_tcp: bool
     ) -> list[Envelope]:
         """
         Check the incoming *envelope*, and raise RefusedError if it must be dropped.
@@ -422,56 +447,64 @@ class PeerMessenger:
         Return a list of the envelopes to deliver to the Paxos code. The list holds this envelope,
         unless its message is a notice that has been fully handled here.
         """
-        sender, kind = envelope.sender, type(envelope.message)
+        sender, message_type = envelope.sender, type(envelope.message)
         if envelope.cluster != self._cluster:
             reason = f"a message from another cluster, {envelope.cluster}"
-            raise RefusedError(Refusal.OTHER_CLUSTER, reason)
+            raise MessageDroppedError(DropReason.OTHER_CLUSTER, reason)
         if envelope.receiver != self._uid:
             reason = f"a message to {envelope.receiver}, not {self._uid}"
-            raise RefusedError(Refusal.OTHER_RECEIVER, reason)
-        if kind is WhereAreYou:
-            self.callers.note(envelope, source[0])
-        if by_stream or self.address_book.settled.get(sender) != source[:2]:
-            self._check_source(envelope, source, by_stream=by_stream)
-        if kind in _SPEAKER_OF and (speaker := _SPEAKER_OF[kind](envelope.message)) != sender:
-            raise RefusedError(Refusal.WRONG_SPEAKER, f"{sender} claims to be {speaker}")
-        if self.seals.extra_bytes:
-            self.seals.note(sender, key)
-        if kind is LongMessageComing:
-            self.long_messages.expect()
-            return []
-        if kind in _GREETINGS or sender not in self.last_heard:
-            self._on_greeting(envelope := self._unmarked(envelope))
-        self.last_heard[sender] = self._seconds()
-        return [] if kind in _NOTICES else [envelope]
-
-    def _unmarked(self, envelope: Envelope) -> Envelope:
-        unmarked = self._questions.unmarked(envelope)
-        if unmarked is None:
-            reason = f"an answer of {envelope.sender} to a question from before this start"
-            raise RefusedError(Refusal.LATE_ANSWER, reason)
-        return unmarked
-
-    def _check_source(self, envelope: Envelope, source: SocketAddress, *, by_stream: bool) -> None:
-        """Raise RefusedError unless the sender of *envelope* may send from *source*."""
-        book, sender = self.address_book, envelope.sender
-        host, port = source[0], port_in(envelope) if by_stream else source[1]
+            raise MessageDroppedError(DropReason.OTHER_RECEIVER, reason)
+        if message_type is WhereAreYou:
+            self.probing_peers.record_probe(envelope, source[0])
+        if via_tcp or self.address_book.cached_addresses.get(sender) != source[:2]:
+            self._check_source(envelope, source, via_tcp=via_tcp)
         if (
-            book.knows(envelope, host, port)
-            or (book.meets_stranger(envelope, host, port) and self._vet(envelope))
+            message_type in _CLAIMED_SENDER
+            and (claimed_sender := _CLAIMED_SENDER[message_type](envelope.message)) != sender
+        ):
+            raise MessageDroppedError(
+                DropReason.SENDER_MISMATCH, f"{sender} claims to be {claimed_sender}"
+            )
+        if self.encryption.overhead_bytes:
+            self.encryption.record_peer_key(sender, key)
+        if message_type is LongMessageComing:
+            self.large_messages.record_announcement()
+            return []
+        if message_type in _PEER_STATUS_TYPES or sender not in self.last_heard:
+            self._on_peer_status(envelope := self._strip_nonce(envelope))
+        self.last_heard[sender] = self._now()
+        return [] if message_type in _NOTICE_TYPES else [envelope]
+
+    def _strip_nonce(self, envelope: Envelope) -> Envelope:
+        stripped = self._probes.strip_nonce(envelope)
+        if stripped is None:
+            reason = f"an answer of {envelope.sender} to a question from before this start"
+            raise MessageDroppedError(DropReason.STALE_REPLY, reason)
+        return stripped
+
+    def _check_source(self, envelope: Envelope, source: SocketAddress, *, via_tcp: bool) -> None:
+        """Raise RefusedError unless the sender of *envelope* may send from *source*."""
+        address_book, sender = self.address_book, envelope.sender
+        host, port = source[0], advertised_port(envelope) if via_tcp else source[1]
+        if (
+            address_book.accepts_known_source(envelope, host, port)
+            or (
+                address_book.accepts_unknown_source(envelope, host, port)
+                and self._verify_unknown_peer(envelope)
+            )
             # Over TCP, a known host is enough: if a peer is behind a TCP proxy, the port that it
             # reports differs from the port that we know.
-            or (by_stream and book.knows(envelope, host, None))
+            or (via_tcp and address_book.accepts_known_source(envelope, host, None))
         ):
             return
-        where = book.address_of(sender)
-        if where is None:
+        address = address_book.address_of(sender)
+        if address is None:
             reason = f"{sender} is not another server of this cluster"
-            raise RefusedError(Refusal.UNKNOWN_SENDER, reason)
-        reason = f"{sender} sends from {where}, not from this address"
-        raise RefusedError(Refusal.WRONG_ADDRESS, reason)
+            raise MessageDroppedError(DropReason.UNKNOWN_SENDER, reason)
+        reason = f"{sender} sends from {address}, not from this address"
+        raise MessageDroppedError(DropReason.WRONG_ADDRESS, reason)
 
-    def _vet(self, envelope: Envelope) -> bool:
+    def _verify_unknown_peer(self, envelope: Envelope) -> bool:
         """
         Tell whether to accept a message from a sender at an unknown address.
 
@@ -479,27 +512,27 @@ class PeerMessenger:
         all its messages except probes are refused. This keeps stray datagrams from changing this
         server's state.
         """
-        book, uid = self.address_book, envelope.sender
-        book.resolver.doubt()
-        if isinstance(envelope.message, IAmAt) and self._questions.unmarked(envelope) is not None:
-            book.answering.add(uid)
-        if uid in book.answering:
+        address_book, uid = self.address_book, envelope.sender
+        address_book.resolver.refresh_soon()
+        if isinstance(envelope.message, IAmAt) and self._probes.strip_nonce(envelope) is not None:
+            address_book.verified_unknown_peers.add(uid)
+        if uid in address_book.verified_unknown_peers:
             return True
-        self._ask(uid)
+        self._send_probe(uid)
         return isinstance(envelope.message, WhereAreYou)
 
 
-class Datagrams:
+class UdpPort:
     """A server's UDP socket. Incoming datagrams are passed to ``arrivals.receive``."""
 
-    def __init__(self, arrivals: Arrivals) -> None:
-        self._arrivals = arrivals
+    def __init__(self, message_receiver: MessageReceiver) -> None:
+        self._message_receiver = message_receiver
         self._port: Any = None
         self._socket: socket.socket | None = None
 
-    def listen(self, reactor: Reactor, own: SocketAddress) -> None:
-        """Start listening on the address *own*, or raise OSError or CannotListenError."""
-        host, port = own
+    def listen(self, reactor: Reactor, local_address: SocketAddress) -> None:
+        """Start listening on the address *local_address*, or raise OSError or CannotListenError."""
+        host, port = local_address
         self._port = reactor.listenUDP(port, DatagramProtocol(), interface=host)
         # Replace Twisted's read method, which delivers one datagram at a time instead of a batch.
         self._port.doRead = self.read
@@ -525,8 +558,8 @@ class Datagrams:
                 reason = error.strerror or str(error)
             else:
                 return
-        sentence = f"cannot reach {receiver}: {reason}"
-        self._arrivals.refuse(Refusal.UNREACHABLE, sentence, address)
+        description = f"cannot reach {receiver}: {reason}"
+        self._message_receiver.report_drop(DropReason.UNREACHABLE, description, address)
 
     def read(self) -> None:
         """
@@ -536,9 +569,9 @@ class Datagrams:
         server with a slow disk would never catch up if it saved after every message.
         """
         assert self._socket is not None, "only an open port is read"
-        arrived: list[Arrived] = []
+        messages: list[IncomingMessage] = []
         try:  # noqa: SIM105 - suppress() is slower, and this is a hot path
-            arrived += map(self._socket.recvfrom, _READS)
+            messages += map(self._socket.recvfrom, _READ_SIZES)
         except OSError:
             pass  # No more datagrams wait. Those that were read before the error are in the list.
-        self._arrivals.receive(arrived)
+        self._message_receiver.receive(messages)

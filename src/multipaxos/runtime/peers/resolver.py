@@ -15,7 +15,7 @@ SocketAddress: TypeAlias = tuple[str, int]
 
 RESOLVE_SECONDS = 10.0
 """How often host names are resolved again: a peer may start later than we do, or move."""
-DOUBT_SECONDS = 1.0
+REFRESH_SECONDS_MIN = 1.0
 """The minimum interval between lookups when a peer seems to have moved."""
 
 
@@ -25,12 +25,14 @@ def look_up(address: Address, family: int) -> tuple[SocketAddress, ...]:
 
     IPv4 comes first, because a server listens there if its name has both kinds.
     """
-    found = socket.getaddrinfo(address.host, address.port, family, socket.SOCK_DGRAM)
-    found = sorted(found, key=lambda one: one[0] != socket.AF_INET)
-    return tuple(dict.fromkeys((str(where[0]), address.port) for *_, where in found))
+    result = socket.getaddrinfo(address.host, address.port, family, socket.SOCK_DGRAM)
+    result = sorted(result, key=lambda entry: entry[0] != socket.AF_INET)
+    return tuple(
+        dict.fromkeys((str(socket_address[0]), address.port) for *_, socket_address in result)
+    )
 
 
-def look_up_own(address: Address) -> tuple[int, SocketAddress]:
+def look_up_listen_address(address: Address) -> tuple[int, SocketAddress]:
     """Return the family and address to listen on, preferring IPv4. Blocks."""
     try:
         return socket.AF_INET, look_up(address, socket.AF_INET)[0]
@@ -48,99 +50,101 @@ class Resolver:
     Resolves host names to numeric addresses, and calls *on_change* after each successful lookup.
 
     Names are resolved in threads: at the start, every RESOLVE_SECONDS, and sooner after
-    :meth:`doubt`. A failed lookup keeps the previous results.
+    :meth:`refresh_soon`. A failed lookup keeps the previous results.
     """
 
     look_up, run_in_thread = staticmethod(look_up), staticmethod(run_in_thread)
 
     def __init__(self, on_change: Callable[[], None]) -> None:
         self._on_change = on_change
-        self.known: dict[Address, tuple[SocketAddress, ...]] = {}
+        self.resolved: dict[Address, tuple[SocketAddress, ...]] = {}
         """The numeric addresses for each tracked address, the preferred one first."""
-        self._trouble: dict[Address, str] = {}
+        self._errors: dict[Address, str] = {}
         """The last lookup error for each address."""
-        self._names: set[Address] = set()
+        self._host_names: set[Address] = set()
         """The tracked addresses that are host names. Numeric ones need no lookup."""
-        self._under_way: set[Address] = set()
+        self._in_flight: set[Address] = set()
         """The names that are being looked up now."""
-        self._again = Timeout()
+        self._refresh_timer = Timeout()
         self._looked_up_at = 0.0
-        self._start: tuple[Reactor, int] | None = None
+        self._reactor_and_family: tuple[Reactor, int] | None = None
 
     def track(self, addresses: Iterable[Address]) -> None:
         """Resolve these *addresses* from now on, and no others."""
-        before = self.known
-        self.known = {address: before.get(address) or _numeric(address) for address in addresses}
-        self._names = {address for address in self.known if not _numeric(address)}
-        if self._start is not None and self._names - before.keys():
-            self.start(*self._start)
+        previous = self.resolved
+        self.resolved = {
+            address: previous.get(address) or _numeric(address) for address in addresses
+        }
+        self._host_names = {address for address in self.resolved if not _numeric(address)}
+        if self._reactor_and_family is not None and self._host_names - previous.keys():
+            self.start(*self._reactor_and_family)
 
-    def leads_to(self, address: Address, host: str, port: int | None) -> bool:
+    def resolves_to(self, address: Address, host: str, port: int | None) -> bool:
         """Tell whether *address* resolves to *host* and *port*. A *port* of None matches any."""
-        known = self.known[address]
-        return host in dict(known) if port is None else (host, port) in known
+        resolved = self.resolved[address]
+        return host in dict(resolved) if port is None else (host, port) in resolved
 
     def has_failed(self, address: Address) -> bool:
         """Tell whether a lookup of *address* has ever failed."""
-        return address in self._trouble
+        return address in self._errors
 
-    def trouble(self, address: Address) -> str:
+    def why_unresolved(self, address: Address) -> str:
         """Explain why nothing is known for *address*."""
-        return self._trouble.get(address, f"{address.host} is still being looked up")
+        return self._errors.get(address, f"{address.host} is still being looked up")
 
     def start(self, reactor: Reactor, family: int) -> None:
         """Resolve the host names for the address *family*, and keep refreshing the results."""
-        self._start, self._looked_up_at = (reactor, family), reactor.seconds()
-        for name in self._names - self._under_way:
-            self._under_way.add(name)
-            self.run_in_thread(partial(self._find, name, family, reactor))
-        self._repeat_after(RESOLVE_SECONDS)
+        self._reactor_and_family, self._looked_up_at = (reactor, family), reactor.seconds()
+        for name in self._host_names - self._in_flight:
+            self._in_flight.add(name)
+            self.run_in_thread(partial(self._resolve_blocking, name, family, reactor))
+        self._schedule_refresh(RESOLVE_SECONDS)
 
     def stop(self) -> None:
         """Stop resolving names."""
-        self._start = None
-        self._again.cancel()
+        self._reactor_and_family = None
+        self._refresh_timer.cancel()
 
-    def doubt(self) -> None:
+    def refresh_soon(self) -> None:
         """Resolve the names again soon: a peer may have moved, as a restarted container does."""
-        self._repeat_after(DOUBT_SECONDS)
+        self._schedule_refresh(REFRESH_SECONDS_MIN)
 
-    def pass_over(self, address: Address, failed: SocketAddress) -> None:
+    def deprioritize(self, address: Address, failed: SocketAddress) -> None:
         """Prefer the other numeric addresses of *address* to one that has *failed*."""
-        self.known[address] = tuple(sorted(self.known[address], key=failed.__eq__))
-        self.doubt()
+        self.resolved[address] = tuple(sorted(self.resolved[address], key=failed.__eq__))
+        self.refresh_soon()
 
-    def _repeat_after(self, seconds: float) -> None:
+    def _schedule_refresh(self, seconds: float) -> None:
         """Schedule the next lookup, the given number of *seconds* after the previous lookup."""
-        if self._start is not None and self._names:
-            reactor, family = self._start
-            left = max(0.0, self._looked_up_at + seconds - reactor.seconds())
-            self._again.set(reactor, left, partial(self.start, reactor, family))
+        if self._reactor_and_family is not None and self._host_names:
+            reactor, family = self._reactor_and_family
+            delay_seconds = max(0.0, self._looked_up_at + seconds - reactor.seconds())
+            self._refresh_timer.set(reactor, delay_seconds, partial(self.start, reactor, family))
 
-    def _learn(self, address: Address, found: tuple[SocketAddress, ...] | OSError) -> None:
+    def _record_result(self, address: Address, result: tuple[SocketAddress, ...] | OSError) -> None:
         """
-        Record the addresses *found* for *address*, or the error of the lookup.
+        Record the addresses *result* for *address*, or the error of the lookup.
 
         Found addresses are ignored if *address* is no longer tracked.
         """
-        self._under_way.discard(address)
-        if isinstance(found, OSError):
-            self._trouble[address] = f"{address.host} cannot be looked up: {found.strerror}"
-        elif address in self.known:
+        self._in_flight.discard(address)
+        if isinstance(result, OSError):
+            self._errors[address] = f"{address.host} cannot be looked up: {result.strerror}"
+        elif address in self.resolved:
             # Some DNS servers rotate their answers. Keep our current address at the front, as long
             # as it is among the answers.
-            used = [each for each in self.known[address][:1] if each in found]
-            self.known[address] = tuple(dict.fromkeys([*used, *found]))
+            current = [candidate for candidate in self.resolved[address][:1] if candidate in result]
+            self.resolved[address] = tuple(dict.fromkeys([*current, *result]))
             self._on_change()
 
-    def _find(self, address: Address, family: int, reactor: Reactor) -> None:
+    def _resolve_blocking(self, address: Address, family: int, reactor: Reactor) -> None:
         """Resolve *address*, blocking. Only this method runs in a thread; it changes no state."""
-        found: tuple[SocketAddress, ...] | OSError
+        result: tuple[SocketAddress, ...] | OSError
         try:
-            found = self.look_up(address, family)
+            result = self.look_up(address, family)
         except OSError as error:
-            found = error
-        reactor.callFromThread(partial(self._learn, address, found))
+            result = error
+        reactor.callFromThread(partial(self._record_result, address, result))
 
 
 def _numeric(address: Address) -> tuple[SocketAddress, ...]:

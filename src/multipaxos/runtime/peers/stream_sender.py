@@ -21,15 +21,15 @@ from twisted.python.failure import Failure
 from typing_extensions import override
 
 from multipaxos.loop.reactor import Reactor, TcpTransport, Timeout, is_drained, send
-from multipaxos.runtime.peers.arrivals import Arrivals, Refusal
+from multipaxos.runtime.peers.encryption import PeerEncryption
 from multipaxos.runtime.peers.frames import (
-    CONFIRMATION,
+    ACK_BYTE,
     DATAGRAM_BYTES_MAX,
     MESSAGE_BYTES_MAX,
-    header,
+    length_prefix,
 )
+from multipaxos.runtime.peers.receiving import DropReason, MessageReceiver
 from multipaxos.runtime.peers.resolver import SocketAddress
-from multipaxos.runtime.peers.seals import Seals
 
 WAITING_BYTES_MAX = 2 * MESSAGE_BYTES_MAX
 """The most bytes of long messages queued per peer: enough for two of the maximum size."""
@@ -63,7 +63,7 @@ IDLE_SECONDS_MAX = 60.0
 """The idle timeout of a connection."""
 STALL_SECONDS_MAX = 10.0
 """A connection that makes no progress for this long is aborted."""
-FALLBACK_SECONDS = 2.0
+UDP_FALLBACK_SECONDS = 2.0
 """
 Datagrams resume this long after a connection's last confirmation.
 
@@ -81,13 +81,13 @@ It is None on other systems, which take minutes to give up.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Message:
-    """An encoded message that waits to be sent. Equality compares only *text* and *supersedes*."""
+class QueuedMessage:
+    """An encoded message that waits to be sent. Equality compares only *payload* and *supersedes*."""
 
-    text: bytes
+    payload: bytes
     supersedes: bool
     """If true, queuing this message drops all queued messages that also have this flag."""
-    sealed: Sequence[bytes] = field(default=(), compare=False)
+    encrypted: Sequence[bytes] = field(default=(), compare=False)
     """The encrypted form of a long message. A short one is encrypted only when it is sent."""
     is_duplicate: bool = field(default=False, compare=False)
     """Whether it was also sent as a datagram, so that a failure to connect is no loss."""
@@ -96,7 +96,7 @@ class Message:
     def __hash__(self) -> int:
         # Hash only the beginning, because hashing a long message would take as long as sending it.
         # The beginning includes the number of the log entry, so it tells messages apart.
-        return hash((len(self.text), self.text[:512]))
+        return hash((len(self.payload), self.payload[:512]))
 
 
 class StreamSender:
@@ -106,21 +106,28 @@ class StreamSender:
     Short messages have their own connection, so they never wait behind a long one.
     """
 
-    def __init__(self, arrivals: Arrivals, seals: Seals, rng: Random, *, tcp_only: bool) -> None:
+    def __init__(
+        self,
+        message_receiver: MessageReceiver,
+        encryption: PeerEncryption,
+        rng: Random,
+        *,
+        tcp_only: bool,
+    ) -> None:
         """Use *rng* for backoff jitter."""
-        self.arrivals = arrivals
-        self.seals = seals
+        self.message_receiver = message_receiver
+        self.encryption = encryption
         self.rng = rng
         self.tcp_only = tcp_only
         self._queues: dict[tuple[str, bool], dict[SocketAddress, PeerQueue]] = {}
         """The queues in use, indexed as ``_queues[peer, is_long][address]``."""
         self.reactor: Reactor | None = None
-        self.own_host = ""
+        self.local_host = ""
 
-    def start(self, reactor: Reactor, own_host: str) -> None:
-        """Start sending from *own_host*, the address by which the peers recognize us."""
+    def start(self, reactor: Reactor, local_host: str) -> None:
+        """Start sending from *local_host*, the address by which the peers recognize us."""
         self.reactor = reactor
-        self.own_host = own_host
+        self.local_host = local_host
 
     def close(self) -> None:
         """Close all connections, dropping unsent messages."""
@@ -130,7 +137,7 @@ class StreamSender:
                 queue.close()
         self._queues.clear()
 
-    def send(self, message: Message, receiver: str, *addresses: SocketAddress) -> None:
+    def send(self, message: QueuedMessage, receiver: str, *addresses: SocketAddress) -> None:
         """
         Send *message* to *receiver* at each of its *addresses*.
 
@@ -138,32 +145,36 @@ class StreamSender:
         """
         if self.reactor is None:
             reason = f"cannot reach {receiver}: the socket is closed"
-            self.arrivals.refuse(Refusal.UNREACHABLE, reason, addresses[0])
+            self.message_receiver.report_drop(DropReason.UNREACHABLE, reason, addresses[0])
             return
-        is_long = len(message.text) > DATAGRAM_BYTES_MAX
-        queues = self._queues.setdefault((receiver, is_long), {})
-        for former in queues.keys() - addresses:
+        is_large = len(message.payload) > DATAGRAM_BYTES_MAX
+        queues = self._queues.setdefault((receiver, is_large), {})
+        for old_address in queues.keys() - addresses:
             # The peer has left this address and will never close the old connection, so we do.
-            queues.pop(former).close()
+            queues.pop(old_address).close()
         for address in addresses:
             if address not in queues:
-                queues[address] = PeerQueue(self, receiver, address, is_long=is_long)
+                queues[address] = PeerQueue(self, receiver, address, is_large=is_large)
             queues[address].send(message)
 
-    def offer(self, text: bytes, receiver: str, addresses: Sequence[SocketAddress]) -> bool:
+    def try_send(self, payload: bytes, receiver: str, addresses: Sequence[SocketAddress]) -> bool:
         """
-        Send *text*, which would fit in a datagram; tell whether a working connection has taken it.
+        Send *payload*, which would fit in a datagram; tell whether a working connection has taken it.
 
         If not, the caller must also send the datagram, because TCP may be blocked.
         """
         queues = self._queues.get((receiver, False), {})
         queue = queues.get(addresses[0])
         connection = queue.connection if queue and len(addresses) == 1 else None
-        if connection is None or not connection.is_confirmed:
-            self.send(Message(text=text, supersedes=False, is_duplicate=True), receiver, *addresses)
+        if connection is None or not connection.is_recently_acked:
+            self.send(
+                QueuedMessage(payload=payload, supersedes=False, is_duplicate=True),
+                receiver,
+                *addresses,
+            )
             return False
-        if not connection.send_at_once(text):
-            self.send(Message(text=text, supersedes=False), receiver, *addresses)
+        if not connection.send_directly(payload):
+            self.send(QueuedMessage(payload=payload, supersedes=False), receiver, *addresses)
         return True
 
 
@@ -178,131 +189,133 @@ class PeerQueue(ClientFactory):
     noisy = False
 
     def __init__(
-        self, sender: StreamSender, peer: str, address: SocketAddress, *, is_long: bool
+        self, sender: StreamSender, peer: str, address: SocketAddress, *, is_large: bool
     ) -> None:
         """Begin without a connection."""
         assert sender.reactor is not None, "only a sender that has started opens a queue"
         self.reactor = sender.reactor
         self._sender = sender
         self._peer = peer
-        self._waiting_bytes_max = WAITING_BYTES_MAX if is_long else SHORT_WAITING_BYTES_MAX
-        has_fallback = not (is_long or sender.tcp_only)
-        self.unacknowledged_seconds = FALLBACK_SECONDS if has_fallback else STALL_SECONDS_MAX
+        self._waiting_bytes_max = WAITING_BYTES_MAX if is_large else SHORT_WAITING_BYTES_MAX
+        has_fallback = not (is_large or sender.tcp_only)
+        self.unacknowledged_seconds = UDP_FALLBACK_SECONDS if has_fallback else STALL_SECONDS_MAX
         self._address = address
-        self._waiting: OrderedDict[Message, None] = OrderedDict()
+        self._waiting: OrderedDict[QueuedMessage, None] = OrderedDict()
         """The queued messages, oldest first, as an ordered set."""
         self._waiting_bytes = 0
         self.connection: SendingConnection | None = None
         self._connected_at = 0.0
-        self._attempt: Any = None
+        self._connector: Any = None
         """Twisted's connector, while a connection is being opened."""
-        self._window = RETRY_SECONDS_MIN
+        self._backoff_seconds_max = RETRY_SECONDS_MIN
         """
         The upper limit of the next backoff, in seconds. It doubles with each failure.
 
         The actual backoff is random, between half of this limit and all of it, so it is never near
         zero.
         """
-        self._until = 0.0
+        self._backoff_until = 0.0
         """When the current backoff ends."""
-        self._trouble = ""
+        self._last_error = ""
         """The error that caused the current backoff."""
 
-    def send(self, message: Message) -> None:
+    def send(self, message: QueuedMessage) -> None:
         """Queue *message*."""
-        if self._is_paused():
+        if self._is_backing_off():
             if not message.is_duplicate:
-                self._refuse(Refusal.UNREACHABLE, f"cannot reach {self._peer}: {self._trouble}")
+                self._report_drop(
+                    DropReason.UNREACHABLE, f"cannot reach {self._peer}: {self._last_error}"
+                )
             return
-        if self._is_on_its_way(message):
+        if self._is_queued_or_in_flight(message):
             # Drop this duplicate. The protocol has retransmitted the message because the first copy
             # is taking long to send, and a second copy would only add to the delay.
             return
         if message.supersedes:
-            for superseded in [each for each in self._waiting if each.supersedes]:
-                self._forget(superseded)
+            for superseded in [queued for queued in self._waiting if queued.supersedes]:
+                self._remove(superseded)
         self._waiting[message] = None
-        self._waiting_bytes += len(message.text)
+        self._waiting_bytes += len(message.payload)
         self._drop_oldest()
         if self.connection is not None:
             self.connection.wake()
-        elif self._attempt is None:
+        elif self._connector is None:
             self._connect()
 
-    def take(self) -> list[Message]:
+    def dequeue_batch(self) -> list[QueuedMessage]:
         """Dequeue as many messages as fit in a chunk, but at least one if there is any."""
-        taken: list[Message] = []
+        batch: list[QueuedMessage] = []
         size = 0
         for message in self._waiting:
-            size += len(message.text)
-            if taken and size > CHUNK_BYTES:
+            size += len(message.payload)
+            if batch and size > CHUNK_BYTES:
                 break
-            taken.append(message)
-        for message in taken:
-            self._forget(message)
-        return taken
+            batch.append(message)
+        for message in batch:
+            self._remove(message)
+        return batch
 
-    def seal(self, text: bytes) -> Sequence[bytes]:
-        """Return *text* encrypted, possibly in several copies under different keys."""
-        return self._sender.seals.seal(text, self._peer)
+    def encrypt(self, payload: bytes) -> Sequence[bytes]:
+        """Return *payload* encrypted, possibly in several copies under different keys."""
+        return self._sender.encryption.encrypt(payload, self._peer)
 
     def close(self) -> None:
         """Drop the queue and disconnect."""
-        self._forget_all()
+        self._clear()
         connection, self.connection = self.connection, None
         if connection is not None:
             connection.abort()
-        if self._attempt is not None:
-            self._attempt.stopConnecting()
+        if self._connector is not None:
+            self._connector.stopConnecting()
 
-    def _is_on_its_way(self, message: Message) -> bool:
-        under_way = self.connection.under_way if self.connection is not None else []
-        return message in self._waiting or message in under_way
+    def _is_queued_or_in_flight(self, message: QueuedMessage) -> bool:
+        in_flight = self.connection.in_flight if self.connection is not None else []
+        return message in self._waiting or message in in_flight
 
     def _drop_oldest(self) -> None:
         while self._waiting_bytes > self._waiting_bytes_max:
             oldest = next(iter(self._waiting))
-            self._forget(oldest)
+            self._remove(oldest)
             if oldest.is_duplicate:
                 continue
-            size = len(oldest.text)
+            size = len(oldest.payload)
             reason = (
                 f"{self._peer} is too slow: a message of {size} bytes was dropped for newer ones"
             )
-            self._refuse(Refusal.DISPLACED, reason)
+            self._report_drop(DropReason.QUEUE_FULL, reason)
 
-    def _forget(self, message: Message) -> None:
+    def _remove(self, message: QueuedMessage) -> None:
         del self._waiting[message]
-        self._waiting_bytes -= len(message.text)
+        self._waiting_bytes -= len(message.payload)
 
-    def _forget_all(self) -> int:
+    def _clear(self) -> int:
         """Empty the queue; return the number of messages lost."""
         count = sum(not message.is_duplicate for message in self._waiting)
         self._waiting.clear()
         self._waiting_bytes = 0
         return count
 
-    def _refuse(self, refusal: Refusal, reason: str) -> None:
-        self._sender.arrivals.refuse(refusal, reason, self._address)
+    def _report_drop(self, drop_reason: DropReason, reason: str) -> None:
+        self._sender.message_receiver.report_drop(drop_reason, reason, self._address)
 
     # ---------------------------------------------------------------------------------- connections
 
     def _connect(self) -> None:
         host, port = self._address
         self.reactor.connectTCP(
-            host, port, self, timeout=CONNECT_SECONDS_MAX, bindAddress=(self._sender.own_host, 0)
+            host, port, self, timeout=CONNECT_SECONDS_MAX, bindAddress=(self._sender.local_host, 0)
         )
 
     @override
     def startedConnecting(self, connector: Any) -> None:
         """Keep the *connector*, so that the attempt can be cancelled."""
-        self._attempt = connector
+        self._connector = connector
 
     @override
     def buildProtocol(self, addr: Any) -> Protocol:
         """Return the connection for the successful attempt."""
-        self._attempt = None
-        self._sender.arrivals.blocked_streams.connected(self._peer)
+        self._connector = None
+        self._sender.message_receiver.blocked_tcp.record_success(self._peer)
         self._connected_at = self.reactor.seconds()
         self.connection = SendingConnection(self)
         return self.connection
@@ -310,40 +323,47 @@ class PeerQueue(ClientFactory):
     @override
     def clientConnectionFailed(self, connector: Any, reason: Failure) -> None:
         """Back off."""
-        self._attempt = None
+        self._connector = None
         # After a firewall's ICMP rejection, Twisted's message includes the text of a second
         # Failure. Cut that off.
-        trouble = reason.getErrorMessage().partition(": [Failure instance")[0]
+        error = reason.getErrorMessage().partition(": [Failure instance")[0]
         if not all(message.is_duplicate for message in self._waiting):
-            self._sender.arrivals.blocked_streams.failed(self._peer, trouble)
-        self._pause(trouble)
+            self._sender.message_receiver.blocked_tcp.record_failure(self._peer, error)
+        self._back_off(error)
 
-    def lose(self, connection: "SendingConnection", reason: str) -> None:
+    def on_connection_lost(self, connection: "SendingConnection", reason: str) -> None:
         """Handle the loss of *connection* and of its messages in transit."""
         if connection is not self.connection:
             return  # We closed it ourselves.
         self.connection = None
-        for message in connection.under_way:
+        for message in connection.in_flight:
             if not message.is_duplicate:
-                self._refuse(Refusal.UNREACHABLE, f"a message to {self._peer} is lost: {reason}")
+                self._report_drop(
+                    DropReason.UNREACHABLE, f"a message to {self._peer} is lost: {reason}"
+                )
         if self.reactor.seconds() - self._connected_at < PROOF_SECONDS:
-            self._pause(reason)
+            self._back_off(reason)
             return
-        self._window = RETRY_SECONDS_MIN
+        self._backoff_seconds_max = RETRY_SECONDS_MIN
         if self._waiting:
             self._connect()
 
-    def _pause(self, trouble: str) -> None:
+    def _back_off(self, error: str) -> None:
         """Back off and drop the queue: a peer that comes back must not receive stale messages."""
-        self._trouble = trouble
-        window, self._window = self._window, min(2 * self._window, RETRY_SECONDS_MAX)
-        self._until = self.reactor.seconds() + self._sender.rng.uniform(window / 2, window)
-        for _ in range(self._forget_all()):
-            self._refuse(Refusal.UNREACHABLE, f"cannot reach {self._peer}: {trouble}")
+        self._last_error = error
+        backoff_seconds_max, self._backoff_seconds_max = (
+            self._backoff_seconds_max,
+            min(2 * self._backoff_seconds_max, RETRY_SECONDS_MAX),
+        )
+        self._backoff_until = self.reactor.seconds() + self._sender.rng.uniform(
+            backoff_seconds_max / 2, backoff_seconds_max
+        )
+        for _ in range(self._clear()):
+            self._report_drop(DropReason.UNREACHABLE, f"cannot reach {self._peer}: {error}")
 
-    def _is_paused(self) -> bool:
+    def _is_backing_off(self) -> bool:
         # The upper bound guards against a clock that was set back.
-        return 0 < self._until - self.reactor.seconds() <= RETRY_SECONDS_MAX
+        return 0 < self._backoff_until - self.reactor.seconds() <= RETRY_SECONDS_MAX
 
 
 class SendingConnection(Protocol):
@@ -357,15 +377,15 @@ class SendingConnection(Protocol):
     def __init__(self, queue: PeerQueue) -> None:
         """Create a connection that sends the messages of *queue*. It is not connected yet."""
         self._queue = queue
-        self.under_way: list[Message] = []
+        self.in_flight: list[QueuedMessage] = []
         """The messages being sent. They stay here until the operating system has all of them."""
-        self._left = memoryview(b"")
+        self._unwritten = memoryview(b"")
         """The part of the last message in *under_way* that has not been written yet."""
         self._is_stalled = False
-        self._confirmed_at = -inf
-        self._has_sent_at_once = False
-        """Whether :meth:`send_at_once` was used since the idle timeout last came due."""
-        self._time_out = Timeout()
+        self._acked_at = -inf
+        self._has_sent_directly = False
+        """Whether :meth:`send_directly` was used since the idle timeout last came due."""
+        self._timer = Timeout()
 
     @property
     def tcp(self) -> TcpTransport:
@@ -384,38 +404,40 @@ class SendingConnection(Protocol):
     @override
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Tell the queue that its connection is gone."""
-        self._time_out.cancel()
+        self._timer.cancel()
         stalled = f"for {STALL_SECONDS_MAX:g} seconds nothing more could be sent"
-        self._queue.lose(self, stalled if self._is_stalled else reason.getErrorMessage())
+        self._queue.on_connection_lost(
+            self, stalled if self._is_stalled else reason.getErrorMessage()
+        )
 
     @override
     def dataReceived(self, data: bytes) -> None:
         """Note the peer's confirmation. Anything else comes from a proxy in between."""
-        if data.startswith(CONFIRMATION):
-            self._confirmed_at = self._queue.reactor.seconds()
+        if data.startswith(ACK_BYTE):
+            self._acked_at = self._queue.reactor.seconds()
 
     @property
-    def is_confirmed(self) -> bool:
+    def is_recently_acked(self) -> bool:
         """Whether a recent message has reached the peer. Releases before 0.12.0 never say so."""
-        return self._queue.reactor.seconds() - self._confirmed_at < FALLBACK_SECONDS
+        return self._queue.reactor.seconds() - self._acked_at < UDP_FALLBACK_SECONDS
 
-    def send_at_once(self, text: bytes) -> bool:
+    def send_directly(self, payload: bytes) -> bool:
         """
-        Send the short *text* unless other messages are under way, and tell whether it was sent.
+        Send the short *payload* unless other messages are under way, and tell whether it was sent.
 
         Without the queue and its timers, that costs little more than a datagram.
         """
         tcp = self.tcp
-        if self.under_way or not is_drained(tcp):
+        if self.in_flight or not is_drained(tcp):
             return False
-        for sealed in self._queue.seal(text):
-            send(tcp, header(sealed) + sealed)
-        self._has_sent_at_once = True
+        for encrypted in self._queue.encrypt(payload):
+            send(tcp, length_prefix(encrypted) + encrypted)
+        self._has_sent_directly = True
         return True
 
     def wake(self) -> None:
         """Send the queued messages, unless some are already under way."""
-        if self.under_way:
+        if self.in_flight:
             return
         # Write straight to the socket. Twisted would wait for the reactor's next turn, which a slow
         # save to disk may delay.
@@ -424,51 +446,51 @@ class SendingConnection(Protocol):
 
     def resumeProducing(self) -> None:  # noqa: N802 - Twisted's name
         """Write the next chunk. Twisted calls this when the transport's buffer is empty."""
-        if self._left and is_drained(self.tcp):
+        if self._unwritten and is_drained(self.tcp):
             # Write as much as the socket accepts. With only one chunk in each reactor turn, a busy
             # server would need minutes for a long message.
             with suppress(OSError):  # The transport will meet the same error, and handle it.
-                self._left = self._left[self.tcp.getHandle().send(self._left) :]
-        if not self._left:
+                self._unwritten = self._unwritten[self.tcp.getHandle().send(self._unwritten) :]
+        if not self._unwritten:
             self._begin_next_messages(self.tcp.write)
-        if not self.under_way:
-            self._time_out.set(self._queue.reactor, IDLE_SECONDS_MAX, self._close_if_idle)
+        if not self.in_flight:
+            self._timer.set(self._queue.reactor, IDLE_SECONDS_MAX, self._close_if_idle)
             return
-        self.tcp.write(bytes(self._left[:CHUNK_BYTES]))
-        self._left = self._left[CHUNK_BYTES:]
-        self._time_out.set(self._queue.reactor, STALL_SECONDS_MAX, self._stall)
+        self.tcp.write(bytes(self._unwritten[:CHUNK_BYTES]))
+        self._unwritten = self._unwritten[CHUNK_BYTES:]
+        self._timer.set(self._queue.reactor, STALL_SECONDS_MAX, self._abort_stalled)
 
     def stopProducing(self) -> None:  # noqa: N802 - Twisted's name
         """Do nothing: :meth:`connectionLost` follows."""
 
     def abort(self) -> None:
         """Close now."""
-        self._time_out.cancel()
+        self._timer.cancel()
         self.tcp.abortConnection()
 
     def _begin_next_messages(self, write: Callable[[bytes], object]) -> None:
-        self.under_way = self._queue.take()
-        sealed: list[bytes] = []
-        for taken in self.under_way:
-            sealed += taken.sealed or self._queue.seal(taken.text)
-        for message in sealed[:-1]:
-            write(header(message) + message)
-        if sealed:
-            last = sealed[-1]
-            write(header(last))
-            self._left = memoryview(last)
+        self.in_flight = self._queue.dequeue_batch()
+        encrypted: list[bytes] = []
+        for queued in self.in_flight:
+            encrypted += queued.encrypted or self._queue.encrypt(queued.payload)
+        for message in encrypted[:-1]:
+            write(length_prefix(message) + message)
+        if encrypted:
+            last = encrypted[-1]
+            write(length_prefix(last))
+            self._unwritten = memoryview(last)
 
     def _set_option(self, option: int, value: int) -> None:
         with suppress(OSError):
             self.tcp.getHandle().setsockopt(socket.IPPROTO_TCP, option, value)
 
     def _close_if_idle(self) -> None:
-        if self._has_sent_at_once:
-            self._has_sent_at_once = False
-            self._time_out.set(self._queue.reactor, IDLE_SECONDS_MAX, self._close_if_idle)
+        if self._has_sent_directly:
+            self._has_sent_directly = False
+            self._timer.set(self._queue.reactor, IDLE_SECONDS_MAX, self._close_if_idle)
         else:
             self.abort()
 
-    def _stall(self) -> None:
+    def _abort_stalled(self) -> None:
         self._is_stalled = True
         self.abort()

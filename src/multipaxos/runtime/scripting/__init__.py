@@ -6,9 +6,9 @@ an entry of the replicated log. That server runs the script, and proposes the sc
 reply in its place (``chain/evaluation.py``). So applying the log never requires Lua.
 
 ``scripts.py`` is the code for the server that receives a script from a client. The code for the
-proposing server is in ``runner.py``, ``threads.py``, ``executor.py``, ``machines/workspace.py`` and
-``settlement.py``. ``sandbox.py`` and the Lua files define everything that a script can access.
+proposing server is in ``runner.py``, ``threads.py``, ``executor.py``, ``machines/script_keyspace.py`` and
+``effects.py``. ``sandbox.py`` and the Lua files define everything that a script can access.
 
-``older_chains.py`` is used only until a cluster has been upgraded to version 7 of the state
+``optimistic_scripts.py`` is used only until a cluster has been upgraded to version 7 of the state
 machine, which is the code that applies commands to the data.
 """

@@ -7,14 +7,14 @@ from msgspec import msgpack
 
 from multipaxos.machines.commands.numbers import as_unsigned
 
-_LONG_BYTES = 8
-_SINGLE_MARK = b"\xca"
+_INT64_BYTES = 8
+_FLOAT32_PREFIX = b"\xca"
 """The byte that precedes a number in single precision in MessagePack."""
-_UNSIGNED_LONG_MARK = b"\xcf"
+_UINT64_PREFIX = b"\xcf"
 """The byte that precedes an unsigned integer of 64 bits in MessagePack."""
 
 
-def pack_field(code: bytes, size: int, order: bytes, number: bytes) -> bytes:
+def pack_field(code: bytes, size: int, byte_order: bytes, number: bytes) -> bytes:
     """
     Encode *number*, given in decimal digits, as one field of Lua's ``struct.pack``.
 
@@ -24,29 +24,31 @@ def pack_field(code: bytes, size: int, order: bytes, number: bytes) -> bytes:
     if code in (b"f", b"d"):
         field = _little_endian(code.decode(), float(number))
     else:
-        field = as_unsigned(float(number)).to_bytes(_LONG_BYTES, "little").ljust(size, b"\0")[:size]
-    return field if order == b"little" else field[::-1]
+        field = (
+            as_unsigned(float(number)).to_bytes(_INT64_BYTES, "little").ljust(size, b"\0")[:size]
+        )
+    return field if byte_order == b"little" else field[::-1]
 
 
-def unpack_field(code: bytes, order: bytes, field: bytes) -> float:
+def unpack_field(code: bytes, byte_order: bytes, field: bytes) -> float:
     """
     Decode the bytes *field* into a number, for Lua's ``struct.unpack``.
 
-    *code* is the field's format letter, and *order* is its byte order. An integer is signed if
+    *code* is the field's format letter, and *byte_order* is its byte order. An integer is signed if
     *code* is a lower-case letter. This is the inverse of :func:`pack_field`.
     """
-    field = field if order == b"little" else field[::-1]
+    field = field if byte_order == b"little" else field[::-1]
     if code in (b"f", b"d"):
         return float(struct.unpack(b"<" + code, field)[0])
-    return float(int.from_bytes(field[:_LONG_BYTES], "little", signed=code.islower()))
+    return float(int.from_bytes(field[:_INT64_BYTES], "little", signed=code.islower()))
 
 
 def pack_number(number: float) -> bytes:
     """Encode *number* in MessagePack. A float is given single precision if that loses nothing."""
     if type(number) is float:
-        single = _little_endian("f", number)
-        if struct.unpack("<f", single) == (number,):
-            return _SINGLE_MARK + single[::-1]
+        float32 = _little_endian("f", number)
+        if struct.unpack("<f", float32) == (number,):
+            return _FLOAT32_PREFIX + float32[::-1]
     return msgpack.encode(number)
 
 
@@ -57,7 +59,7 @@ def unpack_number(packed: bytes) -> float:
     As in Redis, integers of 2^63 or more become negative. This is the inverse of
     :func:`pack_number`.
     """
-    if packed.startswith(_UNSIGNED_LONG_MARK):
+    if packed.startswith(_UINT64_PREFIX):
         return float(int.from_bytes(packed[1:], signed=True))
     return float(msgpack.decode(packed))
 

@@ -7,35 +7,35 @@ from functools import reduce
 
 WIDTH = 32
 MASK = (1 << WIDTH) - 1
-SIGN = 1 << WIDTH - 1
-DIGITS_MAX = WIDTH // 4
+SIGN_BIT = 1 << WIDTH - 1
+HEX_DIGITS_MAX = WIDTH // 4
 
 
-def _signed(bits: int) -> int:
-    return ((bits & MASK) ^ SIGN) - SIGN
+def _to_signed(bits: int) -> int:
+    return ((bits & MASK) ^ SIGN_BIT) - SIGN_BIT
 
 
-def _rotated(bits: int, count: int) -> int:
+def _rotate_left(bits: int, count: int) -> int:
     return bits << count % WIDTH | bits >> WIDTH - count % WIDTH
 
 
-def _hexadecimal(bits: int, digits: int = DIGITS_MAX, *_: int) -> bytes:
-    text = b"%08X" % bits if _signed(digits) < 0 else b"%08x" % bits
-    return text[DIGITS_MAX - min(DIGITS_MAX, abs(_signed(digits))) :]
+def _to_hex(bits: int, digits: int = HEX_DIGITS_MAX, *_: int) -> bytes:
+    text = b"%08X" % bits if _to_signed(digits) < 0 else b"%08x" % bits
+    return text[HEX_DIGITS_MAX - min(HEX_DIGITS_MAX, abs(_to_signed(digits))) :]
 
 
 _OPERATIONS: Mapping[bytes, Callable[..., int | bytes]] = {
     b"tobit": lambda bits, *_: bits,
-    b"tohex": _hexadecimal,
+    b"tohex": _to_hex,
     b"bnot": lambda bits, *_: ~bits,
     b"band": lambda *each: reduce(operator.and_, each),
     b"bor": lambda *each: reduce(operator.or_, each),
     b"bxor": lambda *each: reduce(operator.xor, each),
     b"lshift": lambda bits, count, *_: bits << count % WIDTH,
     b"rshift": lambda bits, count, *_: bits >> count % WIDTH,
-    b"arshift": lambda bits, count, *_: _signed(bits) >> count % WIDTH,
-    b"rol": lambda bits, count, *_: _rotated(bits, count),
-    b"ror": lambda bits, count, *_: _rotated(bits, -count),
+    b"arshift": lambda bits, count, *_: _to_signed(bits) >> count % WIDTH,
+    b"rol": lambda bits, count, *_: _rotate_left(bits, count),
+    b"ror": lambda bits, count, *_: _rotate_left(bits, -count),
     b"bswap": lambda bits, *_: int.from_bytes(bits.to_bytes(WIDTH // 8), "little"),
 }
 
@@ -47,4 +47,4 @@ def operate(name: bytes, *numbers: float) -> int | bytes | None:
         result = _OPERATIONS[name](*operands)
     except TypeError:
         return None
-    return result if isinstance(result, bytes) else _signed(result)
+    return result if isinstance(result, bytes) else _to_signed(result)

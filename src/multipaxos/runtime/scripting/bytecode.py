@@ -10,12 +10,14 @@ from io import BytesIO
 from struct import Struct
 
 PARAMETERS_MAX = 3
-FAULT = b"a function that uses '...' has at most %d named parameters" % PARAMETERS_MAX
+UNSAFE_FUNCTION_ERROR = (
+    b"a function that uses '...' has at most %d named parameters" % PARAMETERS_MAX
+)
 
 _HEADER_BYTES = 12
 _INTEGER, _SIZE = Struct("i"), Struct("N")
-_USES_DOTS = (2, 3)
-_STRING = 4
+_VARARG_FLAGS = (2, 3)
+_STRING_TYPE = 4
 _CONSTANT_BYTES = {0: 0, 1: 1, 3: 8}
 """The size in bytes of a bytecode constant, by Lua type code: 0 is nil, 1 boolean and 3 number."""
 
@@ -28,27 +30,31 @@ def is_safe(dump: bytes) -> bool:
 def _read_function(stream: BytesIO) -> bool:
     """Read a function and those nested in it from *stream*; tell whether all are safe."""
     _skip_string(stream)  # Skip the name of its source.
-    *_, parameters, dots, _ = stream.read(2 * _INTEGER.size + 4)
-    if dots in _USES_DOTS and parameters > PARAMETERS_MAX:
+    *_, parameters, vararg_flags, _ = stream.read(2 * _INTEGER.size + 4)
+    if vararg_flags in _VARARG_FLAGS and parameters > PARAMETERS_MAX:
         return False
-    stream.read(_INTEGER.size * _number(stream))  # Skip its instructions.
-    for _ in range(_number(stream)):
-        (kind,) = stream.read(1)
-        stream.read(_number(stream, _SIZE) if kind == _STRING else _CONSTANT_BYTES[kind])
-    if not all(_read_function(stream) for _ in range(_number(stream))):
+    stream.read(_INTEGER.size * _read_int(stream))  # Skip its instructions.
+    for _ in range(_read_int(stream)):
+        (constant_type,) = stream.read(1)
+        stream.read(
+            _read_int(stream, _SIZE)
+            if constant_type == _STRING_TYPE
+            else _CONSTANT_BYTES[constant_type]
+        )
+    if not all(_read_function(stream) for _ in range(_read_int(stream))):
         return False
-    stream.read(_INTEGER.size * _number(stream))  # Skip its line numbers.
-    for _ in range(_number(stream)):  # Skip its local variables, with their scopes.
+    stream.read(_INTEGER.size * _read_int(stream))  # Skip its line numbers.
+    for _ in range(_read_int(stream)):  # Skip its local variables, with their scopes.
         _skip_string(stream)
         stream.read(2 * _INTEGER.size)
-    for _ in range(_number(stream)):  # Skip the names of its upvalues.
+    for _ in range(_read_int(stream)):  # Skip the names of its upvalues.
         _skip_string(stream)
     return True
 
 
 def _skip_string(stream: BytesIO) -> None:
-    stream.read(_number(stream, _SIZE))
+    stream.read(_read_int(stream, _SIZE))
 
 
-def _number(stream: BytesIO, form: Struct = _INTEGER) -> int:
-    return int(form.unpack(stream.read(form.size))[0])
+def _read_int(stream: BytesIO, layout: Struct = _INTEGER) -> int:
+    return int(layout.unpack(stream.read(layout.size))[0])

@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterator
 from math import inf
 from typing import NamedTuple, NoReturn
 
-from multipaxos.machines.keyspace.work import end_if_abandoned
+from multipaxos.machines.keyspace.cost import raise_if_abandoned
 
-_SIGNS = {
+_PUNCTUATION = {
     b"{": "T_OBJ_BEGIN",
     b"}": "T_OBJ_END",
     b"[": "T_ARR_BEGIN",
@@ -22,12 +22,16 @@ _SIGNS = {
     b"": "T_END",
     b"\0": "T_END",
 }
-_WORDS = {b"true": ("T_BOOLEAN", True), b"false": ("T_BOOLEAN", False), b"null": ("T_NULL", None)}
-_VALUES = "T_STRING", "T_NUMBER", "T_BOOLEAN", "T_NULL"
+_LITERALS = {
+    b"true": ("T_BOOLEAN", True),
+    b"false": ("T_BOOLEAN", False),
+    b"null": ("T_NULL", None),
+}
+_SCALAR_TOKENS = "T_STRING", "T_NUMBER", "T_BOOLEAN", "T_NULL"
 
 _SPACE = re.compile(rb"[ \t\n\r]*+")
-_WORD = re.compile(b"|".join(_WORDS))
-_IN_STRING = re.compile(
+_LITERAL = re.compile(b"|".join(_LITERALS))
+_STRING_CHUNK = re.compile(
     rb'(?:[^"\\\0]+|\\["\\/bfnrt]'
     rb"|\\u(?i:(?!d[89a-f])[0-9a-f]{4}|d[89ab][0-9a-f]{2}(?-i:\\u)d[c-f][0-9a-f]{2})){1,1000}"
 )
@@ -49,7 +53,7 @@ Matches the start of a number that cjson accepts only with its setting ``decode_
 _VALID_NUMBER = re.compile(rb"[-0-9]")
 
 
-class InvalidError(Exception):
+class InvalidJsonError(Exception):
     """The text is not valid JSON, even for cjson. The script gets the message as its error."""
 
 
@@ -61,59 +65,59 @@ class _Token(NamedTuple):
     value: object = None
 
 
-def parsed_leniently(
-    text: bytes, string_of: Callable[[bytes], object], *, takes_invalid_numbers: bool
+def parse_leniently(
+    text: bytes, decode_string: Callable[[bytes], object], *, allows_invalid_numbers: bool
 ) -> object:
-    """Parse the JSON *text*, or raise InvalidError. *string_of* decodes one valid JSON string."""
+    """Parse the JSON *text*, or raise InvalidError. *decode_string* decodes one valid JSON string."""
     if len(text) > 1 and 0 in text[:2]:
-        raise InvalidError("JSON parser does not support UTF-16 or UTF-32")
+        raise InvalidJsonError("JSON parser does not support UTF-16 or UTF-32")
 
     def tokens() -> Iterator[_Token]:
         end = 0
         while True:
-            end_if_abandoned()
+            raise_if_abandoned()
             begin = next(_SPACE.finditer(text, end)).end()
             if text.startswith(b'"', begin):
-                token = _string_token(text, begin, string_of)
+                token = _string_token(text, begin, decode_string)
             else:
-                token = _other_token(text, begin, takes_invalid_numbers=takes_invalid_numbers)
+                token = _other_token(text, begin, allows_invalid_numbers=allows_invalid_numbers)
             end = token.end
             yield token
 
-    left = tokens()
-    value = _value(next(left), left)
-    _expect(next(left), "T_END", "the end")
+    remaining = tokens()
+    value = _parse_value(next(remaining), remaining)
+    _expect(next(remaining), "T_END", "the end")
     return value
 
 
-def _string_token(text: bytes, begin: int, string_of: Callable[[bytes], object]) -> _Token:
+def _string_token(text: bytes, begin: int, decode_string: Callable[[bytes], object]) -> _Token:
     end = begin + 1
-    while piece := _IN_STRING.match(text, end):
-        end = piece.end()
+    while chunk := _STRING_CHUNK.match(text, end):
+        end = chunk.end()
     if text.startswith(b'"', end):
-        return _Token("T_STRING", begin, end + 1, string_of(text[begin : end + 1]))
+        return _Token("T_STRING", begin, end + 1, decode_string(text[begin : end + 1]))
     if text.startswith(rb"\u", end):
         return _Token("invalid unicode escape code", end)
     is_escape = text.startswith(b"\\", end)
     return _Token("invalid escape code" if is_escape else "unexpected end of string", end)
 
 
-def _other_token(text: bytes, begin: int, *, takes_invalid_numbers: bool) -> _Token:
-    if kind := _SIGNS.get(text[begin : begin + 1]):
+def _other_token(text: bytes, begin: int, *, allows_invalid_numbers: bool) -> _Token:
+    if kind := _PUNCTUATION.get(text[begin : begin + 1]):
         return _Token(kind, begin, begin + 1)
-    if word := _WORD.match(text, begin):
-        kind, value = _WORDS[word[0]]
-        return _Token(kind, begin, word.end(), value)
+    if literal := _LITERAL.match(text, begin):
+        kind, value = _LITERALS[literal[0]]
+        return _Token(kind, begin, literal.end(), value)
     is_invalid = _INVALID_NUMBER.match(text, begin)
-    if not (_VALID_NUMBER.match(text, begin) or (is_invalid and takes_invalid_numbers)):
+    if not (_VALID_NUMBER.match(text, begin) or (is_invalid and allows_invalid_numbers)):
         return _Token("invalid token", begin)
     number = _NUMBER.match(text, begin)
-    if number is None or (is_invalid and not takes_invalid_numbers):
+    if number is None or (is_invalid and not allows_invalid_numbers):
         return _Token("invalid number", begin)
-    return _Token("T_NUMBER", begin, number.end(), _number_of(number))
+    return _Token("T_NUMBER", begin, number.end(), _parse_number(number))
 
 
-def _number_of(number: re.Match[bytes]) -> float:
+def _parse_number(number: re.Match[bytes]) -> float:
     digits = number[0].partition(b"(")[0].decode()
     try:
         return float.fromhex(digits) if number["hexadecimal"] else float(digits)
@@ -121,42 +125,44 @@ def _number_of(number: re.Match[bytes]) -> float:
         return -inf if digits.startswith("-") else inf
 
 
-def _value(first: _Token, left: Iterator[_Token]) -> object:
-    """Parse the value that starts with the token *first*. The iterator *left* supplies the rest."""
+def _parse_value(first: _Token, remaining: Iterator[_Token]) -> object:
+    """Parse the value that starts with the token *first*. The iterator *remaining* supplies the rest."""
     if first.kind == "T_ARR_BEGIN":
-        return [_value(token, left) for token in _items(left, "T_ARR_END", "array")]
+        return [_parse_value(token, remaining) for token in _items(remaining, "T_ARR_END", "array")]
     if first.kind == "T_OBJ_BEGIN":
         pairs = {}
-        for key in _items(left, "T_OBJ_END", "object"):
+        for key in _items(remaining, "T_OBJ_END", "object"):
             _expect(key, "T_STRING", "object key string")
-            _expect(next(left), "T_COLON", "colon")
-            pairs[key.value] = _value(next(left), left)
+            _expect(next(remaining), "T_COLON", "colon")
+            pairs[key.value] = _parse_value(next(remaining), remaining)
         return pairs
-    if first.kind not in _VALUES:
-        _refuse(first, "value")
+    if first.kind not in _SCALAR_TOKENS:
+        _raise_unexpected(first, "value")
     return first.value
 
 
-def _items(left: Iterator[_Token], closing: str, name: str) -> Iterator[_Token]:
+def _items(remaining: Iterator[_Token], closing: str, name: str) -> Iterator[_Token]:
     """
     Yield the first token of each item of an array or an object.
 
-    *left* iterates over the remaining tokens. The caller must consume the rest of each item from
+    *remaining* iterates over the remaining tokens. The caller must consume the rest of each item from
     that iterator before it asks for the next item.
     """
-    token = next(left)
+    token = next(remaining)
     if token.kind == closing:
         return
     yield token
-    while (token := next(left)).kind != closing:
+    while (token := next(remaining)).kind != closing:
         _expect(token, "T_COMMA", f"comma or {name} end")
-        yield next(left)
+        yield next(remaining)
 
 
-def _expect(token: _Token, kind: str, wanted: str) -> None:
+def _expect(token: _Token, kind: str, expected: str) -> None:
     if token.kind != kind:
-        _refuse(token, wanted)
+        _raise_unexpected(token, expected)
 
 
-def _refuse(token: _Token, wanted: str) -> NoReturn:
-    raise InvalidError(f"Expected {wanted} but found {token.kind} at character {token.begin + 1}")
+def _raise_unexpected(token: _Token, expected: str) -> NoReturn:
+    raise InvalidJsonError(
+        f"Expected {expected} but found {token.kind} at character {token.begin + 1}"
+    )

@@ -33,44 +33,44 @@ from functools import partial
 from itertools import filterfalse, takewhile
 from typing import cast
 
-from multipaxos.chain.evaluation import Evaluated
+from multipaxos.chain.evaluation import EvaluatedRequest
 from multipaxos.chain.links import RequestID, Snapshot, Update
-from multipaxos.chain.proxy_sessions import OF_PROXY
+from multipaxos.chain.proxy_sessions import PROXY_CLIENT_PREFIX
 from multipaxos.chain.watches import IsUnwritten
-from multipaxos.front_end.commands.script_sources import SourceCache
-from multipaxos.front_end.commands.script_tasks import (
+from multipaxos.front_end.commands.script_protocol import (
     WAIT_SECONDS_MAX,
-    Report,
-    Stop,
-    Task,
-    task_in,
+    AbortReason,
+    ScriptRequest,
+    ScriptResult,
+    decode_script_request,
 )
-from multipaxos.front_end.requests.coalescing import COALESCED
+from multipaxos.front_end.commands.script_sources import SourceCache
+from multipaxos.front_end.requests.coalescing import COALESCED_ID_PREFIX
 from multipaxos.front_end.rights import ALL_RIGHTS, Rights
 from multipaxos.loop.reactor import Timeout
 from multipaxos.machines.changed_keys import changed_keys
 from multipaxos.machines.charter import MULTIPAXOS, quota_mib_of
-from multipaxos.machines.execution.pipelined import inner
-from multipaxos.machines.keyed import KeyedMachine
+from multipaxos.machines.execution.pipelined import unwrap_machine
+from multipaxos.machines.keyed_machine import KeyedMachine
 from multipaxos.machines.keyspace.entries import SECOND
-from multipaxos.machines.pipelines import LEFT_OUT, PIPELINE, SCRIPT
+from multipaxos.machines.pipelines import PIPELINE, PLACEHOLDER_COMMAND, SCRIPT
 from multipaxos.machines.state_machine import Command
-from multipaxos.runtime.node.dates import date_queued_anew
 from multipaxos.runtime.node.node import Node
-from multipaxos.runtime.scripting.runs import Batch, Run
-from multipaxos.runtime.scripting.settlement import Settlement, without_writes
-from multipaxos.runtime.scripting.threads import Threads
-from multipaxos.thresholds import PATIENCE_SECONDS, SHORT_CHARACTERS
+from multipaxos.runtime.node.timestamps import refresh_queued_timestamps
+from multipaxos.runtime.scripting.effects import EffectsBuilder, effects_without_writes
+from multipaxos.runtime.scripting.executions import ScriptBatch, ScriptExecution
+from multipaxos.runtime.scripting.threads import ScriptThreads
+from multipaxos.thresholds import INLINE_SECONDS_MAX, SMALL_REQUEST_CHARACTERS
 
 POLL_SECONDS = 0.005
 """The interval at which the server checks whether a slow script has ended."""
-PAUSE_TURNS = 2
+PAUSE_ITERATIONS = 2
 """
 The length of the pause after scripts have held up the event loop, in turns of that loop.
 
 No script starts during the pause.
 """
-RUNS_MAX = 4
+ATTEMPTS_MAX = 4
 """
 The maximum number of times that a server runs one slow script, however often the master changes.
 
@@ -80,7 +80,7 @@ changes during the last run too, the script is refused.
 This server holds back all writes during the last run, so only a log entry from another server can
 change the data then.
 """
-REMEMBERED_MAX = 256
+TRACKED_SCRIPTS_MAX = 256
 """For how many slow scripts a server remembers its runs."""
 
 
@@ -90,16 +90,16 @@ class SlowScript:
 
     update: Update
     """The request that holds the script."""
-    run: Run
-    settlement: Settlement
+    execution: ScriptExecution
+    effects_builder: EffectsBuilder
     """Computes the effects of the run when it ends."""
     began_at: float
     """When this run began, by the server's clock."""
     deadline: float
     """When this server gives up on the script, in whichever run."""
-    runs: int
+    attempts: int
     """How many times the script has been run, including this run."""
-    used_before: set[str] | None
+    earlier_keys: set[str] | None
     """
     The keys that the script has used in its earlier runs. Writes to them must wait for this run.
 
@@ -111,20 +111,20 @@ class SlowScript:
 
     The next link is then reserved for the script.
     """
-    held: set[RequestID] = field(default_factory=set)
+    blocked: set[RequestID] = field(default_factory=set)
     """The ids of the requests that must wait for this script."""
-    unreported: list[RequestID] = field(default_factory=list)
+    newly_blocked: list[RequestID] = field(default_factory=list)
     """Those of which the protocol has not been told yet, oldest first."""
 
-    def hold(self, request_id: RequestID) -> None:
+    def block(self, request_id: RequestID) -> None:
         """Make a request wait for this script."""
-        if request_id not in self.held:
-            self.held.add(request_id)
-            self.unreported.append(request_id)
+        if request_id not in self.blocked:
+            self.blocked.add(request_id)
+            self.newly_blocked.append(request_id)
 
-    def has_used(self, name: str) -> bool:
-        """Tell whether this run or an earlier one has used the key *name*."""
-        return self.run.workspace.has_read(name) or name in (self.used_before or ())
+    def has_used(self, key: str) -> bool:
+        """Tell whether this run or an earlier one has used the key *key*."""
+        return self.execution.workspace.has_read(key) or key in (self.earlier_keys or ())
 
 
 class ScriptRunner:
@@ -134,7 +134,7 @@ class ScriptRunner:
     It implements :class:`~multipaxos.chain.evaluation.Evaluator`.
     """
 
-    def __init__(self, server: Node, cache: SourceCache, threads: Threads) -> None:
+    def __init__(self, server: Node, cache: SourceCache, threads: ScriptThreads) -> None:
         """Run scripts for *server* in *threads*, and take their sources from *cache*."""
         self._server, self._cache, self._threads = server, cache, threads
         self.on_ignored_error: Callable[[Rights, str], None] = lambda _rights, _error: None
@@ -143,17 +143,17 @@ class ScriptRunner:
 
         Its arguments are the script's access rights and that error.
         """
-        self._slow: SlowScript | None = None
-        self._spent: dict[RequestID, tuple[int, float]] = {}
+        self._slow_script: SlowScript | None = None
+        self._attempts: dict[RequestID, tuple[int, float]] = {}
         """The runs and the deadline of recent slow scripts, which return if it leads again."""
-        self._poll = Timeout()
+        self._poll_timer = Timeout()
         self._waited_seconds = 0.0
         """
         How long the event loop has been blocked, in total, while it waited for scripts.
 
         When this grows too large, no script may start for a moment, and the count restarts at 0.
         """
-        self._pause_turns = 0
+        self._pause_iterations = 0
         """
         The number of turns of the event loop that must pass before another script may start.
 
@@ -162,19 +162,19 @@ class ScriptRunner:
 
     def close(self) -> None:
         """Stop the slow script, if there is one, and cancel the timer."""
-        self._poll.cancel()
-        self._drop_slow()
+        self._poll_timer.cancel()
+        self._drop_slow_script()
 
     # -- what the protocol asks --------------------------------------------------------------------
 
     @property
     def is_busy(self) -> bool:
         """Whether a slow script is running, or has ended and is not in the chain yet."""
-        return self._slow is not None
+        return self._slow_script is not None
 
     def prepare(self, request: Command) -> None:
         """Parse *request*, which holds a long script, in advance. The request caches the result."""
-        task_in(request)
+        decode_script_request(request)
 
     def is_held(self, update: Update) -> bool:
         """
@@ -183,21 +183,25 @@ class ScriptRunner:
         Any update may have to wait for a slow script. In addition, after scripts have held up the
         event loop, further scripts must wait for a moment.
         """
-        slow, request_id = self._slow, update.request_id
+        slow, request_id = self._slow_script, update.request_id
         if slow is not None and (slow.has_ended or request_id == slow.update.request_id):
             return not (slow.has_ended and request_id == slow.update.request_id)
-        if slow is not None and (request_id in slow.held or not self._may_pass(slow, update)):
-            slow.hold(request_id)
+        if slow is not None and (
+            request_id in slow.blocked or not self._may_overtake(slow, update)
+        ):
+            slow.block(request_id)
             return True
-        return self._pause_turns > 0 and update.command[0] == SCRIPT
+        return self._pause_iterations > 0 and update.command[0] == SCRIPT
 
     def note_held(self, request_ids: Sequence[RequestID]) -> None:
         """Have the server free the budgets that these requests use, once this event is over."""
-        self._server.reactor.callLater(0, partial(self._server.requests.note_held, request_ids))
+        self._server.reactor.callLater(
+            0, partial(self._server.requests.mark_blocked_by_script, request_ids)
+        )
 
     def evaluate(
         self, requests: Sequence[Update], before: Snapshot, time: int, is_unwritten: IsUnwritten
-    ) -> list[Evaluated]:
+    ) -> list[EvaluatedRequest]:
         """
         Run the scripts in *requests* in order, and return the writes and replies of those that end.
 
@@ -207,191 +211,210 @@ class ScriptRunner:
         timestamp, which the scripts see as the current time. *is_unwritten* tells whether the keys
         of a WATCH are unchanged.
         """
-        scripts, slow = [*filterfalse(self.is_held, requests)], self._slow
+        scripts, slow = [*filterfalse(self.is_held, requests)], self._slow_script
         if not scripts:
             return []
-        tasks = _up_to_a_later_watch([task_in(script.command) for script in scripts])
-        if (watch := tasks[0].watch()) and not is_unwritten(*watch):
-            return [without_writes(scripts[0], Report(None, []))]
+        script_requests = _truncate_at_next_watch(
+            [decode_script_request(script.command) for script in scripts]
+        )
+        if (watch := script_requests[0].watch()) and not is_unwritten(*watch):
+            return [effects_without_writes(scripts[0], ScriptResult(None, []))]
         if slow is None or not slow.has_ended:
-            if self._spent and (spent := next(filter(self._has_no_run_left, scripts), None)):
-                return [without_writes(spent, Stop.INTERRUPTED.report())]
-            return self._run(scripts, tasks, before, time, earlier=None)
-        if done := self._conclude(slow, before, time):
-            return [done]
-        self._slow = None
-        return self._run(scripts, tasks, before, time, earlier=slow)
+            if self._attempts and (
+                exhausted := next(filter(self._is_out_of_attempts, scripts), None)
+            ):
+                return [effects_without_writes(exhausted, AbortReason.INTERRUPTED.to_result())]
+            return self._run_batch(scripts, script_requests, before, time, previous_attempt=None)
+        if evaluated := self._finish_slow_script(slow, before, time):
+            return [evaluated]
+        self._slow_script = None
+        return self._run_batch(scripts, script_requests, before, time, previous_attempt=slow)
 
     # -- running -----------------------------------------------------------------------------------
 
-    def _note_end(self, run: Run) -> None:
-        self._cache.remember(run.task, run.replies)
-        error = run.unknown_command
-        if error and not any(one.startswith(f"-{error}".encode()) for one in run.replies or ()):
-            self.on_ignored_error(run.task.rights or ALL_RIGHTS, error)
+    def _record_completion(self, execution: ScriptExecution) -> None:
+        self._cache.add_compiled(execution.request, execution.replies)
+        error = execution.unknown_command_error
+        if error and not any(
+            reply.startswith(f"-{error}".encode()) for reply in execution.replies or ()
+        ):
+            self.on_ignored_error(execution.request.rights or ALL_RIGHTS, error)
 
-    def _run(
+    def _run_batch(
         self,
         scripts: Sequence[Update],
-        tasks: Sequence[Task],
+        script_requests: Sequence[ScriptRequest],
         before: Snapshot,
         time: int,
         *,
-        earlier: SlowScript | None,
-    ) -> list[Evaluated]:
+        previous_attempt: SlowScript | None,
+    ) -> list[EvaluatedRequest]:
         """
-        Run *tasks* in order, and return the writes and replies of those that end quickly.
+        Run *script_requests* in order, and return the writes and replies of those that end quickly.
 
         *scripts* are the requests that the tasks were parsed from. The server waits only briefly.
-        If a script is still running after that, and ``_slow`` is None, it is kept in ``_slow``.
+        If a script is still running after that, and ``_slow_script`` is None, it is kept in ``_slow_script``.
 
-        *earlier* is normally None. If the first script is being run again because its data has
-        changed, *earlier* is that script's previous run.
+        *previous_attempt* is normally None. If the first script is being run again because its data has
+        changed, *previous_attempt* is that script's previous run.
         """
-        server, sized = self._server, before.tally()
+        server, sized_state = self._server, before.tally()
         machine, began_at = server.replica.machine, server.driver.clock.seconds()
         admission = server.requests.admission
-        settlement = Settlement(
+        effects_builder = EffectsBuilder(
             machine,
             quota_mib=quota_mib_of(before.charter),
-            limit=admission.headroom.limit(sized.bytes),
+            memory_limit=admission.headroom.limit(sized_state.bytes),
             protected_bytes=admission.protected_bytes(),
         )
-        batch = Batch(
-            [Run(task, self._cache.sources_of(task)) for task in tasks],
-            cast("KeyedMachine", inner(machine).at(time)),
-            sized,
-            settlement.settle,
+        batch = ScriptBatch(
+            [
+                ScriptExecution(script_request, self._cache.sources_of(script_request))
+                for script_request in script_requests
+            ],
+            cast("KeyedMachine", unwrap_machine(machine).at(time)),
+            sized_state,
+            effects_builder.add_execution,
         )
         self._threads.run(batch)
         self._waited_seconds += server.driver.clock.seconds() - began_at
-        done = []
-        for script, run in zip(scripts, batch.begun, strict=False):
-            slow = self._slow
-            if slow is None and not run.is_done:
-                runs, deadline = self._count_run(script.request_id, began_at)
-                used = _keys_to_hold(earlier) if earlier else set[str]()
-                self._slow = SlowScript(
+        evaluated = []
+        for script, execution in zip(scripts, batch.started, strict=False):
+            slow = self._slow_script
+            if slow is None and not execution.is_done:
+                attempts, deadline = self._count_attempt(script.request_id, began_at)
+                blocked_keys = _keys_to_block(previous_attempt) if previous_attempt else set[str]()
+                self._slow_script = SlowScript(
                     script,
-                    run,
-                    settlement,
+                    execution,
+                    effects_builder,
                     began_at,
                     deadline,
-                    runs,
-                    used if runs < RUNS_MAX else None,
+                    attempts,
+                    blocked_keys if attempts < ATTEMPTS_MAX else None,
                 )
-                self._slow.unreported.append(script.request_id)
-            elif slow is None or (run.is_done and self._spares(slow, run.workspace.writes)):
-                self._note_end(run)
-                done.append(Evaluated(script, *settlement.effects[run]))
+                self._slow_script.newly_blocked.append(script.request_id)
+            elif slow is None or (
+                execution.is_done and self._avoids_script_keys(slow, execution.workspace.writes)
+            ):
+                self._record_completion(execution)
+                evaluated.append(EvaluatedRequest(script, *effects_builder.effects[execution]))
             else:
                 # This script was to be proposed ahead of the slow script. But it writes to the slow
                 # script's keys, or is slow itself, so it must wait. Drop the later runs of the
                 # batch too, because they have seen its writes.
-                batch.begun[-1].stop = Stop.TIME
-                slow.hold(script.request_id)
+                batch.started[-1].stop_reason = AbortReason.TIME
+                slow.block(script.request_id)
                 break
-        if self._waited_seconds > PATIENCE_SECONDS / 2 or self._threads.are_busy():
-            self._waited_seconds, self._pause_turns = 0.0, PAUSE_TURNS
-        if self._slow or self._pause_turns:
-            self._poll.set(server.reactor, 0, self._check)
-        return done
+        if self._waited_seconds > INLINE_SECONDS_MAX / 2 or self._threads.are_busy():
+            self._waited_seconds, self._pause_iterations = 0.0, PAUSE_ITERATIONS
+        if self._slow_script or self._pause_iterations:
+            self._poll_timer.set(server.reactor, 0, self._poll_slow_script)
+        return evaluated
 
     # -- slow scripts ------------------------------------------------------------------------------
 
-    def _count_run(self, request_id: RequestID, now: float) -> tuple[int, float]:
+    def _count_attempt(self, request_id: RequestID, now: float) -> tuple[int, float]:
         """Count another slow run of a script; return their number, and the script's deadline."""
-        runs, deadline = self._spent.pop(request_id, (0, now + WAIT_SECONDS_MAX))
-        if len(self._spent) >= REMEMBERED_MAX:
-            del self._spent[next(iter(self._spent))]
-        return self._spent.setdefault(request_id, (runs + 1, deadline))
+        attempts, deadline = self._attempts.pop(request_id, (0, now + WAIT_SECONDS_MAX))
+        if len(self._attempts) >= TRACKED_SCRIPTS_MAX:
+            del self._attempts[next(iter(self._attempts))]
+        return self._attempts.setdefault(request_id, (attempts + 1, deadline))
 
-    def _has_no_run_left(self, script: Update) -> bool:
-        runs, _ = self._spent.get(script.request_id, (0, 0))
-        return runs >= RUNS_MAX
+    def _is_out_of_attempts(self, script: Update) -> bool:
+        attempts, _ = self._attempts.get(script.request_id, (0, 0))
+        return attempts >= ATTEMPTS_MAX
 
-    def _may_pass(self, slow: SlowScript, update: Update) -> bool:
+    def _may_overtake(self, slow: SlowScript, update: Update) -> bool:
         """Tell whether *update* may be proposed while the script *slow* is still running."""
-        workspace, command = slow.run.workspace, update.command
+        workspace, command = slow.execution.workspace, update.command
         # A write that is proposed ahead of the script advances the log's clock. A key that the
         # script has read may then expire, which forces the script to run again.
         #
         # During the first run we take that risk, so that clients can renew their locks. During
         # later runs, writes must wait as soon as such a key is due to expire. Otherwise the script
         # might never succeed.
-        seconds = self._server.driver.clock.seconds() - slow.began_at if slow.runs > 1 else 0
+        seconds = self._server.driver.clock.seconds() - slow.began_at if slow.attempts > 1 else 0
         time = workspace.time + int(seconds * SECOND)
-        if slow.used_before is None or not workspace.may_be_moved_to(time):
+        if slow.earlier_keys is None or not workspace.is_valid_at(time):
             return False
         if self._server.replica.machine.is_read(command):
             return True
-        if update.characters > SHORT_CHARACTERS or command[0] == MULTIPAXOS:
+        if update.characters > SMALL_REQUEST_CHARACTERS or command[0] == MULTIPAXOS:
             return False  # A long write or a change of the cluster's configuration must wait.
         if command[0] == SCRIPT:
-            return not any(map(slow.has_used, task_in(command).keys()))
-        return self._spares(slow, [command])
+            return not any(map(slow.has_used, decode_script_request(command).keys()))
+        return self._avoids_script_keys(slow, [command])
 
-    def _spares(self, slow: SlowScript, writes: Sequence[Command]) -> bool:
+    def _avoids_script_keys(self, slow: SlowScript, writes: Sequence[Command]) -> bool:
         """Tell whether *writes* leave alone all keys that the script *slow* has used so far."""
-        names = self._server.replica.machine.keys_of_all(writes)
-        return names is not None and not any(map(slow.has_used, names))
+        keys = self._server.replica.machine.keys_of_all(writes)
+        return keys is not None and not any(map(slow.has_used, keys))
 
-    def _conclude(self, slow: SlowScript, before: Snapshot, time: int) -> Evaluated | None:
+    def _finish_slow_script(
+        self, slow: SlowScript, before: Snapshot, time: int
+    ) -> EvaluatedRequest | None:
         """
         Return the writes and the reply of a slow script that has ended, for the next log entry.
 
         *before* is the state that this entry will be applied to. Return None if the script must
         run again, because the data that it has read has changed.
         """
-        run, workspace = slow.run, slow.run.workspace
+        execution, workspace = slow.execution, slow.execution.workspace
         # Give the script's link the timestamp that the script has seen. But timestamps never go
         # back, so if the previous link has a later one, use that.
         time = min(time, max(workspace.time, before.time))
-        if run.stop is None and not workspace.would_do_the_same(before.value, time, changed_keys):
-            if slow.runs < RUNS_MAX:
+        if execution.stop_reason is None and not workspace.has_same_reads(
+            before.value, time, changed_keys
+        ):
+            if slow.attempts < ATTEMPTS_MAX:
                 return None
-            run.stop = Stop.CONTESTED
-        if run.stop is not None:
-            return without_writes(slow.update, run.stop.report())
-        self._note_end(run)
-        effects, result, application = slow.settlement.effects[run]
+            execution.stop_reason = AbortReason.CONTESTED
+        if execution.stop_reason is not None:
+            return effects_without_writes(slow.update, execution.stop_reason.to_result())
+        self._record_completion(execution)
+        effects, result, application = slow.effects_builder.effects[execution]
         is_current = before.tally() is workspace.before and time == workspace.time
-        return Evaluated(slow.update, effects, result, application if is_current else None, time)
+        return EvaluatedRequest(
+            slow.update, effects, result, application if is_current else None, time
+        )
 
-    def _check(self) -> None:
+    def _poll_slow_script(self) -> None:
         """
         Check on the slow script, and count down the pause during which no script may start.
 
         Then propose the queued requests that no longer have to wait.
         """
-        replica, driver, slow = self._server.replica, self._server.driver, self._slow
+        replica, driver, slow = self._server.replica, self._server.driver, self._slow_script
         if driver.halted:
             return
         # Ask may_propose() even if another server is the master (the leader): if that master has
         # failed, every server proposes its own requests.
         is_proposer = replica.leader() in (None, replica.uid) or replica.may_propose()
-        are_busy = self._threads.are_busy()
-        self._pause_turns = max(self._pause_turns - 1, int(are_busy))
+        are_threads_busy = self._threads.are_busy()
+        self._pause_iterations = max(self._pause_iterations - 1, int(are_threads_busy))
         if slow is not None and not (is_proposer and slow.update.request_id in replica.queue):
-            self._drop_slow()
+            self._drop_slow_script()
             # Start no script for a moment, so that the writes that have waited are proposed first.
-            self._pause_turns = PAUSE_TURNS
+            self._pause_iterations = PAUSE_ITERATIONS
         elif slow is not None:
-            if not slow.run.is_done and driver.clock.seconds() > slow.deadline:
-                slow.run.stop = Stop.TIME
+            if not slow.execution.is_done and driver.clock.seconds() > slow.deadline:
+                slow.execution.stop_reason = AbortReason.TIME
             # The script may have to run again, so its end is reported only once a thread is free.
-            has_ended = slow.run.stop is not None or (slow.run.is_done and not are_busy)
+            has_ended = slow.execution.stop_reason is not None or (
+                slow.execution.is_done and not are_threads_busy
+            )
             if has_ended and not slow.has_ended:
-                date_queued_anew(replica, slow.held)
+                refresh_queued_timestamps(replica, slow.blocked)
             slow.has_ended = has_ended
-            self._report_held(slow)
-        if self._slow or self._pause_turns:
-            seconds = POLL_SECONDS if self._slow or are_busy else 0
-            self._poll.set(self._server.reactor, seconds, self._check)
+            self._report_blocked(slow)
+        if self._slow_script or self._pause_iterations:
+            seconds = POLL_SECONDS if self._slow_script or are_threads_busy else 0
+            self._poll_timer.set(self._server.reactor, seconds, self._poll_slow_script)
         if is_proposer and not replica.links_in_flight():
             driver.run(replica.propose_next)
 
-    def _report_held(self, slow: SlowScript) -> None:
+    def _report_blocked(self, slow: SlowScript) -> None:
         """
         Tell the protocol of the requests that have begun to wait, including the script's own.
 
@@ -400,44 +423,49 @@ class ScriptRunner:
         copy of the request from being applied as well.
         """
         replica, waiting = self._server.replica, []
-        for update in filter(None, map(replica.queue.get, slow.unreported)):
-            if update.request_id in slow.held and _may_be_shared(update):
-                replica.queue[update.request_id] = replace(update, command=LEFT_OUT)
-                slow.held.remove(update.request_id)
+        for update in filter(None, map(replica.queue.get, slow.newly_blocked)):
+            if update.request_id in slow.blocked and _may_be_coalesced(update):
+                replica.queue[update.request_id] = replace(update, command=PLACEHOLDER_COMMAND)
+                slow.blocked.remove(update.request_id)
             else:
                 waiting.append(update.request_id)
-        slow.unreported = []
+        slow.newly_blocked = []
         if waiting:
             self._server.driver.run(replica.mark_held, waiting)
 
-    def _drop_slow(self) -> None:
-        slow, self._slow = self._slow, None
+    def _drop_slow_script(self) -> None:
+        slow, self._slow_script = self._slow_script, None
         if slow is not None:
-            slow.run.stop = slow.run.stop or Stop.TIME
+            slow.execution.stop_reason = slow.execution.stop_reason or AbortReason.TIME
 
 
-def _may_be_shared(update: Update) -> bool:
+def _may_be_coalesced(update: Update) -> bool:
     """Tell whether a server or a proxy may have formed *update* from many clients' commands."""
-    if update.characters > SHORT_CHARACTERS:
+    if update.characters > SMALL_REQUEST_CHARACTERS:
         return False
     if update.command[0] == SCRIPT:
-        return task_in(update.command).is_coalesced
-    return update.command[0] == PIPELINE and update.client.startswith((COALESCED, OF_PROXY))
+        return decode_script_request(update.command).is_coalesced
+    return update.command[0] == PIPELINE and update.client.startswith(
+        (COALESCED_ID_PREFIX, PROXY_CLIENT_PREFIX)
+    )
 
 
-def _keys_to_hold(outdated: SlowScript) -> set[str] | None:
+def _keys_to_block(outdated: SlowScript) -> set[str] | None:
     """Return the keys that no write may change while the script runs again; None means all keys."""
-    workspace = outdated.run.workspace
-    if outdated.used_before is None or not workspace.may_be_moved_to(workspace.time):
+    workspace = outdated.execution.workspace
+    if outdated.earlier_keys is None or not workspace.is_valid_at(workspace.time):
         return None
-    return outdated.used_before | workspace.keys_used()
+    return outdated.earlier_keys | workspace.keys_used()
 
 
-def _up_to_a_later_watch(tasks: Sequence[Task]) -> list[Task]:
+def _truncate_at_next_watch(script_requests: Sequence[ScriptRequest]) -> list[ScriptRequest]:
     """
-    Return *tasks*, cut off before the first task that has a WATCH, not counting ``tasks[0]``.
+    Return *script_requests*, cut off before the first task that has a WATCH, not counting ``tasks[0]``.
 
     Watched keys are checked only against earlier log entries, so a task with a WATCH must come
     first in its entry.
     """
-    return [tasks[0], *takewhile(lambda task: task.watch() is None, tasks[1:])]
+    return [
+        script_requests[0],
+        *takewhile(lambda script_request: script_request.watch() is None, script_requests[1:]),
+    ]

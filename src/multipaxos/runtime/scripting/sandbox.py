@@ -13,18 +13,29 @@ from lupa.lua51 import LuaError, LuaRuntime
 
 from multipaxos.front_end.commands import resp
 from multipaxos.front_end.commands.redis_commands import REDIS_VERSION
-from multipaxos.front_end.commands.script_sources import NOT_COMPILED, digest_of
-from multipaxos.front_end.commands.script_tasks import DATA_BYTES_MAX, MEMORY_BYTES_MAX, Stop
-from multipaxos.machines.commands.numbers import text_of_double
-from multipaxos.machines.declaring.reply_shapes import DOUBLE, PLAIN, STATUS, Shape, Type, as_map
-from multipaxos.machines.internal_errors import contain
-from multipaxos.machines.keyspace.work import AbandonedError, TooCostlyError
+from multipaxos.front_end.commands.script_protocol import (
+    DATA_BYTES_MAX,
+    MEMORY_BYTES_MAX,
+    AbortReason,
+)
+from multipaxos.front_end.commands.script_sources import COMPILE_ERROR_PREFIX, script_digest
+from multipaxos.machines.commands.numbers import format_double
+from multipaxos.machines.declaring.reply_shapes import (
+    DOUBLE,
+    PLAIN,
+    STATUS,
+    ReplyShape,
+    ReplyType,
+    as_map,
+)
+from multipaxos.machines.internal_errors import report_bug
+from multipaxos.machines.keyspace.cost import AbandonedError, TooCostlyError
 from multipaxos.machines.state_machine import Failure, Result
 from multipaxos.machines.texts import bytes_of
-from multipaxos.machines.texts.sizes import characters_of
+from multipaxos.machines.texts.sizes import result_characters
 from multipaxos.runtime.scripting import binary_numbers, bits, bytecode
-from multipaxos.runtime.scripting.json_reading import ENCODING, ExcessError, parsed_json
-from multipaxos.runtime.scripting.lenient_json import InvalidError
+from multipaxos.runtime.scripting.json_decoding import ENCODING, JsonTooLargeError, parse_json
+from multipaxos.runtime.scripting.lenient_json import InvalidJsonError
 
 T = TypeVar("T")
 
@@ -32,7 +43,7 @@ COMPILED_BYTES_MAX = 2**20
 """The limit on the total source length of the cached scripts. Beyond it, the cache is emptied."""
 GARBAGE_BYTES_MAX = 16 * 2**20
 """If Lua uses more memory than this after a script, its garbage is collected at once."""
-ITEMS_TOGETHER = 1000
+ARRAY_CHUNK_ITEMS = 1000
 """
 The maximum number of an array's strings that are copied to Lua at once.
 
@@ -40,7 +51,7 @@ A longer array stays in Python, or is passed in parts of this length: see ``arra
 """
 ITEM_BYTES = 64
 """The estimated bytes of memory that an item of an array takes, apart from its characters."""
-ITEMS_AT_ONCE = 16
+UNINTERRUPTED_ITEMS_MAX = 16
 """
 The maximum length of a list that is copied to Lua without interruption.
 
@@ -50,7 +61,7 @@ For a longer list, the sandbox checks before each item whether the script must s
 _ONLY_BYTES = frozenset({bytes})
 _NO_COMMAND = Failure("ERR Please specify at least one argument for this redis lib call")
 _LIBRARIES = "arguments", "arrays", "cjson", "cmsgpack", "struct"
-_LUA = {
+_LUA_SOURCES = {
     name: files(__package__).joinpath(f"{name}.lua").read_bytes()
     for name in ("sandbox", "replies", "limits", "patterns", *_LIBRARIES)
 }
@@ -59,7 +70,7 @@ _LUA = {
 class StoppedError(Exception):
     """Stops a script for a *reason*. The script cannot catch this."""
 
-    def __init__(self, reason: Stop) -> None:
+    def __init__(self, reason: AbortReason) -> None:
         """Store the *reason* why the script must stop."""
         self.reason = reason
 
@@ -75,13 +86,13 @@ class _Array:
     items: Sequence[Any]
 
 
-class Host(Protocol):
+class SandboxHost(Protocol):
     """The owner of a sandbox: it runs the scripts' commands, and decides when scripts must stop."""
 
-    def perform(self, words: list[bytes]) -> tuple[Result, Shape]:
+    def run_command(self, arguments: list[bytes]) -> tuple[Result, ReplyShape]:
         """Perform the command that a script calls; return its result and the shape of its reply."""
 
-    def stop(self, reason: Stop) -> None:
+    def stop(self, reason: AbortReason) -> None:
         """Record that the script must stop for *reason*."""
 
     def must_stop(self) -> bool:
@@ -95,10 +106,10 @@ class Host(Protocol):
 class Sandbox:
     """Compiles and runs scripts. ``limits.lua`` explains how they are stopped."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: SandboxHost) -> None:
         """Start an interpreter whose ``redis.call`` is served by *host*."""
         self._host = host
-        self._gathered: list[object] = []
+        self._buffered_arguments: list[object] = []
         """
         The name and arguments of the script's next Redis command, if it has very many arguments.
 
@@ -119,27 +130,29 @@ class Sandbox:
             max_memory=0,
         )
         self._null = lua.eval(b"newproxy()")
-        self._collect = lua.eval(b"collectgarbage")
+        self._collect_garbage = lua.eval(b"collectgarbage")
         functions: dict[bytes, Callable[..., object]] = {
-            b"call": self._call,
-            b"gather": lambda *words: self._gathered.extend(words),
+            b"call": self._redis_call,
+            b"gather": lambda *arguments: self._buffered_arguments.extend(arguments),
             b"lift": lambda: None,
-            b"lacks_memory": partial(host.stop, Stop.MEMORY),
-            b"exceeds_data": partial(host.stop, Stop.DATA),
-            b"fault_of": lambda dump: None if bytecode.is_safe(dump) else bytecode.FAULT,
-            b"get_item": lambda array, place: bytes_of(array.items[int(place)]),
-            b"get_some": self._get_some,
+            b"lacks_memory": partial(host.stop, AbortReason.MEMORY),
+            b"exceeds_data": partial(host.stop, AbortReason.DATA),
+            b"fault_of": lambda dump: (
+                None if bytecode.is_safe(dump) else bytecode.UNSAFE_FUNCTION_ERROR
+            ),
+            b"get_item": lambda array, index: bytes_of(array.items[int(index)]),
+            b"get_some": self._get_chunk,
             b"encode_items": _encode_items,
-            b"sha1": lambda text: digest_of(text).encode(),
+            b"sha1": lambda text: script_digest(text).encode(),
             b"bits": bits.operate,
-            b"double": _spelled,
+            b"double": _format_double,
             b"parse_json": self._parse_json,
             b"pack_number": binary_numbers.pack_number,
             b"unpack_number": binary_numbers.unpack_number,
             b"pack_field": binary_numbers.pack_field,
             b"unpack_field": binary_numbers.unpack_field,
         }
-        names = {name: self._guarded(function) for name, function in functions.items()} | {
+        exports = {name: self._wrap_for_lua(function) for name, function in functions.items()} | {
             b"must_stop": self._must_stop,
             b"memory_bytes": MEMORY_BYTES_MAX,
             b"data_bytes": DATA_BYTES_MAX,
@@ -148,11 +161,13 @@ class Sandbox:
             b"version": REDIS_VERSION.encode(),
             b"version_number": int.from_bytes(map(int, REDIS_VERSION.split("."))),
         }
-        chunks = {name: lua.compile(code, name=f"={name}") for name, code in _LUA.items()}
-        given, encode_reply = lua.table_from(names), chunks["replies"]()
-        limited = chunks["limits"](given, chunks["patterns"]())
-        makers = lua.table_from({name.encode(): chunk for name, chunk in chunks.items()})
-        self._compile, self._run = chunks["sandbox"](given, makers, encode_reply, limited)
+        chunks = {name: lua.compile(code, name=f"={name}") for name, code in _LUA_SOURCES.items()}
+        host_table, encode_reply = lua.table_from(exports), chunks["replies"]()
+        limits = chunks["limits"](host_table, chunks["patterns"]())
+        module_loaders = lua.table_from({name.encode(): chunk for name, chunk in chunks.items()})
+        self._compile, self._run = chunks["sandbox"](
+            host_table, module_loaders, encode_reply, limits
+        )
 
     def compile(self, digest: str, source: bytes) -> str | None:
         """Compile *source*, unless that was done before; return the error if it is invalid."""
@@ -162,30 +177,42 @@ class Sandbox:
             self._compiled, self._compiled_bytes = {}, 0
         # A first line that begins with "#!" becomes a comment, which keeps the line numbers.
         source = b"--" + source if source.startswith(b"#!") else source
-        script, fault = self._enter(self._compile, source) or (None, None)
+        script, error = self._call_lua(self._compile, source) or (None, None)
         if script is None:
-            text = (fault or b"").decode(errors="backslashreplace")
-            return f"{NOT_COMPILED} (new function): {text}"
+            message = (error or b"").decode(errors="backslashreplace")
+            return f"{COMPILE_ERROR_PREFIX} (new function): {message}"
         self._compiled[digest] = script
         self._compiled_bytes += len(source)
         return None
 
-    def run(self, digest: str, keys: list[bytes], arguments: list[bytes], version: int) -> bytes:
+    def run(
+        self, digest: str, keys: list[bytes], arguments: list[bytes], resp_version: int
+    ) -> bytes:
         """
         Run the script whose SHA-1 is *digest*, and return its encoded reply.
 
-        *version* is the RESP version of the reply. :meth:`compile` must have been called for the
+        *resp_version* is the RESP version of the reply. :meth:`compile` must have been called for the
         script just before.
         """
-        script, table, self._gathered = self._compiled[digest], self._list_of, []
-        is_long, self._array_bytes = len(arguments) > ITEMS_TOGETHER, 0
-        given = (_Array(arguments), len(arguments)) if is_long else (table(arguments), None)
-        reply = self._enter(self._run, digest.encode(), script, table(keys), *given, version)
-        if is_long or self._array_bytes or self._lua.get_memory_used() > GARBAGE_BYTES_MAX:
-            self._collect()
+        script, to_list, self._buffered_arguments = self._compiled[digest], self._to_lua_list, []
+        has_many_arguments, self._array_bytes = len(arguments) > ARRAY_CHUNK_ITEMS, 0
+        argv = (
+            (_Array(arguments), len(arguments))
+            if has_many_arguments
+            else (to_list(arguments), None)
+        )
+        reply = self._call_lua(
+            self._run, digest.encode(), script, to_list(keys), *argv, resp_version
+        )
+        if (
+            has_many_arguments
+            or self._array_bytes
+            or self._lua.get_memory_used() > GARBAGE_BYTES_MAX
+        ):
+            self._collect_garbage()
         return reply or b""
 
-    def _enter(self, function: Callable[..., Any], *arguments: object) -> Any:
+    def _call_lua(self, function: Callable[..., Any], *arguments: object) -> Any:
         """
         Call a Lua *function*, and return None if it raises.
 
@@ -197,14 +224,14 @@ class Sandbox:
         except LuaError:
             # Assume that the script ran out of memory. If the host has already recorded a reason
             # for stopping the script, it keeps that reason.
-            self._host.stop(Stop.MEMORY)
+            self._host.stop(AbortReason.MEMORY)
             return None
         finally:
             self._lua.set_max_memory(0)
 
     # -- what scripts call -------------------------------------------------------------------------
 
-    def _guarded(self, function: Callable[..., object]) -> Callable[..., object]:
+    def _wrap_for_lua(self, function: Callable[..., object]) -> Callable[..., object]:
         """
         Wrap the Python *function* so that Lua can call it safely.
 
@@ -219,7 +246,7 @@ class Sandbox:
             try:
                 return function(*arguments)
             except Exception as error:  # noqa: BLE001 - the script's client gets an error
-                self._host.stop(reason_for(error))
+                self._host.stop(stop_reason_for(error))
                 return None
 
         return guarded
@@ -228,74 +255,83 @@ class Sandbox:
         self._lua.set_max_memory(MEMORY_BYTES_MAX)
         return self._host.must_stop()
 
-    def _call(self, version: int, *arguments: Any) -> tuple[Any, ...]:
+    def _redis_call(self, resp_version: int, *arguments: Any) -> tuple[Any, ...]:
         """
         Run the command that a script has passed to ``redis.call``.
 
-        *version* is the RESP version that the script uses. The returned tuple holds the command's
+        *resp_version* is the RESP version that the script uses. The returned tuple holds the command's
         result; ``sandbox.lua`` passes the tuple's items to its function ``as_reply``.
         """
-        if self._gathered:
-            arguments, self._gathered = arguments or tuple(self._gathered), []
-        words = [*arguments]
-        if not _ONLY_BYTES.issuperset(map(type, words)):
-            words = [each if type(each) is bytes else _word_of(each) for each in words]
-        result, shape = self._host.perform(words) if words else (_NO_COMMAND, PLAIN)
+        if self._buffered_arguments:
+            arguments, self._buffered_arguments = arguments or tuple(self._buffered_arguments), []
+        command = [*arguments]
+        if not _ONLY_BYTES.issuperset(map(type, command)):
+            command = [
+                argument if type(argument) is bytes else _number_to_argument(argument)
+                for argument in command
+            ]
+        result, shape = self._host.run_command(command) if command else (_NO_COMMAND, PLAIN)
         if type(result) is int:
             return float(result), False
-        is_older = version < resp.NEWER_VERSION
-        shape = PLAIN if is_older and shape is not STATUS else shape
-        if shape is PLAIN and type(result) is tuple and _is_long(result):
+        is_resp2 = resp_version < resp.RESP3
+        shape = PLAIN if is_resp2 and shape is not STATUS else shape
+        if shape is PLAIN and type(result) is tuple and _is_large_string_array(result):
             # Lua's limit on memory does not cover arrays that stay in Python. So their size is
             # counted here, and once it is too large, further arrays are copied to Lua.
-            self._array_bytes += characters_of(result) + ITEM_BYTES * len(result)
+            self._array_bytes += result_characters(result) + ITEM_BYTES * len(result)
             return _Array(result), False, len(result), self._array_bytes > 2 * DATA_BYTES_MAX
-        return self._value_of(result, shape, null=False if is_older else None), type(
+        return self._to_lua_value(result, shape, null=False if is_resp2 else None), type(
             result
         ) is Failure
 
-    def _get_some(self, array: _Array, begin: int) -> Any:
-        some = array.items[int(begin) : int(begin) + ITEMS_TOGETHER]
-        return self._list_of([one if type(one) is bytes else bytes_of(one) for one in some])
+    def _get_chunk(self, array: _Array, begin: int) -> Any:
+        chunk = array.items[int(begin) : int(begin) + ARRAY_CHUNK_ITEMS]
+        return self._to_lua_list(
+            [item if type(item) is bytes else bytes_of(item) for item in chunk]
+        )
 
-    def _value_of(self, result: Result, shape: Shape, *, null: bool | None) -> Any:
+    def _to_lua_value(self, result: Result, shape: ReplyShape, *, null: bool | None) -> Any:
         match result:
             case None | False:
                 return null
             case str() if shape is PLAIN:
                 return bytes_of(result)
             case True | str() | Failure():
-                return self._lua.table_from(_field_of(result, shape))
+                return self._lua.table_from(_single_field_table(result, shape))
             case int():
                 return float(result)
-            case _ if shape.type is Type.ROWS:
-                return self._value_of(*as_map(result, shape), null=null)
+            case _ if shape.type is ReplyType.ROWS:
+                return self._to_lua_value(*as_map(result, shape), null=null)
             case _:
-                shaped = zip(result, cycle(shape.items or (PLAIN,)))
-                return self._table_of([self._value_of(*one, null=null) for one in shaped], shape)
+                items_with_shapes = zip(result, cycle(shape.items or (PLAIN,)))
+                return self._to_lua_table(
+                    [self._to_lua_value(*pair, null=null) for pair in items_with_shapes], shape
+                )
 
-    def _table_of(self, items: list[Any], shape: Shape) -> Any:
+    def _to_lua_table(self, items: list[Any], shape: ReplyShape) -> Any:
         table, pairs = self._lua.table_from, zip(items[::2], items[1::2], strict=False)
         match shape.type:
-            case Type.MAP:
-                return table({b"map": self._map_of(pairs)})
-            case Type.SET:
-                return table({b"set": self._map_of((item, True) for item in items)})
-            case Type.PAIRS:
-                return table([*map(table, self._in_steps(pairs))])
+            case ReplyType.MAP:
+                return table({b"map": self._to_lua_map(pairs)})
+            case ReplyType.SET:
+                return table({b"set": self._to_lua_map((item, True) for item in items)})
+            case ReplyType.PAIRS:
+                return table([*map(table, self._iterate_interruptibly(pairs))])
             case _:
-                return self._list_of(items)
+                return self._to_lua_list(items)
 
-    def _list_of(self, items: Sequence[Any]) -> Any:
-        return self._lua.table_from(items if len(items) <= ITEMS_AT_ONCE else self._in_steps(items))
+    def _to_lua_list(self, items: Sequence[Any]) -> Any:
+        return self._lua.table_from(
+            items if len(items) <= UNINTERRUPTED_ITEMS_MAX else self._iterate_interruptibly(items)
+        )
 
-    def _map_of(self, pairs: Iterable[tuple[Any, Any]]) -> Any:
+    def _to_lua_map(self, pairs: Iterable[tuple[Any, Any]]) -> Any:
         table = self._lua.table()
-        for key, item in self._in_steps(pairs):
+        for key, item in self._iterate_interruptibly(pairs):
             table[key] = item
         return table
 
-    def _in_steps(self, items: Iterable[T]) -> Iterator[T]:
+    def _iterate_interruptibly(self, items: Iterable[T]) -> Iterator[T]:
         """
         Yield *items*, and check before each whether the script must stop.
 
@@ -306,15 +342,17 @@ class Sandbox:
         for item in items:
             if self._host.must_stop():
                 # The host already knows why the script must stop, so it will ignore Stop.TIME.
-                raise StoppedError(Stop.TIME)
+                raise StoppedError(AbortReason.TIME)
             yield item
 
-    def _parse_json(self, text: bytes, depth_max: int, leniency: bytes) -> tuple[Any, bytes | None]:
+    def _parse_json(
+        self, text: bytes, depth_max: int, invalid_numbers: bytes
+    ) -> tuple[Any, bytes | None]:
         """Parse the JSON *text*; return ``(lua_value, None)``, or ``(None, message)`` on error."""
         try:
-            parsed = parsed_json(text, takes_invalid_numbers=leniency == b"on")
+            parsed = parse_json(text, allows_invalid_numbers=invalid_numbers == b"on")
             return self._from_json(parsed, depth_max), None
-        except (ExcessError, InvalidError) as error:
+        except (JsonTooLargeError, InvalidJsonError) as error:
             return None, str(error).encode()
         except RecursionError:
             return None, b"Found too many nested data structures"
@@ -328,35 +366,37 @@ class Sandbox:
             raise RecursionError
         table = self._lua.table()
         pairs = enumerate(parsed, 1) if isinstance(parsed, list) else parsed.items()
-        for key, item in self._in_steps(pairs):
+        for key, item in self._iterate_interruptibly(pairs):
             table[self._from_json(key, 0)] = self._from_json(item, depth_max - 1)
         return table
 
 
-def reason_for(error: Exception) -> Stop:
+def stop_reason_for(error: Exception) -> AbortReason:
     """Map *error* to a reason for stopping the script, and report errors that are our own bugs."""
     if isinstance(error, StoppedError | MemoryError | TooCostlyError):
-        return error.reason if isinstance(error, StoppedError) else Stop.MEMORY
+        return error.reason if isinstance(error, StoppedError) else AbortReason.MEMORY
     if not isinstance(error, AbandonedError):
         # Report the error as a bug. An AbandonedError is exempt, because it only means that the
         # script had already been stopped.
-        contain(error)
-    return Stop.FAULT
+        report_bug(error)
+    return AbortReason.FAULT
 
 
-def _is_long(result: tuple[Result, ...]) -> bool:
-    return len(result) > ITEMS_TOGETHER and {*map(type, result)} == {str}
+def _is_large_string_array(result: tuple[Result, ...]) -> bool:
+    return len(result) > ARRAY_CHUNK_ITEMS and {*map(type, result)} == {str}
 
 
 def _encode_items(array: _Array) -> bytes:
-    return b"".join(resp.Encoding().pieces(tuple(array.items)))
+    return b"".join(resp.Encoding().chunks(tuple(array.items)))
 
 
-def _spelled(number: float) -> bytes:
-    return b"nan" if isnan(number) else text_of_double(float(number)).encode()
+def _format_double(number: float) -> bytes:
+    return b"nan" if isnan(number) else format_double(float(number)).encode()
 
 
-def _field_of(result: bool | str | Failure, shape: Shape) -> dict[bytes, bytes | float]:  # noqa: FBT001
+def _single_field_table(
+    result: bool | str | Failure, shape: ReplyShape
+) -> dict[bytes, bytes | float]:  # noqa: FBT001
     """Return the contents of the one-field Lua table for an error, status or double reply."""
     if isinstance(result, Failure):
         return {b"err": result.text.encode(errors="backslashreplace")}
@@ -365,7 +405,7 @@ def _field_of(result: bool | str | Failure, shape: Shape) -> dict[bytes, bytes |
     return {b"ok": result.encode() if isinstance(result, str) else b"OK"}
 
 
-def _word_of(number: float) -> bytes:
+def _number_to_argument(number: float) -> bytes:
     """Return *number* as a command's argument."""
     return b"%d" % number if type(number) is int else repr(number).replace("e-0", "e-").encode()
 

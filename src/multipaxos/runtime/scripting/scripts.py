@@ -10,22 +10,26 @@ from functools import partial
 from typing_extensions import override
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, Update
-from multipaxos.front_end.commands.notes import text_of_note
-from multipaxos.front_end.commands.script_sources import SourceCache, digest_of
-from multipaxos.front_end.commands.script_tasks import Stop, Task
-from multipaxos.front_end.requests.script_jobs import ScriptJob
-from multipaxos.front_end.requests.scripts import TOPIC, ScriptRequests
-from multipaxos.machines.pipelines import is_effects, knows_effects, knows_transactions
+from multipaxos.front_end.commands.broadcasts import broadcast_payload
+from multipaxos.front_end.commands.script_protocol import AbortReason, ScriptRequest
+from multipaxos.front_end.commands.script_sources import SourceCache, script_digest
+from multipaxos.front_end.requests.pending_scripts import PendingScript
+from multipaxos.front_end.requests.scripts import SCRIPT_SOURCE_TOPIC, ScriptSubmitter
+from multipaxos.machines.pipelines import (
+    is_script_effects,
+    supports_script_effects,
+    supports_transactions,
+)
 from multipaxos.machines.texts import bytes_of
 from multipaxos.runtime.node.node import Node
-from multipaxos.runtime.scripting.older_chains import ConditionalScripts
+from multipaxos.runtime.scripting.optimistic_scripts import OptimisticScripts
 from multipaxos.runtime.scripting.runner import ScriptRunner
-from multipaxos.runtime.scripting.threads import Threads, why_no_lua
+from multipaxos.runtime.scripting.threads import ScriptThreads, why_no_lua
 
 NOT_UPGRADED = Refused(reason="scripts cannot run until all servers are upgraded")
 
 
-class Scripts(ScriptRequests):
+class ServerScripts(ScriptSubmitter):
     """
     A server's entry point for scripts.
 
@@ -34,7 +38,10 @@ class Scripts(ScriptRequests):
     """
 
     def __init__(
-        self, server: Node, threads: Threads, count_subscribers: Callable[[Task], None]
+        self,
+        server: Node,
+        threads: ScriptThreads,
+        count_subscribers: Callable[[ScriptRequest], None],
     ) -> None:
         """
         Set up scripting for *server*. The scripts will run in *threads*.
@@ -45,7 +52,7 @@ class Scripts(ScriptRequests):
         super().__init__(server.requests, server.reactor, SourceCache())
         self._server, self._threads, self._count_subscribers = server, threads, count_subscribers
         self.runner = server.replica.evaluator = ScriptRunner(server, self.cache, threads)
-        self._conditional = ConditionalScripts(server, threads, self.answer)
+        self._optimistic = OptimisticScripts(server, threads, self.complete)
 
     def learn(self, transaction: Update) -> None:
         """
@@ -53,43 +60,45 @@ class Scripts(ScriptRequests):
 
         The transaction is also passed to the code that runs scripts in clusters that have not been
         upgraded. Their servers use the log to take turns at running scripts; see
-        ``older_chains.py``.
+        ``optimistic_scripts.py``.
         """
-        if not is_effects(transaction.command):
-            self._conditional.learn(transaction)
-            text = text_of_note(TOPIC, transaction.command)
-            if text is not None:
-                self.cache.add(digest_of(bytes_of(text)), bytes_of(text))
+        if not is_script_effects(transaction.command):
+            self._optimistic.learn(transaction)
+            source = broadcast_payload(SCRIPT_SOURCE_TOPIC, transaction.command)
+            if source is not None:
+                self.cache.add(script_digest(bytes_of(source)), bytes_of(source))
 
     def close(self) -> None:
         """Stop all scripts."""
         self.runner.close()
-        self._conditional.close()
+        self._optimistic.close()
         self._threads.close()
 
     @override
-    def admit(self, job: ScriptJob) -> None:
-        if job.task.lacks(job.sources) or not knows_transactions(self._server.replica.machine):
+    def fetch_sources_and_queue(self, pending_script: PendingScript) -> None:
+        if pending_script.request.has_missing_source(
+            pending_script.sources
+        ) or not supports_transactions(self._server.replica.machine):
             # This server may lag behind the replicated log, and so not yet know of the script's
             # source, or of an upgrade of the cluster. Catch up first.
-            self._server.requests.after_barrier(partial(self._caught_up, job))
+            self._server.requests.after_barrier(partial(self._on_caught_up, pending_script))
         else:
-            self._dispatch(job)
+            self._dispatch(pending_script)
 
-    def _caught_up(self, job: ScriptJob, outcome: Outcome) -> None:
+    def _on_caught_up(self, pending: PendingScript, outcome: Outcome) -> None:
         if not isinstance(outcome, Chosen):
-            job.finish(outcome)
-        elif not knows_transactions(self._server.replica.machine):
-            job.finish(NOT_UPGRADED)
+            pending.finish(outcome)
+        elif not supports_transactions(self._server.replica.machine):
+            pending.finish(NOT_UPGRADED)
         else:
-            self.take_fetched_sources(job)
-            self._dispatch(job)
+            self.take_fetched_sources(pending)
+            self._dispatch(pending)
 
-    def _dispatch(self, job: ScriptJob) -> None:
-        self._count_subscribers(job.task)
+    def _dispatch(self, pending: PendingScript) -> None:
+        self._count_subscribers(pending.request)
         if why_no_lua():
-            job.finish(Refused(reason=Stop.NO_LUA.refusal))
-        elif knows_effects(self._server.replica.machine):
-            self.queue(job)
+            pending.finish(Refused(reason=AbortReason.NO_LUA.refusal))
+        elif supports_script_effects(self._server.replica.machine):
+            self.queue(pending)
         else:
-            self._conditional.add(job)
+            self._optimistic.add(pending)

@@ -11,11 +11,11 @@ from queue import SimpleQueue
 from threading import Lock, Thread
 from typing import TypeAlias
 
-from multipaxos.front_end.commands.script_tasks import Stop
-from multipaxos.front_end.containment import contain
-from multipaxos.runtime.scripting.runs import Batch, Run
+from multipaxos.front_end.commands.script_protocol import AbortReason
+from multipaxos.front_end.unexpected_errors import report_unexpected_error
+from multipaxos.runtime.scripting.executions import ScriptBatch, ScriptExecution
 from multipaxos.system.platforms import why_lua_fails
-from multipaxos.thresholds import PATIENCE_SECONDS
+from multipaxos.thresholds import INLINE_SECONDS_MAX
 
 WAITS_MAX = 3
 """
@@ -36,54 +36,57 @@ The maximum number of threads: one for quick scripts, one for a slow script, and
 that was stopped but has not noticed yet.
 """
 
-_Inbox: TypeAlias = "SimpleQueue[tuple[Batch, Lock] | None]"
+_Inbox: TypeAlias = "SimpleQueue[tuple[ScriptBatch, Lock] | None]"
 
 
-class Threads:
+class ScriptThreads:
     """A pool of threads that are started as needed. Each has its own Lua interpreter."""
 
     def __init__(self, value_bytes_max: int) -> None:
         """Start without threads. Scripts may store no value larger than *value_bytes_max*."""
         self._value_bytes_max = value_bytes_max
-        self._all: list[_Inbox] = []
+        self._inboxes: list[_Inbox] = []
         """The queue of each thread, from which it takes its batches."""
-        self._idle: list[_Inbox] = []
+        self._idle_inboxes: list[_Inbox] = []
         """The queues of the threads that have no batch."""
 
     def are_busy(self) -> bool:
         """Tell whether all threads are in use, and no further one may be started."""
-        return not self._idle and len(self._all) >= THREADS_MAX
+        return not self._idle_inboxes and len(self._inboxes) >= THREADS_MAX
 
-    def run(self, batch: Batch) -> None:
+    def run(self, batch: ScriptBatch) -> None:
         """
         Give *batch* to a thread, and wait briefly for it to finish.
 
         When this returns, no further script of the batch will begin. All that have begun have
         ended, except perhaps the last one.
         """
-        inbox, ended = self._idle.pop() if self._idle else self._start(), Lock()
-        if isinstance(inbox, Stop):
-            batch.work(partial(_refuse, inbox))
+        inbox, finished = (
+            self._idle_inboxes.pop() if self._idle_inboxes else self._start_thread(),
+            Lock(),
+        )
+        if isinstance(inbox, AbortReason):
+            batch.execute_all(partial(_refuse, inbox))
             return
-        ended.acquire()
-        inbox.put((batch, ended))
-        starved_until = time.process_time() + PATIENCE_SECONDS / 2
+        finished.acquire()
+        inbox.put((batch, finished))
+        cpu_deadline = time.process_time() + INLINE_SECONDS_MAX / 2
         for _ in range(WAITS_MAX):
-            if ended.acquire(timeout=PATIENCE_SECONDS) or time.process_time() > starved_until:
+            if finished.acquire(timeout=INLINE_SECONDS_MAX) or time.process_time() > cpu_deadline:
                 break
         batch.close()
 
     def close(self) -> None:
         """Let each thread end once it has finished its batch."""
-        for inbox in self._all:
+        for inbox in self._inboxes:
             inbox.put(None)
 
-    def _start(self) -> "_Inbox | Stop":
+    def _start_thread(self) -> "_Inbox | AbortReason":
         """Start a thread and return its queue. If no thread can be started, return the reason."""
         if why_no_lua():
-            return Stop.NO_LUA
-        if len(self._all) >= THREADS_MAX:
-            return Stop.THREADS
+            return AbortReason.NO_LUA
+        if len(self._inboxes) >= THREADS_MAX:
+            return AbortReason.THREADS
         # This is imported only now, because the import fails if Lua is not installed.
         from multipaxos.runtime.scripting.executor import Executor  # noqa: PLC0415
 
@@ -91,27 +94,27 @@ class Threads:
         try:
             executor = Executor(self._value_bytes_max)
         except Exception as error:  # noqa: BLE001 - a bug must fail only this batch
-            contain(error)
-            return Stop.FAULT
+            report_unexpected_error(error)
+            return AbortReason.FAULT
 
-        def execute(deadline: float, run: Run) -> bool:
-            executor.execute(run)
+        def execute(deadline: float, execution: ScriptExecution) -> bool:
+            executor.execute(execution)
             return time.thread_time() < deadline
 
         def serve() -> None:
-            for batch, ended in iter(inbox.get, None):
-                batch.work(partial(execute, time.thread_time() + BATCH_SECONDS))
+            for batch, finished in iter(inbox.get, None):
+                batch.execute_all(partial(execute, time.thread_time() + BATCH_SECONDS))
                 # The batch refers to a whole state, which must not be kept alive while the thread
                 # is idle.
                 del batch
-                self._idle.append(inbox)
-                ended.release()
+                self._idle_inboxes.append(inbox)
+                finished.release()
 
         try:
             Thread(target=serve, name="multipaxos-scripts", daemon=True).start()
         except RuntimeError:
-            return Stop.THREADS
-        self._all.append(inbox)
+            return AbortReason.THREADS
+        self._inboxes.append(inbox)
         return inbox
 
 
@@ -119,9 +122,9 @@ class Threads:
 def why_no_lua() -> str | None:
     """Return why this process cannot run scripts; None if it can."""
     advice = "install the package lupa again, from a wheel or with a C compiler"
-    return (why := why_lua_fails()) and f"{why}, so scripts are refused: {advice}"
+    return (reason := why_lua_fails()) and f"{reason}, so scripts are refused: {advice}"
 
 
-def _refuse(reason: Stop, run: Run) -> bool:
-    run.stop = reason
+def _refuse(reason: AbortReason, execution: ScriptExecution) -> bool:
+    execution.stop_reason = reason
     return True

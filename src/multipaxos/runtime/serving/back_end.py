@@ -13,52 +13,56 @@ from functools import cached_property, partial
 from operator import methodcaller
 from typing import Self
 
-from multipaxos.chain.effects import Applied, Changes
+from multipaxos.chain.effects import AppliedCommands, Changes
 from multipaxos.chain.links import Chosen, Outcome, Refused
-from multipaxos.front_end.back_end import Session
+from multipaxos.front_end.back_end import BackEndSession
 from multipaxos.front_end.commands import resp
 from multipaxos.front_end.commands.actions import (
-    Ask,
-    CommandRules,
+    CommandConfig,
     ConnectionState,
-    NameKind,
+    LocalCommand,
     ReadStale,
+    SubscriptionKind,
 )
 from multipaxos.front_end.commands.redis_commands import config_reply
 from multipaxos.front_end.logins import Login
-from multipaxos.front_end.port.budget import Budget
+from multipaxos.front_end.port.audit_log import AuditLog
 from multipaxos.front_end.port.connection import ClientConnection
 from multipaxos.front_end.port.context import OnServed
-from multipaxos.front_end.port.info import info_text
+from multipaxos.front_end.port.info import format_info
+from multipaxos.front_end.port.memory_budget import MemoryBudget
 from multipaxos.front_end.port.port import ClientPort
-from multipaxos.front_end.port.recorder import Recorder
 from multipaxos.front_end.requests.interface import OnOutcome
 from multipaxos.front_end.rights import Rights
 from multipaxos.front_end.role import Role
 from multipaxos.front_end.statistics import Statistics
 from multipaxos.machines.commands.publishing import can_publish, may_publish
-from multipaxos.machines.execution.pipelined import inner
-from multipaxos.machines.pipelines import knows_watches
+from multipaxos.machines.execution.pipelined import unwrap_machine
+from multipaxos.machines.pipelines import supports_watches
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.node.requests import ServerRequests
-from multipaxos.runtime.node.status import is_dismissed
-from multipaxos.runtime.scripting.scripts import Scripts
-from multipaxos.runtime.scripting.threads import Threads
-from multipaxos.runtime.serving.census import Census
-from multipaxos.runtime.serving.info import info_of
-from multipaxos.runtime.serving.message_log import MessageLog
-from multipaxos.runtime.serving.questions import (
-    NO_DATA_HERE,
-    operators_reply,
+from multipaxos.runtime.node.status import is_out_of_cluster
+from multipaxos.runtime.scripting.scripts import ServerScripts
+from multipaxos.runtime.scripting.threads import ScriptThreads
+from multipaxos.runtime.serving.cluster_subscribers import ClusterSubscribers
+from multipaxos.runtime.serving.info import build_info
+from multipaxos.runtime.serving.introspection import (
+    NOT_A_MEMBER_ERROR,
+    admin_reply,
+    reads_local_data,
     script_cache_reply,
-    shows_data,
-    stale_pieces,
+    stale_reply_chunks,
 )
-from multipaxos.runtime.serving.sentinel import Announcer, sentinel_reply
-from multipaxos.runtime.serving.subscriber_counts import count_subscribers, describe, with_receivers
-from multipaxos.runtime.serving.waiters import Waiters
-from multipaxos.system.memory import CLIENTS_SHARE, memory_bytes
+from multipaxos.runtime.serving.pubsub_backlog import PubSubBacklog
+from multipaxos.runtime.serving.sentinel import FailoverAnnouncer, sentinel_reply
+from multipaxos.runtime.serving.subscriber_counts import (
+    attach_subscriber_counts,
+    fill_receiver_counts,
+    pubsub_reply,
+)
+from multipaxos.runtime.serving.waiters import ServerWaiters
+from multipaxos.system.memory import CLIENTS_FRACTION, memory_limit_bytes
 
 CUT_OFF_SECONDS_MAX = 4.5
 """
@@ -77,8 +81,8 @@ class ServerBackEnd:
     def __init__(
         self,
         node: Node,
-        threads: Threads,
-        open_session: Callable[[Self, ClientConnection], Session],
+        threads: ScriptThreads,
+        open_session: Callable[[Self, ClientConnection], BackEndSession],
         *,
         on_served: OnServed | None,
         connections_max: int,
@@ -86,31 +90,35 @@ class ServerBackEnd:
         """Serve at most *connections_max* clients of *node*, and run their scripts in *threads*."""
         self.node = node
         self.requests: ServerRequests = node.requests
-        machine = inner(node.machine)
+        machine = unwrap_machine(node.machine)
         self.port = port = ClientPort(
             self,
             partial(open_session, self),
-            rules=CommandRules(
+            config=CommandConfig(
                 machine=machine,
                 value_bytes_max=node.value_bytes_max,
                 connections_max=connections_max,
             ),
             clock=node.reactor,
-            recorder=Recorder(node.log, machine, node.uid, node.config.audit_file, node.reactor),
-            budget=Budget(int(CLIENTS_SHARE * memory_bytes()), methodcaller("evict")),
+            audit_log=AuditLog(node.log, machine, node.uid, node.config.audit_file, node.reactor),
+            budget=MemoryBudget(
+                int(CLIENTS_FRACTION * memory_limit_bytes()), methodcaller("evict")
+            ),
             statistics=Statistics(node.log, node.reactor),
             on_served=on_served,
-            is_coalescing=not node.is_plain,
+            is_coalescing=not node.is_unoptimized,
         )
-        node.logins.on_revoked = port.dismiss_revoked
-        self.census = Census(port.channels.audiences, node.reactor)
-        self.scripts = Scripts(node, threads, partial(count_subscribers, self.census))
-        self.scripts.runner.on_ignored_error = self._note_ignored_error
-        self.waiters = Waiters(node, node.reactor)
+        node.logins.on_revoked = port.disconnect_revoked
+        self.cluster_subscribers = ClusterSubscribers(port.channels.subscribers, node.reactor)
+        self.scripts = ServerScripts(
+            node, threads, partial(attach_subscriber_counts, self.cluster_subscribers)
+        )
+        self.scripts.runner.on_ignored_error = self._log_ignored_error
+        self.blocked_clients = ServerWaiters(node, node.reactor)
         self.backups: set[object] = set()
         """The ``BackupSender`` of each connection that is downloading a backup."""
-        self._announcer = Announcer(node, port.channels)
-        port.channels.on_change = self._audience_changed
+        self._failover_announcer = FailoverAnnouncer(node, port.channels)
+        port.channels.on_change = self._on_subscribers_changed
 
     # -- what the front end asks -------------------------------------------------------------------
 
@@ -130,40 +138,42 @@ class ServerBackEnd:
 
     def why_unavailable(self, received_at: float) -> str | None:  # noqa: ARG002 - for a proxy
         """Return why this server is cut off; None if it is not."""
-        return self.node.contact.why_cut_off
+        return self.node.connectivity.why_cut_off
 
-    def answer(  # noqa: PLR0911 - a case for each question
-        self, question: Ask | ReadStale, caller: ConnectionState
-    ) -> resp.Reply | resp.Pieces:
+    def answer_locally(  # noqa: PLR0911 - a case for each question
+        self, query: LocalCommand | ReadStale, client_state: ConnectionState
+    ) -> resp.Reply | resp.Chunks:
         """
-        Answer a *question*, such as INFO, that this server can answer without asking the others.
+        Answer a *query*, such as INFO, that this server can answer without asking the others.
 
         Raise RefusedError if the request must be refused.
         """
-        node, rights = self.node, caller.login.rights
-        if shows_data(question) and is_dismissed(node.replica):
-            return NO_DATA_HERE
-        if isinstance(question, ReadStale):
-            return stale_pieces(question.command, node, is_packed=caller.is_packed)
-        match question.name.partition("|")[0]:
+        node, rights = self.node, client_state.login.rights
+        if reads_local_data(query) and is_out_of_cluster(node.replica):
+            return NOT_A_MEMBER_ERROR
+        if isinstance(query, ReadStale):
+            return stale_reply_chunks(query.command, node, uses_base64=client_state.accepts_base64)
+        match query.name.partition("|")[0]:
             case "MULTIPAXOS":
-                return operators_reply(question, node, rights)
+                return admin_reply(query, node, rights)
             case "INFO":
-                return self.info_reply(question, caller, self.role())
+                return self.info_reply(query, client_state, self.role())
             case "CONFIG":
                 limit = str(node.requests.admission.limit_bytes())
-                return config_reply(question.words, self.port.rules, caller, maxmemory=limit)
+                return config_reply(
+                    query.arguments, self.port.command_config, client_state, maxmemory=limit
+                )
             case "PUBSUB":
-                return describe(self.census, question, rights)
+                return pubsub_reply(self.cluster_subscribers, query, rights)
             case "WAIT":
                 # A write is acknowledged only when a quorum has saved it, so nothing is awaited.
                 return resp.integer(node.replica.usual_quorums.accept_size - 1)
             case "SCRIPT":
-                return script_cache_reply(question, self.scripts.cache)
+                return script_cache_reply(query, self.scripts.cache)
             case _:
-                return sentinel_reply(question, node, caller)
+                return sentinel_reply(query, node, client_state)
 
-    def with_receivers(
+    def count_receivers(
         self, request: Command, outcome: Chosen
     ) -> Generator[bytes, None, Chosen] | None:
         """
@@ -172,21 +182,21 @@ class ServerBackEnd:
         The generator's return value is *outcome* with those counts as the PUBLISH results. Return
         None instead of a generator if *request* publishes nothing, or if no server has subscribers.
         """
-        if self.census and may_publish(request):
-            return with_receivers(self.port, self.census, request, outcome)
+        if self.cluster_subscribers and may_publish(request):
+            return fill_receiver_counts(self.port, self.cluster_subscribers, request, outcome)
         return None
 
     # -- what its sessions and its server ask ------------------------------------------------------
 
     @cached_property
-    def message_log(self) -> MessageLog:
+    def message_log(self) -> PubSubBacklog:
         """The recently published messages, for proxies. Recording starts when a proxy connects."""
-        return MessageLog(self.node)
+        return PubSubBacklog(self.node)
 
-    def info_reply(self, question: Ask, caller: ConnectionState, role: Role) -> resp.Reply:
+    def info_reply(self, query: LocalCommand, caller: ConnectionState, role: Role) -> resp.Reply:
         """Return the reply to INFO, presenting this server in the given *role*."""
-        info = info_of(self.node, self.port, self.waiters, role)
-        return caller.encoding.verbatim(info_text(info, question.words))
+        info = build_info(self.node, self.port, self.blocked_clients, role)
+        return caller.encoding.verbatim(format_info(info, query.arguments))
 
     def check_watched(
         self, watched: Mapping[str, int], on_outcome: OnOutcome
@@ -206,9 +216,9 @@ class ServerBackEnd:
                 outcome = Chosen(link=node.instance - 1, result=is_written)
             on_outcome(outcome)
 
-        if node.contact.why_cut_off:
-            check(Refused(reason=node.contact.why_cut_off))
-        elif knows_watches(self.machine):
+        if node.connectivity.why_cut_off:
+            check(Refused(reason=node.connectivity.why_cut_off))
+        elif supports_watches(self.machine):
             check()
         else:
             # This server may lag behind the log and so miss a write. Normally the cluster's leader
@@ -217,13 +227,13 @@ class ServerBackEnd:
             return node.requests.after_barrier(check)
         return None
 
-    def follow_links(self) -> None:
+    def listen_for_links(self) -> None:
         """From now on, notify blocked clients and subscribers whenever a log entry is applied."""
         change_log = self.node.change_log
-        if self._hear not in change_log.followers:
-            change_log.followers += (self._hear,)
+        if self._on_link_applied not in change_log.key_listeners:
+            change_log.key_listeners += (self._on_link_applied,)
 
-    def found_cut_off(self, reason: str) -> None:
+    def on_cut_off(self, reason: str) -> None:
         """
         Fail the waiting requests, because this server is cut off.
 
@@ -231,40 +241,42 @@ class ServerBackEnd:
         subscriptions.
         """
         self.port.fail_pending(reason)
-        self.waiters.refuse_those_before_barrier(reason)
-        if self.node.contact.cut_off_seconds >= CUT_OFF_SECONDS_MAX:
-            self.waiters.interrupt(reason)
+        self.blocked_clients.refuse_waiters_needing_barrier(reason)
+        if self.node.connectivity.cut_off_seconds >= CUT_OFF_SECONDS_MAX:
+            self.blocked_clients.interrupt(reason)
             self.port.close_subscribers_and_watchers(reason)
 
     def close(self) -> None:
         """Abort all connections, and stop all work for them."""
         self.port.close()
-        self.census.close()
+        self.cluster_subscribers.close()
         self.scripts.close()
-        self.port.recorder.close()
+        self.port.audit_log.close()
         self.port.statistics.refusals.close()
 
-    def _note_ignored_error(self, rights: Rights, error: str) -> None:
+    def _log_ignored_error(self, rights: Rights, error: str) -> None:
         """Log the *error* that a script got for an unknown command and then ignored."""
         caller = ConnectionState(login=Login(rights.user, rights))
-        self.port.statistics.refusals.note(caller, "", error)
+        self.port.statistics.refusals.record_error(caller, "", error)
 
-    def _audience_changed(self, _kind: NameKind, _name: str) -> None:
-        self.census.note_change()
-        self._announcer.start()
+    def _on_subscribers_changed(self, _kind: SubscriptionKind, _name: str) -> None:
+        self.cluster_subscribers.schedule_report()
+        self._failover_announcer.start()
 
-    def _hear(self, news: Changes | Applied, keys: Collection[str] | None) -> None:
+    def _on_link_applied(
+        self, event: Changes | AppliedCommands, keys: Collection[str] | None
+    ) -> None:
         """
-        Pass *news* on to blocked clients and subscribers.
+        Pass *event* on to blocked clients and subscribers.
 
-        An ``Applied`` means that this server has applied a log entry. A ``Changes`` means that it
+        An ``AppliedCommands`` means that this server has applied a log entry. A ``Changes`` means that it
         has caught up by copying a peer's state, and so has skipped some entries. *keys* are the
         keys that may have changed; None means any key.
         """
         channels = self.port.channels
-        self.waiters.serve_soon(keys)
-        if isinstance(news, Changes):
+        self.blocked_clients.serve_soon(keys)
+        if isinstance(event, Changes):
             if channels and can_publish(self.machine):
-                channels.interrupt("a snapshot has replaced links and their messages")
+                channels.disconnect_all("a snapshot has replaced links and their messages")
         elif channels:
-            channels.publish(news.machine, news.commands)
+            channels.publish(event.machine, event.commands)

@@ -14,18 +14,18 @@ from immutables import Map
 from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.front_end.commands import resp
-from multipaxos.front_end.commands.actions import RefusedError
-from multipaxos.front_end.commands.command_table import require
+from multipaxos.front_end.commands.actions import InvalidCommandError
+from multipaxos.front_end.commands.command_table import raise_if_refused
 from multipaxos.front_end.port.connection import ClientConnection
-from multipaxos.front_end.requests.errors import not_done
+from multipaxos.front_end.requests.errors import failure_reply
 from multipaxos.front_end.rights import Rights
 from multipaxos.loop.reactor import Timeout
 from multipaxos.machines.charter import Rules
-from multipaxos.machines.declaring.syntax import SYNTAX, capitals
-from multipaxos.machines.keyspace.databases import databases_in, key_counts
-from multipaxos.machines.keyspace.flat import entry_count, flat
+from multipaxos.machines.declaring.command_parser import SYNTAX_ERROR, ascii_upper
+from multipaxos.machines.keyspace.databases import database_numbers, key_counts
+from multipaxos.machines.keyspace.flat_view import entry_count, flatten_databases
 from multipaxos.machines.state_machine import State
-from multipaxos.runtime.node.long_reads import BARRIER
+from multipaxos.runtime.node.costly_reads import READ_BARRIER
 from multipaxos.runtime.serving.back_end import ServerBackEnd
 from multipaxos.runtime.storage.backup_file import (
     FORMAT,
@@ -33,7 +33,7 @@ from multipaxos.runtime.storage.backup_file import (
     POSSIBLY_BEHIND,
     USERS_DIGEST,
     USERS_NUMBER,
-    Header,
+    BackupHeader,
     entry_lines,
     header_line,
 )
@@ -42,9 +42,9 @@ from multipaxos.system.clock import wall_milliseconds
 
 BACKUPS_MAX = 4
 """The limit on concurrent backups per server: each holds a state in memory."""
-PART_CHARACTERS = 2**17
+CHUNK_CHARACTERS = 2**17
 """The approximate size of a part. Building one blocks other clients for a few milliseconds."""
-BACKUP_SECONDS_MAX = 300.0
+BACKUP_IDLE_SECONDS_MAX = 300.0
 """How long the server waits for a client to ask for the next part before it drops the backup."""
 
 TOO_MANY_BACKUPS = resp.error(f"REFUSED busy: {BACKUPS_MAX} backups are being taken")
@@ -61,39 +61,41 @@ class BackupSender:
     def __init__(self, back_end: ServerBackEnd, connection: ClientConnection) -> None:
         """Begin without a backup."""
         self._back_end, self._port = back_end, back_end.port
-        self._connection, self._intake = connection, connection.intake
-        self._parts: Iterator[bytes | None] | None = None
+        self._connection, self._input = connection, connection.request_input
+        self._chunks: Iterator[bytes | None] | None = None
         """The remaining parts of the backup in progress, if any."""
-        self._dropping = Timeout()
+        self._idle_timer = Timeout()
         """The timer that drops the backup if its client stops asking for parts."""
 
-    def serve(self, words: tuple[str, ...]) -> None:
+    def serve(self, arguments: tuple[str, ...]) -> None:
         """
-        Serve a BACKUP command, whose arguments are in *words*.
+        Serve a BACKUP command, whose arguments are in *arguments*.
 
         ``BACKUP`` and ``BACKUP STALE`` begin a backup. Their reply is the number of a log entry,
         and the backup will include all writes up to that entry. ``BACKUP NEXT`` replies with the
         next part of the backup in progress.
         """
-        option = capitals(words[0]) if words else None
+        option = ascii_upper(arguments[0]) if arguments else None
         if option == "NEXT":
-            self._connection.output.send(self._next_part())
+            self._connection.output.send(self._next_chunk())
             return
-        self._port.recorder.act(self._intake.caller, ("MULTIPAXOS BACKUP", *words))
+        self._port.audit_log.log_admin_command(
+            self._input.client_state, ("MULTIPAXOS BACKUP", *arguments)
+        )
         if option not in (None, "STALE"):
-            self._connection.output.send(resp.error(SYNTAX))
+            self._connection.output.send(resp.error(SYNTAX_ERROR))
         elif len(self._back_end.backups) >= BACKUPS_MAX:
             self._connection.output.send(TOO_MANY_BACKUPS)
         elif option == "STALE":
             self._connection.output.send(self._begin_stale())
         else:
-            self._connection.proposals.submit(BARRIER, self._begin)
+            self._connection.submitter.submit(READ_BARRIER, self._begin)
 
     def drop(self) -> None:
         """Release the backup's state."""
-        self._parts = None
+        self._chunks = None
         self._back_end.backups.discard(self)
-        self._dropping.cancel()
+        self._idle_timer.cancel()
 
     def _begin(self, outcome: Outcome, *, is_stale: bool = False) -> resp.Reply:
         """
@@ -102,16 +104,16 @@ class BackupSender:
         *is_stale* means that newer entries may exist, because the other servers were not asked.
         """
         if not isinstance(outcome, Chosen):
-            return not_done(outcome)
+            return failure_reply(outcome)
         # Check again: other clients may have begun backups while this one waited.
-        if self._parts is None and len(self._back_end.backups) >= BACKUPS_MAX:
+        if self._chunks is None and len(self._back_end.backups) >= BACKUPS_MAX:
             return TOO_MANY_BACKUPS
-        rights = self._intake.caller.login.rights
-        self._parts = _parts_after(
+        rights = self._input.client_state.login.rights
+        self._chunks = _chunks_after_link(
             outcome.link, self._back_end.node.replica, rights, is_stale=is_stale
         )
         self._back_end.backups.add(self)
-        self._dropping.set(self._port.clock, BACKUP_SECONDS_MAX, self.drop)
+        self._idle_timer.set(self._port.clock, BACKUP_IDLE_SECONDS_MAX, self.drop)
         return resp.integer(outcome.link)
 
     def _begin_stale(self) -> resp.Reply:
@@ -121,51 +123,54 @@ class BackupSender:
             return resp.error("REFUSED this server has no state")
         return self._begin(Chosen(link=replica.instance - 1, result=None), is_stale=True)
 
-    def _next_part(self) -> resp.Reply:
+    def _next_chunk(self) -> resp.Reply:
         """
         Return a reply with the backup's next lines.
 
         The reply is an empty string after the last line. It is nil while this server has not yet
         applied the link that the backup must include.
         """
-        if self._parts is None:
+        if self._chunks is None:
             return resp.error("ERR no backup was begun on this connection")
         try:
-            part = next(self._parts, b"")
-        except RefusedError as error:
+            chunk = next(self._chunks, b"")
+        except InvalidCommandError as error:
             self.drop()
             return resp.error(str(error))
-        self._dropping.set(self._port.clock, BACKUP_SECONDS_MAX, self.drop)
-        if part == b"":
+        self._idle_timer.set(self._port.clock, BACKUP_IDLE_SECONDS_MAX, self.drop)
+        if chunk == b"":
             self.drop()
-        return self._intake.caller.encoding.null if part is None else resp.bulk(part)
+        return self._input.client_state.encoding.null if chunk is None else resp.bulk(chunk)
 
 
-def _parts_after(
+def _chunks_after_link(
     link: int, replica: BaseReplicatedValue, rights: Rights, *, is_stale: bool
 ) -> Iterator[bytes | None]:
     """Yield None until *replica* has reached *link*, and then a backup of its state."""
     while replica.instance <= link:
         yield None
-    require(rights.refusal_of_databases(databases_in(replica.snapshot.value)))
-    yield from parts_of(replica, PART_CHARACTERS, is_stale=is_stale)
+    raise_if_refused(rights.refusal_of_databases(database_numbers(replica.snapshot.value)))
+    yield from backup_chunks(replica, CHUNK_CHARACTERS, is_stale=is_stale)
 
 
-def parts_of(
-    replica: BaseReplicatedValue, part_characters: int, *, is_stale: bool = False
+def backup_chunks(
+    replica: BaseReplicatedValue, chunk_characters: int, *, is_stale: bool = False
 ) -> Iterator[bytes]:
     """Yield a backup of *replica*'s current state in parts, without the final checksum line."""
     snapshot, charter = replica.snapshot, replica.snapshot.charter
     state = snapshot.value
-    entries = iter(entries_in(state))
+    entries = iter(backup_entries(state))
     taken_at = datetime.fromtimestamp(wall_milliseconds() // 1000, UTC)
-    rules = Rules(sessions_max=replica.sessions_max) if charter is None else charter.rules
+    settings = Rules(sessions_max=replica.sessions_max) if charter is None else charter.rules
     pages = entry_count(state) - sum(key_counts(state).values())
-    notes = {POSSIBLY_BEHIND: int(is_stale), PAGES: pages}
+    optional_fields = {POSSIBLY_BEHIND: int(is_stale), PAGES: pages}
     if charter is not None and charter.users is not None:
-        notes |= {USERS_NUMBER: charter.users.number, USERS_DIGEST: int(charter.users.digest, 16)}
+        optional_fields |= {
+            USERS_NUMBER: charter.users.number,
+            USERS_DIGEST: int(charter.users.digest, 16),
+        }
     yield header_line(
-        Header(
+        BackupHeader(
             multipaxos_backup=FORMAT,
             taken_at=taken_at.strftime("%Y-%m-%dT%H:%M:%SZ"),
             cluster=replica.membership.cluster,
@@ -173,30 +178,31 @@ def parts_of(
             link=replica.instance - 1,
             machine=replica.machine.kind,
             version=replica.machine.version,
-            rules=asdict(rules) | {name: value for name, value in notes.items() if value},
+            rules=asdict(settings)
+            | {name: value for name, value in optional_fields.items() if value},
             time=replica.time_to_read_at(),
             entries=entry_count(state) if isinstance(state, Map) else 1,
         )
     )
-    while part := _cut(entries, part_characters):
-        yield entry_lines(part)
+    while chunk := _take_chunk(entries, chunk_characters):
+        yield entry_lines(chunk)
 
 
-def entries_in(state: State) -> Iterable[tuple[str | None, State]]:
+def backup_entries(state: State) -> Iterable[tuple[str | None, State]]:
     """Return the keys and values that a backup of *state* has, in no particular order."""
-    return flat(state).items() if isinstance(state, Map) else [(None, state)]
+    return flatten_databases(state).items() if isinstance(state, Map) else [(None, state)]
 
 
-def _cut(
+def _take_chunk(
     entries: Iterator[tuple[str | None, State]], characters_max: int
 ) -> list[tuple[str | None, State]]:
     """Take and return the next *entries*, until their total length reaches *characters_max*."""
-    part = []
+    chunk = []
     characters = 0
-    for key, item in entries:
-        part.append((key, item))
-        length = len(item) if type(item) is str else characters_of_state(item)
+    for key, value in entries:
+        chunk.append((key, value))
+        length = len(value) if type(value) is str else characters_of_state(value)
         characters += len(key or "") + length
         if characters >= characters_max:
             break
-    return part
+    return chunk

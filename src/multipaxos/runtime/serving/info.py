@@ -9,29 +9,29 @@ from hashlib import sha1
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.front_end.commands.redis_commands import EVICTION_POLICY, REDIS_VERSION
 from multipaxos.front_end.port.context import PortContext
-from multipaxos.front_end.port.info import Info, with_clients
-from multipaxos.front_end.port.replies import NO_MASTER
+from multipaxos.front_end.port.info import Info, add_client_fields
+from multipaxos.front_end.port.local_replies import NO_MASTER
 from multipaxos.front_end.role import Role
 from multipaxos.machines.charter import quota_mib_of
 from multipaxos.machines.keyspace.databases import key_counts
 from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.node.status import database_sizes
-from multipaxos.runtime.serving.waiters import Waiters
+from multipaxos.runtime.serving.waiters import ServerWaiters
 from multipaxos.strategies.expiry import Expiring
 from multipaxos.system.clock import wall_microseconds
-from multipaxos.system.memory import memory_bytes
+from multipaxos.system.memory import memory_limit_bytes
 from multipaxos.system.usage import process_usage
 
 
-def info_of(server: Node, port: PortContext, waiters: Waiters, role: Role) -> Info:
+def build_info(server: Node, port: PortContext, waiters: ServerWaiters, role: Role) -> Info:
     """Return all sections of INFO for *server*. *role* says if it appears as master or replica."""
     replica, usage = server.replica, process_usage()
     keys = key_counts(replica.snapshot.value)
     expires = replica.expiring_keys if isinstance(replica, Expiring) else Counter[int]()
     state_bytes = replica.snapshot.tally().bytes
     quota_bytes = MIB * quota_mib_of(replica.snapshot.charter)
-    blocking_keys, keys_of_groups = waiters.count_keys()
+    blocking_keys, consumer_group_keys = waiters.count_keys()
     sections: Info = {
         "Server": {
             "redis_version": REDIS_VERSION,
@@ -44,15 +44,17 @@ def info_of(server: Node, port: PortContext, waiters: Waiters, role: Role) -> In
         },
         "Clients": {
             "total_blocking_keys": blocking_keys,
-            "total_blocking_keys_on_nokey": keys_of_groups,
+            "total_blocking_keys_on_nokey": consumer_group_keys,
         },
         "Memory": {
             # Python does not tell how much it has allocated, so all resident memory counts as used.
-            **_sizes(used_memory=usage.resident_bytes, used_memory_rss=usage.resident_bytes),
+            **_size_fields(used_memory=usage.resident_bytes, used_memory_rss=usage.resident_bytes),
             "mem_fragmentation_ratio": "1.00",
-            **_sizes(used_memory_peak=usage.peak_bytes, total_system_memory=memory_bytes()),
+            **_size_fields(
+                used_memory_peak=usage.peak_bytes, total_system_memory=memory_limit_bytes()
+            ),
             "used_memory_dataset": state_bytes,
-            **_sizes(maxmemory=server.requests.admission.limit_bytes()),
+            **_size_fields(maxmemory=server.requests.admission.limit_bytes()),
             "maxmemory_policy": EVICTION_POLICY,
             "number_of_cached_scripts": len(port.back_end.scripts.cache),
             "number_of_functions": 0,
@@ -68,14 +70,14 @@ def info_of(server: Node, port: PortContext, waiters: Waiters, role: Role) -> In
             "aof_last_write_status": "ok",
         },
         "Stats": {},
-        "Replication": _replication(role, replica.chain_id or ""),
+        "Replication": _replication_section(role, replica.chain_id or ""),
         "CPU": {
             "used_cpu_sys": f"{usage.system_seconds:.6f}",
             "used_cpu_user": f"{usage.user_seconds:.6f}",
         },
         "Modules": {},
         "Cluster": {"cluster_enabled": 0},
-        "Keyspace": {f"db{n}": f"keys={keys[n]},expires={expires[n]},avg_ttl=0" for n in keys},
+        "Keyspace": {f"db{db}": f"keys={keys[db]},expires={expires[db]},avg_ttl=0" for db in keys},
         "Multipaxos": {
             "cluster": replica.membership.cluster,
             "uid": replica.uid,
@@ -84,30 +86,30 @@ def info_of(server: Node, port: PortContext, waiters: Waiters, role: Role) -> In
             "phase": server.phase,
             "link": role.link,
             "master": replica.master or "",
-            "lease": _lease(replica, server.role()),
+            "lease": _lease_status(replica, server.role()),
             "queue_length": len(replica.queue),
             "quota_used_bytes": state_bytes,
             "quota_bytes": quota_bytes,
-            **{f"database_{n}_bytes": size for n, size in database_sizes(replica).items()},
+            **{f"database_{db}_bytes": size for db, size in database_sizes(replica).items()},
         },
     }
-    return with_clients(sections, port)
+    return add_client_fields(sections, port)
 
 
-def _sizes(**sizes: int) -> dict[str, object]:
+def _size_fields(**sizes: int) -> dict[str, object]:
     """Return two INFO fields for each size: ``<name>`` in bytes, and ``<name>_human`` in MiB."""
-    for_people = {f"{name}_human": f"{size / MIB:.2f}M" for name, size in sizes.items()}
-    return {**sizes, **for_people}
+    human_readable = {f"{name}_human": f"{size / MIB:.2f}M" for name, size in sizes.items()}
+    return {**sizes, **human_readable}
 
 
-def _replication(role: Role, chain_id: str) -> dict[str, object]:
-    history = {
+def _replication_section(role: Role, chain_id: str) -> dict[str, object]:
+    common_fields = {
         "connected_slaves": 0,
         "master_replid": sha1(chain_id.encode(), usedforsecurity=False).hexdigest(),
         "master_repl_offset": role.link,
     }
     if role.is_master:
-        return {"role": "master", **history}
+        return {"role": "master", **common_fields}
     master = role.master or NO_MASTER
     return {
         "role": "slave",
@@ -116,11 +118,11 @@ def _replication(role: Role, chain_id: str) -> dict[str, object]:
         "master_port": master.port,
         "master_link_status": "up" if role.is_connected else "down",
         "slave_repl_offset": role.link,
-        **history,
+        **common_fields,
     }
 
 
-def _lease(replica: BaseReplicatedValue, role: Role) -> str:
+def _lease_status(replica: BaseReplicatedValue, role: Role) -> str:
     if replica.lease is not None:
         return "held"
-    return "respected" if role.is_followed else "none"
+    return "respected" if role.master_has_lease else "none"

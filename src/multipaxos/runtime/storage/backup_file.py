@@ -26,14 +26,14 @@ from multipaxos.machines import MACHINES
 from multipaxos.machines.json_values import thaw
 from multipaxos.machines.state_machine import State
 from multipaxos.runtime.codec import wire
-from multipaxos.runtime.codec.text import as_json
-from multipaxos.system.memory import check_memory_to_decode, memory_bytes
+from multipaxos.runtime.codec.chunked_json import to_json
+from multipaxos.system.memory import check_memory_to_decode, memory_limit_bytes
 from multipaxos.text_file import ENCODINGS
 
 FORMAT = 1
 """The version of the backup format. A file with a higher version is always refused."""
-NOTES = "possibly_behind", "pages", "users_number", "users_digest"
-POSSIBLY_BEHIND, PAGES, USERS_NUMBER, USERS_DIGEST = NOTES
+OPTIONAL_FIELDS = "possibly_behind", "pages", "users_number", "users_digest"
+POSSIBLY_BEHIND, PAGES, USERS_NUMBER, USERS_DIGEST = OPTIONAL_FIELDS
 """
 The names of optional fields of the header. They are stored inside the header's dictionary
 *rules*, because earlier releases accept unknown names only there.
@@ -47,19 +47,19 @@ is split into parts, called pages, and each page has an entry of its own.
 not hold the users themselves, because whoever may read all keys may take one.
 """
 HEADER_BYTES_MAX = 4096
-GZIP = b"\x1f\x8b"
+GZIP_MAGIC = b"\x1f\x8b"
 BLOCK_BYTES = 2**20
 """The number of bytes that are read from a backup file at a time."""
 LINE_BYTES_MAX = 96 * 2**20
 """The maximum length of one line of a backup, in bytes. No server holds a longer value."""
-LINE_SHARE = 1 / 8
+LINE_MEMORY_FRACTION = 1 / 8
 """
 The maximum length of one line of a backup, as a fraction of the RAM that this process may use.
 
 It applies only to backups of user-defined state machines, and only if it allows longer lines than
 LINE_BYTES_MAX does.
 """
-LAST_LINES_MAX = 100
+TRAILING_LINES_MAX = 100
 """The most lines that may follow the entries: the one with the checksum, and blank ones."""
 
 Entry = tuple[str | None, Any]
@@ -74,7 +74,7 @@ class BackupError(Exception):
     """A file is not a complete, readable backup; the message says why."""
 
 
-class Header(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
+class BackupHeader(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
     """
     The first line of a backup file.
 
@@ -89,7 +89,7 @@ class Header(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
 
     multipaxos_backup: int
     taken_at: str
-    cluster: wire.Cluster
+    cluster: wire.ClusterName
     chain: wire.Name
     link: wire.Integer
     machine: wire.Name
@@ -115,29 +115,29 @@ class _Format(msgspec.Struct):
     multipaxos_backup: int
 
 
-class _End(msgspec.Struct, forbid_unknown_fields=True):
+class _Trailer(msgspec.Struct, forbid_unknown_fields=True):
     """The last line: ``{"sha256":"…"}``."""
 
     sha256: str
 
 
-_lines: msgspec.json.Decoder[Entry] = msgspec.json.Decoder(Entry)
+_entry_decoder: msgspec.json.Decoder[Entry] = msgspec.json.Decoder(Entry)
 
 
-def header_line(header: Header) -> bytes:
+def header_line(header: BackupHeader) -> bytes:
     """Return the first line of a backup file, which holds *header* as JSON."""
-    return as_json(header) + b"\n"
+    return to_json(header) + b"\n"
 
 
 def entry_lines(entries: list[tuple[str | None, State]]) -> bytes:
     """Encode *entries*, one key and value per line."""
-    plain = [(key, item if type(item) is str else thaw(item)) for key, item in entries]
-    return b"".join([as_json(entry) + b"\n" for entry in plain])
+    serializable = [(key, value if type(value) is str else thaw(value)) for key, value in entries]
+    return b"".join([to_json(entry) + b"\n" for entry in serializable])
 
 
-def end_line(sha256: str) -> bytes:
+def trailer_line(sha256: str) -> bytes:
     """Return the last line, given the checksum of the preceding ones."""
-    return as_json(_End(sha256)) + b"\n"
+    return to_json(_Trailer(sha256)) + b"\n"
 
 
 @contextmanager
@@ -150,7 +150,7 @@ def open_backup(path: Path | None) -> Iterator["BackupReader"]:
     with ExitStack() as stack:
         file: Any = sys.stdin.buffer if path is None else stack.enter_context(path.open("rb"))
         try:
-            if file.peek(len(GZIP)).startswith(GZIP):
+            if file.peek(len(GZIP_MAGIC)).startswith(GZIP_MAGIC):
                 file = stack.enter_context(gzip.open(file))
             yield BackupReader(file)
         except (EOFError, gzip.BadGzipFile, zlib.error) as error:
@@ -169,32 +169,32 @@ class BackupReader:
 
     def __init__(self, file: IO[bytes]) -> None:
         """Read the header; raise BackupError if it is invalid or of a newer format."""
-        self._chunks = _as_written(file)
-        first, end, self._rest = next(self._chunks, b"").partition(b"\n")
-        line = _trimmed(first + end)
+        self._chunks = _utf8_chunks(file)
+        first_line, newline, self._rest = next(self._chunks, b"").partition(b"\n")
+        line = _strip_line_ends(first_line + newline)
         self.header = read_header(line[:HEADER_BYTES_MAX])
         self.bytes_read = len(line)
         self._hash = hashlib.sha256(line)
 
     def entries(self) -> Iterator[list[Entry]]:
         """Yield the entries in batches; damage raises BackupError, possibly only at the end."""
-        count, last = 0, b""
+        count, last_line = 0, b""
         for lines in self._whole_lines():
             # Hold back the last line that is not blank, since it may be the one with the checksum.
             # An editor may have added blank lines after it.
-            text = last + lines
-            cut = text.rstrip(b"\n").rfind(b"\n") + 1
-            block, last = text[:cut], text[cut:]
+            text = last_line + lines
+            last_line_start = text.rstrip(b"\n").rfind(b"\n") + 1
+            block, last_line = text[:last_line_start], text[last_line_start:]
             self.bytes_read += len(block)
             self._hash.update(block)
             check_memory_to_decode(block)
             try:
-                entries = _lines.decode_lines(block)
+                entries = _entry_decoder.decode_lines(block)
             except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
                 raise BackupError(f"it is damaged: {error}") from error
             count += len(entries)
             yield entries
-        self._check_end(last, count)
+        self._check_trailer(last_line, count)
 
     def _whole_lines(self) -> Iterator[bytes]:
         """
@@ -206,67 +206,67 @@ class BackupReader:
         if self.header.machine not in MACHINES:
             # Allow longer lines: a user's state machine without keys has its whole state in one
             # line.
-            bytes_max = max(bytes_max, int(LINE_SHARE * memory_bytes()))
-        lines_left = self.header.entries + LAST_LINES_MAX
-        begun = bytearray()
+            bytes_max = max(bytes_max, int(LINE_MEMORY_FRACTION * memory_limit_bytes()))
+        lines_left = self.header.entries + TRAILING_LINES_MAX
+        partial_line = bytearray()
         for chunk in chain((self._rest,), self._chunks):
             lines_left -= chunk.count(b"\n")
             if lines_left < 0:
                 raise BackupError(f"it has more lines than its {self.header.entries} entries need")
-            lines, end, rest = chunk.rpartition(b"\n")
-            if end:
-                yield _trimmed(b"".join((begun, lines, end)))
-                begun.clear()
-            begun += rest
-            if len(begun) > bytes_max:
+            lines, newline, rest = chunk.rpartition(b"\n")
+            if newline:
+                yield _strip_line_ends(b"".join((partial_line, lines, newline)))
+                partial_line.clear()
+            partial_line += rest
+            if len(partial_line) > bytes_max:
                 raise BackupError(f"it has a line of more than {bytes_max // 2**20} MiB")
-        yield bytes(begun)
+        yield bytes(partial_line)
 
-    def _check_end(self, last: bytes, count: int) -> None:
+    def _check_trailer(self, last_line: bytes, count: int) -> None:
         try:
-            end = msgspec.json.decode(last, type=_End)
+            trailer = msgspec.json.decode(last_line, type=_Trailer)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             raise BackupError(
                 "it is truncated: its last line, with the checksum, is missing"
             ) from None
-        if end.sha256 != self._hash.hexdigest():
+        if trailer.sha256 != self._hash.hexdigest():
             raise BackupError("it is damaged: its checksum is wrong")
-        if not last.endswith(b"\n"):
+        if not last_line.endswith(b"\n"):
             raise BackupError("it lacks the line break at its end: add that, and nothing else")
         if count != self.header.entries:
             raise BackupError(f"it has {count} entries, but should have {self.header.entries}")
-        self.bytes_read += len(last)
+        self.bytes_read += len(last_line)
 
 
-def _trimmed(lines: bytes) -> bytes:
+def _strip_line_ends(lines: bytes) -> bytes:
     """Return *lines* without the white space that an editor may have added to their ends."""
     if not any(space + b"\n" in lines for space in (b" ", b"\t", b"\r")):
         return lines
     return b"\n".join([line.rstrip(b" \t\r") for line in lines.split(b"\n")])
 
 
-def _as_written(file: IO[bytes]) -> Iterator[bytes]:
+def _utf8_chunks(file: IO[bytes]) -> Iterator[bytes]:
     """Yield *file* in chunks of UTF-8, even if a shell or an editor has changed its encoding."""
     first = file.read(BLOCK_BYTES)
     chunks = chain((first,), iter(partial(file.read, BLOCK_BYTES), b""))
-    encoding = next((name for mark, name in ENCODINGS.items() if first.startswith(mark)), None)
+    encoding = next((name for bom, name in ENCODINGS.items() if first.startswith(bom)), None)
     if encoding is None:
         return chunks
     return (text.encode() for text in codecs.iterdecode(chunks, encoding, errors="replace"))
 
 
-def read_header(line: bytes) -> Header:
+def read_header(line: bytes) -> BackupHeader:
     """Parse a backup's first *line*, or raise BackupError."""
     try:
-        found = msgspec.json.decode(line, type=_Format).multipaxos_backup
+        version = msgspec.json.decode(line, type=_Format).multipaxos_backup
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         raise BackupError("it is not a multipaxos backup") from None
-    if found > FORMAT:
+    if version > FORMAT:
         raise BackupError(
-            f"it has format {found}, from a newer version of this program; this one reads format "
+            f"it has format {version}, from a newer version of this program; this one reads format "
             f"{FORMAT}: use the newer version"
         )
     try:
-        return msgspec.json.decode(line, type=Header)
+        return msgspec.json.decode(line, type=BackupHeader)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise BackupError(f"its first line is damaged: {error}") from None

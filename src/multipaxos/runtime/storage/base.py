@@ -22,15 +22,15 @@ import msgspec
 from composable_paxos import AcceptorState, ProposalID
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState, Link, Snapshot, Updates
-from multipaxos.configuration.advice import JOINED, directory_setting
+from multipaxos.configuration.advice import JOIN_CLUSTER_NAME, directory_setting
 from multipaxos.machines.charter import MULTIPAXOS, quota_mib_of, version_of_machine
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.runtime.codec import MalformedDatagramError, decode
 from multipaxos.runtime.ports import StorageError, StorageOptionError
+from multipaxos.runtime.storage.directory_lock import DirectoryLock, rescue_directory
 from multipaxos.runtime.storage.file_system import REAL_FILES, FileSystem, OpenFile
-from multipaxos.runtime.storage.place import Place, rescue_directory
 
-BYTES_REPLAYED_A_SECOND = 32 * 2**20
+REPLAY_BYTES_PER_SECOND = 32 * 2**20
 """
 What a second of applying counts for, when a checkpoint is due by the size of the links after it.
 
@@ -51,10 +51,10 @@ FORMAT_WITHOUT_CHARTER = 3
 SUFFIXES = {"log": ".state", "sqlite": ".sqlite3", "json": ".json"}
 """The file suffix of each kind of storage. A new server uses the first kind."""
 
-NEW = ".new"
+TEMPORARY_SUFFIX = ".new"
 """The suffix of a state file while it is being written."""
 
-life_of = attrgetter("birth", "founders", "founding", "votes_from")
+incarnation_fields = attrgetter("birth", "founders", "founding", "votes_from")
 """
 Returns the fields of a server's state that rarely change. State files store them as "life".
 
@@ -63,7 +63,7 @@ replicated log was created, and the number of the first log entry on which the s
 """
 
 
-class DamagedError(Exception):
+class CorruptStateError(Exception):
     """A state file exists but is corrupt; the message says how."""
 
 
@@ -73,7 +73,7 @@ class _Version(msgspec.Struct):
     format: int
 
 
-class Identity(msgspec.Struct, frozen=True, kw_only=True):
+class FileIdentity(msgspec.Struct, frozen=True, kw_only=True):
     """
     Says which server's state a file holds, and for which kind of state machine.
 
@@ -88,48 +88,52 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
     """A random id of this state file. The lock file records it with the number of saves."""
 
 
-H = TypeVar("H", bound=Identity)
+H = TypeVar("H", bound=FileIdentity)
 
 
-def decode_header(text: bytes, kind: type[H], path: Path) -> H:
+def decode_header(encoded: bytes, header_type: type[H], path: Path) -> H:
     """
-    Decode the header *text*, which was read from the file at *path*.
+    Decode the header *encoded*, which was read from the file at *path*.
 
     Raises StorageError if the header names an unsupported format version.
     """
-    refuse_other_format(decode(text, msgspec.json.Decoder(_Version)).format, path)
-    return decode(text, msgspec.json.Decoder(kind))
+    check_format_version(decode(encoded, msgspec.json.Decoder(_Version)).format, path)
+    return decode(encoded, msgspec.json.Decoder(header_type))
 
 
-def identity_in(header: Identity) -> Identity:
+def extract_identity(header: FileIdentity) -> FileIdentity:
     """Return only the identity in *header*, without the fields that its storage format adds."""
-    return Identity(**{name: getattr(header, name) for name in Identity.__struct_fields__})
+    return FileIdentity(**{name: getattr(header, name) for name in FileIdentity.__struct_fields__})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Contents:
+class StateFileContents:
     """The contents of a state file. *saves* is the number of times that the state was saved."""
 
-    identity: Identity
+    identity: FileIdentity
     saves: int
     state: DurableState
 
 
-def acceptor_of(promised: ProposalID, accepted: ProposalID, value: Link | None) -> AcceptorState:
+def build_acceptor_state(
+    promised: ProposalID, accepted: ProposalID, value: Link | None
+) -> AcceptorState:
     """Build the Paxos acceptor's state from stored values; raise DamagedError if they conflict."""
     if accepted > promised:
-        raise DamagedError("it accepted a higher proposal than it promised")
+        raise CorruptStateError("it accepted a higher proposal than it promised")
     return AcceptorState(promised_id=promised, accepted_id=accepted, accepted_value=value)
 
 
-def kind_in(directory: Path, uid: str) -> str:
+def detect_storage_kind(directory: Path, uid: str) -> str:
     """Return the kind of storage that holds *uid*'s state in *directory*, or the default kind."""
     # Unlike Path.exists, lexists raises no error. Opening the storage will report any problem.
-    found = (kind for kind, end in SUFFIXES.items() if os.path.lexists(directory / f"{uid}{end}"))
-    return next(found, next(iter(SUFFIXES)))
+    existing_kinds = (
+        kind for kind, suffix in SUFFIXES.items() if os.path.lexists(directory / f"{uid}{suffix}")
+    )
+    return next(existing_kinds, next(iter(SUFFIXES)))
 
 
-def only_links_lead_to(save: Save, before: DurableState) -> bool:
+def is_replayable(save: Save, before: DurableState) -> bool:
     """
     Return whether the new state in *save* can be rebuilt by replaying ``save.decided``.
 
@@ -209,16 +213,16 @@ class FileStorage(ABC):
 
         *path* is the file's real location. The two differ if *named_path* is a symbolic link.
         """
-        self.identity = Identity(
+        self.identity = FileIdentity(
             format=FORMAT_WITHOUT_QUOTA,
             cluster=self.cluster,
             uid=self.uid,
             machine=self.machine.kind,
             file=os.urandom(8).hex(),
         )
-        self._slow_bytes = 0
+        self._replay_penalty_bytes = 0
         """What slow links add to the size of the links that a restart would replay."""
-        self._place: Place | None = None
+        self._directory_lock: DirectoryLock | None = None
         """The locked directory; None until the storage is opened."""
         self._state: DurableState | None = None
         """The state that was last loaded or saved."""
@@ -226,7 +230,7 @@ class FileStorage(ABC):
 
     def load(self) -> DurableState | None:
         """Return the last saved state, or None if there is none. Raises StorageError."""
-        if self._place is None:
+        if self._directory_lock is None:
             self._open()
         return self._state
 
@@ -234,22 +238,22 @@ class FileStorage(ABC):
         """Make *save* durable, or raise StorageError. After one failure, every save fails."""
         if self._has_failed:
             raise StorageError(f"an earlier save to {self.path} failed, so nothing more is saved")
-        place = self._place or self._open()
+        directory_lock = self._directory_lock or self._open()
         self.check()
         if self.identity.format < FORMAT:
-            self._need_format(_format_for(save.state))
+            self._upgrade_format(_required_format(save.state))
         self._has_failed, saves = True, self.saves + 1
         try:
             self._write(save, self._state, saves)
         except (OSError, sqlite3.Error, MalformedDatagramError) as error:
-            raise self._cannot_save(error) from error
+            raise self._save_error(error) from error
         self._has_failed = False
         self._state, self.saves = save.state, saves
-        place.note(self.identity.file, saves)
+        directory_lock.record_saves(self.identity.file, saves)
 
     def note_slow_link(self, seconds: float) -> None:
         """Count a link that took *seconds* to apply as if it were as large as it was slow."""
-        self._slow_bytes += int(seconds * BYTES_REPLAYED_A_SECOND)
+        self._replay_penalty_bytes += int(seconds * REPLAY_BYTES_PER_SECOND)
 
     def check(self) -> None:
         """
@@ -258,27 +262,27 @@ class FileStorage(ABC):
         Every later save then fails. If the state file is lost, the only copy of the state may be in
         memory, so the state is written to a new directory before the error is raised.
         """
-        place, state = self._place, self._state
-        if place is None or state is None or self._has_failed:
+        directory_lock, state = self._directory_lock, self._state
+        if directory_lock is None or state is None or self._has_failed:
             return
         try:
-            if place.lock.is_at(place.lock_name) and self._is_in_place():
+            if directory_lock.file.is_at(directory_lock.path_string) and self._is_in_place():
                 return
             self._has_failed = True
-            raise self._loss(place, state)
+            raise self._lost_file_error(directory_lock, state)
         except OSError as error:
             self._has_failed = True
-            raise self._cannot_save(error) from error
+            raise self._save_error(error) from error
 
     def history(self, count: int) -> list[DecidedLink]:
         """Return the last *count* entries of the replicated log that are on disk, oldest first."""
-        if self._place is None:
+        if self._directory_lock is None:
             self._open()
         try:
             return self._newest_links(count)
-        except (sqlite3.Error, DamagedError, MalformedDatagramError) as error:
+        except (sqlite3.Error, CorruptStateError, MalformedDatagramError) as error:
             raise StorageError(
-                f"cannot read the history in {self.path}: {reason(error)}"
+                f"cannot read the history in {self.path}: {describe_error(error)}"
             ) from error
 
     def mark(self, *, is_running: bool) -> bool:
@@ -287,7 +291,9 @@ class FileStorage(ABC):
 
         If this returns True when a server starts, the previous server did not stop cleanly.
         """
-        return self._place is not None and self._place.mark(is_running=is_running)
+        return self._directory_lock is not None and self._directory_lock.set_running(
+            is_running=is_running
+        )
 
     def close(self) -> None:
         """Release the file and the lock. Warn if another program has removed or changed them."""
@@ -295,13 +301,13 @@ class FileStorage(ABC):
             self.check()
         except StorageError as error:
             self.tell(str(error))
-        place, self._place = self._place, None
-        if place is not None:
+        directory_lock, self._directory_lock = self._directory_lock, None
+        if directory_lock is not None:
             self._close_file()
-            place.lock.close()
+            directory_lock.file.close()
 
     @abstractmethod
-    def _read(self) -> Contents | None:
+    def _read(self) -> StateFileContents | None:
         """Return the file's contents, or None if it does not exist. Raises DamagedError."""
 
     @abstractmethod
@@ -320,7 +326,7 @@ class FileStorage(ABC):
     def _close_file(self) -> None:
         """Release the file."""
 
-    def _adopt(  # noqa: B027 - only LogStorage overrides it
+    def _prepare_to_resume(  # noqa: B027 - only LogStorage overrides it
         self, state: DurableState, saves: int, history: Iterable[DecidedLink] | None
     ) -> None:
         """
@@ -329,43 +335,43 @@ class FileStorage(ABC):
         *history* is given only if the state was converted from another kind of storage.
         """
 
-    def _beside(self, end: str) -> Path:
-        """Return the state file's path with the suffix *end* appended."""
-        return self.path.with_name(self.path.name + end)
+    def _suffixed_path(self, suffix: str) -> Path:
+        """Return the state file's path with the suffix *suffix* appended."""
+        return self.path.with_name(self.path.name + suffix)
 
-    def _create_new(self) -> OpenFile:
+    def _create_temporary(self) -> OpenFile:
         """
         Create the temporary file that will replace the state file.
 
         First remove any temporary file left over from a crash.
         """
-        self.files.remove(self._beside(NEW))
-        return self.files.create(self._beside(NEW))
+        self.files.remove(self._suffixed_path(TEMPORARY_SUFFIX))
+        return self.files.create(self._suffixed_path(TEMPORARY_SUFFIX))
 
-    def _switch_to_new(self) -> None:
+    def _commit_temporary(self) -> None:
         """Durably replace the state file with the temporary file, which must have been synced."""
-        self.files.rename(self._beside(NEW), self.path)
+        self.files.rename(self._suffixed_path(TEMPORARY_SUFFIX), self.path)
         self.files.sync_directory(self.path.parent)
 
-    def _need_format(self, version: int) -> None:
+    def _upgrade_format(self, version: int) -> None:
         if version > self.identity.format:
             self.identity = msgspec.structs.replace(self.identity, format=version)
 
-    def _open(self) -> Place:
-        self._place = place = Place(self.directory, self.uid, self.files)
+    def _open(self) -> DirectoryLock:
+        self._directory_lock = directory_lock = DirectoryLock(self.directory, self.uid, self.files)
         try:
-            old = self._other_kind()
+            old = self._storage_to_convert()
             if old is None:
-                self._take(self._read_or_refuse(), place)
+                self._check_and_resume(self._read_or_refuse(), directory_lock)
             else:
-                self._convert(old, place)
+                self._convert(old, directory_lock)
         except BaseException:
             self._state = None
             self.close()
             raise
-        return place
+        return directory_lock
 
-    def _other_kind(self) -> "FileStorage | None":
+    def _storage_to_convert(self) -> "FileStorage | None":
         """
         Return a storage for a file of another kind that must be converted, if there is one.
 
@@ -377,14 +383,14 @@ class FileStorage(ABC):
                 continue
             for storage in self.converts:
                 if storage.kind == kind:
-                    return self._like_this(storage, self.directory)
+                    return self._make_similar_storage(storage, self.directory)
             raise StorageOptionError(
                 f"the state of {self.uid} is in {other}: start it with --storage-format {kind}. "
                 f"A new state would forget what {self.uid} promised"
             )
         return None
 
-    def _like_this(self, storage: type["FileStorage"], directory: Path) -> "FileStorage":
+    def _make_similar_storage(self, storage: type["FileStorage"], directory: Path) -> "FileStorage":
         return storage(
             directory,
             cluster=self.cluster,
@@ -404,71 +410,76 @@ class FileStorage(ABC):
         try:
             if self.files.exists(directory):
                 self.files.rename(directory, Path(f"{directory}-{os.urandom(4).hex()}"))
-            with closing(self._like_this(type(self), directory)) as copy:
+            with closing(self._make_similar_storage(type(self), directory)) as copy:
                 copy.identity, copy.saves = self.identity, self.saves - 1
                 copy.save(Save(state=state))
         except (OSError, StorageError) as error:
-            return f"Its state could not be rescued: {reason(error)}"
-        return f"Its state was rescued. {self._bring_back()}"
+            return f"Its state could not be rescued: {describe_error(error)}"
+        return f"Its state was rescued. {self._restore_advice()}"
 
-    def _convert(self, old: "FileStorage", place: Place) -> None:
+    def _convert(self, old: "FileStorage", directory_lock: DirectoryLock) -> None:
         """Copy the state of the storage *old* into our file, and only then rename the old file."""
         try:
             contents = old._read_or_refuse()
             assert contents is not None, "its file exists, and we hold the lock"
             self._refuse_unless_copy_of(contents, old.path)
-            old._place = place
-            old._take(contents, place)
+            old._directory_lock = directory_lock
+            old._check_and_resume(contents, directory_lock)
             history = old.history(self.history_max)
         finally:
             old._close_file()
         self.identity = old.identity
-        self._need_format(FORMAT_WITHOUT_QUOTA)
+        self._upgrade_format(FORMAT_WITHOUT_QUOTA)
         assert old._state is not None
-        self._go_on_from(old._state, old.saves, history)
+        self._resume_from(old._state, old.saves, history)
         try:
             self.files.rename(old.named_path, Path(f"{old.named_path}.old"))
             self.files.sync_directory(self.directory)
         except OSError as error:
-            raise self._cannot_save(error) from error
+            raise self._save_error(error) from error
 
     # ruff: enable[SLF001]
 
-    def _refuse_unless_copy_of(self, contents: Contents, path: Path) -> None:
+    def _refuse_unless_copy_of(self, contents: StateFileContents, path: Path) -> None:
         """
         Before a conversion, raise StorageError if it would overwrite a different state.
 
         *contents* is the state to convert, read from *path*. If this storage's own file exists, it
         must be a copy of that state, left by an interrupted conversion.
         """
-        ours = self._read_or_refuse()
-        if ours and (ours.identity.file != contents.identity.file or ours.saves > contents.saves):
+        existing = self._read_or_refuse()
+        if existing and (
+            existing.identity.file != contents.identity.file or existing.saves > contents.saves
+        ):
             raise StorageError(
                 f"{self.uid} has two states, {self.path} and {path}. Move away the one "
                 "that it did not use last"
             )
 
-    def _go_on_from(
+    def _resume_from(
         self, state: DurableState, saves: int, history: Iterable[DecidedLink] | None
     ) -> None:
         try:
-            self._adopt(state, saves, history)
+            self._prepare_to_resume(state, saves, history)
         except (OSError, MalformedDatagramError) as error:
             raise StorageError(
-                f"cannot write {self.path} anew: {reason(error)}. A start needs room for a second "
+                f"cannot write {self.path} anew: {describe_error(error)}. A start needs room for a second "
                 "copy of the state and its history. Nothing is lost: fix the cause and start again"
             ) from error
         self._state, self.saves = state, saves
 
-    def _loss(self, place: Place, state: DurableState) -> StorageError:
+    def _lost_file_error(self, directory_lock: DirectoryLock, state: DurableState) -> StorageError:
         """
         Return an error that says which file was deleted, moved or changed.
 
         If the state file is lost, first write *state* to a new directory to rescue it.
         """
         if self._is_in_place():
-            lost, advice = place.lock_path, "The state is intact: restart the server"
-        elif not (place.lock.is_at(place.lock_name) or place.lock.is_deleted()):
+            lost, advice = directory_lock.path, "The state is intact: restart the server"
+        elif not (
+            directory_lock.file.is_at(directory_lock.path_string)
+            or directory_lock.file.is_deleted()
+        ):
             lost = self.directory
             setting = directory_setting(self.identity.cluster)
             advice = f"Put it back, or name its new place with {setting}"
@@ -479,76 +490,82 @@ class FileStorage(ABC):
             f"{advice}"
         )
 
-    def _cannot_save(self, error: Exception) -> StorageError:
+    def _save_error(self, error: Exception) -> StorageError:
         return StorageError(
-            f"cannot save to {self.path}: {reason(error)}. The server must stop, so that it "
+            f"cannot save to {self.path}: {describe_error(error)}. The server must stop, so that it "
             "sends nothing that it may forget: fix the cause and restart it"
         )
 
-    def _read_or_refuse(self) -> Contents | None:
+    def _read_or_refuse(self) -> StateFileContents | None:
         try:
-            self.path = self.files.locate(self.named_path)
+            self.path = self.files.resolve_symlink(self.named_path)
             return self._read()
-        except (DamagedError, MalformedDatagramError) as error:
+        except (CorruptStateError, MalformedDatagramError) as error:
             raise StorageError(
                 f"{self.path} is damaged: {error}. What {self.uid} promised is lost. "
-                f"{_move_away(self.uid)}. Do not put an older copy in its place"
+                f"{_move_away_advice(self.uid)}. Do not put an older copy in its place"
             ) from error
         except (OSError, sqlite3.Error) as error:
             raise StorageError(
-                f"cannot read {self.path}: {reason(error)}. The file may be intact: fix the cause "
+                f"cannot read {self.path}: {describe_error(error)}. The file may be intact: fix the cause "
                 "and start again"
             ) from error
 
-    def _take(self, contents: Contents | None, place: Place) -> None:
+    def _check_and_resume(
+        self, contents: StateFileContents | None, directory_lock: DirectoryLock
+    ) -> None:
         if contents is None:
-            if place.noted:
-                self._report_missing(place)
+            if directory_lock.recorded_saves:
+                self._report_missing(directory_lock)
             return
-        noted = place.noted.get(contents.identity.file, 0)
-        is_old = noted > contents.saves and not self.is_restored
-        if contents.state.is_blank and not is_old and self._is_of_another_start(contents.identity):
-            self._begin_anew(contents.state.birth)
+        recorded_saves = directory_lock.recorded_saves.get(contents.identity.file, 0)
+        is_rolled_back = recorded_saves > contents.saves and not self.is_restored
+        if (
+            contents.state.is_blank
+            and not is_rolled_back
+            and self._has_other_options(contents.identity)
+        ):
+            self._reset_state(contents.state.birth)
             return
-        self._refuse_foreign(contents.identity)
-        if is_old:
+        self._check_identity(contents.identity)
+        if is_rolled_back:
             uid = self.uid
-            advice = _move_away(uid)
-            if self.identity.cluster != JOINED:
+            advice = _move_away_advice(uid)
+            if self.identity.cluster != JOIN_CLUSTER_NAME:
                 advice += ". With --restored it does the same, but begins with this copy"
             raise StorageError(
                 f"{self.path} is an old copy: it was saved {contents.saves} times, but the latest "
-                f"state of {uid} {noted} times ({self.why_old}). {self._bring_back()}. {advice}"
+                f"state of {uid} {recorded_saves} times ({self.why_old}). {self._restore_advice()}. {advice}"
             )
-        if place.noted and not noted and not self.is_restored:
+        if directory_lock.recorded_saves and not recorded_saves and not self.is_restored:
             self.tell(
                 f"{self.path} is not the state that {self.uid} used last, according to "
-                f"{place.lock_path.name}: if it is an old copy, stop the server and move it away"
+                f"{directory_lock.path.name}: if it is an old copy, stop the server and move it away"
             )
         self.identity = contents.identity
-        self._go_on_from(contents.state, contents.saves, None)
+        self._resume_from(contents.state, contents.saves, None)
 
-    def _report_missing(self, place: Place) -> None:
+    def _report_missing(self, directory_lock: DirectoryLock) -> None:
         uid = self.uid
         missing = f"{self.path} is missing, although {uid} has saved its state there before"
         if self.is_only_copy:
             raise StorageError(
-                f"{missing}, and no other server has a copy. {self._bring_back()}. To begin anew "
-                f"without any data, move {place.lock_path.with_suffix('.*')} away"
+                f"{missing}, and no other server has a copy. {self._restore_advice()}. To begin anew "
+                f"without any data, move {directory_lock.path.with_suffix('.*')} away"
             )
         self.tell(f"{missing}: {uid} starts without state, and learns it from the others")
 
-    def _bring_back(self) -> str:
+    def _restore_advice(self) -> str:
         rescued = rescue_directory(self.directory, self.uid)
         if self.files.exists(rescued):
             return f"Replace this server's files in {self.directory} with those in {rescued}"
         return "Put the newest state back"
 
-    def _is_of_another_start(self, found: Identity) -> bool:
-        kept = msgspec.structs.replace(self.identity, format=found.format, file=found.file)
-        return found.uid == kept.uid and found != kept
+    def _has_other_options(self, stored: FileIdentity) -> bool:
+        expected = msgspec.structs.replace(self.identity, format=stored.format, file=stored.file)
+        return stored.uid == expected.uid and stored != expected
 
-    def _begin_anew(self, birth: str) -> None:
+    def _reset_state(self, incarnation_id: str) -> None:
         """
         Replace an empty state that was created for another cluster name or state machine.
 
@@ -556,39 +573,39 @@ class FileStorage(ABC):
         keep using the same directory.
         """
         self._close_file()
-        state = DurableState(birth=birth, snapshot=Snapshot(value=self.machine.initial()))
+        state = DurableState(birth=incarnation_id, snapshot=Snapshot(value=self.machine.initial()))
         self.save(Save(state=state))
 
-    def _refuse_foreign(self, found: Identity) -> None:
-        ours = self.identity
-        is_ours = (found.cluster, found.uid, found.machine) == (
-            ours.cluster,
-            ours.uid,
-            ours.machine,
+    def _check_identity(self, stored: FileIdentity) -> None:
+        expected = self.identity
+        matches = (stored.cluster, stored.uid, stored.machine) == (
+            expected.cluster,
+            expected.uid,
+            expected.machine,
         )
-        if ours.cluster == JOINED and not is_ours:
+        if expected.cluster == JOIN_CLUSTER_NAME and not matches:
             raise StorageOptionError(
-                f"{self.path} is the state of server {found.uid} of cluster {found.cluster}, with "
-                f"the machine {found.machine}: give this replica a directory of its own"
+                f"{self.path} is the state of server {stored.uid} of cluster {stored.cluster}, with "
+                f"the machine {stored.machine}: give this replica a directory of its own"
             )
-        if (found.cluster, found.uid) != (ours.cluster, ours.uid):
+        if (stored.cluster, stored.uid) != (expected.cluster, expected.uid):
             raise StorageOptionError(
-                f"{self.path} is the state of server {found.uid} of cluster {found.cluster}, not "
-                f"of {ours.uid} of {ours.cluster}. If the cluster was given a new name, give it "
+                f"{self.path} is the state of server {stored.uid} of cluster {stored.cluster}, not "
+                f"of {expected.uid} of {expected.cluster}. If the cluster was given a new name, give it "
                 "the old one back; another cluster needs a separate directory: set it with "
                 "--state-dir"
             )
-        if found.machine != ours.machine:
+        if stored.machine != expected.machine:
             raise StorageOptionError(
-                f"{self.path} holds the state machine {found.machine}, not "
-                f"{ours.machine}: a chain keeps the kind that it was founded with. Start the "
-                f"server with --state-machine {found.machine}. Only a new cluster, without "
+                f"{self.path} holds the state machine {stored.machine}, not "
+                f"{expected.machine}: a chain keeps the kind that it was founded with. Start the "
+                f"server with --state-machine {stored.machine}. Only a new cluster, without "
                 "these values, can have another kind: give it a separate directory with "
                 "--state-dir"
             )
 
 
-def _format_for(state: DurableState) -> int:
+def _required_format(state: DurableState) -> int:
     """
     Return the oldest format version that can represent *state*.
 
@@ -596,13 +613,15 @@ def _format_for(state: DurableState) -> int:
     """
     accepted, charter = state.acceptor.accepted_value, state.snapshot.charter
     updates = accepted.updates if isinstance(accepted, Updates) else ()
-    amendments = [update.command for update in updates if update.command[0] == MULTIPAXOS]
-    if quota_mib_of(charter) or any(command[1:2] == ("QUOTA",) for command in amendments):
+    reconfigurations = [update.command for update in updates if update.command[0] == MULTIPAXOS]
+    if quota_mib_of(charter) or any(command[1:2] == ("QUOTA",) for command in reconfigurations):
         return FORMAT
-    return FORMAT_WITHOUT_CHARTER if charter is None and not amendments else FORMAT_WITHOUT_QUOTA
+    return (
+        FORMAT_WITHOUT_CHARTER if charter is None and not reconfigurations else FORMAT_WITHOUT_QUOTA
+    )
 
 
-def _move_away(uid: str) -> str:
+def _move_away_advice(uid: str) -> str:
     return (
         f"You can move the file away and start {uid} without memory, but only while more than "
         f"half of the cluster's servers have their state: {uid} learns from them before it votes. "
@@ -610,23 +629,23 @@ def _move_away(uid: str) -> str:
     )
 
 
-def refuse_other_format(found: int, path: Path) -> None:
+def check_format_version(version: int, path: Path) -> None:
     """Refuse a file whose format this program cannot read."""
-    if found > FORMAT:
+    if version > FORMAT:
         raise StorageError(
-            f"{path} has format {found}, from a newer version of this program; this one reads "
+            f"{path} has format {version}, from a newer version of this program; this one reads "
             f"format {FORMAT}: start the newer version"
         )
-    if found < 1:
-        raise DamagedError(f"there is no format {found}")
-    if found < FORMAT_WITHOUT_CHARTER:
+    if version < 1:
+        raise CorruptStateError(f"there is no format {version}")
+    if version < FORMAT_WITHOUT_CHARTER:
         raise StorageError(
-            f"{path} has format {found}, from an older version of this program; this one reads "
+            f"{path} has format {version}, from an older version of this program; this one reads "
             f"format {FORMAT}: start the older version. To upgrade, start a new cluster with this "
             "version, copy the values there, and keep the old files"
         )
 
 
-def reason(error: Exception) -> str:
+def describe_error(error: Exception) -> str:
     """Describe *error*, in the operating system's words for an OSError."""
     return (error.strerror if isinstance(error, OSError) else None) or str(error)

@@ -21,25 +21,25 @@ import msgspec
 from immutables import Map
 
 from multipaxos.chain.links import Link, Updates
-from multipaxos.machines.json_values import each_value, freeze, is_same, thaw
-from multipaxos.machines.keyspace.flat import StateBuilder, entry_count, flat
-from multipaxos.machines.keyspace.steps import Steps
+from multipaxos.machines.json_values import freeze, is_same, map_values, thaw
+from multipaxos.machines.keyspace.flat_view import StateBuilder, entry_count, flatten_databases
+from multipaxos.machines.keyspace.incremental_scan import Steps
 from multipaxos.machines.state_machine import State, StateMachine
 from multipaxos.runtime.codec import decode
-from multipaxos.runtime.codec.text import as_json
-from multipaxos.runtime.storage.link_rows import seal, texts_in
-from multipaxos.system.garbage import no_garbage_collection
+from multipaxos.runtime.codec.chunked_json import to_json
+from multipaxos.runtime.storage.link_rows import read_rows, row_checksum
+from multipaxos.system.gc_suspension import no_garbage_collection
 
 BLOCK_BYTES = 64 * 1024
 """The target size of a block, in bytes. A block that has reached it gets no further entries."""
 GARBAGE_BYTES_MIN = 1024 * 1024
 """The minimum number of bytes of superseded values that makes it worth compacting the log."""
-DELETED_TOGETHER = 16
+DELETE_BATCH_SIZE = 16
 """The most blocks that one save deletes, which keeps saves short."""
 STEP_BYTES = 512 * 1024
 """The number of bytes that a checkpoint writes before it yields to let other work run."""
 
-ENTRIES_FEW = 10_000
+ENTRIES_PER_STEP = 10_000
 """
 The number of entries that may be processed in one go, without yielding to other work.
 
@@ -66,94 +66,103 @@ class _Block(msgspec.Struct, forbid_unknown_fields=True):
 _decoder = msgspec.json.Decoder(_Block)
 
 
-class Blocks:
+class BlockLog:
     """The log of blocks in the database, and the keys and values that result from reading it."""
 
     def __init__(self) -> None:
         """Start with an empty log."""
         self.entries: Map[str, State] = Map()
         """The entries as of the newest checkpoint."""
-        self.since = 0
+        self.first_live = 0
         """The number of the first live block. Earlier ones are garbage."""
-        self.until = 0
+        self.next_number = 0
         """The number that the next block will get."""
         self._oldest = 0
         """The number of the oldest block that has not been deleted yet."""
-        self._bytes = 0
+        self._total_bytes = 0
         """The total size of the live blocks, in bytes."""
-        self._bytes_alive = 0
+        self._current_bytes = 0
         """An estimate of how many bytes in the live blocks have not been superseded."""
-        self._left: Iterator[str] | None = None
+        self._keys_to_compact: Iterator[str] | None = None
         """The keys that the compaction still has to copy; None if no compaction is in progress."""
-        self._began_at = 0
+        self._compaction_first_block = 0
         """The number of the first block that the current compaction has written."""
-        self._bytes_before = 0
+        self._bytes_before_compaction = 0
         """The total size in bytes that the live blocks had when the current compaction began."""
         self.changed_bytes: int | None = 0
         """How many bytes of changes the last checkpoint wrote; None if it has not finished."""
 
-    def load(self, database: sqlite3.Connection, since: int, until: int) -> None:
+    def load(self, database: sqlite3.Connection, first_live: int, next_number: int) -> None:
         """Read the blocks in ``range(since, until)``. Raises DamagedError."""
-        self.since, self.until = since, until
+        self.first_live, self.next_number = first_live, next_number
         (oldest,) = database.execute("SELECT min(number) FROM blocks").fetchone()
-        self._oldest = since if oldest is None else oldest
+        self._oldest = first_live if oldest is None else oldest
         entries = StateBuilder()
         count = 0
-        missing = "entries of the state are missing"
+        error_if_missing = "entries of the state are missing"
         with no_garbage_collection():
-            for text in texts_in(database, "block", range(since, until), missing):
-                self._bytes += len(text)
-                count += read_block(text, entries)
+            for encoded in read_rows(
+                database, "block", range(first_live, next_number), error_if_missing
+            ):
+                self._total_bytes += len(encoded)
+                count += read_block(encoded, entries)
             self.entries = entries.finish()
-        self._bytes_alive = self._bytes * entry_count(self.entries) // max(1, count)
+        self._current_bytes = self._total_bytes * entry_count(self.entries) // max(1, count)
 
-    def bring_to(
-        self, database: sqlite3.Connection, now: Map[str, State], keys: Iterable[str] | None
+    def write_checkpoint(
+        self, database: sqlite3.Connection, new: Map[str, State], keys: Iterable[str] | None
     ) -> Iterator[None]:
         """
-        Write a checkpoint: append blocks until the log matches *now*, which is the new state.
+        Write a checkpoint: append blocks until the log matches *new*, which is the new state.
 
-        This generator yields wherever the work may pause. Do not call :meth:`sweep` before it has
+        This generator yields wherever the work may pause. Do not call :meth:`delete_garbage` before it has
         ended.
 
         *keys* lists the keys whose values may have changed since the last checkpoint. If *keys* is
         None, all entries are compared.
         """
-        then, self.entries = self.entries, now
-        if self.changed_bytes is None or is_mostly_gone(then, now):
+        old, self.entries = self.entries, new
+        if self.changed_bytes is None or is_mostly_deleted(old, new):
             # Write all entries afresh. Either the last checkpoint was abandoned halfway, or so few
             # entries remain that this is quicker than recording the deletions.
-            then, keys, self._left = Map(), None, None
-            self.since, self._bytes, self._bytes_alive = self.until, 0, 0
+            old, keys, self._keys_to_compact = Map(), None, None
+            self.first_live, self._total_bytes, self._current_bytes = self.next_number, 0, 0
         self.changed_bytes = None
-        items = yield from _differing(flat(then), flat(now), keys)
+        items = yield from _diff(flatten_databases(old), flatten_databases(new), keys)
         appended = count = 0
         while True:
-            size, more = self._append(database, items, STEP_BYTES)
-            appended, count = appended + size, count + more
+            size, item_count = self._append(database, items, STEP_BYTES)
+            appended, count = appended + size, count + item_count
             if size < STEP_BYTES:
                 break
             yield
         # Estimate how much the state has grown, from the fraction of the written keys that are new.
         # The other keys only replace older values.
-        self._bytes_alive += (
-            appended * max(0, entry_count(now) - entry_count(then)) // max(1, count)
+        self._current_bytes += (
+            appended * max(0, entry_count(new) - entry_count(old)) // max(1, count)
         )
-        yield from self._tidy(database, 2 * appended + BLOCK_BYTES)
+        yield from self._compact(database, 2 * appended + BLOCK_BYTES)
         self.changed_bytes = appended
 
-    def _tidy(self, database: sqlite3.Connection, bytes_max: int) -> Iterator[None]:
+    def _compact(self, database: sqlite3.Connection, bytes_max: int) -> Iterator[None]:
         """Copy about *bytes_max* bytes of live entries, if compaction is due or in progress."""
-        if self._left is None:
-            if self._bytes <= 2 * self._bytes_alive + GARBAGE_BYTES_MIN:
+        if self._keys_to_compact is None:
+            if self._total_bytes <= 2 * self._current_bytes + GARBAGE_BYTES_MIN:
                 return
-            self._left = iter(flat(self.entries))
-            self._began_at, self._bytes_before = self.until, self._bytes
-        now = flat(self.entries)
-        left = ((key, value) for key in self._left if (value := now.get(key, ABSENT)) is not ABSENT)
+            self._keys_to_compact = iter(flatten_databases(self.entries))
+            self._compaction_first_block, self._bytes_before_compaction = (
+                self.next_number,
+                self._total_bytes,
+            )
+        new = flatten_databases(self.entries)
+        remaining = (
+            (key, value)
+            for key in self._keys_to_compact
+            if (value := new.get(key, ABSENT)) is not ABSENT
+        )
         while True:
             step = min(bytes_max, STEP_BYTES)
-            appended, _ = self._append(database, left, step)
+            appended, _ = self._append(database, remaining, step)
             if appended < step:
                 break
             bytes_max -= appended
@@ -161,15 +170,15 @@ class Blocks:
                 return
             yield
         # Every entry has been appended since compaction began, so the older blocks are dead.
-        self._left = None
-        self.since = self._began_at
-        self._bytes -= self._bytes_before
-        self._bytes_alive = self._bytes
+        self._keys_to_compact = None
+        self.first_live = self._compaction_first_block
+        self._total_bytes -= self._bytes_before_compaction
+        self._current_bytes = self._total_bytes
 
-    def sweep(self, database: sqlite3.Connection) -> None:
+    def delete_garbage(self, database: sqlite3.Connection) -> None:
         """Delete some of the blocks that are no longer live."""
-        if self._oldest < self.since:
-            self._oldest = min(self._oldest + DELETED_TOGETHER, self.since)
+        if self._oldest < self.first_live:
+            self._oldest = min(self._oldest + DELETE_BATCH_SIZE, self.first_live)
             database.execute("DELETE FROM blocks WHERE number < ?", (self._oldest,))
 
     def _append(
@@ -182,116 +191,118 @@ class Blocks:
         """
         appended = count = 0
         while appended < bytes_max:
-            block = _compose(items)
+            block = _build_block(items)
             if not block.set and not block.gone:
                 break
-            text = as_json(block)
-            row = (self.until, text, seal(("block", self.until), text))
+            encoded = to_json(block)
+            row = (self.next_number, encoded, row_checksum(("block", self.next_number), encoded))
             # Use OR REPLACE, since a crash during a checkpoint may have left a row of this number.
             database.execute("INSERT OR REPLACE INTO blocks VALUES (?, ?, ?)", row)
-            self.until += 1
-            appended += len(text)
+            self.next_number += 1
+            appended += len(encoded)
             count += len(block.set) + len(block.gone)
-        self._bytes += appended
+        self._total_bytes += appended
         return appended, count
 
 
-def entries_of(machine: StateMachine, state: State) -> Map[str, State] | None:
+def keyed_entries(machine: StateMachine, state: State) -> Map[str, State] | None:
     """Return the keys and values of *state*; None if the state machine has no keys."""
     return state if machine.is_keyed and isinstance(state, Map) else None
 
 
-def is_mostly_gone(then: State, now: State) -> bool:
+def is_mostly_deleted(old: State, new: State) -> bool:
     """
     Tell whether a large state has lost most of its entries, for example through FLUSHDB.
 
-    *then* is the old state, and *now* is the new one. If the answer is yes, a storage must drop its
+    *old* is the old state, and *new* is the new one. If the answer is yes, a storage must drop its
     reference to the old state at once, so that the server can free the entries a few at a time. If
     the storage held the last reference, dropping it would free them all in one long pause.
     """
-    return (count := entry_count(then)) > ENTRIES_FEW and count > 2 * entry_count(now) + ENTRIES_FEW
+    return (count := entry_count(old)) > ENTRIES_PER_STEP and count > 2 * entry_count(
+        new
+    ) + ENTRIES_PER_STEP
 
 
-def blocks_of(entries: Map[str, State]) -> Iterator[bytes]:
+def encode_blocks(entries: Map[str, State]) -> Iterator[bytes]:
     """Yield the texts of blocks that hold all *entries*."""
-    items = iter(flat(entries).items())
-    while (block := _compose(items)).set:
-        yield as_json(block)
+    items = iter(flatten_databases(entries).items())
+    while (block := _build_block(items)).set:
+        yield to_json(block)
 
 
-def read_block(text: bytes, entries: StateBuilder) -> int:
-    """Apply the block in *text* to *entries*; return how many keys it names."""
-    block = decode(text, _decoder)
-    entries.update(each_value(freeze, block.set))
+def read_block(encoded: bytes, entries: StateBuilder) -> int:
+    """Apply the block in *encoded* to *entries*; return how many keys it names."""
+    block = decode(encoded, _decoder)
+    entries.update(map_values(freeze, block.set))
     entries.remove(block.gone)
     return len(block.set) + len(block.gone)
 
 
-def keys_named(
-    links: Sequence[Link], machine: StateMachine, *, at_most: int
+def keys_used_by_links(
+    links: Sequence[Link], machine: StateMachine, *, requests_max: int
 ) -> tuple[str, ...] | None:
     """
     Return the distinct keys used by the requests in *links* (entries of the replicated log).
 
     Return None if the state machine cannot tell the keys. Also return None if there are more than
-    *at_most* requests, because it is then cheaper for the caller to compare the whole state.
+    *requests_max* requests, because it is then cheaper for the caller to compare the whole state.
     """
     updates = [link.updates for link in links if isinstance(link, Updates)]
-    if sum(map(len, updates)) > at_most:
+    if sum(map(len, updates)) > requests_max:
         return None
-    return machine.keys_of_all(update.command for some in updates for update in some)
+    return machine.keys_of_all(update.command for batch in updates for update in batch)
 
 
-def _compose(items: Iterator[_Item]) -> _Block:
+def _build_block(items: Iterator[_Item]) -> _Block:
     """Return a block with the next *items*."""
     entries: dict[str, Any] = {}
-    gone: list[str] = []
+    deleted: list[str] = []
     size = 0
     for key, value in items:
         if value is ABSENT:
-            gone.append(key)
+            deleted.append(key)
         elif type(value) is str:
             entries[key] = value
             size += len(value)
         else:
-            text = as_json(thaw(value))
-            entries[key] = msgspec.Raw(text)
-            size += len(text)
+            encoded = to_json(thaw(value))
+            entries[key] = msgspec.Raw(encoded)
+            size += len(encoded)
         size += len(key)
         if size >= BLOCK_BYTES:
             break
-    return _Block(set=entries, gone=gone)
+    return _Block(set=entries, gone=deleted)
 
 
-def _differing(
-    then: Mapping[str, State], now: Mapping[str, State], keys: Iterable[str] | None
+def _diff(
+    old: Mapping[str, State], new: Mapping[str, State], keys: Iterable[str] | None
 ) -> Steps[Iterator[_Item]]:
     """
-    Return the entries that differ between two states: *then* is the old one, *now* the new one.
+    Return the entries that differ between two states: *old* is the old one, *new* the new one.
 
     If *keys* is given, only those keys are compared, unless the sizes of the two states show that
     other keys changed too. This generator yields periodically, so that other work can run.
     """
     if keys is not None:
-        changed, grown = [], 0
+        changed, net_added = [], 0
         for count, key in enumerate(keys, 1):
-            if count % ENTRIES_FEW == 0:
+            if count % ENTRIES_PER_STEP == 0:
                 yield
-            before, after = then.get(key, ABSENT), now.get(key, ABSENT)
+            before, after = old.get(key, ABSENT), new.get(key, ABSENT)
             if before is not after:
                 changed.append((key, after))
-                grown += (before is ABSENT) - (after is ABSENT)
-        if len(then) + grown == len(now):
+                net_added += (before is ABSENT) - (after is ABSENT)
+        if len(old) + net_added == len(new):
             return iter(changed)
-    return _all_differing(then, now) if then else iter(now.items())
+    return _full_diff(old, new) if old else iter(new.items())
 
 
-def _all_differing(then: Mapping[str, State], now: Mapping[str, State]) -> Iterator[_Item]:
+def _full_diff(old: Mapping[str, State], new: Mapping[str, State]) -> Iterator[_Item]:
     added = 0
-    for key, after in now.items():
-        before = then.get(key, ABSENT)
+    for key, after in new.items():
+        before = old.get(key, ABSENT)
         if before is not after and not is_same(before, after):
             added += before is ABSENT
             yield key, after
-    if len(then) + added > len(now):
-        yield from ((key, ABSENT) for key in then if key not in now)
+    if len(old) + added > len(new):
+        yield from ((key, ABSENT) for key in old if key not in new)

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from multipaxos.runtime.storage.file_system import FileSystem
 
-NOTICE = b"""\
+DUMMY_JOURNAL = b"""\
 This server's state is in the file whose name ends in .state, and it is not damaged.
 This file only keeps older versions of multipaxos, which cannot read that one, from starting empty.
 """
@@ -25,19 +25,19 @@ def block_older_versions(log: Path, files: FileSystem) -> None:
     journal = log.with_suffix(".sqlite3-journal")
     if not files.exists(journal):
         with closing(files.create(journal)) as file:
-            file.write(0, NOTICE)
+            file.write(0, DUMMY_JOURNAL)
             file.sync()
         files.sync_directory(log.parent)
     # If the server once used the JSON storage, an older release would be started with that storage
     # again. Make that release's first save fail, by creating a directory at the path where the JSON
     # storage writes its temporary file.
     if files.exists(log.with_suffix(".json.old")):
-        files.prepare(log.with_suffix(".json.new"))
+        files.prepare_directory(log.with_suffix(".json.new"))
 
 
-def remove_notice(database: Path, files: FileSystem) -> None:
+def remove_dummy_journal(database: Path, files: FileSystem) -> None:
     """Remove the dummy journal that blocks older releases, but never a real SQLite journal."""
     journal = database.with_suffix(".sqlite3-journal")
     with suppress(FileNotFoundError):
-        if files.read(journal) == NOTICE:
+        if files.read(journal) == DUMMY_JOURNAL:
             files.remove(journal)

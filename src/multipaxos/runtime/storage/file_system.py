@@ -15,28 +15,28 @@ from typing import BinaryIO, NamedTuple, Protocol
 
 from typing_extensions import override
 
-from multipaxos.configuration.advice import quoted
+from multipaxos.configuration.advice import shell_quote
 from multipaxos.runtime.ports import StorageError
 from multipaxos.system import files
-from multipaxos.system.forking import let_go, tell_after_fork
+from multipaxos.system.forking import release_descriptor, reset_after_fork
 from multipaxos.system.native import native
 from multipaxos.system.platforms import IS_WINDOWS
 
 BLOCK_BYTES = 2**20
 WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
 
-_identity_of: Callable[[os.stat_result], tuple[int, int]] = attrgetter("st_dev", "st_ino")
+_device_and_inode: Callable[[os.stat_result], tuple[int, int]] = attrgetter("st_dev", "st_ino")
 file_calls = native.file_calls
 
 
-class Stamp(NamedTuple):
+class FileSignature(NamedTuple):
     """
     The metadata that is compared to detect that a file has changed.
 
-    *file* is the pair of the file's device number and inode number.
+    *file_id* is the pair of the file's device number and inode number.
     """
 
-    file: tuple[int, int]
+    file_id: tuple[int, int]
     size: int
     modified_ns: int
 
@@ -69,7 +69,7 @@ class OpenFile(Protocol):
 class FileSystem(Protocol):
     """File operations by path. Failures raise OSError."""
 
-    def prepare(self, directory: Path) -> None:
+    def prepare_directory(self, directory: Path) -> None:
         """Create *directory* if necessary; raise StorageError if other users can write to it."""
 
     def lock(self, path: Path) -> OpenFile:
@@ -82,14 +82,14 @@ class FileSystem(Protocol):
     def exists(self, path: Path) -> bool:
         """Return whether anything is at *path*, even a symbolic link that leads nowhere."""
 
-    def locate(self, path: Path) -> Path:
+    def resolve_symlink(self, path: Path) -> Path:
         """
         Return the target of *path* if it is a symbolic link, and otherwise *path* itself.
 
         Raises OSError if *path* exists but does not lead to a regular file.
         """
 
-    def stamp(self, path: Path) -> Stamp | None:
+    def signature(self, path: Path) -> FileSignature | None:
         """Return the file's inode, size and mtime; None if it is missing or cannot be accessed."""
 
     def read(self, path: Path) -> bytes:
@@ -120,7 +120,7 @@ class FileSystem(Protocol):
 class RealFileSystem:
     """The real file system."""
 
-    def prepare(self, directory: Path) -> None:
+    def prepare_directory(self, directory: Path) -> None:
         """
         Create *directory* and any missing parents, with access for their owner only.
 
@@ -128,7 +128,7 @@ class RealFileSystem:
         """
         missing = [path for path in (directory, *directory.parents) if not path.exists()]
         for path in reversed(missing):
-            _refuse_broken_link(path)
+            _refuse_broken_symlink(path)
             path.mkdir(mode=0o700, exist_ok=True)
             self.sync_directory(path.parent)
         _check_owner(directory)
@@ -147,13 +147,13 @@ class RealFileSystem:
         """Return whether *path* exists."""
         return os.path.lexists(path)
 
-    def locate(self, path: Path) -> Path:
+    def resolve_symlink(self, path: Path) -> Path:
         """
         Return the target of *path* if it is a symbolic link, and otherwise *path* itself.
 
         A caller that replaces the file at the returned path thus leaves the symbolic link intact.
         """
-        _refuse_broken_link(path)
+        _refuse_broken_symlink(path)
         if path.exists() and not path.is_file():
             raise OSError(errno.EINVAL, "it is not a regular file")
         if not path.is_symlink():
@@ -162,28 +162,28 @@ class RealFileSystem:
         _check_owner(target.parent)
         return target
 
-    def stamp(self, path: Path) -> Stamp | None:
+    def signature(self, path: Path) -> FileSignature | None:
         """Return the file's inode, size and mtime; None if it is missing or cannot be accessed."""
         try:
             status = path.stat()
         except OSError:
             return None
-        return Stamp(_identity_of(status), status.st_size, status.st_mtime_ns)
+        return FileSignature(_device_and_inode(status), status.st_size, status.st_mtime_ns)
 
     def read(self, path: Path) -> bytes:
         """Return the contents of *path*."""
-        return files.patiently(path.read_bytes)
+        return files.retry_while_locked(path.read_bytes)
 
     def open_to_read(self, path: Path) -> BinaryIO:
         """Open *path* for reading."""
-        return files.patiently(lambda: path.open("rb"))
+        return files.retry_while_locked(lambda: path.open("rb"))
 
     def remove(self, path: Path) -> None:
         """Remove the file or empty directory at *path*."""
         if path.is_dir() and not path.is_symlink():
             path.rmdir()
         else:
-            files.patiently(lambda: path.unlink(missing_ok=True))
+            files.retry_while_locked(lambda: path.unlink(missing_ok=True))
 
     def create(self, path: Path) -> OpenFile:
         """Make a file that only its owner may read."""
@@ -191,7 +191,7 @@ class RealFileSystem:
 
     def rename(self, old: Path, new: Path) -> None:
         """Atomically replace *new* with *old*."""
-        files.patiently(lambda: old.replace(new))
+        files.retry_while_locked(lambda: old.replace(new))
 
     def sync(self, path: Path) -> None:
         """Open and sync the file at *path*. This also flushes what other processes wrote to it."""
@@ -205,7 +205,7 @@ class RealFileSystem:
         the next sync succeeds, but they never reach the disk. Only writing them again fixes that.
         If the power fails meanwhile, each byte has either its old or its current value.
         """
-        with files.patiently(lambda: path.open("r+b")) as file:
+        with files.retry_while_locked(lambda: path.open("r+b")) as file:
             while block := file.read(BLOCK_BYTES):
                 file.seek(-len(block), os.SEEK_CUR)
                 file.write(block)
@@ -225,11 +225,11 @@ class _RealFile:
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
-        self._identity = _identity_of(os.fstat(descriptor))
+        self._identity = _device_and_inode(os.fstat(descriptor))
 
     def is_at(self, path: str) -> bool:
         try:
-            return _identity_of(os.stat(path)) == self._identity  # noqa: PTH116 - Path is slower
+            return _device_and_inode(os.stat(path)) == self._identity  # noqa: PTH116 - Path is slower
         except OSError:
             return False
 
@@ -269,10 +269,10 @@ class _RealLockFile(_RealFile):
     def __init__(self, descriptor: int) -> None:
         super().__init__(descriptor)
         self._owner = os.getpid()
-        tell_after_fork(self)
+        reset_after_fork(self)
 
     def after_fork(self) -> None:
-        let_go(self._descriptor)
+        release_descriptor(self._descriptor)
 
     @override
     def close(self) -> None:
@@ -284,7 +284,7 @@ class _RealLockFile(_RealFile):
         super().close()
 
 
-def _refuse_broken_link(path: Path) -> None:
+def _refuse_broken_symlink(path: Path) -> None:
     if path.is_symlink() and not path.exists():
         raise FileNotFoundError(
             errno.ENOENT, f"{path} is a link to {path.readlink()}, which is out of reach"
@@ -293,12 +293,14 @@ def _refuse_broken_link(path: Path) -> None:
 
 def _check_owner(directory: Path) -> None:
     status = directory.stat()
-    if IS_WINDOWS or _is_given_to_group(status):  # Windows has no such owners and modes.
+    if IS_WINDOWS or _is_deliberately_group_writable(
+        status
+    ):  # Windows has no such owners and modes.
         return
     if status.st_mode & WRITABLE_BY_OTHERS:
         raise StorageError(
             f"other users can write to {directory}, and so change what a server promised: run "
-            f"chmod go-w {quoted(directory)}. If that has no effect, as on a Windows drive, name "
+            f"chmod go-w {shell_quote(directory)}. If that has no effect, as on a Windows drive, name "
             "a directory on another disk with --state-dir, or for join with MULTIPAXOS_STATE_DIR"
         )
     if status.st_uid not in {os.geteuid(), 0}:
@@ -309,7 +311,7 @@ def _check_owner(directory: Path) -> None:
         )
 
 
-def _is_given_to_group(status: os.stat_result) -> bool:
+def _is_deliberately_group_writable(status: os.stat_result) -> bool:
     """
     Return whether a directory was deliberately made writable for a group that this process is in.
 

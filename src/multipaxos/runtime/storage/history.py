@@ -18,25 +18,25 @@ from typing import TypeAlias
 
 from multipaxos.chain.ledger import apply_link
 from multipaxos.chain.links import (
-    SHORTHAND,
+    MERGED_RENEWALS_PREFIX,
     DecidedLink,
     Link,
     NewMaster,
     Snapshot,
     Updates,
-    renewals_in,
+    merged_renewal_count,
 )
 from multipaxos.machines.charter import version_of_machine
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.runtime.codec import decode_link, encode_link
 
-KeptLink: TypeAlias = tuple[int, bytes]
+EncodedLink: TypeAlias = tuple[int, bytes]
 """A link's number and its JSON text."""
 
-_LEASE = b'{"kind":"master"'
+_LEASE_PREFIX = b'{"kind":"master"'
 
 
-def listed_max(history_max: int) -> int:
+def unmerged_max(history_max: int) -> int:
     """
     Return how many of the newest links are kept unchanged in a history of *history_max* links.
 
@@ -45,31 +45,31 @@ def listed_max(history_max: int) -> int:
     return history_max // 2
 
 
-def join(before: DecidedLink, after: DecidedLink) -> DecidedLink | None:
+def merge_renewal(before: DecidedLink, after: DecidedLink) -> DecidedLink | None:
     """Merge two adjacent links if *after* only renews the lease in *before*; else return None."""
     lease, renewal = before.link, after.link
     if not isinstance(lease, NewMaster) or not isinstance(renewal, NewMaster):
         return None
-    renewals = renewals_in(renewal.bid)
+    renewals = merged_renewal_count(renewal.bid)
     if before.number + 1 != after.number - renewals or replace(lease, bid=renewal.bid) != renewal:
         return None
-    bid = f"{SHORTHAND}{renewals_in(lease.bid) + 1 + renewals}"
+    bid = f"{MERGED_RENEWALS_PREFIX}{merged_renewal_count(lease.bid) + 1 + renewals}"
     return DecidedLink(number=after.number, link=replace(renewal, bid=bid))
 
 
-def join_all(links: Iterable[DecidedLink]) -> list[DecidedLink]:
+def merge_renewals(links: Iterable[DecidedLink]) -> list[DecidedLink]:
     """Return *links*, oldest first, with each lease and its consecutive renewals merged."""
-    joined: list[DecidedLink] = []
+    result: list[DecidedLink] = []
     for link in links:
-        both = join(joined[-1], link) if joined else None
-        if both is None:
-            joined.append(link)
+        merged = merge_renewal(result[-1], link) if result else None
+        if merged is None:
+            result.append(link)
         else:
-            joined[-1] = both
-    return joined
+            result[-1] = merged
+    return result
 
 
-class KeptLinks:
+class RecentLinks:
     """
     Keeps the newest *links_max* links in memory, as JSON.
 
@@ -82,26 +82,26 @@ class KeptLinks:
         self.size = 0
         """The total size of the links, in bytes."""
         self._links_max = links_max
-        self._listed_max = listed_max(links_max)
+        self._unmerged_max = unmerged_max(links_max)
         self._bytes_max = bytes_max
-        self._older: deque[KeptLink] = deque()
+        self._older: deque[EncodedLink] = deque()
         """The older links, in which each lease is merged with its renewals."""
-        self._recent: deque[KeptLink] = deque()
+        self._recent: deque[EncodedLink] = deque()
         """The newest links, none of them merged."""
 
-    def __iter__(self) -> Iterator[KeptLink]:
+    def __iter__(self) -> Iterator[EncodedLink]:
         """Yield the links, oldest first."""
         return chain(self._older, self._recent)
 
-    def add(self, *links: KeptLink) -> None:
+    def add(self, *links: EncodedLink) -> None:
         """Keep *links*, which are newer than all others."""
         older, recent = self._older, self._recent
         recent += links
         self.size += sum(map(len, map(itemgetter(1), links)))
-        while recent and recent[0][0] <= links[-1][0] - self._listed_max:
+        while recent and recent[0][0] <= links[-1][0] - self._unmerged_max:
             older.append(recent.popleft())
-            if older[-1][1].startswith(_LEASE) and len(older) > 1:
-                self._join_renewal()
+            if older[-1][1].startswith(_LEASE_PREFIX) and len(older) > 1:
+                self._merge_last_renewal()
         while (count := len(older) + len(recent)) > self._links_max or (
             self.size > self._bytes_max and count > 1
         ):
@@ -115,20 +115,20 @@ class KeptLinks:
     def newest(self, count: int) -> list[DecidedLink]:
         """Return the newest *count* links, oldest first."""
         newest_first = islice(chain(reversed(self._recent), reversed(self._older)), max(0, count))
-        return [_decoded(kept) for kept in newest_first][::-1]
+        return [_decode(encoded) for encoded in newest_first][::-1]
 
-    def _join_renewal(self) -> None:
+    def _merge_last_renewal(self) -> None:
         older = self._older
-        if older[-2][1].startswith(_LEASE):
-            both = join(_decoded(older[-2]), _decoded(older[-1]))
-            if both is not None:
-                text = encode_link(both.link)
-                self.size += len(text) - len(older.pop()[1]) - len(older.pop()[1])
-                older.append((both.number, text))
+        if older[-2][1].startswith(_LEASE_PREFIX):
+            merged = merge_renewal(_decode(older[-2]), _decode(older[-1]))
+            if merged is not None:
+                encoded = encode_link(merged.link)
+                self.size += len(encoded) - len(older.pop()[1]) - len(older.pop()[1])
+                older.append((merged.number, encoded))
 
 
-def _decoded(kept: KeptLink) -> DecidedLink:
-    return DecidedLink(number=kept[0], link=decode_link(kept[1]))
+def _decode(encoded: EncodedLink) -> DecidedLink:
+    return DecidedLink(number=encoded[0], link=decode_link(encoded[1]))
 
 
 def replay(
@@ -139,11 +139,11 @@ def replay(
         # Skip the reads. To tell reads from writes, ask the version of the state machine that
         # originally applied this link. A command that is a read today may have been a write in that
         # version. Such a command must be replayed, because it updated its client's session record.
-        in_force = machine.of_version(version_of_machine(snapshot.charter))
+        versioned_machine = machine.of_version(version_of_machine(snapshot.charter))
         snapshot = apply_link(
             snapshot,
             decided.number,
-            _without_reads(decided.link, in_force),
+            _without_reads(decided.link, versioned_machine),
             machine=machine,
             sessions_max=sessions_max,
         ).snapshot
@@ -154,4 +154,7 @@ def _without_reads(link: Link, machine: StateMachine) -> Link:
     # A replay can skip reads: they change nothing, and nobody waits for their results any more.
     if not isinstance(link, Updates):
         return link
-    return replace(link, updates=tuple(u for u in link.updates if not machine.is_read(u.command)))
+    return replace(
+        link,
+        updates=tuple(update for update in link.updates if not machine.is_read(update.command)),
+    )

@@ -9,18 +9,18 @@ from typing_extensions import override
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState
 from multipaxos.runtime.codec import decode, decode_state, encode_state
-from multipaxos.runtime.codec.text import as_json
+from multipaxos.runtime.codec.chunked_json import to_json
 from multipaxos.runtime.storage.base import (
-    NEW,
-    Contents,
-    DamagedError,
+    TEMPORARY_SUFFIX,
+    CorruptStateError,
+    FileIdentity,
     FileStorage,
-    Identity,
+    StateFileContents,
     decode_header,
-    identity_in,
+    extract_identity,
 )
-from multipaxos.runtime.storage.file_system import Stamp
-from multipaxos.runtime.storage.history import KeptLinks
+from multipaxos.runtime.storage.file_system import FileSignature
+from multipaxos.runtime.storage.history import RecentLinks
 
 
 class _File(msgspec.Struct, forbid_unknown_fields=True):
@@ -30,7 +30,7 @@ class _File(msgspec.Struct, forbid_unknown_fields=True):
     content: msgspec.Raw
 
 
-class _Content(Identity, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class _Content(FileIdentity, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """
     The file's content: the fields that identify the server, followed by its state and history.
 
@@ -55,8 +55,8 @@ class JsonStorage(FileStorage):
     @override
     def __post_init__(self) -> None:
         super().__post_init__()
-        self._history = KeptLinks(self.history_max)
-        self._stamp: Stamp | None = None
+        self._history = RecentLinks(self.history_max)
+        self._file_signature: FileSignature | None = None
         """
         The file's inode, size and modification time, as recorded after our last write.
 
@@ -64,41 +64,41 @@ class JsonStorage(FileStorage):
         """
 
     @override
-    def _read(self) -> Contents | None:
+    def _read(self) -> StateFileContents | None:
         try:
-            text = self.files.read(self.path)
+            encoded = self.files.read(self.path)
         except FileNotFoundError:
             return None
-        content = self._parse(text)
+        content = self._parse(encoded)
         # A failed or interrupted save may have left a state that is readable but not durable. So
         # write the file again before acting on it. A sync alone is not enough once a sync has
         # failed: see RealFileSystem.rewrite.
-        self._replace_file(text)
-        self._history = KeptLinks(self.history_max)
+        self._replace_file(encoded)
+        self._history = RecentLinks(self.history_max)
         for number, link in content.history:
             self._history.add((number, bytes(link)))
-        return Contents(
-            identity=identity_in(content),
+        return StateFileContents(
+            identity=extract_identity(content),
             saves=content.saves,
             state=decode_state(bytes(content.state)),
         )
 
-    def _parse(self, text: bytes) -> _Content:
-        if not text:
-            raise DamagedError("it is empty")
-        file = decode(text, msgspec.json.Decoder(_File))
+    def _parse(self, encoded: bytes) -> _Content:
+        if not encoded:
+            raise CorruptStateError("it is empty")
+        file = decode(encoded, msgspec.json.Decoder(_File))
         content = bytes(file.content)
         if sha256(content).hexdigest() != file.checksum:
-            raise DamagedError("its checksum is wrong")
+            raise CorruptStateError("its checksum is wrong")
         return decode_header(content, _Content, self.path)
 
     @override
     def _write(self, save: Save, before: DurableState | None, saves: int) -> None:
         self._history.add_decided(save.decided)
-        self._replace_file(self._compose(save.state, saves))
+        self._replace_file(self._encode_file(save.state, saves))
 
-    def _compose(self, state: DurableState, saves: int) -> bytes:
-        content = as_json(
+    def _encode_file(self, state: DurableState, saves: int) -> bytes:
+        content = to_json(
             _Content(
                 **msgspec.structs.asdict(self.identity),
                 saves=saves,
@@ -106,18 +106,18 @@ class JsonStorage(FileStorage):
                 history=[(number, msgspec.Raw(link)) for number, link in self._history],
             )
         )
-        return as_json(_File(checksum=sha256(content).hexdigest(), content=msgspec.Raw(content)))
+        return to_json(_File(checksum=sha256(content).hexdigest(), content=msgspec.Raw(content)))
 
-    def _replace_file(self, text: bytes) -> None:
-        with closing(self._create_new()) as file:
-            file.write(0, text)
+    def _replace_file(self, encoded: bytes) -> None:
+        with closing(self._create_temporary()) as file:
+            file.write(0, encoded)
             file.sync()
-        self._stamp = self.files.stamp(self._beside(NEW))
-        self._switch_to_new()
+        self._file_signature = self.files.signature(self._suffixed_path(TEMPORARY_SUFFIX))
+        self._commit_temporary()
 
     @override
     def _is_in_place(self) -> bool:
-        return self.files.stamp(self.named_path) == self._stamp
+        return self.files.signature(self.named_path) == self._file_signature
 
     @override
     def _newest_links(self, count: int) -> list[DecidedLink]:

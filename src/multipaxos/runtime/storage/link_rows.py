@@ -19,8 +19,8 @@ from composable_paxos import LOWEST
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState, Link, NewMaster, Updates
 from multipaxos.runtime.codec import decode_link, encode_link
-from multipaxos.runtime.storage.base import DamagedError
-from multipaxos.runtime.storage.history import join, join_all, listed_max
+from multipaxos.runtime.storage.base import CorruptStateError
+from multipaxos.runtime.storage.history import merge_renewal, merge_renewals, unmerged_max
 
 CHECKPOINT_BYTES_MIN = 512 * 1024
 """
@@ -28,13 +28,13 @@ The minimum number of bytes of new links between two checkpoints.
 
 A smaller amount is not worth a checkpoint, because it can be replayed quickly after a restart.
 """
-LARGE_WORD_BYTES = 11 * 1024
+LARGE_ARGUMENT_BYTES = 11 * 1024
 """
 The threshold for large values, in bytes.
 
 Links count as large if the average size of their commands' arguments exceeds this threshold.
 """
-CHECKPOINT_BYTES_OF_LARGE = 16 * 2**20
+LARGE_VALUES_CHECKPOINT_BYTES = 16 * 2**20
 """
 The minimum number of bytes of new links between two checkpoints, if the links hold large values.
 
@@ -47,45 +47,47 @@ The limit on the total size of the stored links, in bytes.
 
 Above it, old links are deleted even if that leaves fewer than the configured number of links.
 """
-DELETED_TOGETHER = 16
+DELETE_BATCH_SIZE = 16
 """
 The number of old links that are deleted in one batch.
 
 Deleting them one per save would cost every save the write of an extra SQLite page.
 """
-LEASES = """length(text) <= 128 AND substr(text, 1, 16) = CAST('{"kind":"master"' AS BLOB)"""
+IS_LEASE_SQL = """length(text) <= 128 AND substr(text, 1, 16) = CAST('{"kind":"master"' AS BLOB)"""
 """
 An SQL condition for rows that hold a master's lease. It tests the length first, to skip large rows.
 """
 
 
-def seal(facts: tuple[object, ...], text: bytes = b"") -> bytes:
+def row_checksum(columns: tuple[object, ...], encoded: bytes = b"") -> bytes:
     """
-    Return the checksum of a row, from its *text* and its other columns (*facts*).
+    Return the checksum of a row, from its *encoded* and its other columns (*columns*).
 
     The facts identify the row, so a misplaced row is detected too. The checksum is SHA-256. CRC-32
     would be three times as fast, but would miss one corruption in four billion.
     """
-    checksum = sha256(repr(facts).encode())
-    checksum.update(text)
+    checksum = sha256(repr(columns).encode())
+    checksum.update(encoded)
     return checksum.digest()
 
 
-def unseal(facts: tuple[object, ...], text: object, checksum: object) -> bytes:
-    """Return a row's *text* if *checksum* matches, or raise DamagedError."""
-    if not isinstance(text, bytes) or seal(facts, text) != checksum:
-        raise DamagedError("its checksum is wrong")
-    return text
+def verify_row(columns: tuple[object, ...], encoded: object, checksum: object) -> bytes:
+    """Return a row's *encoded* if *checksum* matches, or raise DamagedError."""
+    if not isinstance(encoded, bytes) or row_checksum(columns, encoded) != checksum:
+        raise CorruptStateError("its checksum is wrong")
+    return encoded
 
 
-class Checkpoint:
+class CheckpointTracker:
     """Tracks the checkpoint on disk and the links since then, to tell when the next one is due."""
 
     def __init__(self, *, uid: str, is_keyed: bool) -> None:
         """Start without a checkpoint. The server's id *uid* seeds the timing of its checkpoints."""
         # Each server multiplies the threshold for a checkpoint by a factor of its own. Otherwise
         # all servers would write their checkpoints at the same link, and clients would stall.
-        self._spread = 1 + crc32(uid.encode()) % CHECKPOINT_BYTES_MIN / (2 * CHECKPOINT_BYTES_MIN)
+        self._jitter_factor = 1 + crc32(uid.encode()) % CHECKPOINT_BYTES_MIN / (
+            2 * CHECKPOINT_BYTES_MIN
+        )
         self._is_keyed = is_keyed
         self.instance = 0
         """The checkpoint holds the state after all links below this number."""
@@ -93,40 +95,43 @@ class Checkpoint:
         """Whether a setting that affects replaying has changed since the checkpoint was written."""
         self.links: list[Link] = []
         """The links since the checkpoint. They are kept only if the state is a key-value map."""
-        self._links_size = 0
-        self._words = 0
+        self._links_bytes = 0
+        self._argument_count = 0
         """The number of command names and arguments in the links since the checkpoint."""
-        self._size = 0
+        self._interval_bytes = 0
         """The minimum number of bytes of new links to wait for before the next checkpoint."""
 
     def is_due(self) -> bool:
         """Return whether the checkpoint is outdated, or the links after it have grown too large."""
-        are_large = self._links_size > LARGE_WORD_BYTES * self._words
-        least = CHECKPOINT_BYTES_OF_LARGE if are_large else CHECKPOINT_BYTES_MIN
-        return self.is_outdated or self._links_size > max(self._size, least) * self._spread
+        are_large = self._links_bytes > LARGE_ARGUMENT_BYTES * self._argument_count
+        bytes_min = LARGE_VALUES_CHECKPOINT_BYTES if are_large else CHECKPOINT_BYTES_MIN
+        return (
+            self.is_outdated
+            or self._links_bytes > max(self._interval_bytes, bytes_min) * self._jitter_factor
+        )
 
-    def follow(self, link: Link, size: int) -> None:
+    def record_link(self, link: Link, size: int) -> None:
         """Record another *link* of *size* bytes after the checkpoint."""
         if self._is_keyed:
             self.links.append(link)
-        self._links_size += size
+        self._links_bytes += size
         updates = link.updates if isinstance(link, Updates) else ()
-        self._words += 1 + sum(len(update.command) for update in updates)
+        self._argument_count += 1 + sum(len(update.command) for update in updates)
 
     def begin_next(self) -> None:
         """Reset the counts, because the checkpoint that begins now covers all links so far."""
         self.is_outdated = False
         self.links = []
-        self._links_size = self._words = 0
+        self._links_bytes = self._argument_count = 0
 
-    def renew(self, instance: int, size: int) -> None:
+    def record_checkpoint(self, instance: int, size: int) -> None:
         """
         Record a complete checkpoint, which holds the state after all links below *instance*.
 
         The next checkpoint is not due before *size* bytes of further links.
         """
         self.instance = instance
-        self._size = size
+        self._interval_bytes = size
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,7 +140,7 @@ class AcceptedRow:
 
     number: int
     link: Link
-    text: bytes
+    encoded: bytes
     checksum: bytes
 
 
@@ -149,16 +154,16 @@ class LinkRows:
     def __init__(self, *, history_max: int) -> None:
         """Start without rows. Keep *history_max* decided links, plus any needed for replay."""
         self.history_max = history_max
-        self._listed_max = listed_max(history_max)
+        self._unmerged_max = unmerged_max(history_max)
         self.accepted: AcceptedRow | None = None
         """The row of the accepted value, if there is one."""
-        self._newest = -1
+        self._newest_number = -1
         """The number of the newest decided link; -1 if there is none."""
-        self._last: DecidedLink | None = None
+        self._last_decided: DecidedLink | None = None
         """The newest decided link, if it is known."""
-        self._oldest = 0
+        self._oldest_number = 0
         """No row has a lower number than this."""
-        self._joined_to = 0
+        self._merged_until = 0
         """Below this number, leases have been merged with their renewals."""
         self._bytes = 0
         """The total size of the stored links' JSON texts, in bytes."""
@@ -179,35 +184,39 @@ class LinkRows:
         newest, count = database.execute(
             "SELECT max(number), count(*) FROM links WHERE number < ?", (instance,)
         ).fetchone()
-        self._oldest = self._joined_to = oldest or 0
+        self._oldest_number = self._merged_until = oldest or 0
         self._bytes = int(size)
-        self._newest = -1 if newest is None else newest
-        leases = _intact(database, f"WHERE number < ? AND {LEASES} ORDER BY number", (instance,))
-        self._count = count - len(leases) + len(join_all(leases))
-        self._last = leases[-1] if leases and leases[-1].number == newest else None
+        self._newest_number = -1 if newest is None else newest
+        leases = _select_intact_links(
+            database, f"WHERE number < ? AND {IS_LEASE_SQL} ORDER BY number", (instance,)
+        )
+        self._count = count - len(leases) + len(merge_renewals(leases))
+        self._last_decided = leases[-1] if leases and leases[-1].number == newest else None
 
     def load_accepted(self, database: sqlite3.Connection, number: int) -> AcceptedRow:
         """Return the row of the value that was accepted for link *number*. Raises DamagedError."""
-        missing = "the value that it accepted is missing"
-        (text,) = texts_in(database, "link", range(number, number + 1), missing)
-        self.accepted = AcceptedRow(number, decode_link(text), text, seal(("link", number), text))
+        error_if_missing = "the value that it accepted is missing"
+        (encoded,) = read_rows(database, "link", range(number, number + 1), error_if_missing)
+        self.accepted = AcceptedRow(
+            number, decode_link(encoded), encoded, row_checksum(("link", number), encoded)
+        )
         return self.accepted
 
     def history(self, database: sqlite3.Connection, count: int) -> list[DecidedLink]:
         """Return the newest *count* decided links, oldest first."""
-        listed_from = self._newest - self._listed_max + 1
+        unmerged_from = self._newest_number - self._unmerged_max + 1
         newest_first: list[DecidedLink] = []
-        which = "WHERE number <= ? ORDER BY number DESC"
-        with closing(_select(database, "link", which, (self._newest,))) as rows:
-            for number, text, checksum in rows:
-                intact = unseal(("link", number), text, checksum)
-                link = DecidedLink(number=number, link=decode_link(intact))
+        clause = "WHERE number <= ? ORDER BY number DESC"
+        with closing(_select(database, "link", clause, (self._newest_number,))) as rows:
+            for number, encoded, checksum in rows:
+                verified = verify_row(("link", number), encoded, checksum)
+                link = DecidedLink(number=number, link=decode_link(verified))
                 after = newest_first[-1] if newest_first else None
-                both = None
-                if after is not None and after.number < listed_from:
-                    both = join(link, after)
-                if both is not None:
-                    newest_first[-1] = both
+                merged = None
+                if after is not None and after.number < unmerged_from:
+                    merged = merge_renewal(link, after)
+                if merged is not None:
+                    newest_first[-1] = merged
                 elif len(newest_first) < min(count, self.history_max):
                     newest_first.append(link)
                 else:
@@ -224,77 +233,85 @@ class LinkRows:
         """
         undecided, links = self.accepted, []
         for decided in save.decided:
-            text = encode_link(decided.link)
-            links.append((decided.link, len(text)))
-            self._newest = max(self._newest, decided.number)
-            last = self._last if isinstance(decided.link, NewMaster) else None
-            if last is None or join(last, decided) is None:
+            encoded = encode_link(decided.link)
+            links.append((decided.link, len(encoded)))
+            self._newest_number = max(self._newest_number, decided.number)
+            last = self._last_decided if isinstance(decided.link, NewMaster) else None
+            if last is None or merge_renewal(last, decided) is None:
                 self._count += 1
-            self._last = decided
+            self._last_decided = decided
             if undecided is not None and undecided.number == decided.number:
                 row, undecided = undecided, None
-                if row.text == text:
+                if row.encoded == encoded:
                     continue
-                self._drop(database, row.number, row.text)
-            self._put(database, decided.number, text, seal(("link", decided.number), text))
+                self._drop(database, row.number, row.encoded)
+            self._put(
+                database, decided.number, encoded, row_checksum(("link", decided.number), encoded)
+            )
         accepted = _accepted_row(save.state, undecided)
         if accepted is not undecided:
             if undecided is not None:
                 # Delete the row of the link that was accepted earlier: it was never decided.
-                self._drop(database, undecided.number, undecided.text)
+                self._drop(database, undecided.number, undecided.encoded)
             if accepted is not None:
-                self._put(database, accepted.number, accepted.text, accepted.checksum)
+                self._put(database, accepted.number, accepted.encoded, accepted.checksum)
         self.accepted = accepted
         return links
 
-    def sweep(self, database: sqlite3.Connection, *, needed_from: int) -> None:
+    def trim(self, database: sqlite3.Connection, *, needed_from: int) -> None:
         """
         Shrink the history by one batch: merge leases with their renewals, and delete old links.
 
         Links from number *needed_from* on are left alone.
         """
         is_large = self._bytes > HISTORY_BYTES_MAX
-        batch_size = 1 if is_large else DELETED_TOGETHER
+        batch_size = 1 if is_large else DELETE_BATCH_SIZE
         until = needed_from
         if not is_large:
-            until = min(until, self._newest - self._listed_max + 1)
-        if until - 1 - self._joined_to >= batch_size:
-            self._join_renewals(database, until)
-        are_many = self._count - self.history_max >= DELETED_TOGETHER
-        if (is_large or are_many) and self._oldest < self._joined_to:
+            until = min(until, self._newest_number - self._unmerged_max + 1)
+        if until - 1 - self._merged_until >= batch_size:
+            self._merge_renewals(database, until)
+        has_too_many = self._count - self.history_max >= DELETE_BATCH_SIZE
+        if (is_large or has_too_many) and self._oldest_number < self._merged_until:
             self._delete_oldest(database)
 
-    def _join_renewals(self, database: sqlite3.Connection, until: int) -> None:
+    def _merge_renewals(self, database: sqlite3.Connection, until: int) -> None:
         """Merge the next batch of leases with their renewals. Stop before link number *until*."""
-        which = f"WHERE number >= ? AND number < ? AND {LEASES} ORDER BY number LIMIT ?"
-        at_most = DELETED_TOGETHER + 1
-        leases = _intact(database, which, (self._joined_to, until, at_most))
+        clause = f"WHERE number >= ? AND number < ? AND {IS_LEASE_SQL} ORDER BY number LIMIT ?"
+        limit = DELETE_BATCH_SIZE + 1
+        leases = _select_intact_links(database, clause, (self._merged_until, until, limit))
         # Let the next call start at the last link examined here, because the link after that one
         # may be its renewal.
-        self._joined_to = leases[-1].number if len(leases) == at_most else until - 1
-        joined = join_all(leases)
-        for link in set(leases).difference(joined):
+        self._merged_until = leases[-1].number if len(leases) == limit else until - 1
+        merged = merge_renewals(leases)
+        for link in set(leases).difference(merged):
             self._drop(database, link.number, encode_link(link.link))
-        for link in set(joined).difference(leases):
-            text = encode_link(link.link)
-            self._put(database, link.number, text, seal(("link", link.number), text))
+        for link in set(merged).difference(leases):
+            encoded = encode_link(link.link)
+            self._put(database, link.number, encoded, row_checksum(("link", link.number), encoded))
 
     def _delete_oldest(self, database: sqlite3.Connection) -> None:
-        swept = database.execute(
+        deleted = database.execute(
             "SELECT number, length(text) FROM links WHERE number < ? ORDER BY number LIMIT ?",
-            (self._joined_to, DELETED_TOGETHER),
+            (self._merged_until, DELETE_BATCH_SIZE),
         ).fetchall()
-        self._oldest = swept[-1][0] + 1 if len(swept) == DELETED_TOGETHER else self._joined_to
-        self._bytes -= sum(size for _, size in swept)
-        self._count -= len(swept)
-        database.execute("DELETE FROM links WHERE number < ?", (self._oldest,))
+        self._oldest_number = (
+            deleted[-1][0] + 1 if len(deleted) == DELETE_BATCH_SIZE else self._merged_until
+        )
+        self._bytes -= sum(size for _, size in deleted)
+        self._count -= len(deleted)
+        database.execute("DELETE FROM links WHERE number < ?", (self._oldest_number,))
 
-    def _put(self, database: sqlite3.Connection, number: int, text: bytes, checksum: bytes) -> None:
-        self._bytes += len(text)
-        database.execute("INSERT OR REPLACE INTO links VALUES (?, ?, ?)", (number, text, checksum))
+    def _put(
+        self, database: sqlite3.Connection, number: int, encoded: bytes, checksum: bytes
+    ) -> None:
+        self._bytes += len(encoded)
+        database.execute(
+            "INSERT OR REPLACE INTO links VALUES (?, ?, ?)", (number, encoded, checksum)
+        )
 
-    def _drop(self, database: sqlite3.Connection, number: int, text: bytes) -> None:
-        self._bytes -= len(text)
+    def _drop(self, database: sqlite3.Connection, number: int, encoded: bytes) -> None:
+        self._bytes -= len(encoded)
         database.execute("DELETE FROM links WHERE number = ?", (number,))
 
 
@@ -305,48 +322,48 @@ def _accepted_row(state: DurableState, row: AcceptedRow | None) -> AcceptedRow |
     number, link = state.instance, state.acceptor.accepted_value
     if row is not None and row.number == number and row.link is link:
         return row
-    text = encode_link(link)
-    if row is not None and row.number == number and row.text == text:
+    encoded = encode_link(link)
+    if row is not None and row.number == number and row.encoded == encoded:
         return row
-    return AcceptedRow(number, link, text, seal(("link", number), text))
+    return AcceptedRow(number, link, encoded, row_checksum(("link", number), encoded))
 
 
-def texts_in(
-    database: sqlite3.Connection, kind: str, numbers: range, missing: str
+def read_rows(
+    database: sqlite3.Connection, kind: str, numbers: range, error_if_missing: str
 ) -> Iterator[bytes]:
     """
     Yield the text of each row whose number is in *numbers*.
 
     *kind* selects the table: "link" for log entries, or "block" for the parts of a checkpoint. If
-    any row is absent, raise a DamagedError, using *missing* as its message.
+    any row is absent, raise a DamagedError, using *error_if_missing* as its message.
     """
-    which, count = "WHERE number >= ? AND number < ? ORDER BY number", 0
-    with closing(_select(database, kind, which, (numbers.start, numbers.stop))) as rows:
-        for number, text, checksum in rows:
+    clause, count = "WHERE number >= ? AND number < ? ORDER BY number", 0
+    with closing(_select(database, kind, clause, (numbers.start, numbers.stop))) as rows:
+        for number, encoded, checksum in rows:
             count += 1
-            yield unseal((kind, number), text, checksum)
+            yield verify_row((kind, number), encoded, checksum)
     if count != numbers.stop - numbers.start:
-        raise DamagedError(missing)
+        raise CorruptStateError(error_if_missing)
 
 
-def _intact(
-    database: sqlite3.Connection, which: str, parameters: tuple[int, ...]
+def _select_intact_links(
+    database: sqlite3.Connection, clause: str, parameters: tuple[int, ...]
 ) -> list[DecidedLink]:
     """
-    Return the links that match the SQL clause *which*.
+    Return the links that match the SQL clause *clause*.
 
     Damaged rows are skipped here. They cause an error only when they are needed elsewhere.
     """
     return [
-        DecidedLink(number=number, link=decode_link(text))
-        for number, text, checksum in _select(database, "link", which, parameters)
-        if seal(("link", number), text) == checksum
+        DecidedLink(number=number, link=decode_link(encoded))
+        for number, encoded, checksum in _select(database, "link", clause, parameters)
+        if row_checksum(("link", number), encoded) == checksum
     ]
 
 
 def _select(
-    database: sqlite3.Connection, kind: str, which: str, parameters: tuple[int, ...]
+    database: sqlite3.Connection, kind: str, clause: str, parameters: tuple[int, ...]
 ) -> sqlite3.Cursor:
     # The interpolated parts are constants of this package, never outside input.
-    query = f"SELECT number, CAST(text AS BLOB), checksum FROM {kind}s {which}"  # noqa: S608
+    query = f"SELECT number, CAST(text AS BLOB), checksum FROM {kind}s {clause}"  # noqa: S608
     return database.execute(query, parameters)

@@ -30,10 +30,10 @@ from multipaxos.chain.links import (
     EarlyVote,
     Link,
     Snapshot,
+    new_votes,
     tag_of,
-    votes_beyond,
 )
-from multipaxos.machines.keyspace.flat import StateBuilder
+from multipaxos.machines.keyspace.flat_view import StateBuilder
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.runtime.codec import (
     decode,
@@ -45,38 +45,42 @@ from multipaxos.runtime.codec import (
     encode_votes,
     wire,
 )
-from multipaxos.runtime.codec.parts import early_vote_from_wire, early_vote_to_wire, link_to_raw
-from multipaxos.runtime.codec.text import as_json, verbatim
+from multipaxos.runtime.codec.chunked_json import raw_json, to_json
+from multipaxos.runtime.codec.conversions import (
+    early_vote_from_wire,
+    early_vote_to_wire,
+    link_to_raw,
+)
 from multipaxos.runtime.storage.base import (
-    Contents,
-    DamagedError,
-    Identity,
-    acceptor_of,
+    CorruptStateError,
+    FileIdentity,
+    StateFileContents,
+    build_acceptor_state,
     decode_header,
-    identity_in,
-    life_of,
+    extract_identity,
+    incarnation_fields,
 )
 from multipaxos.runtime.storage.blocks import (
     BLOCK_BYTES,
-    blocks_of,
-    entries_of,
+    encode_blocks,
+    keyed_entries,
     read_block,
 )
-from multipaxos.runtime.storage.history import KeptLink, KeptLinks, replay
+from multipaxos.runtime.storage.history import EncodedLink, RecentLinks, replay
 from multipaxos.runtime.storage.records import Record
-from multipaxos.system.garbage import no_garbage_collection
+from multipaxos.system.gc_suspension import no_garbage_collection
 
 HEADER, HISTORY, ENTRIES, SNAPSHOT, SAVE = b"header", b"history", b"entries", b"snapshot", b"save"
 
-_AS_ACCEPTED = Raw(b"null")
+_SAME_AS_ACCEPTED = Raw(b"null")
 """
 A placeholder for the link that the previous save recorded as accepted. It avoids writing the same
 link twice.
 """
-_NONE = Raw()
+_ABSENT = Raw()
 
 
-class Header(Identity, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class LogHeader(FileIdentity, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The first record of a log: whose state this is, and how to read and replay the rest."""
 
     saves: int
@@ -88,7 +92,7 @@ class Header(Identity, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """Whether the keys are in ``entries`` records instead of in the snapshot."""
 
 
-class _Save(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
+class _SaveRecord(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     """
     One save, as in ``{"promised":[1,"A"],"accepted":[1,"A"],"decided":[null],"value":{…}}``.
 
@@ -100,14 +104,14 @@ class _Save(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     accepted: tuple[int, str]
     decided: list[Raw]
     """The links that were decided since the previous save."""
-    value: Raw = _NONE
+    value: Raw = _ABSENT
     """The accepted link, if there is one."""
-    life: Raw = _NONE
+    life: Raw = _ABSENT
     """
-    The state's rarely changing fields, such as how the cluster began (see ``life_of``). They are
+    The state's rarely changing fields, such as how the cluster began (see ``incarnation_fields``). They are
     present only if they have changed since the previous save.
     """
-    early: tuple[wire.EarlyVote, ...] = ()
+    early: tuple[wire.WireEarlyVote, ...] = ()
     """
     Acceptances of links beyond the first undecided one. They occur when the elected leader proposes
     several links at a time.
@@ -118,45 +122,54 @@ class _Save(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     """
 
 
-_histories = msgspec.json.Decoder(list[tuple[int, Raw]])
-_saves = msgspec.json.Decoder(_Save)
+_history_decoder = msgspec.json.Decoder(list[tuple[int, Raw]])
+_save_decoder = msgspec.json.Decoder(_SaveRecord)
 
 # ------------------------------------------------------------------------------------------ writing
 
 
-def save_text(state: DurableState, before: DurableState, decided: Iterable[DecidedLink]) -> bytes:
+def encode_save(state: DurableState, before: DurableState, decided: Iterable[DecidedLink]) -> bytes:
     """
     Return the record of one save: what has changed between the states *before* and *state*.
 
     *decided* holds the links that were decided in between.
     """
-    acceptor, known, early = state.acceptor, before.acceptor.accepted_value, before.early_votes
-    record = _Save(acceptor.promised_id, acceptor.accepted_id, [])
-    for each in decided:
-        record.decided.append(_written(each.link, known, early))
-        known = None  # The value accepted in *before* can match only the first decided link.
+    acceptor, last_accepted, early_votes = (
+        state.acceptor,
+        before.acceptor.accepted_value,
+        before.early_votes,
+    )
+    record = _SaveRecord(acceptor.promised_id, acceptor.accepted_id, [])
+    for decided_link in decided:
+        record.decided.append(_link_or_reference(decided_link.link, last_accepted, early_votes))
+        last_accepted = (
+            None  # The value accepted in *before* can match only the first decided link.
+        )
     if acceptor.accepted_id != LOWEST:
-        record.value = _written(acceptor.accepted_value, known, early)
-    if life_of(before) != life_of(state):
-        life = replace(state, instance=0, acceptor=AcceptorState(), early_votes=())
-        record.life, early = Raw(encode_votes(life)), ()
+        record.value = _link_or_reference(acceptor.accepted_value, last_accepted, early_votes)
+    if incarnation_fields(before) != incarnation_fields(state):
+        incarnation = replace(state, instance=0, acceptor=AcceptorState(), early_votes=())
+        record.life, early_votes = Raw(encode_votes(incarnation)), ()
     if state.early_votes:
-        record.early = tuple(map(early_vote_to_wire, votes_beyond(early, state.early_votes)))
-    return as_json(record)
+        record.early = tuple(map(early_vote_to_wire, new_votes(early_votes, state.early_votes)))
+    return to_json(record)
 
 
-def _written(link: Link, accepted: Link | None, early: Iterable[EarlyVote]) -> Raw:
+def _link_or_reference(link: Link, accepted: Link | None, early_votes: Iterable[EarlyVote]) -> Raw:
     """Return the JSON of *link*, or a short reference if it was already saved as accepted."""
     if link is accepted or (accepted is not None and link == accepted):
-        return _AS_ACCEPTED
-    for vote in early:
+        return _SAME_AS_ACCEPTED
+    for vote in early_votes:
         if tag_of(vote.value) == tag_of(link) and vote.value == link:
-            return Raw(as_json(tag_of(link)))
+            return Raw(to_json(tag_of(link)))
     return link_to_raw(link)
 
 
 def checkpoint_records(
-    contents: Contents, history: Sequence[KeptLink], machine: StateMachine, sessions_max: int
+    contents: StateFileContents,
+    history: Sequence[EncodedLink],
+    machine: StateMachine,
+    sessions_max: int,
 ) -> Iterator[Record]:
     """
     Return the records that begin a file. Most are encoded only when they are asked for.
@@ -168,36 +181,36 @@ def checkpoint_records(
     The other records are encoded during later saves, which may run in the event loop.
     """
     state, snapshot = contents.state, contents.state.snapshot
-    entries = entries_of(machine, snapshot.value)
-    header = Header(
+    entries = keyed_entries(machine, snapshot.value)
+    header = LogHeader(
         **msgspec.structs.asdict(contents.identity),
         saves=contents.saves - 1,
         link=state.instance,
         sessions_max=sessions_max,
         has_entries=entries is not None,
     )
-    links = ((HISTORY, as_json(some)) for some in _in_blocks(history))
-    first, votes = [*islice(links, 1)], save_text(state, DurableState(birth=""), ())
+    links = ((HISTORY, to_json(history_block)) for history_block in _split_into_blocks(history))
+    first_block, votes = [*islice(links, 1)], encode_save(state, DurableState(birth=""), ())
 
     def records() -> Iterator[Record]:
-        yield HEADER, as_json(header)
-        while first:
-            yield first.pop()
+        yield HEADER, to_json(header)
+        while first_block:
+            yield first_block.pop()
         yield from links
-        for block in () if entries is None else blocks_of(entries):
+        for block in () if entries is None else encode_blocks(entries):
             yield ENTRIES, block
-        rest = snapshot if entries is None else replace(snapshot, value=None)
-        yield SNAPSHOT, encode_snapshot(rest)
+        remaining_state = snapshot if entries is None else replace(snapshot, value=None)
+        yield SNAPSHOT, encode_snapshot(remaining_state)
         yield SAVE, votes
 
     return records()
 
 
-def _in_blocks(history: Sequence[KeptLink]) -> Iterator[list[tuple[int, Raw]]]:
+def _split_into_blocks(history: Sequence[EncodedLink]) -> Iterator[list[tuple[int, Raw]]]:
     block, size = [], 0
-    for number, text in history:
-        block.append((number, verbatim(text)))
-        size += len(text)
+    for number, payload in history:
+        block.append((number, raw_json(payload)))
+        size += len(payload)
         if size >= BLOCK_BYTES:
             yield block
             block, size = [], 0
@@ -208,83 +221,95 @@ def _in_blocks(history: Sequence[KeptLink]) -> Iterator[list[tuple[int, Raw]]]:
 # ------------------------------------------------------------------------------------------ reading
 
 
-def read_header(records: Iterator[Record], path: Path) -> Header:
+def read_header(records: Iterator[Record], path: Path) -> LogHeader:
     """Read the first record. Raises DamagedError, or StorageError for an unsupported format."""
-    kind, text = next(records, (b"", b""))
+    kind, payload = next(records, (b"", b""))
     if kind != HEADER:
-        raise DamagedError("it does not say which server's state it is")
-    return decode_header(text, Header, path)
+        raise CorruptStateError("it does not say which server's state it is")
+    return decode_header(payload, LogHeader, path)
 
 
 def read_log(
-    records: Iterator[Record], path: Path, machine: StateMachine, history: KeptLinks
-) -> Contents:
+    records: Iterator[Record], path: Path, machine: StateMachine, history: RecentLinks
+) -> StateFileContents:
     """Return the state that *records* describe, and add the decided links in them to *history*."""
     header = read_header(records, path)
     with no_garbage_collection():
         snapshot = _read_checkpoint(records, header, history)
-    link, saves, last = header.link, header.saves, None
-    life = known = b""
-    early: list[EarlyVote] = []
-    for kind, text in records:
+    link_number, saves, last_save = header.link, header.saves, None
+    incarnation = last_accepted = b""
+    early_votes: list[EarlyVote] = []
+    for kind, payload in records:
         if kind != SAVE:
-            raise DamagedError("a part of the checkpoint lies among the saves")
-        last = decode(text, _saves)
-        for raw in last.decided:
-            written = _link_in(raw, known, early)
-            history.add((link, written))
+            raise CorruptStateError("a part of the checkpoint lies among the saves")
+        last_save = decode(payload, _save_decoder)
+        for raw in last_save.decided:
+            encoded_link = _resolve_link(raw, last_accepted, early_votes)
+            history.add((link_number, encoded_link))
             # Skip the replay if the file is for another kind of state machine. The caller refuses
             # such a file anyway.
             if header.machine == machine.kind:
-                decided = [DecidedLink(number=link, link=decode_link(written))]
+                decided = [DecidedLink(number=link_number, link=decode_link(encoded_link))]
                 snapshot = replay(
                     snapshot, decided, machine=machine, sessions_max=header.sessions_max
                 )
-            link += 1
-        known = _link_in(last.value, known, early)
-        early = [] if last.life else [vote for vote in early if vote.link > link]
-        early += map(early_vote_from_wire, last.early)
-        life = bytes(last.life) or life
+            link_number += 1
+        last_accepted = _resolve_link(last_save.value, last_accepted, early_votes)
+        early_votes = (
+            [] if last_save.life else [vote for vote in early_votes if vote.link > link_number]
+        )
+        early_votes += map(early_vote_from_wire, last_save.early)
+        incarnation = bytes(last_save.life) or incarnation
         saves += 1
-    if last is None:
-        raise DamagedError("its votes are missing")
-    identity = identity_in(header)
-    state = replace(decode_votes(life, snapshot), instance=link, acceptor=_votes_in(last, known))
-    return Contents(identity=identity, saves=saves, state=replace(state, early_votes=tuple(early)))
+    if last_save is None:
+        raise CorruptStateError("its votes are missing")
+    identity = extract_identity(header)
+    state = replace(
+        decode_votes(incarnation, snapshot),
+        instance=link_number,
+        acceptor=_acceptor_state(last_save, last_accepted),
+    )
+    return StateFileContents(
+        identity=identity, saves=saves, state=replace(state, early_votes=tuple(early_votes))
+    )
 
 
-def _link_in(raw: Raw, accepted: bytes, early: Sequence[EarlyVote]) -> bytes:
+def _resolve_link(raw: Raw, accepted: bytes, early_votes: Sequence[EarlyVote]) -> bytes:
     """
     Return the encoded link that *raw* stands for.
 
     *raw* is either the link itself, or a reference to a link that an earlier record saved as
     accepted.
     """
-    text = bytes(raw)
-    if not text.startswith(b'"'):
-        return accepted if raw == _AS_ACCEPTED else text
-    for vote in early:
-        if as_json(tag_of(vote.value)) == text:
+    payload = bytes(raw)
+    if not payload.startswith(b'"'):
+        return accepted if raw == _SAME_AS_ACCEPTED else payload
+    for vote in early_votes:
+        if to_json(tag_of(vote.value)) == payload:
             return encode_link(vote.value)
-    raise DamagedError("it refers to an early vote that is missing")
+    raise CorruptStateError("it refers to an early vote that is missing")
 
 
-def _read_checkpoint(records: Iterator[Record], header: Header, history: KeptLinks) -> Snapshot:
+def _read_checkpoint(
+    records: Iterator[Record], header: LogHeader, history: RecentLinks
+) -> Snapshot:
     entries = StateBuilder()
-    for kind, text in records:
+    for kind, payload in records:
         if kind == HISTORY:
-            for number, link in decode(text, _histories):
+            for number, link in decode(payload, _history_decoder):
                 history.add((number, bytes(link)))
         elif kind == ENTRIES:
-            read_block(text, entries)
+            read_block(payload, entries)
         elif kind == SNAPSHOT:
-            snapshot = decode_snapshot(text)
+            snapshot = decode_snapshot(payload)
             return replace(snapshot, value=entries.finish()) if header.has_entries else snapshot
         else:
             break
-    raise DamagedError("a part of the state is missing")
+    raise CorruptStateError("a part of the state is missing")
 
 
-def _votes_in(save: _Save, value: bytes) -> AcceptorState:
+def _acceptor_state(save: _SaveRecord, value: bytes) -> AcceptorState:
     promised, accepted = ProposalID(*save.promised), ProposalID(*save.accepted)
-    return acceptor_of(promised, accepted, None if accepted == LOWEST else decode_link(value))
+    return build_acceptor_state(
+        promised, accepted, None if accepted == LOWEST else decode_link(value)
+    )

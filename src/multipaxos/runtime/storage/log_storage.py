@@ -15,21 +15,21 @@ from typing_extensions import override
 
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState
-from multipaxos.machines.pieces import count_words
+from multipaxos.machines.chunking import count_arguments
 from multipaxos.machines.state_machine import State
 from multipaxos.runtime.storage.base import (
-    NEW,
-    Contents,
+    TEMPORARY_SUFFIX,
     FileStorage,
-    only_links_lead_to,
+    StateFileContents,
+    is_replayable,
     switches_version,
 )
-from multipaxos.runtime.storage.blocks import is_mostly_gone
+from multipaxos.runtime.storage.blocks import is_mostly_deleted
+from multipaxos.runtime.storage.directory_lock import DirectoryLock
 from multipaxos.runtime.storage.downgrade import block_older_versions
-from multipaxos.runtime.storage.history import KeptLinks
+from multipaxos.runtime.storage.history import RecentLinks
 from multipaxos.runtime.storage.json_storage import JsonStorage
-from multipaxos.runtime.storage.log_format import SAVE, checkpoint_records, read_log, save_text
-from multipaxos.runtime.storage.place import Place
+from multipaxos.runtime.storage.log_format import SAVE, checkpoint_records, encode_save, read_log
 from multipaxos.runtime.storage.records import Record, RecordWriter, read_records
 from multipaxos.runtime.storage.sqlite_storage import SqliteStorage
 from multipaxos.system.platforms import IS_WINDOWS
@@ -39,7 +39,7 @@ HISTORY_BYTES_MAX = 4 * 2**20
 The size limit of the *history*: the most recent entries of the replicated log, which are kept in
 memory and in every checkpoint.
 """
-WORDS_OF_A_SAVE = 40
+SAVE_OVERHEAD_ARGUMENTS = 40
 """
 The fixed cost of replaying one save, expressed as the number of words that take as long to replay.
 A word is a command's name or one argument.
@@ -129,18 +129,18 @@ class LogStorage(FileStorage):
         super().__post_init__()
         # Each server multiplies the thresholds for a checkpoint by a factor of its own. Otherwise
         # all servers would write their checkpoints at the same time.
-        self._spread = 1 + crc32(self.uid.encode()) % 1000 / 2000
-        self._name = str(self.named_path)
-        self._history = KeptLinks(self.history_max, HISTORY_BYTES_MAX)
-        self._unlisted: list[DecidedLink] = []
+        self._jitter_factor = 1 + crc32(self.uid.encode()) % 1000 / 2000
+        self._path_string = str(self.named_path)
+        self._history = RecentLinks(self.history_max, HISTORY_BYTES_MAX)
+        self._pending_history: list[DecidedLink] = []
         """The decided log entries that have not been added to ``_history`` yet."""
         self._bookkeeping_at = 0
         """The file size at which the next bookkeeping is due; see BOOKKEEPINGS_MIN."""
         self._writer: RecordWriter | None = None
-        self._next: _NextFile | None = None
+        self._next_file: _NextFile | None = None
         """The file with the next checkpoint, while it is being written."""
         self._checkpoint_size = 0
-        self._words = 0
+        self._arguments_to_replay = 0
         """How much loading would have to replay, counted in command names and arguments."""
         self._torn_bytes = 0
         """The size of an incomplete last record that loading found."""
@@ -150,7 +150,7 @@ class LogStorage(FileStorage):
     @property
     def is_writing_checkpoint(self) -> bool:
         """Whether a new checkpoint is partly written. It advances only with further saves."""
-        return self._next is not None
+        return self._next_file is not None
 
     @override
     def note_slow_link(self, seconds: float) -> None:
@@ -158,39 +158,39 @@ class LogStorage(FileStorage):
         self._bookkeeping_at = 0
 
     @override
-    def _open(self) -> Place:
-        place = super()._open()
+    def _open(self) -> DirectoryLock:
+        directory_lock = super()._open()
         try:
             block_older_versions(self.named_path, self.files)
         except OSError as error:
             self.close()
-            raise self._cannot_save(error) from error
-        return place
+            raise self._save_error(error) from error
+        return directory_lock
 
     @override
-    def _read(self) -> Contents | None:
-        self._history, self._unlisted = KeptLinks(self.history_max, HISTORY_BYTES_MAX), []
+    def _read(self) -> StateFileContents | None:
+        self._history, self._pending_history = RecentLinks(self.history_max, HISTORY_BYTES_MAX), []
         try:
             with self.files.open_to_read(self.path) as file:
-                records = read_records(file, self._note_torn)
+                records = read_records(file, self._record_torn_write)
                 return read_log(records, self.path, self.machine, self._history)
         except FileNotFoundError:
             return None
 
-    def _note_torn(self, size: int) -> None:
+    def _record_torn_write(self, size: int) -> None:
         self._torn_bytes = size
 
     @override
-    def _adopt(
+    def _prepare_to_resume(
         self, state: DurableState, saves: int, history: Iterable[DecidedLink] | None
     ) -> None:
         # Rewrite the whole file. The last record of the loaded file, and the file's directory
         # entry, may not have reached the disk yet. Rewriting makes both durable, and also drops a
         # half-written last record.
         if history is not None:
-            self._history = KeptLinks(self.history_max, HISTORY_BYTES_MAX)
+            self._history = RecentLinks(self.history_max, HISTORY_BYTES_MAX)
             self._history.add_decided(history)
-        self._write_whole(state, saves)
+        self._rewrite_file(state, saves)
         if self._torn_bytes:
             self.tell(
                 f"dropped the last {self._torn_bytes:,} bytes of {self.path}: an incomplete save, "
@@ -200,48 +200,50 @@ class LogStorage(FileStorage):
 
     @override
     def _is_in_place(self) -> bool:
-        return self._writer is None or self._writer.is_at(self._name)
+        return self._writer is None or self._writer.is_at(self._path_string)
 
     @override
     def _write(self, save: Save, before: DurableState | None, saves: int) -> None:
-        self._unlisted += save.decided
+        self._pending_history += save.decided
         writer = self._writer
         if writer is None or before is None or not self._can_append(save, before):
-            self._write_whole(save.state, saves)
+            self._rewrite_file(save.state, saves)
             return
-        text = save_text(save.state, before, save.decided)
-        writer.append(SAVE, text, reserves=True)
+        payload = encode_save(save.state, before, save.decided)
+        writer.append(SAVE, payload, preallocates=True)
         writer.file.sync()
-        self._words += WORDS_OF_A_SAVE + count_words(text)
+        self._arguments_to_replay += SAVE_OVERHEAD_ARGUMENTS + count_arguments(payload)
         if writer.size < self._bookkeeping_at:
             return
-        self._list_links()
-        if self._next is None:
+        self._update_history()
+        if self._next_file is None:
             interval = min(self.replay_words, self.replay_bytes) // BOOKKEEPINGS_MIN
             self._bookkeeping_at = writer.size + interval
-            if self._is_checkpoint_due(writer.size + self._slow_bytes - self._checkpoint_size):
-                self._begin_next(save.state, saves)
-        elif is_mostly_gone(self._next.value, save.state.snapshot.value):
-            self._begin_next(save.state, saves)
+            if self._is_checkpoint_due(
+                writer.size + self._replay_penalty_bytes - self._checkpoint_size
+            ):
+                self._begin_next_file(save.state, saves)
+        elif is_mostly_deleted(self._next_file.value, save.state.snapshot.value):
+            self._begin_next_file(save.state, saves)
         else:
-            self._next.saves.append(text)
-            self._write_step(self._next, self.step_bytes + self.step_factor * len(text))
+            self._next_file.saves.append(payload)
+            self._write_step(self._next_file, self.step_bytes + self.step_factor * len(payload))
 
     @override
     def _newest_links(self, count: int) -> list[DecidedLink]:
-        self._list_links()
+        self._update_history()
         return self._history.newest(count)
 
     @override
     def _close_file(self) -> None:
-        self._drop_next()
+        self._drop_next_file()
         writer, self._writer = self._writer, None
         if writer is not None:
             writer.file.close()
 
-    def _list_links(self) -> None:
-        """Move the newly decided log entries from ``_unlisted`` to ``_history``."""
-        links, self._unlisted = self._unlisted, []
+    def _update_history(self) -> None:
+        """Move the newly decided log entries from ``_pending_history`` to ``_history``."""
+        links, self._pending_history = self._pending_history, []
         self._history.add_decided(links)
 
     def _can_append(self, save: Save, before: DurableState) -> bool:
@@ -252,53 +254,58 @@ class LogStorage(FileStorage):
             # A new version of a user's state machine needs a new checkpoint. After a restart, the
             # old version's code may be gone, so the earlier log entries could not be replayed.
             and (self.machine.is_built_in or not switches_version(save, before))
-            and only_links_lead_to(save, before)
+            and is_replayable(save, before)
         )
 
     def _is_checkpoint_due(self, saves_size: int) -> bool:
         """Return whether the saves are slow to replay and exceed half the checkpoint's size."""
-        size, words = saves_size / self._spread, self._words / self._spread
-        is_long = words > self.replay_words or size > self.replay_bytes
-        return is_long and 2 * size > self._checkpoint_size
+        size, arguments = (
+            saves_size / self._jitter_factor,
+            self._arguments_to_replay / self._jitter_factor,
+        )
+        is_slow_to_replay = arguments > self.replay_words or size > self.replay_bytes
+        return is_slow_to_replay and 2 * size > self._checkpoint_size
 
-    def _write_whole(self, state: DurableState, saves: int) -> None:
-        self._write_step(self._begin_next(state, saves), float("inf"))
+    def _rewrite_file(self, state: DurableState, saves: int) -> None:
+        self._write_step(self._begin_next_file(state, saves), float("inf"))
         self._format = self.identity.format
 
-    def _begin_next(self, state: DurableState, saves: int) -> _NextFile:
-        self._drop_next()
-        self._list_links()
+    def _begin_next_file(self, state: DurableState, saves: int) -> _NextFile:
+        self._drop_next_file()
+        self._update_history()
         checkpoint = checkpoint_records(
-            Contents(identity=self.identity, saves=saves, state=state),
+            StateFileContents(identity=self.identity, saves=saves, state=state),
             list(self._history),
             self.machine,
             self.sessions_max,
         )
-        self._next = _NextFile(RecordWriter(self._create_new()), checkpoint, state.snapshot.value)
-        self._words = self._slow_bytes = self._bookkeeping_at = 0
-        return self._next
+        self._next_file = _NextFile(
+            RecordWriter(self._create_temporary()), checkpoint, state.snapshot.value
+        )
+        self._arguments_to_replay = self._replay_penalty_bytes = self._bookkeeping_at = 0
+        return self._next_file
 
-    def _write_step(self, new: _NextFile, size: float) -> None:
-        """Write about *size* more bytes to the *new* file; switch to it if it is complete."""
-        is_complete = new.fill(new.writer.size + size)
-        if is_complete or new.writer.size - new.synced_size >= self.unsynced_bytes:
-            new.writer.file.sync()
-            new.synced_size = new.writer.size
+    def _write_step(self, next_file: _NextFile, size: float) -> None:
+        """Write about *size* more bytes to the *next_file* file; switch to it if it is complete."""
+        is_complete = next_file.fill(next_file.writer.size + size)
+        if is_complete or next_file.writer.size - next_file.synced_size >= self.unsynced_bytes:
+            next_file.writer.file.sync()
+            next_file.synced_size = next_file.writer.size
         if is_complete:
             if IS_WINDOWS and self._writer:  # It replaces no file that is open.
                 self._writer.file.close()
-            self._switch_to_new()
-            self._next = None
+            self._commit_temporary()
+            self._next_file = None
             self._close_file()
-            self._writer, self._checkpoint_size = new.writer, new.checkpoint_size
+            self._writer, self._checkpoint_size = next_file.writer, next_file.checkpoint_size
             self._bookkeeping_at = 0
 
-    def _drop_next(self) -> None:
-        new, self._next = self._next, None
-        if new is not None:
+    def _drop_next_file(self) -> None:
+        next_file, self._next_file = self._next_file, None
+        if next_file is not None:
             # Close the generator to break its reference cycle with *new*, which would keep the
             # checkpoint's state in memory.
-            new.steps.close()
-            new.writer.file.close()
+            next_file.steps.close()
+            next_file.writer.file.close()
             with suppress(OSError):  # If this fails, the next checkpoint removes the file.
-                self.files.remove(self._beside(NEW))
+                self.files.remove(self._suffixed_path(TEMPORARY_SUFFIX))

@@ -16,27 +16,27 @@ from binascii import crc32
 from collections.abc import Callable, Iterator
 from typing import BinaryIO, TypeAlias
 
-from multipaxos.runtime.storage.base import DamagedError
+from multipaxos.runtime.storage.base import CorruptStateError
 from multipaxos.runtime.storage.file_system import OpenFile
-from multipaxos.thresholds import LONG_BYTES
+from multipaxos.thresholds import LARGE_MESSAGE_BYTES
 
 Record: TypeAlias = tuple[bytes, bytes]
 """A record's kind, in up to eight letters, and its text."""
 
 SEPARATOR = b"\x1e"
-HEAD_BYTES = 28
-RESERVE_BYTES = 2**20
+HEADER_BYTES = 28
+PREALLOCATE_BYTES = 2**20
 """
 The most space that is preallocated after the last record, by writing zeros.
 
 Syncing a record that overwrites those zeros takes half as long as syncing one that extends the
 file, because no metadata changes.
 """
-LARGE_BYTES = 64 * 1024
+LARGE_RECORD_BYTES = 64 * 1024
 """A record above this size is appended directly, without preallocating the file."""
 
-_HEAD_FORM = b"\x1e%08x %08x %-8b "
-_HEAD = re.compile(rb"\x1e([0-9a-f]{8}) ([0-9a-f]{8}) ([a-z][a-z ]{7}) ")
+_HEADER_FORMAT = b"\x1e%08x %08x %-8b "
+_HEADER_PATTERN = re.compile(rb"\x1e([0-9a-f]{8}) ([0-9a-f]{8}) ([a-z][a-z ]{7}) ")
 
 
 class RecordWriter:
@@ -49,56 +49,66 @@ class RecordWriter:
         """The size of the records so far, without the preallocated zeros."""
         self._checksum = 0
         """The last record's checksum, which is the starting value for the next record's CRC."""
-        self._offset = 0
+        self._last_offset = 0
         """Where the last record begins."""
-        self._head = b""
+        self._last_header = b""
         """The first bytes of the last record, which hold its checksum, length and kind."""
-        self._reserved = 0
+        self._preallocated_until = 0
         """Where the preallocated zeros end."""
 
-    def append(self, kind: bytes, text: bytes, *, reserves: bool = False) -> None:
+    def append(self, kind: bytes, payload: bytes, *, preallocates: bool = False) -> None:
         """
         Write a record, which is not durable yet.
 
-        If *reserves* is true, space for later records may also be preallocated.
+        If *preallocates* is true, space for later records may also be preallocated.
         """
-        self._checksum = crc32(text, crc32(kind, self._checksum))
-        head = _HEAD_FORM % (self._checksum, len(text), kind)
+        self._checksum = crc32(payload, crc32(kind, self._checksum))
+        header = _HEADER_FORMAT % (self._checksum, len(payload), kind)
         # Use join() rather than % formatting, because join() releases the GIL for long bytes.
-        record = b"".join((head, text, b"\n"))
-        self._offset, self._head = self.size, head
+        record = b"".join((header, payload, b"\n"))
+        self._last_offset, self._last_header = self.size, header
         self.size += len(record)
-        if self.size > self._reserved and reserves and len(text) < LARGE_BYTES:
-            record += bytes(min(self.size, RESERVE_BYTES))
-            self._reserved = self._offset + len(record)
-        self.file.write(self._offset, record)
+        if (
+            self.size > self._preallocated_until
+            and preallocates
+            and len(payload) < LARGE_RECORD_BYTES
+        ):
+            record += bytes(min(self.size, PREALLOCATE_BYTES))
+            self._preallocated_until = self._last_offset + len(record)
+        self.file.write(self._last_offset, record)
 
-    def append_in_steps(self, kind: bytes, text: bytes) -> Iterator[None]:
+    def append_in_steps(self, kind: bytes, payload: bytes) -> Iterator[None]:
         """
         Write a record, and yield after each piece of a long one.
 
         A long record is invalid until the end, because its checksum and length are written last.
         So use this method only for a new file that has not yet replaced the server's state file.
         """
-        if len(text) <= LONG_BYTES:
-            self.append(kind, text)
+        if len(payload) <= LARGE_MESSAGE_BYTES:
+            self.append(kind, payload)
             return
         offset, checksum = self.size, crc32(kind, self._checksum)
         # Write zeros in place of the record's header, because the checksum is not known yet.
-        self.file.write(offset, bytes(HEAD_BYTES))
-        self.size += HEAD_BYTES
-        for start in range(0, len(text), LONG_BYTES):
-            self.file.write(self.size, piece := text[start : start + LONG_BYTES])
-            self.size, checksum = self.size + len(piece), crc32(piece, checksum)
+        self.file.write(offset, bytes(HEADER_BYTES))
+        self.size += HEADER_BYTES
+        for start in range(0, len(payload), LARGE_MESSAGE_BYTES):
+            self.file.write(self.size, chunk := payload[start : start + LARGE_MESSAGE_BYTES])
+            self.size, checksum = self.size + len(chunk), crc32(chunk, checksum)
             yield
-        self._offset, self._head = offset, _HEAD_FORM % (checksum, len(text), kind)
-        self.file.write(offset, self._head)
+        self._last_offset, self._last_header = (
+            offset,
+            _HEADER_FORMAT % (checksum, len(payload), kind),
+        )
+        self.file.write(offset, self._last_header)
         self.file.write(self.size, b"\n")
         self.size, self._checksum = self.size + 1, checksum
 
     def is_at(self, path: str) -> bool:
         """Return whether this file is still at *path*, and still contains our latest record."""
-        return self.file.is_at(path) and self.file.read(self._offset, HEAD_BYTES) == self._head
+        return (
+            self.file.is_at(path)
+            and self.file.read(self._last_offset, HEADER_BYTES) == self._last_header
+        )
 
 
 def read_records(
@@ -111,34 +121,36 @@ def read_records(
     """
     size = file.seek(0, os.SEEK_END)
     offset = checksum = file.seek(0)
-    while head := _HEAD.fullmatch(file.read(HEAD_BYTES)):
-        kind, length = head[3].rstrip(), int(head[2], 16)
-        text = file.read(min(length, size))
-        checksum = crc32(text, crc32(kind, checksum))
-        if checksum != int(head[1], 16) or len(text) != length or file.read(1) != b"\n":
+    while header := _HEADER_PATTERN.fullmatch(file.read(HEADER_BYTES)):
+        kind, length = header[3].rstrip(), int(header[2], 16)
+        payload = file.read(min(length, size))
+        checksum = crc32(payload, crc32(kind, checksum))
+        if checksum != int(header[1], 16) or len(payload) != length or file.read(1) != b"\n":
             break
-        yield kind, text
+        yield kind, payload
         offset = file.tell()
     file.seek(offset)
-    rest = file.read().rstrip(b"\0")
-    if not _is_torn(rest):
-        raise DamagedError(f"the record at byte {offset} is not as it was written")
-    if rest:
-        on_torn(len(rest))
+    tail = file.read().rstrip(b"\0")
+    if not _is_torn(tail):
+        raise CorruptStateError(f"the record at byte {offset} is not as it was written")
+    if tail:
+        on_torn(len(tail))
 
 
-def _is_torn(rest: bytes) -> bool:
+def _is_torn(tail: bytes) -> bool:
     """
-    Return whether *rest*, the bytes after the last valid record, may be an interrupted write.
+    Return whether *tail*, the bytes after the last valid record, may be an interrupted write.
 
     Each record is synced before the next is begun, so only the last can be torn. Its missing
     sectors lie beyond the end of the file, or read as zeros. Anything else is damage to a record
     that was complete, and that other servers may rely on.
     """
-    if SEPARATOR in rest[1:]:
+    if SEPARATOR in tail[1:]:
         return False
-    if b"\0" in rest:
+    if b"\0" in tail:
         return True
-    head = _HEAD.match(rest)
-    is_short = len(rest) <= HEAD_BYTES + int(head[2], 16) if head else len(rest) < HEAD_BYTES
-    return is_short and not rest.endswith(b"\n")
+    header = _HEADER_PATTERN.match(tail)
+    is_short = (
+        len(tail) <= HEADER_BYTES + int(header[2], 16) if header else len(tail) < HEADER_BYTES
+    )
+    return is_short and not tail.endswith(b"\n")

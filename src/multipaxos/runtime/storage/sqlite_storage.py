@@ -21,8 +21,8 @@ from typing_extensions import override
 from composable_paxos import LOWEST, AcceptorState, ProposalID
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState, Snapshot
-from multipaxos.machines.keyspace.flat import changed_pages, entry_count
-from multipaxos.machines.keyspace.pages import OTHERS, ROLL
+from multipaxos.machines.keyspace.flat_view import changed_pages, entry_count
+from multipaxos.machines.keyspace.pages import META_PAGE_KEY, OTHER_DATABASES_KEY
 from multipaxos.runtime.codec import (
     decode_link,
     decode_snapshot,
@@ -31,22 +31,33 @@ from multipaxos.runtime.codec import (
     encode_votes,
 )
 from multipaxos.runtime.storage.base import (
-    NEW,
-    Contents,
-    DamagedError,
+    TEMPORARY_SUFFIX,
+    CorruptStateError,
+    FileIdentity,
     FileStorage,
-    Identity,
-    acceptor_of,
-    life_of,
-    only_links_lead_to,
-    refuse_other_format,
+    StateFileContents,
+    build_acceptor_state,
+    check_format_version,
+    incarnation_fields,
+    is_replayable,
     switches_version,
 )
-from multipaxos.runtime.storage.blocks import Blocks, entries_of, is_mostly_gone, keys_named
-from multipaxos.runtime.storage.downgrade import remove_notice
-from multipaxos.runtime.storage.file_system import Stamp
+from multipaxos.runtime.storage.blocks import (
+    BlockLog,
+    is_mostly_deleted,
+    keyed_entries,
+    keys_used_by_links,
+)
+from multipaxos.runtime.storage.downgrade import remove_dummy_journal
+from multipaxos.runtime.storage.file_system import FileSignature
 from multipaxos.runtime.storage.history import replay
-from multipaxos.runtime.storage.link_rows import Checkpoint, LinkRows, seal, texts_in, unseal
+from multipaxos.runtime.storage.link_rows import (
+    CheckpointTracker,
+    LinkRows,
+    read_rows,
+    row_checksum,
+    verify_row,
+)
 
 SCHEMA = """
     CREATE TABLE identity (
@@ -71,11 +82,11 @@ SCHEMA = """
     );
 """
 """The tables identity, life, votes and snapshot have one row each; links and blocks have many."""
-COMPANIONS = ("-wal", "-journal")
+JOURNAL_SUFFIXES = ("-wal", "-journal")
 """Suffixes of the files that SQLite keeps beside a database; they hold part of the state."""
-DAMAGE = {sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
+CORRUPTION_CODES = {sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
 """SQLite's error codes for a damaged file; SQLITE_ERROR means a missing table."""
-LOG_PAGES = 1000
+WAL_PAGES = 1000
 """When SQLite's write-ahead log has this many pages, SQLite moves them into the database."""
 PAGE_BYTES_PER_LINK_BYTE = 8
 """
@@ -123,52 +134,52 @@ class SqliteStorage(FileStorage):
     def __post_init__(self) -> None:
         super().__post_init__()
         self._database: sqlite3.Connection | None = None
-        self._stamps: list[Stamp | None] = []
+        self._file_signatures: list[FileSignature | None] = []
         """
         The inode, size and modification time of the database file and of its -wal file. They reveal
         whether another program has changed these files.
         """
-        self._begin()
+        self._reset_caches()
 
-    def _begin(self) -> None:
-        self._checkpoint = Checkpoint(uid=self.uid, is_keyed=self.machine.is_keyed)
+    def _reset_caches(self) -> None:
+        self._checkpoint = CheckpointTracker(uid=self.uid, is_keyed=self.machine.is_keyed)
         self._links = LinkRows(history_max=self.history_max)
-        self._blocks = Blocks()
-        self._steps: Iterator[None] | None = None
+        self._blocks = BlockLog()
+        self._checkpoint_steps: Iterator[None] | None = None
         """
         The generator that writes a checkpoint across several saves; None if none is in progress.
         """
         self._has_entries = False
         """Whether the checkpoint's keys are in the table of blocks."""
-        self._life: tuple[object, ...] = ()
+        self._stored_incarnation: tuple[object, ...] = ()
         """
         A copy of what the table ``life`` holds now: the state's rarely changing fields, and the
         values that the server has accepted for links beyond the first undecided one.
         """
-        self._life_checksum = b""
+        self._incarnation_checksum = b""
         self._format = 0
 
     # -------------------------------------------------------------------------------------- reading
 
     @override
-    def _read(self) -> Contents | None:
-        remove_notice(self.named_path, self.files)
+    def _read(self) -> StateFileContents | None:
+        remove_dummy_journal(self.named_path, self.files)
         if not self.path.exists():
-            self._refuse_remains()
+            self._refuse_orphaned_journals()
             return None
         if self.path.stat().st_size == 0:
             # Refuse an empty file here, because SQLite would treat it as a new database.
-            raise DamagedError("it is empty")
+            raise CorruptStateError("it is empty")
         self._sync_all_files()
         try:
             self._database = _connect(self.path)
             contents = self._read_contents(self._database)
-            self._make_durable(self._database)
+            self._set_pragmas(self._database)
         except sqlite3.Error as error:
-            if error.sqlite_errorcode & 0xFF in DAMAGE:
-                raise DamagedError(str(error)) from error
+            if error.sqlite_errorcode & 0xFF in CORRUPTION_CODES:
+                raise CorruptStateError(str(error)) from error
             raise
-        self._stamps = self._stamp_files()
+        self._file_signatures = self._read_file_signatures()
         return contents
 
     def _sync_all_files(self) -> None:
@@ -181,30 +192,30 @@ class SqliteStorage(FileStorage):
         #
         # Call this method before SQLite opens the files. It opens and closes them, and closing a
         # file releases all of the process's locks on it, including SQLite's.
-        for path in map(self._beside, COMPANIONS):
+        for path in map(self._suffixed_path, JOURNAL_SUFFIXES):
             if path.exists():
                 self.files.rewrite(path)
         self.files.sync(self.path)
         self.files.sync_directory(self.path.parent)
 
-    def _refuse_remains(self) -> None:
-        for remains in map(self._beside, COMPANIONS):
-            if self.files.exists(remains):
-                raise DamagedError(
-                    f"it is missing, while {remains.name}, which belongs to it, is there (move "
+    def _refuse_orphaned_journals(self) -> None:
+        for journal in map(self._suffixed_path, JOURNAL_SUFFIXES):
+            if self.files.exists(journal):
+                raise CorruptStateError(
+                    f"it is missing, while {journal.name}, which belongs to it, is there (move "
                     "that away, too)"
                 )
 
-    def _read_contents(self, database: sqlite3.Connection) -> Contents:
-        (verdict,) = database.execute("PRAGMA quick_check(1)").fetchone()
-        if verdict != "ok":
-            raise DamagedError(str(verdict))
-        self._begin()
+    def _read_contents(self, database: sqlite3.Connection) -> StateFileContents:
+        (check_result,) = database.execute("PRAGMA quick_check(1)").fetchone()
+        if check_result != "ok":
+            raise CorruptStateError(str(check_result))
+        self._reset_caches()
         identity = _read_identity(database, self.path)
-        text, self._life_checksum = _only_row(
+        encoded, self._incarnation_checksum = _only_row(
             database, "SELECT CAST(text AS BLOB), checksum FROM life"
         )
-        life = unseal(("life",), text, self._life_checksum)
+        incarnation = verify_row(("life",), encoded, self._incarnation_checksum)
         *votes, checksum = _only_row(
             database,
             "SELECT saves, instance, promised_number, promised_uid, accepted_number, accepted_uid, "
@@ -215,34 +226,34 @@ class SqliteStorage(FileStorage):
         value = None
         if accepted_id != LOWEST:
             value = self._links.load_accepted(database, instance).link
-        unseal(tuple(votes), self._checksums_with_votes(), checksum)
-        acceptor = acceptor_of(promised_id, accepted_id, value)
+        verify_row(tuple(votes), self._checksums_covered_by_votes(), checksum)
+        acceptor = build_acceptor_state(promised_id, accepted_id, value)
         self._links.load(database, instance)
-        state = decode_votes(life, self._read_snapshot(database, instance))
+        state = decode_votes(incarnation, self._read_snapshot(database, instance))
         state = replace(state, instance=instance, acceptor=acceptor)
-        self._life = _life_row_of(state)
-        return Contents(identity=identity, saves=saves, state=state)
+        self._stored_incarnation = _incarnation_row(state)
+        return StateFileContents(identity=identity, saves=saves, state=state)
 
     def _read_snapshot(self, database: sqlite3.Connection, until: int) -> Snapshot:
         """Load the checkpoint, and replay the later links whose numbers are below *until*."""
-        *facts, text, checksum = _only_row(
+        *columns, encoded, checksum = _only_row(
             database,
             "SELECT instance, sessions_max, blocks_from, blocks_until, CAST(text AS BLOB), "
             "checksum FROM snapshot",
         )
-        snapshot = decode_snapshot(unseal(("snapshot", *facts), text, checksum))
-        since, sessions_max, blocks_from, blocks_until = facts
+        snapshot = decode_snapshot(verify_row(("snapshot", *columns), encoded, checksum))
+        since, sessions_max, blocks_from, blocks_until = columns
         self._has_entries = is_keyed = blocks_from is not None
         self._blocks.load(database, blocks_from if is_keyed else blocks_until, blocks_until)
         if is_keyed:
             snapshot = replace(snapshot, value=self._blocks.entries)
-        self._checkpoint.renew(since, len(text))
+        self._checkpoint.record_checkpoint(since, len(encoded))
         self._checkpoint.is_outdated = sessions_max != self.sessions_max
-        missing = f"it needs the links {since} to {until - 1}, and some are missing"
-        texts = list(texts_in(database, "link", range(since, until), missing))
-        for number, written in enumerate(texts, since):
-            decided = DecidedLink(number=number, link=decode_link(written))
-            self._checkpoint.follow(decided.link, len(written))
+        error_if_missing = f"it needs the links {since} to {until - 1}, and some are missing"
+        encoded_links = list(read_rows(database, "link", range(since, until), error_if_missing))
+        for number, encoded_link in enumerate(encoded_links, since):
+            decided = DecidedLink(number=number, link=decode_link(encoded_link))
+            self._checkpoint.record_link(decided.link, len(encoded_link))
             # Replay with the saved limit on client sessions, not the currently configured one. The
             # saved limit was in force when this link was first applied.
             snapshot = replay(snapshot, [decided], machine=self.machine, sessions_max=sessions_max)
@@ -259,30 +270,35 @@ class SqliteStorage(FileStorage):
         if self._database is None:
             self._create(save, saves)
             self._database = _connect(self.path)
-            self._make_durable(self._database)
-            self._stamps = self._stamp_files()
+            self._set_pragmas(self._database)
+            self._file_signatures = self._read_file_signatures()
         else:
             self._write_changes(self._database, save, before, saves)
             # Note the files' new sizes and times. But if another program has replaced a file during
             # the commit, keep the old values, so that _is_in_place() notices it.
-            self._stamps = [
-                new if old is None or (new is not None and new.file == old.file) else old
-                for old, new in zip(self._stamps, self._stamp_files(), strict=True)
+            self._file_signatures = [
+                new if old is None or (new is not None and new.file_id == old.file_id) else old
+                for old, new in zip(
+                    self._file_signatures, self._read_file_signatures(), strict=True
+                )
             ]
 
     @override
     def _is_in_place(self) -> bool:
-        return self._stamp_files() == self._stamps
+        return self._read_file_signatures() == self._file_signatures
 
-    def _stamp_files(self) -> list[Stamp | None]:
-        return [self.files.stamp(self.named_path), self.files.stamp(self._beside("-wal"))]
+    def _read_file_signatures(self) -> list[FileSignature | None]:
+        return [
+            self.files.signature(self.named_path),
+            self.files.signature(self._suffixed_path("-wal")),
+        ]
 
     def _create(self, save: Save, saves: int) -> None:
-        self._begin()
-        new = self._beside(NEW)
-        for end in COMPANIONS:
-            self.files.remove(self._beside(NEW + end))
-        self._create_new().close()
+        self._reset_caches()
+        new = self._suffixed_path(TEMPORARY_SUFFIX)
+        for suffix in JOURNAL_SUFFIXES:
+            self.files.remove(self._suffixed_path(TEMPORARY_SUFFIX + suffix))
+        self._create_temporary().close()
         with closing(sqlite3.connect(new, isolation_level=None)) as database:
             database.execute("PRAGMA synchronous = FULL")
             database.executescript(SCHEMA)
@@ -306,37 +322,37 @@ class SqliteStorage(FileStorage):
         database.execute("BEGIN IMMEDIATE")
         with database:  # This commits at the end, or rolls back after an exception.
             for link, size in self._links.put(database, save):
-                self._checkpoint.follow(link, size + self._slow_bytes)
-                self._slow_bytes = 0
+                self._checkpoint.record_link(link, size + self._replay_penalty_bytes)
+                self._replay_penalty_bytes = 0
             # Find out whether replaying the saved links would reproduce the new state. It would not
             # if the state machine's version has changed, because an upgrade may change any key.
-            are_links_known = (
+            can_replay = (
                 before is not None
-                and only_links_lead_to(save, before)
+                and is_replayable(save, before)
                 and not switches_version(save, before)
             )
-            self._advance_checkpoint(database, state, are_links_known=are_links_known)
-            self._links.sweep(database, needed_from=self._checkpoint.instance)
+            self._advance_checkpoint(database, state, can_replay=can_replay)
+            self._links.trim(database, needed_from=self._checkpoint.instance)
             if self._format != self.identity.format:
                 self._format = self.identity.format
                 database.execute("UPDATE identity SET format = ?", (self._format,))
-            if self._life != _life_row_of(state):
-                self._put_life(database, state)
+            if self._stored_incarnation != _incarnation_row(state):
+                self._put_incarnation(database, state)
             votes = (saves, state.instance, *acceptor.promised_id, *acceptor.accepted_id)
             database.execute(
                 "INSERT OR REPLACE INTO votes VALUES (1, ?, ?, ?, ?, ?, ?, ?)",
-                (*votes, seal(votes, self._checksums_with_votes())),
+                (*votes, row_checksum(votes, self._checksums_covered_by_votes())),
             )
 
-    def _put_life(self, database: sqlite3.Connection, state: DurableState) -> None:
-        self._life = _life_row_of(state)
-        text = encode_votes(replace(state, instance=0, acceptor=AcceptorState()))
-        self._life_checksum = seal(("life",), text)
+    def _put_incarnation(self, database: sqlite3.Connection, state: DurableState) -> None:
+        self._stored_incarnation = _incarnation_row(state)
+        encoded = encode_votes(replace(state, instance=0, acceptor=AcceptorState()))
+        self._incarnation_checksum = row_checksum(("life",), encoded)
         database.execute(
-            "INSERT OR REPLACE INTO life VALUES (1, ?, ?)", (text, self._life_checksum)
+            "INSERT OR REPLACE INTO life VALUES (1, ?, ?)", (encoded, self._incarnation_checksum)
         )
 
-    def _checksums_with_votes(self) -> bytes:
+    def _checksums_covered_by_votes(self) -> bytes:
         """
         Return the checksums of two rows: the one in ``life``, and the one with the accepted value.
 
@@ -344,31 +360,31 @@ class SqliteStorage(FileStorage):
         either row is detected, even though its own checksum is valid.
         """
         accepted = self._links.accepted
-        return self._life_checksum + (b"" if accepted is None else accepted.checksum)
+        return self._incarnation_checksum + (b"" if accepted is None else accepted.checksum)
 
     def _advance_checkpoint(
-        self, database: sqlite3.Connection, state: DurableState, *, are_links_known: bool
+        self, database: sqlite3.Connection, state: DurableState, *, can_replay: bool
     ) -> None:
         """Begin a checkpoint if one is due, and write all of it or its next piece."""
-        value, steps = state.snapshot.value, self._steps
-        is_needed = not are_links_known or self._checkpoint.is_outdated
+        value, steps = state.snapshot.value, self._checkpoint_steps
+        is_needed = not can_replay or self._checkpoint.is_outdated
         is_due = steps is None and self._checkpoint.is_due()
-        if is_needed or is_due or is_mostly_gone(self._blocks.entries, value):
-            steps = self._put_checkpoint(database, state, are_links_known=are_links_known)
+        if is_needed or is_due or is_mostly_deleted(self._blocks.entries, value):
+            steps = self._put_checkpoint(database, state, can_replay=can_replay)
         # Large collections are stored in pieces (pages), of which a short command may change many.
         # So a checkpoint of such a state may be spread over several saves. Any other checkpoint is
         # written whole, as earlier releases expect.
         has_pages = steps is not None and _may_have_pages(value)
-        may_pause = not is_needed and (has_pages or self._steps is not None)
-        self._steps = steps
+        may_pause = not is_needed and (has_pages or self._checkpoint_steps is not None)
+        self._checkpoint_steps = steps
         for _ in steps or ():
             if may_pause:
                 return
-        self._steps = None
-        self._blocks.sweep(database)
+        self._checkpoint_steps = None
+        self._blocks.delete_garbage(database)
 
     def _put_checkpoint(
-        self, database: sqlite3.Connection, state: DurableState, *, are_links_known: bool
+        self, database: sqlite3.Connection, state: DurableState, *, can_replay: bool
     ) -> Iterator[None]:
         """
         Write *state* as the new checkpoint, and yield wherever the work may pause.
@@ -376,37 +392,41 @@ class SqliteStorage(FileStorage):
         The checkpoint takes effect only when the generator ends.
         """
         snapshot = state.snapshot
-        entries = entries_of(self.machine, snapshot.value)
+        entries = keyed_entries(self.machine, snapshot.value)
         blocks_from, links = None, self._checkpoint.links
         # Decide whether the changed keys can be found by looking only at the keys in the commands
         # since the last checkpoint. That requires, among other things, that the last checkpoint
         # stored its keys in the table ``blocks``.
-        are_named = are_links_known and self._has_entries and not self._checkpoint.is_outdated
+        knows_changed_keys = can_replay and self._has_entries and not self._checkpoint.is_outdated
         self._checkpoint.begin_next()
         if entries is not None:
             keys = (
-                keys_named(links, self.machine, at_most=entry_count(entries)) if are_named else None
+                keys_used_by_links(links, self.machine, requests_max=entry_count(entries))
+                if knows_changed_keys
+                else None
             )
             pages = changed_pages(self._blocks.entries, entries, keys or ())
-            named = None if keys is None else chain(keys, pages)
-            yield from self._blocks.bring_to(database, entries, named)
-            blocks_from = self._blocks.since
+            changed_keys = None if keys is None else chain(keys, pages)
+            yield from self._blocks.write_checkpoint(database, entries, changed_keys)
+            blocks_from = self._blocks.first_live
             snapshot = replace(snapshot, value=None)
         # The state is no longer a map of keys, so delete the stored keys. This happens with the
         # "register" state machine, whose state is a plain value while it has no named keys.
         elif self._blocks.entries:
-            yield from self._blocks.bring_to(database, Map(), None)
+            yield from self._blocks.write_checkpoint(database, Map(), None)
         self._has_entries = entries is not None
-        text = encode_snapshot(snapshot)
-        facts = (state.instance, self.sessions_max, blocks_from, self._blocks.until)
+        encoded = encode_snapshot(snapshot)
+        columns = (state.instance, self.sessions_max, blocks_from, self._blocks.next_number)
         database.execute(
             "INSERT OR REPLACE INTO snapshot VALUES (1, ?, ?, ?, ?, ?, ?)",
-            (*facts, text, seal(("snapshot", *facts), text)),
+            (*columns, encoded, row_checksum(("snapshot", *columns), encoded)),
         )
         changed = (self._blocks.changed_bytes or 0) if _may_have_pages(entries) else 0
-        self._checkpoint.renew(state.instance, max(len(text), changed // PAGE_BYTES_PER_LINK_BYTE))
+        self._checkpoint.record_checkpoint(
+            state.instance, max(len(encoded), changed // PAGE_BYTES_PER_LINK_BYTE)
+        )
 
-    def _make_durable(self, database: sqlite3.Connection) -> None:
+    def _set_pragmas(self, database: sqlite3.Connection) -> None:
         database.execute("PRAGMA journal_mode = WAL")
         database.execute("PRAGMA synchronous = FULL")
         database.execute("PRAGMA fullfsync = ON")  # For macOS, where fsync alone is not enough.
@@ -417,7 +437,7 @@ class SqliteStorage(FileStorage):
         #
         # A second connection could move the log in the background, but SQLite 3.7.0 to 3.51.2 can
         # then corrupt the database: sqlite.org/wal.html#walresetbug.
-        pages = LOG_PAGES + crc32(self.uid.encode()) % (LOG_PAGES // 4)
+        pages = WAL_PAGES + crc32(self.uid.encode()) % (WAL_PAGES // 4)
         database.execute(f"PRAGMA wal_autocheckpoint = {pages}")
         # Avoid extra writes. By default, some builds of SQLite, such as Debian's, overwrite all
         # deleted rows with zeros.
@@ -435,9 +455,9 @@ class SqliteStorage(FileStorage):
                 database.close()
 
 
-def _life_row_of(state: DurableState) -> tuple[object, ...]:
+def _incarnation_row(state: DurableState) -> tuple[object, ...]:
     """Return what the table ``life`` holds of *state*."""
-    return life_of(state), state.early_votes
+    return incarnation_fields(state), state.early_votes
 
 
 def _connect(path: Path) -> sqlite3.Connection:
@@ -449,17 +469,17 @@ def _connect(path: Path) -> sqlite3.Connection:
     return database
 
 
-def _read_identity(database: sqlite3.Connection, path: Path) -> Identity:
+def _read_identity(database: sqlite3.Connection, path: Path) -> FileIdentity:
     """Read the identity row. Raises DamagedError, or StorageError for an unsupported format."""
     rows = database.execute("SELECT format FROM identity").fetchall()
     if len(rows) != 1 or not isinstance(rows[0][0], int):
-        raise DamagedError("it does not say which server's state it is")
-    refuse_other_format(rows[0][0], path)
-    found, cluster, uid, machine, file = database.execute(
+        raise CorruptStateError("it does not say which server's state it is")
+    check_format_version(rows[0][0], path)
+    version, cluster, uid, machine, file = database.execute(
         "SELECT format, cluster, uid, machine_kind, file FROM identity"
     ).fetchone()
-    return Identity(
-        format=found, cluster=str(cluster), uid=str(uid), machine=str(machine), file=str(file)
+    return FileIdentity(
+        format=version, cluster=str(cluster), uid=str(uid), machine=str(machine), file=str(file)
     )
 
 
@@ -467,9 +487,9 @@ def _only_row(database: sqlite3.Connection, query: str) -> tuple[Any, ...]:
     """Return the only row of *query*; raise DamagedError unless there is exactly one."""
     rows: list[tuple[Any, ...]] = database.execute(query).fetchall()
     if len(rows) != 1:
-        raise DamagedError("a part of the state is missing")
+        raise CorruptStateError("a part of the state is missing")
     return rows[0]
 
 
 def _may_have_pages(state: object) -> bool:
-    return isinstance(state, Map) and (ROLL in state or OTHERS in state)
+    return isinstance(state, Map) and (META_PAGE_KEY in state or OTHER_DATABASES_KEY in state)

@@ -23,7 +23,7 @@ from twisted.internet.interfaces import IOpenSSLServerConnectionCreator
 from zope.interface import implementer  # type: ignore[import-untyped]
 
 from multipaxos.configuration.address import ConfigError
-from multipaxos.configuration.pem import read_certificates, read_pair
+from multipaxos.configuration.pem import read_certificate_and_key, read_certificates
 from multipaxos.configuration.tls_files import TlsFiles
 from multipaxos.loop.reactor import Scheduler, Timeout
 
@@ -31,7 +31,7 @@ CIPHERS = b"ECDHE+AESGCM:ECDHE+CHACHA20"
 """The ciphers for TLS 1.2: only those with forward secrecy."""
 CHECK_SECONDS = 10
 """The interval at which the certificate's files are checked for changes."""
-ENDS_SOON = timedelta(days=30)
+EXPIRY_WARNING_PERIOD = timedelta(days=30)
 """The server warns of a certificate that expires within this time."""
 
 
@@ -43,23 +43,23 @@ class ServerCertificate:
         self,
         files: TlsFiles,
         *,
-        tell: Callable[[str], None],
+        warn: Callable[[str], None],
         now: Callable[[], datetime] = lambda: datetime.now(UTC),
     ) -> None:
-        """Load *files*, or raise ConfigError. Later problems are reported through *tell*."""
+        """Load *files*, or raise ConfigError. Later problems are reported through *warn*."""
         self._files = files
-        self._tell = tell
+        self._warn = warn
         self._now = now
-        self._stamp = files.stamp()
+        self._files_version = files.file_signatures()
         """Identifies the version of the files that was last read."""
-        self._context, self.ends = _load(files)
+        self._context, self.expires_at = _load(files)
         """
         ``_context`` is the OpenSSL context with the newest usable certificate. ``ends`` is the time
         at which that certificate expires.
         """
-        self.trouble = ""
+        self.reload_error = ""
         """Why the newest files are not in use; empty if they are."""
-        self._told_days: int | None = None
+        self._warned_days_left: int | None = None
         """How many days the certificate had left when the server last warned of its expiry."""
         self._next_check = Timeout()
 
@@ -76,7 +76,7 @@ class ServerCertificate:
         """Return the server side of a new TLS connection for *protocol*."""
         self.check_files()
         connection = Connection(self._context)
-        if protocol.factory.is_for_anybody:
+        if protocol.factory.skips_client_auth:
             connection.set_verify(VERIFY_NONE)
         return connection
 
@@ -87,36 +87,40 @@ class ServerCertificate:
         Report the reload or its failure through *tell*, and warn once a day if the certificate
         expires soon.
         """
-        stamp = self._files.stamp()
-        if stamp != self._stamp:
-            self._stamp = stamp
-            self._renew()
-        days = (self.ends - self._now()).days
-        if self.ends - self._now() > ENDS_SOON:
-            self._told_days = None
-        elif days != self._told_days:
-            self._told_days = days
-            self._tell(f"{_end_in_words(self.ends, self._now())}: renew it")
+        files_version = self._files.file_signatures()
+        if files_version != self._files_version:
+            self._files_version = files_version
+            self._reload()
+        days_left = (self.expires_at - self._now()).days
+        if self.expires_at - self._now() > EXPIRY_WARNING_PERIOD:
+            self._warned_days_left = None
+        elif days_left != self._warned_days_left:
+            self._warned_days_left = days_left
+            self._warn(f"{_describe_expiry(self.expires_at, self._now())}: renew it")
 
-    def _renew(self) -> None:
+    def _reload(self) -> None:
         try:
-            self._context, self.ends = _load(self._files)
+            self._context, self.expires_at = _load(self._files)
         except ConfigError as error:
-            if str(error) != self.trouble:
-                self.trouble = str(error)
-                self._tell(f"clients still get the old certificate: {error}")
+            if str(error) != self.reload_error:
+                self.reload_error = str(error)
+                self._warn(f"clients still get the old certificate: {error}")
             return
-        self.trouble = ""
-        self._tell(f"new clients get the new certificate, valid until {_day(self.ends)}")
+        self.reload_error = ""
+        self._warn(
+            f"new clients get the new certificate, valid until {_format_date(self.expires_at)}"
+        )
 
 
-def _end_in_words(ends: datetime, now: datetime) -> str:
-    if ends <= now:
-        return f"the certificate for clients ended on {_day(ends)}, and they refuse it"
-    return f"the certificate for clients ends on {_day(ends)}"
+def _describe_expiry(expires_at: datetime, now: datetime) -> str:
+    if expires_at <= now:
+        return (
+            f"the certificate for clients ended on {_format_date(expires_at)}, and they refuse it"
+        )
+    return f"the certificate for clients ends on {_format_date(expires_at)}"
 
 
-def _day(moment: datetime) -> str:
+def _format_date(moment: datetime) -> str:
     return f"{moment:%Y-%m-%d}"
 
 
@@ -131,7 +135,7 @@ def _load(files: TlsFiles) -> tuple[Context, datetime]:
             'certificate_file = "server.crt" below [tls]'
         )
     key_file = files.key_file or files.certificate_file
-    certificates, _ = read_pair(files.certificate_file, key_file)
+    certificates, _ = read_certificate_and_key(files.certificate_file, key_file)
     client_cas = [path for path in (files.client_ca_file, files.user_ca_file) if path is not None]
     for path in client_cas:
         read_certificates(path)

@@ -13,7 +13,7 @@ from multipaxos.loop.reactor import DelayedCall, Scheduler, TcpTransport
 from multipaxos.runtime.tls.certificate import ServerCertificate
 from multipaxos.runtime.tls.handshake_queue import HandshakeQueue
 
-HANDSHAKE = b"\x16"
+HANDSHAKE_FIRST_BYTE = b"\x16"
 """The first byte of a TLS handshake. No Redis or HTTP request starts with this byte."""
 HANDSHAKE_SECONDS_MAX = 30
 """The time that a client has to complete its TLS handshake before it is disconnected."""
@@ -23,8 +23,8 @@ class TlsConnections(TLSMemoryBIOFactory):
     """
     Wraps each connection of *port* in TLS.
 
-    *to_others* is the reply to a client without TLS, in the port's own protocol. If
-    *is_for_anybody* is true, no client certificate is requested.
+    *plaintext_reply* is the reply to a client without TLS, in the port's own protocol. If
+    *skips_client_auth* is true, no client certificate is requested.
     """
 
     def __init__(
@@ -33,8 +33,8 @@ class TlsConnections(TLSMemoryBIOFactory):
         certificate: ServerCertificate,
         *,
         clock: Scheduler,
-        to_others: bytes,
-        is_for_anybody: bool = False,
+        plaintext_reply: bytes,
+        skips_client_auth: bool = False,
     ) -> None:
         """Encrypt the connections of *port* with the *certificate*."""
         creator: Any = certificate
@@ -42,9 +42,9 @@ class TlsConnections(TLSMemoryBIOFactory):
             creator, isClient=False, wrappedFactory=port, clock=cast("IReactorTime", clock)
         )
         self.clock = clock
-        self.protocol = _Connection
-        self.to_others = to_others
-        self.is_for_anybody = is_for_anybody
+        self.protocol = _TlsConnection
+        self.plaintext_reply = plaintext_reply
+        self.skips_client_auth = skips_client_auth
         self.handshakes = HandshakeQueue(clock)
 
     @override
@@ -52,10 +52,10 @@ class TlsConnections(TLSMemoryBIOFactory):
         """Return a new TLS connection, or None if the wrapped port refuses the client."""
         port: Any = self.wrappedFactory
         inner = port.buildProtocol(addr)
-        return None if inner is None else _Connection(self, inner)
+        return None if inner is None else _TlsConnection(self, inner)
 
 
-class _Connection(BufferingTLSTransport):
+class _TlsConnection(BufferingTLSTransport):
     """
     A TLS connection that aborts a handshake that takes too long.
 
@@ -79,13 +79,13 @@ class _Connection(BufferingTLSTransport):
     @override
     def dataReceived(self, data: bytes) -> None:
         if self._speaks_tls is None:
-            self._speaks_tls = data.startswith(HANDSHAKE)
+            self._speaks_tls = data.startswith(HANDSHAKE_FIRST_BYTE)
             if self._speaks_tls:
                 self._hello = data
                 cast("TlsConnections", self.factory).handshakes.add(self._begin_handshake)
             else:
                 tcp = cast("TcpTransport", self.transport)
-                tcp.write(cast("TlsConnections", self.factory).to_others)
+                tcp.write(cast("TlsConnections", self.factory).plaintext_reply)
                 tcp.loseConnection()
         elif self._speaks_tls:
             # A hello that arrives in parts waits no longer, so that no client can fill a buffer.

@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from multipaxos.loop.reactor import Scheduler
 
-TURN_SECONDS = 0.05
+TIME_SLICE_SECONDS = 0.05
 """After handshakes have taken this long, further ones wait for the event loop's next turn."""
 
 
@@ -22,25 +22,25 @@ class HandshakeQueue:
         """The functions that begin a handshake, as an ordered set."""
         self._spent_seconds = 0.0
 
-    def add(self, begin: Callable[[], None]) -> None:
-        """Call *begin* now, or in a later turn."""
-        self._waiting[begin] = None
+    def add(self, start_handshake: Callable[[], None]) -> None:
+        """Call *start_handshake* now, or in a later turn."""
+        self._waiting[start_handshake] = None
         self._run()
 
-    def discard(self, begin: Callable[[], None]) -> None:
-        """Do not call *begin*."""
-        self._waiting.pop(begin, None)
+    def discard(self, start_handshake: Callable[[], None]) -> None:
+        """Do not call *start_handshake*."""
+        self._waiting.pop(start_handshake, None)
 
     def _run(self) -> None:
-        while self._waiting and self._spent_seconds < TURN_SECONDS:
-            begin = next(iter(self._waiting))
-            del self._waiting[begin]
+        while self._waiting and self._spent_seconds < TIME_SLICE_SECONDS:
+            start_handshake = next(iter(self._waiting))
+            del self._waiting[start_handshake]
             began_at = self._clock.seconds()
-            begin()
+            start_handshake()
             self._spent_seconds += max(0, self._clock.seconds() - began_at)
-            if self._spent_seconds >= TURN_SECONDS:
-                self._clock.callLater(0, self._begin_turn)
+            if self._spent_seconds >= TIME_SLICE_SECONDS:
+                self._clock.callLater(0, self._begin_time_slice)
 
-    def _begin_turn(self) -> None:
+    def _begin_time_slice(self) -> None:
         self._spent_seconds = 0
         self._run()

@@ -12,23 +12,23 @@ from composable_paxos import PeerID
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import RequestID
 from multipaxos.chain.settings import Settings
-from multipaxos.instruments.exploration.chain.clock import LEASE_TIMERS
-from multipaxos.instruments.exploration.roles.bounds import BoundsError, bound, check_ranges
-from multipaxos.instruments.simulation.workloads.commands import AnyCommands, NoCommandError
+from multipaxos.instruments.exploration.chain.lease_timers import LEASE_TIMERS
+from multipaxos.instruments.exploration.roles.bounds import BoundsError, bounded_field, check_ranges
+from multipaxos.instruments.simulation.workloads.commands import GenericCommands, NoCommandError
 from multipaxos.machines import find_machine
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution.pipelined import inner
+from multipaxos.machines.execution.pipelined import unwrap_machine
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, StateMachine
 
 _LOG = getLogger("multipaxos")
 
-NAMES = "ABCDEFGHI"
+SERVER_NAMES = "ABCDEFGHI"
 KEY = "k"
 """The only key in use, so that all commands conflict."""
 
-UNCOUNTED = LEASE_TIMERS | {Timer.SETTLE, Timer.TELL}
+UNCOUNTED_TIMERS = LEASE_TIMERS | {Timer.SETTLE, Timer.TELL}
 """Timers that end a lease or finish deferred work. They do not count as *firings*."""
 
 
@@ -46,7 +46,7 @@ class ChainBounds:
     all), they state the age of their requests.
 
     Timers fire at the first *proposers* servers (0: all), *firings* times in total (None: no
-    limit). Neither limit applies to :data:`UNCOUNTED`. With *master*, the servers elect a master.
+    limit). Neither limit applies to :data:`UNCOUNTED_TIMERS`. With *master*, the servers elect a master.
     With *elected*, all servers know from the start that link 1 has elected the first one.
 
     An operator adds the last *joins* servers, one per link. *leaves* removes the first server; with
@@ -57,23 +57,23 @@ class ChainBounds:
     *state* names the state machine. The clients of a user's machine take its commands in turn.
     """
 
-    servers: int = bound(2, least=1, most=5)
-    proposers: int = bound(0, most=lambda bounds: bounds.servers)
-    links: int = bound(2, least=1, most=9)
-    rounds: int = bound(1, least=1, most=9)
-    writes: int = bound(0, most=9)
-    reads: int = bound(0, most=9)
-    swaps: int = bound(0, most=9)
-    retries: int = bound(0, most=9)
-    sessions: int | None = bound(None, least=1, most=9)
-    crashes: int = bound(0, most=15)
-    elected: int = bound(0, most=1)
-    firings: int | None = bound(None, most=99)
-    joins: int = bound(0, most=lambda bounds: bounds.servers - 1)
-    leaves: int = bound(0, most=1)
-    losses: int = bound(0, most=15)
-    handovers: int = bound(0, most=9)
-    slow: int = bound(0, most=lambda bounds: bounds.servers)
+    servers: int = bounded_field(2, minimum=1, maximum=5)
+    proposers: int = bounded_field(0, maximum=lambda bounds: bounds.servers)
+    links: int = bounded_field(2, minimum=1, maximum=9)
+    rounds: int = bounded_field(1, minimum=1, maximum=9)
+    writes: int = bounded_field(0, maximum=9)
+    reads: int = bounded_field(0, maximum=9)
+    swaps: int = bounded_field(0, maximum=9)
+    retries: int = bounded_field(0, maximum=9)
+    sessions: int | None = bounded_field(None, minimum=1, maximum=9)
+    crashes: int = bounded_field(0, maximum=15)
+    elected: int = bounded_field(0, maximum=1)
+    firings: int | None = bounded_field(None, maximum=99)
+    joins: int = bounded_field(0, maximum=lambda bounds: bounds.servers - 1)
+    leaves: int = bounded_field(0, maximum=1)
+    losses: int = bounded_field(0, maximum=15)
+    handovers: int = bounded_field(0, maximum=9)
+    slow: int = bounded_field(0, maximum=lambda bounds: bounds.servers)
     master: bool = False
     state: str = Register.kind
 
@@ -104,14 +104,14 @@ class ChainBounds:
         return _machine(self.state)
 
     @property
-    def acting(self) -> int:
+    def proposer_count(self) -> int:
         """The number of servers whose timers fire, counted from the first."""
         return self.proposers or self.servers
 
     @property
     def uids(self) -> tuple[PeerID, ...]:
         """The servers' names."""
-        return tuple(NAMES[: self.servers])
+        return tuple(SERVER_NAMES[: self.servers])
 
     @property
     def founders(self) -> tuple[PeerID, ...]:
@@ -119,15 +119,15 @@ class ChainBounds:
         return self.uids[: self.servers - self.joins]
 
     @property
-    def changes(self) -> tuple[Command, ...]:
+    def membership_commands(self) -> tuple[Command, ...]:
         """The operator's commands. The chain refuses the second of two concurrent changes."""
         first, last = self.uids[0], self.uids[-1]
         if self.joins and self.leaves:
-            return (_change("REPLACE", first, last, *_addresses_of(last)),)
+            return (_membership_command("REPLACE", first, last, *_fake_addresses(last)),)
         if self.leaves:
-            return (_change("REMOVE", first),)
+            return (_membership_command("REMOVE", first),)
         joining = self.uids[len(self.founders) :]
-        return tuple(_change("ADD", uid, *_addresses_of(uid)) for uid in joining)
+        return tuple(_membership_command("ADD", uid, *_fake_addresses(uid)) for uid in joining)
 
     @cached_property
     def requests(self) -> tuple[tuple[int, RequestID, Command], ...]:
@@ -139,25 +139,30 @@ class ChainBounds:
         """
         state, last = self.state, self.servers - 1
         commands = {
-            "writer": [_command(state, n, "SET", f"v{n + 1}") for n in range(self.writes)],
-            "reader": [_command(state, n, "GET") for n in range(self.reads)],
-            "swapper": [_command(state, n, "CAS", f"s{n + 1}") for n in range(self.swaps)],
+            "writer": [_client_command(state, n, "SET", f"v{n + 1}") for n in range(self.writes)],
+            "reader": [_client_command(state, n, "GET") for n in range(self.reads)],
+            "swapper": [_client_command(state, n, "CAS", f"s{n + 1}") for n in range(self.swaps)],
         }
         calls = [
             (
-                (last - n if who == "writer" else n) % self.servers,
-                RequestID(f"{who}{n + 1}", 1),
-                one,
+                (last - n if role == "writer" else n) % self.servers,
+                RequestID(f"{role}{n + 1}", 1),
+                command,
             )
-            for who, theirs in commands.items()
-            for n, one in enumerate(theirs)
+            for role, role_commands in commands.items()
+            for n, command in enumerate(role_commands)
         ]
-        changes = [(0, RequestID(f"operator{n + 1}", 1), one) for n, one in enumerate(self.changes)]
+        changes = [
+            (0, RequestID(f"operator{n + 1}", 1), command)
+            for n, command in enumerate(self.membership_commands)
+        ]
         return (*calls, *changes)
 
-    def request(self, request_id: RequestID) -> tuple[int, Command]:
+    def find_request(self, request_id: RequestID) -> tuple[int, Command]:
         """Return the position of a request among :attr:`requests`, and its command."""
-        return next((n, each[2]) for n, each in enumerate(self.requests) if each[1] == request_id)
+        return next(
+            (n, request[2]) for n, request in enumerate(self.requests) if request[1] == request_id
+        )
 
 
 @lru_cache
@@ -165,30 +170,34 @@ def _machine(state: str) -> StateMachine:
     return Register() if state == Register.kind else find_machine(state, _LOG.warning)
 
 
-class _OnOneKey(AnyCommands):
+class _SingleKeyCommands(GenericCommands):
     @override
     def _argument(self, number: int, *, is_key: bool) -> str:
         return KEY if is_key else super()._argument(number, is_key=False)
 
 
 @lru_cache
-def _command(state: str, number: int, name: str, *values: str) -> Command:
+def _client_command(state: str, number: int, name: str, *values: str) -> Command:
     """Return a register's command *name*, or its counterpart for another machine's client."""
     if state in (Register.kind, Dictionary.kind):
         return (name, *values) if state == Register.kind else (name, KEY, *values)
-    machine, is_read = inner(_machine(state)), name == "GET"
-    names = [each for each, form in machine.forms.items() if form.reads is is_read]
-    for action in range(number, number + len(names)):
+    machine, is_read = unwrap_machine(_machine(state)), name == "GET"
+    names = [command_name for command_name, form in machine.forms.items() if form.reads is is_read]
+    for index in range(number, number + len(names)):
         with suppress(NoCommandError):
-            commands = _OnOneKey(machine, Random(number), names=[names[action % len(names)]])
-            return commands.draw(number + 1, is_read=is_read)
-    what = "reads" if is_read else "writes"
-    raise BoundsError(f"the {machine.kind} accepts no generated command for {what}: use --{what} 0")
+            commands = _SingleKeyCommands(
+                machine, Random(number), names=[names[index % len(names)]]
+            )
+            return commands.generate(number + 1, is_read=is_read)
+    option = "reads" if is_read else "writes"
+    raise BoundsError(
+        f"the {machine.kind} accepts no generated command for {option}: use --{option} 0"
+    )
 
 
-def _change(verb: str, *words: str) -> Command:
-    return (MULTIPAXOS, "MEMBERS", verb, "0", *words)
+def _membership_command(verb: str, *arguments: str) -> Command:
+    return (MULTIPAXOS, "MEMBERS", verb, "0", *arguments)
 
 
-def _addresses_of(uid: PeerID) -> tuple[str, str]:
+def _fake_addresses(uid: PeerID) -> tuple[str, str]:
     return f"{uid}.peer:1", f"{uid}.client:1"

@@ -6,12 +6,12 @@ from functools import partial
 from types import MappingProxyType
 
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.composition import NEEDLESS_IN_EXPLORATION, needs_of, strategy_names
+from multipaxos.composition import NOT_EXPLORED, dependencies_of, strategy_names
 from multipaxos.instruments.bugs import Bug, compose_with
 from multipaxos.instruments.exploration.chain.bounds import ChainBounds
 from multipaxos.instruments.exploration.chain.model import Action, ChainModel, State
 from multipaxos.instruments.exploration.chain.replay import ChainReplay
-from multipaxos.instruments.exploration.result import Case, Exploration
+from multipaxos.instruments.exploration.result import Exploration, ExplorationCase
 from multipaxos.machines.register import Register
 from multipaxos.speed.express import Express
 from multipaxos.speed.heartbeats import Heartbeats
@@ -19,11 +19,11 @@ from multipaxos.speed.pipelining import Pipelining
 from multipaxos.trace import TraceEvent
 
 REGISTER = Register.kind
-SERVERS_AT_EASE = 2
-OF_OPERATORS = ("joins", "leaves", "losses", "handovers", "slow")
+QUICK_SERVERS_MAX = 2
+BOUNDS_HIDDEN_IF_ZERO = ("joins", "leaves", "losses", "handovers", "slow")
 """Bounds that are printed only if they are not zero."""
 
-PARTS: Mapping[str, Mapping[str, int]] = MappingProxyType(
+DEFAULT_CASES: Mapping[str, Mapping[str, int]] = MappingProxyType(
     {
         "clients that the chain forgets": {
             "links": 3,
@@ -58,13 +58,13 @@ PARTS: Mapping[str, Mapping[str, int]] = MappingProxyType(
 """The default explorations. Combining their bounds would give far too many states."""
 
 
-def chain_parts(
+def default_chain_cases(
     *, without: Sequence[str] = (), extra: Sequence[str] = (), state: str = REGISTER
-) -> Sequence[Case]:
+) -> Sequence[ExplorationCase]:
     """Return the explorations that together take about a minute, the smallest first."""
     return [
         chain_case(bounds, without=without, extra=extra, state=state, title=title)
-        for title, bounds in PARTS.items()
+        for title, bounds in DEFAULT_CASES.items()
     ]
 
 
@@ -76,34 +76,34 @@ def chain_case(
     extra: Sequence[str] = (),
     state: str = REGISTER,
     title: str = "",
-) -> Case:
+) -> ExplorationCase:
     """
     Return the exploration of a chain within *bounds*. Raises BoundsError.
 
     A *bug* supplies defaults for the bounds, in which *master* and *elected* are 1 or absent.
     *without* removes strategies, and *extra* adds some. *state* names the state machine.
     """
-    usual: Mapping[str, int] = {"writes": 1}
+    defaults: Mapping[str, int] = {"writes": 1}
     if bug is not None:
-        usual = {"master": int(bug.master), **bug.bounds}
-    numbers = {**usual, **bounds}
+        defaults = {"master": int(bug.master), **bug.bounds}
+    numbers = {**defaults, **bounds}
     master = bool(numbers.pop("master", 0))
-    whole = ChainBounds(master=master, state=state, **numbers)
-    model = ChainModel(whole, _replica_class(whole, bug, without, extra))
-    stands_for = {
+    chain_bounds = ChainBounds(master=master, state=state, **numbers)
+    model = ChainModel(chain_bounds, _replica_class(chain_bounds, bug, without, extra))
+    printed_bounds = {
         name: number
-        for name, number in {**asdict(whole), "master": int(whole.master)}.items()
-        if isinstance(number, int) and (number or name not in OF_OPERATORS)
+        for name, number in {**asdict(chain_bounds), "master": int(chain_bounds.master)}.items()
+        if isinstance(number, int) and (number or name not in BOUNDS_HIDDEN_IF_ZERO)
     }
-    with_master = "with masters" if whole.master else "without a master"
+    with_master = "with masters" if chain_bounds.master else "without a master"
     title = title or f"a few links of a chain, {with_master}, kept by the real servers"
-    return Case(
+    return ExplorationCase(
         model=model,
-        title=f"{title}{_in_words(without, extra)}{_commands_in_words(whole)}",
-        bounds={**stands_for, "proposers": whole.acting},
-        warning=_warning(whole) if bug is None else "",
-        tell=partial(_tell, model, bug),
-        on_the_way=lambda _: (),  # The search ends at the first invariant that breaks.
+        title=f"{title}{_describe_strategies(without, extra)}{_describe_commands(chain_bounds)}",
+        bounds={**printed_bounds, "proposers": chain_bounds.proposer_count},
+        warning=_warning(chain_bounds) if bug is None else "",
+        build_trace=partial(_counterexample_trace, model, bug),
+        violations_on_path=lambda _: (),  # The search ends at the first invariant that breaks.
         jobs_max=1,
     )
 
@@ -112,39 +112,48 @@ def explored_strategies(
     *, master: bool, without: Sequence[str] = (), extra: Sequence[str] = (), has_bug: bool = False
 ) -> list[str]:
     """Return the strategies of an explored server: with the fast path wherever it would be used."""
-    whole = strategy_names(master=master, without=without, extra=extra)
-    needless = {*NEEDLESS_IN_EXPLORATION} - {*extra}
+    all_strategies = strategy_names(master=master, without=without, extra=extra)
+    needless = {*NOT_EXPLORED} - {*extra}
     if not has_bug and {*extra} <= {*strategy_names(master=True)}:
         needless.discard(Express.strategy.name)
-    needless -= {needed for name in whole if name not in needless for needed in needs_of(name)}
-    return [name for name in whole if name not in needless]
+    needless -= {
+        needed
+        for name in all_strategies
+        if name not in needless
+        for needed in dependencies_of(name)
+    }
+    return [name for name in all_strategies if name not in needless]
 
 
-def _with_open_window(right: type[Pipelining], links: int) -> type[Pipelining]:
-    """Return *right* with a window that is always open, and ends at the last of the *links*."""
+def _with_open_window(base_class: type[Pipelining], links: int) -> type[Pipelining]:
+    """Return *base_class* with a window that is always open, and ends at the last of the *links*."""
 
     def may_propose_early(self: Pipelining) -> bool:
         is_within = self.instance + len(self.links_in_flight()) <= links
-        return is_within and right.may_propose_early(self)
+        return is_within and base_class.may_propose_early(self)
 
-    changed = {"sends_probes": False, "may_propose_early": may_propose_early}
-    return type("ExploredReplicatedValue", (right,), changed)
+    overrides = {"sends_probes": False, "may_propose_early": may_propose_early}
+    return type("ExploredReplicatedValue", (base_class,), overrides)
 
 
-def _with_willing_peers(right: type[Heartbeats]) -> type[Heartbeats]:
-    """Return *right* with a master that knows what all peers can do, without asking them."""
+def _without_capability_probes(base_class: type[Heartbeats]) -> type[Heartbeats]:
+    """Return *base_class* with a master that knows what all peers can do, without asking them."""
     everybody = property(lambda self: set(self.peers), lambda *_: None)
-    changed = {"_willing": everybody, "may_learn_first": everybody, "ask_around": lambda _: None}
-    return type("ExploredReplicatedValue", (right,), changed)
+    overrides = {
+        "_granting_peers": everybody,
+        "may_learn_first": everybody,
+        "ask_around": lambda _: None,
+    }
+    return type("ExploredReplicatedValue", (base_class,), overrides)
 
 
-def _in_words(without: Sequence[str], extra: Sequence[str]) -> str:
+def _describe_strategies(without: Sequence[str], extra: Sequence[str]) -> str:
     """Describe the added and removed strategies, as in `` with thrifty``."""
-    words = [f" with {name}" for name in extra] + [f" without {name}" for name in without]
-    return ",".join(words)
+    phrases = [f" with {name}" for name in extra] + [f" without {name}" for name in without]
+    return ",".join(phrases)
 
 
-def _commands_in_words(bounds: ChainBounds) -> str:
+def _describe_commands(bounds: ChainBounds) -> str:
     """Name the state machine and the clients' commands, unless it is the register."""
     if bounds.state == REGISTER:
         return ""
@@ -153,7 +162,7 @@ def _commands_in_words(bounds: ChainBounds) -> str:
 
 
 def _warning(bounds: ChainBounds) -> str:
-    if bounds.servers <= SERVERS_AT_EASE:
+    if bounds.servers <= QUICK_SERVERS_MAX:
         return ""
     return (
         "With three or more servers, the search may take minutes and gigabytes. Use few links, "
@@ -164,24 +173,32 @@ def _warning(bounds: ChainBounds) -> str:
 def _replica_class(
     bounds: ChainBounds, bug: Bug | None, without: Sequence[str], extra: Sequence[str]
 ) -> type[BaseReplicatedValue]:
-    hiding = () if bug is None else bug.unexplored
+    masking_strategies = () if bug is None else bug.unexplored
     strategies = explored_strategies(
-        master=bounds.master, without=(*hiding, *without), extra=extra, has_bug=bug is not None
+        master=bounds.master,
+        without=(*masking_strategies, *without),
+        extra=extra,
+        has_bug=bug is not None,
     )
     composed = compose_with(strategies, None if bug is None else bug.name)
     if issubclass(composed, Pipelining):
         composed = _with_open_window(composed, bounds.links)
-    return _with_willing_peers(composed) if issubclass(composed, Heartbeats) else composed
+    return _without_capability_probes(composed) if issubclass(composed, Heartbeats) else composed
 
 
-def _tell(
-    model: ChainModel, bug: Bug | None, found: Exploration[State, Action]
+def _counterexample_trace(
+    model: ChainModel, bug: Bug | None, exploration: Exploration[State, Action]
 ) -> Sequence[TraceEvent]:
-    """Return the trace of the path that was *found*."""
-    broken = found.violation and found.violation.name
-    about = {"model": "chain", **asdict(model.bounds), "bug": bug and bug.name, "broken": broken}
+    """Return the trace of the path that was *exploration*."""
+    violated = exploration.violation and exploration.violation.name
+    metadata = {
+        "model": "chain",
+        **asdict(model.bounds),
+        "bug": bug and bug.name,
+        "broken": violated,
+    }
     if model.bounds.state == REGISTER:
-        del about["state"]
+        del metadata["state"]
     if not model.bounds.slow:
-        del about["slow"]
-    return ChainReplay(model, about).play(found.path)
+        del metadata["slow"]
+    return ChainReplay(model, metadata).replay(exploration.path)

@@ -20,16 +20,21 @@ from multipaxos.chain.links import DurableState, EarlyVote, Link, tag_of
 from multipaxos.chain.messages import Envelope
 from multipaxos.composition import throwaway_server
 from multipaxos.instruments.exploration.chain.bounds import ChainBounds
-from multipaxos.instruments.exploration.chain.events import parts_of
-from multipaxos.instruments.exploration.chain.history import History
+from multipaxos.instruments.exploration.chain.events import split_at_save
+from multipaxos.instruments.exploration.chain.history import RunHistory
 from multipaxos.instruments.exploration.chain.server import ChainServer
-from multipaxos.instruments.exploration.chain.states import Local, Outcome, Transition
-from multipaxos.instruments.exploration.contents import Numbering
+from multipaxos.instruments.exploration.chain.states import EventOutcome, LocalState, Transition
 from multipaxos.instruments.exploration.roles.network import single_bits
-from multipaxos.instruments.invariants.cluster import ChosenLink, Invariants, ServerCheck, ShownDisk
-from multipaxos.instruments.invariants.quorums import QuorumsInUse
+from multipaxos.instruments.exploration.state_keys import Numbering
+from multipaxos.instruments.invariants.cluster import (
+    ChosenLink,
+    Invariants,
+    ObservedDisk,
+    ServerCheck,
+)
+from multipaxos.instruments.invariants.quorums import QuorumTables
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.invariants.votes import Votes
+from multipaxos.instruments.invariants.votes import VoteTracker
 from multipaxos.speed.pipelining import AcceptedEarly
 
 T = TypeVar("T")
@@ -39,9 +44,9 @@ CheckResult: TypeAlias = tuple[InvariantViolation | None, tuple[tuple[int, Link]
 
 
 @dataclass(frozen=True, slots=True)
-class Fact:
+class VoteFact:
     """
-    What the server *uid* has *said* on *link*, in that *life* of its disk.
+    What the server *uid* has *vote* on *link*, in that *incarnation* of its disk.
 
     A bare number is a promise. An Accepted may lack its value, and an AcceptedEarly has only its
     tag.
@@ -49,60 +54,74 @@ class Fact:
 
     link: int
     uid: PeerID
-    life: int
-    said: ProposalID | Accept | Accepted | EarlyVote | AcceptedEarly
+    incarnation: int
+    vote: ProposalID | Accept | Accepted | EarlyVote | AcceptedEarly
 
 
-def facts_on(disk: DurableState, uid: PeerID, life: int) -> Iterator[Fact]:
-    """Yield the votes on the *disk* of *uid*, which is in the given *life*."""
+def facts_on_disk(disk: DurableState, uid: PeerID, incarnation: int) -> Iterator[VoteFact]:
+    """Yield the votes on the *disk* of *uid*, which is in the given *incarnation*."""
     saved = disk.acceptor
-    yield Fact(disk.instance, uid, life, saved.promised_id)
+    yield VoteFact(disk.instance, uid, incarnation, saved.promised_id)
     if saved.accepted_id > LOWEST:
         accepted = Accepted(acceptor=uid, proposal_id=saved.accepted_id, value=saved.accepted_value)
-        yield Fact(disk.instance, uid, life, accepted)
+        yield VoteFact(disk.instance, uid, incarnation, accepted)
     for vote in disk.early_votes:
-        yield Fact(vote.link, uid, life, vote)
+        yield VoteFact(vote.link, uid, incarnation, vote)
 
 
-def facts_in(envelope: Envelope, life: int) -> Iterator[Fact]:
-    """Yield the votes that *envelope* shows. *life* is that of its sender's disk."""
+def facts_in_message(envelope: Envelope, incarnation: int) -> Iterator[VoteFact]:
+    """Yield the votes that *envelope* shows. *incarnation* is that of its sender's disk."""
     link, message = envelope.instance, envelope.message
     uid = message.acceptor if isinstance(message, Promise | Accepted) else envelope.sender
     if isinstance(message, Prepare | Promise | Accepted):
-        yield Fact(link, uid, life, message.proposal_id)
+        yield VoteFact(link, uid, incarnation, message.proposal_id)
     if isinstance(message, Accept | Accepted):
-        yield Fact(link, uid, life, message)
+        yield VoteFact(link, uid, incarnation, message)
     if isinstance(message, AcceptedEarly):
-        yield Fact(message.link, uid, life, message)
+        yield VoteFact(message.link, uid, incarnation, message)
 
 
-def tell(votes: Votes, link: int, facts: Collection[Fact]) -> None:
+def replay_facts(votes: VoteTracker, link: int, facts: Collection[VoteFact]) -> None:
     """Feed *votes* all *facts* about *link* from before a step."""
 
-    def all_of(kind: type[T]) -> list[tuple[T, PeerID, int]]:
-        return [(f.said, f.uid, f.life) for f in facts if isinstance(f.said, kind)]
+    def facts_of_type(kind: type[T]) -> list[tuple[T, PeerID, int]]:
+        return [
+            (fact.vote, fact.uid, fact.incarnation) for fact in facts if isinstance(fact.vote, kind)
+        ]
 
-    accepted = all_of(Accepted)
-    asked = [(accept.proposal_id, accept.value) for accept, _, _ in all_of(Accept)]
+    accepted = facts_of_type(Accepted)
+    proposals = [(accept.proposal_id, accept.value) for accept, _, _ in facts_of_type(Accept)]
     # If an acceptance carries no value, an Accept or another acceptor's disk supplies it. If
     # neither does, all receivers have closed the link, and the past holds its chosen value.
-    known = dict(asked) | {v.proposal_id: v.value for v, _, _ in accepted if v.value is not None}
-    for proposal_id, value in sorted((*asked, *known.items()), key=itemgetter(0)):
-        votes.travelled(link, proposal_id, value)
-    by_tag = {tag_of(vote.value): vote for vote, _, _ in all_of(EarlyVote)}
-    early = [(tag_of(vote.value), uid, life) for vote, uid, life in all_of(EarlyVote)]
-    early += [(message.tag, uid, life) for message, uid, life in all_of(AcceptedEarly)]
-    for tag, uid, life in sorted(early, key=itemgetter(0, 1)):
+    value_by_proposal = dict(proposals) | {
+        acceptance.proposal_id: acceptance.value
+        for acceptance, _, _ in accepted
+        if acceptance.value is not None
+    }
+    for proposal_id, value in sorted((*proposals, *value_by_proposal.items()), key=itemgetter(0)):
+        votes.record_ballot_value(link, proposal_id, value)
+    by_tag = {tag_of(vote.value): vote for vote, _, _ in facts_of_type(EarlyVote)}
+    early = [
+        (tag_of(vote.value), uid, incarnation)
+        for vote, uid, incarnation in facts_of_type(EarlyVote)
+    ]
+    early += [
+        (message.tag, uid, incarnation)
+        for message, uid, incarnation in facts_of_type(AcceptedEarly)
+    ]
+    for tag, uid, incarnation in sorted(early, key=itemgetter(0, 1)):
         if tag in by_tag:
-            votes.accepted_early(by_tag[tag], uid, life=life)
-    for vote, uid, life in sorted(accepted, key=lambda each: (each[0].proposal_id, each[1])):
-        if vote.proposal_id in known:
-            votes.accepted(link, vote.proposal_id, vote.value, uid, life=life)
-    for proposal_id, uid, life in sorted(all_of(ProposalID), key=itemgetter(1, 0)):
+            votes.record_early_vote(by_tag[tag], uid, incarnation=incarnation)
+    for vote, uid, incarnation in sorted(accepted, key=lambda item: (item[0].proposal_id, item[1])):
+        if vote.proposal_id in value_by_proposal:
+            votes.record_acceptance(
+                link, vote.proposal_id, vote.value, uid, incarnation=incarnation
+            )
+    for proposal_id, uid, incarnation in sorted(facts_of_type(ProposalID), key=itemgetter(1, 0)):
         if proposal_id > LOWEST:
-            votes.voted(link, proposal_id, uid, life=life)
-            votes.promised(link, proposal_id, uid, life=life)
-            votes.promise_reached(link, proposal_id, uid)
+            votes.record_voter(link, proposal_id, uid, incarnation=incarnation)
+            votes.record_promise(link, proposal_id, uid, incarnation=incarnation)
+            votes.record_promise_delivery(link, proposal_id, uid)
 
 
 class CachedChecker:
@@ -112,80 +131,100 @@ class CachedChecker:
         """Begin without a verdict."""
         self.bounds = bounds
         self.servers = servers
-        self.quorums = QuorumsInUse(bounds.uids, Quorums.majority(bounds.founders))
+        self.quorums = QuorumTables(bounds.uids, Quorums.majority(bounds.founders))
         for uid, server in zip(bounds.uids, servers, strict=True):
-            throwaway = throwaway_server(server.stage.replica_class, bounds.founders)
-            self.quorums.choose(uid, throwaway.choose_quorums)
+            throwaway = throwaway_server(server.runner.replica_class, bounds.founders)
+            self.quorums.set_policy(uid, throwaway.choose_quorums)
         self._verdicts: dict[object, CheckResult] = {}
-        self._facts = Numbering[Fact]()
+        self._facts = Numbering[VoteFact]()
         """The known facts, each with the number of its bit."""
-        self._about: dict[int, int] = {}
+        self._facts_by_link: dict[int, int] = {}
         """For each link, the bit set of the facts about it."""
-        self.bits_about = cache(self._bits_about)
-        self._in_mail: list[list[int]] = [[] for _ in servers]
+        self.facts_about_links = cache(self._facts_about_links)
+        self._facts_by_message: list[list[int]] = [[] for _ in servers]
         """For each server, the facts in each message to it."""
 
-    def shown_in(self, state: Sequence[int]) -> list[int]:
+    def facts_by_server(self, state: Sequence[int]) -> list[int]:
         """Return the facts that each server shows in *state*, as bits."""
-        shown = []
+        fact_bits = []
         for server in self.servers:
-            local = server.locals[state[server.index]]
-            if local.shown is None:
-                local.shown = self._shown_by(server, local)
-            shown.append(local.shown)
-        return shown
+            local_state = server.local_states[state[server.index]]
+            if local_state.fact_bits is None:
+                local_state.fact_bits = self._server_facts(server, local_state)
+            fact_bits.append(local_state.fact_bits)
+        return fact_bits
 
-    def _bits_about(self, links: tuple[int, ...]) -> int:
+    def _facts_about_links(self, links: tuple[int, ...]) -> int:
         """Return the bit set of all known facts about *links*."""
         bits = 0
         for link in links:
-            bits |= self._about.get(link, 0)
+            bits |= self._facts_by_link.get(link, 0)
         return bits
 
-    def check(self, n: int, outcome: Outcome, past: History, shown: int) -> CheckResult:
-        """Return the verdict on *outcome* at server *n*, given *past* and the facts *shown*."""
+    def check(
+        self, server_index: int, outcome: EventOutcome, history: RunHistory, fact_bits: int
+    ) -> CheckResult:
+        """Return the verdict on *outcome* at server *server_index*, given *history* and the facts *fact_bits*."""
         step = outcome.step
         if step.failure is not None:
             return step.failure, ()
-        key = (n, step.told, shown, past.chosen, past.calls if step.answers else ())
+        key = (
+            server_index,
+            step.effects_number,
+            fact_bits,
+            history.chosen,
+            history.calls if step.answers else (),
+        )
         verdict = self._verdicts.get(key)
         if verdict is None:
-            verdict = self._verdicts[key] = self._hear(past, n, outcome, shown)
+            verdict = self._verdicts[key] = self._check_uncached(
+                history, server_index, outcome, fact_bits
+            )
         return verdict
 
-    def checkers(self, on_chosen: Callable[[ChosenLink], None]) -> Invariants:
+    def new_invariants(self, on_chosen: Callable[[ChosenLink], None]) -> Invariants:
         """Return new checkers that know link 0."""
-        checkers = Invariants(
-            {uid: ShownDisk() for uid in self.bounds.uids},
+        invariants = Invariants(
+            {uid: ObservedDisk() for uid in self.bounds.uids},
             machine=self.bounds.machine,
             sessions_max=self.bounds.settings.sessions_max,
             on_chosen=on_chosen,
             quorums=self.quorums,
         )
-        checkers.take_as_chosen(0, self.servers[0].stage.founding)
-        return checkers
+        invariants.take_as_chosen(0, self.servers[0].runner.founding)
+        return invariants
 
-    def _hear(self, past: History, n: int, outcome: Outcome, shown: int) -> CheckResult:
+    def _check_uncached(
+        self, history: RunHistory, server_index: int, outcome: EventOutcome, fact_bits: int
+    ) -> CheckResult:
         newly_chosen: list[ChosenLink] = []
-        checkers = self.checkers(newly_chosen.append)
-        for link, value in past.chosen:
-            checkers.take_as_chosen(link, value)
+        invariants = self.new_invariants(newly_chosen.append)
+        for link, value in history.chosen:
+            invariants.take_as_chosen(link, value)
         try:
             # A step may span several links: a decision is saved with the next vote, and one
             # message may both report a decision and ask for a vote on the next link.
             for link in outcome.links:
-                tell(checkers.votes, link, self._facts_of(shown & self.bits_about((link,))))
+                replay_facts(
+                    invariants.votes,
+                    link,
+                    self._from_bit_set(fact_bits & self.facts_about_links((link,))),
+                )
             newly_chosen.clear()
-            self._play(checkers, self.bounds.uids[n], outcome.step, past)
+            self._check_transition(
+                invariants, self.bounds.uids[server_index], outcome.step, history
+            )
         except InvariantViolation as violation:
             return violation, ()
-        return None, tuple((one.link, one.value) for one in newly_chosen)
+        return None, tuple((chosen.link, chosen.value) for chosen in newly_chosen)
 
-    def _play(self, checkers: Invariants, uid: PeerID, step: Transition, past: History) -> None:
-        """Check *step* of server *uid*, which follows *past*. Raises InvariantViolation."""
-        disk = checkers.disks[uid]
-        disk.state, disk.life = step.outboxes[0][0], step.losses
-        check = ServerCheck(checkers, uid, disk)
+    def _check_transition(
+        self, invariants: Invariants, uid: PeerID, step: Transition, history: RunHistory
+    ) -> None:
+        """Check *step* of server *uid*, which follows *history*. Raises InvariantViolation."""
+        disk = invariants.disks[uid]
+        disk.state, disk.life = step.outboxes[0][0], step.disk_losses
+        check = ServerCheck(invariants, uid, disk)
         for _, outbox in step.outboxes:
             for envelope in () if outbox.before_save is None else outbox.before_save.send:
                 check.sent(envelope)
@@ -194,32 +233,38 @@ class CachedChecker:
                 check.saved(outbox)
             for envelope in outbox.send:
                 check.sent(envelope)
-            for answer in (answer for part in parts_of(outbox) for answer in part.answers):
-                call, command = self.bounds.request(answer.request_id)
-                checkers.check_return(uid, command, answer, earlier=past.calls[call].outcome)
+            for answer in (answer for part in split_at_save(outbox) for answer in part.answers):
+                call, command = self.bounds.find_request(answer.request_id)
+                invariants.check_return(uid, command, answer, earlier=history.calls[call].outcome)
 
     # -- facts as bits -----------------------------------------------------------------------------
 
-    def _shown_by(self, server: ChainServer, local: Local) -> int:
-        process = server.processes[local.process]
-        shown = self._bits_of(facts_on(process.disk, server.stage.membership.uid, process.losses))
-        in_mail = self._in_mail[server.index]
-        for place in range(len(in_mail), len(server.mail)):
-            in_mail.append(self._bits_of(facts_in(server.mail[place], server.sent_after[place])))
-        for bit in single_bits(local.inbox):
-            shown |= in_mail[bit.bit_length() - 1]
-        return shown
+    def _server_facts(self, server: ChainServer, local_state: LocalState) -> int:
+        process = server.processes[local_state.process]
+        fact_bits = self._to_bit_set(
+            facts_on_disk(process.disk, server.runner.membership.uid, process.disk_losses)
+        )
+        facts_by_message = self._facts_by_message[server.index]
+        for index in range(len(facts_by_message), len(server.messages)):
+            facts_by_message.append(
+                self._to_bit_set(
+                    facts_in_message(server.messages[index], server.sender_disk_losses[index])
+                )
+            )
+        for bit in single_bits(local_state.inbox):
+            fact_bits |= facts_by_message[bit.bit_length() - 1]
+        return fact_bits
 
-    def _bits_of(self, facts: Iterable[Fact]) -> int:
+    def _to_bit_set(self, facts: Iterable[VoteFact]) -> int:
         bits = 0
         for fact in facts:
             bit = 1 << self._facts[fact]
-            about = self._about.get(fact.link, 0)
-            if not about & bit:
-                self._about[fact.link] = about | bit
-                self.bits_about.cache_clear()
+            link_facts = self._facts_by_link.get(fact.link, 0)
+            if not link_facts & bit:
+                self._facts_by_link[fact.link] = link_facts | bit
+                self.facts_about_links.cache_clear()
             bits |= bit
         return bits
 
-    def _facts_of(self, bits: int) -> list[Fact]:
-        return [self._facts.listed[bit.bit_length() - 1] for bit in single_bits(bits)]
+    def _from_bit_set(self, bits: int) -> list[VoteFact]:
+        return [self._facts.by_number[bit.bit_length() - 1] for bit in single_bits(bits)]

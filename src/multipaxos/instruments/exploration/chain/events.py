@@ -5,28 +5,28 @@ from dataclasses import dataclass, field
 from typing import TypeAlias
 
 from multipaxos.chain.effects import LocalRead, Outbox, Timer
-from multipaxos.chain.ledger import charter_of
+from multipaxos.chain.ledger import initial_charter
 from multipaxos.chain.links import Chosen, DurableState, Founding, RequestID, Snapshot, Update
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership
 from multipaxos.composition import check_sendable, throwaway_server
 from multipaxos.instruments.exploration.chain.bounds import ChainBounds
-from multipaxos.instruments.exploration.chain.clock import (
+from multipaxos.instruments.exploration.chain.lease_timers import (
     OWN_LEASE_TIMERS,
     TimerAction,
     TimerChange,
-    change_of,
+    timer_change,
 )
-from multipaxos.instruments.exploration.chain.process import Chance, Process
-from multipaxos.instruments.exploration.chain.slow import SlowServer
-from multipaxos.instruments.exploration.contents import copy_of
+from multipaxos.instruments.exploration.chain.process import DeterministicRandom, ProcessState
+from multipaxos.instruments.exploration.chain.slow_server import SlowServer
+from multipaxos.instruments.exploration.state_keys import clone
 from multipaxos.instruments.exploration.step_trace import CLUSTER
 from multipaxos.machines.state_machine import Command
 
-FIRST_CHAIN = "explored-chain"
+CHAIN_ID = "explored-chain"
 
-OVER = tuple(
+CANCEL_LEASE_TIMERS = tuple(
     TimerChange(timer, TimerAction.CANCELLED) for timer in (*OWN_LEASE_TIMERS, Timer.FOREIGN_LEASE)
 )
 """A crash cancels all lease timers."""
@@ -40,14 +40,14 @@ class Receive:
 
 
 @dataclass(frozen=True, slots=True)
-class Fire:
+class FireTimer:
     """A timer fires."""
 
     timer: Timer
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class ClientRequest:
     """A client asks the server; it may say *since* which link the request may be in the chain."""
 
     request_id: RequestID
@@ -56,10 +56,10 @@ class Call:
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
-    """The driver checks the clock for a pending read, and finds whether its lease still *runs*."""
+class CheckLease:
+    """The driver checks the clock for a pending read, and finds whether its lease still *is_valid*."""
 
-    runs: bool
+    is_valid: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +75,7 @@ class Restart:
 
 
 @dataclass(frozen=True, slots=True)
-class Forget:
+class LoseDisk:
     """
     The server loses its disk, restarts, and learns link 0 from a peer, all in one step.
 
@@ -89,35 +89,42 @@ class HandOver:
 
 
 @dataclass(frozen=True, slots=True)
-class Finish:
+class FinishApplying:
     """A slow server has applied a link in the background."""
 
 
-Interruptible: TypeAlias = Receive | Fire | Call | Look | HandOver | Finish
-Event: TypeAlias = Interruptible | Restart | Forget
+Interruptible: TypeAlias = (
+    Receive | FireTimer | ClientRequest | CheckLease | HandOver | FinishApplying
+)
+Event: TypeAlias = Interruptible | Restart | LoseDisk
 
 
 @dataclass(slots=True)
-class Played:
+class EventResult:
     """
     The result of an event.
 
-    *process* is the server afterwards, *outboxes* are its effects in order, and *changes* lists the
-    timers that it set or cancelled. *before_crash* is the number of outboxes that preceded a crash.
+    *process* is the server afterwards, *outboxes* are its effects in order, and *timer_changes* lists the
+    timers that it set or cancelled. *outboxes_before_crash* is the number of outboxes that preceded a crash.
     """
 
-    process: Process
+    process: ProcessState
     outboxes: list[tuple[DurableState, Outbox]] = field(default_factory=list)
-    changes: list[TimerChange] = field(default_factory=list)
-    before_crash: int = 0
+    timer_changes: list[TimerChange] = field(default_factory=list)
+    outboxes_before_crash: int = 0
 
     @property
     def sent(self) -> Iterator[Envelope]:
         """All messages, in the order in which they left."""
-        return (e for _, outbox in self.outboxes for part in parts_of(outbox) for e in part.send)
+        return (
+            envelope
+            for _, outbox in self.outboxes
+            for part in split_at_save(outbox)
+            for envelope in part.send
+        )
 
 
-class EventPlayer:
+class EventRunner:
     """Plays events of one server, by position, on copies of real objects of *replica_class*."""
 
     def __init__(
@@ -131,9 +138,9 @@ class EventPlayer:
             self.replica_class = type("SlowReplicatedValue", (SlowServer, replica_class), {})
         self.membership = Membership(cluster=CLUSTER, uid=bounds.uids[server], servers=bounds.uids)
         self.settings = bounds.settings
-        self.chance = Chance(server)
+        self.rng = DeterministicRandom(server)
         self.founding = Founding(
-            chain_id=FIRST_CHAIN,
+            chain_id=CHAIN_ID,
             machine_kind=bounds.machine.kind,
             founders=tuple((uid, f"birth-of-{uid}") for uid in bounds.founders),
             rules=throwaway_server(
@@ -141,121 +148,133 @@ class EventPlayer:
             ).first_rules(),
         )
 
-    def start(self, disk: DurableState | None = None, *, life: int = 0, losses: int = 0) -> Played:
+    def start(
+        self, disk: DurableState | None = None, *, restarts: int = 0, disk_losses: int = 0
+    ) -> EventResult:
         """Start the server's process on *disk*, or on one that holds only link 0."""
-        disk = disk or self._new_disk(losses)
-        chance = self.chance
-        chance.life, chance.drawn, chance.owner = life, (0, 0), None
+        disk = disk or self._new_disk(disk_losses)
+        rng = self.rng
+        rng.restarts, rng.id_counter, rng.owner = restarts, (0, 0), None
         replica = self.replica_class(
             membership=self.membership,
             settings=self.settings,
             machine=self.bounds.machine,
             state=disk,
-            rng=chance,
+            rng=rng,
         )
-        chance.owner = replica
-        played = Played(Process(replica=replica, disk=disk, life=life, losses=losses))
-        self._perform(played, replica.start)
-        return played
+        rng.owner = replica
+        result = EventResult(
+            ProcessState(replica=replica, disk=disk, restarts=restarts, disk_losses=disk_losses)
+        )
+        self._perform(result, replica.start)
+        return result
 
-    def play(self, process: Process, event: Event) -> Played:
+    def run_event(self, process: ProcessState, event: Event) -> EventResult:
         """Play *event* on a copy of *process*."""
         if isinstance(event, Restart):
             return self._restart(process, event)
-        if isinstance(event, Forget):
-            return self._forget(process)
-        replica = copy_of(process.replica)
-        chance = replica.rng = self.chance
-        chance.life, chance.drawn, chance.owner = process.life, process.drawn, replica
-        played = Played(process._replace(replica=replica))
+        if isinstance(event, LoseDisk):
+            return self._lose_disk(process)
+        replica = clone(process.replica)
+        rng = replica.rng = self.rng
+        rng.restarts, rng.id_counter, rng.owner = process.restarts, process.id_counter, replica
+        result = EventResult(process._replace(replica=replica))
         match event:
             case Receive(envelope):
-                self._perform(played, lambda: replica.receive(envelope))
-            case Fire(timer):
-                self._fire(played, timer)
-            case Call():
-                self._perform(played, lambda: _submit(replica, event))
-            case Look(runs):
-                self._look(played, runs=runs)
+                self._perform(result, lambda: replica.receive(envelope))
+            case FireTimer(timer):
+                self._fire(result, timer)
+            case ClientRequest():
+                self._perform(result, lambda: _submit(replica, event))
+            case CheckLease(is_valid):
+                self._check_lease(result, is_valid=is_valid)
             case HandOver():
-                self._perform(played, lambda: replica.hand_over(*replica.peers))
-            case Finish():
+                self._perform(result, lambda: replica.hand_over(*replica.peers))
+            case FinishApplying():
                 assert isinstance(replica, SlowServer)
-                self._perform(played, replica.finish_applying)
-        played.process = played.process._replace(drawn=chance.drawn)
-        return played
+                self._perform(result, replica.finish_applying)
+        result.process = result.process._replace(id_counter=rng.id_counter)
+        return result
 
-    def _new_disk(self, losses: int) -> DurableState:
-        """Return the disk after this number of *losses*, perhaps 0: link 1 is in progress."""
+    def _new_disk(self, disk_losses: int) -> DurableState:
+        """Return the disk after this number of *disk_losses*, perhaps 0: link 1 is in progress."""
         uid, founding = self.membership.uid, self.founding
         return DurableState(
-            birth=f"birth-{losses + 1}-of-{uid}" if losses else f"birth-of-{uid}",
-            founders=founding.founders if uid in self.bounds.founders and not losses else (),
+            birth=f"birth-{disk_losses + 1}-of-{uid}" if disk_losses else f"birth-of-{uid}",
+            founders=founding.founders if uid in self.bounds.founders and not disk_losses else (),
             founding=founding,
             instance=1,
-            snapshot=Snapshot(value=self.bounds.machine.initial(), charter=charter_of(founding)),
+            snapshot=Snapshot(
+                value=self.bounds.machine.initial(), charter=initial_charter(founding)
+            ),
         )
 
-    def _restart(self, process: Process, restart: Restart) -> Played:
+    def _restart(self, process: ProcessState, restart: Restart) -> EventResult:
         during = restart.during
-        left = None if during is None else before_save(self.play(process, during).outboxes)
-        played = self.start(process.disk, life=process.life + 1, losses=process.losses)
-        if left is not None:
-            played.outboxes.insert(0, left)
-            played.before_crash = 1
-        played.changes[:0] = OVER
-        return played
+        sent_before_crash = (
+            None
+            if during is None
+            else effects_before_save(self.run_event(process, during).outboxes)
+        )
+        result = self.start(
+            process.disk, restarts=process.restarts + 1, disk_losses=process.disk_losses
+        )
+        if sent_before_crash is not None:
+            result.outboxes.insert(0, sent_before_crash)
+            result.outboxes_before_crash = 1
+        result.timer_changes[:0] = CANCEL_LEASE_TIMERS
+        return result
 
-    def _forget(self, process: Process) -> Played:
-        played = self.start(life=process.life + 1, losses=process.losses + 1)
-        played.changes[:0] = OVER
-        return played
+    def _lose_disk(self, process: ProcessState) -> EventResult:
+        result = self.start(restarts=process.restarts + 1, disk_losses=process.disk_losses + 1)
+        result.timer_changes[:0] = CANCEL_LEASE_TIMERS
+        return result
 
-    def _look(self, played: Played, *, runs: bool) -> None:
+    def _check_lease(self, result: EventResult, *, is_valid: bool) -> None:
         # Follows the driver's duties in the docstring of LocalRead.
-        read, *others = played.process.reads
-        played.process = played.process._replace(reads=tuple(others))
-        replica = played.process.replica
-        if runs:
-            self._perform(played, lambda: replica.release_read(read))
+        read, *others = result.process.pending_reads
+        result.process = result.process._replace(pending_reads=tuple(others))
+        replica = result.process.replica
+        if is_valid:
+            self._perform(result, lambda: replica.release_read(read))
             return
-        if read.lease in played.process.timers:
-            self._fire(played, read.lease)
-        self._perform(played, lambda: replica.retry_read(read))
+        if read.lease in result.process.timers:
+            self._fire(result, read.lease)
+        self._perform(result, lambda: replica.retry_read(read))
 
-    def _fire(self, played: Played, timer: Timer) -> None:
-        played.process = played.process._replace(timers=played.process.timers - {timer})
-        played.changes.append(TimerChange(timer, TimerAction.FIRED))
-        self._perform(played, lambda: played.process.replica.timeout(timer))
+    def _fire(self, result: EventResult, timer: Timer) -> None:
+        result.process = result.process._replace(timers=result.process.timers - {timer})
+        result.timer_changes.append(TimerChange(timer, TimerAction.FIRED))
+        self._perform(result, lambda: result.process.replica.timeout(timer))
 
-    def _perform(self, played: Played, event: Callable[[], None]) -> None:
+    def _perform(self, result: EventResult, event: Callable[[], None]) -> None:
         event()
-        outbox = played.process.replica.take_outbox()
-        for part in parts_of(outbox):
+        outbox = result.process.replica.take_outbox()
+        for part in split_at_save(outbox):
             for envelope in part.send:
-                check_sendable(played.process.replica, envelope.message)
-        played.outboxes.append((played.process.disk, outbox))
-        played.process = played.process.after(outbox)
-        played.changes.extend(change_of(*change) for change in outbox.timers.items())
+                check_sendable(result.process.replica, envelope.message)
+        result.outboxes.append((result.process.disk, outbox))
+        result.process = result.process.after_outbox(outbox)
+        result.timer_changes.extend(timer_change(*change) for change in outbox.timers.items())
         if outbox.save and self.server < self.bounds.slow:
-            played.process.replica.work_ahead()
+            result.process.replica.work_ahead()
 
 
-def _submit(replica: BaseReplicatedValue, call: Call) -> None:
+def _submit(replica: BaseReplicatedValue, call: ClientRequest) -> None:
     """Do what ``Driver.submit`` does. Its look at the clock is a step of its own here."""
     request_id, lease = call.request_id, replica.lease
     is_busy = replica.paxos.asked_to_accept
-    found = replica.read_at_once({request_id: call.command}) if is_busy else {}
-    if lease is None or not found:
+    read_results = replica.read_at_once({request_id: call.command}) if is_busy else {}
+    if lease is None or not read_results:
         replica.propose_update(request_id, call.command, call.since)
         return
-    replica._waiting.add(request_id)  # noqa: SLF001 - so that it is answered like any local read
+    replica._awaiting_answer.add(request_id)  # noqa: SLF001 - so that it is answered like any local read
     update = Update(request_id=request_id, command=call.command, since=replica.instance)
-    outcome = Chosen(link=replica.instance - 1, result=found[request_id])
+    outcome = Chosen(link=replica.instance - 1, result=read_results[request_id])
     replica.read_locally(LocalRead(update=update, origin=replica.uid, outcome=outcome, lease=lease))
 
 
-def before_save(
+def effects_before_save(
     outboxes: Iterable[tuple[DurableState, Outbox]],
 ) -> tuple[DurableState, Outbox] | None:
     """Return the disk and the effects that leave before the first save, or None if none do."""
@@ -265,6 +284,6 @@ def before_save(
     return None
 
 
-def parts_of(outbox: Outbox) -> tuple[Outbox, ...]:
+def split_at_save(outbox: Outbox) -> tuple[Outbox, ...]:
     """Return what leaves before the save, if anything, and what leaves after it."""
     return (outbox,) if outbox.before_save is None else (outbox.before_save, outbox)

@@ -6,59 +6,65 @@ from multipaxos.chain.effects import Answer
 from multipaxos.chain.links import Link, Outcome
 from multipaxos.instruments.exploration.chain.bounds import ChainBounds
 from multipaxos.instruments.invariants.linearizability import Operation, check_linearizable
-from multipaxos.instruments.invariants.linearizability.operation import operation_of
+from multipaxos.instruments.invariants.linearizability.operation import build_operation
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.machines.charter import MULTIPAXOS
 
 
 @dataclass(frozen=True, slots=True)
-class CallSoFar:
+class CallState:
     """
     A client's call, with just the timing that linearizability needs.
 
-    *after* holds the positions of the calls that had returned before this one was made. *asked* is
+    *preceding_calls* holds the positions of the calls that had returned before this one was made. *contacted_servers* is
     the bit set of the servers that were asked, and 0 before the call is made. *outcome* is None
     until it returns.
     """
 
-    after: frozenset[int] = frozenset()
-    asked: int = 0
+    preceding_calls: frozenset[int] = frozenset()
+    contacted_servers: int = 0
     outcome: Outcome | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class History:
+class RunHistory:
     """What a run has used of the bounds, its clients' calls, and its chosen links from 1."""
 
     crashes: int = 0
-    losses: int = 0
+    disk_losses: int = 0
     handovers: int = 0
-    firings: int = 0
+    timer_firings: int = 0
     retries: int = 0
-    calls: tuple[CallSoFar, ...] = ()
+    calls: tuple[CallState, ...] = ()
     chosen: tuple[tuple[int, Link], ...] = ()
     violation: tuple[str, int | None, str] | None = None
     """The arguments of the InvariantViolation with which its last step ended the run."""
 
-    def called(self, call: int, server: int) -> "History":
+    def with_call(self, call: int, server: int) -> "RunHistory":
         """Return the past after the client of *call* asks *server*, for the first time or again."""
         calls = list(self.calls)
         before = calls[call]
-        if before.asked:
-            calls[call] = replace(before, asked=before.asked | 1 << server)
+        if before.contacted_servers:
+            calls[call] = replace(before, contacted_servers=before.contacted_servers | 1 << server)
             return replace(self, calls=tuple(calls), retries=self.retries + 1)
-        returned = frozenset(n for n, other in enumerate(calls) if other.outcome is not None)
-        calls[call] = CallSoFar(after=returned, asked=1 << server)
+        returned = frozenset(
+            index for index, other in enumerate(calls) if other.outcome is not None
+        )
+        calls[call] = CallState(preceding_calls=returned, contacted_servers=1 << server)
         return replace(self, calls=tuple(calls))
 
-    def may_call(self, call: int, server: int, bounds: ChainBounds, first: int) -> bool:
-        """Tell whether the client of *call* may ask *server*; it begins at the server *first*."""
-        so_far = self.calls[call]
-        if so_far.outcome is not None or so_far.asked >> server & 1:
+    def may_call(self, call: int, server: int, bounds: ChainBounds, first_server: int) -> bool:
+        """Tell whether the client of *call* may ask *server*; it begins at the server *first_server*."""
+        call_state = self.calls[call]
+        if call_state.outcome is not None or call_state.contacted_servers >> server & 1:
             return False
-        return self.retries < bounds.retries if so_far.asked else server == first
+        return (
+            self.retries < bounds.retries
+            if call_state.contacted_servers
+            else server == first_server
+        )
 
-    def answered(self, call: int, answer: Answer) -> "History":
+    def with_answer(self, call: int, answer: Answer) -> "RunHistory":
         """Return the past after the client of *call* got its first *answer*."""
         calls = list(self.calls)
         if calls[call].outcome is None:
@@ -66,43 +72,49 @@ class History:
         return replace(self, calls=tuple(calls))
 
 
-def history_of(past: History, bounds: ChainBounds) -> list[Operation]:
+def client_operations(history: RunHistory, bounds: ChainBounds) -> list[Operation]:
     """
     Return the clients' history, with invented times that preserve its order.
 
     The number of calls that have returned only grows, so it serves as the clock.
     """
-    latest = len(past.calls) + 0.5
+    latest = len(history.calls) + 0.5
     return [
-        operation_of(
+        build_operation(
             request_id,
             command,
             call.outcome,
-            called_at=float(len(call.after)),
+            called_at=float(len(call.preceding_calls)),
             returned_at=None
             if call.outcome is None
             else min(
-                (len(other.after) - 0.5 for other in past.calls if n in other.after),
+                (
+                    len(other.preceding_calls) - 0.5
+                    for other in history.calls
+                    if index in other.preceding_calls
+                ),
                 default=latest,
             ),
-            tries=call.asked.bit_count(),
+            tries=call.contacted_servers.bit_count(),
         )
-        for n, (call, (_, request_id, command)) in enumerate(
-            zip(past.calls, bounds.requests, strict=True)
+        for index, (call, (_, request_id, command)) in enumerate(
+            zip(history.calls, bounds.requests, strict=True)
         )
-        if call.asked and command[0] != MULTIPAXOS
+        if call.contacted_servers and command[0] != MULTIPAXOS
     ]
 
 
-def check_calls(past: History, bounds: ChainBounds) -> InvariantViolation | None:
+def find_linearizability_violation(
+    history: RunHistory, bounds: ChainBounds
+) -> InvariantViolation | None:
     """Return the violation of I11 if the clients' history is not linearizable."""
     try:
-        check_linearizable(history_of(past, bounds), bounds.machine)
+        check_linearizable(client_operations(history, bounds), bounds.machine)
     except InvariantViolation as violation:
         return violation
     return None
 
 
-def not_called(bounds: ChainBounds) -> tuple[CallSoFar, ...]:
+def initial_calls(bounds: ChainBounds) -> tuple[CallState, ...]:
     """Return the calls before the first is made."""
-    return (CallSoFar(),) * len(bounds.requests)
+    return (CallState(),) * len(bounds.requests)

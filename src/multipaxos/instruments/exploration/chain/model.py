@@ -16,25 +16,29 @@ from composable_paxos import LOWEST
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import NewMaster
 from multipaxos.chain.replicated_value import MASTERS_NUMBER, BaseReplicatedValue
-from multipaxos.instruments.exploration.chain.bounds import UNCOUNTED, ChainBounds
+from multipaxos.instruments.exploration.chain.bounds import UNCOUNTED_TIMERS, ChainBounds
 from multipaxos.instruments.exploration.chain.checker import CachedChecker
-from multipaxos.instruments.exploration.chain.clock import Clocks
 from multipaxos.instruments.exploration.chain.events import (
-    Call,
+    ClientRequest,
     Event,
-    Fire,
-    Forget,
+    FireTimer,
     HandOver,
+    LoseDisk,
     Receive,
     Restart,
 )
-from multipaxos.instruments.exploration.chain.history import History, check_calls, not_called
-from multipaxos.instruments.exploration.chain.process import Process
+from multipaxos.instruments.exploration.chain.history import (
+    RunHistory,
+    find_linearizability_violation,
+    initial_calls,
+)
+from multipaxos.instruments.exploration.chain.lease_timers import LeaseTimerModel
+from multipaxos.instruments.exploration.chain.process import ProcessState
 from multipaxos.instruments.exploration.chain.server import ChainServer
-from multipaxos.instruments.exploration.chain.states import Outcome, Transition
-from multipaxos.instruments.exploration.contents import Contents, Numbering
+from multipaxos.instruments.exploration.chain.states import EventOutcome, Transition
 from multipaxos.instruments.exploration.model import Model
-from multipaxos.instruments.invariants.leases import check_believers
+from multipaxos.instruments.exploration.state_keys import KeyBuilder, Numbering
+from multipaxos.instruments.invariants.leases import check_single_lease_holder
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.speed.pipelining import Pipelining
 
@@ -51,33 +55,35 @@ class ChainModel(Model[State, Action]):
     def __init__(self, bounds: ChainBounds, replica_class: type[BaseReplicatedValue]) -> None:
         """Begin before anything has happened."""
         self.bounds = bounds
-        self.clocks = Clocks(bounds.servers, rate_error=bounds.settings.clock_rate_error)
-        contents = Contents()
+        self.lease_timers = LeaseTimerModel(
+            bounds.servers, rate_error=bounds.settings.clock_rate_error
+        )
+        key_builder = KeyBuilder()
         self.servers = [
-            ChainServer(n, bounds, replica_class, self.clocks, contents)
-            for n in range(bounds.servers)
+            ChainServer(server_index, bounds, replica_class, self.lease_timers, key_builder)
+            for server_index in range(bounds.servers)
         ]
         for server in self.servers:
-            server.others = self.servers
+            server.all_servers = self.servers
         # If the chain forgets clients, they must state that they have seen no link yet.
         since = None if bounds.sessions is None else 1
         self.calls = [
-            (where, Call(request_id, command, since))
-            for where, request_id, command in bounds.requests
+            (first_server, ClientRequest(request_id, command, since))
+            for first_server, request_id, command in bounds.requests
         ]
         self.prologue: list[Action] = []
         """The events before the initial state."""
-        self._past_numbers = Numbering[History]()
-        self.pasts = self._past_numbers.listed
+        self._history_numbers = Numbering[RunHistory]()
+        self.histories = self._history_numbers.by_number
         """The histories that were discovered so far, by number."""
-        self._calls_at = cache(self._find_calls)
-        self._violation_in = cache(self._find_violation)
+        self._possible_calls = cache(self._find_calls)
+        self._history_violation = cache(self._find_violation)
         self.checker = CachedChecker(bounds, self.servers)
-        self.sometimes = dict(self._expectations())
+        self.sometimes = dict(self._sometimes_properties())
         """The properties that must hold in at least one state, by their descriptions."""
         if issubclass(replica_class, Pipelining):
             self.sometimes["a server votes early"] = lambda state: any(
-                each.disk.early_votes for each in self._processes(state)
+                process.disk.early_votes for process in self._processes(state)
             )
 
     # -- the model ---------------------------------------------------------------------------------
@@ -88,209 +94,266 @@ class ChainModel(Model[State, Action]):
         numbers: list[int] = []
         steps: list[Transition] = []
         for server in self.servers:
-            local, step = server.started(server.stage.start())
-            numbers.append(local)
+            local_state, step = server.initial_state(server.runner.start())
+            numbers.append(local_state)
             steps.append(step)
         for step in steps:
-            for receiver, mail in step.mail:
-                numbers[receiver] = self.servers[receiver].receive(numbers[receiver], mail)
-        past = self._past_numbers[History(calls=not_called(self.bounds))]
-        state: State = (*numbers, 0, past)
+            for receiver, messages in step.messages:
+                numbers[receiver] = self.servers[receiver].receive(numbers[receiver], messages)
+        history = self._history_numbers[RunHistory(calls=initial_calls(self.bounds))]
+        state: State = (*numbers, 0, history)
         if self.bounds.elected:
-            state = self._elected(state)
+            state = self._elect_first_server(state)
         return [state]
 
-    def _elected(self, state: State) -> State:
+    def _elect_first_server(self, state: State) -> State:
         """Elect the first server, deliver all messages, and return the resulting state."""
-        (state,) = [s for a, s in self._may_happen(state) if a == (0, Fire(Timer.ELECTION))]
-        self.prologue = [(0, Fire(Timer.ELECTION))]
+        (state,) = [
+            successor
+            for candidate, successor in self._enabled_transitions(state)
+            if candidate == (0, FireTimer(Timer.ELECTION))
+        ]
+        self.prologue = [(0, FireTimer(Timer.ELECTION))]
         while arrivals := [
-            (a, s) for a, s in self._may_happen(state) if isinstance(a[1], Receive) and s != state
+            (candidate, successor)
+            for candidate, successor in self._enabled_transitions(state)
+            if isinstance(candidate[1], Receive) and successor != state
         ]:
             action, state = arrivals[0]
             self.prologue.append(action)
-        past = replace(self.pasts[state[-1]], firings=0)
-        return (*state[:-1], self._past_numbers[past])
+        history = replace(self.histories[state[-1]], timer_firings=0)
+        return (*state[:-1], self._history_numbers[history])
 
     @override
     def successors(self, state: State) -> Iterator[tuple[Action, State]]:
         """Yield what may happen to each server, and what that leads to."""
-        past = self.pasts[state[-1]]
+        history = self.histories[state[-1]]
         firings_max = self.bounds.firings
-        may_fire = firings_max is None or past.firings < firings_max
-        return self._may_happen(state, may_fire=may_fire)
+        may_fire = firings_max is None or history.timer_firings < firings_max
+        return self._enabled_transitions(state, may_fire=may_fire)
 
-    def _may_happen(self, state: State, *, may_fire: bool = True) -> Iterator[tuple[Action, State]]:
-        past = self.pasts[state[-1]]
-        if past.violation:
+    def _enabled_transitions(
+        self, state: State, *, may_fire: bool = True
+    ) -> Iterator[tuple[Action, State]]:
+        history = self.histories[state[-1]]
+        if history.violation:
             return
-        dry = ~self.clocks.running(state[-2])
-        shown_by = self.checker.shown_in(state)
-        shown_by_all = reduce(or_, shown_by)
-        may_crash = past.crashes < self.bounds.crashes
+        expired_timers = ~self.lease_timers.running(state[-2])
+        facts_by_server = self.checker.facts_by_server(state)
+        all_facts = reduce(or_, facts_by_server)
+        may_crash = history.crashes < self.bounds.crashes
         used_up: set[type] = set() if may_crash else {Restart}
-        if past.losses >= self.bounds.losses:
-            used_up.add(Forget)
-        if past.handovers >= self.bounds.handovers:
+        if history.disk_losses >= self.bounds.losses:
+            used_up.add(LoseDisk)
+        if history.handovers >= self.bounds.handovers:
             used_up.add(HandOver)
-        for n, server in enumerate(self.servers):
-            shown = shown_by[n], shown_by_all
-            for outcome, local in server.outcomes(state[n]):
+        for server_index, server in enumerate(self.servers):
+            facts = facts_by_server[server_index], all_facts
+            for outcome, local_state in server.outcomes(state[server_index]):
                 event = outcome.event
-                if outcome.needs_timer & dry or type(event) in used_up:
+                if outcome.needs_timer & expired_timers or type(event) in used_up:
                     continue
-                if not may_fire and type(event) is Fire and event.timer not in UNCOUNTED:
+                if (
+                    not may_fire
+                    and type(event) is FireTimer
+                    and event.timer not in UNCOUNTED_TIMERS
+                ):
                     continue
-                yield (n, event), self._after(state, n, outcome, local, shown)
-            for call in self._calls_at(n, state[-1]):
-                for outcome, local in server.called(state[n], call, may_crash=may_crash):
-                    yield (n, outcome.event), self._after(state, n, outcome, local, shown)
+                yield (
+                    (server_index, event),
+                    self._next_state(state, server_index, outcome, local_state, facts),
+                )
+            for call in self._possible_calls(server_index, state[-1]):
+                for outcome, local_state in server.call_outcomes(
+                    state[server_index], call, may_crash=may_crash
+                ):
+                    yield (
+                        (server_index, outcome.event),
+                        self._next_state(state, server_index, outcome, local_state, facts),
+                    )
 
     @override
     def violation(self, state: State) -> InvariantViolation | None:
         """Return the violation of the last step, or of I10 if two servers trust a lease."""
-        believed = self._believed(state)
-        if believed & (believed - 1):
-            believers = [uid for n, uid in enumerate(self.bounds.uids) if believed >> 2 * n & 3]
+        trusted = self._trusted_leases(state)
+        if trusted & (trusted - 1):
+            lease_holders = [
+                uid
+                for server_index, uid in enumerate(self.bounds.uids)
+                if trusted >> 2 * server_index & 3
+            ]
             try:
-                check_believers(believers)
+                check_single_lease_holder(lease_holders)
             except InvariantViolation as violation:
                 return violation
-        return self._violation_in(state[-1])
+        return self._history_violation(state[-1])
 
-    def _expectations(self) -> Iterator[tuple[str, Callable[[State], bool]]]:
+    def _sometimes_properties(self) -> Iterator[tuple[str, Callable[[State], bool]]]:
         """Yield what must happen in some run, or the bounds are too small to show much."""
         if self.bounds.requests:
             yield (
                 "a client is answered",
-                lambda state: any(call.outcome is not None for call in self.pasts[state[-1]].calls),
+                lambda state: any(
+                    call.outcome is not None for call in self.histories[state[-1]].calls
+                ),
             )
         if self.bounds.master:
-            yield "a server trusts a lease", lambda state: bool(self._believed(state))
+            yield "a server trusts a lease", lambda state: bool(self._trusted_leases(state))
         if self.bounds.master and self.bounds.links > 1:
             yield "a master uses number 1", self._uses_number_one
-        if self.bounds.master and self.bounds.links > 1 and self._has_rivals():
-            yield "mastership passes to another server", self._passes_on
+        if self.bounds.master and self.bounds.links > 1 and self._can_change_master():
+            yield "mastership passes to another server", self._has_master_changed
         if self.bounds.joins or self.bounds.losses:
-            yield "a server is named a member", self._has_named
+            yield "a server is named a member", self._has_new_member
         if self.bounds.crashes:
-            yield "a server restarts within a link", self._restarted_within
+            yield "a server restarts within a link", self._has_restarted_mid_link
 
-    def _has_rivals(self) -> bool:
-        return bool(self.bounds.handovers) or (self.bounds.acting > 1 and self.bounds.firings != 0)
+    def _can_change_master(self) -> bool:
+        return bool(self.bounds.handovers) or (
+            self.bounds.proposer_count > 1 and self.bounds.firings != 0
+        )
 
     def _uses_number_one(self, state: State) -> bool:
         return any(
-            each.disk.acceptor.accepted_id.number == MASTERS_NUMBER
-            for each in self._processes(state)
+            process.disk.acceptor.accepted_id.number == MASTERS_NUMBER
+            for process in self._processes(state)
         )
 
-    def _passes_on(self, state: State) -> bool:
-        chosen = self.pasts[state[-1]].chosen
+    def _has_master_changed(self, state: State) -> bool:
+        chosen = self.histories[state[-1]].chosen
         return len({link.uid for _, link in chosen if isinstance(link, NewMaster)}) > 1
 
-    def _has_named(self, state: State) -> bool:
-        births = dict(self.servers[0].stage.founding.founders)
+    def _has_new_member(self, state: State) -> bool:
+        incarnation_ids = dict(self.servers[0].runner.founding.founders)
         return any(
-            member.birth and births.get(member.uid) != member.birth
-            for each in self._processes(state)
-            if each.disk.snapshot.charter is not None
-            for member in each.disk.snapshot.charter.members
+            member.birth and incarnation_ids.get(member.uid) != member.birth
+            for process in self._processes(state)
+            if process.disk.snapshot.charter is not None
+            for member in process.disk.snapshot.charter.members
         )
 
-    def _restarted_within(self, state: State) -> bool:
-        return bool(self.pasts[state[-1]].crashes) and any(
-            each.disk.acceptor.accepted_id > LOWEST and each.life for each in self._processes(state)
+    def _has_restarted_mid_link(self, state: State) -> bool:
+        return bool(self.histories[state[-1]].crashes) and any(
+            process.disk.acceptor.accepted_id > LOWEST and process.restarts
+            for process in self._processes(state)
         )
 
-    def _processes(self, state: State) -> list[Process]:
-        return [s.processes[s.locals[state[s.index]].process] for s in self.servers]
+    def _processes(self, state: State) -> list[ProcessState]:
+        return [
+            server.processes[server.local_states[state[server.index]].process]
+            for server in self.servers
+        ]
 
-    def _believed(self, state: State) -> int:
+    def _trusted_leases(self, state: State) -> int:
         """Return the bit set of the lease timers that still run and that their server trusts."""
-        believed = 0
-        for server, local in zip(self.servers, state, strict=False):
-            believed |= server.locals[local].believes
-        return believed & self.clocks.running(state[-2])
+        trusted = 0
+        for server, local_state in zip(self.servers, state, strict=False):
+            trusted |= server.local_states[local_state].trusted_lease
+        return trusted & self.lease_timers.running(state[-2])
 
     # -- after an event ----------------------------------------------------------------------------
 
-    def _after(
-        self, state: State, n: int, outcome: Outcome, local: int, shown: tuple[int, int]
+    def _next_state(
+        self,
+        state: State,
+        server_index: int,
+        outcome: EventOutcome,
+        local_state: int,
+        facts: tuple[int, int],
     ) -> State:
         """
-        Return the successor of *state* in which *outcome* takes server *n* to *local*.
+        Return the successor of *state* in which *outcome* takes server *server_index* to *local_state*.
 
-        *shown* are the votes that this server shows in *state*, and those that all servers show.
+        *facts* are the votes that this server shows in *state*, and those that all servers show.
         """
         count = self.bounds.servers
         step = outcome.step
-        now = list(state)
-        now[n] = local
-        changed = [n]
-        for receiver, mail in step.mail:
-            now[receiver] = self.servers[receiver].receive(now[receiver], mail)
+        next_state = list(state)
+        next_state[server_index] = local_state
+        changed = [server_index]
+        for receiver, messages in step.messages:
+            next_state[receiver] = self.servers[receiver].receive(next_state[receiver], messages)
             changed.append(receiver)
-        self._echo(now, changed)
-        if step.move:
-            now[count] = self.clocks.after(state[count], step.move)
-        seen = shown[step.concerns_all] & self.checker.bits_about(outcome.links)
-        past = outcome.pasts.get((state[-1], seen))
-        if past is None:
-            past = outcome.pasts[state[-1], seen] = self._checked(state, n, outcome, seen)
-        now[-1] = past
-        return tuple(now)
+        self._send_stateless_replies(next_state, changed)
+        if step.timer_update:
+            next_state[count] = self.lease_timers.next_state(state[count], step.timer_update)
+        relevant_facts = facts[step.needs_all_votes] & self.checker.facts_about_links(outcome.links)
+        history = outcome.next_histories.get((state[-1], relevant_facts))
+        if history is None:
+            history = outcome.next_histories[state[-1], relevant_facts] = (
+                self._check_and_extend_history(state, server_index, outcome, relevant_facts)
+            )
+        next_state[-1] = history
+        return tuple(next_state)
 
-    def _echo(self, now: list[int], changed: list[int]) -> None:
+    def _send_stateless_replies(self, next_state: list[int], changed: list[int]) -> None:
         servers = self.servers
         while changed:
-            n = changed.pop()
-            sender = servers[n].locals[now[n]]
-            for receiver, mail in servers[n].echo(sender) if sender.echo is None else sender.echo:
-                server, before = servers[receiver], now[receiver]
-                if mail & ~server.locals[before].inbox:
-                    now[receiver] = server.receive(before, mail)
-                    if now[receiver] != before:
+            server_index = changed.pop()
+            sender = servers[server_index].local_states[next_state[server_index]]
+            for receiver, messages in (
+                servers[server_index].stateless_replies(sender)
+                if sender.stateless_replies is None
+                else sender.stateless_replies
+            ):
+                server, before = servers[receiver], next_state[receiver]
+                if messages & ~server.local_states[before].inbox:
+                    next_state[receiver] = server.receive(before, messages)
+                    if next_state[receiver] != before:
                         changed.append(receiver)
 
-    def _checked(self, state: State, n: int, outcome: Outcome, seen: int) -> int:
-        past = self.pasts[state[-1]]
-        violation, chosen = self.checker.check(n, outcome, past, seen)
+    def _check_and_extend_history(
+        self, state: State, server_index: int, outcome: EventOutcome, relevant_facts: int
+    ) -> int:
+        history = self.histories[state[-1]]
+        violation, chosen = self.checker.check(server_index, outcome, history, relevant_facts)
         if isinstance(outcome.event, Receive) and not (outcome.step.answers or violation or chosen):
             return state[-1]
-        past = self._used(past, n, outcome.event)
+        history = self._count_against_bounds(history, server_index, outcome.event)
         for answer in outcome.step.answers:
-            past = past.answered(self.bounds.request(answer.request_id)[0], answer)
+            history = history.with_answer(self.bounds.find_request(answer.request_id)[0], answer)
         if chosen:
-            past = replace(past, chosen=(*past.chosen, *chosen))
+            history = replace(history, chosen=(*history.chosen, *chosen))
         if violation is not None:
-            past = replace(past, violation=violation.args)
-        return self._past_numbers[past]
+            history = replace(history, violation=violation.args)
+        return self._history_numbers[history]
 
-    def _used(self, past: History, n: int, event: Event) -> History:
+    def _count_against_bounds(
+        self, history: RunHistory, server_index: int, event: Event
+    ) -> RunHistory:
         match event:
             case Restart(during=during):
-                crashed = replace(past, crashes=past.crashes + 1)
-                return crashed if during is None else self._used(crashed, n, during)
-            case Forget():
-                return replace(past, losses=past.losses + 1)
+                crashed = replace(history, crashes=history.crashes + 1)
+                return (
+                    crashed
+                    if during is None
+                    else self._count_against_bounds(crashed, server_index, during)
+                )
+            case LoseDisk():
+                return replace(history, disk_losses=history.disk_losses + 1)
             case HandOver():
-                return replace(past, handovers=past.handovers + 1)
-            case Fire(timer=timer) if self.bounds.firings is not None and timer not in UNCOUNTED:
-                return replace(past, firings=past.firings + 1)
-            case Call(request_id=request_id):
-                return past.called(self.bounds.request(request_id)[0], n)
+                return replace(history, handovers=history.handovers + 1)
+            case FireTimer(timer=timer) if (
+                self.bounds.firings is not None and timer not in UNCOUNTED_TIMERS
+            ):
+                return replace(history, timer_firings=history.timer_firings + 1)
+            case ClientRequest(request_id=request_id):
+                return history.with_call(self.bounds.find_request(request_id)[0], server_index)
             case _:
-                return past
+                return history
 
-    def _find_calls(self, server: int, past: int) -> list[Call]:
-        """Return the calls that clients may still make at *server* after the *past*."""
+    def _find_calls(self, server: int, history: int) -> list[ClientRequest]:
+        """Return the calls that clients may still make at *server* after the *history*."""
         return [
             call
             for number, (first, call) in enumerate(self.calls)
-            if self.pasts[past].may_call(number, server, self.bounds, first)
+            if self.histories[history].may_call(number, server, self.bounds, first)
         ]
 
-    def _find_violation(self, past: int) -> InvariantViolation | None:
-        broken = self.pasts[past].violation
-        return InvariantViolation(*broken) if broken else check_calls(self.pasts[past], self.bounds)
+    def _find_violation(self, history: int) -> InvariantViolation | None:
+        violation_arguments = self.histories[history].violation
+        return (
+            InvariantViolation(*violation_arguments)
+            if violation_arguments
+            else find_linearizability_violation(self.histories[history], self.bounds)
+        )

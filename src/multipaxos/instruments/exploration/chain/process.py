@@ -9,13 +9,13 @@ from typing_extensions import override
 from multipaxos.chain.effects import LocalRead, Outbox, Timer
 from multipaxos.chain.links import DurableState
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.instruments.exploration.contents import (
-    WHOLE,
-    Contents,
-    UnexploredChanceError,
+from multipaxos.instruments.exploration.state_keys import (
+    PORTABLE_KEYS,
+    KeyBuilder,
+    UnsupportedRandomnessError,
 )
 
-NEEDLESS = frozenset({Timer.SYNC, Timer.CATCH_UP, Timer.REJOIN})
+IGNORED_TIMERS = frozenset({Timer.SYNC, Timer.CATCH_UP, Timer.REJOIN})
 """
 Timers that only serve to find out who is behind, which the model covers without them.
 
@@ -24,10 +24,10 @@ a later link can therefore answer with its state at any moment. Any further Sync
 answer and has no other effect. Nor does a repeated request to become a member add anything.
 """
 
-NAME_BITS = 64
+RANDOM_ID_BITS = 64
 
 
-class Chance(Random):
+class DeterministicRandom(Random):
     """
     A deterministic stand-in for the random generator of a server.
 
@@ -40,8 +40,8 @@ class Chance(Random):
         """Serve all processes of *server*; set *life*, *drawn* and *owner* before each event."""
         super().__init__(0)
         self.server = server
-        self.life = 0
-        self.drawn = (0, 0)
+        self.restarts = 0
+        self.id_counter = (0, 0)
         """The link of the last draw, and the number of draws in that link."""
         self.owner: BaseReplicatedValue | None = None
 
@@ -53,72 +53,72 @@ class Chance(Random):
     @override
     def choice(self, seq: Any) -> Any:
         """Refuse: each option would need exploring. Only SYNC chooses, and it is left out."""
-        raise UnexploredChanceError
+        raise UnsupportedRandomnessError
 
     @override
     def random(self) -> float:
         """Refuse: it would be the same number each time."""
-        raise UnexploredChanceError
+        raise UnsupportedRandomnessError
 
     @override
     def getrandbits(self, k: int, /) -> int:
         """Draw a name of *k* = 64 bits: 16 each for server, life, link and count."""
-        if k != NAME_BITS:
-            raise UnexploredChanceError
+        if k != RANDOM_ID_BITS:
+            raise UnsupportedRandomnessError
         assert self.owner is not None, "the chance belongs to a process"
-        link, count = self.drawn
+        link, count = self.id_counter
         instance = self.owner.instance
-        self.drawn = (instance, count + 1 if instance == link else 1)
-        return (self.server + 1) << 48 | self.life << 32 | instance << 16 | self.drawn[1]
+        self.id_counter = (instance, count + 1 if instance == link else 1)
+        return (self.server + 1) << 48 | self.restarts << 32 | instance << 16 | self.id_counter[1]
 
 
-class Process(NamedTuple):
+class ProcessState(NamedTuple):
     """
     One server between two events.
 
     *replica* is the protocol object; call it only on a :func:`copy_of`. *disk* is the last saved
-    state, *timers* the running timers, and *reads* the reads that wait for a check of the clock.
-    *life* counts the restarts, and *losses* those without memory. *drawn* is the state of
-    :class:`Chance`.
+    state, *timers* the running timers, and *pending_reads* the reads that wait for a check of the clock.
+    *restarts* counts the restarts, and *disk_losses* those without memory. *id_counter* is the state of
+    :class:`DeterministicRandom`.
     """
 
     replica: BaseReplicatedValue
     disk: DurableState
     timers: frozenset[Timer] = frozenset()
-    reads: tuple[LocalRead, ...] = ()
-    life: int = 0
-    drawn: tuple[int, int] = (0, 0)
+    pending_reads: tuple[LocalRead, ...] = ()
+    restarts: int = 0
+    id_counter: tuple[int, int] = (0, 0)
     halted: bool = False
-    losses: int = 0
+    disk_losses: int = 0
 
     @property
     def is_listening(self) -> bool:
         """Whether it takes messages and calls: it has not halted, and no read is pending."""
-        return not (self.reads or self.halted)
+        return not (self.pending_reads or self.halted)
 
-    def key(self, contents: Contents = WHOLE) -> Hashable:
+    def key(self, key_builder: KeyBuilder = PORTABLE_KEYS) -> Hashable:
         """Return a hashable key that is equal for processes with equal content."""
         return (
-            contents.of(self.replica),
-            contents.of(self.disk),
+            key_builder.key(self.replica),
+            key_builder.key(self.disk),
             self.timers,
-            contents.of(self.reads),
-            self.life,
-            self.drawn,
+            key_builder.key(self.pending_reads),
+            self.restarts,
+            self.id_counter,
             self.halted,
-            self.losses,
+            self.disk_losses,
         )
 
-    def after(self, outbox: Outbox) -> "Process":
+    def after_outbox(self, outbox: Outbox) -> "ProcessState":
         """Return the process after its driver performed *outbox*."""
         timers = set(self.timers)
         for timer, seconds in outbox.timers.items():
             timers.discard(timer)
-            if seconds is not None and timer not in NEEDLESS:
+            if seconds is not None and timer not in IGNORED_TIMERS:
                 timers.add(timer)
         return self._replace(
             disk=self.disk if outbox.save is None else outbox.save.state,
             timers=frozenset(timers),
-            reads=outbox.reads + self.reads,
+            pending_reads=outbox.reads + self.pending_reads,
             halted=self.halted or outbox.halt is not None,
         )

@@ -14,88 +14,90 @@ from multipaxos.chain.events import EventKind
 from multipaxos.chain.messages import Envelope
 from multipaxos.composition import throwaway_server
 from multipaxos.instruments.exploration.chain.events import (
-    Call,
+    CheckLease,
+    ClientRequest,
     Event,
-    Fire,
-    Forget,
-    Look,
-    Played,
+    EventResult,
+    FireTimer,
+    LoseDisk,
     Receive,
     Restart,
 )
 from multipaxos.instruments.exploration.chain.model import Action, ChainModel
-from multipaxos.instruments.exploration.chain.process import Process
-from multipaxos.instruments.exploration.contents import WHOLE
+from multipaxos.instruments.exploration.chain.process import ProcessState
+from multipaxos.instruments.exploration.state_keys import PORTABLE_KEYS
 from multipaxos.instruments.exploration.step_trace import StepTrace
-from multipaxos.instruments.invariants.records import ChosenLink
 from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.invariants.vote_records import ChosenLink
 from multipaxos.trace import TraceEvent
 from multipaxos.trace.events import TraceObserver
-from multipaxos.trace.quorums import told_quorums
+from multipaxos.trace.quorums import quorums_for_header
 
 
-def _add(network: dict[object, Envelope], played: Played) -> list[object]:
+def _add_sent_messages(network: dict[object, Envelope], result: EventResult) -> list[object]:
     """Add what was sent to the *network*, each message once; return the keys of the new ones."""
-    sent = {WHOLE.of(envelope): envelope for envelope in played.sent}
-    new: dict[object, Envelope] = {key: each for key, each in sent.items() if key not in network}
+    sent = {PORTABLE_KEYS.key(envelope): envelope for envelope in result.sent}
+    new: dict[object, Envelope] = {
+        key: message for key, message in sent.items() if key not in network
+    }
     network |= new
     return list(new)
 
 
-def with_echoes(model: ChainModel, path: Sequence[Action]) -> list[Action]:
+def with_stateless_replies(model: ChainModel, path: Sequence[Action]) -> list[Action]:
     """Return the prologue and *path*, with the echoes that their steps depend on."""
     if not model.prologue:
         tuple(model.initial())  # It finds the prologue, if this model has not been explored.
-    told: list[tuple[Action, list[object] | None]] = []
+    steps: list[tuple[Action, list[object] | None]] = []
     network: dict[object, Envelope] = {}
-    processes: list[Process] = []
+    processes: list[ProcessState] = []
     for server in model.servers:
-        played = server.stage.start()
-        processes.append(played.process)
-        _add(network, played)
-    told.extend(_echoes(model, processes, network))
-    for n, event in (*model.prologue, *path):
-        played = model.servers[n].stage.play(processes[n], event)
-        processes[n] = played.process
-        _add(network, played)
-        told.append(((n, event), None))
-        told.extend(_echoes(model, processes, network))
-    return _needed(told)
+        result = server.runner.start()
+        processes.append(result.process)
+        _add_sent_messages(network, result)
+    steps.extend(_stateless_replies(model, processes, network))
+    for index, event in (*model.prologue, *path):
+        result = model.servers[index].runner.run_event(processes[index], event)
+        processes[index] = result.process
+        _add_sent_messages(network, result)
+        steps.append(((index, event), None))
+        steps.extend(_stateless_replies(model, processes, network))
+    return _drop_unused_replies(steps)
 
 
-def _needed(told: Sequence[tuple[Action, list[object] | None]]) -> list[Action]:
-    kept: list[Action] = []
+def _drop_unused_replies(steps: Sequence[tuple[Action, list[object] | None]]) -> list[Action]:
+    needed: list[Action] = []
     delivered: set[object] = set()
-    for (n, event), answers in reversed(told):
+    for (index, event), answers in reversed(steps):
         if answers is None or not delivered.isdisjoint(answers):
-            kept.append((n, event))
+            needed.append((index, event))
             if isinstance(event, Receive):
-                delivered.add(WHOLE.of(event.envelope))
-    return kept[::-1]
+                delivered.add(PORTABLE_KEYS.key(event.envelope))
+    return needed[::-1]
 
 
-def _echoes(
-    model: ChainModel, processes: Sequence[Process], network: dict[object, Envelope]
+def _stateless_replies(
+    model: ChainModel, processes: Sequence[ProcessState], network: dict[object, Envelope]
 ) -> Iterator[tuple[Action, list[object]]]:
     """Yield the deliveries that only send new messages, each with the keys of those messages."""
     uids = model.bounds.uids
-    found = True
-    while found:
-        found = False
+    has_new_messages = True
+    while has_new_messages:
+        has_new_messages = False
         for envelope in tuple(network.values()):
-            n = uids.index(envelope.receiver)
-            if not processes[n].is_listening:
+            index = uids.index(envelope.receiver)
+            if not processes[index].is_listening:
                 continue
-            played = model.servers[n].stage.play(processes[n], Receive(envelope))
-            if played.process.key() != processes[n].key() or played.changes:
+            result = model.servers[index].runner.run_event(processes[index], Receive(envelope))
+            if result.process.key() != processes[index].key() or result.timer_changes:
                 continue
-            new = _add(network, played)
+            new = _add_sent_messages(network, result)
             if new:
-                found = True
-                yield (n, Receive(envelope)), new
+                has_new_messages = True
+                yield (index, Receive(envelope)), new
 
 
-CLAIMS = {
+LEASE_START_EVENTS = {
     EventKind.LEASE_BEGAN.value: None,
     EventKind.FOREIGN_LEASE.value: Timer.FOREIGN_LEASE.value,
 }
@@ -105,118 +107,125 @@ CLAIMS = {
 class ChainReplay(StepTrace):
     """Replays a path and records its trace."""
 
-    def __init__(self, model: ChainModel, about: Mapping[str, object]) -> None:
-        """Begin with the header, in which *about* describes the run, and the servers' start."""
-        throwaway = throwaway_server(model.servers[0].stage.replica_class, model.bounds.founders)
-        super().__init__(model.bounds.uids, {**told_quorums(throwaway.usual_quorums), **about})
+    def __init__(self, model: ChainModel, metadata: Mapping[str, object]) -> None:
+        """Begin with the header, in which *metadata* describes the run, and the servers' start."""
+        throwaway = throwaway_server(model.servers[0].runner.replica_class, model.bounds.founders)
+        super().__init__(
+            model.bounds.uids, {**quorums_for_header(throwaway.usual_quorums), **metadata}
+        )
         self.model = model
-        checkers = model.checker.checkers(lambda _: None)
-        self.votes = checkers.votes
+        invariants = model.checker.new_invariants(lambda _: None)
+        self.votes = invariants.votes
         """The checker of votes, which finds the chosen links."""
-        self._applied = checkers.applied
-        self.votes.on_chosen, self.votes.on_violation = self._chosen, lambda _: None
+        self._applied = invariants.applied
+        self.votes.on_chosen, self.votes.on_violation = self._trace_chosen, lambda _: None
         self.processes = []
-        for n, server in enumerate(model.servers):
-            played = server.stage.start()
-            self.watchers[self.model.bounds.uids[n]].started(memory=True)
-            self._tell(n, played)
-            self.processes.append(played.process)
+        for index, server in enumerate(model.servers):
+            result = server.runner.start()
+            self.observers[self.model.bounds.uids[index]].started(memory=True)
+            self._trace_effects(index, result)
+            self.processes.append(result.process)
 
-    def play(self, path: Sequence[Action]) -> list[TraceEvent]:
+    def replay(self, path: Sequence[Action]) -> list[TraceEvent]:
         """Return the trace with the steps of *path*, including the echoes that it omits."""
-        for n, event in with_echoes(self.model, path):
+        for index, event in with_stateless_replies(self.model, path):
             self.step += 1
-            self._tell_cause(n, event)
-            played = self.model.servers[n].stage.play(self.processes[n], event)
-            if isinstance(event, Forget):
-                watcher = self.watchers[self.model.bounds.uids[n]]
-                watcher.record("crashed", {})
-                watcher.record("wiped", {})
-                watcher.started(memory=False)
-            self._tell(n, played, is_restart=isinstance(event, Restart))
-            self.processes[n] = played.process
-        return _with_ends(self.trace.events, self.step + 1)
+            self._trace_cause(index, event)
+            result = self.model.servers[index].runner.run_event(self.processes[index], event)
+            if isinstance(event, LoseDisk):
+                observer = self.observers[self.model.bounds.uids[index]]
+                observer.record("crashed", {})
+                observer.record("wiped", {})
+                observer.started(memory=False)
+            self._trace_effects(index, result, is_restart=isinstance(event, Restart))
+            self.processes[index] = result.process
+        return _with_lease_end_times(self.trace.events, self.step + 1)
 
-    def _tell_cause(self, n: int, event: Event) -> None:
-        watcher = self.watchers[self.model.bounds.uids[n]]
+    def _trace_cause(self, index: int, event: Event) -> None:
+        observer = self.observers[self.model.bounds.uids[index]]
         match event:
             case Receive(envelope):
-                self._tell_arrival(envelope)
-            case Fire(timer):
-                watcher.timer_fired(timer)
-            case Call(request_id, command):
-                watcher.called(request_id, command)
+                self._trace_delivery(envelope)
+            case FireTimer(timer):
+                observer.timer_fired(timer)
+            case ClientRequest(request_id, command):
+                observer.called(request_id, command)
             case Restart(during=during):
                 if during is not None:
-                    self._tell_cause(n, during)
-            case Look(runs):
-                lease = self.processes[n].reads[0].lease
-                if not runs and lease in self.processes[n].timers:
-                    watcher.timer_fired(lease)
+                    self._trace_cause(index, during)
+            case CheckLease(is_valid):
+                lease = self.processes[index].pending_reads[0].lease
+                if not is_valid and lease in self.processes[index].timers:
+                    observer.timer_fired(lease)
 
-    def _tell(self, n: int, played: Played, *, is_restart: bool = False) -> None:
-        watcher = self.watchers[self.model.bounds.uids[n]]
-        for place, (_, outbox) in enumerate(played.outboxes):
-            if place == played.before_crash and is_restart:
-                watcher.record("crashed", {})
-                watcher.started(memory=True)
+    def _trace_effects(self, index: int, result: EventResult, *, is_restart: bool = False) -> None:
+        observer = self.observers[self.model.bounds.uids[index]]
+        for outbox_index, (_, outbox) in enumerate(result.outboxes):
+            if outbox_index == result.outboxes_before_crash and is_restart:
+                observer.record("crashed", {})
+                observer.started(memory=True)
             if outbox.before_save is not None:
-                self._tell_sent(watcher, outbox.before_save.send)
-                self._tell_answers(watcher, outbox.before_save.answers)
+                self._trace_sent(observer, outbox.before_save.send)
+                self._trace_answers(observer, outbox.before_save.answers)
             if outbox.save is not None:
-                watcher.saved(outbox)
-            for happening in outbox.events:
-                watcher.happened(happening)
-            self._tell_sent(watcher, outbox.send)
+                observer.saved(outbox)
+            for protocol_event in outbox.events:
+                observer.happened(protocol_event)
+            self._trace_sent(observer, outbox.send)
             for timer, seconds in outbox.timers.items():
                 if seconds is not None:
-                    watcher.timer_set(timer, seconds)
-                elif timer in self._running(n):
-                    watcher.timer_cancelled(timer)
-            self._tell_answers(watcher, outbox.answers)
+                    observer.timer_set(timer, seconds)
+                elif timer in self._running_timers(index):
+                    observer.timer_cancelled(timer)
+            self._trace_answers(observer, outbox.answers)
 
-    def _tell_sent(self, watcher: TraceObserver, envelopes: Iterable[Envelope]) -> None:
+    def _trace_sent(self, observer: TraceObserver, envelopes: Iterable[Envelope]) -> None:
         for envelope in envelopes:
-            watcher.sent(envelope)
-            self._count(envelope)
+            observer.sent(envelope)
+            self._count_vote(envelope)
 
-    def _tell_answers(self, watcher: TraceObserver, answers: Iterable[Answer]) -> None:
+    def _trace_answers(self, observer: TraceObserver, answers: Iterable[Answer]) -> None:
         for answer in answers:
-            watcher.answered(answer)
-            _, command = self.model.bounds.request(answer.request_id)
-            watcher.returned(answer.request_id, command, answer.outcome)
+            observer.answered(answer)
+            _, command = self.model.bounds.find_request(answer.request_id)
+            observer.returned(answer.request_id, command, answer.outcome)
 
-    def _running(self, n: int) -> frozenset[Timer]:
-        return self.processes[n].timers if n < len(self.processes) else frozenset()
+    def _running_timers(self, index: int) -> frozenset[Timer]:
+        return self.processes[index].timers if index < len(self.processes) else frozenset()
 
-    def _count(self, envelope: Envelope) -> None:
+    def _count_vote(self, envelope: Envelope) -> None:
         link, message = envelope.instance, envelope.message
         if isinstance(message, Accept):
-            self.votes.travelled(link, message.proposal_id, message.value)
+            self.votes.record_ballot_value(link, message.proposal_id, message.value)
         elif isinstance(message, Accepted):
-            self.votes.accepted(link, message.proposal_id, message.value, message.acceptor, life=0)
+            self.votes.record_acceptance(
+                link, message.proposal_id, message.value, message.acceptor, incarnation=0
+            )
 
-    def _chosen(self, chosen: ChosenLink) -> None:
-        self.watchers[""].record("chosen", chosen.traced)
+    def _trace_chosen(self, chosen: ChosenLink) -> None:
+        self.observers[""].record("chosen", chosen.traced)
         # A link that applies a request twice is the violation that this path ends with.
         with suppress(InvariantViolation):
-            self._applied.extend()
+            self._applied.extend_model()
 
 
-def _with_ends(events: Sequence[TraceEvent], end: int) -> list[TraceEvent]:
+def _with_lease_end_times(events: Sequence[TraceEvent], end: int) -> list[TraceEvent]:
     """Let each claim of a lease last as long as its timer runs in this run, or to its *end*."""
     return [
         event
-        if event.kind not in CLAIMS
-        else replace(event, fields={**event.fields, "until": _end_of(event, events[n + 1 :], end)})
-        for n, event in enumerate(events)
+        if event.kind not in LEASE_START_EVENTS
+        else replace(
+            event,
+            fields={**event.fields, "until": _lease_end_time(event, events[index + 1 :], end)},
+        )
+        for index, event in enumerate(events)
     ]
 
 
-def _end_of(claim: TraceEvent, later: Iterable[TraceEvent], end: int) -> float:
-    timer = CLAIMS[claim.kind] or claim.fields["lease"]
+def _lease_end_time(lease_event: TraceEvent, later: Iterable[TraceEvent], end: int) -> float:
+    timer = LEASE_START_EVENTS[lease_event.kind] or lease_event.fields["lease"]
     for event in later:
         ends = event.kind in ("timer fired", "timer cancelled") and event.fields["timer"] == timer
-        if event.server == claim.server and (ends or event.kind == "crashed"):
+        if event.server == lease_event.server and (ends or event.kind == "crashed"):
             return event.seconds
     return float(end)

@@ -4,30 +4,34 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, fields
 from typing import Any
 
-SERVERS = "ABCDEFG"
+SERVER_NAMES = "ABCDEFG"
 VALUES = "xyzuvw"
 
-ROUNDS_QUICK = 2
-SERVERS_QUICK = 3
+QUICK_ROUNDS_MAX = 2
+QUICK_SERVERS_MAX = 3
 
 
 class BoundsError(ValueError):
     """The bounds of an exploration are invalid."""
 
 
-def bound(default: int | None, *, least: int = 0, most: int | Callable[[Any], int]) -> Any:
-    """Declare a field that goes from *least* to *most*, which may depend on earlier fields."""
-    return field(default=default, metadata={"range": (least, most)})
+def bounded_field(
+    default: int | None, *, minimum: int = 0, maximum: int | Callable[[Any], int]
+) -> Any:
+    """Declare a field that goes from *minimum* to *maximum*, which may depend on earlier fields."""
+    return field(default=default, metadata={"range": (minimum, maximum)})
 
 
 def check_ranges(bounds: Any) -> None:
     """Raise BoundsError if a field of *bounds* is outside its range."""
-    for each in fields(bounds):
-        if each.metadata and (number := getattr(bounds, each.name)) is not None:
-            least, most = each.metadata["range"]
-            most = most(bounds) if callable(most) else most
-            if not least <= number <= most:
-                raise BoundsError(f"{each.name} must be from {least} to {most} here, not {number}")
+    for declared in fields(bounds):
+        if declared.metadata and (number := getattr(bounds, declared.name)) is not None:
+            minimum, maximum = declared.metadata["range"]
+            maximum = maximum(bounds) if callable(maximum) else maximum
+            if not minimum <= number <= maximum:
+                raise BoundsError(
+                    f"{declared.name} must be from {minimum} to {maximum} here, not {number}"
+                )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,11 +43,11 @@ class RoleBounds:
     *rounds* rounds, counted across restarts. *crashes* is the total, and each includes a restart.
     """
 
-    servers: int = bound(3, least=1, most=len(SERVERS))
-    proposers: int = bound(2, least=1, most=lambda bounds: bounds.servers)
-    values: int = bound(2, least=1, most=len(VALUES))
-    rounds: int = bound(1, least=1, most=9)
-    crashes: int = bound(1, most=15)
+    servers: int = bounded_field(3, minimum=1, maximum=len(SERVER_NAMES))
+    proposers: int = bounded_field(2, minimum=1, maximum=lambda bounds: bounds.servers)
+    values: int = bounded_field(2, minimum=1, maximum=len(VALUES))
+    rounds: int = bounded_field(1, minimum=1, maximum=9)
+    crashes: int = bounded_field(1, maximum=15)
 
     def __post_init__(self) -> None:
         """Raise BoundsError if the bounds cannot be explored."""
@@ -52,7 +56,7 @@ class RoleBounds:
     @property
     def warning(self) -> str:
         """A warning if the search will be slow, or else the empty string."""
-        if self.proposers * self.rounds > ROUNDS_QUICK or self.servers > SERVERS_QUICK:
+        if self.proposers * self.rounds > QUICK_ROUNDS_MAX or self.servers > QUICK_SERVERS_MAX:
             return (
                 "These bounds have many millions of states, at about 100 bytes each. End the "
                 "search with Ctrl+C or limit it with --states-max; both report what was covered."

@@ -7,15 +7,15 @@ from typing import Any
 
 from composable_paxos import PaxosInstance, Quorums
 from multipaxos.instruments.bugs import Bug
-from multipaxos.instruments.exploration.result import Broken, Case, Exploration
+from multipaxos.instruments.exploration.result import Exploration, ExplorationCase, ViolationAtStep
 from multipaxos.instruments.exploration.roles.bounds import RoleBounds
 from multipaxos.instruments.exploration.roles.model import RolesModel
 from multipaxos.instruments.exploration.roles.replay import RoleReplay
-from multipaxos.instruments.invariants.names import AGREEMENT, NAMES, VALUE_IS_SAFE
+from multipaxos.instruments.invariants.names import AGREEMENT, INVARIANT_NAMES, VALUE_IS_SAFE
 from multipaxos.trace import TraceEvent
 
 
-def role_case(bounds: Mapping[str, int], bug: Bug | None = None) -> Case:
+def role_case(bounds: Mapping[str, int], bug: Bug | None = None) -> ExplorationCase:
     """
     Return the exploration of the roles within *bounds*. Raises BoundsError.
 
@@ -23,64 +23,72 @@ def role_case(bounds: Mapping[str, int], bug: Bug | None = None) -> Case:
     search continues until then, and the invariants that broke earlier are reported afterwards.
     """
     # Without a crash there is less to search, and most bugs need none.
-    usual = {} if bug is None else {"crashes": 0, **bug.bounds}
-    whole = RoleBounds(**{**usual, **bounds})
-    is_in_reach = bug is not None and any(run.breaks == AGREEMENT for run in bug.shortest)
-    checked = (AGREEMENT,) if is_in_reach else NAMES
-    return Case(
-        model=_model(whole, bug, checked),
+    defaults = {} if bug is None else {"crashes": 0, **bug.bounds}
+    role_bounds = RoleBounds(**{**defaults, **bounds})
+    can_break_agreement = bug is not None and any(run.breaks == AGREEMENT for run in bug.shortest)
+    checked = (AGREEMENT,) if can_break_agreement else INVARIANT_NAMES
+    return ExplorationCase(
+        model=_build_model(role_bounds, bug, checked),
         title="one link, agreed on by the roles of composable_paxos",
-        bounds=asdict(whole),
-        warning=whole.warning if bug is None else "",
-        tell=partial(_tell, whole, bug),
-        on_the_way=partial(_on_the_way, whole, bug),
+        bounds=asdict(role_bounds),
+        warning=role_bounds.warning if bug is None else "",
+        build_trace=partial(_counterexample_trace, role_bounds, bug),
+        violations_on_path=partial(_violations_on_path, role_bounds, bug),
     )
 
 
-def _model(bounds: RoleBounds, bug: Bug | None, checked: Sequence[str]) -> RolesModel:
+def _build_model(bounds: RoleBounds, bug: Bug | None, checked: Sequence[str]) -> RolesModel:
     roles = (bug and bug.roles) or PaxosInstance
     quorums = (bug and bug.quorums) or Quorums.majority
     return RolesModel(bounds, roles=roles, quorums_of=quorums, checked=checked)
 
 
-def _tell(bounds: RoleBounds, bug: Bug | None, found: Exploration[int, Any]) -> list[TraceEvent]:
-    """Return the trace of the path that was *found*."""
-    violation = found.violation
-    about = {
+def _counterexample_trace(
+    bounds: RoleBounds, bug: Bug | None, exploration: Exploration[int, Any]
+) -> list[TraceEvent]:
+    """Return the trace of the path that was *exploration*."""
+    violation = exploration.violation
+    metadata = {
         "model": "roles",
         **asdict(bounds),
         "bug": bug and bug.name,
         "broken": violation and violation.name,
     }
-    model = _model(bounds, bug, NAMES if violation is None else (violation.name,))
-    replay = RoleReplay(model, about)
-    replay.play(found.path)
+    model = _build_model(bounds, bug, INVARIANT_NAMES if violation is None else (violation.name,))
+    replay = RoleReplay(model, metadata)
+    replay.replay(exploration.path)
     if violation is not None:
-        replay.lead_astray(model.verdict(_walk(model, found.path)[-1]).beliefs)
+        replay.trace_wrong_resolutions(
+            model.verdict(_states_on_path(model, exploration.path)[-1]).wrong_resolutions
+        )
     return replay.trace.events
 
 
-def _on_the_way(bounds: RoleBounds, bug: Bug | None, found: Exploration[int, Any]) -> list[Broken]:
+def _violations_on_path(
+    bounds: RoleBounds, bug: Bug | None, exploration: Exploration[int, Any]
+) -> list[ViolationAtStep]:
     """Return each invariant that breaks on the path, where it breaks first."""
-    broken = []
-    for name in NAMES:
-        model = _model(bounds, bug, (name,))
-        states = _walk(model, found.path)
+    violations = []
+    for name in INVARIANT_NAMES:
+        model = _build_model(bounds, bug, (name,))
+        states = _states_on_path(model, exploration.path)
         for step, state in enumerate(states):
             violation = model.violation(state)
             # If the value was safe when it was sent, the fault is a broken promise.
             if violation and (
-                name != VALUE_IS_SAFE or model.is_request_new(states[step - 1], state)
+                name != VALUE_IS_SAFE or model.has_new_accept(states[step - 1], state)
             ):
-                broken.append(Broken(step=step, violation=violation))
+                violations.append(ViolationAtStep(step=step, violation=violation))
                 break
-    return sorted(broken, key=lambda each: each.step)
+    return sorted(violations, key=lambda item: item.step)
 
 
-def _walk(model: RolesModel, path: Sequence[Any]) -> list[int]:
+def _states_on_path(model: RolesModel, path: Sequence[Any]) -> list[int]:
     """Return the states of *model* along *path*, which another copy of it found."""
     (state,) = model.initial()
     states = [state]
     for event in path:
-        states.append(next(after for each, after in model.successors(states[-1]) if each == event))
+        states.append(
+            next(after for action, after in model.successors(states[-1]) if action == event)
+        )
     return states

@@ -23,27 +23,27 @@ from composable_paxos import (
     Value,
 )
 from multipaxos.chain.messages import Envelope
-from multipaxos.instruments.exploration.roles.learners import Belief, Learners
+from multipaxos.instruments.exploration.roles.learners import LearnerModel, LearnerResolution
+from multipaxos.instruments.invariants.accept_requests import check_value_is_safe
 from multipaxos.instruments.invariants.durability import check_acceptance_kept, check_vote_saved
 from multipaxos.instruments.invariants.names import AGREEMENT, RESOLVED_MEANS_CHOSEN
 from multipaxos.instruments.invariants.promises import (
-    check_binding,
-    check_kept,
-    check_within_promise,
+    check_accept_respects_promise,
+    check_accepted_within_promise,
+    check_promise_not_lowered,
 )
-from multipaxos.instruments.invariants.quorums import QuorumsInUse
-from multipaxos.instruments.invariants.records import ChosenLink, LinkRecord
-from multipaxos.instruments.invariants.safety import check_safe
+from multipaxos.instruments.invariants.quorums import QuorumTables
 from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.invariants.vote_records import ChosenLink, LinkRecord
 from multipaxos.instruments.invariants.votes import check_agreement, check_one_value
 
 LINK = 1
 """The link that is decided; link 0 would only name the chain."""
 
-Broken: TypeAlias = tuple[str, str]
+BrokenInvariant: TypeAlias = tuple[str, str]
 """The name of a broken invariant, and how it broke."""
 
-View: TypeAlias = tuple[ProposalID, tuple[ProposalID, Value] | None]
+ServerView: TypeAlias = tuple[ProposalID, tuple[ProposalID, Value] | None]
 """What the checks need of one server: its saved promise and its resolution."""
 
 
@@ -52,13 +52,13 @@ class Findings:
     """
     The verdict on some proposals and views.
 
-    *broken* is the first broken rule, and *chosen* lists the chosen proposals. *beliefs* are the
+    *broken* is the first broken rule, and *chosen* lists the chosen proposals. *wrong_resolutions* are the
     learners' wrong resolutions, if those broke the rule.
     """
 
-    broken: Broken | None
+    broken: BrokenInvariant | None
     chosen: Sequence[ChosenLink]
-    beliefs: tuple[Belief, ...] = ()
+    wrong_resolutions: tuple[LearnerResolution, ...] = ()
 
 
 class RoleChecker:
@@ -71,14 +71,14 @@ class RoleChecker:
         self.uids = uids
         self.quorums = quorums
         self.checked = checked
-        self.in_use = QuorumsInUse(uids, quorums)
-        self.apart = self._first_broken([self.in_use.check])
+        self.quorum_tables = QuorumTables(uids, quorums)
+        self.quorum_violation = self._first_broken([self.quorum_tables.check_intersection])
 
     def check(
         self,
         proposals: Sequence[Accept | Accepted],
-        views: tuple[View, ...],
-        learners: Learners | None,
+        views: tuple[ServerView, ...],
+        learners: LearnerModel | None,
     ) -> Findings:
         """
         Return the verdict on a state with these *proposals* and *views*.
@@ -86,37 +86,42 @@ class RoleChecker:
         The resolutions come from *learners* if given, and otherwise from the views.
         """
         accepted = [message for message in proposals if isinstance(message, Accepted)]
-        chosen = choices(accepted, self.quorums)
-        broken = self.apart or self._first_broken(self._checks(proposals, chosen, views))
+        chosen = chosen_proposals(accepted, self.quorums)
+        broken = self.quorum_violation or self._first_broken(self._checks(proposals, chosen, views))
         if broken is not None:
             return Findings(broken=broken, chosen=chosen)
         if learners is not None:
-            beliefs = learners.beliefs(accepted)
+            resolutions = learners.possible_resolutions(accepted)
         else:
-            beliefs = [Belief(*view[1], ()) for view in views if view[1] is not None]
-        for broken, wrong in (*_unfounded(beliefs, chosen), *_at_odds(beliefs)):
+            resolutions = [LearnerResolution(*view[1], ()) for view in views if view[1] is not None]
+        for broken, wrong in (
+            *_unchosen_resolutions(resolutions, chosen),
+            *_conflicting_resolutions(resolutions),
+        ):
             if broken[0] in self.checked:
-                return Findings(broken=broken, chosen=chosen, beliefs=wrong)
+                return Findings(broken=broken, chosen=chosen, wrong_resolutions=wrong)
         return Findings(broken=None, chosen=chosen)
 
     def check_step(
         self, uid: PeerID, before: AcceptorState, after: AcceptorState, sent: Iterable[Envelope]
-    ) -> Broken | None:
+    ) -> BrokenInvariant | None:
         """Check a step of *uid*: its disk *before* and *after*, and what it then *sent*."""
         checks = [
-            partial(check_kept, LINK, before.promised_id, after.promised_id, uid),
+            partial(check_promise_not_lowered, LINK, before.promised_id, after.promised_id, uid),
             partial(check_acceptance_kept, LINK, before.accepted_id, after.accepted_id, uid),
         ]
         if after.accepted_id not in (before.accepted_id, LOWEST):
             accepted = after.accepted_id, after.accepted_value
-            checks.append(partial(check_binding, LINK, before.promised_id, *accepted, uid))
+            checks.append(
+                partial(check_accept_respects_promise, LINK, before.promised_id, *accepted, uid)
+            )
         checks.append(
-            partial(check_within_promise, LINK, after.accepted_id, after.promised_id, uid)
+            partial(check_accepted_within_promise, LINK, after.accepted_id, after.promised_id, uid)
         )
         checks += [partial(check_vote_saved, envelope, after, uid) for envelope in sent]
         return self._first_broken(checks)
 
-    def _first_broken(self, checks: Iterable[Callable[[], None]]) -> Broken | None:
+    def _first_broken(self, checks: Iterable[Callable[[], None]]) -> BrokenInvariant | None:
         for check in checks:
             try:
                 check()
@@ -129,7 +134,7 @@ class RoleChecker:
         self,
         proposals: Sequence[Accept | Accepted],
         chosen: Sequence[ChosenLink],
-        views: tuple[View, ...],
+        views: tuple[ServerView, ...],
     ) -> Iterator[Callable[[], None]]:
         record = LinkRecord(
             promised={uid: view[0] for uid, view in zip(self.uids, views, strict=True)}
@@ -142,15 +147,17 @@ class RoleChecker:
                 )
             ballot.value = message.value
             if isinstance(message, Accepted):
-                ballot.accepted_by |= self.in_use.bits[message.acceptor]
+                ballot.accepted_by |= self.quorum_tables.bits[message.acceptor]
         for message in proposals:
             if isinstance(message, Accept):
-                yield partial(check_safe, self.in_use, record, LINK, message.proposal_id)
-        for one, other in combinations(chosen, 2):
-            yield partial(check_agreement, one, other)
+                yield partial(
+                    check_value_is_safe, self.quorum_tables, record, LINK, message.proposal_id
+                )
+        for first, second in combinations(chosen, 2):
+            yield partial(check_agreement, first, second)
 
 
-def choices(accepted: Iterable[Accepted], quorums: Quorums) -> list[ChosenLink]:
+def chosen_proposals(accepted: Iterable[Accepted], quorums: Quorums) -> list[ChosenLink]:
     """Return the proposals that a quorum has accepted, each with its acceptors."""
     votes: dict[tuple[ProposalID, Value], set[PeerID]] = {}
     for message in accepted:
@@ -164,26 +171,26 @@ def choices(accepted: Iterable[Accepted], quorums: Quorums) -> list[ChosenLink]:
     ]
 
 
-def _unfounded(
-    beliefs: Iterable[Belief], chosen: Sequence[ChosenLink]
-) -> Iterator[tuple[Broken, tuple[Belief, ...]]]:
-    known = {(choice.proposal_id, choice.value) for choice in chosen}
-    for belief in beliefs:
-        if (belief.proposal_id, belief.value) not in known:
+def _unchosen_resolutions(
+    resolutions: Iterable[LearnerResolution], chosen: Sequence[ChosenLink]
+) -> Iterator[tuple[BrokenInvariant, tuple[LearnerResolution, ...]]]:
+    chosen_pairs = {(proposal.proposal_id, proposal.value) for proposal in chosen}
+    for resolution in resolutions:
+        if (resolution.proposal_id, resolution.value) not in chosen_pairs:
             text = (
-                f"a learner resolves {belief.value} as {belief.proposal_id}, "
+                f"a learner resolves {resolution.value} as {resolution.proposal_id}, "
                 "which no quorum has accepted"
             )
-            yield (RESOLVED_MEANS_CHOSEN, text), (belief,)
+            yield (RESOLVED_MEANS_CHOSEN, text), (resolution,)
 
 
-def _at_odds(
-    beliefs: Sequence[Belief],
-) -> Iterator[tuple[Broken, tuple[Belief, ...]]]:
-    for one, other in combinations(beliefs, 2):
-        if one.value != other.value:
+def _conflicting_resolutions(
+    resolutions: Sequence[LearnerResolution],
+) -> Iterator[tuple[BrokenInvariant, tuple[LearnerResolution, ...]]]:
+    for first, second in combinations(resolutions, 2):
+        if first.value != second.value:
             text = (
-                f"one learner resolves {one.value} as {one.proposal_id}, "
-                f"another {other.value} as {other.proposal_id}"
+                f"one learner resolves {first.value} as {first.proposal_id}, "
+                f"another {second.value} as {second.proposal_id}"
             )
-            yield (AGREEMENT, text), (one, other)
+            yield (AGREEMENT, text), (first, second)

@@ -5,56 +5,60 @@ from functools import cache
 from typing import NamedTuple
 
 from composable_paxos import Accepted, Learner, PaxosInstance, ProposalID, Quorums, Value
-from multipaxos.instruments.exploration.contents import Numbering, content_of, copy_of
+from multipaxos.instruments.exploration.state_keys import Numbering, clone, paxos_instance_key
 
 
-class Belief(NamedTuple):
-    """A learner's resolution: *value* and *proposal_id*, based on the acceptances in *heard*."""
+class LearnerResolution(NamedTuple):
+    """A learner's resolution: *value* and *proposal_id*, based on the acceptances in *acceptances*."""
 
     proposal_id: ProposalID
     value: Value
-    heard: tuple[Accepted, ...]
+    acceptances: tuple[Accepted, ...]
 
 
-class Learners:
+class LearnerModel:
     """Plays every order of deliveries of acceptances to one real learner."""
 
     def __init__(self, new_instance: Callable[[], PaxosInstance], quorums: Quorums) -> None:
         """Begin with a learner as *new_instance* makes it."""
         # The learner's attributes. Learning must change no others.
-        self.own = frozenset(vars(Learner(quorums)))
+        self.learner_attributes = frozenset(vars(Learner(quorums)))
         self.instances = [new_instance()]
         """The learner's local states that were found so far."""
-        self._contents = Numbering(content_of(self.instances[0]))
-        self._step = cache(self._play)
+        self._state_numbers = Numbering(paxos_instance_key(self.instances[0]))
+        self._step = cache(self._deliver)
         """Returns the step from one local state to the next, from a cache."""
 
-    def beliefs(self, acceptances: Iterable[Accepted]) -> list[Belief]:
+    def possible_resolutions(self, acceptances: Iterable[Accepted]) -> list[LearnerResolution]:
         """Return all that a learner can resolve from any subset of *acceptances*, in any order."""
         messages = list(acceptances)
-        found: list[Belief] = []
-        ways: dict[int, tuple[Accepted, ...]] = {0: ()}
+        resolutions: list[LearnerResolution] = []
+        paths: dict[int, tuple[Accepted, ...]] = {0: ()}
         queue = [0]
         for number in queue:
             resolution = self.instances[number].resolution
             if resolution is not None:
                 # A learner ignores all messages once it has resolved.
-                found.append(Belief(resolution.proposal_id, resolution.value, ways[number]))
+                resolutions.append(
+                    LearnerResolution(resolution.proposal_id, resolution.value, paths[number])
+                )
                 continue
             for message in messages:
                 after = self._step(number, message)
-                if after not in ways:
-                    ways[after] = (*ways[number], message)
+                if after not in paths:
+                    paths[after] = (*paths[number], message)
                     queue.append(after)
-        return found
+        return resolutions
 
-    def _play(self, number: int, message: Accepted) -> int:
-        instance = copy_of(self.instances[number])
+    def _deliver(self, number: int, message: Accepted) -> int:
+        instance = clone(self.instances[number])
         instance.receive_accepted(message)
         before = vars(self.instances[number])
-        moved = {name for name, now in vars(instance).items() if now != before[name]}
-        assert moved <= self.own, f"to learn changes {moved}: explore with learners in place"
-        after = self._contents[content_of(instance)]
+        changed = {name for name, value in vars(instance).items() if value != before[name]}
+        assert changed <= self.learner_attributes, (
+            f"to learn changes {changed}: explore with learners in place"
+        )
+        after = self._state_numbers[paxos_instance_key(instance)]
         if after == len(self.instances):
             self.instances.append(instance)
         return after

@@ -42,13 +42,17 @@ from typing_extensions import override
 
 from composable_paxos import Accept, PaxosInstance, PeerID, Quorums
 from multipaxos.instruments.exploration.model import Model
-from multipaxos.instruments.exploration.roles.bounds import SERVERS, VALUES, RoleBounds
-from multipaxos.instruments.exploration.roles.checker import LINK, Findings, RoleChecker, View
-from multipaxos.instruments.exploration.roles.learners import Learners
+from multipaxos.instruments.exploration.roles.bounds import SERVER_NAMES, VALUES, RoleBounds
+from multipaxos.instruments.exploration.roles.checker import LINK, Findings, RoleChecker, ServerView
+from multipaxos.instruments.exploration.roles.learners import LearnerModel
 from multipaxos.instruments.exploration.roles.network import RoleNetwork, single_bits
-from multipaxos.instruments.exploration.roles.server import Begin, Event, RoleServer
-from multipaxos.instruments.exploration.roles.states import BITS, MASK, LocalStates
-from multipaxos.instruments.invariants.names import NAMES
+from multipaxos.instruments.exploration.roles.server import Event, Propose, RoleServer
+from multipaxos.instruments.exploration.roles.states import (
+    LOCAL_STATE_BITS,
+    LOCAL_STATE_MASK,
+    LocalStateTable,
+)
+from multipaxos.instruments.invariants.names import INVARIANT_NAMES
 from multipaxos.instruments.invariants.violation import InvariantViolation
 
 CRASH_BITS = 4
@@ -68,64 +72,69 @@ class RolesModel(Model[int, Event]):
     _: KW_ONLY
     roles: type[PaxosInstance] = PaxosInstance
     quorums_of: Callable[[Sequence[PeerID]], Quorums] = Quorums.majority
-    checked: Collection[str] = NAMES
-    learners_apart: bool = True
-    values_in_order: bool = True
+    checked: Collection[str] = INVARIANT_NAMES
+    separate_learners: bool = True
+    value_symmetry: bool = True
 
     def __post_init__(self) -> None:
-        self.uids = tuple(SERVERS[: self.bounds.servers])
+        self.uids = tuple(SERVER_NAMES[: self.bounds.servers])
         self.values = tuple(VALUES[: self.bounds.values])
         self.quorums = self.quorums_of(self.uids)
         self.checker = RoleChecker(self.uids, self.quorums, self.checked)
-        lowest = CRASH_BITS + BITS * len(self.uids)
-        self.network = RoleNetwork(self.uids, lowest=1 << lowest)
-        self.locals = [self._local_states(position) for position in range(len(self.uids))]
+        lowest = CRASH_BITS + LOCAL_STATE_BITS * len(self.uids)
+        self.network = RoleNetwork(self.uids, first_bit=1 << lowest)
+        self.state_tables = [self._new_state_table(position) for position in range(len(self.uids))]
         self.learners = (
-            Learners(lambda: self.locals[0].server.initial().instance, self.quorums)
-            if self.learners_apart
+            LearnerModel(lambda: self.state_tables[0].server.initial().instance, self.quorums)
+            if self.separate_learners
             else None
         )
-        self._verdict_on = cache(self._check)
-        self.sometimes = dict(self._expectations())
+        self._cached_check = cache(self._check)
+        self.sometimes = dict(self._sometimes_properties())
 
-    def new_server(self, uid: PeerID, *, learners_apart: bool) -> RoleServer:
+    def new_server(self, uid: PeerID, *, separate_learners: bool) -> RoleServer:
         """Return the player of events for server *uid*."""
         return RoleServer(
             uid,
             quorums=self.quorums,
             roles=self.roles,
             rounds=self.bounds.rounds,
-            learners_apart=learners_apart,
+            separate_learners=separate_learners,
             checker=self.checker,
         )
 
-    def _local_states(self, position: int) -> LocalStates:
-        server = self.new_server(self.uids[position], learners_apart=self.learners_apart)
-        return LocalStates(server, self.network, self.bounds, shift=CRASH_BITS + BITS * position)
+    def _new_state_table(self, position: int) -> LocalStateTable:
+        server = self.new_server(self.uids[position], separate_learners=self.separate_learners)
+        return LocalStateTable(
+            server, self.network, self.bounds, shift=CRASH_BITS + LOCAL_STATE_BITS * position
+        )
 
     @override
     def __reduce__(self) -> tuple[object, ...]:
         # A copy in another process does its own numbering.
-        arguments = {each.name: getattr(self, each.name) for each in fields(self)}
+        arguments = {declared.name: getattr(self, declared.name) for declared in fields(self)}
         return partial(RolesModel, **arguments), ()
 
     @override
     def initial(self) -> Iterable[int]:
         return [
-            sum(states.number_of(states.server.initial()) << states.shift for states in self.locals)
+            sum(
+                states.number_of(states.server.initial()) << states.shift
+                for states in self.state_tables
+            )
         ]
 
     @override
     def successors(self, state: int) -> Iterable[tuple[Event, int]]:
-        found: list[tuple[Event, int]] = []
+        transitions: list[tuple[Event, int]] = []
         deliverable = self.network.deliverable
-        for states in self.locals:
-            entry = states.entries[state >> states.shift & MASK]
-            untried = state & deliverable[states.position] & ~entry.known
+        for states in self.state_tables:
+            entry = states.entries[state >> states.shift & LOCAL_STATE_MASK]
+            untried = state & deliverable[states.position] & ~entry.tried_messages
             if untried:
                 states.try_messages(entry, untried)
             effects = entry.effects
-            bits = state & entry.effective
+            bits = state & entry.effective_messages
             while bits:
                 bit = bits & -bits
                 bits ^= bit
@@ -133,22 +142,27 @@ class RolesModel(Model[int, Event]):
                 after = (state ^ flipped) | sent
                 # An answer that was sent before changes nothing.
                 if after != state:
-                    found.append((event, after))
+                    transitions.append((event, after))
             for event, flipped, sent in (
-                states.try_own(entry) if entry.rounds is None else entry.rounds
+                states.try_spontaneous_events(entry)
+                if entry.round_effects is None
+                else entry.round_effects
             ):
                 after = (state ^ flipped) | sent
-                if after != state and self._may_happen(event, state):
-                    found.append((event, after))
-            if entry.restart is not None and state & CRASH_MASK < self.bounds.crashes:
-                found.append((entry.restart[0], (state ^ entry.restart[1]) + 1))
-        return found
+                if after != state and self._is_allowed_by_symmetry(event, state):
+                    transitions.append((event, after))
+            if entry.restart_effect is not None and state & CRASH_MASK < self.bounds.crashes:
+                transitions.append((entry.restart_effect[0], (state ^ entry.restart_effect[1]) + 1))
+        return transitions
 
     @override
     def violation(self, state: int) -> InvariantViolation | None:
-        for states in self.locals:
-            if states.breaking and state >> states.shift & MASK in states.breaking:
-                broken = states.entry_in(state).local.broken
+        for states in self.state_tables:
+            if (
+                states.violating_states
+                and state >> states.shift & LOCAL_STATE_MASK in states.violating_states
+            ):
+                broken = states.entry_in(state).state.broken
                 assert broken is not None
                 return InvariantViolation(broken[0], LINK, broken[1])
         broken = self.verdict(state).broken
@@ -156,25 +170,30 @@ class RolesModel(Model[int, Event]):
 
     def verdict(self, state: int) -> Findings:
         """Return the verdict on the proposals and disks of *state*."""
-        views = tuple([states.entries[state >> states.shift & MASK].view for states in self.locals])
-        return self._verdict_on(state & self.network.proposals, views)
+        views = tuple(
+            [
+                states.entries[state >> states.shift & LOCAL_STATE_MASK].view
+                for states in self.state_tables
+            ]
+        )
+        return self._cached_check(state & self.network.proposals, views)
 
-    def _check(self, proposals: int, views: tuple[View, ...]) -> Findings:
-        messages: Any = [sent.message for sent in self.network.messages_of(proposals)]
+    def _check(self, proposals: int, views: tuple[ServerView, ...]) -> Findings:
+        messages: Any = [sent.message for sent in self.network.from_bit_set(proposals)]
         return self.checker.check(messages, views, self.learners)
 
-    def is_request_new(self, before: int, after: int) -> bool:
+    def has_new_accept(self, before: int, after: int) -> bool:
         """Tell whether an Accept was sent on the way from the state *before* to *after*."""
         return any(
             isinstance(sent.message, Accept)
-            for sent in self.network.messages_of(after & ~before & self.network.proposals)
+            for sent in self.network.from_bit_set(after & ~before & self.network.proposals)
         )
 
     # -- the reduction of values -------------------------------------------------------------------
 
-    def _may_happen(self, event: Event, state: int) -> bool:
+    def _is_allowed_by_symmetry(self, event: Event, state: int) -> bool:
         """Tell whether the reduction of values allows *event*."""
-        if not self.values_in_order or not isinstance(event, Begin):
+        if not self.value_symmetry or not isinstance(event, Propose):
             return True
         before = self.values[: self.values.index(event.value)]
         if not before:
@@ -184,9 +203,9 @@ class RolesModel(Model[int, Event]):
 
     def _values_used(self, state: int) -> set[str]:
         used: set[str] = set()
-        for states in self.locals:
+        for states in self.state_tables:
             used |= states.entry_in(state).values
-        used.update(value for value, bits in self.network.carrying.items() if state & bits)
+        used.update(value for value, bits in self.network.messages_by_value.items() if state & bits)
         return used
 
     # -- several processes -------------------------------------------------------------------------
@@ -195,45 +214,55 @@ class RolesModel(Model[int, Event]):
     def fingerprint(self, state: int) -> int:
         # The local states spread the work well enough without the messages.
         fingerprint = state & CRASH_MASK
-        for states in self.locals:
-            entry = states.entries[state >> states.shift & MASK]
+        for states in self.state_tables:
+            entry = states.entries[state >> states.shift & LOCAL_STATE_MASK]
             fingerprint ^= entry.fingerprint << states.position
         return fingerprint
 
     @override
     def portable(self, states: Sequence[int]) -> Any:
         # Send the states unchanged, with the meaning of their numbers and bits.
-        bits = single_bits(reduce(or_, states) & -self.network.lowest)
-        meanings = [
+        bits = single_bits(reduce(or_, states) & -self.network.first_bit)
+        pickled_states = [
             {
-                number: known.entries[number].packed
-                for number in {state >> known.shift & MASK for state in states}
+                number: table.entries[number].pickled
+                for number in {state >> table.shift & LOCAL_STATE_MASK for state in states}
             }
-            for known in self.locals
+            for table in self.state_tables
         ]
-        return states, meanings, {bit: self.network.messages[bit] for bit in bits}
+        return states, pickled_states, {bit: self.network.messages[bit] for bit in bits}
 
     @override
     def resident(self, portable: Any) -> list[int]:
-        states, meanings, messages = portable
-        bits = {theirs: self.network.bit_of(sent) for theirs, sent in messages.items()}
+        states, pickled_states, messages = portable
+        bits = {
+            foreign_bits: self.network.message_bit(sent) for foreign_bits, sent in messages.items()
+        }
         # Many states have the same messages.
-        translate = cache(lambda theirs: sum(map(bits.__getitem__, single_bits(theirs))))
+        translate = cache(
+            lambda foreign_bits: sum(map(bits.__getitem__, single_bits(foreign_bits)))
+        )
         translated = []
         for state in states:
-            new = state & CRASH_MASK | translate(state & -self.network.lowest)
-            for known, packed in zip(self.locals, meanings, strict=True):
-                new |= known.number_of_packed(packed[state >> known.shift & MASK]) << known.shift
+            new = state & CRASH_MASK | translate(state & -self.network.first_bit)
+            for table, pickled in zip(self.state_tables, pickled_states, strict=True):
+                new |= (
+                    table.number_of_pickled(pickled[state >> table.shift & LOCAL_STATE_MASK])
+                    << table.shift
+                )
             translated.append(new)
         return translated
 
     # -- what must happen, or the search shows less than it seems to -------------------------------
 
-    def _expectations(self) -> Iterator[tuple[str, Callable[[int], bool]]]:
+    def _sometimes_properties(self) -> Iterator[tuple[str, Callable[[int], bool]]]:
         network = self.network
         yield "a value is chosen", lambda state: bool(self.verdict(state).chosen)
         if self.bounds.proposers > 1:
-            yield "a proposal is refused", lambda state: bool(state & network.refusals)
-            yield "a promise reports an acceptance", lambda state: bool(state & network.reports)
+            yield "a proposal is refused", lambda state: bool(state & network.nacks)
+            yield (
+                "a promise reports an acceptance",
+                lambda state: bool(state & network.promises_with_value),
+            )
         if self.bounds.crashes:
             yield "a server restarts", lambda state: bool(state & CRASH_MASK)

@@ -3,53 +3,53 @@
 from collections.abc import Iterator, Sequence
 
 from composable_paxos import LOWEST, Accept, Accepted, Nack, PeerID, Promise, Value
-from multipaxos.instruments.exploration.roles.server import Sent
+from multipaxos.instruments.exploration.roles.server import SentMessage
 
 
 class RoleNetwork:
-    """Assigns each new message a bit, starting at *lowest*."""
+    """Assigns each new message a bit, starting at *first_bit*."""
 
-    def __init__(self, uids: Sequence[PeerID], *, lowest: int) -> None:
+    def __init__(self, uids: Sequence[PeerID], *, first_bit: int) -> None:
         self.uids = tuple(uids)
-        self.lowest = self.next_bit = lowest
-        self.bits: dict[Sent, int] = {}
+        self.first_bit = self.next_bit = first_bit
+        self.bits: dict[SentMessage, int] = {}
         """The bit of each message."""
-        self.messages: dict[int, Sent] = {}
+        self.messages: dict[int, SentMessage] = {}
         """The message of each bit."""
         self.deliverable = [0] * len(self.uids)
         """For each server, the bit set of the messages to it."""
-        self.carrying: dict[Value, int] = {}
+        self.messages_by_value: dict[Value, int] = {}
         """For each value, the bit set of the messages that carry it."""
         self.proposals = 0
         """The bit set of every Accept and Accepted, which is all that the checks need."""
-        self.refusals = 0
+        self.nacks = 0
         """The bit set of every Nack."""
-        self.reports = 0
+        self.promises_with_value = 0
         """The bit set of the promises that report an acceptance."""
 
-    def bit_of(self, sent: Sent) -> int:
+    def message_bit(self, sent: SentMessage) -> int:
         """Return the bit of *sent*."""
         bit = self.bits.get(sent)
         if bit is None:
             bit = self.bits[sent] = self.next_bit
             self.messages[bit] = sent
             self.next_bit <<= 1
-            self._sort_in(sent, bit)
+            self._index_message(sent, bit)
         return bit
 
-    def bits_of(self, messages: Sequence[Sent]) -> int:
+    def to_bit_set(self, messages: Sequence[SentMessage]) -> int:
         """Return the bits of *messages* as one set."""
         bits = 0
         for sent in messages:
-            bits |= self.bit_of(sent)
+            bits |= self.message_bit(sent)
         return bits
 
-    def messages_of(self, bits: int) -> Iterator[Sent]:
+    def from_bit_set(self, bits: int) -> Iterator[SentMessage]:
         """Yield the messages of *bits* in the order of their discovery."""
         for bit in single_bits(bits):
             yield self.messages[bit]
 
-    def _sort_in(self, sent: Sent, bit: int) -> None:
+    def _index_message(self, sent: SentMessage, bit: int) -> None:
         for number, uid in enumerate(self.uids):
             if uid in sent.receivers:
                 self.deliverable[number] |= bit
@@ -57,11 +57,11 @@ class RoleNetwork:
             case Accept() | Accepted():
                 self.proposals |= bit
                 value = sent.message.value
-                self.carrying[value] = self.carrying.get(value, 0) | bit
+                self.messages_by_value[value] = self.messages_by_value.get(value, 0) | bit
             case Nack():
-                self.refusals |= bit
+                self.nacks |= bit
             case Promise(accepted_id=accepted_id) if accepted_id > LOWEST:
-                self.reports |= bit
+                self.promises_with_value |= bit
 
 
 def single_bits(bits: int) -> Iterator[int]:

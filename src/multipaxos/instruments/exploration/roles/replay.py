@@ -8,143 +8,145 @@ from typing import Any
 from composable_paxos import Accept, Accepted, Message, Nack, PeerID, Prepare, Promise, Resolution
 from multipaxos.chain.effects import Outbox, Save, Timer
 from multipaxos.chain.links import DurableState, RequestID
-from multipaxos.instruments.exploration.roles.checker import LINK, choices
-from multipaxos.instruments.exploration.roles.learners import Belief
+from multipaxos.instruments.exploration.roles.checker import LINK, chosen_proposals
+from multipaxos.instruments.exploration.roles.learners import LearnerResolution
 from multipaxos.instruments.exploration.roles.model import RolesModel
 from multipaxos.instruments.exploration.roles.server import (
-    Begin,
     Deliver,
     Event,
-    Local,
-    Repeat,
+    Propose,
     Reply,
     Restart,
+    Retransmit,
+    RoleState,
     RoleTransition,
-    Sent,
+    SentMessage,
     Timeout,
 )
 from multipaxos.instruments.exploration.step_trace import StepTrace
-from multipaxos.trace.words.values import number
+from multipaxos.trace.descriptions.values import format_proposal
 
-TIMERS = {Timeout: Timer.BACKOFF, Repeat: Timer.RETRANSMIT}
+TIMERS = {Timeout: Timer.BACKOFF, Retransmit: Timer.RETRANSMIT}
 
 
 class RoleReplay(StepTrace):
     """Replays a path on servers that also learn, and records its trace."""
 
-    def __init__(self, model: RolesModel, about: Mapping[str, object]) -> None:
-        """Begin with the header, in which *about* describes the run."""
-        super().__init__(model.uids, about)
+    def __init__(self, model: RolesModel, metadata: Mapping[str, object]) -> None:
+        """Begin with the header, in which *metadata* describes the run."""
+        super().__init__(model.uids, metadata)
         self.quorums = model.quorums
-        self.servers = {uid: model.new_server(uid, learners_apart=False) for uid in model.uids}
-        self.local: dict[PeerID, Local] = {}
+        self.servers = {uid: model.new_server(uid, separate_learners=False) for uid in model.uids}
+        self.local_states: dict[PeerID, RoleState] = {}
         """The state of each server."""
-        self.sent: dict[tuple[Message, PeerID], Sent] = {}
+        self.sent: dict[tuple[Message, PeerID], SentMessage] = {}
         """The messages that were sent, by content and receiver."""
         self.accepted: dict[Accepted, None] = {}
         self.chosen: set[object] = set()
         """The proposals that were chosen."""
         self.calls = Counter[PeerID]()
         for uid, server in self.servers.items():
-            self.local[uid] = server.initial()
-            self.watchers[uid].started(memory=True)
+            self.local_states[uid] = server.initial()
+            self.observers[uid].started(memory=True)
 
-    def play(self, path: Iterable[Event]) -> None:
+    def replay(self, path: Iterable[Event]) -> None:
         """Trace the steps of *path*."""
         for event in path:
             self.step += 1
-            self._play(event)
+            self._replay_event(event)
 
-    def lead_astray(self, beliefs: Sequence[Belief]) -> None:
+    def trace_wrong_resolutions(self, targets: Sequence[LearnerResolution]) -> None:
         """
-        Trace the deliveries that make a different server resolve each of *beliefs*.
+        Trace the deliveries that make a different server resolve each of *targets*.
 
         They belong to the last step, because the model does not count what learners hear. A server
         receives its own acceptance at once, so it may have resolved a value already.
         """
-        free = list(self.servers)
-        for belief in beliefs:
-            ways = [(uid, self._way_to(uid, belief)) for uid in free]
-            possible = [(uid, way) for uid, way in ways if way is not None]
+        unused_servers = list(self.servers)
+        for target in targets:
+            candidates = [(uid, self._deliveries_to_resolve(uid, target)) for uid in unused_servers]
+            possible = [
+                (uid, deliveries) for uid, deliveries in candidates if deliveries is not None
+            ]
             if possible:
-                uid, way = min(possible, key=lambda found: len(found[1]))
-                free.remove(uid)
-                for event in way:
-                    self._play(event)
+                uid, deliveries = min(possible, key=lambda candidate: len(candidate[1]))
+                unused_servers.remove(uid)
+                for event in deliveries:
+                    self._replay_event(event)
 
-    def _way_to(self, uid: PeerID, belief: Belief) -> list[Event] | None:
-        local, way = self.local[uid], []
-        for message in belief.heard:
-            if message.acceptor == uid or _believes(local, belief):
+    def _deliveries_to_resolve(self, uid: PeerID, target: LearnerResolution) -> list[Event] | None:
+        local_state, deliveries = self.local_states[uid], []
+        for message in target.acceptances:
+            if message.acceptor == uid or _has_resolved(local_state, target):
                 continue
-            way.append(Deliver(uid, self.sent[message, uid]))
-            step = self.servers[uid].play(local, way[-1])
-            local = local if step is None else step.after
-        return list(way) if _believes(local, belief) else None
+            deliveries.append(Deliver(uid, self.sent[message, uid]))
+            step = self.servers[uid].run_event(local_state, deliveries[-1])
+            local_state = local_state if step is None else step.after
+        return list(deliveries) if _has_resolved(local_state, target) else None
 
-    def _play(self, event: Event) -> None:
-        self._tell_cause(event)
-        step = self.servers[event.server].play(self.local[event.server], event)
+    def _replay_event(self, event: Event) -> None:
+        self._trace_cause(event)
+        step = self.servers[event.server].run_event(self.local_states[event.server], event)
         if step is not None:
-            self._tell_step(event.server, self.local[event.server], step)
-            self.local[event.server] = step.after
+            self._trace_transition(event.server, self.local_states[event.server], step)
+            self.local_states[event.server] = step.after
 
-    def _tell_cause(self, event: Event) -> None:
-        uid, watcher = event.server, self.watchers[event.server]
+    def _trace_cause(self, event: Event) -> None:
+        uid, observer = event.server, self.observers[event.server]
         match event:
-            case Begin(value=value):
+            case Propose(value=value):
                 self.calls[uid] += 1
-                watcher.called(RequestID(f"client-{uid}", self.calls[uid]), ("SET", value))
-            case Timeout() | Repeat():
-                watcher.timer_fired(TIMERS[type(event)])
+                observer.called(RequestID(f"client-{uid}", self.calls[uid]), ("SET", value))
+            case Timeout() | Retransmit():
+                observer.timer_fired(TIMERS[type(event)])
             case Deliver(sent=sent):
-                self._tell_arrival(replace(sent.envelope, receiver=uid))
+                self._trace_delivery(replace(sent.envelope, receiver=uid))
             case Restart():
-                watcher.record("crashed", {})
-                watcher.started(memory=True)
+                observer.record("crashed", {})
+                observer.started(memory=True)
 
-    def _tell_step(self, uid: PeerID, before: Local, step: RoleTransition) -> None:
-        watcher = self.watchers[uid]
+    def _trace_transition(self, uid: PeerID, before: RoleState, step: RoleTransition) -> None:
+        observer = self.observers[uid]
         if step.after.saved != before.saved:
             state = DurableState(birth=uid, instance=LINK, acceptor=step.after.saved)
-            watcher.saved(Outbox(save=Save(state=state)))
+            observer.saved(Outbox(save=Save(state=state)))
         for message, reply in step.handled:
-            for kind, details in _said(message, reply):
-                watcher.record(kind, {"instance": LINK, **details})
+            for kind, details in _reply_events(message, reply):
+                observer.record(kind, {"instance": LINK, **details})
             if isinstance(reply, Accepted):
-                self._count(reply)
+                self._count_acceptance(reply)
         for sent in step.sent:
             for receiver in sent.receivers:
                 self.sent[sent.message, receiver] = sent
-                watcher.sent(replace(sent.envelope, receiver=receiver))
+                observer.sent(replace(sent.envelope, receiver=receiver))
 
-    def _count(self, acceptance: Accepted) -> None:
+    def _count_acceptance(self, acceptance: Accepted) -> None:
         self.accepted[acceptance] = None
-        for choice in choices(self.accepted, self.quorums):
-            if (choice.proposal_id, choice.value) not in self.chosen:
-                self.chosen.add((choice.proposal_id, choice.value))
-                self.watchers[""].record("chosen", choice.traced)
+        for proposal in chosen_proposals(self.accepted, self.quorums):
+            if (proposal.proposal_id, proposal.value) not in self.chosen:
+                self.chosen.add((proposal.proposal_id, proposal.value))
+                self.observers[""].record("chosen", proposal.traced)
 
 
-def _believes(local: Local, belief: Belief) -> bool:
-    resolution = local.instance.resolution
+def _has_resolved(local_state: RoleState, target: LearnerResolution) -> bool:
+    resolution = local_state.instance.resolution
     return resolution is not None and (resolution.proposal_id, resolution.value) == (
-        belief.proposal_id,
-        belief.value,
+        target.proposal_id,
+        target.value,
     )
 
 
-def _said(message: Message, reply: Reply) -> Iterator[tuple[str, dict[str, Any]]]:
+def _reply_events(message: Message, reply: Reply) -> Iterator[tuple[str, dict[str, Any]]]:
     """Yield the trace events for a role that answers *message* with *reply*."""
     match message, reply:
         case _, Promise():
-            told = {"proposal_id": reply.proposal_id, "accepted_id": reply.accepted_id}
-            yield "promised", {**told, "text": f"promised {reply.proposal_id}"}
+            details = {"proposal_id": reply.proposal_id, "accepted_id": reply.accepted_id}
+            yield "promised", {**details, "text": f"promised {reply.proposal_id}"}
         case _, Accepted():
-            told = {"proposal_id": reply.proposal_id, "value": reply.value}
-            yield "accepted", {**told, "text": f"accepted {reply.proposal_id}"}
+            details = {"proposal_id": reply.proposal_id, "value": reply.value}
+            yield "accepted", {**details, "text": f"accepted {reply.proposal_id}"}
         case Prepare() | Accept(), Nack():
-            asked = f"{type(message).__name__} {message.proposal_id}"
+            request = f"{type(message).__name__} {message.proposal_id}"
             yield (
                 "refused",
                 {
@@ -152,13 +154,13 @@ def _said(message: Message, reply: Reply) -> Iterator[tuple[str, dict[str, Any]]
                     "sender": message.proposal_id.uid,
                     "reason": "promised",
                     "promised_id": reply.promised_id,
-                    "text": f"refused {asked}: promised {number(str(reply.promised_id))}",
+                    "text": f"refused {request}: promised {format_proposal(str(reply.promised_id))}",
                 },
             )
         case Nack(), Prepare() | Accept():
-            told = {"proposal_id": message.proposal_id, "promised_id": message.promised_id}
-            yield "round lost", {**told, "text": f"too many refuse {message.proposal_id}"}
+            details = {"proposal_id": message.proposal_id, "promised_id": message.promised_id}
+            yield "round lost", {**details, "text": f"too many refuse {message.proposal_id}"}
         case Accepted(), Resolution():
-            told = {"link": reply.value, "proposal_id": reply.proposal_id}
+            details = {"link": reply.value, "proposal_id": reply.proposal_id}
             text = f"resolved {reply.value} as {reply.proposal_id}"
-            yield "resolved", {**told, "acceptors": reply.acceptors, "text": text}
+            yield "resolved", {**details, "acceptors": reply.acceptors, "text": text}

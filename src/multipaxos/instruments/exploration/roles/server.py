@@ -25,15 +25,15 @@ from composable_paxos import (
 )
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.position import LOWEST_ORDINARY_NUMBER
-from multipaxos.instruments.exploration.contents import content_of, copy_of
-from multipaxos.instruments.exploration.roles.checker import LINK, Broken, RoleChecker
-from multipaxos.instruments.invariants.violation import violation_of
+from multipaxos.instruments.exploration.roles.checker import LINK, BrokenInvariant, RoleChecker
+from multipaxos.instruments.exploration.state_keys import clone, paxos_instance_key
+from multipaxos.instruments.invariants.violation import violation_from_assertion
 
 Reply: TypeAlias = Prepare | Promise | Accept | Accepted | Nack | Resolution | None
 
 
 @dataclass(frozen=True, slots=True)
-class Sent:
+class SentMessage:
     """A *message* to *receivers*. It stays in the network, and can be delivered at any time."""
 
     sender: PeerID
@@ -54,7 +54,7 @@ class Sent:
 
 
 @dataclass(frozen=True, slots=True)
-class Begin:
+class Propose:
     """A client asks *server* for *value*, which starts its first round."""
 
     server: PeerID
@@ -69,7 +69,7 @@ class Timeout:
 
 
 @dataclass(frozen=True, slots=True)
-class Repeat:
+class Retransmit:
     """*server* retransmits the request of its round, also to itself."""
 
     server: PeerID
@@ -80,7 +80,7 @@ class Deliver:
     """*sent* reaches *server*, for the first time or again."""
 
     server: PeerID
-    sent: Sent
+    sent: SentMessage
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,11 +90,11 @@ class Restart:
     server: PeerID
 
 
-Event: TypeAlias = Begin | Timeout | Repeat | Deliver | Restart
+Event: TypeAlias = Propose | Timeout | Retransmit | Deliver | Restart
 
 
 @dataclass(frozen=True, slots=True)
-class Local:
+class RoleState:
     """
     The local state of a server: the content of its roles, and the number of rounds begun.
 
@@ -103,8 +103,8 @@ class Local:
     """
 
     rounds: int
-    content: Hashable
-    broken: Broken | None
+    key: Hashable
+    broken: BrokenInvariant | None
     instance: PaxosInstance = field(compare=False)
 
     @property
@@ -122,8 +122,8 @@ class RoleTransition:
     own, with the reply.
     """
 
-    after: Local
-    sent: tuple[Sent, ...]
+    after: RoleState
+    sent: tuple[SentMessage, ...]
     handled: tuple[tuple[Message, Reply], ...] = ()
 
 
@@ -133,7 +133,7 @@ class RoleServer:
     Plays events on one server, as the driver and the chain would.
 
     As in :meth:`multipaxos.chain.replicated_value.BaseReplicatedValue.take_outbox`, the server
-    first receives its own messages, then saves, then sends. With *learners_apart*, acceptances are
+    first receives its own messages, then saves, then sends. With *separate_learners*, acceptances are
     not delivered.
     """
 
@@ -142,59 +142,59 @@ class RoleServer:
     quorums: Quorums
     roles: type[PaxosInstance]
     rounds: int
-    learners_apart: bool
+    separate_learners: bool
     checker: RoleChecker
 
-    def initial(self) -> Local:
+    def initial(self) -> RoleState:
         """Return the server as it starts for the first time."""
-        instance = self._started(AcceptorState())
-        return Local(0, content_of(instance), None, instance)
+        instance = self._new_instance(AcceptorState())
+        return RoleState(0, paxos_instance_key(instance), None, instance)
 
-    def play(self, before: Local, event: Event) -> RoleTransition | None:
+    def run_event(self, before: RoleState, event: Event) -> RoleTransition | None:
         """Return what *event* leads to; None if it cannot happen, or changes nothing."""
         if isinstance(event, Restart):
             return self._restart(before)
-        run = _Run(self, before)
+        execution = _EventExecution(self, before)
         try:
-            run.play(event)
+            execution.execute(event)
         except AssertionError as error:
-            return run.end(error)
-        return None if run.rounds > self.rounds else run.end()
+            return execution.finish(error)
+        return None if execution.rounds > self.rounds else execution.finish()
 
-    def _started(self, saved: AcceptorState) -> PaxosInstance:
+    def _new_instance(self, saved: AcceptorState) -> PaxosInstance:
         return self.roles(self.uid, self.quorums, saved, lowest_number=LOWEST_ORDINARY_NUMBER)
 
-    def _restart(self, before: Local) -> RoleTransition | None:
-        instance = self._started(before.saved)
-        content = content_of(instance)
-        if content == before.content:
+    def _restart(self, before: RoleState) -> RoleTransition | None:
+        instance = self._new_instance(before.saved)
+        key = paxos_instance_key(instance)
+        if key == before.key:
             return None
         broken = self.checker.check_step(self.uid, before.saved, instance.state, ())
-        return RoleTransition(after=Local(before.rounds, content, broken, instance), sent=())
+        return RoleTransition(after=RoleState(before.rounds, key, broken, instance), sent=())
 
 
-class _Run:
+class _EventExecution:
     """One event on a copy: carries messages between the server's own roles until none is left."""
 
-    def __init__(self, server: RoleServer, before: Local) -> None:
+    def __init__(self, server: RoleServer, before: RoleState) -> None:
         self.server = server
         self.before = before
         self.rounds = before.rounds
-        self.instance = copy_of(before.instance)
-        self.sent: list[Sent] = []
+        self.instance = clone(before.instance)
+        self.sent: list[SentMessage] = []
         self.handled: list[tuple[Message, Reply]] = []
         self.to_self: deque[Message] = deque()
 
-    def play(self, event: Event) -> None:
+    def execute(self, event: Event) -> None:
         match event:
-            case Begin(value=value):
+            case Propose(value=value):
                 if self.instance.wish is None:
                     self._send(self.instance.propose_value(value))
                     self._begin_round(self.instance.prepare())
             case Timeout():
                 if self.instance.wish is not None:
                     self._begin_round(self.instance.prepare())
-            case Repeat():
+            case Retransmit():
                 self._send(self.instance.request_in_flight())
             case Deliver(sent=sent):
                 self._receive(sent.message)
@@ -204,14 +204,17 @@ class _Run:
         while self.to_self and self.rounds <= self.server.rounds:
             self._receive(self.to_self.popleft())
 
-    def end(self, assertion: AssertionError | None = None) -> RoleTransition | None:
+    def finish(self, assertion: AssertionError | None = None) -> RoleTransition | None:
         server, before, state = self.server, self.before, self.instance.state
-        sent = [each.envelope for each in self.sent]
+        sent = [outgoing.envelope for outgoing in self.sent]
         broken = server.checker.check_step(server.uid, before.saved, state, sent)
-        if assertion and (failed := violation_of(assertion)).name in server.checker.checked:
+        if (
+            assertion
+            and (failed := violation_from_assertion(assertion)).name in server.checker.checked
+        ):
             broken = failed.name, failed.explanation
-        after = Local(self.rounds, content_of(self.instance), broken, self.instance)
-        if after.content == before.content and not self.sent and broken is None:
+        after = RoleState(self.rounds, paxos_instance_key(self.instance), broken, self.instance)
+        if after.key == before.key and not self.sent and broken is None:
             return None
         return RoleTransition(after=after, sent=tuple(self.sent), handled=tuple(self.handled))
 
@@ -220,7 +223,7 @@ class _Run:
         self._send(request)
 
     def _receive(self, message: Message) -> None:
-        if isinstance(message, Accepted) and self.server.learners_apart:
+        if isinstance(message, Accepted) and self.server.separate_learners:
             return
         reply = self.instance.receive(message)
         self.handled.append((message, reply))
@@ -243,4 +246,4 @@ class _Run:
             self.to_self.append(message)
         others = tuple(receiver for receiver in receivers if receiver != uid)
         if others:
-            self.sent.append(Sent(uid, others, message))
+            self.sent.append(SentMessage(uid, others, message))

@@ -8,27 +8,27 @@ from functools import cache, cached_property
 from typing import TypeAlias
 
 from multipaxos.instruments.exploration.roles.bounds import VALUES, BoundsError, RoleBounds
-from multipaxos.instruments.exploration.roles.checker import View
+from multipaxos.instruments.exploration.roles.checker import ServerView
 from multipaxos.instruments.exploration.roles.network import RoleNetwork, single_bits
 from multipaxos.instruments.exploration.roles.server import (
-    Begin,
     Deliver,
     Event,
-    Local,
-    Repeat,
+    Propose,
     Restart,
+    Retransmit,
     RoleServer,
+    RoleState,
     Timeout,
 )
 
-BITS = 20
-MASK = (1 << BITS) - 1
+LOCAL_STATE_BITS = 20
+LOCAL_STATE_MASK = (1 << LOCAL_STATE_BITS) - 1
 
 Effect: TypeAlias = tuple[Event, int, int]
 """An event, the bits of the global state that it flips, and the bits of what it sends."""
 
 
-class Entry:
+class LocalStateEntry:
     """
     One local state of one server, with its cached effects.
 
@@ -37,36 +37,36 @@ class Entry:
     round, and *restart* that of a crash; both are None until they are computed.
     """
 
-    def __init__(self, number: int, local: Local, values: Sequence[str]) -> None:
-        """Note which of *values* occur in *local*."""
+    def __init__(self, number: int, local_state: RoleState, values: Sequence[str]) -> None:
+        """Note which of *values* occur in *local_state*."""
         self.number = number
-        self.local = local
-        self.known = 0
-        self.effective = 0
+        self.state = local_state
+        self.tried_messages = 0
+        self.effective_messages = 0
         self.effects: dict[int, Effect] = {}
-        self.rounds: list[Effect] | None = None
-        self.restart: Effect | None = None
-        resolution = local.instance.resolution
-        self.view: View = (
-            local.saved.promised_id,
+        self.round_effects: list[Effect] | None = None
+        self.restart_effect: Effect | None = None
+        resolution = local_state.instance.resolution
+        self.view: ServerView = (
+            local_state.saved.promised_id,
             None if resolution is None else (resolution.proposal_id, resolution.value),
         )
-        self.values = frozenset(values).intersection(_parts(local.content))
+        self.values = frozenset(values).intersection(_flatten(local_state.key))
 
     @cached_property
     def fingerprint(self) -> int:
         """A hash that is the same in every process. Only parallel searches need it."""
-        votes = self.local.rounds, self.local.saved, self.local.instance.proposal_id
+        votes = self.state.rounds, self.state.saved, self.state.instance.proposal_id
         return zlib.crc32(repr(votes).encode())
 
     @cached_property
-    def packed(self) -> bytes:
+    def pickled(self) -> bytes:
         """The local state, for another process."""
-        return pickle.dumps(self.local, protocol=5)
+        return pickle.dumps(self.state, protocol=5)
 
 
 @dataclass(eq=False)
-class LocalStates:
+class LocalStateTable:
     """The known local states of *server*. A global state holds the number of one at bit *shift*."""
 
     server: RoleServer
@@ -77,63 +77,67 @@ class LocalStates:
     def __post_init__(self) -> None:
         self.position = self.network.uids.index(self.server.uid)
         self.values = tuple(VALUES[: self.bounds.values])
-        self.entries: list[Entry] = []
+        self.entries: list[LocalStateEntry] = []
         """The local states, by number."""
-        self.breaking: set[int] = set()
+        self.violating_states: set[int] = set()
         """The numbers of the local states that violate an invariant."""
-        self._numbers: dict[Local, int] = {}
-        self.number_of_packed = cache(self._unpack)
+        self._numbers: dict[RoleState, int] = {}
+        self.number_of_pickled = cache(self._unpickle)
 
-    def number_of(self, local: Local) -> int:
-        """Return the number of *local*, assigning one if it is new."""
-        number = self._numbers.get(local)
+    def number_of(self, local_state: RoleState) -> int:
+        """Return the number of *local_state*, assigning one if it is new."""
+        number = self._numbers.get(local_state)
         if number is None:
-            number = self._numbers[local] = len(self.entries)
-            if number > MASK:
-                raise BoundsError(f"a single server has more than {MASK} states")
-            self.entries.append(Entry(number, local, self.values))
-            if local.broken is not None:
-                self.breaking.add(number)
+            number = self._numbers[local_state] = len(self.entries)
+            if number > LOCAL_STATE_MASK:
+                raise BoundsError(f"a single server has more than {LOCAL_STATE_MASK} states")
+            self.entries.append(LocalStateEntry(number, local_state, self.values))
+            if local_state.broken is not None:
+                self.violating_states.add(number)
         return number
 
-    def _unpack(self, packed: bytes) -> int:
+    def _unpickle(self, pickled: bytes) -> int:
         """Return the number of a local state that another process packed."""
-        return self.number_of(pickle.loads(packed))  # noqa: S301 - written by our own processes
+        return self.number_of(pickle.loads(pickled))  # noqa: S301 - written by our own processes
 
-    def entry_in(self, state: int) -> Entry:
+    def entry_in(self, state: int) -> LocalStateEntry:
         """Return the server's entry in the global *state*."""
-        return self.entries[state >> self.shift & MASK]
+        return self.entries[state >> self.shift & LOCAL_STATE_MASK]
 
-    def try_messages(self, entry: Entry, untried: int) -> None:
+    def try_messages(self, entry: LocalStateEntry, untried: int) -> None:
         """Work out what each of the messages *untried* does to the server of *entry*."""
-        entry.known |= untried
+        entry.tried_messages |= untried
         for bit in single_bits(untried):
             effect = self._effect(entry, Deliver(self.server.uid, self.network.messages[bit]))
             if effect is not None:
                 entry.effects[bit] = effect
-                entry.effective |= bit
+                entry.effective_messages |= bit
 
-    def try_own(self, entry: Entry) -> list[Effect]:
+    def try_spontaneous_events(self, entry: LocalStateEntry) -> list[Effect]:
         """Work out what may happen to the server of *entry* without a message."""
         uid, is_proposer = self.server.uid, self.position < self.bounds.proposers
-        events: list[Event] = [*(Begin(uid, v) for v in self.values), Timeout(uid), Repeat(uid)]
+        events: list[Event] = [
+            *(Propose(uid, v) for v in self.values),
+            Timeout(uid),
+            Retransmit(uid),
+        ]
         effects = [self._effect(entry, event) for event in events if is_proposer]
-        entry.rounds = [effect for effect in effects if effect is not None]
+        entry.round_effects = [effect for effect in effects if effect is not None]
         if self.bounds.crashes:
-            entry.restart = self._effect(entry, Restart(uid))
-        return entry.rounds
+            entry.restart_effect = self._effect(entry, Restart(uid))
+        return entry.round_effects
 
-    def _effect(self, entry: Entry, event: Event) -> Effect | None:
-        step = self.server.play(entry.local, event)
+    def _effect(self, entry: LocalStateEntry, event: Event) -> Effect | None:
+        step = self.server.run_event(entry.state, event)
         if step is None:
             return None
         flipped = entry.number ^ self.number_of(step.after)
-        return event, flipped << self.shift, self.network.bits_of(step.sent)
+        return event, flipped << self.shift, self.network.to_bit_set(step.sent)
 
 
-def _parts(content: object) -> Iterator[object]:
+def _flatten(content: object) -> Iterator[object]:
     if isinstance(content, tuple | frozenset):
         for part in content:
-            yield from _parts(part)
+            yield from _flatten(part)
     else:
         yield content

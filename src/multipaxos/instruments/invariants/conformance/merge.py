@@ -12,71 +12,80 @@ from math import inf
 
 from multipaxos.chain.events import EventKind
 from multipaxos.instruments.invariants.cluster import ChosenLink
-from multipaxos.instruments.invariants.conformance.source import Line, Source, content, lines_of
+from multipaxos.instruments.invariants.conformance.trace_files import (
+    ParsedTrace,
+    TraceLine,
+    all_lines,
+    message_key,
+)
 from multipaxos.trace import TraceEvent
 
-SAID: frozenset[str] = frozenset({"chosen", *(kind.value for kind in EventKind)})
+EVENTS_TRACED_WITH_SAVE: frozenset[str] = frozenset({"chosen", *(kind.value for kind in EventKind)})
 """The events that a server traces together with a save, before it sends anything."""
 
 
-class Merge:
-    """One order of all lines of the *sources*."""
+class CausalMerge:
+    """One order of all lines of the *trace_files*."""
 
-    def __init__(self, sources: Sequence[Source]) -> None:
+    def __init__(self, trace_files: Sequence[ParsedTrace]) -> None:
         """Begin before the first line of each."""
-        self._unread = [deque(source.lines) for source in sources]
-        self.arrivals = 0
+        self._unread = [deque(trace_file.lines) for trace_file in trace_files]
+        self.delivery_count = 0
         """How many messages have arrived."""
-        self.unsent: list[Line] = []
+        self.deliveries_without_send: list[TraceLine] = []
         """The arrivals of messages without an earlier departure."""
-        self.tellers = {uid for source in sources for uid in source.tellers}
-        self._has_left: set[str] = set()
+        self.traced_servers = {
+            uid for trace_file in trace_files for uid in trace_file.traced_servers
+        }
+        self._sent_so_far: set[str] = set()
         """The messages that were sent so far."""
-        self._will_leave: set[str] = set()
+        self._all_sent: set[str] = set()
         """The messages that are sent anywhere in the traces."""
-        self._began: dict[str, float] = {}
-        for line in lines_of(sources):
-            self._began[line.clock] = min(self._began.get(line.clock, inf), line.event.seconds)
+        self._start_time_by_clock: dict[str, float] = {}
+        for line in all_lines(trace_files):
+            self._start_time_by_clock[line.clock] = min(
+                self._start_time_by_clock.get(line.clock, inf), line.event.seconds
+            )
             if line.event.kind == "sent":
-                self._will_leave.add(content(line))
+                self._all_sent.add(message_key(line))
 
     @property
     def clocks(self) -> tuple[str, ...]:
         """The clocks by which the lines were timed."""
-        return tuple(self._began)
+        return tuple(self._start_time_by_clock)
 
-    def lines(self) -> Iterator[Line]:
+    def lines(self) -> Iterator[TraceLine]:
         """Yield all lines in one order, keeping the lines of one server event together."""
         while waiting := [lines for lines in self._unread if lines]:
-            ready = [lines for lines in waiting if self._may_come(lines[0])] or waiting
-            lines = min(ready, key=lambda lines: self._time_of(lines[0]))
-            yield self._take(lines.popleft())
-            while lines and lines[0].event.kind in SAID:
-                yield self._take(lines.popleft())
+            ready = [lines for lines in waiting if self._is_causally_ready(lines[0])] or waiting
+            lines = min(ready, key=lambda lines: self._comparable_time(lines[0]))
+            yield self._consume(lines.popleft())
+            while lines and lines[0].event.kind in EVENTS_TRACED_WITH_SAVE:
+                yield self._consume(lines.popleft())
 
-    def _time_of(self, line: Line) -> float:
-        if len(self._began) == 1:
+    def _comparable_time(self, line: TraceLine) -> float:
+        if len(self._start_time_by_clock) == 1:
             return line.event.seconds
-        return line.event.seconds - self._began[line.clock]
+        return line.event.seconds - self._start_time_by_clock[line.clock]
 
-    def _may_come(self, line: Line) -> bool:
+    def _is_causally_ready(self, line: TraceLine) -> bool:
         if line.event.kind != "delivered":
             return True
-        key = content(line)
-        return key in self._has_left or key not in self._will_leave
+        key = message_key(line)
+        return key in self._sent_so_far or key not in self._all_sent
 
-    def _take(self, line: Line) -> Line:
+    def _consume(self, line: TraceLine) -> TraceLine:
         if line.event.kind == "sent":
-            self._has_left.add(content(line))
+            self._sent_so_far.add(message_key(line))
         elif line.event.kind == "delivered":
-            self.arrivals += 1
-            is_told = line.event.fields["sender"] in self.tellers
-            if is_told and content(line) not in self._has_left:
-                self.unsent.append(line)
+            self.delivery_count += 1
+            is_sender_traced = line.event.fields["sender"] in self.traced_servers
+            if is_sender_traced and message_key(line) not in self._sent_so_far:
+                self.deliveries_without_send.append(line)
         return line
 
 
-class Combined:
+class MergedTrace:
     """
     The *events* of all sources, for a viewer that wants one trace.
 
@@ -85,22 +94,22 @@ class Combined:
     """
 
     def __init__(
-        self, sources: Sequence[Source], clocks: Sequence[str], servers: Sequence[str]
+        self, trace_files: Sequence[ParsedTrace], clocks: Sequence[str], servers: Sequence[str]
     ) -> None:
         """Begin with a header that stands for all of them."""
-        lines = lines_of(sources)
+        lines = all_lines(trace_files)
         self._has_one_clock = len(clocks) == 1
-        self._adds_choices = all(line.event.kind != "chosen" for line in lines)
+        self._adds_chosen_events = all(line.event.kind != "chosen" for line in lines)
         fields = {
             **lines[0].event.fields,
             "servers": list(servers),
             "clock": clocks[0] if self._has_one_clock else "order of causes",
-            "about": {"merged": [str(source.path) for source in sources]},
+            "about": {"merged": [str(trace_file.path) for trace_file in trace_files]},
         }
         begin = min(line.event.seconds for line in lines) if self._has_one_clock else 0.0
         self.events = [TraceEvent(seconds=begin, server="", kind="trace", fields=fields)]
 
-    def add(self, line: Line) -> None:
+    def add(self, line: TraceLine) -> None:
         """Append the event of *line*, unless it is a header."""
         event = line.event
         if event.kind == "trace":
@@ -108,13 +117,13 @@ class Combined:
         seconds = event.seconds if self._has_one_clock else float(len(self.events))
         self.events.append(replace(event, seconds=seconds))
 
-    def choose(self, chosen: ChosenLink) -> None:
+    def add_chosen_event(self, chosen: ChosenLink) -> None:
         """Add a choice right behind the save that made it, which is the newest one."""
-        if not self._adds_choices:
+        if not self._adds_chosen_events:
             return
-        place = len(self.events)
-        while place > 1 and self.events[place - 1].kind != "saved":
-            place -= 1
-        seconds, server = self.events[place - 1].seconds, chosen.acceptors[-1]
-        choice = TraceEvent(seconds=seconds, server=server, kind="chosen", fields=chosen.traced)
-        self.events.insert(place, choice)
+        index = len(self.events)
+        while index > 1 and self.events[index - 1].kind != "saved":
+            index -= 1
+        seconds, server = self.events[index - 1].seconds, chosen.acceptors[-1]
+        event = TraceEvent(seconds=seconds, server=server, kind="chosen", fields=chosen.traced)
+        self.events.insert(index, event)

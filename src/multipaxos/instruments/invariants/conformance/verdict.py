@@ -6,17 +6,17 @@ from pathlib import Path
 
 from multipaxos.chain.links import Link, Nothing
 from multipaxos.chain.settings import Settings
-from multipaxos.instruments.invariants.conformance.feed import Feed
 from multipaxos.instruments.invariants.conformance.gaps import find_gaps
-from multipaxos.instruments.invariants.conformance.merge import Combined, Merge
-from multipaxos.instruments.invariants.conformance.source import (
-    Line,
-    Source,
-    check_stack,
-    lines_of,
-    machine_of,
-    read_sources,
+from multipaxos.instruments.invariants.conformance.merge import CausalMerge, MergedTrace
+from multipaxos.instruments.invariants.conformance.trace_files import (
+    ParsedTrace,
+    TraceLine,
+    all_lines,
+    check_strategies,
+    read_trace_files,
+    traced_state_machine,
 )
+from multipaxos.instruments.invariants.conformance.trace_replay import TraceReplay
 from multipaxos.instruments.invariants.linearizability import (
     History,
     UndecidedError,
@@ -26,8 +26,8 @@ from multipaxos.instruments.invariants.names import (
     ACCEPTED_WITHIN_PROMISE,
     AGREEMENT,
     APPLIED_ONCE,
+    INVARIANT_NAMES,
     LINEARIZABLE,
-    NAMES,
     NOTHING_ENDS_EARLY,
     ONE_READER,
     ONE_VALUE_PER_NUMBER,
@@ -39,16 +39,16 @@ from multipaxos.instruments.invariants.names import (
     STEPS_ALLOWED,
     VALUE_IS_SAFE,
 )
-from multipaxos.instruments.invariants.quorums import in_words
+from multipaxos.instruments.invariants.quorums import format_names
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.machines.execution.pipelined import inner
+from multipaxos.machines.execution.pipelined import unwrap_machine
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.trace import TraceEvent
-from multipaxos.trace.words.events import sentence
-from multipaxos.trace.words.values import counted
+from multipaxos.trace.descriptions.events import event_sentence
+from multipaxos.trace.descriptions.values import pluralize
 
-LINES_SHOWN = 12
+EVIDENCE_LINES_MAX = 12
 CHECKED_BY_SAVES = (
     AGREEMENT,
     ONE_VALUE_PER_NUMBER,
@@ -94,7 +94,7 @@ class Verdict:
     def judged(self) -> tuple[str, ...]:
         """The invariants that were checked."""
         left_out = {*self.not_judged, *([LINEARIZABLE] if self.undecided else [])}
-        return tuple(name for name in NAMES if name not in left_out)
+        return tuple(name for name in INVARIANT_NAMES if name not in left_out)
 
 
 def judge(
@@ -112,128 +112,133 @@ def judge(
     if they cannot be checked, or if their servers lack a strategy in *extra* or have one in
     *without*. *on_progress* is called every thousand events.
     """
-    sources = read_sources(paths)
-    check_stack(sources, extra=extra, without=without)
-    return check_sources(sources, machine=machine, on_progress=on_progress)
+    traces = read_trace_files(paths)
+    check_strategies(traces, extra=extra, without=without)
+    return check_parsed_traces(traces, machine=machine, on_progress=on_progress)
 
 
-def check_sources(
-    sources: Sequence[Source],
+def check_parsed_traces(
+    traces: Sequence[ParsedTrace],
     *,
     machine: StateMachine | None = None,
     on_progress: Callable[[int], None] = lambda _events: None,
 ) -> Verdict:
     """Do what :func:`judge` does, for traces that were read and validated already."""
-    return _Checker(sources, machine_of(sources, machine)).run(on_progress)
+    return _TraceChecker(traces, traced_state_machine(traces, machine)).run(on_progress)
 
 
-class _Checker:
+class _TraceChecker:
     """One check of the traces; all state is the *verdict* and what feeds it."""
 
-    def __init__(self, sources: Sequence[Source], machine: StateMachine) -> None:
-        self.sources = sources
+    def __init__(self, traces: Sequence[ParsedTrace], machine: StateMachine) -> None:
+        self.traces = traces
         self.machine = machine
-        servers = tuple(dict.fromkeys(uid for source in sources for uid in source.servers))
-        self.gaps = find_gaps(sources, servers)
-        self.merge = Merge(sources)
-        self.verdict = Verdict(servers=servers, files=len(sources), machine=machine)
-        self.combined = Combined(sources, self.merge.clocks, servers)
-        self.feed = Feed(
+        servers = tuple(dict.fromkeys(uid for trace in traces for uid in trace.servers))
+        self.gaps = find_gaps(traces, servers)
+        self.merge = CausalMerge(traces)
+        self.verdict = Verdict(servers=servers, files=len(traces), machine=machine)
+        self.merged_trace = MergedTrace(traces, self.merge.clocks, servers)
+        self.replay = TraceReplay(
             servers,
             self.gaps,
             machine=machine,
-            sessions_max=_sessions_max(sources),
-            on_chosen=self.combined.choose,
+            sessions_max=_sessions_max(traces),
+            on_chosen=self.merged_trace.add_chosen_event,
         )
-        self.is_whole = self.gaps.first_link in (0, 1)
+        self.covers_whole_chain = self.gaps.first_link in (0, 1)
         if self.gaps.first_link == 1:
             # Link 0 gives the chain its name, and changes nothing.
-            self.feed.invariants.applied.model.add(Nothing())
-        self._limit()
-        self._prepare_steps()
+            self.replay.invariants.applied.model.add(Nothing())
+        self._record_limitations()
+        self._configure_refinement_check()
 
     def run(self, on_progress: Callable[[int], None]) -> Verdict:
-        verdict, feed = self.verdict, self.feed
+        verdict, replay = self.verdict, self.replay
         try:
             self._check_quorums()
             for line in self.merge.lines():
                 verdict.events += 1
-                self.combined.add(line)
+                self.merged_trace.add(line)
                 if verdict.violation is None:
-                    self._take(line)
+                    self._process_line(line)
                 if verdict.events % 1000 == 0:
                     on_progress(verdict.events)
             if verdict.violation is None:
-                feed.finish()
+                replay.finish()
         except InvariantViolation as violation:
-            self._violated(violation)
-        verdict.merged = self.combined.events
-        verdict.history = feed.calls.history(self._links())
+            self._record_violation(violation)
+        verdict.merged = self.merged_trace.events
+        verdict.history = replay.history_builder.history(self._chosen_links())
         if verdict.violation is None and LINEARIZABLE not in verdict.not_judged:
             self._check_history()
-        if feed.steps.lost:
-            verdict.not_judged[STEPS_ALLOWED] = feed.steps.lost
-        elif feed.steps.trusted:
+        if replay.steps.abandoned_reason:
+            verdict.not_judged[STEPS_ALLOWED] = replay.steps.abandoned_reason
+        elif replay.steps.unverified_links:
             verdict.remarks.append(
-                f"{STEPS_ALLOWED} takes {counted(len(feed.steps.trusted), 'link')} on trust, from "
-                f"link {min(feed.steps.trusted)} on: a kill may have left a save untraced."
+                f"{STEPS_ALLOWED} takes {pluralize(len(replay.steps.unverified_links), 'link')} on trust, from "
+                f"link {min(replay.steps.unverified_links)} on: a kill may have left a save untraced."
             )
-        self._limit_to_saves()
-        self._count()
+        self._exclude_checks_needing_saves()
+        self._record_totals()
         return verdict
 
-    def _take(self, line: Line) -> None:
+    def _process_line(self, line: TraceLine) -> None:
         try:
-            self.feed.take(line)
+            self.replay.process_line(line)
         except InvariantViolation as violation:
-            self._violated(violation)
+            self._record_violation(violation)
 
     def _check_quorums(self) -> None:
-        quorums = self.feed.invariants.quorums
-        for source in self.sources:
-            self.feed.use_quorums(source.lines[0])
-        for line in lines_of(self.sources, "trace"):
-            self.feed.line = line
-            self.feed.use_quorums(line)
-            quorums.check()
-        self.feed.line = None
+        quorums = self.replay.invariants.quorums
+        for trace in self.traces:
+            self.replay.use_quorums(trace.lines[0])
+        for line in all_lines(self.traces, "trace"):
+            self.replay.line = line
+            self.replay.use_quorums(line)
+            quorums.check_intersection()
+        self.replay.line = None
 
     def _check_history(self) -> None:
-        unseen = self.feed.calls.unseen(self._links(), begins_anew=self.is_whole)
+        untraced_writes = self.replay.history_builder.untraced_writes(
+            self._chosen_links(), covers_whole_chain=self.covers_whole_chain
+        )
         try:
-            check_linearizable([*self.verdict.history, *unseen], self.machine)
+            check_linearizable([*self.verdict.history, *untraced_writes], self.machine)
         except InvariantViolation as violation:
-            self.feed.line = None
-            self._violated(violation)
+            self.replay.line = None
+            self._record_violation(violation)
         except UndecidedError as error:
             self.verdict.undecided = str(error)
 
-    def _links(self) -> dict[int, Link]:
-        return {number: link.value for number, link in self.feed.invariants.chosen.items()}
+    def _chosen_links(self) -> dict[int, Link]:
+        return {number: link.value for number, link in self.replay.invariants.chosen.items()}
 
     # -- the limits of the check -- ----------------------------------------------------------------
 
-    def _limit(self) -> None:
+    def _record_limitations(self) -> None:
         verdict, gaps = self.verdict, self.gaps
         verdict.not_judged[PROGRESS] = "a trace does not tell when faults stop"
         verdict.not_judged[NOTHING_ENDS_EARLY] = "servers' clocks are not true time"
         if len(self.merge.clocks) > 1:
-            timed = f"the events were timed by {len(self.merge.clocks)} clocks"
-            verdict.not_judged[ONE_READER] = f"{timed}, which cannot be compared"
-            verdict.not_judged[LINEARIZABLE] = f"{timed}, which cannot be compared"
+            reason = f"the events were timed by {len(self.merge.clocks)} clocks"
+            verdict.not_judged[ONE_READER] = f"{reason}, which cannot be compared"
+            verdict.not_judged[LINEARIZABLE] = f"{reason}, which cannot be compared"
             verdict.remarks.append(
                 f"The events were timed by {len(self.merge.clocks)} clocks (machines, or boots of "
                 "one): only their causal order is known."
             )
-        if gaps.missing:
-            missing = in_words(gaps.missing)
+        if gaps.untraced_servers:
+            missing = format_names(gaps.untraced_servers)
             verdict.remarks.append(
                 f"There is no trace of {missing}: what is not seen of "
-                f"{'its' if len(gaps.missing) == 1 else 'their'} votes is believed, so a "
+                f"{'its' if len(gaps.untraced_servers) == 1 else 'their'} votes is believed, so a "
                 "broken rule may go unnoticed; what is reported is broken all the same."
             )
-        if not self.is_whole:
-            if not (isinstance(inner(self.machine), Register) and self.feed.calls.are_bare):
+        if not self.covers_whole_chain:
+            if not (
+                isinstance(unwrap_machine(self.machine), Register)
+                and self.replay.history_builder.are_keyless
+            ):
                 verdict.not_judged.setdefault(LINEARIZABLE, "the state at the beginning is unknown")
             verdict.remarks.append(
                 "The traces have no save, so the state of the chain is not known."
@@ -241,107 +246,125 @@ class _Checker:
                 else f"The traces begin at link {gaps.first_link}: the earlier state of the chain "
                 "is not known, and values are compared only from there on."
             )
-        cut = [source.path for source in self.sources if source.is_cut]
-        if cut:
+        truncated = [trace.path for trace in self.traces if trace.is_truncated]
+        if truncated:
             verdict.remarks.append(
-                f"The last line of {in_words([str(path) for path in cut])} is cut off, as a killed "
+                f"The last line of {format_names([str(path) for path in truncated])} is cut off, as a killed "
                 "process leaves it: it was left out."
             )
 
-    def _prepare_steps(self) -> None:
+    def _configure_refinement_check(self) -> None:
         """Tell the check of I14 what the traces lack, and how far their clocks drift."""
-        steps, gaps = self.feed.steps, self.gaps
-        if gaps.missing or gaps.without_saves or not self.is_whole:
-            steps.lost = "it needs the traces of all servers, from the founding on"
-        steps.is_timed = len(self.merge.clocks) == 1
-        errors = (abs(one.event.fields["rate"] - 1) for one in lines_of(self.sources, "clock rate"))
+        steps, gaps = self.replay.steps, self.gaps
+        if gaps.untraced_servers or gaps.servers_without_saves or not self.covers_whole_chain:
+            steps.abandoned_reason = "it needs the traces of all servers, from the founding on"
+        steps.has_shared_clock = len(self.merge.clocks) == 1
+        errors = (
+            abs(line.event.fields["rate"] - 1) for line in all_lines(self.traces, "clock rate")
+        )
         steps.rate_error = max(errors, default=0.0)
 
-    def _limit_to_saves(self) -> None:
+    def _exclude_checks_needing_saves(self) -> None:
         """Give no verdict that rests on saves which the traces leave out."""
         verdict = self.verdict
-        unbacked = {uid: each.unbacked for uid, each in self.feed.servers.items() if each.unbacked}
-        if unbacked:
-            names = in_words(list(unbacked))
+        lines_without_save = {
+            uid: server.first_line_without_save
+            for uid, server in self.replay.servers.items()
+            if server.first_line_without_save
+        }
+        if lines_without_save:
+            names = format_names(list(lines_without_save))
             why = f"saves of {names} are missing"
             verdict.remarks.append(
                 f"The traces show {names} taking part without the saves that record it, first at "
-                f'{next(iter(unbacked.values())).place}. The checks rely on "saved" events.'
+                f'{next(iter(lines_without_save.values())).location}. The checks rely on "saved" events.'
             )
         elif self.gaps.first_link is None:
             why = "the traces have no save"
         else:
             return
-        broken = None if verdict.violation is None else verdict.violation.name
-        verdict.not_judged |= {name: why for name in CHECKED_BY_SAVES if name != broken}
+        violated = None if verdict.violation is None else verdict.violation.name
+        verdict.not_judged |= {name: why for name in CHECKED_BY_SAVES if name != violated}
 
-    def _count(self) -> None:
+    def _record_totals(self) -> None:
         verdict, merge = self.verdict, self.merge
-        verdict.links = len(self.feed.invariants.chosen)
-        verdict.calls = len(self.feed.calls.lines)
-        verdict.seen = self._seen()
-        if merge.unsent:
+        verdict.links = len(self.replay.invariants.chosen)
+        verdict.calls = len(self.replay.history_builder.lines_by_request)
+        verdict.seen = self._coverage_by_invariant()
+        if merge.deliveries_without_send:
             verdict.remarks.append(
-                f"{len(merge.unsent)} of {merge.arrivals} messages arrived that their senders' "
-                f"traces do not show as sent before, first {merge.unsent[0].place}."
+                f"{len(merge.deliveries_without_send)} of {merge.delivery_count} messages arrived that their senders' "
+                f"traces do not show as sent before, first {merge.deliveries_without_send[0].location}."
             )
-        if self.feed.calls.open_count:
+        if self.replay.history_builder.unanswered_count:
             verdict.remarks.append(
-                f"{counted(self.feed.calls.open_count, 'call')} had no answer when the traces end."
+                f"{pluralize(self.replay.history_builder.unanswered_count, 'call')} had no answer when the traces end."
             )
 
-    def _seen(self) -> dict[str, str]:
-        happened, invariants = self.feed.happened, self.feed.invariants
-        ballots = [b for each in invariants.votes.records.values() for b in each.ballots.values()]
-        saves = counted(happened["saved"], "save")
-        resolved = counted(happened["resolved"], "link") + " resolved"
-        answers = counted(self.feed.calls.returns, "answer")
+    def _coverage_by_invariant(self) -> dict[str, str]:
+        event_counts, invariants = self.replay.event_counts, self.replay.invariants
+        ballots = [
+            ballot
+            for record in invariants.votes.records.values()
+            for ballot in record.ballots.values()
+        ]
+        saves = pluralize(event_counts["saved"], "save")
+        resolved = pluralize(event_counts["resolved"], "link") + " resolved"
+        answers = pluralize(self.replay.history_builder.return_count, "answer")
         return {
-            AGREEMENT: counted(self.verdict.links, "link") + " chosen",
-            ONE_VALUE_PER_NUMBER: counted(sum(b.value is not None for b in ballots), "number"),
+            AGREEMENT: pluralize(self.verdict.links, "link") + " chosen",
+            ONE_VALUE_PER_NUMBER: pluralize(
+                sum(ballot.value is not None for ballot in ballots), "number"
+            ),
             PROMISE_KEPT: saves,
-            VALUE_IS_SAFE: counted(sum(b.is_asked for b in ballots), "request") + " to accept",
+            VALUE_IS_SAFE: pluralize(sum(ballot.is_accept_sent for ballot in ballots), "request")
+            + " to accept",
             ACCEPTED_WITHIN_PROMISE: saves,
-            QUORUMS_INTERSECT: f"quorums of {counted(len(self.verdict.servers), 'server')}",
+            QUORUMS_INTERSECT: f"quorums of {pluralize(len(self.verdict.servers), 'server')}",
             RESOLVED_MEANS_CHOSEN: resolved,
-            SAVED_BEFORE_SENT: counted(happened["sent"], "message") + f" and {answers}",
-            APPLIED_ONCE: f"{resolved}, {counted(happened['caught up'], 'catch-up')}, {answers}",
-            ONE_READER: counted(happened["lease began"], "lease"),
-            LINEARIZABLE: counted(self.verdict.calls, "call"),
+            SAVED_BEFORE_SENT: pluralize(event_counts["sent"], "message") + f" and {answers}",
+            APPLIED_ONCE: f"{resolved}, {pluralize(event_counts['caught up'], 'catch-up')}, {answers}",
+            ONE_READER: pluralize(event_counts["lease began"], "lease"),
+            LINEARIZABLE: pluralize(self.verdict.calls, "call"),
             STEPS_ALLOWED: f"{saves}, {answers}"
-            + ("" if self.feed.steps.is_timed else "; no lease"),
+            + ("" if self.replay.steps.has_shared_clock else "; no lease"),
         }
 
     # -- evidence ----------------------------------------------------------------------------------
 
-    def _violated(self, violation: InvariantViolation) -> None:
+    def _record_violation(self, violation: InvariantViolation) -> None:
         self.verdict.violation = violation
-        self.verdict.violated_at = len(self.combined.events)
-        here = self.feed.line
-        lines = [here] if here is not None else []
-        lines += self._lines_of(violation)
+        self.verdict.violated_at = len(self.merged_trace.events)
+        current_line = self.replay.line
+        lines = [current_line] if current_line is not None else []
+        lines += self._evidence_lines(violation)
         servers = self.verdict.servers
-        places = dict.fromkeys(
-            f"{line.place}: at {line.event.seconds:.6f} s, {sentence(line.event, servers)}"
+        evidence = dict.fromkeys(
+            f"{line.location}: at {line.event.seconds:.6f} s, {event_sentence(line.event, servers)}"
             for line in lines
         )
-        self.verdict.evidence = list(places)[:LINES_SHOWN]
+        self.verdict.evidence = list(evidence)[:EVIDENCE_LINES_MAX]
 
-    def _lines_of(self, violation: InvariantViolation) -> list[Line]:
+    def _evidence_lines(self, violation: InvariantViolation) -> list[TraceLine]:
         if violation.name == ONE_READER:
-            return list(self.feed.leases.values())
+            return list(self.replay.lease_lines.values())
         if violation.name == QUORUMS_INTERSECT and violation.link is None:
-            return [source.lines[0] for source in self.sources]
+            return [trace.lines[0] for trace in self.traces]
         if violation.name == LINEARIZABLE:
-            named = self.feed.calls.lines
-            return [line for call in named if call in violation.calls for line in named[call]]
+            lines_by_request = self.replay.history_builder.lines_by_request
+            return [
+                line
+                for call in lines_by_request
+                if call in violation.calls
+                for line in lines_by_request[call]
+            ]
         if violation.link is None:
             return []
-        return self.feed.by_link.get(violation.link, [])
+        return self.replay.lines_by_link.get(violation.link, [])
 
 
-def _sessions_max(sources: Sequence[Source]) -> int:
-    for source in sources:
-        if isinstance(source.about.get("sessions_max"), int):
-            return int(source.about["sessions_max"])
+def _sessions_max(traces: Sequence[ParsedTrace]) -> int:
+    for trace in traces:
+        if isinstance(trace.metadata.get("sessions_max"), int):
+            return int(trace.metadata["sessions_max"])
     return Settings().sessions_max

@@ -12,6 +12,10 @@ from multipaxos.instruments.invariants.linearizability.edn import (
     porcupine_lines,
 )
 from multipaxos.instruments.invariants.linearizability.explanation import check_linearizable
+from multipaxos.instruments.invariants.linearizability.history_files import (
+    history_lines,
+    read_history,
+)
 from multipaxos.instruments.invariants.linearizability.operation import (
     UNTOLD,
     BadHistoryError,
@@ -19,7 +23,6 @@ from multipaxos.instruments.invariants.linearizability.operation import (
     Operation,
     Status,
 )
-from multipaxos.instruments.invariants.linearizability.reading import history_lines, read_history
 from multipaxos.instruments.invariants.linearizability.search import UndecidedError, find_violation
 
 __all__ = [

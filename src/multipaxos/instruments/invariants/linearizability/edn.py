@@ -19,11 +19,11 @@ import math
 from collections.abc import Iterator
 from dataclasses import replace
 
-from multipaxos.instruments.invariants.linearizability.interchange import (
-    Asked,
+from multipaxos.instruments.invariants.linearizability.jepsen_model import (
     HistoryEntry,
-    asked,
-    entries,
+    Invocation,
+    history_entries,
+    to_invocation,
 )
 from multipaxos.instruments.invariants.linearizability.operation import (
     UNTOLD,
@@ -33,7 +33,7 @@ from multipaxos.instruments.invariants.linearizability.operation import (
 )
 from multipaxos.machines.state_machine import Failure, StateMachine
 
-OTHER_VALUE = ":met-another-value"
+CAS_MISMATCH_ERROR = ":met-another-value"
 """The ``:error`` of a compare-and-set that was done, and changed nothing."""
 
 PORCUPINE_NAMES = {"read": "get", "write": "put", "delete": "put", "append": "append"}
@@ -41,58 +41,60 @@ PORCUPINE_NAMES = {"read": "get", "write": "put", "delete": "put", "append": "ap
 
 def edn_lines(history: History, machine: StateMachine) -> Iterator[str]:
     """Yield the *history* of *machine* in Jepsen's format, as lines without newlines."""
-    told = entries([_as_told(operation, machine) for operation in history])
+    ordered_entries = history_entries(
+        [_unknown_if_result_missing(operation, machine) for operation in history]
+    )
     # A trace that begins in the midst of a call does not know its beginning.
-    start = next((entry.at for entry in told if entry.at > -math.inf), 0.0)
-    for index, entry in enumerate(told):
+    start = next((entry.at for entry in ordered_entries if entry.at > -math.inf), 0.0)
+    for index, entry in enumerate(ordered_entries):
         time = round((max(entry.at, start) - start) * 1e9)
-        what = asked(entry.operation.command, machine)
-        ending, error = _ending(entry, what)
-        value = _value(entry, what)
-        if what.key is not None:
-            value = f"[{_edn(what.key)} {value}]"
+        invocation = to_invocation(entry.operation.command, machine)
+        entry_type, error = _type_and_error(entry, invocation)
+        value = _format_value(entry, invocation)
+        if invocation.key is not None:
+            value = f"[{_to_edn(invocation.key)} {value}]"
         yield (
-            f"{{:process {entry.process}, :type :{ending}, :f :{what.function}, :value {value}, "
+            f"{{:process {entry.process}, :type :{entry_type}, :f :{invocation.function}, :value {value}, "
             f":time {time}, :index {index}{error}}}"
         )
 
 
-def _as_told(operation: Operation, machine: StateMachine) -> Operation:
+def _unknown_if_result_missing(operation: Operation, machine: StateMachine) -> Operation:
     """Return *operation* as one of unknown outcome if an ``:ok`` would claim a result."""
-    is_claimed = asked(operation.command, machine).function in ("read", "cas")
-    if is_claimed and operation.status is Status.OK and operation.result is UNTOLD:
+    needs_result = to_invocation(operation.command, machine).function in ("read", "cas")
+    if needs_result and operation.status is Status.OK and operation.result is UNTOLD:
         return replace(operation, status=Status.UNKNOWN)
     return operation
 
 
-def _ending(entry: HistoryEntry, what: Asked) -> tuple[str, str]:
+def _type_and_error(entry: HistoryEntry, invocation: Invocation) -> tuple[str, str]:
     operation = entry.operation
     if not entry.is_return:
         return "invoke", ""
     if operation.status is Status.OK:
-        if what.function == "cas" and operation.result is False:
-            return "fail", f", :error {OTHER_VALUE}"
+        if invocation.function == "cas" and operation.result is False:
+            return "fail", f", :error {CAS_MISMATCH_ERROR}"
         return "ok", ""
     return ("fail" if operation.status is Status.REFUSED else "info"), ""
 
 
-def _value(entry: HistoryEntry, what: Asked) -> str:
+def _format_value(entry: HistoryEntry, invocation: Invocation) -> str:
     operation = entry.operation
-    told = entry.is_return and operation.status is Status.OK
+    has_result = entry.is_return and operation.status is Status.OK
     # A completion carries the result; a write has none, so it repeats its value.
-    if told and what.function not in ("write", "cas"):
-        return _edn(None if operation.result is UNTOLD else operation.result)
-    return _edn(what.value)
+    if has_result and invocation.function not in ("write", "cas"):
+        return _to_edn(None if operation.result is UNTOLD else operation.result)
+    return _to_edn(invocation.value)
 
 
-def _edn(value: object) -> str:
+def _to_edn(value: object) -> str:
     match value:
         case None:
             return "nil"
         case Failure(text=text):
             return f"{{:error {json.dumps(text)}}}"
         case list() | tuple():
-            return f"[{' '.join(map(_edn, value))}]"
+            return f"[{' '.join(map(_to_edn, value))}]"
         case _:
             # Texts, numbers and truth values look in EDN as they do in JSON.
             return json.dumps(value)
@@ -117,24 +119,24 @@ def porcupine_lines(history: History, machine: StateMachine) -> Iterator[str]:
 
     Raises NotExpressibleError at a command that the form does not know.
     """
-    for entry in entries([o for o in history if _is_told(o, machine)]):
+    for entry in history_entries([op for op in history if _belongs_in_porcupine_log(op, machine)]):
         operation = entry.operation
-        what = asked(operation.command, machine)
+        invocation = to_invocation(operation.command, machine)
         if entry.is_return and operation.status is not Status.OK:
             continue
-        value: object = what.value
-        if what.function == "read":
+        value: object = invocation.value
+        if invocation.function == "read":
             value = operation.result if entry.is_return else None
-        is_begin = not entry.is_return
+        is_invocation = not entry.is_return
         yield (
-            f"{{:process {entry.process}, :type :{'invoke' if is_begin else 'ok'}, "
-            f":f :{PORCUPINE_NAMES[what.function]}, :key {_text(what.key)}, "
-            f":value {'nil' if is_begin and what.function == 'read' else _text(value)}}}"
+            f"{{:process {entry.process}, :type :{'invoke' if is_invocation else 'ok'}, "
+            f":f :{PORCUPINE_NAMES[invocation.function]}, :key {_quote(invocation.key)}, "
+            f":value {'nil' if is_invocation and invocation.function == 'read' else _quote(value)}}}"
         )
 
 
-def _is_told(operation: Operation, machine: StateMachine) -> bool:
-    function = asked(operation.command, machine).function
+def _belongs_in_porcupine_log(operation: Operation, machine: StateMachine) -> bool:
+    function = to_invocation(operation.command, machine).function
     if function not in PORCUPINE_NAMES:
         raise NotExpressibleError(
             f"Porcupine's key-value logs know get, put and append of one key only, and "
@@ -146,5 +148,5 @@ def _is_told(operation: Operation, machine: StateMachine) -> bool:
     return operation.status is not Status.REFUSED and not isinstance(operation.result, Failure)
 
 
-def _text(value: object) -> str:
+def _quote(value: object) -> str:
     return json.dumps("" if value is None else str(value))

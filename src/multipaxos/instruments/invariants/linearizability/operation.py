@@ -10,7 +10,7 @@ from typing_extensions import override
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID
 from multipaxos.errors import MultipaxosError
-from multipaxos.instruments.invariants.shown import shown_command, shown_result
+from multipaxos.instruments.invariants.formatting import format_command, format_result
 from multipaxos.machines import state_machine
 from multipaxos.machines.state_machine import Command
 
@@ -70,17 +70,17 @@ class Operation:
     @override
     def __str__(self) -> str:
         """Write the operation with what it was told, and its interval."""
-        asked = shown_command(self.command)
-        return f"{self.name} {asked}{self._told()} [{self.called_at:.6f}, {self._until()}]"
+        command = format_command(self.command)
+        return f"{self.name} {command}{self._format_outcome()} [{self.called_at:.6f}, {self._format_return_time()}]"
 
-    def _told(self) -> str:
+    def _format_outcome(self) -> str:
         if self.status is not Status.OK:
             return f" -> {self.status}"
         if self.result is UNTOLD or self.result is True:
             return ""
-        return f" -> {shown_result(self.result)}"
+        return f" -> {format_result(self.result)}"
 
-    def _until(self) -> str:
+    def _format_return_time(self) -> str:
         return "?" if self.returned_at == math.inf else f"{self.returned_at:.6f}"
 
 
@@ -88,7 +88,7 @@ History: TypeAlias = Sequence[Operation]
 """What all clients of one cluster asked and were told, in any order."""
 
 
-def operation_of(
+def build_operation(
     request_id: RequestID,
     command: Command,
     outcome: Outcome | None,

@@ -11,19 +11,28 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from multipaxos.errors import MultipaxosError
-from multipaxos.instruments.invariants.linearizability.alike import alike
-from multipaxos.instruments.invariants.linearizability.detours import Detour, Detours
+from multipaxos.instruments.invariants.linearizability.indeterminate import (
+    Insertion,
+    InsertionSearch,
+)
 from multipaxos.instruments.invariants.linearizability.operation import History, Operation, Status
-from multipaxos.instruments.invariants.linearizability.parts import Part, parts_of
-from multipaxos.instruments.invariants.linearizability.stepping import changes_nothing, fits, step
+from multipaxos.instruments.invariants.linearizability.sequential_spec import (
+    apply_operation,
+    changes_nothing,
+    result_matches,
+)
+from multipaxos.instruments.invariants.linearizability.subhistories import Subhistory, split_by_keys
+from multipaxos.instruments.invariants.linearizability.unobserved_values import (
+    merge_unobserved_values,
+)
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import State, StateMachine
 
-LAST_STEPS = 3
+EXPLAINED_STEPS_MAX = 3
 """How many of the steps before the impasse are kept to explain it."""
 
-DETOURS = (1, 2, 4, None)
+INSERTION_LENGTH_LIMITS = (1, 2, 4, None)
 """
 Limits on consecutive operations of unknown outcome; the next limit is tried if one fails.
 
@@ -41,14 +50,14 @@ class UndecidedError(MultipaxosError):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Impasse:
+class DeadEnd:
     """
     The furthest point that the search reached without finding a complete order.
 
     None of the *open_calls* could come next in *state*, which *last_steps* led to.
     """
 
-    part: Part
+    subhistory: Subhistory
     state: State
     last_steps: tuple[Operation, ...]
     open_calls: tuple[Operation, ...]
@@ -62,22 +71,24 @@ def find_violation(history: History, machine: StateMachine | None = None) -> tup
     those of unknown status happened at any time after their call, or never. Raises UndecidedError
     if the search gives up.
     """
-    impasse = find_impasse(history, machine or Register())
-    return () if impasse is None else impasse.open_calls
+    dead_end = find_dead_end(history, machine or Register())
+    return () if dead_end is None else dead_end.open_calls
 
 
-def find_impasse(history: History, machine: StateMachine) -> Impasse | None:
+def find_dead_end(history: History, machine: StateMachine) -> DeadEnd | None:
     """
     Return None if *history* is linearizable, else where the search in the first wrong part ended.
 
     Raises UndecidedError if no part is certainly wrong, but the search gave up on one.
     """
     undecided: list[UndecidedError] = []
-    for part in parts_of([o for o in history if _tells(o, machine)], machine):
-        if not links_explain(part.operations, machine, machine.initial()):
+    for subhistory in split_by_keys(
+        [op for op in history if _constrains_state(op, machine)], machine
+    ):
+        if not is_linearizable_in_link_order(subhistory.operations, machine, machine.initial()):
             try:
-                if impasse := _Search(part, machine).run():
-                    return impasse
+                if dead_end := _Search(subhistory, machine).run():
+                    return dead_end
             except UndecidedError as error:
                 undecided.append(error)
     if undecided:
@@ -85,7 +96,9 @@ def find_impasse(history: History, machine: StateMachine) -> Impasse | None:
     return None
 
 
-def links_explain(operations: Sequence[Operation], machine: StateMachine, initial: State) -> bool:
+def is_linearizable_in_link_order(
+    operations: Sequence[Operation], machine: StateMachine, initial: State
+) -> bool:
     """
     Tell whether the links' order explains *operations*, beginning with *initial*.
 
@@ -93,25 +106,25 @@ def links_explain(operations: Sequence[Operation], machine: StateMachine, initia
     another may still succeed. A read follows the writes of its link. An unanswered request that is
     in no link is assumed not to have happened.
     """
-    if any(o.link is None for o in operations if o.status is Status.OK):
+    if any(op.link is None for op in operations if op.status is Status.OK):
         return False
     state = initial
     newest_call = -math.inf
-    linked = [o for o in operations if o.link is not None]
+    linked = [op for op in operations if op.link is not None]
     for operation in sorted(
-        linked, key=lambda o: (o.link, machine.is_read(o.command), o.called_at)
+        linked, key=lambda op: (op.link, machine.is_read(op.command), op.called_at)
     ):
         # No earlier operation in the order may have been called after this one took effect.
         if operation.known_at < newest_call:
             return False
         newest_call = max(newest_call, operation.called_at)
-        state, result = step(machine, state, operation)
-        if operation.status is Status.OK and not fits(operation, result):
+        state, result = apply_operation(machine, state, operation)
+        if operation.status is Status.OK and not result_matches(operation, result):
             return False
     return True
 
 
-def _tells(operation: Operation, machine: StateMachine) -> bool:
+def _constrains_state(operation: Operation, machine: StateMachine) -> bool:
     """Tell whether *operation* says anything of the state: a read without a result does not."""
     if operation.command[0] == MULTIPAXOS:
         return False  # It is about the members or the rules.
@@ -131,13 +144,13 @@ each optional one that is; the state.
 Successor: TypeAlias = tuple[Configuration, tuple[Operation, ...]]
 """A definite operation, any optional ones before it, and the resulting configuration."""
 
-Way: TypeAlias = "tuple[Way, tuple[Operation, ...]] | None"
+SearchPath: TypeAlias = "tuple[SearchPath, tuple[Operation, ...]] | None"
 """A search path: the path before it, and its last operations. None is the empty one."""
 
 
 class _Search:
     """
-    The search through all orders for one *part*.
+    The search through all orders for one *subhistory*.
 
     *definite* holds the operations that returned, each of which must have a place, and *optional*
     those that may have none. Both are in the order of their calls. A configuration stays small
@@ -145,73 +158,79 @@ class _Search:
     the remaining budget.
     """
 
-    def __init__(self, part: Part, machine: StateMachine) -> None:
-        ordered = sorted(part.operations, key=lambda o: (o.called_at, o.known_at, o.name))
-        self.part = part
+    def __init__(self, subhistory: Subhistory, machine: StateMachine) -> None:
+        ordered = sorted(subhistory.operations, key=lambda op: (op.called_at, op.known_at, op.name))
+        self.subhistory = subhistory
         self.machine = machine
-        tried = alike(ordered, machine)
-        self.definite = [o for o in tried if o.known_at < math.inf]
-        self.optional = [o for o in tried if o.known_at == math.inf]
-        self._original = {id(one): o for one, o in zip(tried, ordered, strict=True)}
-        self.detours = Detours(self.definite, self.optional, machine, tries_left=TRIES_MAX)
-        self._free = [changes_nothing(machine, o) for o in self.definite]
+        simplified = merge_unobserved_values(ordered, machine)
+        self.completed = [op for op in simplified if op.known_at < math.inf]
+        self.indeterminate = [op for op in simplified if op.known_at == math.inf]
+        self._original = {id(copy): op for copy, op in zip(simplified, ordered, strict=True)}
+        self.insertions = InsertionSearch(
+            self.completed, self.indeterminate, machine, tries_left=TRIES_MAX
+        )
+        self._is_read_only = [changes_nothing(machine, op) for op in self.completed]
 
-    def run(self) -> Impasse | None:
+    def run(self) -> DeadEnd | None:
         """Return None if there is an order that explains all. Raises UndecidedError."""
-        for length_max in DETOURS:
-            impasse = self._run(length_max)
-            if impasse is not None and self.detours.tries_left <= 0:
-                of_keys = f" of {', '.join(map(repr, self.part.keys))}" if self.part.keys else ""
+        for length_max in INSERTION_LENGTH_LIMITS:
+            dead_end = self._run(length_max)
+            if dead_end is not None and self.insertions.tries_left <= 0:
+                of_keys = (
+                    f" of {', '.join(map(repr, self.subhistory.keys))}"
+                    if self.subhistory.keys
+                    else ""
+                )
                 raise UndecidedError(
                     f"cannot tell whether an order of single steps{of_keys} explains what the "
                     f"clients saw: {TRIES_MAX:,} were tried before giving up"
                 )
-            if impasse is None or length_max is None or length_max >= len(self.optional):
-                return impasse
+            if dead_end is None or length_max is None or length_max >= len(self.indeterminate):
+                return dead_end
         raise AssertionError("the last of the DETOURS is no limit")
 
-    def _run(self, length_max: int | None) -> Impasse | None:
+    def _run(self, length_max: int | None) -> DeadEnd | None:
         """Return None if there is an order that explains all, with detours up to *length_max*."""
         start: Configuration = (0, 0, 0, self.machine.initial())
-        seen = _Seen()
+        seen = _VisitedConfigurations()
         seen.add(start)
-        path: list[tuple[Configuration, Way, Iterator[Successor]]]
-        path = [(start, None, self._steps(start, length_max))]
-        furthest, most = path[0], 0
-        while path and self.detours.tries_left > 0:
-            here, way, steps = path[-1]
-            if here[0] == len(self.definite):
+        stack: list[tuple[Configuration, SearchPath, Iterator[Successor]]]
+        stack = [(start, None, self._successors(start, length_max))]
+        furthest, progress_max = stack[0], 0
+        while stack and self.insertions.tries_left > 0:
+            configuration, search_path, successors = stack[-1]
+            if configuration[0] == len(self.completed):
                 return None
-            progress = here[0] + here[1].bit_count()
-            if progress > most:
-                furthest, most = path[-1], progress
-            for following, operations in steps:
-                if seen.add(following):
-                    steps_on = self._steps(following, length_max)
-                    path.append((following, (way, operations), steps_on))
+            progress = configuration[0] + configuration[1].bit_count()
+            if progress > progress_max:
+                furthest, progress_max = stack[-1], progress
+            for next_configuration, operations in successors:
+                if seen.add(next_configuration):
+                    next_successors = self._successors(next_configuration, length_max)
+                    stack.append((next_configuration, (search_path, operations), next_successors))
                     break
             else:
-                path.pop()
-        return self._impasse(furthest[0], furthest[1])
+                stack.pop()
+        return self._build_dead_end(furthest[0], furthest[1])
 
-    def _impasse(self, there: Configuration, way: Way) -> Impasse:
+    def _build_dead_end(self, configuration: Configuration, search_path: SearchPath) -> DeadEnd:
         steps: list[Operation] = []
-        while way is not None:
-            way, last = way
+        while search_path is not None:
+            search_path, last = search_path
             steps += [self._original[id(operation)] for operation in reversed(last)]
         steps.reverse()
         state = self.machine.initial()
         for operation in steps:
-            state, _ = step(self.machine, state, operation)
-        indices, _ = self._open(there[0], there[1])
-        return Impasse(
-            part=self.part,
+            state, _ = apply_operation(self.machine, state, operation)
+        indices, _ = self._next_candidates(configuration[0], configuration[1])
+        return DeadEnd(
+            subhistory=self.subhistory,
             state=state,
-            last_steps=tuple(steps[-LAST_STEPS:]),
-            open_calls=tuple(self._original[id(self.definite[index])] for index in indices),
+            last_steps=tuple(steps[-EXPLAINED_STEPS_MAX:]),
+            open_calls=tuple(self._original[id(self.completed[index])] for index in indices),
         )
 
-    def _open(self, first: int, done: int) -> tuple[list[int], float]:
+    def _next_candidates(self, first: int, done_mask: int) -> tuple[list[int], float]:
         """
         Return which definite operations may come next, and when the first of them returned.
 
@@ -219,46 +238,54 @@ class _Search:
         """
         earliest_return = math.inf
         indices = []
-        for index in range(first, len(self.definite)):
-            operation = self.definite[index]
+        for index in range(first, len(self.completed)):
+            operation = self.completed[index]
             if operation.called_at > earliest_return:
                 break
-            if not done >> (index - first) & 1:
+            if not done_mask >> (index - first) & 1:
                 indices.append(index)
                 earliest_return = min(earliest_return, operation.returned_at)
         return indices, earliest_return
 
-    def _steps(self, here: Configuration, length_max: int | None) -> Iterator[Successor]:
-        first, done, used, state = here
-        indices, earliest_return = self._open(first, done)
+    def _successors(
+        self, configuration: Configuration, length_max: int | None
+    ) -> Iterator[Successor]:
+        first, done_mask, used_mask, state = configuration
+        indices, earliest_return = self._next_candidates(first, done_mask)
         direct: list[Successor] = []
-        for index in sorted(indices, key=lambda index: _promising(self.definite[index])):
-            self.detours.tries_left -= 1
-            operation = self.definite[index]
-            after, result = step(self.machine, state, operation)
-            if not fits(operation, result):
+        for index in sorted(indices, key=lambda index: _search_priority(self.completed[index])):
+            self.insertions.tries_left -= 1
+            operation = self.completed[index]
+            after, result = apply_operation(self.machine, state, operation)
+            if not result_matches(operation, result):
                 continue
-            taken = (*_with(first, done, index), used, after), (operation,)
-            if self._free[index] and after == state:
+            successor = (*_mark_done(first, done_mask, index), used_mask, after), (operation,)
+            if self._is_read_only[index] and after == state:
                 # An operation that fits and changes nothing can go first without excluding any
                 # order.
-                yield taken
+                yield successor
                 return
-            direct.append(taken)
+            direct.append(successor)
         yield from direct
-        for detour in self.detours.of(state, used, indices, earliest_return, length_max):
-            yield self._after(here, detour)
+        for insertion in self.insertions.find(
+            state, used_mask, indices, earliest_return, length_max
+        ):
+            yield self._apply_insertion(configuration, insertion)
 
-    def _after(self, here: Configuration, detour: Detour) -> Successor:
-        first, done, used, _ = here
-        optional = [self.optional[index] for index in detour.taken]
-        for index in detour.taken:
-            used |= 1 << index
-        following = (*_with(first, done, detour.index), used, detour.state)
-        return following, (*optional, self.definite[detour.index])
+    def _apply_insertion(self, configuration: Configuration, insertion: Insertion) -> Successor:
+        first, done_mask, used_mask, _ = configuration
+        inserted = [self.indeterminate[index] for index in insertion.inserted]
+        for index in insertion.inserted:
+            used_mask |= 1 << index
+        next_configuration = (
+            *_mark_done(first, done_mask, insertion.completed_index),
+            used_mask,
+            insertion.state,
+        )
+        return next_configuration, (*inserted, self.completed[insertion.completed_index])
 
 
-class _Seen:
+class _VisitedConfigurations:
     """
     The configurations that were tried.
 
@@ -267,19 +294,19 @@ class _Seen:
     """
 
     def __init__(self) -> None:
-        self._used: dict[tuple[int, int, State], list[int]] = {}
+        self._used_masks: dict[tuple[int, int, State], list[int]] = {}
 
     def add(self, configuration: Configuration) -> bool:
         """Take *configuration*; return whether it may lead anywhere new."""
-        first, done, used, state = configuration
-        there = self._used.setdefault((first, done, state), [])
-        if any(one & ~used == 0 for one in there):
+        first, done_mask, used_mask, state = configuration
+        earlier_masks = self._used_masks.setdefault((first, done_mask, state), [])
+        if any(mask & ~used_mask == 0 for mask in earlier_masks):
             return False
-        there.append(used)
+        earlier_masks.append(used_mask)
         return True
 
 
-def _promising(operation: Operation) -> tuple[float, float]:
+def _search_priority(operation: Operation) -> tuple[float, float]:
     """
     Order what may come next: by link, and without links by return.
 
@@ -289,8 +316,8 @@ def _promising(operation: Operation) -> tuple[float, float]:
     return link, operation.returned_at
 
 
-def _with(first: int, done: int, index: int) -> tuple[int, int]:
-    """Return *first* and *done* with *index* done, too."""
-    done |= 1 << (index - first)
-    ones = (~done & (done + 1)).bit_length() - 1
-    return first + ones, done >> ones
+def _mark_done(first: int, done_mask: int, index: int) -> tuple[int, int]:
+    """Return *first* and *done_mask* with *index* done, too."""
+    done_mask |= 1 << (index - first)
+    trailing_ones = (~done_mask & (done_mask + 1)).bit_length() - 1
+    return first + trailing_ones, done_mask >> trailing_ones

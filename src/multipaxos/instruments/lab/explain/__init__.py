@@ -1,16 +1,16 @@
 """
 Explains a trace: which rule decided each event, and how.
 
-This package runs no protocol, and does not describe events: :mod:`multipaxos.trace.words`
+This package runs no protocol, and does not describe events: :mod:`multipaxos.trace.descriptions`
 says what happened, and this package adds why. Each module of ``topics`` holds a few rules, beside
-the functions that apply them to an event. ``why`` finds the function for each event.
+the functions that apply them to an event. ``dispatch`` finds the function for each event.
 
 Reading order: ballots, state, folding, context; rules, topics, bug_rules, why; choice, lens,
 explanation.
 """
 
+from multipaxos.instruments.lab.explain.dispatch import RULES
 from multipaxos.instruments.lab.explain.explanation import Explanation, PlainExplanation, explain
 from multipaxos.instruments.lab.explain.rules import Rule
-from multipaxos.instruments.lab.explain.why import RULES
 
 __all__ = ["RULES", "Explanation", "PlainExplanation", "Rule", "explain"]

@@ -8,7 +8,7 @@ from typing import Any
 
 from composable_paxos import ProposalID
 from multipaxos.trace import parse_proposal
-from multipaxos.trace.words.values import NOTHING
+from multipaxos.trace.descriptions.values import NO_PROPOSAL
 
 BALLOTS_MAX = 1000
 """Maximum proposals kept per link. Only a hostile trace has more."""
@@ -17,22 +17,22 @@ VOTERS_MAX = 100
 
 
 @lru_cache(maxsize=4096)
-def rank(proposal_id: str) -> ProposalID:
+def parse_proposal_id(proposal_id: str) -> ProposalID:
     """Parse *proposal_id* so that it can be compared."""
     return parse_proposal(proposal_id)
 
 
-def _rank_of(ballot: "Ballot") -> ProposalID:
-    return rank(ballot.proposal_id)
+def _ballot_sort_key(ballot: "Ballot") -> ProposalID:
+    return parse_proposal_id(ballot.proposal_id)
 
 
 def proposer_of(proposal_id: str) -> str:
     """Return who issued *proposal_id*."""
-    return rank(proposal_id).uid
+    return parse_proposal_id(proposal_id).uid
 
 
 @dataclass(frozen=True, slots=True)
-class Report:
+class ReportedAcceptance:
     """What a promise reports: *accepted* is the acceptor's last proposal, and *value* its value."""
 
     accepted: str
@@ -44,33 +44,33 @@ class Ballot:
     """
     What the trace has shown so far of one proposal for one link.
 
-    *promised* holds the reports that reached the proposer, by acceptor. *accepted* holds the trace
-    position of each acceptance, and *refused* the refusals that the proposer knows of. *asked* is
+    *promises* holds the reports that reached the proposer, by acceptor. *accepted_by* holds the trace
+    position of each acceptance, and *refused_by* the refusals that the proposer knows of. *first_accept_index* is
     the position of the first Accept, or None, and *value* is what it carried.
     """
 
     link: int
     proposal_id: str
-    promised: dict[str, Report] = field(default_factory=dict)
-    accepted: dict[str, int] = field(default_factory=dict)
-    refused: set[str] = field(default_factory=set)
+    promises: dict[str, ReportedAcceptance] = field(default_factory=dict)
+    accepted_by: dict[str, int] = field(default_factory=dict)
+    refused_by: set[str] = field(default_factory=set)
     value: Any = None
-    asked: int | None = None
+    first_accept_index: int | None = None
 
-    def promise(self, uid: str, report: Report) -> None:
+    def record_promise(self, uid: str, report: ReportedAcceptance) -> None:
         """Note that the promise of *uid* reached the proposer: the first one counts."""
-        if len(self.promised) < VOTERS_MAX:
-            self.promised.setdefault(uid, report)
+        if len(self.promises) < VOTERS_MAX:
+            self.promises.setdefault(uid, report)
 
-    def accept(self, uid: str, place: int) -> None:
-        """Record that *uid* accepted at *place*."""
-        if len(self.accepted) < VOTERS_MAX:
-            self.accepted.setdefault(uid, place)
+    def record_acceptance(self, uid: str, event_index: int) -> None:
+        """Record that *uid* accepted at *event_index*."""
+        if len(self.accepted_by) < VOTERS_MAX:
+            self.accepted_by.setdefault(uid, event_index)
 
-    def refuse(self, uid: str) -> None:
+    def record_refusal(self, uid: str) -> None:
         """Record that the proposer heard a refusal from *uid*."""
-        if len(self.refused) < VOTERS_MAX:
-            self.refused.add(uid)
+        if len(self.refused_by) < VOTERS_MAX:
+            self.refused_by.add(uid)
 
     @property
     def proposer(self) -> str:
@@ -78,19 +78,19 @@ class Ballot:
         return proposer_of(self.proposal_id)
 
     @property
-    def is_number_one(self) -> bool:
+    def has_master_number(self) -> bool:
         """Whether it is the number that belongs to the master."""
-        return rank(self.proposal_id).number == 1
+        return parse_proposal_id(self.proposal_id).number == 1
 
     @property
-    def reports(self) -> list[tuple[str, Report]]:
+    def reports(self) -> list[tuple[str, ReportedAcceptance]]:
         """The acceptances that were reported, and by whom, in the order of their arrival."""
-        return [one for one in self.promised.items() if one[1].accepted != NOTHING]
+        return [item for item in self.promises.items() if item[1].accepted != NO_PROPOSAL]
 
     @property
-    def binding(self) -> tuple[str, Report] | None:
+    def highest_report(self) -> tuple[str, ReportedAcceptance] | None:
         """The highest acceptance that was reported, and by whom; None if there was none."""
-        return max(self.reports, key=lambda one: rank(one[1].accepted), default=None)
+        return max(self.reports, key=lambda item: parse_proposal_id(item[1].accepted), default=None)
 
 
 class Ballots:
@@ -103,7 +103,7 @@ class Ballots:
         self._sorted: dict[int, list[Ballot]] = {}
         """The ballots of each link, sorted by number."""
 
-    def of(self, link: int, proposal_id: str) -> Ballot:
+    def get_or_create(self, link: int, proposal_id: str) -> Ballot:
         """Return the ballot *proposal_id* of *link*, creating it if necessary."""
         ballots = self._by_link.setdefault(link, {})
         ballot = ballots.get(proposal_id)
@@ -111,7 +111,7 @@ class Ballots:
             ballot = Ballot(link, proposal_id)
             if len(ballots) < BALLOTS_MAX:
                 ballots[proposal_id] = ballot
-                insort(self._sorted.setdefault(link, []), ballot, key=_rank_of)
+                insort(self._sorted.setdefault(link, []), ballot, key=_ballot_sort_key)
         return ballot
 
     def in_link(self, link: int) -> Mapping[str, Ballot]:
@@ -121,10 +121,12 @@ class Ballots:
     def below(self, link: int, proposal_id: str) -> list[Ballot]:
         """Return the ballots of *link* below *proposal_id*, the highest first."""
         ballots = self._sorted.get(link, [])
-        return ballots[: bisect_left(ballots, rank(proposal_id), key=_rank_of)][::-1]
+        return ballots[
+            : bisect_left(ballots, parse_proposal_id(proposal_id), key=_ballot_sort_key)
+        ][::-1]
 
-    def numbers(self, link: object) -> Collection[str]:
+    def proposal_ids(self, link: object) -> Collection[str]:
         """Return the numbers seen in *link*, or in all links if it is None."""
         if isinstance(link, int):
             return self._by_link.get(link, {}).keys()
-        return {number for ballots in self._by_link.values() for number in ballots}
+        return {proposal_id for ballots in self._by_link.values() for proposal_id in ballots}

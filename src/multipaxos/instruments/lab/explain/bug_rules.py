@@ -7,15 +7,15 @@ from typing import Any
 from multipaxos.instruments.bugs import BUGS, Bug
 from multipaxos.instruments.lab.explain.rules import Rule
 
-BROKEN = "\ue000"
+RULE_BROKEN_MARKER = "\ue000"
 """
-Placeholder for the cause of a broken rule; :func:`say_what_breaks` fills it in.
+Placeholder for the cause of a broken rule; :func:`add_bug_notice` fills it in.
 
 A trace cannot forge it, because unprintable characters from traces are always escaped.
 """
 
 
-SUSPENDED: Mapping[str, tuple[str, ...]] = {
+RULES_BROKEN_BY_BUG: Mapping[str, tuple[str, ...]] = {
     "changed-mind": ("count-promise",),
     "forgotten-numbers": ("prepare",),
     "doubled-promise": ("count-promise",),
@@ -89,45 +89,47 @@ break their rule in an event that is visibly wrong.
 """
 
 
-def bug_of(header: Mapping[str, Any]) -> Bug | None:
+def active_bug(header: Mapping[str, Any]) -> Bug | None:
     """Return the bug that the *header* of a trace says is switched on."""
-    about = header["about"]
-    named = about.get("bug") if isinstance(about, Mapping) else None
-    return BUGS.get(named) if isinstance(named, str) else None
+    metadata = header["about"]
+    bug_name = metadata.get("bug") if isinstance(metadata, Mapping) else None
+    return BUGS.get(bug_name) if isinstance(bug_name, str) else None
 
 
-def rule_of_bug(bug: Bug) -> Rule:
+def bug_as_rule(bug: Bug) -> Rule:
     """Return *bug* as a rule, with the code that makes the mistake."""
-    culprit = bug.culprit
-    first = inspect.getdoc(culprit) or ""
+    bug_class = bug.culprit
+    docstring = inspect.getdoc(bug_class) or ""
     return Rule(
         id=f"bug {bug.name}",
-        title=f"A bug is switched on: {first.splitlines()[0]}" if first else "A bug is switched on",
+        title=f"A bug is switched on: {docstring.splitlines()[0]}"
+        if docstring
+        else "A bug is switched on",
         text=f"{bug.mistake} The rule: {bug.rule}",
         invariant=bug.breaks[0],
         paper="",
-        function=f"{culprit.__module__}:{culprit.__qualname__}",
+        function=f"{bug_class.__module__}:{bug_class.__qualname__}",
         mark="def ",
     )
 
 
-def _caveat(bug: Bug | None, rule: str) -> str:
-    if bug is None or rule not in SUSPENDED.get(bug.name, ()):
+def _bug_warning(bug: Bug | None, rule_id: str) -> str:
+    if bug is None or rule_id not in RULES_BROKEN_BY_BUG.get(bug.name, ()):
         return ""
-    does = f"{bug.summary[0].lower()}{bug.summary[1:]}"
-    return f" That is the rule. But the bug {bug.name} is switched on: each server {does}"
+    summary = f"{bug.summary[0].lower()}{bug.summary[1:]}"
+    return f" That is the rule. But the bug {bug.name} is switched on: each server {summary}"
 
 
-def say_what_breaks(bug: Bug | None, rule: str, paragraph: str) -> tuple[str, str]:
+def add_bug_notice(bug: Bug | None, rule_id: str, paragraph: str) -> tuple[str, str]:
     """
-    Return *rule* and *paragraph*, naming the cause of any broken rule.
+    Return *rule_id* and *paragraph*, naming the cause of any broken rule.
 
     The cause is the active *bug*, if there is one. If the bug may have suspended the rule, the
     paragraph ends with a warning.
     """
-    if BROKEN not in paragraph:
-        return rule, paragraph + _caveat(bug, rule)
+    if RULE_BROKEN_MARKER not in paragraph:
+        return rule_id, paragraph + _bug_warning(bug, rule_id)
     if bug is None:
-        return rule, paragraph.replace(BROKEN, "This breaks the rule.")
-    said = f"This breaks the rule: the bug {bug.name} is switched on."
-    return f"bug {bug.name}", paragraph.replace(BROKEN, said)
+        return rule_id, paragraph.replace(RULE_BROKEN_MARKER, "This breaks the rule.")
+    notice = f"This breaks the rule: the bug {bug.name} is switched on."
+    return f"bug {bug.name}", paragraph.replace(RULE_BROKEN_MARKER, notice)

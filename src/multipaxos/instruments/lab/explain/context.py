@@ -5,23 +5,23 @@ from dataclasses import dataclass
 from typing import Any, TypeAlias
 
 from composable_paxos import Quorums
-from multipaxos.instruments.diagram.index import Causes
+from multipaxos.instruments.diagram.index import CausalIndex
 from multipaxos.instruments.lab.explain.state import ClusterState, ServerState
 from multipaxos.trace import TraceEvent
-from multipaxos.trace.words.values import name
+from multipaxos.trace.descriptions.values import format_name
 
-Why: TypeAlias = tuple[str, str]
+RuleExplanation: TypeAlias = tuple[str, str]
 """The id of the rule that decided an event, and a paragraph on how it did."""
 
 
 @dataclass(frozen=True, slots=True)
 class EventContext:
-    """An event, its position in the trace (*place*), and the state before it (*past*)."""
+    """An event, its position in the trace (*event_index*), and the state before it (*cluster*)."""
 
     event: TraceEvent
-    place: int
-    past: ClusterState
-    causes: Causes
+    event_index: int
+    cluster: ClusterState
+    causes: CausalIndex
 
     @property
     def fields(self) -> Mapping[str, Any]:
@@ -31,42 +31,45 @@ class EventContext:
     @property
     def server(self) -> ServerState:
         """What is known of the server that the event happened on."""
-        return self.past.server(self.event.server)
+        return self.cluster.server(self.event.server)
 
     @property
-    def who(self) -> str:
+    def server_name(self) -> str:
         """The server's name, safe to show."""
-        return name(self.event.server)
+        return format_name(self.event.server)
 
     @property
-    def ends(self) -> tuple[str, str]:
+    def sender_and_receiver(self) -> tuple[str, str]:
         """The names of a message's sender and receiver, safe to show."""
-        return name(self.fields["sender"]), name(self.fields["receiver"])
+        return format_name(self.fields["sender"]), format_name(self.fields["receiver"])
 
     @property
-    def cause(self) -> TraceEvent | None:
+    def trigger(self) -> TraceEvent | None:
         """The event that triggered this one."""
-        trigger = self.causes.trigger.get(self.place)
-        return None if trigger is None else self.causes.events[trigger]
+        trigger_index = self.causes.trigger_by_effect.get(self.event_index)
+        return None if trigger_index is None else self.causes.events[trigger_index]
 
-    def siblings(self, kind: str) -> tuple[list[TraceEvent], list[TraceEvent]]:
+    def sibling_events(self, kind: str) -> tuple[list[TraceEvent], list[TraceEvent]]:
         """Return the events of this *kind* with the same trigger: the earlier, and the later."""
-        events, trigger = self.causes.events, self.causes.trigger.get(self.place)
-        effects = () if trigger is None else self.causes.effects(trigger)
-        alike = [place for place in effects if events[place].kind == kind]
-        earlier = [events[place] for place in alike if place < self.place]
-        return earlier, [events[place] for place in alike if place > self.place]
+        events, trigger_index = (
+            self.causes.events,
+            self.causes.trigger_by_effect.get(self.event_index),
+        )
+        effects = () if trigger_index is None else self.causes.effects(trigger_index)
+        same_kind = [index for index in effects if events[index].kind == kind]
+        earlier = [events[index] for index in same_kind if index < self.event_index]
+        return earlier, [events[index] for index in same_kind if index > self.event_index]
 
     @property
-    def sent(self) -> set[str]:
+    def sent_message_types(self) -> set[str]:
         """The types of the messages that this event triggers."""
-        effects = (self.causes.events[place] for place in self.causes.effects(self.place))
-        return {each.fields["message"]["type"] for each in effects if each.kind == "sent"}
+        effects = (self.causes.events[index] for index in self.causes.effects(self.event_index))
+        return {effect.fields["message"]["type"] for effect in effects if effect.kind == "sent"}
 
     @property
-    def cause_message(self) -> Mapping[str, Any] | None:
+    def trigger_message(self) -> Mapping[str, Any] | None:
         """The message that triggered this event, if any."""
-        cause = self.cause
+        cause = self.trigger
         if cause is None or cause.kind != "delivered":
             return None
         return dict(cause.fields["message"])
@@ -74,17 +77,17 @@ class EventContext:
     @property
     def quorums(self) -> Quorums:
         """The quorums of the event's link."""
-        return self.past.quorums.of(self.fields["instance"])
+        return self.cluster.quorums.for_link(self.fields["instance"])
 
     @property
-    def voters(self) -> int:
+    def voter_count(self) -> int:
         """How many servers vote on that link."""
         return len(self.quorums.acceptors)
 
-    def promising_quorum(self) -> str:
+    def format_promise_quorum(self) -> str:
         """Return how many promises are a quorum: ``2 of 3``."""
-        return f"{self.quorums.promise_size} of {self.voters}"
+        return f"{self.quorums.promise_size} of {self.voter_count}"
 
-    def accepting_quorum(self) -> str:
+    def format_accept_quorum(self) -> str:
         """Return how many acceptances are a quorum: ``2 of 3``."""
-        return f"{self.quorums.accept_size} of {self.voters}"
+        return f"{self.quorums.accept_size} of {self.voter_count}"

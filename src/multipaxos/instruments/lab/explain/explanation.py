@@ -5,24 +5,29 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TypedDict
 
-from multipaxos.instruments.diagram.index import Causes
+from multipaxos.instruments.diagram.index import CausalIndex
 from multipaxos.instruments.diagram.matching import Fate, Transmission, match_messages
-from multipaxos.instruments.invariants.names import HARMS
-from multipaxos.instruments.lab.explain.bug_rules import rule_of_bug
-from multipaxos.instruments.lab.explain.context import EventContext, Why
-from multipaxos.instruments.lab.explain.folding import take
-from multipaxos.instruments.lab.explain.lens import Decision, Proposal, plain_fields, proposal_of
+from multipaxos.instruments.invariants.names import CONSEQUENCES
+from multipaxos.instruments.lab.explain.bug_rules import bug_as_rule
+from multipaxos.instruments.lab.explain.context import EventContext, RuleExplanation
+from multipaxos.instruments.lab.explain.dispatch import RULES, explain_event
+from multipaxos.instruments.lab.explain.quorum_overlap import (
+    Decision,
+    Proposal,
+    explain_proposal,
+    fields_to_json,
+)
 from multipaxos.instruments.lab.explain.rules import Rule
 from multipaxos.instruments.lab.explain.state import ClusterState
-from multipaxos.instruments.lab.explain.why import RULES, why
+from multipaxos.instruments.lab.explain.state_updates import apply_event
 from multipaxos.trace import TraceEvent
-from multipaxos.trace.words.events import sentence, why_refused
-from multipaxos.trace.words.messages import label
-from multipaxos.trace.words.values import SENTENCE_LENGTH_MAX, clipped, text
+from multipaxos.trace.descriptions.events import event_sentence, why_refused
+from multipaxos.trace.descriptions.messages import message_label
+from multipaxos.trace.descriptions.values import SENTENCE_LENGTH_MAX, safe_text, truncate
 
 
 @dataclass(frozen=True, slots=True)
-class Message:
+class ExplainedMessage:
     """One copy of a message: its *transmission*, its *id*, and whether and why it was refused."""
 
     transmission: Transmission
@@ -32,52 +37,66 @@ class Message:
 
     def plain(self) -> dict[str, object]:
         """Return the message as JSON data."""
-        copy = self.transmission
-        message, name = copy.message, copy.message["type"]
+        transmission = self.transmission
+        message, name = transmission.message, transmission.message["type"]
         return {
             "id": self.id,
-            "sender": copy.sender,
-            "receiver": copy.receiver,
+            "sender": transmission.sender,
+            "receiver": transmission.receiver,
             "kind": name,
             "proposal": message.get("proposal_id"),
-            "link": copy.instance,
-            "text": f"Sync, at link {copy.instance}" if name == "Sync" else label(message),
-            "sent": copy.sent,
-            "ended": copy.ended,
-            "fate": copy.fate.value,
+            "link": transmission.instance,
+            "text": f"Sync, at link {transmission.instance}"
+            if name == "Sync"
+            else message_label(message),
+            "sent": transmission.sent,
+            "ended": transmission.ended,
+            "fate": transmission.fate.value,
             "refused": self.refused,
             "reason": self.reason,
-            "again": copy.again,
+            "again": transmission.again,
         }
 
 
-def messages_of(events: Sequence[TraceEvent], causes: Causes) -> tuple[Message, ...]:
+def explain_messages(
+    events: Sequence[TraceEvent], causes: CausalIndex
+) -> tuple[ExplainedMessage, ...]:
     """Return the messages of *events*, in the order in which they left."""
-    copies = sorted(match_messages(events), key=lambda copy: (_began(copy), copy.again))
-    return tuple(_message(events, causes, copy) for copy in copies)
+    transmissions = sorted(
+        match_messages(events),
+        key=lambda transmission: (_first_event_index(transmission), transmission.again),
+    )
+    return tuple(_explain_message(events, causes, transmission) for transmission in transmissions)
 
 
-def _began(copy: Transmission) -> int:
-    place = copy.ended if copy.sent is None else copy.sent
-    assert place is not None, "a message was seen to leave or to end"
-    return place
+def _first_event_index(transmission: Transmission) -> int:
+    event_index = transmission.ended if transmission.sent is None else transmission.sent
+    assert event_index is not None, "a message was seen to leave or to end"
+    return event_index
 
 
-def _message(events: Sequence[TraceEvent], causes: Causes, copy: Transmission) -> Message:
+def _explain_message(
+    events: Sequence[TraceEvent], causes: CausalIndex, transmission: Transmission
+) -> ExplainedMessage:
     refusal, reason = None, ""
-    if copy.ended is not None and copy.fate is Fate.DROPPED:
-        reason = events[copy.ended].fields["reason"]
-    elif copy.ended is not None and (refusal := causes.refusal(copy.ended)) is not None:
+    if transmission.ended is not None and transmission.fate is Fate.DROPPED:
+        reason = events[transmission.ended].fields["reason"]
+    elif (
+        transmission.ended is not None
+        and (refusal := causes.refusal_index(transmission.ended)) is not None
+    ):
         reason = why_refused(events[refusal].fields)
-    identity = events[_began(copy)].fields.get("id")
-    return Message(copy, identity, refused=refusal is not None, reason=text(reason, 200))
+    message_id = events[_first_event_index(transmission)].fields.get("id")
+    return ExplainedMessage(
+        transmission, message_id, refused=refusal is not None, reason=safe_text(reason, 200)
+    )
 
 
 TEXT_LENGTH_MAX = 2000
 _WORD = re.compile(r"[^\s,;:()\"]*[^\s,;:()\".]")
 """A name or a number, without a trailing full stop."""
 
-RESULTS: Mapping[str, tuple[str, ...]] = {
+RESULT_KINDS_BY_MESSAGE: Mapping[str, tuple[str, ...]] = {
     "Prepare": ("promised",),
     "Accept": ("accepted",),
     "Decided": ("learned",),
@@ -89,7 +108,7 @@ RESULTS: Mapping[str, tuple[str, ...]] = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Violation:
+class ExplainedViolation:
     """A violation at *place*: its *name*, *link* and text, and what the text mentions."""
 
     place: int
@@ -101,22 +120,24 @@ class Violation:
 
     def plain(self) -> dict[str, object]:
         """Return it as JSON data."""
-        return plain_fields(self)
+        return fields_to_json(self)
 
 
-def violation_at(place: int, event: TraceEvent, past: ClusterState) -> Violation:
-    """Parse the ``violated`` *event* at *place*."""
+def parse_violation(
+    event_index: int, event: TraceEvent, cluster: ClusterState
+) -> ExplainedViolation:
+    """Parse the ``violated`` *event* at *event_index*."""
     fields = event.fields
     explanation = str(fields["explanation"])[:TEXT_LENGTH_MAX]
-    said = fields.get("text") or explanation
+    description = fields.get("text") or explanation
     words = set(_WORD.findall(explanation))
-    return Violation(
-        place=place,
-        name=text(fields["name"], 60),
+    return ExplainedViolation(
+        place=event_index,
+        name=safe_text(fields["name"], 60),
         link=fields["link"],
-        text=text(said, TEXT_LENGTH_MAX),
-        servers=tuple(uid for uid in past.uids if uid in words),
-        proposals=tuple(sorted(words.intersection(past.ballots.numbers(fields["link"])))),
+        text=safe_text(description, TEXT_LENGTH_MAX),
+        servers=tuple(uid for uid in cluster.uids if uid in words),
+        proposals=tuple(sorted(words.intersection(cluster.ballots.proposal_ids(fields["link"])))),
     )
 
 
@@ -146,18 +167,18 @@ class Explanation:
     """
 
     said: tuple[str, ...]
-    why: tuple[Why | None, ...]
+    why: tuple[RuleExplanation | None, ...]
     rules: tuple[Rule, ...]
-    messages: tuple[Message, ...]
+    messages: tuple[ExplainedMessage, ...]
     decisions: tuple[Decision, ...]
     proposals: tuple[Proposal, ...]
-    violations: tuple[Violation, ...]
+    violations: tuple[ExplainedViolation, ...]
 
     def plain(self) -> PlainExplanation:
         """Return the explanation as JSON data."""
         return {
             "said": list(self.said),
-            "why": [None if one is None else list(one) for one in self.why],
+            "why": [None if reason is None else list(reason) for reason in self.why],
             "rules": {rule.id: rule.plain() for rule in self.rules},
             "messages": [message.plain() for message in self.messages],
             "decisions": [decision.plain() for decision in self.decisions],
@@ -172,53 +193,68 @@ def explain(events: Sequence[TraceEvent]) -> Explanation:
 
     They were checked against the schema: :func:`multipaxos.trace.check_event`.
     """
-    causes, past = Causes(events), ClusterState(events)
-    reasons: list[Why | None] = []
+    causes, cluster = CausalIndex(events), ClusterState(events)
+    reasons: list[RuleExplanation | None] = []
     proposals: list[Proposal] = []
-    for place, event in enumerate(events):
-        reasons.append(why(EventContext(event, place, past, causes)))
-        take(past, event, place)
-        if past.last_asked is not None and past.last_asked.asked == place:
-            proposals.append(proposal_of(past, past.last_asked))
-    for place, event in enumerate(events):
-        if event.kind == "delivered" and (result := _result(causes, place)) is not None:
-            reasons[place] = reasons[result]
-    used = dict.fromkeys(reason[0] for reason in reasons if reason is not None)
-    broken = [place for place, event in enumerate(events) if event.kind == "violated"]
+    for event_index, event in enumerate(events):
+        reasons.append(explain_event(EventContext(event, event_index, cluster, causes)))
+        apply_event(cluster, event, event_index)
+        if (
+            cluster.last_proposed_ballot is not None
+            and cluster.last_proposed_ballot.first_accept_index == event_index
+        ):
+            proposals.append(explain_proposal(cluster, cluster.last_proposed_ballot))
+    for event_index, event in enumerate(events):
+        if (
+            event.kind == "delivered"
+            and (result := _result_event_index(causes, event_index)) is not None
+        ):
+            reasons[event_index] = reasons[result]
+    cited_rule_ids = dict.fromkeys(reason[0] for reason in reasons if reason is not None)
+    violation_indexes = [
+        event_index for event_index, event in enumerate(events) if event.kind == "violated"
+    ]
     return Explanation(
-        said=tuple(_sentence(event, past.uids) for event in events),
+        said=tuple(_event_sentence(event, cluster.uids) for event in events),
         why=tuple(reasons),
-        rules=_rules(past, used),
-        messages=messages_of(events, causes),
-        decisions=tuple(Decision(choice, past.voters(choice.link)) for choice in past.choices),
+        rules=_cited_rules(cluster, cited_rule_ids),
+        messages=explain_messages(events, causes),
+        decisions=tuple(
+            Decision(choice, cluster.voters(choice.link)) for choice in cluster.choices
+        ),
         proposals=tuple(proposals),
-        violations=tuple(violation_at(at, events[at], past) for at in broken[:VIOLATIONS_MAX]),
+        violations=tuple(
+            parse_violation(index, events[index], cluster)
+            for index in violation_indexes[:VIOLATIONS_MAX]
+        ),
     )
 
 
-def _sentence(event: TraceEvent, servers: Sequence[str]) -> str:
+def _event_sentence(event: TraceEvent, servers: Sequence[str]) -> str:
     """Describe *event*. A violation begins with what goes wrong, not with an invariant's name."""
-    said = sentence(event, servers)
+    description = event_sentence(event, servers)
     name = str(event.fields["name"]) if event.kind == "violated" else ""
-    if name not in HARMS or not said.startswith(name):
-        return said
-    return clipped(HARMS[name].capitalize() + said.removeprefix(name), SENTENCE_LENGTH_MAX)
+    if name not in CONSEQUENCES or not description.startswith(name):
+        return description
+    return truncate(
+        CONSEQUENCES[name].capitalize() + description.removeprefix(name), SENTENCE_LENGTH_MAX
+    )
 
 
-def _rules(past: ClusterState, used: Iterable[str]) -> tuple[Rule, ...]:
+def _cited_rules(cluster: ClusterState, cited_rule_ids: Iterable[str]) -> tuple[Rule, ...]:
     rules = dict(RULES)
-    if past.bug is not None:
-        of_bug = rule_of_bug(past.bug)
-        rules[of_bug.id] = of_bug
-    return tuple(rules[rule] for rule in used)
+    if cluster.bug is not None:
+        bug_rule = bug_as_rule(cluster.bug)
+        rules[bug_rule.id] = bug_rule
+    return tuple(rules[rule] for rule in cited_rule_ids)
 
 
-def _result(causes: Causes, place: int) -> int | None:
-    """Return the place of the visible result of the message that arrived at *place*."""
-    message = causes.events[place].fields["message"]
-    for effect in causes.effects(place):
+def _result_event_index(causes: CausalIndex, event_index: int) -> int | None:
+    """Return the place of the visible result of the message that arrived at *event_index*."""
+    message = causes.events[event_index].fields["message"]
+    for effect in causes.effects(event_index):
         event = causes.events[effect]
-        is_about_it = event.fields.get("proposal_id") in (None, message.get("proposal_id"))
-        if is_about_it and event.kind in RESULTS.get(message["type"], ()):
+        is_same_proposal = event.fields.get("proposal_id") in (None, message.get("proposal_id"))
+        if is_same_proposal and event.kind in RESULT_KINDS_BY_MESSAGE.get(message["type"], ()):
             return effect
-    return causes.refusal(place)
+    return causes.refusal_index(event_index)

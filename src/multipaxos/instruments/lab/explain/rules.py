@@ -6,12 +6,12 @@ from inspect import getsourcelines, unwrap
 from pkgutil import resolve_name
 from textwrap import dedent
 
-LINES_SHOWN = 25
+EXCERPT_LINES_MAX = 25
 """Maximum lines shown of a function, around the line that implements the rule."""
 
 
 @dataclass(frozen=True, slots=True)
-class Code:
+class CodeExcerpt:
     """A rule's code: the *file* below ``src``, the first *line* shown, and the *source*."""
 
     file: str
@@ -38,31 +38,31 @@ class Rule:
     paper: str = ""
 
     @property
-    def code(self) -> Code:
+    def code(self) -> CodeExcerpt:
         """The code that implements the rule, looked up on demand."""
-        return _code(self.function, self.mark)
+        return _load_excerpt(self.function, self.mark)
 
     def plain(self) -> dict[str, object]:
         """Return the rule as JSON data."""
-        said = {"title": self.title, "text": self.text, "invariant": self.invariant}
-        return {**said, "paper": self.paper, **asdict(self.code)}
+        description = {"title": self.title, "text": self.text, "invariant": self.invariant}
+        return {**description, "paper": self.paper, **asdict(self.code)}
 
 
 @cache
-def _code(function: str, mark: str) -> Code:
-    found = resolve_name(function)
-    if isinstance(found, property):
-        found = found.fget
-    file = f"{found.__module__.replace('.', '/')}.py"
+def _load_excerpt(function: str, marker: str) -> CodeExcerpt:
+    target = resolve_name(function)
+    if isinstance(target, property):
+        target = target.fget
+    file = f"{target.__module__.replace('.', '/')}.py"
     try:
-        lines, first = getsourcelines(unwrap(found))
+        lines, first_line = getsourcelines(unwrap(target))
     except OSError:
         # The package was installed without sources: show the rule without code.
-        return Code(file, 0, "")
+        return CodeExcerpt(file, 0, "")
     # The declaration above a bug's class says how to find it, not what it does.
-    top = next((n for n, line in enumerate(lines) if line.startswith("class ")), 0)
-    lines, first = lines[top:], first + top
-    place = next((n for n, line in enumerate(lines) if mark in line), 0)
-    start = 0 if len(lines) <= LINES_SHOWN else max(0, place - LINES_SHOWN // 2)
-    shown = lines[start : start + LINES_SHOWN]
-    return Code(file, first + start, dedent("".join(shown)).rstrip())
+    class_start = next((index for index, line in enumerate(lines) if line.startswith("class ")), 0)
+    lines, first_line = lines[class_start:], first_line + class_start
+    marked_index = next((index for index, line in enumerate(lines) if marker in line), 0)
+    start = 0 if len(lines) <= EXCERPT_LINES_MAX else max(0, marked_index - EXCERPT_LINES_MAX // 2)
+    excerpt = lines[start : start + EXCERPT_LINES_MAX]
+    return CodeExcerpt(file, first_line + start, dedent("".join(excerpt)).rstrip())

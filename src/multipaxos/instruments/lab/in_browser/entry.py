@@ -9,33 +9,33 @@ from collections.abc import Mapping
 from typing import Any
 
 from multipaxos.instruments.bugs import BUGS
-from multipaxos.instruments.lab.exercises import check_told
-from multipaxos.instruments.lab.explain.bug_rules import rule_of_bug
-from multipaxos.instruments.lab.explain.why import RULES
-from multipaxos.instruments.lab.json_api import answer_to
-from multipaxos.instruments.lab.service import Service
-from multipaxos.instruments.lab.story.reading import chapters
+from multipaxos.instruments.lab.exercises import check_in_process
+from multipaxos.instruments.lab.explain.bug_rules import bug_as_rule
+from multipaxos.instruments.lab.explain.dispatch import RULES
+from multipaxos.instruments.lab.json_api import handle_request
+from multipaxos.instruments.lab.service import LabService
+from multipaxos.instruments.lab.story.chapter_parser import chapters
 from multipaxos.instruments.practice.catalogue import exercises
 from multipaxos.instruments.practice.solution import Solution, watchdog
 
 
-def _check_watched(name: str, source: str) -> Mapping[str, Any]:
+def _check_with_watchdog(name: str, source: str) -> Mapping[str, Any]:
     signal.signal(signal.SIGALRM, watchdog(f"{name}.py"))  # worker.js sends the signal.
-    return check_told(name, source)
+    return check_in_process(name, source)
 
 
-SERVICE = Service(check=_check_watched)
+SERVICE = LabService(check_solution=_check_with_watchdog)
 
 
 def answer(name: str, body: str) -> tuple[str, int]:
     """Return the answer to the request *name*, and its HTTP status."""
-    reply = answer_to(SERVICE, name, body.encode())
+    reply = handle_request(SERVICE, name, body.encode())
     return reply.body.decode("ascii"), int(reply.status)
 
 
-def remember() -> None:
+def warm_caches() -> None:
     """Cache what comes from files: the rules' code, the scenarios, the exercises, the page."""
-    for rule in (*RULES.values(), *map(rule_of_bug, BUGS.values())):
+    for rule in (*RULES.values(), *map(bug_as_rule, BUGS.values())):
         rule.plain()
     for name in ("opened", "catalogue", "exercises", "export"):
         SERVICE.call(name, {})

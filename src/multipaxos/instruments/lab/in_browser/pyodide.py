@@ -23,8 +23,8 @@ FILES = {
     "python_stdlib.zip": "python_stdlib.zip",
 }
 """The files that are needed, and their names here: not every web server knows ``.mjs``."""
-SECONDS_MAX = 900
-SAID_LENGTH_MAX = 200
+COMMAND_SECONDS_MAX = 900
+ERROR_LENGTH_MAX = 200
 
 
 class PyodideError(MultipaxosError):
@@ -36,42 +36,46 @@ def fetch_pyodide(directory: Path) -> None:
     npm = shutil.which("npm")
     if npm is None:
         raise PyodideError("there is no npm here")
-    wanted = f"pyodide@{VERSION}"
-    run([npm, "pack", wanted, "--prefer-offline", "--loglevel=error"], directory)
+    package_spec = f"pyodide@{VERSION}"
+    run_command([npm, "pack", package_spec, "--prefer-offline", "--loglevel=error"], directory)
     package = directory / f"pyodide-{VERSION}.tgz"
-    if integrity_of(package.read_bytes()) != INTEGRITY:
-        raise PyodideError(f"what npm gives as {wanted} is not what it was")
+    if integrity_hash(package.read_bytes()) != INTEGRITY:
+        raise PyodideError(f"what npm gives as {package_spec} is not what it was")
     with tarfile.open(package) as archive:
-        for name, ours in FILES.items():
-            held = archive.extractfile(f"package/{name}")
-            assert held is not None, "the hash is that of a package with this file"
-            with held, (directory / ours).open("wb") as file:
-                shutil.copyfileobj(held, file)
+        for name, local_name in FILES.items():
+            member = archive.extractfile(f"package/{name}")
+            assert member is not None, "the hash is that of a package with this file"
+            with member, (directory / local_name).open("wb") as file:
+                shutil.copyfileobj(member, file)
     package.unlink()
 
 
-def integrity_of(package: bytes) -> str:
+def integrity_hash(package: bytes) -> str:
     """Return the hash of *package* as npm writes it."""
     return f"sha512-{b64encode(sha512(package).digest()).decode()}"
 
 
-def run(command: list[str | Path], directory: Path) -> None:
+def run_command(command: list[str | Path], directory: Path) -> None:
     """Run *command* in *directory*. On failure, raise PyodideError with its first error line."""
     name = Path(command[0]).name
     try:
-        done = subprocess.run(  # noqa: S603 - npm and node, with arguments composed here
+        result = subprocess.run(  # noqa: S603 - npm and node, with arguments composed here
             command,
             cwd=directory,
             capture_output=True,
             text=True,
-            timeout=SECONDS_MAX,
+            timeout=COMMAND_SECONDS_MAX,
             check=False,
         )
     except OSError as error:
         raise PyodideError(f"{name} cannot be started: {error.strerror}") from error
     except subprocess.TimeoutExpired as error:
-        raise PyodideError(f"{name} took more than {SECONDS_MAX} s") from error
-    if done.returncode != 0:
-        said = [line for line in done.stderr.splitlines() if line.strip()]
-        why = printable(said[0].strip(), length_max=SAID_LENGTH_MAX) if said else "it says nothing"
-        raise PyodideError(f"{name} failed: {why}")
+        raise PyodideError(f"{name} took more than {COMMAND_SECONDS_MAX} s") from error
+    if result.returncode != 0:
+        error_lines = [line for line in result.stderr.splitlines() if line.strip()]
+        reason = (
+            printable(error_lines[0].strip(), length_max=ERROR_LENGTH_MAX)
+            if error_lines
+            else "it says nothing"
+        )
+        raise PyodideError(f"{name} failed: {reason}")

@@ -7,32 +7,35 @@ from threading import Lock
 from typing import Any, NamedTuple, Protocol
 
 from multipaxos.errors import MultipaxosError
-from multipaxos.instruments.diagram.reading import with_choices
-from multipaxos.instruments.lab.live.stream import Stream
-from multipaxos.instruments.lab.run import Run, run_of_trace
-from multipaxos.runtime.peers.faults import NetworkFaults, faults_of
+from multipaxos.instruments.diagram.trace_merge import infer_choices_if_absent
+from multipaxos.instruments.lab.live.stream import EventStream
+from multipaxos.instruments.lab.run_json import RunJson, trace_to_json
+from multipaxos.runtime.peers.faults import NetworkFaults, faults_from_json
 from multipaxos.system.platforms import IS_WINDOWS
 from multipaxos.trace import TraceEvent
+from multipaxos.trace.descriptions.events import event_sentence
 from multipaxos.trace.file import plain_event
-from multipaxos.trace.words.events import sentence
 
 TOLD_MAX = 2_000
 """Maximum events per response; the page asks again for the rest."""
 
 VALUE_LENGTH_MAX = 1_000
-HALTS, GOES_ON = ("crashed", "halted", "stopped", "paused"), ("started", "resumed")
+STOP_EVENT_KINDS, START_EVENT_KINDS = (
+    ("crashed", "halted", "stopped", "paused"),
+    ("started", "resumed"),
+)
 
 
 class ProcessAction(NamedTuple):
     """
-    An action on a process. *states* are those that allow it, and *done* is its confirmation.
+    An action on a process. *allowed_states* are those that allow it, and *past_participle* is its confirmation.
 
-    *traced* is the kind of event to record if the server cannot report it itself.
+    *event_kind* is the kind of event to record if the server cannot report it itself.
     """
 
-    states: tuple[str, ...]
-    done: str
-    traced: str | None
+    allowed_states: tuple[str, ...]
+    past_participle: str
+    event_kind: str | None
 
 
 ACTIONS: Mapping[str, ProcessAction] = {
@@ -70,7 +73,7 @@ class LiveCluster:
     Thread-safe.
     """
 
-    def __init__(self, uids: Sequence[str], stream: Stream, processes: Processes) -> None:
+    def __init__(self, uids: Sequence[str], stream: EventStream, processes: Processes) -> None:
         """Watch the cluster, starting without network faults."""
         self.uids = tuple(uids)
         self.faults = NetworkFaults()
@@ -83,31 +86,31 @@ class LiveCluster:
         """Return the events from *number* on that are still kept, and the servers' status."""
         with self._lock:
             stream = self._stream
-            stream.look()
+            stream.poll()
             # A page that has seen none is shown the newest ones.
-            wanted = number or max(0, stream.were - TOLD_MAX)
-            first = min(max(wanted, stream.oldest), stream.were)
+            requested = number or max(0, stream.total_count - TOLD_MAX)
+            first = min(max(requested, stream.oldest_index), stream.total_count)
             events = stream.between(first, first + TOLD_MAX)
             return {
                 "first": first,
                 "events": [plain_event(event) for event in events],
-                "said": [sentence(event, self.uids) for event in events],
+                "said": [event_sentence(event, self.uids) for event in events],
                 "next": first + len(events),
                 "servers": {uid: self._processes.state(uid) for uid in self.uids},
-                "faults": self.faults.plain(),
+                "faults": self.faults.to_dict(),
             }
 
     def fault(self, request: Mapping[str, Any]) -> Mapping[str, Any]:
         """Carry out *request* and describe the outcome. Raises ValueError if that is impossible."""
         match dict(request):
             case {"action": str(action), "server": str(server)} if action in ACTIONS:
-                return {"text": self._control(action, self._known(server))}
+                return {"text": self._control_process(action, self._validate_server(server))}
             case {"action": "network", **faults}:
-                return {"text": self._set_network_faults(faults_of(faults, self.uids))}
+                return {"text": self._set_network_faults(faults_from_json(faults, self.uids))}
             case {"action": "propose", "server": str(server), "value": str(value)}:
                 if not 0 < len(value) <= VALUE_LENGTH_MAX:
                     raise RequestError(f"a value has 1 to {VALUE_LENGTH_MAX:,} characters here")
-                if self._processes.state(self._known(server)) == "down":
+                if self._processes.state(self._validate_server(server)) == "down":
                     raise RequestError(f"{server} is down: nobody can ask it")
                 return {"text": self._processes.ask(server, value)}
         raise RequestError(
@@ -115,73 +118,80 @@ class LiveCluster:
             "of a server and a value"
         )
 
-    def freeze(self, since: int, until: int) -> Run:
+    def freeze(self, since: int, until: int) -> RunJson:
         """Return the events from *since* to *until* as a read-only run. Raises ValueError."""
         with self._lock:
-            self._stream.look()
+            self._stream.poll()
             events = self._stream.between(since, until)
-            before = self._stream.between(0, since)
-            header, members = self._stream.header, self._stream.members
+            earlier_events = self._stream.between(0, since)
+            header, members = self._stream.header, self._stream.membership_event
         if header is None or not events:
             raise RequestError("nothing has happened there that is still known")
         first, last = events[0].seconds, events[-1].seconds
         title = f"{last - first:.1f} s of the running cluster"
-        stretch = [event for event in events if event.kind != "trace"]
+        excerpt = [event for event in events if event.kind != "trace"]
         # The excerpt starts with the header, no matter when the server wrote it.
-        beginning = [
-            replace(event, seconds=first) for event in (header, *_standing(before, members))
+        preamble = [
+            replace(event, seconds=first)
+            for event in (header, *_events_still_in_effect(earlier_events, members))
         ]
-        merged = list(with_choices([*beginning, *stretch]))
-        return run_of_trace(merged, title=title, source="live")
+        merged = list(infer_choices_if_absent([*preamble, *excerpt]))
+        return trace_to_json(merged, title=title, source="live")
 
-    def _known(self, server: str) -> str:
+    def _validate_server(self, server: str) -> str:
         if server not in self.uids:
-            known = ", ".join(self.uids)
-            raise RequestError(f"there is no server {server[:60]!r}; there are {known}")
+            names = ", ".join(self.uids)
+            raise RequestError(f"there is no server {server[:60]!r}; there are {names}")
         return server
 
-    def _control(self, action: str, server: str) -> str:
+    def _control_process(self, action: str, server: str) -> str:
         state = self._processes.state(server)
-        states, done, traced = ACTIONS[action]
-        if state not in states:
+        allowed_states, past_participle, event_kind = ACTIONS[action]
+        if state not in allowed_states:
             raise RequestError(f"{server} is {state}: there is nothing to {action}")
         if action == "pause" and IS_WINDOWS:
             raise RequestError(f"Windows cannot pause {server}: cut it off instead")
         if action == "resume":
             # A paused server reads nothing, so it gets the faults when it resumes.
-            self._tell(server)
+            self._send_faults(server)
         self._processes.strike(action, server)
-        if traced is not None:
+        if event_kind is not None:
             with self._lock:
-                self._stream.note(traced, server, {})
+                self._stream.add_event(event_kind, server, {})
         if action == "restart":
             # A new process does not know the current network faults.
-            self._tell(server)
-        return f"{server} was {done}."
+            self._send_faults(server)
+        return f"{server} was {past_participle}."
 
     def _set_network_faults(self, faults: NetworkFaults) -> str:
         if faults.blocked != self.faults.blocked:
             with self._lock:
                 blocked = [list(pair) for pair in sorted(faults.blocked)]
-                self._stream.note("wires", "", {"blocked": blocked})
+                self._stream.add_event("wires", "", {"blocked": blocked})
         self.faults = faults
         for uid in self.uids:
             # Writing to a paused server could fill its pipe and block us.
             if self._processes.state(uid) == "up":
-                self._tell(uid)
+                self._send_faults(uid)
         return "The network is whole." if faults == NetworkFaults() else "The network is faulty."
 
-    def _tell(self, uid: str) -> None:
-        self._processes.tell(uid, json.dumps(self.faults.plain()))
+    def _send_faults(self, uid: str) -> None:
+        self._processes.tell(uid, json.dumps(self.faults.to_dict()))
 
 
-def _standing(before: Sequence[TraceEvent], members: TraceEvent | None) -> list[TraceEvent]:
-    """Return the events *before* an excerpt that are still in effect at its start."""
-    lives = {event.server: event for event in before if event.kind in HALTS + GOES_ON}
-    newest = {event.kind: event for event in before}
-    members, wires = newest.get("members", members), newest.get("wires")
+def _events_still_in_effect(
+    earlier_events: Sequence[TraceEvent], members: TraceEvent | None
+) -> list[TraceEvent]:
+    """Return the events *earlier_events* an excerpt that are still in effect at its start."""
+    process_events = {
+        event.server: event
+        for event in earlier_events
+        if event.kind in STOP_EVENT_KINDS + START_EVENT_KINDS
+    }
+    newest = {event.kind: event for event in earlier_events}
+    members, partition = newest.get("members", members), newest.get("wires")
     return [
         *([members] if members else []),
-        *(event for event in lives.values() if event.kind in HALTS),
-        *([wires] if wires and wires.fields["blocked"] else []),
+        *(event for event in process_events.values() if event.kind in STOP_EVENT_KINDS),
+        *([partition] if partition and partition.fields["blocked"] else []),
     ]

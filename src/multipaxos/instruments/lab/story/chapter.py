@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from multipaxos.errors import MultipaxosError
-from multipaxos.instruments.lab.script import Line
+from multipaxos.instruments.lab.script import ScriptLine
 
 
 class StoryError(MultipaxosError, ValueError):
@@ -14,13 +14,13 @@ class StoryError(MultipaxosError, ValueError):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Answer:
     """
-    An answer to a question: its *words*, and the *frames* that play it out.
+    An answer to a question: its *text*, and the *frames* that play it out.
 
     An answer without frames shares those of the next answer. The last answer is the right one, and
     the story continues below it.
     """
 
-    words: str
+    text: str
     frames: "list[Frame]" = field(default_factory=list)
 
 
@@ -28,7 +28,7 @@ class Answer:
 class Question:
     """What the reader is asked before the story goes on, and the *answers* as written."""
 
-    words: str
+    text: str
     answers: list[Answer] = field(default_factory=list)
 
 
@@ -37,30 +37,30 @@ class Frame:
     """
     One picture of the story.
 
-    *words* is its text, *commands* lead to it, and *points* names what it highlights. *note* gives
+    *text* is its text, *commands* lead to it, and *directives* names what it highlights. *note* gives
     optional detail.
     """
 
-    words: str
+    text: str
     note: str = ""
-    commands: list[Line] = field(default_factory=list)
-    points: list[str] = field(default_factory=list)
+    commands: list[ScriptLine] = field(default_factory=list)
+    directives: list[str] = field(default_factory=list)
     question: Question | None = None
 
     @property
     def view(self) -> str:
         """What the cards show. The frame's own point comes after the chapter's, and wins."""
-        return ["votes", *self.pointed("show")][-1]
+        return ["votes", *self.directive_arguments("show")][-1]
 
     @property
-    def trip(self) -> str:
+    def side_trip_title(self) -> str:
         """The title of the side trip that begins here, if one does."""
-        return "".join(self.pointed("side")).removeprefix("trip ")
+        return "".join(self.directive_arguments("side")).removeprefix("trip ")
 
-    def pointed(self, word: str) -> list[str]:
-        """Return what follows *word* in each point that begins with it."""
-        parts = (point.partition(" ") for point in self.points)
-        return [rest for first, _, rest in parts if first == word]
+    def directive_arguments(self, keyword: str) -> list[str]:
+        """Return what follows *keyword* in each point that begins with it."""
+        parts = (directive.partition(" ") for directive in self.directives)
+        return [rest for first, _, rest in parts if first == keyword]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)

@@ -7,39 +7,39 @@ from typing import Any, TypeAlias
 from composable_paxos import LOWEST, AcceptorState
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Chosen
-from multipaxos.instruments.lab.explain.folding import take
 from multipaxos.instruments.lab.explain.state import ClusterState
-from multipaxos.instruments.lab.story.words import word_of, word_of_order, words_of_message
+from multipaxos.instruments.lab.explain.state_updates import apply_event
+from multipaxos.instruments.lab.story.labels import command_label, link_label, message_labels
 from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.instruments.simulation.servers.server import SimulatedServer
 from multipaxos.instruments.simulation.stage import Stage
 from multipaxos.trace import TraceEvent, plain
-from multipaxos.trace.words.events import Fields
+from multipaxos.trace.descriptions.events import Fields
 
-Scene: TypeAlias = dict[str, Any]
+StoryScene: TypeAlias = dict[str, Any]
 """*servers* by name, *orders* of their customers, *chosen* values, and messages *under_way*."""
 
 SOLD_OUT = "sold out"
-ROUND = ("Prepare", "Promise", "Accept", "Accepted", "Nack")
+PAXOS_MESSAGE_TYPES = ("Prepare", "Promise", "Accept", "Accepted", "Nack")
 
 
-class History:
+class StoryHistory:
     """Adds to the lab's knowledge of the *cluster* what only the story draws."""
 
     def __init__(self) -> None:
         """Begin without a past."""
         self.cluster = ClusterState(())
-        self.lists: dict[str, dict[int, str]] = {}
+        self.learned_values: dict[str, dict[int, str]] = {}
         """What each server has learned, by slot."""
         self.leases: dict[str, tuple[str, float]] = {}
         """The master and the length of the newest lease that each server knows of."""
         self.wiped: set[str] = set()
         """The servers that have lost their disks."""
-        self.voteless: set[str] = set()
+        self.non_voting: set[str] = set()
         """The servers that may not vote yet."""
         self.answered: set[str] = set()
         """The requests that were answered since this set was last cleared."""
-        self.chosen_before: dict[str, int] = {}
+        self.newest_slot_at_call: dict[str, int] = {}
         """For each request, the newest slot that was chosen before it was made."""
 
     @property
@@ -47,38 +47,38 @@ class History:
         """What was chosen: the slot, the value, its number, and by whom."""
         return [
             {
-                "slot": c.link,
-                "value": word_of(c.value),
-                "number": c.proposal_id,
-                "by": [*c.acceptors],
+                "slot": choice.link,
+                "value": link_label(choice.value),
+                "number": choice.proposal_id,
+                "by": [*choice.acceptors],
             }
-            for c in self.cluster.choices
+            for choice in self.cluster.choices
         ]
 
-    def see(self, event: TraceEvent, place: int) -> None:
-        """Apply *event*, which is at index *place*."""
+    def record_event(self, event: TraceEvent, index: int) -> None:
+        """Apply *event*, which is at index *index*."""
         uid, fields = event.server, event.fields
-        take(self.cluster, event, place)
-        self._see_learning(event.kind, uid, fields)
+        apply_event(self.cluster, event, index)
+        self._record_learning(event.kind, uid, fields)
         match event.kind:
             case "wiped":
-                self.lists.pop(uid, None)
+                self.learned_values.pop(uid, None)
                 self.wiped.add(uid)
-                self.voteless.add(uid)
+                self.non_voting.add(uid)
             case "rejoined" | "promised":
-                self.voteless.discard(uid)
+                self.non_voting.discard(uid)
             case "lease began" | "foreign lease":
                 self.leases[uid] = (fields.get("master", uid), fields["seconds"])
             case "crashed":
                 self.leases.pop(uid, None)
             case "called":
-                self.chosen_before.setdefault(
-                    fields["request"], max(self.cluster.chosen, default=0)
+                self.newest_slot_at_call.setdefault(
+                    fields["request"], max(self.cluster.choices_by_link, default=0)
                 )
             case "returned":
                 self.answered.add(fields["request"])
 
-    def _see_learning(self, kind: str, uid: str, fields: Fields) -> None:
+    def _record_learning(self, kind: str, uid: str, fields: Fields) -> None:
         match kind:
             case "saved":
                 for decided in fields["decided"]:
@@ -86,118 +86,133 @@ class History:
             case "resolved" | "learned":
                 self._learn(uid, fields["instance"], fields["link"])
             case "caught up":
-                skipped = (one for one in self.choices if one["slot"] < fields["instance"])
-                self.lists.setdefault(uid, {}).update((c["slot"], c["value"]) for c in skipped)
+                skipped = (
+                    earlier for earlier in self.choices if earlier["slot"] < fields["instance"]
+                )
+                self.learned_values.setdefault(uid, {}).update(
+                    (choice["slot"], choice["value"]) for choice in skipped
+                )
 
     def _learn(self, uid: str, slot: int, link: object) -> None:
         if slot > 0:
-            self.lists.setdefault(uid, {})[slot] = word_of(link)
+            self.learned_values.setdefault(uid, {})[slot] = link_label(link)
 
 
-class Onlooker:
+class SceneObserver:
     """
     Observes a *stage*: its disks and network for the present, its trace for the past.
 
-    *one_ticket* is true until the story has introduced slots; later slots are then not shown.
+    *is_single_decree* is true until the story has introduced slots; later slots are then not shown.
     *past* is the history of the events seen so far.
     """
 
-    def __init__(self, stage: Stage, *, one_ticket: bool) -> None:
+    def __init__(self, stage: Stage, *, is_single_decree: bool) -> None:
         """Look at *stage*, on which nothing has happened yet."""
-        self.one_ticket = one_ticket
-        self.past = History()
+        self.is_single_decree = is_single_decree
+        self.history = StoryHistory()
         self._stage = stage
-        self._events = 0
+        self._processed_event_count = 0
 
     def forget_answers(self) -> None:
         """Remove the customers who have been answered."""
-        self._watch()
-        self.past.answered.clear()
+        self._process_new_events()
+        self.history.answered.clear()
 
-    def look(self) -> Scene:
+    def current_scene(self) -> StoryScene:
         """Return the current scene."""
-        self._watch()
-        servers = {uid: self._server(s) for uid, s in self._stage.cluster.servers.items()}
-        scene: Scene = {
+        self._process_new_events()
+        servers = {
+            uid: self._server_view(server) for uid, server in self._stage.cluster.servers.items()
+        }
+        scene: StoryScene = {
             "servers": servers,
-            "orders": self._orders(),
-            "chosen": self._chosen(servers),
-            "under_way": self._under_way(),
+            "orders": self._order_views(),
+            "chosen": self._visible_choices(servers),
+            "under_way": self._messages_in_flight(),
         }
-        found = {
-            "asked": [*self.past.cluster.ballots.in_link(1)] if self.one_ticket else [],
-            "walls": self._walls(),
-            "has_slots": not self.one_ticket,
+        optional_fields = {
+            "asked": [*self.history.cluster.ballots.in_link(1)] if self.is_single_decree else [],
+            "walls": self._partition_boundaries(),
+            "has_slots": not self.is_single_decree,
         }
-        return scene | {name: value for name, value in found.items() if value}
+        return scene | {name: value for name, value in optional_fields.items() if value}
 
-    def _shows(self, slot: int) -> bool:
-        return slot <= 1 or not self.one_ticket
+    def _is_slot_shown(self, slot: int) -> bool:
+        return slot <= 1 or not self.is_single_decree
 
-    def _watch(self) -> None:
+    def _process_new_events(self) -> None:
         events = self._stage.events
-        for place in range(self._events, len(events)):
-            self.past.see(events[place], place)
-        self._events = len(events)
+        for index in range(self._processed_event_count, len(events)):
+            self.history.record_event(events[index], index)
+        self._processed_event_count = len(events)
 
-    def _server(self, server: SimulatedServer) -> dict[str, Any]:
+    def _server_view(self, server: SimulatedServer) -> dict[str, Any]:
         state = server.disk.state
-        status = "down" if not server.up else "asleep" if server.gate.closed else "up"
-        shown: dict[str, Any] = {"status": status, "at": 0 if state is None else state.instance}
+        status = "down" if not server.up else "asleep" if server.gate.is_paused else "up"
+        view: dict[str, Any] = {"status": status, "at": 0 if state is None else state.instance}
         if state is None or state.is_blank:
-            return shown | {"blank": True}
-        if server.uid in self.past.voteless and not (server.up and server.replica.is_member):
-            shown["voteless"] = True
-        if self._shows(state.instance):
-            shown |= _votes(state.acceptor)
-        learned = sorted(self.past.lists.get(server.uid, {}).items())
+            return view | {"blank": True}
+        if server.uid in self.history.non_voting and not (server.up and server.replica.is_member):
+            view["voteless"] = True
+        if self._is_slot_shown(state.instance):
+            view |= _votes_to_json(state.acceptor)
+        learned = sorted(self.history.learned_values.get(server.uid, {}).items())
         if learned:
-            shown["list"] = [[slot, word] for slot, word in learned if self._shows(slot)]
+            view["list"] = [[slot, label] for slot, label in learned if self._is_slot_shown(slot)]
         if state.snapshot.charter is not None:
-            shown["members"] = list(state.snapshot.charter.voters)
-        return shown | self._clocks(server)
+            view["members"] = list(state.snapshot.charter.voters)
+        return view | self._timer_view(server)
 
-    def _clocks(self, server: SimulatedServer) -> dict[str, Any]:
+    def _timer_view(self, server: SimulatedServer) -> dict[str, Any]:
         """Return what *server* waits for, and how much is left of the lease that it knows of."""
-        shown: dict[str, Any] = {}
+        view: dict[str, Any] = {}
         if server.driver is not None and server.driver.seconds_left(Timer.BACKOFF) > 0:
-            shown["backs_off"] = self._shows(server.replica.instance)
-        if server.up and server.uid in self.past.leases:
-            master, length = self.past.leases[server.uid]
+            view["backs_off"] = self._is_slot_shown(server.replica.instance)
+        if server.up and server.uid in self.history.leases:
+            master, lease_seconds = self.history.leases[server.uid]
             timer = server.replica.lease if master == server.uid else Timer.FOREIGN_LEASE
-            left = server.true_seconds_left(timer) * server.clock.rate if timer else 0.0
-            shown["lease"] = [master, round(left / length, 3), math.ceil(10 * round(left, 6)) / 10]
-            shown["trusts"] = server.trusts_lease
-        return shown
+            remaining_seconds = (
+                server.true_seconds_left(timer) * server.clock.rate if timer else 0.0
+            )
+            view["lease"] = [
+                master,
+                round(remaining_seconds / lease_seconds, 3),
+                math.ceil(10 * round(remaining_seconds, 6)) / 10,
+            ]
+            view["trusts"] = server.trusts_lease
+        return view
 
-    def _orders(self) -> list[dict[str, Any]]:
+    def _order_views(self) -> list[dict[str, Any]]:
         """Return the pending orders, and those answered recently."""
         return [
-            self._order(str(request), call)
+            self._order_view(str(request), call)
             for request, call in self._stage.cluster.calls.items()
-            if not call.answered or str(request) in self.past.answered
+            if not call.answered or str(request) in self.history.answered
         ]
 
-    def _order(self, request: str, call: ClientCall) -> dict[str, Any]:
-        uid, value = call.tried[-1], word_of_order(call.command, request)
+    def _order_view(self, request: str, call: ClientCall) -> dict[str, Any]:
+        uid, value = call.tried[-1], command_label(call.command, request)
         order: dict[str, Any] = {"at": uid, "value": value, "id": request}
-        if self.one_ticket and self.past.lists.get(uid, {}).get(1, value) != value:
+        if (
+            self.is_single_decree
+            and self.history.learned_values.get(uid, {}).get(1, value) != value
+        ):
             order["told"] = SOLD_OUT
         elif isinstance(call.outcome, Chosen):
             order["told"] = (plain(call.outcome.result) or "nobody") if value == "read" else "yes"
-            if call.outcome.link < self.past.chosen_before[request]:
+            if call.outcome.link < self.history.newest_slot_at_call[request]:
                 order["stale"] = value == "read"
         elif call.answered:
             order["told"] = "nothing"
-        elif request not in self.past.cluster.server(uid).requests:
+        elif request not in self.history.cluster.server(uid).pending_requests:
             order["orphaned"] = True
         return order
 
-    def _chosen(self, servers: Mapping[str, Any]) -> list[Mapping[str, Any]]:
+    def _visible_choices(self, servers: Mapping[str, Any]) -> list[Mapping[str, Any]]:
         """Return the choices for a slot with two values, else for the newest until all know it."""
         slots: dict[int, list[Mapping[str, Any]]] = {}
-        for choice in self.past.choices:
-            if self._shows(choice["slot"]):
+        for choice in self.history.choices:
+            if self._is_slot_shown(choice["slot"]):
                 slots.setdefault(choice["slot"], []).append(choice)
         for choices in slots.values():
             if len({choice["value"] for choice in choices}) > 1:
@@ -207,37 +222,38 @@ class Onlooker:
             return []
         return slots.get(newest, [])
 
-    def _under_way(self) -> list[dict[str, Any]]:
+    def _messages_in_flight(self) -> list[dict[str, Any]]:
         delivery = self._stage.delivery
         return [
             {
                 "id": delivery.number(envelope),
                 "from": envelope.sender,
                 "to": envelope.receiver,
-                **words_of_message(plain(envelope.message)),
+                **message_labels(plain(envelope.message)),
             }
-            for envelope in delivery.on_their_way()
-            if self._shows(envelope.instance) or type(envelope.message).__name__ not in ROUND
+            for envelope in delivery.undelivered()
+            if self._is_slot_shown(envelope.instance)
+            or type(envelope.message).__name__ not in PAXOS_MESSAGE_TYPES
         ]
 
-    def _walls(self) -> list[int]:
+    def _partition_boundaries(self) -> list[int]:
         """Return the positions in the row of servers at which the network is split."""
-        uids, carry = self._stage.cluster.uids, self._stage.cluster.network.wires.carry
+        uids, can_send = self._stage.cluster.uids, self._stage.cluster.network.wires.carry
         return [
-            place
-            for place in range(1, len(uids))
+            index
+            for index in range(1, len(uids))
             if not any(
-                carry(one, other) or carry(other, one)
-                for one in uids[:place]
-                for other in uids[place:]
+                can_send(left, right) or can_send(right, left)
+                for left in uids[:index]
+                for right in uids[index:]
             )
         ]
 
 
-def _votes(acceptor: AcceptorState) -> dict[str, Any]:
+def _votes_to_json(acceptor: AcceptorState) -> dict[str, Any]:
     votes: dict[str, Any] = {}
     if acceptor.promised_id > LOWEST:
         votes["promised"] = str(acceptor.promised_id)
     if acceptor.accepted_id > LOWEST:
-        votes["accepted"] = [str(acceptor.accepted_id), word_of(plain(acceptor.accepted_value))]
+        votes["accepted"] = [str(acceptor.accepted_id), link_label(plain(acceptor.accepted_value))]
     return votes

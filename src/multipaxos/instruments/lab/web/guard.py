@@ -16,18 +16,18 @@ LOOPBACK = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:[0-9]{1,5})?", re.IGNO
 
 
 @dataclass(slots=True, kw_only=True)
-class Guard:
+class RequestGuard:
     """Knows the *port* that is listened on, and the *token* of this run of the server."""
 
     port: int = 0
     token: str = field(default_factory=lambda: secrets.token_urlsafe(TOKEN_BYTES))
 
     @property
-    def link(self) -> str:
+    def url(self) -> str:
         """The link that opens the page."""
         return f"http://127.0.0.1:{self.port}/?token={self.token}"
 
-    def why_not_served(self, *, host: str | None, origin: str | None) -> str | None:
+    def rejection_reason(self, *, host: str | None, origin: str | None) -> str | None:
         """Return why a request with these headers is not served; None if it is."""
         if host is None or not LOOPBACK.fullmatch(host):
             return (
@@ -38,6 +38,6 @@ class Guard:
             return "The lab answers its own page only."
         return None
 
-    def is_known(self, token: str | None) -> bool:
+    def is_valid_token(self, token: str | None) -> bool:
         """Tell whether *token* is the one in the link."""
         return token is not None and secrets.compare_digest(token.encode(), self.token.encode())

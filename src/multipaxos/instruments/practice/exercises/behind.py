@@ -81,7 +81,7 @@ class CatchingUp(Synchronization):
     strategy = Strategy(inside="lease")
     solution: Solution
 
-    def _server(self, founding: Founding | None = None) -> Server:
+    def _make_interface(self, founding: Founding | None = None) -> Server:
         def install(link: int, state: Any) -> None:
             if not isinstance(state, Snapshot):
                 raise SolutionError("install takes a state as take() got it")
@@ -98,81 +98,85 @@ class CatchingUp(Synchronization):
             install=install,
         )
 
-    def _hear(self, envelope: Envelope) -> None:
-        self.solution.ask("hear", self._server(), envelope.sender, envelope.instance)
+    def _report_peer_position(self, envelope: Envelope) -> None:
+        self.solution.ask("hear", self._make_interface(), envelope.sender, envelope.instance)
 
     @override
     def receive_sync(self, envelope: Envelope, message: Sync) -> None:
         """Call the solution instead of super()."""
-        self._hear(envelope)
+        self._report_peer_position(envelope)
 
     @override
     def receive_from_behind(self, envelope: Envelope) -> None:
         """Call the solution instead of super()."""
-        self._hear(envelope)
+        self._report_peer_position(envelope)
 
     @override
     def receive_from_ahead(self, envelope: Envelope) -> None:
         """Call the solution instead of super()."""
-        self._hear(envelope)
+        self._report_peer_position(envelope)
 
     @override
     def receive_catch_up(self, envelope: Envelope, message: CatchUp) -> None:
         """Call the solution instead of super()."""
-        server = self._server(message.founding)
+        server = self._make_interface(message.founding)
         self.solution.ask("take", server, envelope.instance, message.snapshot)
 
 
 # -- cases -----------------------------------------------------------------------------------------
 
 
-def _did(solution: Solution, link: int, function: str, *arguments: object) -> str:
+def _record_actions(solution: Solution, link: int, function: str, *arguments: object) -> str:
     """Return what *solution* does at *link*, in words."""
-    did: list[str] = []
+    actions: list[str] = []
     server = Server(
         link,
-        tell=lambda name: did.append(f"tell {name}"),
-        help=lambda name: did.append(f"help {name}"),
-        install=lambda link, state: did.append(_installs(link, state)),
+        tell=lambda name: actions.append(f"tell {name}"),
+        help=lambda name: actions.append(f"help {name}"),
+        install=lambda link, state: actions.append(_describe_install(link, state)),
     )
     solution.ask(function, server, *arguments)
-    return " and ".join(sorted(did)) or "nothing"
+    return " and ".join(sorted(actions)) or "nothing"
 
 
-def _installs(link: int, state: object) -> str:
+def _describe_install(link: int, state: object) -> str:
     return f"install {in_words(state)}, go on at link {link}"
 
 
-def _hears(sender: str, link: int, hint: str, *, own: int = 5) -> Case:
-    answers = [f"tell {sender}" if link > own else "nothing"]
-    if link < own:
+def _position_case(sender: str, link: int, hint: str, *, local_link: int = 5) -> Case:
+    answers = [f"tell {sender}" if link > local_link else "nothing"]
+    if link < local_link:
         answers = [f"help {sender}", f"help {sender} and tell {sender}"]
     return Case(
-        situation=f"A server works on link {own}. It hears that {sender} works on link {link}.",
-        ask=lambda solution: _did(solution, own, "hear", sender, link),
+        situation=f"A server works on link {local_link}. It hears that {sender} works on link {link}.",
+        ask=lambda solution: _record_actions(solution, local_link, "hear", sender, link),
         answer=answers[0],
         accepts=answers.__contains__,
         hint=hint,
     )
 
 
-def _takes(link: int, hint: str, *, own: int = 5, state: object = "the state") -> Case:
+def _snapshot_case(
+    link: int, hint: str, *, local_link: int = 5, state: object = "the state"
+) -> Case:
     return Case(
-        situation=f"A server works on link {own}. It gets {in_words(state)} after all links below "
+        situation=f"A server works on link {local_link}. It gets {in_words(state)} after all links below "
         f"{link}.",
-        ask=lambda solution: _did(solution, own, "take", link, state),
-        answer=_installs(link, state) if link > own else "nothing",
+        ask=lambda solution: _record_actions(solution, local_link, "take", link, state),
+        answer=_describe_install(link, state) if link > local_link else "nothing",
         hint=hint,
     )
 
 
 def _variations() -> Iterator[Case]:
     hint = "It only matters who is ahead, not by how much."
-    for own, link in product((5, 0, 1, 2, 1000), (4, 6, 0, 1, 2, 999, 1000, 1001, 10**6)):
-        yield _hears("C", link, hint, own=int(str(own)))  # Equal, but not the same object.
-        yield _takes(link, hint, own=int(str(own)))
+    for local_link, link in product((5, 0, 1, 2, 1000), (4, 6, 0, 1, 2, 999, 1000, 1001, 10**6)):
+        yield _position_case(
+            "C", link, hint, local_link=int(str(local_link))
+        )  # Equal, but not the same object.
+        yield _snapshot_case(link, hint, local_link=int(str(local_link)))
     for falsy in FALSY_VALUES:
-        yield _takes(8, f"{in_words(falsy)} is a state like any other.", state=falsy)
+        yield _snapshot_case(8, f"{in_words(falsy)} is a state like any other.", state=falsy)
 
 
 EXERCISE = Exercise(
@@ -181,14 +185,14 @@ EXERCISE = Exercise(
     skeleton=SKELETON,
     functions=("hear", "take"),
     cases=(
-        _hears("B", 3, "B has missed links 3 and 4, and may not know it."),
-        _hears("B", 8, "B helps a server once it hears that the server is behind."),
-        _hears(
+        _position_case("B", 3, "B has missed links 3 and 4, and may not know it."),
+        _position_case("B", 8, "B helps a server once it hears that the server is behind."),
+        _position_case(
             "B", 5, "Nobody is behind. Answering every message would start an endless exchange."
         ),
-        _takes(8, "This is what it has missed."),
-        _takes(3, "This is old news: links 3 and 4 would be undone."),
-        _takes(5, "It has that state, and has perhaps promised something on link 5 since."),
+        _snapshot_case(8, "This is what it has missed."),
+        _snapshot_case(3, "This is old news: links 3 and 4 would be undone."),
+        _snapshot_case(5, "It has that state, and has perhaps promised something on link 5 since."),
     ),
     variations=_variations,
     mixin=CatchingUp,

@@ -47,20 +47,20 @@ def find_chosen(
 A2, B3, C4 = ProposalID(2, "A"), ProposalID(3, "B"), ProposalID(4, "C")
 
 
-def _accepted(uid: PeerID, number: ProposalID, value: Value) -> Accepted:
-    return Accepted(acceptor=uid, proposal_id=number, value=value)
+def _accepted(uid: PeerID, proposal_id: ProposalID, value: Value) -> Accepted:
+    return Accepted(acceptor=uid, proposal_id=proposal_id, value=value)
 
 
 def _case(
-    heard: Sequence[Accepted], answer: ProposalID | None, hint: str, servers: str = "ABC"
+    received: Sequence[Accepted], answer: ProposalID | None, hint: str, servers: str = "ABC"
 ) -> Case:
-    told = "; ".join(
-        f"{each.acceptor} accepted {in_words(each.value)} under {each.proposal_id}"
-        for each in heard
+    description = "; ".join(
+        f"{acceptance.acceptor} accepted {in_words(acceptance.value)} under {acceptance.proposal_id}"
+        for acceptance in received
     )
     return Case(
-        situation=f"The servers are {', '.join(servers)}. This was heard: {told or 'nothing'}.",
-        ask=lambda solution: _ask(solution, heard, Quorums.majority(servers)),
+        situation=f"The servers are {', '.join(servers)}. This was heard: {description or 'nothing'}.",
+        ask=lambda solution: _call_find_chosen(solution, received, Quorums.majority(servers)),
         answer=answer,
         hint=hint,
     )
@@ -70,43 +70,47 @@ def _variations() -> Iterator[Case]:
     for size in (5, 4, 3, 2, 1, 7):
         servers = "ABCDEFG"[:size]
         for count in range(size + 1):
-            heard = [_accepted(uid, A2, "x") for uid in servers[size - count :]]
+            received = [_accepted(uid, A2, "x") for uid in servers[size - count :]]
             answer = A2 if 2 * count > size else None
-            yield _case(heard, answer, "Ask quorums whether these are enough.", servers)
+            yield _case(received, answer, "Ask quorums whether these are enough.", servers)
             if count in (size // 2, size // 2 + 1):
-                yield _case(heard * 2, answer, "Count acceptors, not messages.", servers)
-                stranger = _accepted("X", A2, "x")
-                yield _case([stranger, *heard], answer, "X has no vote.", servers)
+                yield _case(received * 2, answer, "Count acceptors, not messages.", servers)
+                non_voter = _accepted("X", A2, "x")
+                yield _case([non_voter, *received], answer, "X has no vote.", servers)
     for falsy in FALSY_VALUES:
-        heard = [_accepted(uid, A2, falsy) for uid in "AB"]
-        yield _case(heard, A2, f"{in_words(falsy)} is a value like any other.")
+        received = [_accepted(uid, A2, falsy) for uid in "AB"]
+        yield _case(received, A2, f"{in_words(falsy)} is a value like any other.")
     yield _case(
         [_accepted("A", A2, "x"), _accepted("B", ProposalID(2, "B"), "y")],
         None,
         "2.A and 2.B are two proposals.",
     )
-    yield from _in_any_order()
+    yield from _reordered_cases()
 
 
-def _in_any_order() -> Iterator[Case]:
+def _reordered_cases() -> Iterator[Case]:
     hint = "Acceptances arrive in any order, and a chosen proposal stays chosen."
     chosen = [_accepted(uid, B3, "x") for uid in "AB"]
     for other in (_accepted("A", A2, "y"), _accepted("C", A2, "y"), _accepted("C", C4, "x")):
-        for heard in permutations([*chosen, other]):
-            yield _case(heard, B3, hint)
-    for heard in permutations(
+        for received in permutations([*chosen, other]):
+            yield _case(received, B3, hint)
+    for received in permutations(
         [_accepted("A", A2, "x"), _accepted("A", B3, "y"), _accepted("C", C4, "y")]
     ):
-        yield _case(heard, None, "No proposal has two acceptors.")
-    for heard in permutations([*chosen, _accepted("B", C4, "x"), _accepted("C", C4, "x")]):
-        yield replace(_case(heard, None, hint), answer="3.B or 4.C", accepts=(B3, C4).__contains__)
+        yield _case(received, None, "No proposal has two acceptors.")
+    for received in permutations([*chosen, _accepted("B", C4, "x"), _accepted("C", C4, "x")]):
+        yield replace(
+            _case(received, None, hint), answer="3.B or 4.C", accepts=(B3, C4).__contains__
+        )
 
 
-def _ask(solution: Solution, heard: Sequence[Accepted], quorums: Quorums) -> ProposalID | None:
-    found: ProposalID | None = solution.ask(
-        "find_chosen", list(heard), quorums, gives=(ProposalID, type(None))
+def _call_find_chosen(
+    solution: Solution, received: Sequence[Accepted], quorums: Quorums
+) -> ProposalID | None:
+    chosen_id: ProposalID | None = solution.ask(
+        "find_chosen", list(received), quorums, gives=(ProposalID, type(None))
     )
-    return found
+    return chosen_id
 
 
 class Learning(PaxosInstance):
@@ -118,22 +122,22 @@ class Learning(PaxosInstance):
     def receive_accepted(self, message: Accepted) -> Resolution | None:
         if self.resolution is None:
             # Stored in the learner's own state, so that the explorer attributes it correctly.
-            heard: dict[str, Any] = self._newest
+            received: dict[str, Any] = self._newest
             name = f"{message.proposal_id} {message.acceptor}"
-            heard[f"{name} again" if name in heard else name] = message
-            acceptances = [heard[name] for name in sorted(heard)]
-            number = _ask(self.solution, acceptances, self.quorums)
-            if number is not None:
-                self.resolution = _resolution(number, acceptances)
+            received[f"{name} again" if name in received else name] = message
+            acceptances = [received[name] for name in sorted(received)]
+            proposal_id = _call_find_chosen(self.solution, acceptances, self.quorums)
+            if proposal_id is not None:
+                self.resolution = _resolution(proposal_id, acceptances)
         return self.resolution
 
 
-def _resolution(number: ProposalID, acceptances: Sequence[Accepted]) -> Resolution:
-    these = [each for each in acceptances if each.proposal_id == number]
+def _resolution(proposal_id: ProposalID, acceptances: Sequence[Accepted]) -> Resolution:
+    matching = [acceptance for acceptance in acceptances if acceptance.proposal_id == proposal_id]
     return Resolution(
-        proposal_id=number,
-        value=these[0].value if these else None,
-        acceptors=frozenset(each.acceptor for each in these),
+        proposal_id=proposal_id,
+        value=matching[0].value if matching else None,
+        acceptors=frozenset(acceptance.acceptor for acceptance in matching),
     )
 
 

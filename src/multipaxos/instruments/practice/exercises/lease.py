@@ -70,9 +70,9 @@ def other_elected(server: Server) -> None:
 
 LEASE_SECONDS = 10.0
 CLOCK_ERROR = 0.01
-AT_ONCE = 0.001
-ROUNDING = 1e-12
-UNTURNED = LEASE_SECONDS
+TIMER_SECONDS_MIN = 0.001
+ROUNDING_TOLERANCE = 1e-12
+PLACEHOLDER_TIMER_SECONDS = LEASE_SECONDS
 """Duration of a lease timer that the solution has not set yet; it must outlast the election."""
 OWN_LEASE_TIMERS = (Timer.LEASE_LEFT, Timer.LEASE_RIGHT)
 
@@ -92,24 +92,24 @@ class Server:
 
     def trust(self, seconds: float) -> None:
         """Once elected, answer reads alone until *seconds* from now."""
-        self.trusted_seconds = _checked("trust", seconds)
+        self.trusted_seconds = _validate_seconds("trust", seconds)
 
     def refuse_rivals(self, seconds: float) -> None:
         """Refuse everyone but the master for the next *seconds*."""
-        self.refused_seconds = _checked("refuse_rivals", seconds)
+        self.refused_seconds = _validate_seconds("refuse_rivals", seconds)
 
 
-def _checked(name: str, seconds: float) -> float:
+def _validate_seconds(name: str, seconds: float) -> float:
     if not is_duration(seconds):
         raise SolutionError(f"{name} takes a number of seconds, not {seconds!r}")
-    return max(seconds, AT_ONCE)
+    return max(seconds, TIMER_SECONDS_MIN)
 
 
-def _tell(
-    solution: Solution, event: str, lease: float = LEASE_SECONDS, error: float = CLOCK_ERROR
+def _call_solution(
+    solution: Solution, event: str, lease: float = LEASE_SECONDS, clock_error: float = CLOCK_ERROR
 ) -> Server:
     """Tell *solution* of *event*, and return what it used."""
-    server = Server(lease, error)
+    server = Server(lease, clock_error)
     solution.ask(event, server)
     return server
 
@@ -119,27 +119,29 @@ class Leasing(BaseReplicatedValue):
 
     strategy = Strategy(needs=("master",))
     solution: Solution
-    was_turned = False
+    was_timer_started = False
     """Whether the solution started the lease timer when the latest bid was sent."""
 
     @override
     def set_timer(self, timer: Timer, seconds: float) -> None:
         if timer in OWN_LEASE_TIMERS:
-            trusted = _tell(self.solution, "asked").trusted_seconds
-            self.was_turned = trusted is not None
-            seconds = UNTURNED if trusted is None else trusted
+            trusted = _call_solution(self.solution, "asked").trusted_seconds
+            self.was_timer_started = trusted is not None
+            seconds = PLACEHOLDER_TIMER_SECONDS if trusted is None else trusted
         elif timer is Timer.FOREIGN_LEASE:
-            seconds = _tell(self.solution, "other_elected").refused_seconds or AT_ONCE
+            seconds = (
+                _call_solution(self.solution, "other_elected").refused_seconds or TIMER_SECONDS_MIN
+            )
         super().set_timer(timer, seconds)
 
     @override
     def instance_began(self, *, learned: Link | None) -> None:
-        before = self.lease
+        old_lease = self.lease
         super().instance_began(learned=learned)
-        if self.lease is not None and self.lease is not before:
-            trusted = _tell(self.solution, "elected").trusted_seconds
-            if trusted is not None or not self.was_turned:
-                super().set_timer(self.lease, trusted or AT_ONCE)
+        if self.lease is not None and self.lease is not old_lease:
+            trusted = _call_solution(self.solution, "elected").trusted_seconds
+            if trusted is not None or not self.was_timer_started:
+                super().set_timer(self.lease, trusted or TIMER_SECONDS_MIN)
 
 
 # -- cases -----------------------------------------------------------------------------------------
@@ -151,7 +153,7 @@ def _duration_case(event: str, situation: str, hint: str, lease: float = LEASE_S
     answer = f"{action} for {lease / 2:g} to {2 * lease:g} s"
 
     def ask(solution: Solution) -> str:
-        server = _tell(solution, event, lease)
+        server = _call_solution(solution, event, lease)
         seconds = server.trusted_seconds if event == "asked" else server.refused_seconds
         if seconds is None:
             return f"never {action}"
@@ -165,27 +167,29 @@ def _late_trust_case(event: str, situation: str, hint: str) -> Case:
     answer = "begins no new count for its own lease"
 
     def ask(solution: Solution) -> str:
-        seconds = _tell(solution, event).trusted_seconds
-        is_harmless = seconds is None or (seconds == AT_ONCE and event == "other_elected")
+        seconds = _call_solution(solution, event).trusted_seconds
+        is_harmless = seconds is None or (seconds == TIMER_SECONDS_MIN and event == "other_elected")
         return answer if is_harmless else f"trusts its lease for {seconds:.4g} s from now"
 
     return Case(situation=situation, ask=ask, answer=answer, hint=hint)
 
 
-def _margin_case(lease: float, error: float) -> Case:
+def _margin_case(lease: float, clock_error: float) -> Case:
     """Return the case that the slowest master stops before the fastest of the others."""
     answer = "the master stops first"
 
     def ask(solution: Solution) -> str:
-        refused = _tell(solution, "other_elected", lease, error).refused_seconds or 0.0
-        trusted = _tell(solution, "asked", lease, error).trusted_seconds or 0.0
-        master, others = trusted * (1 + error), refused * (1 - error)
-        if master <= others * (1 + ROUNDING):
+        refused = (
+            _call_solution(solution, "other_elected", lease, clock_error).refused_seconds or 0.0
+        )
+        trusted = _call_solution(solution, "asked", lease, clock_error).trusted_seconds or 0.0
+        master_seconds, follower_seconds = trusted * (1 + clock_error), refused * (1 - clock_error)
+        if master_seconds <= follower_seconds * (1 + ROUNDING_TOLERANCE):
             return answer
-        return f"the master stops after {master:.7g} s, the others after {others:.7g} s"
+        return f"the master stops after {master_seconds:.7g} s, the others after {follower_seconds:.7g} s"
 
     return Case(
-        situation=f"The lease is {lease:g} s, and clock_error is {error:g}. The master's clock is "
+        situation=f"The lease is {lease:g} s, and clock_error is {clock_error:g}. The master's clock is "
         "slow, and those of the others are fast.",
         ask=ask,
         answer=answer,
@@ -199,8 +203,8 @@ def _variations() -> Iterator[Case]:
         "other_elected", "A server learns that another one is master.", "It has no lease to trust."
     )
     for lease in (LEASE_SECONDS, 60.0, 4.0):
-        for error in (0.1, 0.2, CLOCK_ERROR, 0.001, 0.0):
-            yield _margin_case(lease, error)
+        for clock_error in (0.1, 0.2, CLOCK_ERROR, 0.001, 0.0):
+            yield _margin_case(lease, clock_error)
         hint = "Work the time out from server.lease_seconds."
         yield _duration_case("asked", f"A server asks for a lease of {lease:g} s.", hint, lease)
         situation = f"A server learns that another one is master, for {lease:g} s."
@@ -209,7 +213,7 @@ def _variations() -> Iterator[Case]:
 
 HINT = "Whatever the clocks and the network do, the master must stop before the others do."
 
-ELECTION = """
+ELECTION_SETTINGS = """
 set lease_seconds 10
 set renewal_head_start_seconds 1
 set election_seconds_max 0.01
@@ -246,7 +250,7 @@ EXERCISE = Exercise(
     settings=("master",),
     attacks=(
         Run(
-            script=f"""{ELECTION}
+            script=f"""{ELECTION_SETTINGS}
 # A asks to be master, and is elected. B and C know it at once, A hears of it 0.8 s later.
 fire A election
 deliver A->B Prepare, A->C Prepare, B->A Promise
@@ -263,7 +267,7 @@ deliver all
             hint=HINT,
         ),
         Run(
-            script=f"""{ELECTION}
+            script=f"""{ELECTION_SETTINGS}
 # A's clock is slow, those of B and C are fast, as much as is allowed.
 clock A 0.99
 clock B 1.01

@@ -6,7 +6,7 @@ from itertools import product
 
 from typing_extensions import override
 
-from multipaxos.chain.ledger import outcome_so_far
+from multipaxos.chain.ledger import recorded_outcome
 from multipaxos.chain.links import Link, RequestID, Session, Snapshot, Update, Updates
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.instruments.practice.exercise import (
@@ -64,8 +64,8 @@ def apply(
 '''
 
 
-def _outcome(times: int, result: Result) -> str:
-    applied = {0: "not applied", 1: "applied"}.get(times, f"applied {times} times")
+def _describe_outcome(apply_count: int, result: Result) -> str:
+    applied = {0: "not applied", 1: "applied"}.get(apply_count, f"applied {apply_count} times")
     return f"{applied}, and the result is {in_words(result)}"
 
 
@@ -75,46 +75,58 @@ def _case(
     newest: Mapping[str, int],
     hint: str,
     *,
-    old: Result = "old",
-    new: Result = "new",
+    old_result: Result = "old",
+    new_result: Result = "new",
 ) -> Case:
-    """Return the case of Ann's request *sequence*; applied requests had the result *old*."""
+    """Return the case of Ann's request *sequence*; applied requests had the result *old_result*."""
 
     def ask(solution: Solution) -> str:
-        times = 0
+        apply_count = 0
 
         def do() -> Result:
-            nonlocal times
-            times += 1
-            return new
+            nonlocal apply_count
+            apply_count += 1
+            return new_result
 
         sessions = {
-            client: Session(sequence=number, link=number + 20, result=old)
+            client: Session(sequence=number, link=number + 20, result=old_result)
             for client, number in newest.items()
         }
         result = solution.ask("apply", RequestID("ann", sequence), sessions, do)
-        return _outcome(times, result)
+        return _describe_outcome(apply_count, result)
 
     last = newest.get("ann", 0)
-    answer = _outcome(1, new) if sequence > last else _outcome(0, old if sequence == last else None)
+    answer = (
+        _describe_outcome(1, new_result)
+        if sequence > last
+        else _describe_outcome(0, old_result if sequence == last else None)
+    )
     return Case(situation=situation, ask=ask, answer=answer, hint=hint)
 
 
 def _variations() -> Iterator[Case]:
     for result in (None, *FALSY_VALUES):
-        shown = in_words(result)
-        hint = f"{shown} is a result like any other: only the numbers tell what was applied."
-        before = f"Request 1 of Ann was applied, with the result {shown}."
-        yield _case(f"{before} It is chosen once more.", 1, {"ann": 1}, hint, old=result)
-        yield _case(f"{before} Her request 2 is chosen.", 2, {"ann": 1}, hint, old=result)
-        yield _case(f"Ann's request 1 is chosen, and do() gives {shown}.", 1, {}, hint, new=result)
-    for last, other in product((3, 9, 10, 1000), (1, 10, 2000)):
+        result_text = in_words(result)
+        hint = f"{result_text} is a result like any other: only the numbers tell what was applied."
+        premise = f"Request 1 of Ann was applied, with the result {result_text}."
+        yield _case(f"{premise} It is chosen once more.", 1, {"ann": 1}, hint, old_result=result)
+        yield _case(f"{premise} Her request 2 is chosen.", 2, {"ann": 1}, hint, old_result=result)
+        yield _case(
+            f"Ann's request 1 is chosen, and do() gives {result_text}.",
+            1,
+            {},
+            hint,
+            new_result=result,
+        )
+    for last, bobs_last in product((3, 9, 10, 1000), (1, 10, 2000)):
         for sequence in (1, last - 2, last - 1, last, last + 1):
             yield _case(
-                f"Ann's requests up to {last} were applied, and Bob's up to {other}. Her request "
+                f"Ann's requests up to {last} were applied, and Bob's up to {bobs_last}. Her request "
                 f"{sequence} is chosen.",
                 int(str(sequence)),  # An equal number need not be the same object.
-                {"bob": other, "ann": last} if other < last else {"ann": last, "bob": other},
+                {"bob": bobs_last, "ann": last}
+                if bobs_last < last
+                else {"ann": last, "bob": bobs_last},
                 "Compare its number with that of Ann's newest request.",
             )
 
@@ -135,22 +147,22 @@ class Applying(BaseReplicatedValue):
             for update in link.updates:
                 # The founding link is not a client's request, and changes no state.
                 if update.command[0] != MULTIPAXOS and not self.machine.is_read(update.command):
-                    self._decide(update)
+                    self._apply_solution_decision(update)
         super().learn_link(link)
 
-    def _decide(self, update: Update) -> None:
+    def _apply_solution_decision(self, update: Update) -> None:
         """Set the session of *update*'s client so that the chain does what the solution says."""
         sessions = dict(self.snapshot.sessions)
         client = update.request_id.client
         forgotten_before = self.snapshot.forgotten_before
-        is_new = outcome_so_far(update, sessions, forgotten_before) is None
+        is_new = recorded_outcome(update, sessions, forgotten_before) is None
         applied: list[Command] = []
 
         def do() -> Result:
             applied.append(update.command)
             return self.machine.apply(self.snapshot.value, update.command)[1]
 
-        newest = _without_gap(sessions, update.request_id, self.instance)
+        newest = _fill_sequence_gap(sessions, update.request_id, self.instance)
         result = self.solution.ask("apply", update.request_id, newest, do)
         if len(applied) > 1:
             raise SolutionError("apply calls do() more than once")
@@ -164,7 +176,7 @@ class Applying(BaseReplicatedValue):
         self.snapshot = replace(self.snapshot, sessions=sessions)
 
 
-def _without_gap(
+def _fill_sequence_gap(
     sessions: Mapping[str, Session], request: RequestID, link: int
 ) -> dict[str, Session]:
     """
@@ -172,10 +184,10 @@ def _without_gap(
 
     Real clients skip numbers, for reads and for requests that they gave up.
     """
-    known, before = sessions.get(request.client), request.sequence - 1
-    if before <= (0 if known is None else known.sequence):
+    session, previous_sequence = sessions.get(request.client), request.sequence - 1
+    if previous_sequence <= (0 if session is None else session.sequence):
         return dict(sessions)
-    return {**sessions, request.client: Session(sequence=before, link=link, result=None)}
+    return {**sessions, request.client: Session(sequence=previous_sequence, link=link, result=None)}
 
 
 HINT = "Work out whether this request was applied before, and how you can tell."

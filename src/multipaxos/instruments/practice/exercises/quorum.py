@@ -38,10 +38,10 @@ def is_quorum(votes: Sequence[str], servers: Collection[str]) -> bool:
 
 
 def _is_quorum(solution: Solution, votes: Sequence[str], servers: Collection[str]) -> bool:
-    found = solution.ask("is_quorum", list(votes), set(servers))
-    if found is None:
+    result = solution.ask("is_quorum", list(votes), set(servers))
+    if result is None:
         raise SolutionError("is_quorum returned None; it returns bool")
-    return bool(found)
+    return bool(result)
 
 
 def _case(votes: Sequence[str], servers: str, hint: str, *, answer: bool) -> Case:

@@ -69,8 +69,8 @@ def time_is_up(proposer: Proposer) -> None:
     raise NotImplementedError
 '''
 
-SHORTEST_SECONDS = 0.001
-PATIENT, IMPATIENT = 0.02, 30.0
+TIMER_SECONDS_MIN = 0.001
+WAIT_SECONDS_MIN, WAIT_SECONDS_MAX = 0.02, 30.0
 """Retransmitting sooner floods the network; retransmitting later keeps clients waiting."""
 ROUND_SECONDS = 0.004
 MANY_ROUNDS = 100
@@ -98,7 +98,7 @@ class Proposer:
         """Call ``time_is_up`` after *seconds*, and no earlier."""
         if not is_duration(seconds):
             raise SolutionError(f"wait takes a number of seconds, not {seconds!r}")
-        self.on_wait(max(seconds, SHORTEST_SECONDS))
+        self.on_wait(max(seconds, TIMER_SECONDS_MIN))
 
 
 class Retrying(Resolving):
@@ -114,13 +114,13 @@ class Retrying(Resolving):
 
     def _new_proposer(self) -> Proposer:
         return Proposer(
-            on_wait=self._let_wait,
+            on_wait=self._start_wait_timer,
             begin_round=self._begin_round,
             repeat=self._repeat_request,
             random=self.rng,
         )
 
-    def _let_wait(self, seconds: float) -> None:
+    def _start_wait_timer(self, seconds: float) -> None:
         timers = (Timer.RETRANSMIT, Timer.BACKOFF)
         running, other = reversed(timers) if self.proposer.is_lost else timers
         self.cancel_timer(other)
@@ -164,125 +164,136 @@ class Retrying(Resolving):
 # -- cases -----------------------------------------------------------------------------------------
 
 
-class _Rehearsal:
+class _ProposerHarness:
     """
     One proposer without a network, which remembers whatever a solution stores on it.
 
     *did* holds what the solution did in the latest call, and *seconds* its newest wait there.
     """
 
-    def __init__(self, solution: Solution, seed: int, *, lost: int = 0) -> None:
-        """Begin a round, after *lost* rounds."""
+    def __init__(self, solution: Solution, seed: int, *, lost_rounds: int = 0) -> None:
+        """Begin a round, after *lost_rounds* rounds."""
         self._solution = solution
-        self.did: set[str] = set()
-        self.seconds = 0.0
+        self.actions: set[str] = set()
+        self.wait_seconds = 0.0
         self._proposer = Proposer(
             on_wait=self._wait,
-            begin_round=lambda: self.did.add("begin a round"),
-            repeat=lambda: self.did.add("repeat"),
+            begin_round=lambda: self.actions.add("begin a round"),
+            repeat=lambda: self.actions.add("repeat"),
             random=Random(seed),
         )
         self.call("round_began")
-        for _ in range(lost):
-            self.lose().call("time_is_up")
+        for _ in range(lost_rounds):
+            self.lose_round().call("time_is_up")
             self._proposer.is_lost = False
             self.call("round_began")
 
     def call(self, function: str) -> Self:
-        self.did, self.seconds = set(), 0.0
+        self.actions, self.wait_seconds = set(), 0.0
         self._solution.ask(function, self._proposer)
         return self
 
-    def lose(self) -> Self:
+    def lose_round(self) -> Self:
         self._proposer.is_lost = True
         self._proposer.lost_rounds += 1
         return self.call("round_lost")
 
     def _wait(self, seconds: float) -> None:
-        self.did.add("wait")
-        self.seconds = seconds
+        self.actions.add("wait")
+        self.wait_seconds = seconds
 
 
-def _watched(solution: Solution, *, lost: int = 0, timeouts: int = 0) -> str:
-    """Return what proposers do after *lost* rounds, and this many *timeouts* in the next."""
-    rehearsals = [_Rehearsal(solution, seed, lost=lost) for seed in range(9)]
-    for rehearsal, _ in product(rehearsals, range(timeouts)):
-        rehearsal.call("time_is_up")
+def _observe_actions(solution: Solution, *, lost_rounds: int = 0, timeouts: int = 0) -> str:
+    """Return what proposers do after *lost_rounds* rounds, and this many *timeouts* in the next."""
+    harnesses = [_ProposerHarness(solution, seed, lost_rounds=lost_rounds) for seed in range(9)]
+    for harness, _ in product(harnesses, range(timeouts)):
+        harness.call("time_is_up")
     # A solution may draw its waits, or what it does.
-    did = min((each.did for each in rehearsals), key=len)
-    waits = [each.seconds for each in rehearsals]
-    seconds = max(waits) if max(waits) > IMPATIENT else median(waits)
-    if "wait" in did and not PATIENT <= seconds <= IMPATIENT:
-        did = did - {"wait"} | {f"wait {seconds:.3g} s"}
-    return _in_words(did)
+    actions = min((proposer.actions for proposer in harnesses), key=len)
+    waits = [proposer.wait_seconds for proposer in harnesses]
+    seconds = max(waits) if max(waits) > WAIT_SECONDS_MAX else median(waits)
+    if "wait" in actions and not WAIT_SECONDS_MIN <= seconds <= WAIT_SECONDS_MAX:
+        actions = actions - {"wait"} | {f"wait {seconds:.3g} s"}
+    return _format_actions(actions)
 
 
-def _in_words(did: set[str]) -> str:
-    return " and ".join(sorted(did)) or "nothing"
+def _format_actions(actions: set[str]) -> str:
+    return " and ".join(sorted(actions)) or "nothing"
 
 
-def _after_backoff(solution: Solution, *, lost: int = 1) -> str:
-    did = _Rehearsal(solution, 0, lost=lost - 1).lose().call("time_is_up").did
+def _actions_after_backoff(solution: Solution, *, lost_rounds: int = 1) -> str:
+    actions = (
+        _ProposerHarness(solution, 0, lost_rounds=lost_rounds - 1)
+        .lose_round()
+        .call("time_is_up")
+        .actions
+    )
     # The new round sets a wait of its own.
-    return _in_words(did - {"wait"} or did)
+    return _format_actions(actions - {"wait"} or actions)
 
 
-def _waits(solution: Solution, *, lost: int, proposers: int = 10) -> list[float]:
+def _sample_waits(solution: Solution, *, lost_rounds: int, proposers: int = 10) -> list[float]:
     """Return how long some *proposers* wait after the given number of lost rounds."""
-    return [_Rehearsal(solution, seed, lost=lost - 1).lose().seconds for seed in range(proposers)]
+    return [
+        _ProposerHarness(solution, seed, lost_rounds=lost_rounds - 1).lose_round().wait_seconds
+        for seed in range(proposers)
+    ]
 
 
-def _spread(solution: Solution, *, lost: int = 3, seconds_min: float = 0.0) -> str:
-    waits = _waits(solution, lost=lost)
+def _describe_jitter(solution: Solution, *, lost_rounds: int = 3, seconds_min: float = 0.0) -> str:
+    waits = _sample_waits(solution, lost_rounds=lost_rounds)
     return "for different times" if max(waits) - min(waits) > seconds_min else "equally long"
 
 
-def _growth(solution: Solution) -> str:
-    early, late = (mean(_waits(solution, lost=lost, proposers=200)) for lost in (1, 7))
+def _describe_growth(solution: Solution) -> str:
+    early, late = (
+        mean(_sample_waits(solution, lost_rounds=lost_rounds, proposers=200))
+        for lost_rounds in (1, 7)
+    )
     return "a wider range" if late > GROWTH_MIN * early else "the same range"
 
 
-def _bound(solution: Solution) -> str:
-    longest = max(_waits(solution, lost=MANY_ROUNDS))
-    return "some seconds" if longest <= IMPATIENT else f"up to {longest:.3g} s"
+def _describe_longest_wait(solution: Solution) -> str:
+    longest = max(_sample_waits(solution, lost_rounds=MANY_ROUNDS))
+    return "some seconds" if longest <= WAIT_SECONDS_MAX else f"up to {longest:.3g} s"
 
 
 def _variations() -> Iterator[Case]:
     yield Case(
         situation="A round has just been lost.",
-        ask=lambda solution: _in_words(_Rehearsal(solution, 0).lose().did),
+        ask=lambda solution: _format_actions(_ProposerHarness(solution, 0).lose_round().actions),
         answer="wait",
         hint="The loser of a round must give the other one time to finish.",
     )
     yield Case(
         situation=f"Two proposers have lost {MANY_ROUNDS} rounds at the same time. They wait ...",
-        ask=partial(_spread, lost=MANY_ROUNDS, seconds_min=ROUND_SECONDS),
+        ask=partial(_describe_jitter, lost_rounds=MANY_ROUNDS, seconds_min=ROUND_SECONDS),
         answer="for different times",
         hint="They must differ by more than a round takes. Limit the range, then draw from it.",
     )
     yield Case(
         situation="A round has been repeated 40 times, and still no majority has answered.",
-        ask=partial(_watched, timeouts=41),
+        ask=partial(_observe_actions, timeouts=41),
         answer="repeat and wait",
         accepts=("repeat and wait", "begin a round", "begin a round and wait").__contains__,
         hint="The network may recover at any time: never give up, and never wait for long.",
     )
-    for lost in (2, MANY_ROUNDS):
+    for lost_rounds in (2, MANY_ROUNDS):
         yield Case(
-            situation=f"After {lost} lost rounds, another one has begun.",
-            ask=partial(_watched, lost=lost),
+            situation=f"After {lost_rounds} lost rounds, another one has begun.",
+            ask=partial(_observe_actions, lost_rounds=lost_rounds),
             answer="wait",
             hint="Every request may be lost: wait, long enough for an answer, and look again.",
         )
         yield Case(
-            situation=f"After {lost} lost rounds, no majority answers the next one in time.",
-            ask=partial(_watched, lost=lost, timeouts=1),
+            situation=f"After {lost_rounds} lost rounds, no majority answers the next one in time.",
+            ask=partial(_observe_actions, lost_rounds=lost_rounds, timeouts=1),
             answer="repeat and wait",
             hint="Nobody has refused this round: look at proposer.is_lost.",
         )
         yield Case(
-            situation=f"A proposer has lost {lost} rounds, and the wait after the last is over.",
-            ask=partial(_after_backoff, lost=lost),
+            situation=f"A proposer has lost {lost_rounds} rounds, and the wait after the last is over.",
+            ask=partial(_actions_after_backoff, lost_rounds=lost_rounds),
             answer="begin a round",
             hint="Never give up: a client is waiting.",
         )
@@ -296,37 +307,37 @@ EXERCISE = Exercise(
     cases=(
         Case(
             situation="A round has begun. What does its proposer do?",
-            ask=_watched,
+            ask=_observe_actions,
             answer="wait",
             hint="The request may be lost: wait, long enough for an answer, and look again.",
         ),
         Case(
             situation="No majority has answered in time.",
-            ask=partial(_watched, timeouts=1),
+            ask=partial(_observe_actions, timeouts=1),
             answer="repeat and wait",
             hint="What is repeated may be lost as well.",
         ),
         Case(
             situation="A round was lost, and the wait after it is over.",
-            ask=_after_backoff,
+            ask=_actions_after_backoff,
             answer="begin a round",
             hint="The old number will never be granted.",
         ),
         Case(
             situation="Two proposers have lost their third round at the same time. They wait ...",
-            ask=_spread,
+            ask=_describe_jitter,
             answer="for different times",
             hint="Equal waits collide again: draw the time from proposer.random.",
         ),
         Case(
             situation="One proposer has lost one round, another seven. The second draws from ...",
-            ask=_growth,
+            ask=_describe_growth,
             answer="a wider range",
             hint="The more rounds were lost, the more time somebody needs to finish.",
         ),
         Case(
             situation=f"A proposer has lost {MANY_ROUNDS} rounds. How long does it wait?",
-            ask=_bound,
+            ask=_describe_longest_wait,
             answer="some seconds",
             hint="A range that doubles for ever soon lasts for years: give it an upper limit.",
         ),

@@ -72,18 +72,18 @@ class Server:
         """Start just after the acceptor has handled an event."""
         self.memory = memory
         self.disk = disk
-        self.did: list[str] = []
+        self.actions: list[str] = []
         self.sent: list[object] = []
         self.disk_when_sent: AcceptorState | None = None
 
     def save(self) -> None:
         """Write the memory to the disk."""
-        self.did.append("save")
+        self.actions.append("save")
         self.disk = self.memory
 
     def send(self, reply: Reply) -> None:
         """Send *reply*."""
-        self.did.append(f"send {type(reply).__name__}")
+        self.actions.append(f"send {type(reply).__name__}")
         self.sent.append(reply)
         if self.disk_when_sent is None:
             self.disk_when_sent = self.disk
@@ -99,9 +99,9 @@ def _case(disk: AcceptorState, request: Request, hint: str) -> Case:
         # What was read from a disk is never the same object as what is in memory.
         server = Server(memory=memory, disk=replace(disk))
         solution.ask("answer", server, reply)
-        if any(each != reply for each in server.sent):
+        if any(message != reply for message in server.sent):
             return "send another reply"
-        return ", then ".join(server.did) or "nothing"
+        return ", then ".join(server.actions) or "nothing"
 
     sent = f"send {type(reply).__name__}"
     answer = sent if memory == disk else f"save, then {sent}"
@@ -128,29 +128,29 @@ class Saving(PaxosInstance):
     def __init__(self, *arguments: Any, **options: Any) -> None:
         """Remember what is on the disk."""
         super().__init__(*arguments, **options)
-        self.memory = self.late = self.state
+        self.memory = self.pending_disk_state = self.state
 
     @override
     def receive_prepare(self, message: Prepare) -> Promise | Nack:
         self.state = self.memory
         reply = super().receive_prepare(message)
-        self._answer(reply)
+        self._run_solution(reply)
         return reply
 
     @override
     def receive_accept(self, message: Accept) -> Accepted | Nack:
         self.state = self.memory
         reply = super().receive_accept(message)
-        self._answer(reply)
+        self._run_solution(reply)
         return reply
 
-    def _answer(self, reply: Reply) -> None:
+    def _run_solution(self, reply: Reply) -> None:
         self.memory = self.state
-        server = Server(memory=self.memory, disk=self.late)
+        server = Server(memory=self.memory, disk=self.pending_disk_state)
         self.solution.ask("answer", server, reply)
         if server.disk_when_sent is None:
             raise SolutionError("answer sends nothing")
-        self.state, self.late = server.disk_when_sent, server.disk
+        self.state, self.pending_disk_state = server.disk_when_sent, server.disk
 
 
 HINT = "What was sent must be on the disk by then."

@@ -42,11 +42,11 @@ def choose_value(promises: Sequence[Promise], own: Value) -> Value:
 '''
 
 A2, B2, C3, D3 = ProposalID(2, "A"), ProposalID(2, "B"), ProposalID(3, "C"), ProposalID(3, "D")
-NOTHING = (LOWEST, None)
+NO_ACCEPTANCE = (LOWEST, None)
 
 
 def _case(
-    reports: Sequence[tuple[ProposalID, Value]], answer: Value, hint: str, own: Value = "z"
+    reports: Sequence[tuple[ProposalID, Value]], answer: Value, hint: str, own_value: Value = "z"
 ) -> Case:
     promises = [
         Promise(
@@ -57,14 +57,14 @@ def _case(
         )
         for uid, (accepted_id, value) in zip("ABCDE", reports, strict=False)
     ]
-    told = "; ".join(
+    description = "; ".join(
         f"{promise.acceptor} has accepted "
         + ("nothing" if number == LOWEST else f"{in_words(value)} under {number}")
         for promise, (number, value) in zip(promises, reports, strict=True)
     )
     return Case(
-        situation=f"The proposer wants {in_words(own)}. {told}.",
-        ask=lambda solution: solution.ask("choose_value", list(promises), own),
+        situation=f"The proposer wants {in_words(own_value)}. {description}.",
+        ask=lambda solution: solution.ask("choose_value", list(promises), own_value),
         answer=answer,
         hint=hint,
     )
@@ -73,20 +73,22 @@ def _case(
 def _variations() -> Iterator[Case]:
     for falsy in FALSY_VALUES:
         hint = f"{in_words(falsy)} is a value like any other: look at accepted_id instead."
-        yield _case((NOTHING, (A2, falsy)), falsy, hint)
+        yield _case((NO_ACCEPTANCE, (A2, falsy)), falsy, hint)
         yield _case(((A2, "x"), (B2, falsy)), falsy, hint)
         yield _case(((A2, falsy), (B2, "x")), "x", hint)
-        yield _case((NOTHING, NOTHING), falsy, hint, own=falsy)
-        yield _case((NOTHING, (A2, "x")), "x", hint, own=falsy)
+        yield _case((NO_ACCEPTANCE, NO_ACCEPTANCE), falsy, hint, own_value=falsy)
+        yield _case((NO_ACCEPTANCE, (A2, "x")), "x", hint, own_value=falsy)
     for size in range(1, 6):
-        yield _case([NOTHING] * size, "z", "Nobody reports anything, so the proposer is free.")
+        yield _case(
+            [NO_ACCEPTANCE] * size, "z", "Nobody reports anything, so the proposer is free."
+        )
     # The proposer's own value is among the reported ones, and the highest number changes places.
-    reports = ((A2, "w"), (B2, "z"), (C3, "y"), (D3, "x"), NOTHING)
+    reports = ((A2, "w"), (B2, "z"), (C3, "y"), (D3, "x"), NO_ACCEPTANCE)
     for size in (1, 2, 3, 5):
-        for some in permutations(reports, size):
-            number, value = max(some, key=lambda report: report[0])
+        for ordering in permutations(reports, size):
+            number, value = max(ordering, key=lambda report: report[0])
             hint = "The highest number counts, wherever it is among the promises."
-            yield _case(some, "z" if number == LOWEST else value, hint)
+            yield _case(ordering, "z" if number == LOWEST else value, hint)
     yield _case(((A2, "x"), (B2, "y"), (C3, "x")), "x", "One value can have several numbers.")
     yield _case(((A2, "x"), (B2, ["y"])), ["y"], "Pass the value on unchanged, whatever it is.")
 
@@ -115,7 +117,7 @@ class Choosing(PaxosInstance):
         return super().receive_promise(message)
 
 
-LOWER_AND_HIGHER = """
+TWO_ACCEPTED_VALUES_SCRIPT = """
 # A's x reaches C alone.
 propose A x
 deliver A->C Prepare
@@ -136,9 +138,13 @@ EXERCISE = Exercise(
     skeleton=SKELETON,
     functions=("choose_value",),
     cases=(
-        _case((NOTHING, NOTHING), "z", "Nobody reports anything, so the proposer is free."),
         _case(
-            (NOTHING, (A2, "x")), "x", "x may have been chosen, so the proposer must propose it."
+            (NO_ACCEPTANCE, NO_ACCEPTANCE), "z", "Nobody reports anything, so the proposer is free."
+        ),
+        _case(
+            (NO_ACCEPTANCE, (A2, "x")),
+            "x",
+            "x may have been chosen, so the proposer must propose it.",
         ),
         _case(((A2, "x"), (B2, "y")), "y", HINT),
         _case(((B2, "y"), (A2, "x")), "y", HINT),
@@ -157,12 +163,12 @@ EXERCISE = Exercise(
     roles=Choosing,
     attacks=(
         Run(
-            script=f"{LOWER_AND_HIGHER}fire A retransmit\ndeliver A->C Prepare, C->A Promise\n"
+            script=f"{TWO_ACCEPTED_VALUES_SCRIPT}fire A retransmit\ndeliver A->C Prepare, C->A Promise\n"
             "deliver A->C Accept",
             hint=HINT,
         ),
         Run(
-            script=f"{LOWER_AND_HIGHER}propose C z\ndeliver C->A Prepare, A->C Promise\n"
+            script=f"{TWO_ACCEPTED_VALUES_SCRIPT}propose C z\ndeliver C->A Prepare, A->C Promise\n"
             "deliver C->A Accept",
             hint=HINT,
         ),

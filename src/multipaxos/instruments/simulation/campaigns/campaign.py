@@ -18,27 +18,31 @@ from typing_extensions import override
 from composable_paxos import PeerID
 from multipaxos.composition import MASTER_ONLY
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.simulation.campaigns.search import Search, generation_of
+from multipaxos.instruments.simulation.campaigns.guided_search import GuidedSearch, generation_of
 from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
-from multipaxos.instruments.simulation.nemesis.fault_plan import HARD_LEVELS, LEVELS
-from multipaxos.instruments.simulation.nemesis.focus import FOCUSES
+from multipaxos.instruments.simulation.nemesis.fault_plan import FAULT_LEVELS, LEVELS_WITH_FAULTS
+from multipaxos.instruments.simulation.nemesis.fault_profiles import FAULT_PROFILES
 from multipaxos.instruments.simulation.nemesis.schedule import SERVERS_MAX
-from multipaxos.instruments.simulation.nemesis.swarm import VARIETY_MAX
+from multipaxos.instruments.simulation.nemesis.swarm import SWARM_SEED_MAX
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun, collecting_seldom
 from multipaxos.instruments.simulation.random_source import RandomSource
+from multipaxos.instruments.simulation.rare_states import RareState, RareStateDetector
 from multipaxos.instruments.simulation.servers.addresses import MessengerFactory
-from multipaxos.instruments.simulation.situations import Situation, Witness
-from multipaxos.instruments.simulation.statistics import Counting, Sometimes, Statistics
+from multipaxos.instruments.simulation.statistics import (
+    CoverageEvent,
+    Statistics,
+    StatisticsCollector,
+)
 from multipaxos.machines import MACHINES
 from multipaxos.machines.dictionary import Dictionary
 
-DisksOf: TypeAlias = Callable[[RunPlan], Callable[[PeerID], SimulatedDisk]]
+DiskFactoryForPlan: TypeAlias = Callable[[RunPlan], Callable[[PeerID], SimulatedDisk]]
 
-SEEDS = 1_000_000_000
+SEED_COUNT = 1_000_000_000
 """The exclusive upper bound of a run's seed."""
 
-RATES = (0.1, 0.2, 1.0, 4.0)
+REQUEST_RATES = (0.1, 0.2, 1.0, 4.0)
 """
 The choices for a run's request rate, in requests per second.
 
@@ -47,49 +51,55 @@ entry, the entry stays unfinished until another server times out and takes it ov
 is the default. At the fourth rate, servers compete for the same log entry.
 """
 
-VARIED = 0.75
+SWARM_RUN_FRACTION = 0.75
 """
 The fraction of runs that are *varied*. A varied run gets random settings and unusual conditions,
 such as tight limits; see ``nemesis.swarm``.
 """
 
-PACES = ((30.0, 0.3), (20.0, 1.0), (12.0, 4.0), (5.0, 15.0), (2.0, 50.0))
+DURATIONS_AND_RATES = ((30.0, 0.3), (20.0, 1.0), (12.0, 4.0), (5.0, 15.0), (2.0, 50.0))
 """The choices for a varied run's length in seconds and its requests per second."""
 
-FAULTLESS_LENGTH = 0.25
+FAULT_FREE_DURATION_FACTOR = 0.25
 """
 The factor by which a varied run is shortened if it has no faults, since it soon repeats itself.
 """
 
-FOCUSED = 0.85
+FAULT_PROFILE_PROBABILITY = 0.85
 """
 The probability that a run which would have no faults is given a *focus*. A focus is a set of faults
 aimed at one part of the protocol; see ``nemesis.focus``.
 """
-DECIDED_BY_FOCUS = ("focus", "variety", "seconds")
+FAULT_PROFILE_FIELDS = ("focus", "variety", "seconds")
 """
 The fields of a run's plan that are determined by a *focus* (faults aimed at one part of the
 protocol). If the user has set any of these fields, the campaign gives no run a focus.
 """
 
-SERVICE = 0.45
+REDIS_RUN_PROBABILITY = 0.45
 """
 The probability that an eligible run is a *service* run: simulated Redis clients talk to the real
 server and proxy code, instead of simple clients calling the protocol directly.
 """
-DECIDED_BY_SERVICE = (*DECIDED_BY_FOCUS, "clients", "spares", "inherited", "extra", "bug")
+REDIS_RUN_FIELDS = (*FAULT_PROFILE_FIELDS, "clients", "spares", "inherited", "extra", "bug")
 """
 Names of fields of a run's plan. If the user has set any of these fields, the campaign adds Redis
 clients to no run. (Runs with Redis clients take ten times as long as others.)
 """
 
-STATES = ("register", "dictionary", "dictionary", "dictionary")
+STATE_MACHINES = ("register", "dictionary", "dictionary", "dictionary")
 """
 The choices for a varied run's state machine. The dictionary is favoured, because ordinary runs
 already cover the register, which holds a single value.
 """
 
-CROWDS: Final[tuple[tuple[int | None, int], ...]] = ((None, 3), (None, 8), (1, 3), (2, 6), (3, 12))
+SESSION_AND_CLIENT_COUNTS: Final[tuple[tuple[int | None, int], ...]] = (
+    (None, 3),
+    (None, 8),
+    (1, 3),
+    (2, 6),
+    (3, 12),
+)
 """
 The choices for a run's clients. Each is a pair: the number of client sessions that the servers
 remember (None means all), and the number of clients.
@@ -101,41 +111,50 @@ The choices for a varied run's storage. The real formats, "log" and "json", are 
 are slower to simulate.
 """
 
-SPARES = (0, 0, 0, 1, 2)
+SPARE_SERVER_COUNTS = (0, 0, 0, 1, 2)
 """
 The choices for the number of spare servers in a varied run. If there are any, a simulated operator
 adds and removes members.
 """
 
-OPERATIONS = 0.1
+OPERATOR_RUN_FRACTION = 0.1
 """
 The fraction of runs in which a simulated operator follows the manual's procedures (a *runbook*).
 Runs of the fault level "none" are never picked for this.
 """
-DECIDED_BY_OPERATIONS = ("focus", "seconds", "spares", "storage")
+OPERATOR_RUN_FIELDS = ("focus", "seconds", "spares", "storage")
 """
 Names of fields of a run's plan. If the user has set any of these fields, the campaign does not add
 a simulated administrator (an *operator*) who follows the manual's procedures.
 """
-OPERATIONS_SECONDS = 40.0
-FOUNDERS = (1, 1, 1, 2, 3, 3)
+OPERATOR_RUN_SECONDS = 40.0
+INITIAL_CLUSTER_SIZES = (1, 1, 1, 2, 3, 3)
 """
 The choices for the initial size of a cluster to which a simulated administrator will add servers.
 Small sizes are favoured, so that the original members soon become a minority as the cluster grows.
 """
-MACHINES_OF_OPERATOR = 5
+OPERATOR_RUN_HOSTS = 5
 
-INHERITED = 0.1
+OLD_RELEASE_PROBABILITY = 0.1
 """The probability that a run with random settings starts from a log created by an older release."""
 
-FREE = ("variety", "seconds", "sessions", "clients", "state", "storage", "spares", "inherited")
+RANDOMIZED_FIELDS = (
+    "variety",
+    "seconds",
+    "sessions",
+    "clients",
+    "state",
+    "storage",
+    "spares",
+    "inherited",
+)
 """The fields of a run's plan that may be given random values, unless the user has set them."""
 
-_USUAL = RunPlan(seed=0)
+_DEFAULT_PLAN = RunPlan(seed=0)
 
-DEMANDING_RUNS_MIN = 500
+COVERAGE_CHECK_RUNS_MIN = 500
 """
-A campaign with at least this many runs fails unless it sees every event in ``Sometimes``. Shorter
+A campaign with at least this many runs fails unless it sees every event in ``CoverageEvent``. Shorter
 campaigns are exempt, because they may miss some events by chance.
 """
 
@@ -148,7 +167,7 @@ class Combination:
     master: bool = False
     without: tuple[str, ...] = ()
 
-    def has(self, *strategies: str) -> bool:
+    def has_master_with(self, *strategies: str) -> bool:
         """Tell whether this combination has a master (a leader) and all the given *strategies*."""
         return self.master and not {*strategies} & {*self.without}
 
@@ -190,9 +209,9 @@ class CampaignPlan:
 
     seed: int
     runs: int
-    levels: Sequence[str] = LEVELS
+    levels: Sequence[str] = FAULT_LEVELS
     combinations: Sequence[Combination] = COMBINATIONS
-    rates: Sequence[float] = RATES
+    rates: Sequence[float] = REQUEST_RATES
     pattern: RunPlan = field(default_factory=lambda: RunPlan(seed=0))
     settled: frozenset[str] = frozenset()
     has_service: bool = True
@@ -200,88 +219,104 @@ class CampaignPlan:
     first_seed: int | None = None
     """The seed of the first run, if it is not to be drawn like the others."""
 
-    def run(self, number: int, search: Search | None = None) -> "CampaignRun":
+    def plan_run(self, number: int, search: GuidedSearch | None = None) -> "CampaignRun":
         """
         Return the run with the given *number*, counting from zero.
 
         If *search* is given, it may make the run imitate an earlier one that hit a rare situation.
         """
         source = RandomSource(f"{self.seed}/campaign/{number}")
-        rest, place = divmod(number, len(self.levels))
-        rest, which = divmod(rest, len(self.combinations))
-        combination = self.combinations[which]
-        given = self.first_seed if number == 0 else None
+        quotient, level_index = divmod(number, len(self.levels))
+        quotient, combination_index = divmod(quotient, len(self.combinations))
+        combination = self.combinations[combination_index]
+        fixed_seed = self.first_seed if number == 0 else None
         plan = replace(
             self.pattern,
-            seed=source.choice("seed", range(SEEDS)) if given is None else given,
-            faults=self.levels[place],
+            seed=source.choice("seed", range(SEED_COUNT)) if fixed_seed is None else fixed_seed,
+            faults=self.levels[level_index],
             servers=combination.servers,
             master=combination.master,
             without=combination.without,
-            founded=self.pattern.founded or rest % 2 == 1,
+            founded=self.pattern.founded or quotient % 2 == 1,
             rate=source.choice("rate", self.rates),
         )
-        if self._draws_operations(plan, source):
-            plan = self._operate(plan, source)
-        elif self._draws_service(plan, source):
-            plan = self._serve(plan)
-        elif source.happens("focused", FOCUSED):
-            plan = self._focus(plan, source)
-        if plan.focus is not None or source.happens("varied", VARIED):
-            plan = self._vary(plan, source)
+        if self._should_add_operator(plan, source):
+            plan = self._with_operator(plan, source)
+        elif self._should_add_redis_clients(plan, source):
+            plan = self._with_redis_clients(plan)
+        elif source.happens("focused", FAULT_PROFILE_PROBABILITY):
+            plan = self._with_fault_profile(plan, source)
+        if plan.focus is not None or source.happens("varied", SWARM_RUN_FRACTION):
+            plan = self._with_random_fields(plan, source)
         if search is not None and not (plan.operations or plan.has_redis_clients):
-            plan = search.lead(number, plan, source.stream("search"))
+            plan = search.choose_plan(number, plan, source.stream("search"))
         combination = Combination(servers=plan.servers, master=plan.master, without=plan.without)
         name = "with an operator" if plan.operations else combination.name
         name = "with Redis clients" if plan.has_redis_clients else name
         return CampaignRun(number=number, combination=name, plan=plan)
 
-    def _draws_operations(self, plan: RunPlan, source: RandomSource) -> bool:
+    def _should_add_operator(self, plan: RunPlan, source: RandomSource) -> bool:
         if plan.operations:
             return True
-        is_free = plan.demands_progress and all(map(self._is_free, DECIDED_BY_OPERATIONS))
-        return is_free and plan.faults != "none" and source.happens("operations", OPERATIONS)
+        options_allow = plan.demands_progress and all(map(self._is_unset, OPERATOR_RUN_FIELDS))
+        return (
+            options_allow
+            and plan.faults != "none"
+            and source.happens("operations", OPERATOR_RUN_FRACTION)
+        )
 
-    def _operate(self, plan: RunPlan, source: RandomSource) -> RunPlan:
+    def _with_operator(self, plan: RunPlan, source: RandomSource) -> RunPlan:
         """
         Return *plan* with a simulated administrator (an *operator*) added.
 
         Also choose suitable servers, storage and duration, unless the user has set them.
         """
-        servers = source.choice("founders", FOUNDERS) if self._is_free("servers") else plan.servers
-        drawn: dict[str, Any] = {
+        servers = (
+            source.choice("founders", INITIAL_CLUSTER_SIZES)
+            if self._is_unset("servers")
+            else plan.servers
+        )
+        random_values: dict[str, Any] = {
             "servers": servers,
-            "spares": min(max(1, MACHINES_OF_OPERATOR - servers), SERVERS_MAX - servers),
+            "spares": min(max(1, OPERATOR_RUN_HOSTS - servers), SERVERS_MAX - servers),
             "storage": source.choice("storage", ("log", "log", "log", "json")),
-            "seconds": OPERATIONS_SECONDS,
+            "seconds": OPERATOR_RUN_SECONDS,
         }
-        free: dict[str, Any] = {name: drawn[name] for name in drawn if self._is_free(name)}
-        rate = min(plan.rate, 1.0) if self.rates == RATES else plan.rate
-        return replace(plan, operations=True, rate=rate, **free)
+        overrides: dict[str, Any] = {
+            name: random_values[name] for name in random_values if self._is_unset(name)
+        }
+        rate = min(plan.rate, 1.0) if self.rates == REQUEST_RATES else plan.rate
+        return replace(plan, operations=True, rate=rate, **overrides)
 
     @property
     def adds_redis_clients(self) -> bool:
         """Whether the user's options allow some runs of this campaign to have Redis clients."""
-        is_free = self.rates == RATES and all(map(self._is_free, DECIDED_BY_SERVICE))
-        is_free &= self._is_free("state") or self.pattern.state == Dictionary.kind
-        return self.has_service and is_free
+        options_allow = self.rates == REQUEST_RATES and all(map(self._is_unset, REDIS_RUN_FIELDS))
+        options_allow &= self._is_unset("state") or self.pattern.state == Dictionary.kind
+        return self.has_service and options_allow
 
-    def _draws_service(self, plan: RunPlan, source: RandomSource) -> bool:
-        has_all = not plan.without or self._completed(plan) != plan
-        return self.adds_redis_clients and has_all and source.happens("service", SERVICE)
+    def _should_add_redis_clients(self, plan: RunPlan, source: RandomSource) -> bool:
+        has_all_strategies = not plan.without or self._with_all_strategies(plan) != plan
+        return (
+            self.adds_redis_clients
+            and has_all_strategies
+            and source.happens("service", REDIS_RUN_PROBABILITY)
+        )
 
-    def _serve(self, plan: RunPlan) -> RunPlan:
+    def _with_redis_clients(self, plan: RunPlan) -> RunPlan:
         """
         Return *plan* with Redis clients added.
 
         If the plan has no faults, raise its fault level to "rough", provided that the campaign
         includes that level.
         """
-        is_idle = plan.faults == "none" and "rough" in self.levels
-        faults = "rough" if is_idle else plan.faults
-        return replace(self._completed(plan), faults=faults, focus="service", founded=True)
+        needs_faults = plan.faults == "none" and "rough" in self.levels
+        faults = "rough" if needs_faults else plan.faults
+        return replace(
+            self._with_all_strategies(plan), faults=faults, focus="service", founded=True
+        )
 
-    def _completed(self, plan: RunPlan) -> RunPlan:
+    def _with_all_strategies(self, plan: RunPlan) -> RunPlan:
         """
         Return a copy of *plan* whose list of disabled protocol features (``without``) is empty.
 
@@ -291,50 +326,72 @@ class CampaignPlan:
         is_allowed = Combination(servers=plan.servers, master=True) in self.combinations
         return replace(plan, without=()) if is_allowed else plan
 
-    def _vary(self, plan: RunPlan, source: RandomSource) -> RunPlan:
+    def _with_random_fields(self, plan: RunPlan, source: RandomSource) -> RunPlan:
         """Return *plan* with random values in the fields that the user has not set."""
-        seconds, rate = source.choice("pace", PACES)
-        sessions, clients = source.choice("crowd", CROWDS)
-        drawn: dict[str, Any] = {
-            "variety": source.choice("variety", range(VARIETY_MAX + 1)),
-            "seconds": seconds if plan.faults in HARD_LEVELS else FAULTLESS_LENGTH * seconds,
+        seconds, rate = source.choice("pace", DURATIONS_AND_RATES)
+        sessions, clients = source.choice("crowd", SESSION_AND_CLIENT_COUNTS)
+        random_values: dict[str, Any] = {
+            "variety": source.choice("variety", range(SWARM_SEED_MAX + 1)),
+            "seconds": seconds
+            if plan.faults in LEVELS_WITH_FAULTS
+            else FAULT_FREE_DURATION_FACTOR * seconds,
             "rate": rate,
             "sessions": sessions,
             "clients": clients,
-            "state": source.choice("state", STATES),
+            "state": source.choice("state", STATE_MACHINES),
             "storage": source.choice("storage", STORAGES),
-            "spares": source.choice("spares", SPARES),
-            "inherited": source.happens("inherited", INHERITED) and plan.can_inherit,
+            "spares": source.choice("spares", SPARE_SERVER_COUNTS),
+            "inherited": source.happens("inherited", OLD_RELEASE_PROBABILITY) and plan.can_inherit,
         }
         if plan.focus is not None:
-            drawn |= {"storage": "simulated", "spares": 0, **FOCUSES[plan.focus].plan}
-        kept = DECIDED_BY_OPERATIONS if plan.operations else ()
-        free = {name: drawn[name] for name in FREE if self._is_free(name) and name not in kept}
-        if "seconds" in free and self.rates == RATES:
-            free["rate"] = drawn["rate"]
-        return replace(plan, **free)
+            random_values |= {
+                "storage": "simulated",
+                "spares": 0,
+                **FAULT_PROFILES[plan.focus].plan_overrides,
+            }
+        fixed_fields = OPERATOR_RUN_FIELDS if plan.operations else ()
+        overrides = {
+            name: random_values[name]
+            for name in RANDOMIZED_FIELDS
+            if self._is_unset(name) and name not in fixed_fields
+        }
+        if "seconds" in overrides and self.rates == REQUEST_RATES:
+            overrides["rate"] = random_values["rate"]
+        return replace(plan, **overrides)
 
-    def _focus(self, plan: RunPlan, source: RandomSource) -> RunPlan:
+    def _with_fault_profile(self, plan: RunPlan, source: RandomSource) -> RunPlan:
         """
         Return *plan* with a *focus* added: faults that are aimed at one part of the protocol.
 
         Return *plan* unchanged if it already has faults, or if the user's options forbid a focus.
         """
-        hard = [level for level in self.levels if level in HARD_LEVELS]
-        if not hard or plan.faults in hard or not all(map(self._is_free, DECIDED_BY_FOCUS)):
+        faulty_levels = [level for level in self.levels if level in LEVELS_WITH_FAULTS]
+        if (
+            not faulty_levels
+            or plan.faults in faulty_levels
+            or not all(map(self._is_unset, FAULT_PROFILE_FIELDS))
+        ):
             return plan
-        present = set(plan.strategies)
-        names = [name for name, focus in FOCUSES.items() if present.issuperset(focus.strategies)]
-        names = [name for name in names for _ in range(FOCUSES[name].weight)]
+        enabled_strategies = set(plan.strategies)
+        names = [
+            name
+            for name, focus in FAULT_PROFILES.items()
+            if enabled_strategies.issuperset(focus.strategies)
+        ]
+        names = [name for name in names for _ in range(FAULT_PROFILES[name].weight)]
         focus = source.choice("focus", names)
-        if FOCUSES[focus].is_complete:
-            plan = self._completed(plan)
-        return replace(plan, faults=hard[0], focus=focus, founded=True)
+        if FAULT_PROFILES[focus].needs_all_strategies:
+            plan = self._with_all_strategies(plan)
+        return replace(plan, faults=faulty_levels[0], focus=focus, founded=True)
 
-    def _is_free(self, name: str) -> bool:
-        return name not in self.settled and getattr(self.pattern, name) == getattr(_USUAL, name)
+    def _is_unset(self, name: str) -> bool:
+        return name not in self.settled and getattr(self.pattern, name) == getattr(
+            _DEFAULT_PLAN, name
+        )
 
-    def generations(self, search: Search, first: int = 0) -> Iterator[Iterator["CampaignRun"]]:
+    def generations(
+        self, search: GuidedSearch, first: int = 0
+    ) -> Iterator[Iterator["CampaignRun"]]:
         """
         Yield the runs one generation at a time, starting with run number *first*.
 
@@ -344,30 +401,43 @@ class CampaignPlan:
         """
         while first < self.runs:
             end = min(generation_of(first).stop, self.runs)
-            yield (self.run(number, search) for number in range(first, end))
+            yield (self.plan_run(number, search) for number in range(first, end))
             first = end
 
     @property
-    def demanded(self) -> tuple[Sometimes, ...]:
+    def required_events(self) -> tuple[CoverageEvent, ...]:
         """The events that must occur at least once in this campaign."""
-        is_hard = any(level in HARD_LEVELS for level in self.levels)
-        if self.pattern.bug is not None or self.runs < DEMANDING_RUNS_MIN or not is_hard:
+        has_faults = any(level in LEVELS_WITH_FAULTS for level in self.levels)
+        if self.pattern.bug is not None or self.runs < COVERAGE_CHECK_RUNS_MIN or not has_faults:
             return ()
-        stacks = [c for c in self.combinations if c.servers >= RIVALS_MIN]
+        large_combinations = [
+            combination
+            for combination in self.combinations
+            if combination.servers >= COVERAGE_CHECK_SERVERS_MIN
+        ]
         possible = {
-            Sometimes.LEASE_LOSS: any(c.has(*MASTER_ONLY) for c in stacks),
-            Sometimes.LOCAL_READ: any(c.has(*MASTER_ONLY) for c in stacks),
-            Sometimes.FORWARDED: any(c.has("forwarding", "master") for c in stacks),
+            CoverageEvent.LEASE_LOSS: any(
+                combination.has_master_with(*MASTER_ONLY) for combination in large_combinations
+            ),
+            CoverageEvent.LOCAL_READ: any(
+                combination.has_master_with(*MASTER_ONLY) for combination in large_combinations
+            ),
+            CoverageEvent.FORWARDED: any(
+                combination.has_master_with("forwarding", "master")
+                for combination in large_combinations
+            ),
             # Demand a failed conditional command only from the built-in state machines, because a
             # custom one may have no conditional commands.
-            Sometimes.FAILED_CONDITION: self.pattern.state in MACHINES,
+            CoverageEvent.FAILED_CONDITION: self.pattern.state in MACHINES,
         }
-        return tuple(each for each in Sometimes if stacks and possible.get(each, True))
+        return tuple(
+            event for event in CoverageEvent if large_combinations and possible.get(event, True)
+        )
 
 
-RIVALS_MIN = 3
+COVERAGE_CHECK_SERVERS_MIN = 3
 """
-The smallest cluster size at which a campaign must see the events in ``Sometimes``. A smaller
+The smallest cluster size at which a campaign must see the events in ``CoverageEvent``. A smaller
 cluster tolerates no failure and rarely refuses a proposal.
 """
 
@@ -392,13 +462,13 @@ class RunReport:
 
     run: CampaignRun
     statistics: Statistics
-    situations: tuple[Situation, ...] = ()
+    rare_states: tuple[RareState, ...] = ()
     """The rare situations that the run reached."""
     violation: InvariantViolation | None = None
     """The invariant that the run broke, if any."""
-    fault: str | None = None
+    exception_traceback: str | None = None
     """The traceback of an unexpected exception, if there was one."""
-    undecided: str | None = None
+    inconclusive_reason: str | None = None
     """Why the linearizability check gave up, if it did."""
     machine_error: str | None = None
     """The first traceback from a user's state machine, if there was one."""
@@ -406,69 +476,69 @@ class RunReport:
     @property
     def failed(self) -> bool:
         """Whether anything was wrong."""
-        return self.violation is not None or self.fault is not None
+        return self.violation is not None or self.exception_traceback is not None
 
 
 @collecting_seldom()
-def play(
+def execute_run(
     run: CampaignRun,
     *,
-    disks_of: DisksOf,
+    disk_factory_for: DiskFactoryForPlan,
     messengers: MessengerFactory | None = None,
 ) -> RunReport:
     """
     Play *run* and report on it. Campaign workers call this.
 
-    *disks_of* takes a plan and returns a factory for the servers' disks. *messengers* is a factory
+    *disk_factory_for* takes a plan and returns a factory for the servers' disks. *messengers* is a factory
     for the servers' real message encoders and address books. It is used only in runs that have a
     simulated administrator.
     """
-    counting = Counting()
+    collector = StatisticsCollector()
     random_run = RandomRun(
         run.plan,
-        observers=(counting,),
-        disks=disks_of(run.plan),
+        observers=(collector,),
+        disks=disk_factory_for(run.plan),
         messengers=messengers,
     )
-    witness = Witness(random_run.cluster)
-    random_run.cluster.watch(witness)
+    detector = RareStateDetector(random_run.cluster)
+    random_run.cluster.watch(detector)
     violation: InvariantViolation | None = None
-    fault: str | None = None
+    exception_traceback: str | None = None
     try:
         violation = random_run.violation()
     except Exception:  # noqa: BLE001 - any error is reported as this run's failure
-        fault = traceback.format_exc()
-    statistics = counting.result(random_run.cluster.invariants.chosen, random_run.result())
+        exception_traceback = traceback.format_exc()
+    statistics = collector.result(random_run.cluster.invariants.chosen, random_run.result())
     return RunReport(
         run=run,
         statistics=statistics,
-        situations=tuple(situation for situation, count in witness.counts.items() if count),
+        rare_states=tuple(rare_state for rare_state, count in detector.counts.items() if count),
         violation=violation,
-        fault=fault,
-        undecided=random_run.undecided,
+        exception_traceback=exception_traceback,
+        inconclusive_reason=random_run.undecided,
         machine_error=random_run.machine_error,
     )
 
 
-def in_order(reports: Iterable[RunReport], first: int = 0) -> Iterator[RunReport]:
+def in_run_order(reports: Iterable[RunReport], first: int = 0) -> Iterator[RunReport]:
     """Yield *reports* by run number, starting at *first*, whatever order they arrive in."""
-    early: dict[int, RunReport] = {}
+    out_of_order: dict[int, RunReport] = {}
     expected = first
     for report in reports:
-        early[report.run.number] = report
-        while expected in early:
-            yield early.pop(expected)
+        out_of_order[report.run.number] = report
+        while expected in out_of_order:
+            yield out_of_order.pop(expected)
             expected += 1
 
 
 @dataclass(slots=True)
-class Tally:
+class CampaignTotals:
     """A campaign's running totals: overall, by fault level, and by combination."""
 
     total: Statistics = field(default_factory=Statistics)
     by_level: dict[str, Statistics] = field(default_factory=dict)
     by_combination: dict[str, Statistics] = field(default_factory=dict)
-    undecided: int = 0
+    inconclusive_runs: int = 0
     """The number of runs on which the linearizability check gave up."""
     machine_error: str | None = None
     """The first traceback from a user's state machine in any run."""
@@ -477,7 +547,7 @@ class Tally:
         """Add one run."""
         statistics = report.statistics
         self.total += statistics
-        self.undecided += report.undecided is not None
+        self.inconclusive_runs += report.inconclusive_reason is not None
         self.machine_error = self.machine_error or report.machine_error
         for sums, key in (
             (self.by_level, report.run.plan.faults),

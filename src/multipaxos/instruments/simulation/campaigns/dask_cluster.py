@@ -17,23 +17,23 @@ from multipaxos.instruments.simulation.campaigns.workers import WorkerLostError
 Task = TypeVar("Task")
 Report = TypeVar("Report")
 
-CONNECT_SECONDS = 5.0
-WORKERS_SECONDS = 5.0
+CONNECT_TIMEOUT_SECONDS = 5.0
+WORKERS_TIMEOUT_SECONDS = 5.0
 TASKS_PER_THREAD = 3
 """Runs queued per worker thread, so that no thread sits idle."""
 
 
-class ClusterError(Exception):
+class DaskClusterError(Exception):
     """A Dask cluster cannot be used; the message says why, and what to do."""
 
 
-def reports_of_cluster(
-    address: str, work: Callable[[Task], Report], generations: Iterable[Iterable[Task]]
+def run_on_dask(
+    address: str, work: Callable[[Task], Report], batches: Iterable[Iterable[Task]]
 ) -> Iterator[Report]:
     """
     Yield the results of tasks on the Dask cluster at *address*, as they finish.
 
-    Each of *generations* is a group of tasks. The next group is requested only once all results of
+    Each of *batches* is a group of tasks. The next group is requested only once all results of
     the previous group are consumed.
 
     Raises ClusterError if the cluster is unusable from the start, and WorkerLostError if a task
@@ -45,14 +45,16 @@ def reports_of_cluster(
         _check_workers(client, address)
         # Without pure=False, Dask would treat equal tasks as one, with one result.
         submit = partial(client.submit, work, pure=False)
-        for waiting in map(iter, generations):
+        for pending_tasks in map(iter, batches):
             window = TASKS_PER_THREAD * sum(client.nthreads().values())
             # The futures are not kept in a list, so that Dask can free each report once it is
             # fetched.
-            done = distributed.as_completed(map(submit, islice(waiting, window)), loop=client.loop)
+            done = distributed.as_completed(
+                map(submit, islice(pending_tasks, window)), loop=client.loop
+            )
             for future in done:
-                report = _report_of(future, address)
-                done.update([submit(task) for task in islice(waiting, 1)])
+                report = _fetch_report(future, address)
+                done.update([submit(task) for task in islice(pending_tasks, 1)])
                 yield report
     finally:
         # Tasks that are still running are no longer needed.
@@ -68,42 +70,42 @@ def _import_dask() -> Any:
     try:
         return importlib.import_module("distributed")
     except ImportError as error:
-        raise ClusterError(
+        raise DaskClusterError(
             f"Dask is not installed here ({error}): pip install distributed"
         ) from error
 
 
 def _connect(distributed: Any, address: str) -> Any:
     try:
-        return distributed.Client(address, timeout=CONNECT_SECONDS, set_as_default=False)
+        return distributed.Client(address, timeout=CONNECT_TIMEOUT_SECONDS, set_as_default=False)
     except (OSError, ValueError) as error:
-        raise ClusterError(f"no Dask scheduler answers at {address}: {error}") from error
+        raise DaskClusterError(f"no Dask scheduler answers at {address}: {error}") from error
 
 
 def _check_workers(client: Any, address: str) -> None:
     try:
-        client.wait_for_workers(1, timeout=WORKERS_SECONDS)
+        client.wait_for_workers(1, timeout=WORKERS_TIMEOUT_SECONDS)
     except TimeoutError as error:
-        raise ClusterError(f"the Dask cluster at {address} has no workers") from error
-    ours = installed_version()
+        raise DaskClusterError(f"the Dask cluster at {address} has no workers") from error
+    local_version = installed_version()
     try:
-        theirs = client.run(installed_version)
+        worker_versions = client.run(installed_version)
     except Exception as error:
-        raise ClusterError(
-            f"a worker of {address} cannot run it ({error}): install multipaxos {ours} there"
+        raise DaskClusterError(
+            f"a worker of {address} cannot run it ({error}): install multipaxos {local_version} there"
         ) from error
-    for worker, installed in theirs.items():
-        if installed != ours:
-            raise ClusterError(
-                f"worker {worker} has multipaxos {installed}, but this is {ours}: a seed may mean "
+    for worker, installed in worker_versions.items():
+        if installed != local_version:
+            raise DaskClusterError(
+                f"worker {worker} has multipaxos {installed}, but this is {local_version}: a seed may mean "
                 "something else there"
             )
 
 
-def _report_of(future: Any, address: str) -> Any:
+def _fetch_report(future: Any, address: str) -> Any:
     if future.status == "finished":
         return future.result()
-    what = "did not finish: it went away, or somebody cancelled the runs"
+    problem = "did not finish: it went away, or somebody cancelled the runs"
     if future.status == "error":
-        what = f"failed at a run: {future.exception()}"
-    raise WorkerLostError(f"the Dask cluster at {address} {what}")
+        problem = f"failed at a run: {future.exception()}"
+    raise WorkerLostError(f"the Dask cluster at {address} {problem}")

@@ -12,8 +12,8 @@ from random import Random
 from typing import Any
 
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.simulation.delta_debugging import leave_out
-from multipaxos.instruments.simulation.nemesis.fault_plan import PARTS
+from multipaxos.instruments.simulation.delta_debugging import minimize
+from multipaxos.instruments.simulation.nemesis.fault_plan import SWITCHABLE_FAULTS
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.workloads.schedule import Request
 
@@ -21,55 +21,55 @@ ATTEMPTS_MAX = 400
 HALVINGS_MAX = 6
 SERVERS_MIN = 3
 """With fewer servers, a majority is all of them, so most broken rules could do no harm."""
-MISSES_MAX = 50
+PASSING_SAMPLES_MAX = 50
 """The search among random selections of requests ends after this many in a row have passed."""
-FEW_REQUESTS = 3
+SAMPLED_REQUESTS_MIN = 3
 """That search also ends when no more than this many requests are left."""
-BY_KINDS = 0.8
+DROP_KINDS_PROBABILITY = 0.8
 """The fraction of those selections that leave out whole kinds of requests, if that is possible."""
 RARE_REQUESTS_MAX = 5
 """A kind with at most this many requests, such as an operator's, is never left out as a whole."""
 
 
 @dataclass
-class Shrinking:
+class Shrinker:
     """
-    Searches for a smaller *plan* that still violates the invariant called *name*.
+    Searches for a smaller *plan* that still violates the invariant called *invariant_name*.
 
     It plays at most *attempts_max* runs. Before each run it calls *on_attempt*, passing the number
     of runs so far and the smallest failing plan so far.
     """
 
     plan: RunPlan
-    name: str
-    play: Callable[[RunPlan], InvariantViolation | None]
+    invariant_name: str
+    run_plan: Callable[[RunPlan], InvariantViolation | None]
     attempts_max: int = ATTEMPTS_MAX
     on_attempt: Callable[[int, RunPlan], None] = lambda _attempts, _plan: None
     attempts: int = 0
 
-    def smallest(self) -> RunPlan:
+    def shrink(self) -> RunPlan:
         """Try all ways to make the plan smaller, again and again, until none helps."""
         before = None
         while self.plan != before and self.attempts < self.attempts_max:
             before = self.plan
             if self.plan.has_redis_clients:
-                self._leave_out_at_random()
-            self._take_shorter_runs()
+                self._leave_out_random_requests()
+            self._reduce_duration()
             if self.plan.has_redis_clients:
                 # With Redis clients, requests take most of a run's time, so remove requests before
                 # trying the other reductions. Remove faults even earlier, because more requests can
                 # then be removed.
                 self._leave_out_faults()
                 self._leave_out_requests()
-            self._take_fewer_servers()
-            self._leave_out_parts()
+            self._reduce_servers()
+            self._disable_features()
             self._leave_out_faults()
             self._leave_out_requests()
         # A shorter run may have lost some of the requests that were kept before.
         numbers = tuple(request.number for request in self.plan.request_schedule())
         return replace(self.plan, kept_requests=self.plan.kept_requests and numbers)
 
-    def _accepts(self, **changes: Any) -> bool:
+    def _keep_if_failing(self, **changes: Any) -> bool:
         """Apply *changes* to the plan, and keep them if it still violates the same invariant."""
         candidate = replace(self.plan, **changes)
         if self.attempts >= self.attempts_max or candidate == self.plan:
@@ -77,47 +77,49 @@ class Shrinking:
         self.on_attempt(self.attempts, self.plan)
         self.attempts += 1
         try:
-            violation = self.play(candidate)
+            violation = self.run_plan(candidate)
         except Exception:  # noqa: BLE001 - a user's mixin may crash in the smaller run
             return False
-        if violation is None or violation.name != self.name:
+        if violation is None or violation.name != self.invariant_name:
             return False
         self.plan = candidate
         return True
 
-    def _take_shorter_runs(self) -> None:
+    def _reduce_duration(self) -> None:
         """Find the shortest failing duration by bisection."""
         too_short = 0.0
         for _ in range(HALVINGS_MAX):
             seconds = round((too_short + self.plan.seconds) / 2, 1)
-            if not self._accepts(seconds=seconds):
+            if not self._keep_if_failing(seconds=seconds):
                 too_short = seconds
 
-    def _take_fewer_servers(self) -> None:
-        while self.plan.servers > SERVERS_MIN and self._accepts(servers=self.plan.servers - 1):
+    def _reduce_servers(self) -> None:
+        while self.plan.servers > SERVERS_MIN and self._keep_if_failing(
+            servers=self.plan.servers - 1
+        ):
             pass
 
-    def _leave_out_parts(self) -> None:
+    def _disable_features(self) -> None:
         """
         Try to simplify the run in three ways.
 
         Switch off each kind of fault (such as message loss), start from a cluster that is already
         set up, and use only one client.
         """
-        for part in PARTS:
-            if part not in self.plan.switched_off:
-                off = (*self.plan.switched_off, part)
-                if self.plan.fault_plan() != self.plan.fault_plan().without(part):
-                    self._accepts(switched_off=off)
-        self._accepts(founded=True)
-        self._accepts(clients=1)
+        for feature in SWITCHABLE_FAULTS:
+            if feature not in self.plan.switched_off:
+                disabled = (*self.plan.switched_off, feature)
+                if self.plan.fault_plan() != self.plan.fault_plan().without(feature):
+                    self._keep_if_failing(switched_off=disabled)
+        self._keep_if_failing(founded=True)
+        self._keep_if_failing(clients=1)
 
     def _leave_out_faults(self) -> None:
         numbers = tuple(fault.number for fault in self.plan.fault_schedule())
         numbers += tuple(step.number for step in self.plan.step_schedule())
-        leave_out(numbers, lambda kept: self._accepts(kept_faults=kept))
+        minimize(numbers, lambda kept_numbers: self._keep_if_failing(kept_faults=kept_numbers))
 
-    def _leave_out_at_random(self) -> None:
+    def _leave_out_random_requests(self) -> None:
         """
         Keep trying random selections of the requests, each at a slightly different rate.
 
@@ -125,21 +127,23 @@ class Shrinking:
         changes the timing of the others. So a selection that passes once may still hold the cause.
         Another rate moves all requests by some milliseconds, and gives the race another chance.
         """
-        rng, rate, misses = Random(self.attempts), self.plan.rate, 0
+        rng, rate, passing_samples = Random(self.attempts), self.plan.rate, 0
         requests = self.plan.request_schedule()
-        while len(requests) > FEW_REQUESTS and misses < MISSES_MAX:
-            kept = tuple(request.number for request in _selection(requests, rng))
-            if self._accepts(kept_requests=kept, rate=float(f"{rate * rng.uniform(0.98, 1):.4g}")):
-                requests, misses = self.plan.request_schedule(), 0
+        while len(requests) > SAMPLED_REQUESTS_MIN and passing_samples < PASSING_SAMPLES_MAX:
+            kept_numbers = tuple(request.number for request in _sample_requests(requests, rng))
+            if self._keep_if_failing(
+                kept_requests=kept_numbers, rate=float(f"{rate * rng.uniform(0.98, 1):.4g}")
+            ):
+                requests, passing_samples = self.plan.request_schedule(), 0
             else:
-                misses += 1
+                passing_samples += 1
 
     def _leave_out_requests(self) -> None:
         numbers = tuple(request.number for request in self.plan.request_schedule())
-        leave_out(numbers, lambda kept: self._accepts(kept_requests=kept))
+        minimize(numbers, lambda kept_numbers: self._keep_if_failing(kept_requests=kept_numbers))
 
 
-def _selection(requests: Sequence[Request], rng: Random) -> list[Request]:
+def _sample_requests(requests: Sequence[Request], rng: Random) -> list[Request]:
     """
     Return some of the *requests*, picked at random.
 
@@ -148,7 +152,7 @@ def _selection(requests: Sequence[Request], rng: Random) -> list[Request]:
     """
     counts = Counter(request.command[0] for request in requests)
     common = [kind for kind, count in counts.items() if count > RARE_REQUESTS_MAX]
-    if len(common) > 1 and rng.random() < BY_KINDS:
+    if len(common) > 1 and rng.random() < DROP_KINDS_PROBABILITY:
         left_out = rng.sample(common, max(1, len(common) * 2 // 3))
         return [request for request in requests if request.command[0] not in left_out]
     return sorted(rng.sample(requests, len(requests) * 2 // 3), key=lambda request: request.number)

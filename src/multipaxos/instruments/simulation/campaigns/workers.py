@@ -17,7 +17,7 @@ class WorkerLostError(Exception):
     """A worker exited during a task; the message names the cause and the task."""
 
 
-class Workers(Generic[Task, Report]):
+class WorkerPool(Generic[Task, Report]):
     """
     A pool of *jobs* new processes, each of which calls *work* on one task at a time.
 
@@ -27,45 +27,45 @@ class Workers(Generic[Task, Report]):
     def __init__(self, work: Callable[[Task], Report], jobs: int) -> None:
         """Start *jobs* processes. Each of them imports the function *work* by its name."""
         self._processes: dict[Connection, BaseProcess] = {}
-        self._at: dict[Connection, Task] = {}
+        self._running_tasks: dict[Connection, Task] = {}
         """The task that each busy worker is doing, by its connection."""
         # Each worker gets a fresh interpreter, so that it inherits no threads or state from this
         # process.
         context = multiprocessing.get_context("spawn")
         with _interrupts_blocked():
             for _ in range(jobs):
-                here, there = context.Pipe()
-                process = context.Process(target=_serve, args=(work, there), daemon=True)
-                self._processes[here] = process
+                parent_end, child_end = context.Pipe()
+                process = context.Process(target=_worker_loop, args=(work, child_end), daemon=True)
+                self._processes[parent_end] = process
                 process.start()
-                there.close()
+                child_end.close()
 
-    def reports(self, tasks: Iterable[Task]) -> Iterator[Report]:
+    def map_unordered(self, tasks: Iterable[Task]) -> Iterator[Report]:
         """
         Yield the results of *tasks* as they finish.
 
         Raises WorkerLostError if a worker exits before it has finished its task.
         """
-        waiting = iter(tasks)
+        pending_tasks = iter(tasks)
         for connection in self._processes:
-            self._give_next(connection, waiting)
-        while self._at:
-            ready = wait(list(self._at))
-            for connection in [each for each in self._at if each in ready]:
-                report = self._take(connection)
-                self._give_next(connection, waiting)
+            self._assign_next_task(connection, pending_tasks)
+        while self._running_tasks:
+            ready = wait(list(self._running_tasks))
+            for connection in [busy for busy in self._running_tasks if busy in ready]:
+                report = self._receive_report(connection)
+                self._assign_next_task(connection, pending_tasks)
                 yield report
 
-    def each(self, tasks: Iterable[Task]) -> list[Report]:
+    def run_one_per_worker(self, tasks: Iterable[Task]) -> list[Report]:
         """
         Give one of *tasks* to each worker, and return the results in that order.
 
         Raises WorkerLostError if a worker exits before it has finished its task.
         """
-        waiting = iter(tasks)
+        pending_tasks = iter(tasks)
         for connection in self._processes:
-            self._give_next(connection, waiting)
-        return [self._take(connection) for connection in self._processes]
+            self._assign_next_task(connection, pending_tasks)
+        return [self._receive_report(connection) for connection in self._processes]
 
     def close(self) -> None:
         """Stop all workers, even busy ones."""
@@ -75,25 +75,28 @@ class Workers(Generic[Task, Report]):
                 process.terminate()
                 process.join()
         self._processes.clear()
-        self._at.clear()
+        self._running_tasks.clear()
 
-    def _give_next(self, connection: Connection, waiting: Iterator[Task]) -> None:
-        self._at.pop(connection, None)
-        for task in waiting:
-            self._at[connection] = task
+    def _assign_next_task(self, connection: Connection, pending_tasks: Iterator[Task]) -> None:
+        self._running_tasks.pop(connection, None)
+        for task in pending_tasks:
+            self._running_tasks[connection] = task
             # Ignore a failure to send: if the worker is dead, reading its answer will detect that.
             with suppress(BrokenPipeError, ConnectionResetError):
                 connection.send(task)
             return
 
-    def _take(self, connection: Connection) -> Report:
+    def _receive_report(self, connection: Connection) -> Report:
         try:
             report: Report = connection.recv()
         except (EOFError, ConnectionResetError):
             process = self._processes[connection]
             process.join()
-            end, task = describe_end(process.exitcode), self._at[connection]
-            raise WorkerLostError(f"a process {end} while playing {task}") from None
+            exit_description, task = (
+                describe_exit(process.exitcode),
+                self._running_tasks[connection],
+            )
+            raise WorkerLostError(f"a process {exit_description} while playing {task}") from None
         return report
 
 
@@ -105,14 +108,14 @@ def _interrupts_blocked() -> Iterator[None]:
         return
     # Starting the resource tracker unblocks the signal, so start it first.
     resource_tracker.ensure_running()
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+    old_mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
     try:
         yield
     finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+        signal.pthread_sigmask(signal.SIG_SETMASK, old_mask)
 
 
-def _serve(work: Callable[[Task], Report], connection: Connection) -> None:
+def _worker_loop(work: Callable[[Task], Report], connection: Connection) -> None:
     # Ignore Ctrl+C. This matters on systems where the parent could not block the signal.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     # A closed connection means that the parent is gone, so exit quietly.
@@ -121,7 +124,7 @@ def _serve(work: Callable[[Task], Report], connection: Connection) -> None:
             connection.send(work(connection.recv()))
 
 
-def describe_end(exit_code: int | None) -> str:
+def describe_exit(exit_code: int | None) -> str:
     """Say how a process has ended; a negative *exit_code* is a signal."""
     if exit_code is not None and exit_code < 0:
         return f"was killed by {signal.Signals(-exit_code).name}"

@@ -22,11 +22,11 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.runtime.ports import StorageError
 
 
-class PowerCut(BaseException):
+class SimulatedCrash(BaseException):
     """Raised to kill a simulated server immediately. Only the simulator itself catches it."""
 
 
-class Cut(Enum):
+class CrashPoint(Enum):
     """At which point of the next save the process dies."""
 
     BEFORE_SAVE = "before save"
@@ -34,14 +34,14 @@ class Cut(Enum):
     AFTER_SAVE = "after save"
 
 
-SECTORS = 4
+SECTORS_PER_SAVE = 4
 """The number of disk sectors that one save writes."""
 
-RECENT_SAVES = 5
+RECENT_SAVES_MAX = 5
 """How many of its latest states a disk keeps, so that a fault can roll it back to one."""
 
 
-class Copy(NamedTuple):
+class DiskImage(NamedTuple):
     """A copy of a disk: its *state*, and the number of *saves* that had led to it."""
 
     state: DurableState
@@ -52,11 +52,11 @@ class Copy(NamedTuple):
 class Rollback:
     """Tracks what happens after a server's disk has been replaced with an old copy of itself."""
 
-    birth: str
+    incarnation_id: str
     """The random id that the server had when the copy was made. It changes with a new identity."""
-    has_run: bool = False
+    has_run_undetected: bool = False
     """Whether the server has run on the old copy, unaware that its latest Paxos votes are lost."""
-    is_caught: bool = False
+    is_detected: bool = False
     """Whether the server has noticed that its disk is an old copy, and taken a new identity."""
 
 
@@ -71,15 +71,15 @@ class SimulatedDisk:
 
     def __init__(self, state: DurableState | None = None) -> None:
         """Begin with *state* on the disk, or without a file."""
-        self.state = self.platter = state
+        self.state = self.synced_state = state
         """*state* is what the last completed save wrote. It must survive every fault."""
-        self.cache: DurableState | None = None
+        self.unsynced_state: DurableState | None = None
         self.history: list[DecidedLink] = []
         self.life = 0
         """The number of times that the server has lost its disk or taken a new identity."""
         self.rollback: Rollback | None = None
         """The record of the rollback, if the disk was replaced by an old copy."""
-        self.recent: deque[Copy] = deque(maxlen=RECENT_SAVES)
+        self.recent_images: deque[DiskImage] = deque(maxlen=RECENT_SAVES_MAX)
         self.saves = 0
         self.save_seconds = 0.0
         """
@@ -88,78 +88,78 @@ class SimulatedDisk:
         """
         self.busy_seconds = 0.0
         """The total time spent in saves. The server uses it to measure the speed of its disk."""
-        self.full = False
+        self.is_full = False
         """Whether every save fails, until this is reset."""
-        self.fails = False
+        self.fails_next_save = False
         """Whether the next save fails."""
-        self.cut: Cut | None = None
+        self.crash_point: CrashPoint | None = None
         """At which point of the next save the process dies, if it does."""
-        self.amount = 0.5
+        self.written_fraction = 0.5
         """How far an interrupted save gets, from zero to one."""
-        self.stall: Callable[[], None] | None = None
+        self.before_next_save: Callable[[], None] | None = None
         """Called before the next save, to pause the process there."""
-        self.in_flight: Outbox | None = None
+        self.in_flight_outbox: Outbox | None = None
         """
         The outbox of the save in progress, or None if unknown. An outbox holds the data to save and
         the messages to send afterwards.
         """
-        self.survived: Outbox | None = None
+        self.recovered_outbox: Outbox | None = None
         """
         The outbox (data to save and messages to send) of an interrupted save. It is set only if
         the data reached the disk despite the interruption, and was loaded at a restart.
         """
-        self._dying = False
-        self._holder: object | None = None
+        self._crash_is_due = False
+        self._lock_holder: object | None = None
         """The storage that holds the lock on the file, if any."""
 
     @property
     def file_saves(self) -> int:
         """The number of saves in the current file's history. A wipe resets it, unlike *saves*."""
-        return self.recent[-1].saves if self.recent else 0
+        return self.recent_images[-1].saves if self.recent_images else 0
 
     @property
-    def is_old_copy(self) -> bool:
+    def has_undetected_rollback(self) -> bool:
         """Whether the disk was rolled back to an old copy, and its server has not noticed."""
-        return self.rollback is not None and not self.rollback.is_caught
+        return self.rollback is not None and not self.rollback.is_detected
 
     def open(self) -> "SimulatedStorage":
         """Open the file for one process. Raises StorageError while another process holds it."""
-        if self._holder is not None:
+        if self._lock_holder is not None:
             raise StorageError("another process holds the state file: stop it first")
         storage = SimulatedStorage(self)
-        self._holder = storage
+        self._lock_holder = storage
         return storage
 
     def release(self) -> None:
         """Release the lock of a process that has ended."""
-        self._holder = None
-        self._dying = False
+        self._lock_holder = None
+        self._crash_is_due = False
 
     def wipe(self) -> None:
         """Lose the file."""
-        assert self._holder is None, "the file of a running server cannot be lost"
-        self.state = self.platter = self.cache = None
+        assert self._lock_holder is None, "the file of a running server cannot be lost"
+        self.state = self.synced_state = self.unsynced_state = None
         self.history = []
-        self.in_flight = None
+        self.in_flight_outbox = None
         self.life += 1
         self.rollback = None
-        self.recent.clear()
+        self.recent_images.clear()
 
     def load(self) -> DurableState | None:
         """Return the stored state. Raises InvariantViolation if a completed save was lost."""
-        found = self._load()
-        torn, self.in_flight = self.in_flight, None
-        if found != self.state:
-            save = torn.save if torn is not None else None
-            if save is None or save.state != found:
+        loaded = self._load()
+        interrupted, self.in_flight_outbox = self.in_flight_outbox, None
+        if loaded != self.state:
+            save = interrupted.save if interrupted is not None else None
+            if save is None or save.state != loaded:
                 raise InvariantViolation(
                     SAVED_BEFORE_SENT,
                     None if self.state is None else self.state.instance,
-                    f"a save of {self.state} returned; after a crash {found} is on the disk",
+                    f"a save of {self.state} returned; after a crash {loaded} is on the disk",
                 )
-            self._keep(save)
-            self.survived = torn
-        return found
+            self._record_save(save)
+            self.recovered_outbox = interrupted
+        return loaded
 
     def write(self, holder: object, save: Save) -> None:
         """
@@ -167,74 +167,76 @@ class SimulatedDisk:
 
         If a fault is due, raise StorageError or PowerCut.
         """
-        assert holder is self._holder, "OneProcessOneFile: written without the lock"
+        assert holder is self._lock_holder, "OneProcessOneFile: written without the lock"
         self.busy_seconds += self.save_seconds
-        if self.stall or self.cut or self.fails or self.full:
+        if self.before_next_save or self.crash_point or self.fails_next_save or self.is_full:
             self._write_with_faults(save)
         else:
             self._write(save, dies=False, fails=False)
-        self.in_flight = None
-        self._keep(save)
+        self.in_flight_outbox = None
+        self._record_save(save)
 
     def _write_with_faults(self, save: Save) -> None:
-        stall, self.stall = self.stall, None
+        stall, self.before_next_save = self.before_next_save, None
         if stall is not None:
             stall()
-        cut, self.cut = self.cut, None
-        fails, self.fails = self.fails, False
-        if cut is Cut.BEFORE_SAVE or (cut is Cut.IN_SAVE and self.in_flight is None):
-            raise PowerCut
-        if self.full:
-            self.in_flight = None
-        elif fails and self.in_flight is None:
+        crash_point, self.crash_point = self.crash_point, None
+        fails, self.fails_next_save = self.fails_next_save, False
+        if crash_point is CrashPoint.BEFORE_SAVE or (
+            crash_point is CrashPoint.IN_SAVE and self.in_flight_outbox is None
+        ):
+            raise SimulatedCrash
+        if self.is_full:
+            self.in_flight_outbox = None
+        elif fails and self.in_flight_outbox is None:
             # Fail without writing anything. Otherwise the written state could turn up after a
             # restart. The invariant checkers could not account for that state, because there is no
             # record (*in_flight*) of the event that produced it.
             raise StorageError("the disk reports an error: mend it and start the server again")
-        self._write(save, dies=cut is Cut.IN_SAVE, fails=fails)
-        self._dying = cut is Cut.AFTER_SAVE
+        self._write(save, dies=crash_point is CrashPoint.IN_SAVE, fails=fails)
+        self._crash_is_due = crash_point is CrashPoint.AFTER_SAVE
 
-    def die_if_due(self) -> None:
+    def crash_if_due(self) -> None:
         """Raise PowerCut if a crash was scheduled for right after the save that just finished."""
-        if self._dying:
-            self._dying = False
-            raise PowerCut
+        if self._crash_is_due:
+            self._crash_is_due = False
+            raise SimulatedCrash
 
-    def lose_power(self, amount: float) -> str:
+    def lose_power(self, surviving_fraction: float) -> str:
         """
-        Simulate a power failure. *amount* is the fraction of the unsynced data that survives.
+        Simulate a power failure. *surviving_fraction* is the fraction of the unsynced data that survives.
 
         The process must be dead already. Return a description of the damage: "lost writes", "torn
         write", or an empty string if there is none.
         """
-        sectors = int(amount * (SECTORS + 1))
-        if self.cache is None or sectors >= SECTORS:
+        sectors = int(surviving_fraction * (SECTORS_PER_SAVE + 1))
+        if self.unsynced_state is None or sectors >= SECTORS_PER_SAVE:
             self._sync()
             return ""
-        self.cache = None
+        self.unsynced_state = None
         return "torn write" if sectors else "lost writes"
 
     def _load(self) -> DurableState | None:
         """Return the state that a starting process finds, and make that state durable."""
         # A dead process's writes are still in the cache; sync them before trusting them.
         self._sync()
-        return self.platter
+        return self.synced_state
 
     def _write(self, save: Save, *, dies: bool, fails: bool) -> None:
         """Make *save* durable, unless the disk is full, the process *dies* or the sync *fails*."""
-        if self.full:
+        if self.is_full:
             raise StorageError("the disk is full: make room and start the server again")
-        self.cache = save.state
+        self.unsynced_state = save.state
         if dies:
-            raise PowerCut
+            raise SimulatedCrash
         if fails:
             raise StorageError("the disk did not sync: mend it and start the server again")
         self._sync()
 
     def _sync(self) -> None:
-        self.platter, self.cache = self.cache or self.platter, None
+        self.synced_state, self.unsynced_state = self.unsynced_state or self.synced_state, None
 
-    def _keep(self, save: Save) -> None:
+    def _record_save(self, save: Save) -> None:
         before, self.state = self.state, save.state
         if before and before.birth != save.state.birth and before.founding == save.state.founding:
             # The server has dropped its Paxos promises and acceptances, and rejoins the cluster as
@@ -242,10 +244,10 @@ class SimulatedDisk:
             self.life += 1
         self.history.extend(save.decided)
         self.saves += 1
-        self.recent.append(Copy(save.state, self.file_saves + 1))
+        self.recent_images.append(DiskImage(save.state, self.file_saves + 1))
         if self.rollback is not None:
-            self.rollback.has_run |= save.state.birth == self.rollback.birth
-            self.rollback.is_caught |= save.state.birth != self.rollback.birth
+            self.rollback.has_run_undetected |= save.state.birth == self.rollback.incarnation_id
+            self.rollback.is_detected |= save.state.birth != self.rollback.incarnation_id
 
 
 class SimulatedStorage:

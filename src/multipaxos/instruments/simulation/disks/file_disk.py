@@ -11,15 +11,15 @@ from composable_paxos import PeerID
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DurableState
 from multipaxos.instruments.invariants.names import SAVED_BEFORE_SENT
-from multipaxos.instruments.invariants.violation import blame
-from multipaxos.instruments.simulation.disks.disk import PowerCut, SimulatedDisk
+from multipaxos.instruments.invariants.violation import server_violation
+from multipaxos.instruments.simulation.disks.disk import SimulatedCrash, SimulatedDisk
 from multipaxos.instruments.simulation.disks.file_system import SimulatedFileSystem
 from multipaxos.runtime.ports import Storage, StorageError
 
 StorageFactory: TypeAlias = Callable[[SimulatedFileSystem, PeerID], Storage]
 """Creates a real server's storage on a given file system."""
 
-STEPS_OF_A_SAVE = range(1, 9)
+FAULTY_OPERATION_NUMBERS = range(1, 9)
 """
 The choices for which file operation of a save is hit by a fault, counting from 1.
 
@@ -36,25 +36,28 @@ class FileDisk(SimulatedDisk):
     """
 
     def __init__(
-        self, uid: PeerID, make_storage: StorageFactory, steps: Sequence[int] = STEPS_OF_A_SAVE
+        self,
+        uid: PeerID,
+        make_storage: StorageFactory,
+        faulty_operations: Sequence[int] = FAULTY_OPERATION_NUMBERS,
     ) -> None:
         """
         Create an empty disk for server *uid*.
 
-        A save consists of several file operations, numbered from 1. *steps* lists the numbers of
+        A save consists of several file operations, numbered from 1. *faulty_operations* lists the numbers of
         those at which an injected fault may strike.
         """
         super().__init__()
         self.files = SimulatedFileSystem()
         self._uid = uid
-        self._steps = steps
+        self._faulty_operations = faulty_operations
         self._make_storage = make_storage
         self._storage: Storage | None = None
         """The storage of the process that is running, if any."""
 
     @override
-    def lose_power(self, amount: float) -> str:
-        return self.files.lose_power(amount)
+    def lose_power(self, surviving_fraction: float) -> str:
+        return self.files.lose_power(surviving_fraction)
 
     @override
     def _load(self) -> DurableState | None:
@@ -66,27 +69,27 @@ class FileDisk(SimulatedDisk):
         if self._storage is None:
             self._load()
         assert self._storage is not None
-        self.files.before_step = self._plan(dies=dies, fails=fails)
+        self.files.before_operation = self._make_fault_hook(dies=dies, fails=fails)
         try:
             self._storage.save(save)
         finally:
-            self.files.before_step = lambda: None
+            self.files.before_operation = lambda: None
         self._check_durable(save.state, self._storage.saves)
 
     def _check_durable(self, state: DurableState, saves: int) -> None:
         """Check that a restart after a power cut would load *state* and the save count *saves*."""
-        storage = self._make_storage(self.files.after_power_cut(), self._uid)
+        storage = self._make_storage(self.files.durable_copy(), self._uid)
         try:
-            found = storage.load()
+            loaded = storage.load()
         except StorageError as error:
-            why = f"could not load it: {error}"
+            problem = f"could not load it: {error}"
         else:
-            if (found, storage.saves) == (state, saves):
+            if (loaded, storage.saves) == (state, saves):
                 return
-            why = f"would load {found} as save {storage.saves}, not {state} as save {saves}"
-        deed = "has saved its state"
-        because = f", but after a restart it {why}"
-        raise blame(SAVED_BEFORE_SENT, state.instance, self._uid, deed, because)
+            problem = f"would load {loaded} as save {storage.saves}, not {state} as save {saves}"
+        action = "has saved its state"
+        explanation = f", but after a restart it {problem}"
+        raise server_violation(SAVED_BEFORE_SENT, state.instance, self._uid, action, explanation)
 
     @override
     def wipe(self) -> None:
@@ -99,20 +102,23 @@ class FileDisk(SimulatedDisk):
         storage, self._storage = self._storage, None
         if storage is not None:
             storage.close()
-        self.files.release()
+        self.files.release_locks()
 
-    def _plan(self, *, dies: bool, fails: bool) -> Callable[[], None]:
+    def _make_fault_hook(self, *, dies: bool, fails: bool) -> Callable[[], None]:
         """Return a hook to call before each file operation, which raises when a fault is due."""
-        due = self.files.steps + self._steps[int(self.amount * len(self._steps))]
+        faulty_operation = (
+            self.files.operation_count
+            + self._faulty_operations[int(self.written_fraction * len(self._faulty_operations))]
+        )
 
-        def before_step() -> None:
-            if self.full:
+        def before_operation() -> None:
+            if self.is_full:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-            if self.files.steps < due:
+            if self.files.operation_count < faulty_operation:
                 return
             if dies:
-                raise PowerCut
-            if fails and self.files.steps == due:
+                raise SimulatedCrash
+            if fails and self.files.operation_count == faulty_operation:
                 raise OSError(errno.EIO, os.strerror(errno.EIO))
 
-        return before_step
+        return before_operation

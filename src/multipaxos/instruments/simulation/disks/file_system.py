@@ -33,65 +33,70 @@ class _Content:
     After a failed sync, later syncs do not write the data that was lost.
     """
 
-    def __init__(self, text: bytes = b"") -> None:
-        self.text = text
-        self.durable = text
-        self.is_given_up = False
+    def __init__(self, cached: bytes = b"") -> None:
+        self.cached = cached
+        self.durable = cached
+        self.has_failed_sync = False
 
-    def sync(self, step: Callable[[], None]) -> None:
+    def sync(self, before_operation: Callable[[], None]) -> None:
         """
         Make the content durable, unless this sync or an earlier one fails.
 
-        *step* is called first, and raises OSError to simulate a failure.
+        *before_operation* is called first, and raises OSError to simulate a failure.
         """
         try:
-            step()
+            before_operation()
         except OSError:
-            self.is_given_up = True
+            self.has_failed_sync = True
             raise
-        if not self.is_given_up:
-            self.durable = self.text
+        if not self.has_failed_sync:
+            self.durable = self.cached
 
-    def tear(self, amount: float) -> str:
+    def lose_power(self, surviving_fraction: float) -> str:
         """
         Simulate a power cut, and return a description of the loss (empty if there is none).
 
-        If the file has unsynced changes, it is truncated. *amount* is the fraction that remains.
+        If the file has unsynced changes, it is truncated. *surviving_fraction* is the fraction that remains.
         """
-        self.is_given_up = False
-        if self.text == self.durable:
+        self.has_failed_sync = False
+        if self.cached == self.durable:
             return ""
-        kept = int(amount * (len(self.text) + 1))
-        self.text = self.durable = self.text[:kept]
-        return "torn write" if kept else "lost writes"
+        surviving_count = int(surviving_fraction * (len(self.cached) + 1))
+        self.cached = self.durable = self.cached[:surviving_count]
+        return "torn write" if surviving_count else "lost writes"
 
 
 class _LogContent(_Content):
     """A file that is written in place. Its sectors reach the disk in any order."""
 
     @override
-    def tear(self, amount: float) -> str:
+    def lose_power(self, surviving_fraction: float) -> str:
         """
         Simulate a power cut: keep only a random subset of the unsynced sectors.
 
         If the file has grown since the last sync, it may also be truncated, but not below its
-        synced size. *amount* serves only as the random seed.
+        synced size. *surviving_fraction* serves only as the random seed.
         """
-        self.is_given_up = False
-        if self.text == self.durable:
+        self.has_failed_sync = False
+        if self.cached == self.durable:
             return ""
-        rng = Random(amount)
-        size = rng.choice([len(self.text), rng.randint(len(self.durable), len(self.text))])
-        old, share = self.durable.ljust(size, b"\0"), rng.choice([0.0, 0.5, 0.9, 1.0])
-        sectors = (
-            (self.text if rng.random() < share else old)[at : at + SECTOR_BYTES]
-            for at in range(0, size, SECTOR_BYTES)
+        rng = Random(surviving_fraction)
+        size = rng.choice([len(self.cached), rng.randint(len(self.durable), len(self.cached))])
+        old, survival_probability = (
+            self.durable.ljust(size, b"\0"),
+            rng.choice([0.0, 0.5, 0.9, 1.0]),
         )
-        whole, self.text = self.text, b"".join(sectors)[:size]
-        self.durable = self.text
-        if self.text == old:
+        sectors = (
+            (self.cached if rng.random() < survival_probability else old)[
+                offset : offset + SECTOR_BYTES
+            ]
+            for offset in range(0, size, SECTOR_BYTES)
+        )
+        intact, self.cached = self.cached, b"".join(sectors)[:size]
+        self.durable = self.cached
+        if self.cached == old:
             return "lost writes"
-        return "" if self.text == whole else "torn write"
+        return "" if self.cached == intact else "torn write"
 
 
 class SimulatedFileSystem:
@@ -99,41 +104,41 @@ class SimulatedFileSystem:
 
     def __init__(self) -> None:
         """Begin without files."""
-        self.before_step: Callable[[], None] = lambda: None
+        self.before_operation: Callable[[], None] = lambda: None
         """Called before each change and each sync. It may raise an error or kill the process."""
-        self.steps = 0
-        self._names: dict[Path, _Content] = {}
+        self.operation_count = 0
+        self._files: dict[Path, _Content] = {}
         """The files by name, as processes see them."""
-        self._durable_names: dict[Path, _Content] = {}
+        self._durable_files: dict[Path, _Content] = {}
         """The files by name, as they would be after a power cut."""
-        self._changes: list[tuple[Path, _Content | None]] = []
+        self._unsynced_entries: list[tuple[Path, _Content | None]] = []
         """
         The unsynced changes to directory entries, oldest first. Each is a path and the file that is
         now at that path, or None if the path was removed.
         """
-        self._held: set[Path] = set()
+        self._locked_paths: set[Path] = set()
 
-    def prepare(self, directory: Path) -> None:
+    def prepare_directory(self, directory: Path) -> None:
         """Do nothing: directories are only names here, and have no owner."""
 
     def lock(self, path: Path) -> "SimulatedFile":
         """Lock the file at *path*. It is never synced, so a power cut may damage its content."""
-        assert path not in self._held, "the disk gives out one hold at a time"
-        self._held.add(path)
-        content = self._names.get(path)
+        assert path not in self._locked_paths, "the disk gives out one hold at a time"
+        self._locked_paths.add(path)
+        content = self._files.get(path)
         if content is None:
-            content = self._names[path] = self._durable_names[path] = _Content()
-        return SimulatedFile(content, close=lambda: self._held.discard(path))
+            content = self._files[path] = self._durable_files[path] = _Content()
+        return SimulatedFile(content, close=lambda: self._locked_paths.discard(path))
 
     def exists(self, path: Path) -> bool:
         """Tell whether there is a file at *path*."""
-        return path in self._names
+        return path in self._files
 
-    def locate(self, path: Path) -> Path:
+    def resolve_symlink(self, path: Path) -> Path:
         """Return *path*, since there are no symbolic links here."""
         return path
 
-    def stamp(self, path: Path) -> None:
+    def signature(self, path: Path) -> None:
         """
         Return None, where a real file system returns the file's inode, size and mtime.
 
@@ -142,7 +147,7 @@ class SimulatedFileSystem:
 
     def read(self, path: Path) -> bytes:
         """Return the content of the file at *path*."""
-        return self._find(path).text
+        return self._find(path).cached
 
     def open_to_read(self, path: Path) -> BytesIO:
         """Open the file at *path*."""
@@ -150,34 +155,34 @@ class SimulatedFileSystem:
 
     def remove(self, path: Path) -> None:
         """Remove the file at *path*, if there is one."""
-        if path in self._names:
-            self._step()
-            self._change(path, None)
+        if path in self._files:
+            self._begin_operation()
+            self._change_entry(path, None)
 
     def create(self, path: Path) -> "SimulatedFile":
         """Create a file at *path*, which must not exist, and keep it open."""
-        if path in self._names:
+        if path in self._files:
             raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(path))
-        self._step()
-        self._change(path, content := _LogContent())
-        return SimulatedFile(content, step=self._step)
+        self._begin_operation()
+        self._change_entry(path, content := _LogContent())
+        return SimulatedFile(content, before_operation=self._begin_operation)
 
     def rename(self, old: Path, new: Path) -> None:
         """Rename *old* to *new* atomically."""
         content = self._find(old)
-        self._step()
-        self._change(new, content)
-        self._change(old, None)
+        self._begin_operation()
+        self._change_entry(new, content)
+        self._change_entry(old, None)
 
     def sync(self, path: Path) -> None:
         """Make the content of the file at *path* durable."""
-        self._find(path).sync(self._step)
+        self._find(path).sync(self._begin_operation)
 
     def rewrite(self, path: Path) -> None:
         """Rewrite the file at *path* with its own content, and sync it."""
         content = self._find(path)
-        content.is_given_up = False
-        content.sync(self._step)
+        content.has_failed_sync = False
+        content.sync(self._begin_operation)
 
     def sync_directory(self, directory: Path) -> None:
         """
@@ -186,67 +191,69 @@ class SimulatedFileSystem:
         If this sync fails, a later sync will not make those changes durable either.
         """
         try:
-            self._step()
+            self._begin_operation()
         except OSError:
-            self._forget_changes(directory)
+            self._drop_unsynced_entries(directory)
             raise
-        for path, content in self._changes:
+        for path, content in self._unsynced_entries:
             if path.parent == directory:
-                _put(self._durable_names, path, content)
-        self._forget_changes(directory)
+                _set_entry(self._durable_files, path, content)
+        self._drop_unsynced_entries(directory)
 
-    def release(self) -> None:
+    def release_locks(self) -> None:
         """Release the locks of a dead process."""
-        self._held.clear()
+        self._locked_paths.clear()
 
-    def lose_power(self, amount: float) -> str:
+    def lose_power(self, surviving_fraction: float) -> str:
         """
         Simulate a power cut, and return a description of the loss (empty if there is none).
 
-        *amount*, from 0 to 1, is the fraction of the unsynced directory changes that survives. It
+        *surviving_fraction*, from 0 to 1, is the fraction of the unsynced directory changes that survives. It
         also determines what survives of each file's unsynced data.
         """
-        kept = int(amount * (len(self._changes) + 1))
-        lost = "lost writes" if kept < len(self._changes) else ""
-        for path, content in self._changes[:kept]:
-            _put(self._durable_names, path, content)
-        self._changes.clear()
-        self._names = dict(self._durable_names)
-        for path, content in self._names.items():
-            torn = content.tear(amount)
+        surviving_count = int(surviving_fraction * (len(self._unsynced_entries) + 1))
+        damage = "lost writes" if surviving_count < len(self._unsynced_entries) else ""
+        for path, content in self._unsynced_entries[:surviving_count]:
+            _set_entry(self._durable_files, path, content)
+        self._unsynced_entries.clear()
+        self._files = dict(self._durable_files)
+        for path, content in self._files.items():
+            file_damage = content.lose_power(surviving_fraction)
             if path.suffix != ".lock":
-                lost = torn or lost
-        return lost
+                damage = file_damage or damage
+        return damage
 
-    def after_power_cut(self) -> "SimulatedFileSystem":
+    def durable_copy(self) -> "SimulatedFileSystem":
         """Return another file system with only what is durable in this one."""
         copy = SimulatedFileSystem()
-        for path, content in self._durable_names.items():
-            copy._names[path] = copy._durable_names[path] = type(content)(content.durable)
+        for path, content in self._durable_files.items():
+            copy._files[path] = copy._durable_files[path] = type(content)(content.durable)
         return copy
 
     def wipe(self) -> None:
         """Lose all files."""
-        self._names.clear()
-        self._durable_names.clear()
-        self._changes.clear()
+        self._files.clear()
+        self._durable_files.clear()
+        self._unsynced_entries.clear()
 
     def _find(self, path: Path) -> _Content:
-        content = self._names.get(path)
+        content = self._files.get(path)
         if content is None:
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), str(path))
         return content
 
-    def _change(self, path: Path, content: _Content | None) -> None:
-        _put(self._names, path, content)
-        self._changes.append((path, content))
+    def _change_entry(self, path: Path, content: _Content | None) -> None:
+        _set_entry(self._files, path, content)
+        self._unsynced_entries.append((path, content))
 
-    def _forget_changes(self, directory: Path) -> None:
-        self._changes = [change for change in self._changes if change[0].parent != directory]
+    def _drop_unsynced_entries(self, directory: Path) -> None:
+        self._unsynced_entries = [
+            change for change in self._unsynced_entries if change[0].parent != directory
+        ]
 
-    def _step(self) -> None:
-        self.steps += 1
-        self.before_step()
+    def _begin_operation(self) -> None:
+        self.operation_count += 1
+        self.before_operation()
 
 
 @dataclass
@@ -254,31 +261,31 @@ class SimulatedFile:
     """
     An open file with this *content*. No other program moves, deletes or writes it.
 
-    *step* is a hook that is called before each write and each sync. Closing the file does not sync
+    *before_operation* is a hook that is called before each write and each sync. Closing the file does not sync
     it.
     """
 
     content: _Content
-    step: Callable[[], None] = lambda: None
+    before_operation: Callable[[], None] = lambda: None
     close: Callable[[], None] = lambda: None
 
     def read(self, offset: int, size: int) -> bytes:
         """Return at most *size* bytes from *offset* on."""
-        return self.content.text[offset : offset + size]
+        return self.content.cached[offset : offset + size]
 
     def write(self, offset: int, data: bytes) -> None:
         """Write *data* from *offset* on; it is not durable yet."""
-        self.step()
-        text = self.content.text
-        self.content.text = text[:offset] + data + text[offset + len(data) :]
+        self.before_operation()
+        cached = self.content.cached
+        self.content.cached = cached[:offset] + data + cached[offset + len(data) :]
 
     def clear(self) -> None:
         """Empty the file."""
-        self.content.text = b""
+        self.content.cached = b""
 
     def sync(self) -> None:
         """Make what was written durable."""
-        self.content.sync(self.step)
+        self.content.sync(self.before_operation)
 
     def is_at(self, path: str) -> bool:  # noqa: ARG002 - required by the interface
         """Return True, since no other program moves this file."""
@@ -289,7 +296,7 @@ class SimulatedFile:
         return False
 
 
-def _put(names: dict[Path, _Content], path: Path, content: _Content | None) -> None:
+def _set_entry(names: dict[Path, _Content], path: Path, content: _Content | None) -> None:
     if content is None:
         names.pop(path, None)
     else:

@@ -2,5 +2,5 @@
 The fault injector, called the *nemesis*: it decides which faults a run suffers, and injects them.
 
 Read the modules ``fault_plan``, ``schedule`` and ``injector`` first. Then read ``triggers``,
-``swarm`` and ``focus``, which make rare situations common.
+``swarm`` and ``fault_profiles``, which make rare situations common.
 """

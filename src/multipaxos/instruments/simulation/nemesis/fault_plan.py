@@ -12,16 +12,16 @@ from random import Random
 
 from multipaxos.instruments.simulation.network import CALM, NONE, DelayLaw, NetworkModel
 
-LEVELS = ("none", "calm", "rough", "cruel")
+FAULT_LEVELS = ("none", "calm", "rough", "cruel")
 """
 The fault levels: "none" has fixed message delays, "calm" has random delays, "rough" adds faults,
 and "cruel" has many faults.
 """
 
-HARD_LEVELS = ("rough", "cruel")
+LEVELS_WITH_FAULTS = ("rough", "cruel")
 """Levels at which there are faults."""
 
-PARTS = (
+SWITCHABLE_FAULTS = (
     *("loss", "duplication", "detour", "delay", "clocks", "gone"),
     *("replays", "hand-overs", "stale-votes", "lost-replies"),
 )
@@ -46,15 +46,15 @@ class FaultKind(StrEnum):
     CLOCK = "clock"
 
 
-class Gone(StrEnum):
+class PermanentFailure(StrEnum):
     """The ways in which a minority of the servers can stay unavailable after all other faults."""
 
-    NOBODY = "nobody"
+    NONE = "nobody"
     DEAD = "dead"
     CUT_OFF = "cut off"
-    MUTE = "mute"
-    DEAF = "deaf"
-    HALF_CUT = "half cut off"
+    CANNOT_SEND = "mute"
+    CANNOT_RECEIVE = "deaf"
+    PARTLY_CUT_OFF = "half cut off"
     """The minority's connections to the majority are cut at random, each direction separately."""
 
 
@@ -64,49 +64,63 @@ class FaultPlan:
 
     network: NetworkModel = CALM
     """The delays of messages, and the probabilities of loss and duplication."""
-    chances: Mapping[FaultKind, float] = field(default_factory=dict)
+    probabilities: Mapping[FaultKind, float] = field(default_factory=dict)
     """The probability of each kind of fault, per second for the whole cluster."""
     outage_seconds_max: float = 9.0
     """The longest that a fault lasts."""
     clock_error: float = 0.0
     """The largest drift of a clock, as a fraction of the drift that the settings tolerate."""
-    gone: Gone = Gone.NOBODY
+    permanent_failure: PermanentFailure = PermanentFailure.NONE
     """Whether and how a minority of the servers stays unavailable after all other faults end."""
-    replay_seconds: float = 0.0
+    replay_interval_seconds: float = 0.0
     """The interval in seconds at which recorded old messages are sent again; 0 for never."""
-    hand_overs: int = 0
+    hand_over_count: int = 0
     """How many times an operator asks the master (the leader) to hand over to another server."""
-    stale_votes: float = 0.0
+    stale_vote_probability: float = 0.0
     """
     The fraction of Paxos Accept messages that reach only a minority of the servers. That minority
     is then cut off from the others.
     """
-    lost_replies: float = 0.0
+    lost_reply_probability: float = 0.0
     """The probability that a fault strikes while a server's reply is on its way to a proxy."""
 
-    def without(self, *parts: str) -> "FaultPlan":
-        """Return a copy without the faults named in *parts*; :data:`PARTS` lists the names."""
-        network, calm = self.network, CALM
-        off = {name: 0.0 for name in ("loss", "duplication", "detour") if name in parts}
-        off_too = off | ({"jam": 0.0} if "delay" in parts else {})
-        hindrances = {kind: replace(own, **off_too) for kind, own in network.hindrances.items()}
-        network = replace(network, hindrances=hindrances, **off)  # type: ignore[arg-type]
-        if "delay" in parts:
+    def without(self, *fault_names: str) -> "FaultPlan":
+        """Return a copy without the faults named in *parts*; :data:`SWITCHABLE_FAULTS` lists the names."""
+        network, fault_free = self.network, CALM
+        network_changes = {
+            name: 0.0 for name in ("loss", "duplication", "detour") if name in fault_names
+        }
+        message_changes = network_changes | (
+            {"congested_fraction": 0.0} if "delay" in fault_names else {}
+        )
+        message_faults = {
+            kind: replace(faults, **message_changes) for kind, faults in network.hindrances.items()
+        }
+        network = replace(network, hindrances=message_faults, **network_changes)  # type: ignore[arg-type]
+        if "delay" in fault_names:
             network = replace(
                 network,
                 law=DelayLaw.UNIFORM,
-                delay_seconds_min=calm.delay_seconds_min,
-                delay_seconds_max=calm.delay_seconds_max,
+                delay_seconds_min=fault_free.delay_seconds_min,
+                delay_seconds_max=fault_free.delay_seconds_max,
             )
         return replace(
             self,
             network=network,
-            clock_error=0.0 if "clocks" in parts else self.clock_error,
-            gone=Gone.NOBODY if "gone" in parts else self.gone,
-            replay_seconds=0.0 if "replays" in parts else self.replay_seconds,
-            hand_overs=0 if "hand-overs" in parts else self.hand_overs,
-            stale_votes=0.0 if "stale-votes" in parts else self.stale_votes,
-            lost_replies=0.0 if "lost-replies" in parts else self.lost_replies,
+            clock_error=0.0 if "clocks" in fault_names else self.clock_error,
+            permanent_failure=PermanentFailure.NONE
+            if "gone" in fault_names
+            else self.permanent_failure,
+            replay_interval_seconds=0.0
+            if "replays" in fault_names
+            else self.replay_interval_seconds,
+            hand_over_count=0 if "hand-overs" in fault_names else self.hand_over_count,
+            stale_vote_probability=0.0
+            if "stale-votes" in fault_names
+            else self.stale_vote_probability,
+            lost_reply_probability=0.0
+            if "lost-replies" in fault_names
+            else self.lost_reply_probability,
         )
 
     def describe(self) -> list[str]:
@@ -114,60 +128,66 @@ class FaultPlan:
         network = self.network
         lines = [f"delays: {_describe_delays(network)}"]
         per_message = [
-            f"{chance:.1%} {word}"
-            for chance, word in (
+            f"{probability:.1%} {label}"
+            for probability, label in (
                 (network.loss, "lost"),
                 (network.duplication, "doubled"),
                 (network.detour, f"up to {network.detour_seconds_max:g} s late, out of order"),
             )
-            if chance
+            if probability
         ]
         if per_message:
             lines.append(f"messages: {', '.join(per_message)}")
         lines += [
-            f"{kind.__name__}: {own.loss:.0%} lost, {own.duplication:.0%} doubled, "
-            f"{own.detour:.0%} up to {own.detour_seconds_max:g} s late, "
-            f"jammed {own.jam:.0%} of the time"
-            for kind, own in network.hindrances.items()
+            f"{kind.__name__}: {faults.loss:.0%} lost, {faults.duplication:.0%} doubled, "
+            f"{faults.detour:.0%} up to {faults.detour_seconds_max:g} s late, "
+            f"jammed {faults.congested_fraction:.0%} of the time"
+            for kind, faults in network.hindrances.items()
         ]
-        if self.chances:
-            each = ", ".join(f"{kind} {chance:.1%}" for kind, chance in self.chances.items())
-            lines.append(f"faults, a second: {each}")
+        if self.probabilities:
+            listing = ", ".join(
+                f"{kind} {probability:.1%}" for kind, probability in self.probabilities.items()
+            )
+            lines.append(f"faults, a second: {listing}")
             lines.append(f"mended: after at most {self.outage_seconds_max:g} s")
         if self.clock_error:
             lines.append(f"clocks: up to {self.clock_error:.0%} of the allowed error")
-        if self.hand_overs:
-            lines.append(f"hand-overs: an operator asks for {self.hand_overs}")
-        if self.stale_votes:
-            lines.append(f"stale votes: after {self.stale_votes:.0%} of the requests to accept")
-        if self.lost_replies:
-            lines.append(f"lost replies: a fault at {self.lost_replies:.1%} of those to proxies")
-        if self.replay_seconds:
+        if self.hand_over_count:
+            lines.append(f"hand-overs: an operator asks for {self.hand_over_count}")
+        if self.stale_vote_probability:
             lines.append(
-                f"replays: every {self.replay_seconds:g} s, also when the faults have ended"
+                f"stale votes: after {self.stale_vote_probability:.0%} of the requests to accept"
             )
-        if self.gone is not Gone.NOBODY:
-            lines.append(f"in the end: a minority stays {self.gone}")
+        if self.lost_reply_probability:
+            lines.append(
+                f"lost replies: a fault at {self.lost_reply_probability:.1%} of those to proxies"
+            )
+        if self.replay_interval_seconds:
+            lines.append(
+                f"replays: every {self.replay_interval_seconds:g} s, also when the faults have ended"
+            )
+        if self.permanent_failure is not PermanentFailure.NONE:
+            lines.append(f"in the end: a minority stays {self.permanent_failure}")
         return lines
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Level:
-    """A fault level's upper bounds. *share* is the chance that a run has a given fault kind."""
+class _LevelBounds:
+    """A fault level's upper bounds. *enable_probability* is the chance that a run has a given fault kind."""
 
-    share: float
+    enable_probability: float
     loss: float
     duplication: float
-    detour: float
-    detour_seconds: float
+    extra_delay: float
+    extra_delay_seconds: float
     delay_seconds: float
     burst: float
     burst_seconds: float
     outage_seconds: float
-    chances: Mapping[FaultKind, float]
+    probabilities: Mapping[FaultKind, float]
 
 
-_ROUGH_CHANCES = {
+_ROUGH_PROBABILITIES = {
     FaultKind.CRASH: 0.1,
     FaultKind.CRASH_IN_SAVE: 0.1,
     FaultKind.POWER_FAILURE: 0.05,
@@ -183,37 +203,39 @@ _ROUGH_CHANCES = {
     FaultKind.CLOCK: 0.1,
 }
 
-_LEVELS = {
-    "rough": _Level(
-        share=0.7,
+_BOUNDS_BY_LEVEL = {
+    "rough": _LevelBounds(
+        enable_probability=0.7,
         loss=0.1,
         duplication=0.1,
-        detour=0.2,
-        detour_seconds=0.5,
+        extra_delay=0.2,
+        extra_delay_seconds=0.5,
         delay_seconds=0.5,
         burst=0.02,
         burst_seconds=0.5,
         outage_seconds=9.0,
-        chances=_ROUGH_CHANCES,
+        probabilities=_ROUGH_PROBABILITIES,
     ),
-    "cruel": _Level(
-        share=0.85,
+    "cruel": _LevelBounds(
+        enable_probability=0.85,
         loss=0.3,
         duplication=0.3,
-        detour=0.3,
-        detour_seconds=4.0,
+        extra_delay=0.3,
+        extra_delay_seconds=4.0,
         delay_seconds=4.0,
         burst=0.05,
         burst_seconds=3.0,
         outage_seconds=6.0,
-        chances={kind: 2.5 * chance for kind, chance in _ROUGH_CHANCES.items()},
+        probabilities={
+            kind: 2.5 * probability for kind, probability in _ROUGH_PROBABILITIES.items()
+        },
     ),
 }
 
 
-def draw_fault_plan(seed: int, level: str) -> FaultPlan:
+def random_fault_plan(seed: int, level: str) -> FaultPlan:
     """
-    Draw the fault plan for *seed* at *level*, one of :data:`LEVELS`.
+    Draw the fault plan for *seed* at *level*, one of :data:`FAULT_LEVELS`.
 
     All numbers are rounded, so that the printed plan is exact.
     """
@@ -221,51 +243,63 @@ def draw_fault_plan(seed: int, level: str) -> FaultPlan:
         return FaultPlan(network=NONE)
     if level == "calm":
         return FaultPlan(network=CALM)
-    bounds = _LEVELS[level]
+    bounds = _BOUNDS_BY_LEVEL[level]
     rng = Random(f"{seed}/{level}")
     return FaultPlan(
-        network=_draw_network_model(rng, bounds),
-        chances=_draw_chances(rng, bounds),
+        network=_random_network_model(rng, bounds),
+        probabilities=_random_probabilities(rng, bounds),
         outage_seconds_max=bounds.outage_seconds,
         clock_error=round(rng.random(), 2),
-        gone=rng.choice((Gone.NOBODY, Gone.NOBODY, Gone.DEAD, Gone.CUT_OFF)),
+        permanent_failure=rng.choice(
+            (
+                PermanentFailure.NONE,
+                PermanentFailure.NONE,
+                PermanentFailure.DEAD,
+                PermanentFailure.CUT_OFF,
+            )
+        ),
     )
 
 
-def _draw_network_model(rng: Random, bounds: _Level) -> NetworkModel:
-    def chance(most: float) -> float:
-        has_it, value = rng.random() < bounds.share, rng.uniform(0.0, most)
-        return round(value, 3) if has_it else 0.0
+def _random_network_model(rng: Random, bounds: _LevelBounds) -> NetworkModel:
+    def probability(maximum: float) -> float:
+        is_enabled, value = rng.random() < bounds.enable_probability, rng.uniform(0.0, maximum)
+        return round(value, 3) if is_enabled else 0.0
 
-    law = rng.choice(tuple(DelayLaw))
+    distribution = rng.choice(tuple(DelayLaw))
     return NetworkModel(
-        loss=chance(bounds.loss),
-        duplication=chance(bounds.duplication),
-        detour=chance(bounds.detour),
-        detour_seconds_max=round(rng.uniform(0.05, bounds.detour_seconds), 2),
-        law=law,
+        loss=probability(bounds.loss),
+        duplication=probability(bounds.duplication),
+        detour=probability(bounds.extra_delay),
+        detour_seconds_max=round(rng.uniform(0.05, bounds.extra_delay_seconds), 2),
+        law=distribution,
         delay_seconds_max=(
-            bounds.delay_seconds if law is DelayLaw.HEAVY_TAIL else CALM.delay_seconds_max
+            bounds.delay_seconds if distribution is DelayLaw.HEAVY_TAIL else CALM.delay_seconds_max
         ),
         burst=round(rng.uniform(0.002, bounds.burst), 3),
         burst_seconds_max=round(rng.uniform(0.1, bounds.burst_seconds), 1),
     )
 
 
-def _draw_chances(rng: Random, bounds: _Level) -> dict[FaultKind, float]:
-    chances = {}
-    for kind, most in bounds.chances.items():
-        has_it, chance = rng.random() < bounds.share, round(rng.uniform(0.002, most), 3)
-        if has_it:
-            chances[kind] = chance
-    return chances
+def _random_probabilities(rng: Random, bounds: _LevelBounds) -> dict[FaultKind, float]:
+    probabilities = {}
+    for kind, maximum in bounds.probabilities.items():
+        is_enabled, probability = (
+            rng.random() < bounds.enable_probability,
+            round(rng.uniform(0.002, maximum), 3),
+        )
+        if is_enabled:
+            probabilities[kind] = probability
+    return probabilities
 
 
 def _describe_delays(network: NetworkModel) -> str:
-    least, most = network.delay_seconds_min * 1000, network.delay_seconds_max * 1000
-    if least == most:
-        return f"{least:g} ms each"
-    words = f"{least:g} to {most:g} ms, {network.law}"
+    minimum, maximum = network.delay_seconds_min * 1000, network.delay_seconds_max * 1000
+    if minimum == maximum:
+        return f"{minimum:g} ms each"
+    description = f"{minimum:g} to {maximum:g} ms, {network.law}"
     if network.law is DelayLaw.BURSTS:
-        words += f": {network.burst:.1%} stop a wire for up to {network.burst_seconds_max:g} s"
-    return words
+        description += (
+            f": {network.burst:.1%} stop a wire for up to {network.burst_seconds_max:g} s"
+        )
+    return description

@@ -13,35 +13,35 @@ from functools import partial
 from composable_paxos import PeerID
 from multipaxos.composition import throwaway_server
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.disks.disk import Cut
-from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, Gone
+from multipaxos.instruments.simulation.disks.disk import CrashPoint
+from multipaxos.instruments.simulation.nemesis.disk_rollbacks import DiskRollbacks
+from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, PermanentFailure
 from multipaxos.instruments.simulation.nemesis.majorities import (
     can_decide,
-    can_decide_after,
-    can_decide_after_admitting,
-    draw_majority,
+    can_decide_after_change,
+    can_decide_after_promotion,
+    random_minimal_quorum,
 )
-from multipaxos.instruments.simulation.nemesis.old_copies import OldCopies
-from multipaxos.instruments.simulation.nemesis.schedule import Fault, Pair, between
-from multipaxos.instruments.simulation.nemesis.triggers import Aim
+from multipaxos.instruments.simulation.nemesis.schedule import Fault, SenderReceiver, paths_between
+from multipaxos.instruments.simulation.nemesis.triggers import TriggerCondition
 from multipaxos.machines.charter import quorums_of
 from multipaxos.machines.state_machine import Command
 
-READINGS_MAX = 4
+CLOCK_READINGS_MAX = 4
 """
 A limit for stalls, which are pauses of a server in the middle of an event. A stall may begin when
 the server reads its clock for the n-th time from now, and this is the largest n. A server reads its
 clock a few times in each event.
 """
 
-WAKING_READS = 6
+READS_AFTER_PAUSE = 6
 """
 The number of client reads that are sent to the master (the leader) as it wakes from a pause. It
 handles them before any message from another server. This tests that a master whose lease ran out
 during the pause does not answer reads from its own state.
 """
 
-DRAWS_MAX = 8
+MAJORITY_SAMPLES_MAX = 8
 """
 The limit on repetitions of a random draw. The draw picks the servers that stay available at the end
 of a run. Some runs repeat it until the master (the leader) is not among those servers.
@@ -60,47 +60,47 @@ class Nemesis:
     Injects each of *faults* when it is due, until stopped.
 
     *clock_error* is the largest drift of a clock, as a fraction of the time that passes.
-    *draw_read* returns a read command, which is sent to a master as it wakes from a pause.
+    *generate_read* returns a read command, which is sent to a master as it wakes from a pause.
     """
 
     cluster: SimulatedCluster
     faults: Sequence[Fault]
     clock_error: float = 0.0
-    draw_read: Callable[[], Command] | None = None
+    generate_read: Callable[[], Command] | None = None
 
     def __post_init__(self) -> None:
         self.stopped = False
         """True between :meth:`stop` and :meth:`resume`."""
-        self.spares_disks = self.hunts_master = False
+        self.preserves_disks = self.targets_master = False
         """
         *spares_disks* forbids lost disks. It is set while a simulated operator relies on the disks.
 
         *hunts_master* makes it likely that the master (the leader) is among the servers that remain
         unavailable after :meth:`stop`.
         """
-        self._stops = 0
-        self._changes: list[Command] = []
+        self._stop_count = 0
+        self._permitted_changes: list[Command] = []
         """The membership changes that a simulated operator was permitted to make."""
         self._lost_disks: set[PeerID] = set()
-        self.gone: tuple[PeerID, ...] = ()
+        self.failed_servers: tuple[PeerID, ...] = ()
         """The servers that remain unavailable after :meth:`stop` has repaired the rest."""
-        self.struck: list[tuple[float, str]] = []
+        self.fault_log: list[tuple[float, str]] = []
         """The time and a description of each fault that has taken effect."""
-        self.happened = Counter[FaultKind]()
+        self.fault_counts = Counter[FaultKind]()
         """The faults that took effect, by kind. A crash of a server that is down does not count."""
-        self._cuts: dict[object, tuple[Pair, ...]] = {}
+        self._blocked_paths: dict[object, tuple[SenderReceiver, ...]] = {}
         """The blocked (sender, receiver) pairs, by the fault or other cause that blocks them."""
-        self.old_copies = OldCopies(self.cluster)
+        self.rollbacks = DiskRollbacks(self.cluster)
 
     def start(self) -> None:
         """Schedule the faults that have a fixed time. Those with an *aim* wait for an event."""
         for fault in self.faults:
-            if fault.aim is None:
-                self.cluster.time.call_at(fault.at, partial(self.strike, fault))
+            if fault.condition is None:
+                self.cluster.time.call_at(fault.at, partial(self.inject, fault))
 
-    def meet(self, uid: PeerID, aim: Aim) -> None:
+    def on_trigger(self, uid: PeerID, condition: TriggerCondition) -> None:
         """
-        Schedule the faults that wait for the protocol event *aim*, which server *uid* just caused.
+        Schedule the faults that wait for the protocol event *condition*, which server *uid* just caused.
 
         A CRASH_IN_SAVE fault without a delay is set up at once, so that the crash can hit the save
         that the server makes for this very event.
@@ -108,41 +108,51 @@ class Nemesis:
         All other faults strike after the server has finished handling the event.
         """
         for fault in self.faults:
-            if fault.aim is aim:
-                aimed = fault.aimed_at(uid, self.cluster.uids)
+            if fault.condition is condition:
+                targeted_fault = fault.triggered_by(uid, self.cluster.uids)
                 if fault.kind is FaultKind.CRASH_IN_SAVE and not fault.at:
-                    self.strike(aimed)
+                    self.inject(targeted_fault)
                 else:
-                    self.cluster.time.call_later(fault.at, partial(self.strike, aimed))
+                    self.cluster.time.call_later(fault.at, partial(self.inject, targeted_fault))
 
-    def stop(self, gone: Gone = Gone.NOBODY) -> None:
+    def stop(self, permanent_failure: PermanentFailure = PermanentFailure.NONE) -> None:
         """
         Stop injecting faults, restart the servers that are down, and heal the network.
 
-        Unless *gone* is NOBODY, a minority of the servers stays unavailable. *gone* says how: those
+        Unless *permanent_failure* is NOBODY, a minority of the servers stays unavailable. *permanent_failure* says how: those
         servers may be dead or cut off, for example.
         """
         self.stopped = True
-        self._stops += 1
+        self._stop_count += 1
         cluster = self.cluster
-        victims = self.gone = self._choose_victims() if gone is not Gone.NOBODY else ()
-        self._cuts.clear()
-        wires = between(victims, [uid for uid in cluster.uids if uid not in victims])
-        self.set_cut(gone, tuple(wire for wire in wires if self._stays_cut(wire, gone)))
+        victims = self.failed_servers = (
+            self._choose_victims() if permanent_failure is not PermanentFailure.NONE else ()
+        )
+        self._blocked_paths.clear()
+        paths = paths_between(victims, [uid for uid in cluster.uids if uid not in victims])
+        self.set_blocked_paths(
+            permanent_failure,
+            tuple(path for path in paths if self._stays_blocked(path, permanent_failure)),
+        )
         for server in cluster.servers.values():
             cluster.mend_disk(server.uid)
             cluster.cancel_stalls(server.uid)
-            if gone is Gone.DEAD and server.uid in victims:
+            if permanent_failure is PermanentFailure.DEAD and server.uid in victims:
                 cluster.crash(server.uid)
                 continue
-            if server.gate.closed and not server.stalled:
+            if server.gate.is_paused and not server.stalled:
                 cluster.resume(server.uid)
             cluster.start(server.uid)
 
-    def _stays_cut(self, wire: Pair, gone: Gone) -> bool:
-        if gone is Gone.HALF_CUT:
+    def _stays_blocked(self, path: SenderReceiver, permanent_failure: PermanentFailure) -> bool:
+        if permanent_failure is PermanentFailure.PARTLY_CUT_OFF:
             return self.cluster.rng.choice((False, True))
-        return gone in (Gone.CUT_OFF, Gone.MUTE if wire[0] in self.gone else Gone.DEAF)
+        return permanent_failure in (
+            PermanentFailure.CUT_OFF,
+            PermanentFailure.CANNOT_SEND
+            if path[0] in self.failed_servers
+            else PermanentFailure.CANNOT_RECEIVE,
+        )
 
     def resume(self) -> None:
         """Go on with the faults that are still to come."""
@@ -157,23 +167,23 @@ class Nemesis:
         """
         cluster = self.cluster
         master = cluster.invariants.applied.model.prefixes[-1].master
-        majority = draw_majority(cluster, cluster.rng)
-        for _ in range(DRAWS_MAX):
-            if self.hunts_master and master is not None and master.uid in majority:
-                majority = draw_majority(cluster, cluster.rng)
+        majority = random_minimal_quorum(cluster, cluster.rng)
+        for _ in range(MAJORITY_SAMPLES_MAX):
+            if self.targets_master and master is not None and master.uid in majority:
+                majority = random_minimal_quorum(cluster, cluster.rng)
         return tuple(uid for uid in cluster.enabled() if uid not in majority)
 
-    def strike(self, fault: Fault) -> None:
+    def inject(self, fault: Fault) -> None:
         """Inject *fault* with the method named after its kind, and count it if it took effect."""
-        strike = getattr(self, f"_{fault.kind.name.lower()}")
-        uid = fault.server(self.cluster.uids)
-        if not self.stopped and strike(fault, uid):
-            self.happened[fault.kind] += 1
-            self.note(f"{fault.kind} at {uid}, for {fault.seconds:.3f} s")
+        inject_kind = getattr(self, f"_{fault.kind.name.lower()}")
+        uid = fault.target(self.cluster.uids)
+        if not self.stopped and inject_kind(fault, uid):
+            self.fault_counts[fault.kind] += 1
+            self.log_fault(f"{fault.kind} at {uid}, for {fault.seconds:.3f} s")
 
-    def note(self, description: str) -> None:
-        """Add a fault that happens now to :attr:`struck`."""
-        self.struck.append((self.cluster.time.now, description))
+    def log_fault(self, description: str) -> None:
+        """Add a fault that happens now to :attr:`fault_log`."""
+        self.fault_log.append((self.cluster.time.now, description))
 
     def permits(self, change: Command) -> bool:
         """
@@ -182,18 +192,18 @@ class Nemesis:
         The real command for changing members makes the same check. If the answer is yes, remember
         the change, so that no later fault destroys a disk that this quorum needs.
         """
-        is_safe = can_decide_after(self.cluster, self.cluster.enabled(), change)
-        self._changes += [change] if is_safe else []
+        is_safe = can_decide_after_change(self.cluster, self.cluster.enabled(), change)
+        self._permitted_changes += [change] if is_safe else []
         return is_safe
 
-    def _mend_after(self, fault: Fault, mend: Callable[[], None]) -> None:
-        stops = self._stops
+    def _schedule_repair(self, fault: Fault, repair: Callable[[], None]) -> None:
+        stop_count = self._stop_count
 
-        def act() -> None:
-            if self._stops == stops:
-                mend()
+        def repair_unless_stopped() -> None:
+            if self._stop_count == stop_count:
+                repair()
 
-        self.cluster.time.call_later(fault.seconds, act)
+        self.cluster.time.call_later(fault.seconds, repair_unless_stopped)
 
     # -- processes and disks -----------------------------------------------------------------------
 
@@ -202,8 +212,8 @@ class Nemesis:
         if not cluster.servers[uid].up:
             return False
         cluster.crash(uid)
-        self.old_copies.take(uid)
-        self._mend_after(fault, partial(cluster.start, uid))
+        self.rollbacks.save_image(uid)
+        self._schedule_repair(fault, partial(cluster.start, uid))
         return True
 
     def _crash_in_save(self, fault: Fault, uid: PeerID) -> bool:
@@ -211,23 +221,29 @@ class Nemesis:
         cluster = self.cluster
         if not cluster.servers[uid].up:
             return False
-        when, power = divmod(fault.draw // len(cluster.uids) % (2 * len(Cut)), 2)
-        cluster.cut_at_save(uid, tuple(Cut)[when], amount=fault.amount, power=power == 1)
+        crash_point_index, power = divmod(
+            fault.selector // len(cluster.uids) % (2 * len(CrashPoint)), 2
+        )
+        cluster.cut_at_save(
+            uid, tuple(CrashPoint)[crash_point_index], amount=fault.magnitude, power=power == 1
+        )
 
         def restart() -> None:
             # A fault that was triggered by an event may end before the server has saved, and so
             # before it has crashed. In that case, try the restart again later.
-            if fault.aim is not None and cluster.servers[uid].disk.cut is not None:
-                self._mend_after(replace(fault, seconds=max(fault.seconds, POLL_SECONDS)), restart)
+            if fault.condition is not None and cluster.servers[uid].disk.crash_point is not None:
+                self._schedule_repair(
+                    replace(fault, seconds=max(fault.seconds, POLL_SECONDS)), restart
+                )
             cluster.start(uid)
 
-        self._mend_after(fault, restart)
+        self._schedule_repair(fault, restart)
         return True
 
     def _power_failure(self, fault: Fault, uid: PeerID) -> bool:
         cluster = self.cluster
-        cluster.fail_power(uid, amount=fault.amount)
-        self._mend_after(fault, partial(cluster.start, uid))
+        cluster.fail_power(uid, amount=fault.magnitude)
+        self._schedule_repair(fault, partial(cluster.start, uid))
         return True
 
     def _power_cut(self, fault: Fault, _uid: PeerID) -> bool:
@@ -244,23 +260,27 @@ class Nemesis:
         """
         cluster = self.cluster
         others = [other for other in cluster.enabled() if other != uid]
-        if self.spares_disks or not (can_decide(cluster, others) or self._can_found(others)):
+        if self.preserves_disks or not (can_decide(cluster, others) or self._can_bootstrap(others)):
             return False
-        lost, charter = self._lost_disks | {uid}, cluster.charter
-        if not all(can_decide_after_admitting(cluster, others, each, charter) for each in lost):
+        lost, membership = self._lost_disks | {uid}, cluster.charter
+        if not all(
+            can_decide_after_promotion(cluster, others, lost_uid, membership) for lost_uid in lost
+        ):
             return False
-        if not all(can_decide_after(cluster, others, change) for change in self._changes):
+        if not all(
+            can_decide_after_change(cluster, others, change) for change in self._permitted_changes
+        ):
             return False
         self._lost_disks = lost
         cluster.crash(uid)
-        if not self.old_copies.put_back(uid, fault.draw // len(cluster.uids)):
+        if not self.rollbacks.roll_back(uid, fault.selector // len(cluster.uids)):
             cluster.wipe(uid)
-        self._mend_after(fault, partial(cluster.start, uid))
+        self._schedule_repair(fault, partial(cluster.start, uid))
         return True
 
     def _full_disk(self, fault: Fault, uid: PeerID) -> bool:
         cluster = self.cluster
-        if cluster.servers[uid].disk.full:
+        if cluster.servers[uid].disk.is_full:
             return False
 
         def free_the_disk() -> None:
@@ -268,15 +288,15 @@ class Nemesis:
             cluster.start(uid)
 
         cluster.fill_disk(uid)
-        self._mend_after(fault, free_the_disk)
+        self._schedule_repair(fault, free_the_disk)
         return True
 
     def _failing_write(self, fault: Fault, uid: PeerID) -> bool:
         cluster = self.cluster
         if not cluster.servers[uid].up:
             return False
-        cluster.fail_next_save(uid, amount=fault.amount)
-        self._mend_after(fault, partial(cluster.start, uid))
+        cluster.fail_next_save(uid, amount=fault.magnitude)
+        self._schedule_repair(fault, partial(cluster.start, uid))
         return True
 
     # -- time --------------------------------------------------------------------------------------
@@ -285,64 +305,64 @@ class Nemesis:
         """Pause a process. Sometimes its whole machine pauses, and messages to it are lost too."""
         cluster = self.cluster
         server = cluster.servers[uid]
-        if not server.up or server.gate.closed:
+        if not server.up or server.gate.is_paused:
             return False
         driver = server.driver
 
         def resume() -> None:
             if server.driver is not driver:
                 return
-            if self.draw_read is not None and server.replica.lease is not None:
-                for _ in range(WAKING_READS):
-                    cluster.submit(uid, self.draw_read(), client=f"reader-{len(cluster.calls)}")
-                server.gate.prefer_newest(WAKING_READS)
+            if self.generate_read is not None and server.replica.lease is not None:
+                for _ in range(READS_AFTER_PAUSE):
+                    cluster.submit(uid, self.generate_read(), client=f"reader-{len(cluster.calls)}")
+                server.gate.move_newest_to_front(READS_AFTER_PAUSE)
             cluster.resume(uid)
 
         cluster.pause(uid)
-        if fault.companions[0]:
-            deaf = tuple((other, uid) for other in cluster.uids if other != uid)
-            self._cut_for_a_while(fault, deaf)
-        self._mend_after(fault, resume)
+        if fault.on_target_side[0]:
+            inbound_paths = tuple((other, uid) for other in cluster.uids if other != uid)
+            self._block_temporarily(fault, inbound_paths)
+        self._schedule_repair(fault, resume)
         return True
 
     def _stall(self, fault: Fault, uid: PeerID) -> bool:
         cluster = self.cluster
-        choice = fault.draw // len(cluster.uids) % (2 * READINGS_MAX)
-        if choice < READINGS_MAX:
+        choice = fault.selector // len(cluster.uids) % (2 * CLOCK_READINGS_MAX)
+        if choice < CLOCK_READINGS_MAX:
             cluster.stall_at_reading(uid, choice + 1, fault.seconds)
         else:
             cluster.stall_at_save(uid, fault.seconds)
         return True
 
     def _clock(self, fault: Fault, uid: PeerID) -> bool:
-        rate = 1.0 + self.clock_error * (2.0 * fault.amount - 1.0)
+        rate = 1.0 + self.clock_error * (2.0 * fault.magnitude - 1.0)
         self.cluster.set_clock_rate(uid, rate)
         return self.clock_error > 0.0
 
     # -- the network -------------------------------------------------------------------------------
 
     def _partition(self, fault: Fault, _uid: PeerID) -> bool:
-        return self._cut_for_a_while(fault, fault.cuts(self.cluster.uids))
+        return self._block_temporarily(fault, fault.blocked_paths(self.cluster.uids))
 
     _one_way = _bridge = _partition
 
-    def _cut_for_a_while(self, fault: Fault, pairs: tuple[Pair, ...]) -> bool:
+    def _block_temporarily(self, fault: Fault, pairs: tuple[SenderReceiver, ...]) -> bool:
         if not pairs:
             return False
-        self.set_cut(fault.number, pairs)
-        self._mend_after(fault, partial(self.set_cut, fault.number, ()))
+        self.set_blocked_paths(fault.number, pairs)
+        self._schedule_repair(fault, partial(self.set_blocked_paths, fault.number, ()))
         return True
 
-    def set_cut(self, cause: object, pairs: tuple[Pair, ...]) -> None:
+    def set_blocked_paths(self, cause: object, pairs: tuple[SenderReceiver, ...]) -> None:
         """Block the (sender, receiver) *pairs*, in place of those blocked earlier for *cause*."""
-        self._cuts[cause] = pairs
-        self._cut_wires()
+        self._blocked_paths[cause] = pairs
+        self._apply_blocked_paths()
 
-    def _cut_wires(self) -> None:
+    def _apply_blocked_paths(self) -> None:
         """Block every wire that an active partition cuts."""
-        self.cluster.set_blocked(pair for pairs in self._cuts.values() for pair in pairs)
+        self.cluster.set_blocked(pair for pairs in self._blocked_paths.values() for pair in pairs)
 
-    def _can_found(self, uids: Sequence[PeerID]) -> bool:
+    def _can_bootstrap(self, uids: Sequence[PeerID]) -> bool:
         """
         Tell whether the cluster is still bootstrapping and will then have a quorum among *uids*.
 
@@ -353,15 +373,15 @@ class Nemesis:
         disks = {uid: self.cluster.servers[uid].disk for uid in self.cluster.uids}
         if any(disk.state is None or disk.state.founding is not None for disk in disks.values()):
             return False
-        in_first_life = [uid for uid in uids if disks[uid].life == 0]
+        with_original_disk = [uid for uid in uids if disks[uid].life == 0]
         cluster = self.cluster
         rules = throwaway_server(
             cluster.replica_class, cluster.founders, cluster.settings, cluster.machine
         ).first_rules()
         return all(
-            quorums.can_decide(in_first_life)
+            quorums.can_decide(with_original_disk)
             for quorums in (
-                cluster.invariants.quorums.of(None),
+                cluster.invariants.quorums.for_membership(None),
                 quorums_of(cluster.founders, rules),
             )
         )

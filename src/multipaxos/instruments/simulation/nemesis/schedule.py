@@ -12,10 +12,10 @@ from random import Random
 
 from composable_paxos import PeerID
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, FaultPlan
-from multipaxos.instruments.simulation.nemesis.triggers import Aim
-from multipaxos.instruments.simulation.network import often_short
+from multipaxos.instruments.simulation.nemesis.triggers import TriggerCondition
+from multipaxos.instruments.simulation.network import skew_toward_zero
 
-DRAWS = 2520
+SELECTOR_RANGE = 2520
 """
 The exclusive upper bound of ``Fault.draw``. It is divisible by every cluster size up to ten, so
 that each server is picked equally often.
@@ -24,10 +24,10 @@ that each server is picked equally often.
 SERVERS_MAX = 9
 """The maximum cluster size, the same as for real servers."""
 
-GROUP_SHARE = 0.3
+SAME_SIDE_PROBABILITY = 0.3
 """The probability that a server is on the same side of a partition as the fault's target."""
 
-Pair = tuple[PeerID, PeerID]
+SenderReceiver = tuple[PeerID, PeerID]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,110 +42,119 @@ class Fault:
     event (see *aim*), the seconds count from that event.
     """
     kind: FaultKind
-    draw: int
+    selector: int
     """A random number that selects the target server, and other details."""
     seconds: float
     """How long it lasts."""
-    amount: float
+    magnitude: float
     """From zero to one: how much of a torn write reaches the disk, or how fast a clock runs."""
-    companions: tuple[bool, ...]
+    on_target_side: tuple[bool, ...]
     """For each server, whether it is on the target's side of a partition."""
-    aim: Aim | None = None
+    condition: TriggerCondition | None = None
     """The protocol event (*trigger*) that the fault waits for; None if it has a fixed time."""
 
-    def aimed_at(self, uid: PeerID, uids: Sequence[PeerID]) -> "Fault":
+    def triggered_by(self, uid: PeerID, uids: Sequence[PeerID]) -> "Fault":
         """Return this fault aimed at *uid* if ``aim.hits`` is true, or else at a random server."""
-        assert self.aim is not None
-        place = uids.index(uid) + (0 if self.aim.hits else self.draw)
-        return replace(self, draw=self.draw - self.draw % len(uids) + place % len(uids))
+        assert self.condition is not None
+        index = uids.index(uid) + (0 if self.condition.targets_source else self.selector)
+        return replace(self, selector=self.selector - self.selector % len(uids) + index % len(uids))
 
-    def server(self, uids: Sequence[PeerID]) -> PeerID:
+    def target(self, uids: Sequence[PeerID]) -> PeerID:
         """Return the target among *uids*."""
-        return uids[self.draw % len(uids)]
+        return uids[self.selector % len(uids)]
 
-    def other(self, uids: Sequence[PeerID]) -> PeerID:
+    def other_server(self, uids: Sequence[PeerID]) -> PeerID:
         """Return a server other than the target. The cluster must have one."""
-        step = 1 + self.draw // len(uids) % (len(uids) - 1)
-        return uids[(self.draw + step) % len(uids)]
+        step = 1 + self.selector // len(uids) % (len(uids) - 1)
+        return uids[(self.selector + step) % len(uids)]
 
-    def group(self, uids: Sequence[PeerID]) -> tuple[PeerID, ...]:
+    def target_side(self, uids: Sequence[PeerID]) -> tuple[PeerID, ...]:
         """Return the target and the servers that are cut off with it."""
-        first = self.server(uids)
+        target = self.target(uids)
         return tuple(
-            uid for uid, joins in zip(uids, self.companions, strict=False) if joins or uid == first
+            uid
+            for uid, is_on_side in zip(uids, self.on_target_side, strict=False)
+            if is_on_side or uid == target
         )
 
-    def sides(self, uids: Sequence[PeerID]) -> tuple[tuple[PeerID, ...], tuple[PeerID, ...]]:
+    def bridge_sides(self, uids: Sequence[PeerID]) -> tuple[tuple[PeerID, ...], tuple[PeerID, ...]]:
         """
         Return the two sides of a *bridge*, a partition in which both sides reach one server.
 
         That server is the fault's target, and is on neither side.
         """
-        hinge = self.draw % len(uids)
-        others = (*uids[hinge + 1 :], *uids[:hinge])
-        joins = (True, *self.companions)
-        left = tuple(uid for uid, join in zip(others[:-1], joins, strict=False) if join)
+        bridge_index = self.selector % len(uids)
+        others = (*uids[bridge_index + 1 :], *uids[:bridge_index])
+        left_flags = (True, *self.on_target_side)
+        left = tuple(uid for uid, is_left in zip(others[:-1], left_flags, strict=False) if is_left)
         return left, tuple(uid for uid in others if uid not in left)
 
-    def cuts(self, uids: Sequence[PeerID]) -> tuple[Pair, ...]:
+    def blocked_paths(self, uids: Sequence[PeerID]) -> tuple[SenderReceiver, ...]:
         """Return the (sender, receiver) pairs that this network fault blocks."""
         if self.kind is FaultKind.BRIDGE:
-            return between(*self.sides(uids))
+            return paths_between(*self.bridge_sides(uids))
         if self.kind is FaultKind.ONE_WAY:
-            return ((self.server(uids), self.other(uids)),) if len(uids) > 1 else ()
-        group = self.group(uids)
-        return between(group, [uid for uid in uids if uid not in group])
+            return ((self.target(uids), self.other_server(uids)),) if len(uids) > 1 else ()
+        group = self.target_side(uids)
+        return paths_between(group, [uid for uid in uids if uid not in group])
 
 
-def between(left: Sequence[PeerID], right: Sequence[PeerID]) -> tuple[Pair, ...]:
+def paths_between(left: Sequence[PeerID], right: Sequence[PeerID]) -> tuple[SenderReceiver, ...]:
     """Return all (sender, receiver) pairs between two groups of servers, in both directions."""
-    return tuple(pair for one in left for other in right for pair in ((one, other), (other, one)))
+    return tuple(
+        pair
+        for left_uid in left
+        for right_uid in right
+        for pair in ((left_uid, right_uid), (right_uid, left_uid))
+    )
 
 
-def draw_faults(seed: int, plan: FaultPlan, seconds: float) -> tuple[Fault, ...]:
+def generate_faults(seed: int, plan: FaultPlan, seconds: float) -> tuple[Fault, ...]:
     """
     Draw the faults for a run of *seconds* from *plan*, in time order.
 
     Each kind is drawn independently. A longer run begins with the same faults as a shorter one.
     """
-    drawn = [
+    faults = [
         fault
-        for kind, chance in plan.chances.items()
-        for fault in _draw_kind(Random(f"{seed}/{kind}"), kind, chance, plan, seconds)
+        for kind, probability in plan.probabilities.items()
+        for fault in _generate_faults_of_kind(
+            Random(f"{seed}/{kind}"), kind, probability, plan, seconds
+        )
     ]
-    drawn.sort(key=lambda fault: (fault.at, fault.kind))
-    return tuple(replace(fault, number=number) for number, fault in enumerate(drawn, 1))
+    faults.sort(key=lambda fault: (fault.at, fault.kind))
+    return tuple(replace(fault, number=number) for number, fault in enumerate(faults, 1))
 
 
-def _draw_kind(
-    rng: Random, kind: FaultKind, chance: float, plan: FaultPlan, seconds: float
+def _generate_faults_of_kind(
+    rng: Random, kind: FaultKind, probability: float, plan: FaultPlan, seconds: float
 ) -> Iterator[Fault]:
     for second in range(math.ceil(seconds)):
-        if rng.random() >= chance:
+        if rng.random() >= probability:
             continue
         at = second + rng.random()
-        fault = draw_fault(rng, at=at, kind=kind, outage_seconds_max=plan.outage_seconds_max)
+        fault = random_fault(rng, at=at, kind=kind, outage_seconds_max=plan.outage_seconds_max)
         if fault.at < seconds:
             yield fault
 
 
-def draw_fault(
+def random_fault(
     rng: Random,
     *,
     at: float,
     kind: FaultKind,
     outage_seconds_max: float,
     number: int = 0,
-    aim: Aim | None = None,
+    condition: TriggerCondition | None = None,
 ) -> Fault:
     """Return a fault whose remaining fields are drawn from *rng*."""
     return Fault(
         number=number,
         at=at,
         kind=kind,
-        draw=rng.randrange(DRAWS),
-        seconds=often_short(rng.random(), outage_seconds_max),
-        amount=rng.random(),
-        companions=tuple(rng.random() < GROUP_SHARE for _ in range(SERVERS_MAX)),
-        aim=aim,
+        selector=rng.randrange(SELECTOR_RANGE),
+        seconds=skew_toward_zero(rng.random(), outage_seconds_max),
+        magnitude=rng.random(),
+        on_target_side=tuple(rng.random() < SAME_SIDE_PROBABILITY for _ in range(SERVERS_MAX)),
+        condition=condition,
     )

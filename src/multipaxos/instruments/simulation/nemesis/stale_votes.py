@@ -19,140 +19,152 @@ from random import Random
 
 from composable_paxos import Accept, Accepted, PeerID
 from multipaxos.chain.messages import Envelope, Sync
-from multipaxos.instruments.simulation.disks.disk import Cut
+from multipaxos.instruments.simulation.disks.disk import CrashPoint
 from multipaxos.instruments.simulation.nemesis.injector import Nemesis
-from multipaxos.instruments.simulation.nemesis.schedule import between
-from multipaxos.instruments.simulation.network import often_short
+from multipaxos.instruments.simulation.nemesis.schedule import paths_between
+from multipaxos.instruments.simulation.network import skew_toward_zero
 from multipaxos.speed.pipelining import AcceptEarly
 
-DEATHS = 0.8
+PROPOSER_CRASH_PROBABILITY = 0.8
 """
 The probability that the proposer crashes when a partition is set up to cause stale votes. The
 proposer usually restarts soon, while the servers with stale votes still honour its leader's lease.
 """
-RESTARTS = 0.2
+RESTART_PROBABILITY = 0.2
 """
 The probability that a cut-off server is restarted when a message to it ends the partition. The
 restart makes that server wait for a whole lease period.
 """
-LINKS_BEYOND = (1, 1, 1, 2)
+PARTITION_LENGTHS_IN_LINKS = (1, 1, 1, 2)
 """
 The choices for how long servers with a stale vote stay cut off, counted in log entries. A message
 can end the partition only if it is about an entry at least this far past the stale vote.
 """
-HINTS = (Accept, Accepted, AcceptEarly, Sync)
-NEWS = (HINTS, HINTS, HINTS, (Sync,), (object,))
+VOTE_CHECKING_MESSAGES = (Accept, Accepted, AcceptEarly, Sync)
+HEALING_MESSAGE_CHOICES = (
+    VOTE_CHECKING_MESSAGES,
+    VOTE_CHECKING_MESSAGES,
+    VOTE_CHECKING_MESSAGES,
+    (Sync,),
+    (object,),
+)
 """
 The choices for which kinds of message end the partition around the servers with stale votes. The
 kinds in HINTS are favoured, because they make the receiver look at its stale vote. Most other kinds
 would only make it catch up.
 """
-LATE = 0.3
+LATE_DELIVERY_FRACTION = 0.3
 """The fraction of the messages blocked by a partition that are delivered after it has ended."""
-LEASES_MAX = 2.0
+PARTITION_LEASES_MAX = 2.0
 """The longest that servers are cut off to cause stale votes, in periods of the leader's lease."""
 
 
 @dataclass(kw_only=True, eq=False)
-class _Trap:
+class _TargetedPartition:
     """One partition that is set up to leave stale votes behind."""
 
-    inside: list[PeerID]
+    isolated: list[PeerID]
     """The servers that are cut off."""
-    news_at: int
+    heals_at_link: int
     """
     The number of a log entry. Only a message about this entry or a later one can end the partition,
     and it must be addressed to a cut-off server.
     """
-    news: tuple[type, ...]
+    healing_messages: tuple[type, ...]
     """The kinds of message that can end the partition."""
-    missed: list[Envelope] = field(default_factory=list)
+    blocked_messages: list[Envelope] = field(default_factory=list)
     """The messages that the trap has blocked."""
 
 
-class StaleVotes:
+class StaleVoteInjector:
     """
     Causes stale votes by cutting off a minority of the servers just as an Accept is sent.
 
-    *share* is the probability that an Accept sets off such a partition, called a *trap*. There is
+    *probability* is the probability that an Accept sets off such a partition, called a *trap*. There is
     only one trap at a time. The cluster to watch is that of *nemesis*, the fault injector.
     """
 
-    def __init__(self, nemesis: Nemesis, *, share: float) -> None:
+    def __init__(self, nemesis: Nemesis, *, probability: float) -> None:
         """Begin with no server cut off."""
         self._nemesis, self._cluster = nemesis, nemesis.cluster
-        self._share = share
+        self._probability = probability
         self._rng = Random(f"{self._cluster.seed}/stale votes")
-        self._trap: _Trap | None = None
-        self._newest: object = None
+        self._partition: _TargetedPartition | None = None
+        self._last_accept: object = None
 
     def sent(self, envelope: Envelope) -> None:
         """Inspect an outgoing message, which may start a partition, end it, or be blocked by it."""
-        trap, message = self._trap, envelope.message
+        partition, message = self._partition, envelope.message
         if self._nemesis.stopped:
-            self._trap = None
-        elif trap is not None:
-            self._intercept(trap, envelope)
-        elif isinstance(message, Accept | AcceptEarly) and message is not self._newest:
-            self._newest = message
-            if envelope.instance > 0 and self._rng.random() < self._share:
+            self._partition = None
+        elif partition is not None:
+            self._intercept(partition, envelope)
+        elif isinstance(message, Accept | AcceptEarly) and message is not self._last_accept:
+            self._last_accept = message
+            if envelope.instance > 0 and self._rng.random() < self._probability:
                 link = message.link if isinstance(message, AcceptEarly) else envelope.instance
-                self._set_trap(envelope.sender, link)
+                self._start_partition(envelope.sender, link)
 
-    def _set_trap(self, proposer: PeerID, link: int) -> None:
+    def _start_partition(self, proposer: PeerID, link: int) -> None:
         cluster, rng = self._cluster, self._rng
         replica = cluster.servers[proposer].replica
         minority = len(replica.peers) // 2
         if not minority:
             return
-        dies = rng.random() < DEATHS
+        dies = rng.random() < PROPOSER_CRASH_PROBABILITY
         followers = rng.randint(1, minority) - (0 if dies else 1)
-        trap = self._trap = _Trap(
-            inside=[proposer, *rng.sample(replica.peers, followers)],
-            news_at=link + rng.choice(LINKS_BEYOND),
-            news=rng.choice(NEWS),
+        partition = self._partition = _TargetedPartition(
+            isolated=[proposer, *rng.sample(replica.peers, followers)],
+            heals_at_link=link + rng.choice(PARTITION_LENGTHS_IN_LINKS),
+            healing_messages=rng.choice(HEALING_MESSAGE_CHOICES),
         )
-        self._cut_off(trap.inside)
+        self._cut_off(partition.isolated)
         lease_seconds = replica.settings.lease_seconds
-        cluster.time.call_later(LEASES_MAX * lease_seconds, partial(self._end, trap))
+        cluster.time.call_later(
+            PARTITION_LEASES_MAX * lease_seconds, partial(self._heal, partition)
+        )
         if dies:
-            cluster.cut_at_save(proposer, Cut.BEFORE_SAVE)
-            arrival = cluster.network.weather.delay_seconds_max
-            seconds = arrival + often_short(rng.random() ** 2, lease_seconds)
-            cluster.time.call_later(seconds, partial(self._restart_outside, trap, proposer))
+            cluster.cut_at_save(proposer, CrashPoint.BEFORE_SAVE)
+            latency_seconds = cluster.network.weather.delay_seconds_max
+            seconds = latency_seconds + skew_toward_zero(rng.random() ** 2, lease_seconds)
+            cluster.time.call_later(
+                seconds, partial(self._reconnect_and_restart, partition, proposer)
+            )
 
-    def _restart_outside(self, trap: _Trap, proposer: PeerID) -> None:
-        if self._trap is trap and not self._nemesis.stopped:
-            trap.inside.remove(proposer)
-            self._cut_off(trap.inside)
+    def _reconnect_and_restart(self, partition: _TargetedPartition, proposer: PeerID) -> None:
+        if self._partition is partition and not self._nemesis.stopped:
+            partition.isolated.remove(proposer)
+            self._cut_off(partition.isolated)
         self._restart(proposer)
 
-    def _intercept(self, trap: _Trap, envelope: Envelope) -> None:
-        is_inbound = envelope.receiver in trap.inside
-        if is_inbound == (envelope.sender in trap.inside):
+    def _intercept(self, partition: _TargetedPartition, envelope: Envelope) -> None:
+        is_inbound = envelope.receiver in partition.isolated
+        if is_inbound == (envelope.sender in partition.isolated):
             return
-        is_news = envelope.instance >= trap.news_at and isinstance(envelope.message, trap.news)
-        if not (is_inbound and is_news):
-            trap.missed.append(envelope)
+        can_heal = envelope.instance >= partition.heals_at_link and isinstance(
+            envelope.message, partition.healing_messages
+        )
+        if not (is_inbound and can_heal):
+            partition.blocked_messages.append(envelope)
             return
-        self._end(trap)
-        if self._rng.random() < RESTARTS:
+        self._heal(partition)
+        if self._rng.random() < RESTART_PROBABILITY:
             self._cluster.time.call_later(0.0, partial(self._restart, envelope.receiver))
 
-    def _end(self, trap: _Trap) -> None:
-        if self._trap is not trap or self._nemesis.stopped:
+    def _heal(self, partition: _TargetedPartition) -> None:
+        if self._partition is not partition or self._nemesis.stopped:
             return
-        self._trap = None
+        self._partition = None
         self._cut_off([])
         network = self._cluster.network
-        for envelope in trap.missed:
-            if self._rng.random() < LATE:
+        for envelope in partition.blocked_messages:
+            if self._rng.random() < LATE_DELIVERY_FRACTION:
                 seconds = network.weather.delay_seconds_max * (1.0 + self._rng.random())
                 network.repeat(envelope, delay_seconds=seconds)
 
-    def _cut_off(self, inside: list[PeerID]) -> None:
-        outside = [uid for uid in self._cluster.uids if uid not in inside]
-        self._nemesis.set_cut(self, between(inside, outside))
+    def _cut_off(self, isolated: list[PeerID]) -> None:
+        others = [uid for uid in self._cluster.uids if uid not in isolated]
+        self._nemesis.set_blocked_paths(self, paths_between(isolated, others))
 
     def _restart(self, uid: PeerID) -> None:
         if not self._nemesis.stopped:

@@ -46,9 +46,9 @@ class Trigger(Enum):
     REJOINS = (EventKind.REJOINED,)
 
 
-_TRIGGER_OF = {cause: trigger for trigger in Trigger for cause in trigger.value}
+_TRIGGER_BY_CAUSE = {cause: trigger for trigger in Trigger for cause in trigger.value}
 
-AGAIN_MAX = 20
+REPETITIONS_MAX = 20
 """
 The most times that a repeating fault strikes. Without this limit, a server could crash in every
 Paxos round and never make progress.
@@ -56,30 +56,30 @@ Paxos round and never make progress.
 
 
 @dataclass(frozen=True, slots=True)
-class Aim:
+class TriggerCondition:
     """
     When a fault strikes, and which server it hits.
 
-    It strikes at the *count*-th occurrence of *trigger*. If *again* is true, it strikes at every
-    *count*-th occurrence, up to AGAIN_MAX times. If *hits* is true, the target is the server that
+    It strikes at the *count*-th occurrence of *trigger*. If *repeats* is true, it strikes at every
+    *count*-th occurrence, up to AGAIN_MAX times. If *targets_source* is true, the target is the server that
     caused the trigger; otherwise it is a random server.
     """
 
     trigger: Trigger
     count: int
-    hits: bool
-    again: bool = False
+    targets_source: bool
+    repeats: bool = False
 
     def is_met(self, count: int) -> bool:
         """Tell whether the *count*-th occurrence of the trigger sets off this aim's fault."""
-        times, rest = divmod(count, self.count)
-        return rest == 0 and times <= (AGAIN_MAX if self.again else 1)
+        times, remainder = divmod(count, self.count)
+        return remainder == 0 and times <= (REPETITIONS_MAX if self.repeats else 1)
 
 
 @dataclass(eq=False)
 class TriggerWatcher:
     """
-    Watches *cluster* for the moments that *aims* describe, and calls *on_trigger* at each.
+    Watches *cluster* for the moments that *conditions* describe, and calls *on_trigger* at each.
 
     The arguments are the server that caused the trigger, and the matching Aim. Triggers are ignored
     while the cluster is bootstrapping, that is, deciding its first log entry. A fault at that time
@@ -87,34 +87,36 @@ class TriggerWatcher:
     """
 
     cluster: SimulatedCluster
-    aims: Sequence[Aim]
-    on_trigger: Callable[[PeerID, Aim], None]
+    conditions: Sequence[TriggerCondition]
+    on_trigger: Callable[[PeerID, TriggerCondition], None]
 
     def __post_init__(self) -> None:
-        self._counts = {aim.trigger: 0 for aim in self.aims}
+        self._counts = {condition.trigger: 0 for condition in self.conditions}
         """How often each awaited trigger has occurred."""
-        self._newest: object = None
+        self._last_message: object = None
 
     def sent(self, envelope: Envelope) -> None:
         """Count an outgoing message if it is an awaited trigger. A broadcast counts only once."""
         message = envelope.message
-        if message is self._newest:
+        if message is self._last_message:
             return
-        self._newest = message
-        is_bid = isinstance(message, Accept | AcceptEarly) and isinstance(message.value, NewMaster)
-        trigger = _TRIGGER_OF.get(NewMaster if is_bid else type(message))
+        self._last_message = message
+        proposes_master = isinstance(message, Accept | AcceptEarly) and isinstance(
+            message.value, NewMaster
+        )
+        trigger = _TRIGGER_BY_CAUSE.get(NewMaster if proposes_master else type(message))
         if trigger in self._counts and envelope.instance > 0:
             self._count(trigger, envelope.sender)
 
     def happened(self, event: Event) -> None:
         """Inspect a protocol event."""
-        trigger = _TRIGGER_OF.get(event.kind)
-        is_founding = event.details["instance"] == 0 and trigger is not Trigger.REJOINS
-        if trigger in self._counts and not is_founding:
+        trigger = _TRIGGER_BY_CAUSE.get(event.kind)
+        is_bootstrapping = event.details["instance"] == 0 and trigger is not Trigger.REJOINS
+        if trigger in self._counts and not is_bootstrapping:
             self._count(trigger, self.cluster.acting)
 
     def _count(self, trigger: Trigger, uid: PeerID) -> None:
         self._counts[trigger] += 1
-        for aim in self.aims:
-            if aim.trigger is trigger and aim.is_met(self._counts[trigger]):
-                self.on_trigger(uid, aim)
+        for condition in self.conditions:
+            if condition.trigger is trigger and condition.is_met(self._counts[trigger]):
+                self.on_trigger(uid, condition)

@@ -13,16 +13,16 @@ from random import Random
 
 from composable_paxos import PeerID
 from multipaxos.instruments.invariants.names import HARMLESS_COPY, PROGRESS
-from multipaxos.instruments.invariants.violation import InvariantViolation, blame
+from multipaxos.instruments.invariants.violation import InvariantViolation, server_violation
 from multipaxos.instruments.simulation.cluster import SimulatedCluster, SimulatedServer
 from multipaxos.machines.charter import MULTIPAXOS, Charter
 from multipaxos.machines.state_machine import Command
 
-PAUSE_SECONDS = 3.0
+MEAN_INTERVAL_SECONDS = 3.0
 """The average number of seconds between two of the operator's attempts to change the cluster."""
 
 RESPONSE_SECONDS = 1.0
-"""The time from a server's halt until the operator (:class:`OnCall`) wipes and restarts it."""
+"""The time from a server's halt until the operator (:class:`OnCallOperator`) wipes and restarts it."""
 
 SESSIONS_MAX = 10_000
 """
@@ -33,7 +33,7 @@ a run never reaches the limit.
 """
 
 
-class Operator:
+class RandomOperator:
     """
     Adds, replaces and removes members and changes a setting, at random, until told to stop.
 
@@ -47,55 +47,65 @@ class Operator:
         """Create an operator who requests a change only if *permits* returns true for it."""
         self._permits = permits
         self.stopped = False
-        self.asked = 0
+        self.request_count = 0
         """The number of changes that the operator has requested."""
         self._cluster = cluster
         self._rng = Random(f"{seed}/operator")
 
     def start(self) -> None:
         """Plan the next change."""
-        self._cluster.time.call_later(self._rng.expovariate(1 / PAUSE_SECONDS), self._act)
+        self._cluster.time.call_later(
+            self._rng.expovariate(1 / MEAN_INTERVAL_SECONDS), self._request_change
+        )
 
     def stop(self) -> None:
         """Ask for no further change."""
         self.stopped = True
 
-    def _act(self) -> None:
+    def _request_change(self) -> None:
         if self.stopped:
             return
         self.start()
         cluster = self._cluster
-        there = [
-            each for each in cluster.live() if cluster.chain_of(each) is cluster.chains.current
+        current_servers = [
+            candidate
+            for candidate in cluster.live()
+            if cluster.chain_of(candidate) is cluster.chains.current
         ]
-        if not there:
+        if not current_servers:
             return
-        server = self._rng.choice(there)
-        charter = server.replica.snapshot.charter
-        if charter is None:
+        server = self._rng.choice(current_servers)
+        membership = server.replica.snapshot.charter
+        if membership is None:
             return
-        change = (MULTIPAXOS, *self._rng.choice(tuple(self._changes(charter))))
+        change = (MULTIPAXOS, *self._rng.choice(tuple(self._possible_changes(membership))))
         if self._permits(change):
-            self.asked += 1
+            self.request_count += 1
             # Do not wait for the answer: it may not come until after the operator has stopped.
-            cluster.submit(server.uid, change, client=f"operator-{self.asked}")
+            cluster.submit(server.uid, change, client=f"operator-{self.request_count}")
 
-    def _changes(self, charter: Charter) -> Iterator[Command]:
-        """Yield the possible changes to *charter*, as command arguments."""
-        since = str(charter.since)
-        members = [member.uid for member in charter.members]
+    def _possible_changes(self, membership: Charter) -> Iterator[Command]:
+        """Yield the possible changes to *membership*, as command arguments."""
+        membership_version = str(membership.since)
+        members = [member.uid for member in membership.members]
         others = [uid for uid in self._cluster.uids if uid not in members]
         for uid in others:
-            yield ("MEMBERS", "ADD", since, uid, *_addresses(uid))
+            yield ("MEMBERS", "ADD", membership_version, uid, *_addresses(uid))
             replaced = self._rng.choice(members)
-            yield ("MEMBERS", "REPLACE", since, replaced, uid, *_addresses(uid))
+            yield ("MEMBERS", "REPLACE", membership_version, replaced, uid, *_addresses(uid))
         for uid in members if len(members) > 1 else ():
-            yield ("MEMBERS", "REMOVE", since, uid)
-        yield ("RULES", "SET", since, "sessions_max", str(SESSIONS_MAX + self._rng.randrange(9)))
+            yield ("MEMBERS", "REMOVE", membership_version, uid)
+        yield (
+            "RULES",
+            "SET",
+            membership_version,
+            "sessions_max",
+            str(SESSIONS_MAX + self._rng.randrange(9)),
+        )
 
 
 @dataclass(eq=False)
-class OnCall:
+class OnCallOperator:
     """
     An operator who wipes and restarts a server that has halted because its state is useless.
 
@@ -118,32 +128,38 @@ class OnCall:
         """
         cluster = self.cluster
         server = cluster.servers[cluster.acting]
-        if server.driver is None or not server.driver.halted_for_good:
+        if server.driver is None or not server.driver.halted_permanently:
             return
         chain_id = server.replica.chain_id
-        for copy in [chain.name for chain in cluster.chains.known.values() if chain.is_copy]:
-            if copy != chain_id and copy in reason:
-                why = f", because it takes the copy {copy} for its successor"
-                raise blame(HARMLESS_COPY, None, server.uid, "halts", why)
-        is_astray = chain_id not in ("", cluster.chains.current.name)
-        is_replaced = server.disk.is_old_copy and not server.replica.is_member
-        if is_astray or is_replaced:
-            respond = partial(self._start_without_state, server, chain_id)
+        for copy_chain_id in [
+            chain.name for chain in cluster.chains.by_name.values() if chain.is_copy
+        ]:
+            if copy_chain_id != chain_id and copy_chain_id in reason:
+                explanation = f", because it takes the copy {copy_chain_id} for its successor"
+                raise server_violation(HARMLESS_COPY, None, server.uid, "halts", explanation)
+        is_on_other_chain = chain_id not in ("", cluster.chains.current.name)
+        is_replaced = server.disk.has_undetected_rollback and not server.replica.is_member
+        if is_on_other_chain or is_replaced:
+            respond = partial(self._wipe_and_restart, server, chain_id)
             cluster.time.call_later(RESPONSE_SECONDS, respond)
         elif self.is_strict:
             raise InvariantViolation(PROGRESS, None, f"{server.uid} halts for good: {reason}")
 
-    def _start_without_state(self, server: SimulatedServer, chain_id: str) -> None:
-        disk, is_astray = server.disk, chain_id != self.cluster.chains.current.name
+    def _wipe_and_restart(self, server: SimulatedServer, chain_id: str) -> None:
+        disk, is_on_other_chain = server.disk, chain_id != self.cluster.chains.current.name
         # The disk may have been replaced since the server halted. So check again that there is a
         # reason to wipe it.
-        if disk.state and disk.state.chain_id == chain_id and (is_astray or disk.is_old_copy):
+        if (
+            disk.state
+            and disk.state.chain_id == chain_id
+            and (is_on_other_chain or disk.has_undetected_rollback)
+        ):
             self.cluster.crash(server.uid)
             self.cluster.wipe(server.uid)
             self.cluster.start(server.uid)
 
 
-def keep_handing_over(cluster: SimulatedCluster, count: int, *, seconds: float) -> None:
+def schedule_hand_overs(cluster: SimulatedCluster, count: int, *, seconds: float) -> None:
     """
     Schedule *count* requests that the leader pass its leadership to a random server.
 
@@ -151,13 +167,15 @@ def keep_handing_over(cluster: SimulatedCluster, count: int, *, seconds: float) 
     """
     rng = Random(f"{cluster.seed}/hand-overs")
 
-    def ask(successor: PeerID) -> None:
+    def request_hand_over(successor: PeerID) -> None:
         for server in cluster.live():
             if server.up and server.replica.master == server.uid:
                 cluster.hand_over(server.uid, successor)
 
     for _ in range(count):
-        cluster.time.call_at(rng.uniform(0, seconds), partial(ask, rng.choice(cluster.uids)))
+        cluster.time.call_at(
+            rng.uniform(0, seconds), partial(request_hand_over, rng.choice(cluster.uids))
+        )
 
 
 def _addresses(uid: PeerID) -> tuple[str, str]:

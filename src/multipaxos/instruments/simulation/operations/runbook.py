@@ -26,25 +26,25 @@ from composable_paxos import PeerID, Quorums
 from multipaxos.chain.links import Chosen, Code, DurableState, Outcome, Refused
 from multipaxos.chain.messages import USERS_RELEASE
 from multipaxos.instruments.invariants.names import AGREEMENT, NEWEST_USERS, ONE_CHAIN, PROGRESS
-from multipaxos.instruments.invariants.quorums import in_words
-from multipaxos.instruments.invariants.violation import InvariantViolation, blame
+from multipaxos.instruments.invariants.quorums import format_names
+from multipaxos.instruments.invariants.violation import InvariantViolation, server_violation
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.nemesis.injector import Nemesis
 from multipaxos.instruments.simulation.nemesis.majorities import (
     can_decide,
-    can_decide_beside,
-    draw_majority,
-    is_named,
-    votes,
+    can_decide_if_newcomer_fails,
+    is_listed_as_voter,
+    is_reliable_voter,
+    random_minimal_quorum,
 )
 from multipaxos.instruments.simulation.operations.schedule import OperatorStep, StepKind
 from multipaxos.instruments.simulation.operations.users import UsersFiles
-from multipaxos.instruments.simulation.workloads.commands import commands_of
+from multipaxos.instruments.simulation.workloads.commands import command_generator_for
 from multipaxos.machines.charter import MULTIPAXOS, Charter
 from multipaxos.machines.state_machine import Command
 from multipaxos.strategies.forwarding import Forwarding
 from multipaxos.strategies.recovery import Recovering
-from multipaxos.strategies.rejoin import NEAR_LINKS
+from multipaxos.strategies.rejoin import JOIN_LAG_LINKS_MAX
 
 Procedure: TypeAlias = Iterator[float]
 
@@ -54,7 +54,7 @@ RETRY_SECONDS = 2.0
 """How long the operator waits for an answer before it asks another server."""
 STOP_SECONDS_MAX = 1.0
 """How long the operator waits for a server to prepare for an orderly stop."""
-TRUCE_SECONDS_MAX = 60.0
+FAULT_FREE_TIMEOUT_SECONDS = 60.0
 """
 The time limit, in seconds, for what must happen while faults are suspended.
 
@@ -62,34 +62,34 @@ A write is acknowledged, the servers of a replaced chain halt, and all members g
 """
 SETTLE_SECONDS = 2.0
 """The seconds that the operator gives servers to connect, or to create a new replicated log."""
-PAUSES = (0.0, 0.0, 0.0, 0.05, 0.05, 0.7, 2.0)
+PAUSES_SECONDS = (0.0, 0.0, 0.0, 0.05, 0.05, 0.7, 2.0)
 """The choices for the seconds between two stops or starts."""
-LARGE_BYTES_MAX = 4000
+LARGE_VALUE_BYTES_MAX = 4000
 HAND_OVERS_MAX = 6
-SMALL = 3
+SMALL_CLUSTER_SIZE = 3
 """The size of a small cluster. The step "grow" adds members until there are at least this many."""
 
 
 @dataclass(eq=False)
 class Runbook:
-    """Carries out the operator's *steps* on *cluster*. *quiet_period* suspends the faults."""
+    """Carries out the operator's *steps* on *cluster*. *suspend_faults* suspends the faults."""
 
     cluster: SimulatedCluster
     steps: Sequence[OperatorStep]
     nemesis: Nemesis
-    quiet_period: Callable[[], AbstractContextManager[None]]
+    suspend_faults: Callable[[], AbstractContextManager[None]]
 
     def __post_init__(self) -> None:
         """Prepare the steps. The spare servers stay down until a step needs another server."""
-        self.doing = ""
+        self.current_step = ""
         """Describes the step in progress; empty between steps."""
-        self.taken = Counter[StepKind]()
+        self.step_counts = Counter[StepKind]()
         """The number of steps taken, by kind."""
-        self._work = self._take_all()
+        self._procedure = self._run_steps()
         self._is_stopped = False
         self._rng = Random(0)
-        self._requests = 0
-        self._failures = 0
+        self._request_count = 0
+        self._failure_count = 0
         """
         How many of the operator's requests have failed. After each failure, the operator asks the
         next server.
@@ -102,7 +102,7 @@ class Runbook:
 
     def start(self) -> None:
         """Run the current procedure until it has to wait, and arrange to resume it afterwards."""
-        seconds = next(self._work, None)
+        seconds = next(self._procedure, None)
         if seconds is not None:
             self.cluster.time.call_later(seconds, self.start)
 
@@ -110,27 +110,27 @@ class Runbook:
         """Begin no further step."""
         self._is_stopped = True
 
-    def _take_all(self) -> Procedure:
+    def _run_steps(self) -> Procedure:
         cluster = self.cluster
         for step in self.steps:
             yield max(0.0, step.at - cluster.time.now)
-            yield from self._until(lambda: self._is_stopped or self._can_begin())
+            yield from self._wait_until(lambda: self._is_stopped or self._can_begin())
             if self._is_stopped:
                 return
             self._rng = Random(step.seed)
-            self.doing = f"step {step.number} ({step.kind})"
-            self.nemesis.spares_disks = True
+            self.current_step = f"step {step.number} ({step.kind})"
+            self.nemesis.preserves_disks = True
             procedure: Procedure = getattr(self, f"_{step.kind.name.lower()}")()
             # Count the step only if its procedure yields. A procedure that skips its step yields
             # nothing.
             for seconds in islice(procedure, 1):
-                self.taken[step.kind] += 1
+                self.step_counts[step.kind] += 1
                 yield seconds
             yield from procedure
             if self._rng.random() < 1 / 3:
                 yield from self._restart()
-            self.nemesis.spares_disks = False
-            self.doing = ""
+            self.nemesis.preserves_disks = False
+            self.current_step = ""
 
     def _can_begin(self) -> bool:
         return can_decide(self.cluster, self.cluster.enabled())
@@ -138,35 +138,37 @@ class Runbook:
     # -- members -----------------------------------------------------------------------------------
 
     def _grow(self) -> Procedure:
-        size = max(SMALL, len(self._charter.voters) + 1)
+        size = max(SMALL_CLUSTER_SIZE, len(self._membership.voters) + 1)
         # Suspend the faults if this is the run's first step. Otherwise, adding the members could
         # take the whole run, and no other step would follow.
-        with nullcontext() if self.taken else self.quiet_period():
-            for uid in self._outsiders()[: size - len(self._charter.voters)]:
-                yield from self._add(uid)
+        with nullcontext() if self.step_counts else self.suspend_faults():
+            for uid in self._non_members()[: size - len(self._membership.voters)]:
+                yield from self._add_member(uid)
 
     def _remove(self) -> Procedure:
-        for uid in self._dispensable()[:1]:
-            yield from self._take_out(uid)
+        for uid in self._safe_to_remove()[:1]:
+            yield from self._remove_member(uid)
 
     def _replace(self) -> Procedure:
-        for uid in self._outsiders()[:1]:
-            old = self._rng.choice(self._charter.voters)
-            yield from self._add(uid, replaces=old)
-            yield from self._retire(old)
+        for uid in self._non_members()[:1]:
+            old = self._rng.choice(self._membership.voters)
+            yield from self._add_member(uid, replaces=old)
+            yield from self._decommission(old)
 
     def _move(self) -> Procedure:
-        for uid in self._dispensable()[:1]:
-            yield from self._take_out(uid)
-            yield from self._add(uid, moves=True)
+        for uid in self._safe_to_remove()[:1]:
+            yield from self._remove_member(uid)
+            yield from self._add_member(uid, changes_address=True)
 
     def _configure(self) -> Procedure:
         """Write the current list of voters into the configuration file of just one of them."""
-        voters = self._charter.voters
+        voters = self._membership.voters
         self.cluster.addresses.configure(self._rng.choice(voters), voters)
         yield POLL_SECONDS
 
-    def _add(self, uid: PeerID, *, replaces: PeerID = "", moves: bool = False) -> Procedure:
+    def _add_member(
+        self, uid: PeerID, *, replaces: PeerID = "", changes_address: bool = False
+    ) -> Procedure:
         """
         Add *uid* as a member. Its process is started before or after the change, at random.
 
@@ -176,27 +178,31 @@ class Runbook:
         yield from self._shut_down([uid])
         # A server whose disk was rolled back to an old copy cannot be relied on to vote. So it may
         # keep that disk only if the other servers are a majority without it.
-        is_affordable = not cluster.servers[uid].disk.is_old_copy or can_decide_beside(
-            cluster, self._voting(), uid, replaces=replaces
+        may_keep_disk = not cluster.servers[
+            uid
+        ].disk.has_undetected_rollback or can_decide_if_newcomer_fails(
+            cluster, self._available_voters(), uid, replaces=replaces
         )
         is_of_this_chain = self._chain_on_disk(uid) == cluster.chains.current.name
-        if not is_of_this_chain or rng.random() < 2 / 3 or not is_affordable:
+        if not is_of_this_chain or rng.random() < 2 / 3 or not may_keep_disk:
             cluster.wipe(uid)
-        if moves or rng.random() < 1 / 2:
-            addresses.move(uid)
-        helpers = [each for each in self._voting() if each != replaces] or [replaces]
-        addresses.configure(uid, rng.choice([self._charter.voters, [rng.choice(helpers)]]))
+        if changes_address or rng.random() < 1 / 2:
+            addresses.assign_new_address(uid)
+        seed_peers = [peer for peer in self._available_voters() if peer != replaces] or [replaces]
+        addresses.configure(uid, rng.choice([self._membership.voters, [rng.choice(seed_peers)]]))
         if rng.random() < 1 / 2:
             yield from self._start_up([uid])
-        known = (",".join((each, *self._addresses_of(each))) for each in self._charter.voters)
-        words = (replaces, uid) if replaces else (uid,)
-        yield from self._change(
+        member_addresses = (
+            ",".join((peer, *self._addresses_of(peer))) for peer in self._membership.voters
+        )
+        arguments = (replaces, uid) if replaces else (uid,)
+        yield from self._change_membership(
             "REPLACE" if replaces else "ADD",
-            (*words, *self._addresses_of(uid), *known),
-            is_done=lambda: self._charter.member(uid) is not None,
+            (*arguments, *self._addresses_of(uid), *member_addresses),
+            is_done=lambda: self._membership.member(uid) is not None,
         )
         yield from self._start_up([uid])
-        while not is_named(cluster, uid, self._charter):
+        while not is_listed_as_voter(cluster, uid, self._membership):
             yield POLL_SECONDS
             if self._chain_on_disk(uid) not in ("", cluster.chains.current.name):
                 # The new server has joined an outdated replicated log, because a server that still
@@ -205,25 +211,31 @@ class Runbook:
                 cluster.wipe(uid)
                 yield from self._start_up([uid])
 
-    def _take_out(self, uid: PeerID) -> Procedure:
-        yield from self._change("REMOVE", (uid,), is_done=lambda: uid not in self._charter.voters)
-        yield from self._retire(uid)
+    def _remove_member(self, uid: PeerID) -> Procedure:
+        yield from self._change_membership(
+            "REMOVE", (uid,), is_done=lambda: uid not in self._membership.voters
+        )
+        yield from self._decommission(uid)
 
-    def _retire(self, uid: PeerID) -> Procedure:
+    def _decommission(self, uid: PeerID) -> Procedure:
         """Wait until the members can decide after *uid*'s removal; then usually shut *uid* down."""
-        yield from self._until(lambda: can_decide(self.cluster, self._voting()))
+        yield from self._wait_until(lambda: can_decide(self.cluster, self._available_voters()))
         if self._rng.random() < 2 / 3:
             yield from self._shut_down([uid])
 
-    def _change(self, verb: str, words: Command, *, is_done: Callable[[], bool]) -> Procedure:
+    def _change_membership(
+        self, subcommand: str, arguments: Command, *, is_done: Callable[[], bool]
+    ) -> Procedure:
         while not is_done():
-            yield from self._ask((MULTIPAXOS, "MEMBERS", verb, str(self._charter.since), *words))
+            yield from self._send_request(
+                (MULTIPAXOS, "MEMBERS", subcommand, str(self._membership.since), *arguments)
+            )
 
     # -- processes ---------------------------------------------------------------------------------
 
     def _stop(self) -> Procedure:
         """Stop a server that the cluster can do without, so that it misses the next steps."""
-        yield from self._shut_down(self._free_to_stop()[:1])
+        yield from self._shut_down(self._safe_to_stop()[:1])
 
     def _start(self) -> Procedure:
         """
@@ -232,7 +244,9 @@ class Runbook:
         This includes former members, and servers with data from before a recovery or a restore.
         """
         servers = self.cluster.servers.values()
-        yield from self._start_up(s.uid for s in servers if s.disk.state and not s.is_enabled)
+        yield from self._start_up(
+            server.uid for server in servers if server.disk.state and not server.is_enabled
+        )
 
     def _restart(self) -> Procedure:
         enabled = self.cluster.enabled()
@@ -246,14 +260,14 @@ class Runbook:
         for _ in range(rng.randint(1, HAND_OVERS_MAX)):
             for server in cluster.live():
                 if server.replica.master == server.uid:
-                    cluster.hand_over(server.uid, rng.choice(self._charter.voters))
-            yield rng.choice(PAUSES) + POLL_SECONDS * rng.random()
+                    cluster.hand_over(server.uid, rng.choice(self._membership.voters))
+            yield rng.choice(PAUSES_SECONDS) + POLL_SECONDS * rng.random()
 
     def _load(self) -> Procedure:
         """Let a server fall far behind, and then check that a bare majority can decide."""
         yield from self._stop()
-        with self.quiet_period():
-            for _ in range(NEAR_LINKS + 8):
+        with self.suspend_faults():
+            for _ in range(JOIN_LAG_LINKS_MAX + 8):
                 yield from self._write()
         yield from self._majority()
 
@@ -266,13 +280,13 @@ class Runbook:
         """
         cluster, rng = self.cluster, self._rng
         bytes_max = cluster.class_of(cluster.uids[0]).link_bytes_max
-        for share in (rng.uniform(0.4, 1.1), rng.uniform(1.0, 3.0)):
+        for size_factor in (rng.uniform(0.4, 1.1), rng.uniform(1.0, 3.0)):
             # In a JSON message, these characters take one, two and six bytes.
             character, size = rng.choice((("x", 1), ("\u00e9", 2), ("\0", 6)))
-            text = character * int(share * min(bytes_max, LARGE_BYTES_MAX) / size)
+            text = character * int(size_factor * min(bytes_max, LARGE_VALUE_BYTES_MAX) / size)
             for command in (("SET", "large", text), ("MGET", "large", "large", "large")):
                 while cluster.machine.refusal(command) is None:
-                    outcome = yield from self._ask(command)
+                    outcome = yield from self._send_request(command)
                     is_busy = isinstance(outcome, Refused) and outcome.code is Code.BUSY
                     if outcome is not None and not is_busy:
                         break
@@ -280,17 +294,17 @@ class Runbook:
     def _majority(self) -> Procedure:
         """Stop all servers, start only a majority, and check that a write then succeeds."""
         cluster = self.cluster
-        with self.quiet_period():
-            everybody = list(dict.fromkeys((*cluster.enabled(), *self._charter.voters)))
-            yield from self._shut_down(everybody)
-            for uid in everybody:
+        with self.suspend_faults():
+            all_uids = list(dict.fromkeys((*cluster.enabled(), *self._membership.voters)))
+            yield from self._shut_down(all_uids)
+            for uid in all_uids:
                 cluster.servers[uid].is_enabled = True
-            majority = draw_majority(cluster, self._rng)
-            for uid in everybody:
+            majority = random_minimal_quorum(cluster, self._rng)
+            for uid in all_uids:
                 cluster.servers[uid].is_enabled = False
             yield from self._start_up(majority)
             yield from self._write()
-        yield from self._start_up(everybody)
+        yield from self._start_up(all_uids)
 
     def _shut_down(self, uids: Iterable[PeerID]) -> Procedure:
         """Stop *uids* in an orderly way, in any order."""
@@ -300,22 +314,24 @@ class Runbook:
             server.is_enabled = False
             if server.up:
                 cluster.prepare_to_stop(uid)
-                end = cluster.time.now + STOP_SECONDS_MAX
+                deadline = cluster.time.now + STOP_SECONDS_MAX
                 while (
-                    server.driver and not server.replica.is_ready_to_stop and cluster.time.now < end
+                    server.driver
+                    and not server.replica.is_ready_to_stop
+                    and cluster.time.now < deadline
                 ):
                     yield POLL_SECONDS
                 cluster.stop(uid)
                 while server.driver:
                     yield POLL_SECONDS
-                yield self._rng.choice(PAUSES)
+                yield self._rng.choice(PAUSES_SECONDS)
 
     def _start_up(self, uids: Iterable[PeerID]) -> Procedure:
         for uid in self._shuffled(uids):
             if not self.cluster.servers[uid].is_enabled:
                 self.cluster.servers[uid].is_enabled = True
                 self.cluster.start(uid)
-                yield self._rng.choice(PAUSES)
+                yield self._rng.choice(PAUSES_SECONDS)
 
     # -- disasters ---------------------------------------------------------------------------------
 
@@ -326,47 +342,51 @@ class Runbook:
         Check that the server does not create a second replicated log beside the cluster's.
         """
         cluster = self.cluster
-        with self.quiet_period():
-            yield from self._until(lambda: not any(server.stalled for server in cluster.live()))
+        with self.suspend_faults():
+            yield from self._wait_until(
+                lambda: not any(server.stalled for server in cluster.live())
+            )
             yield SETTLE_SECONDS
-            spared = self._free_to_stop()
+            candidates = self._safe_to_stop()
             if self._rng.random() < 2 / 3:
                 # Prefer the server whose configuration lists the fewest servers: it is the
                 # likeliest to create a second replicated log by mistake.
-                spared.sort(key=lambda uid: len(cluster.listed_by(uid)))
-            for uid in spared[:1]:
+                candidates.sort(key=lambda uid: len(cluster.listed_by(uid)))
+            for uid in candidates[:1]:
                 yield from self._shut_down([uid])
                 cluster.wipe(uid)
-                earlier = set(cluster.chains.known)
+                earlier = set(cluster.chains.by_name)
                 yield from self._start_up([uid])
                 yield SETTLE_SECONDS
                 # A new replicated log is a violation only if this server helped to create it. Some
                 # former member may have been wiped meanwhile, and is allowed to create its own log.
-                new = [chain for name, chain in cluster.chains.known.items() if name not in earlier]
-                if any(uid in chain.founders for chain in new):
-                    deed = "has lost its state and founded a second chain"
-                    why = f", although {in_words(self._voting())} were up and could reach it"
-                    raise blame(AGREEMENT, 0, uid, deed, why)
+                new = [
+                    chain for name, chain in cluster.chains.by_name.items() if name not in earlier
+                ]
+                if any(uid in chain.initial_members for chain in new):
+                    action = "has lost its state and founded a second chain"
+                    explanation = f", although {format_names(self._available_voters())} were up and could reach it"
+                    raise server_violation(AGREEMENT, 0, uid, action, explanation)
 
     def _back_up(self) -> Procedure:
-        self._backup = self.cluster.servers[self._rng.choice(self._voting())].disk.state
+        self._backup = self.cluster.servers[self._rng.choice(self._available_voters())].disk.state
         yield POLL_SECONDS
 
     def _restore(self) -> Procedure:
         """Stop all servers, wipe their disks, and restore the last backup on a few of them."""
-        yield from self._restore_on(self._draw_founders())
+        yield from self._restore_on(self._choose_initial_members())
 
-    def _draw_founders(self) -> list[PeerID]:
+    def _choose_initial_members(self) -> list[PeerID]:
         uids, rng = self.cluster.uids, self._rng
-        return sorted(rng.sample(uids, rng.randint(1, min(SMALL, len(uids)))))
+        return sorted(rng.sample(uids, rng.randint(1, min(SMALL_CLUSTER_SIZE, len(uids)))))
 
     def _restore_on(
-        self, founders: Sequence[PeerID], *, missed: Collection[PeerID] = ()
+        self, initial_members: Sequence[PeerID], *, not_wiped: Collection[PeerID] = ()
     ) -> Procedure:
         """
-        Restore the backup as a new cluster whose members are the servers in *founders*.
+        Restore the backup as a new cluster whose members are the servers in *initial_members*.
 
-        First stop all servers, and wipe the disks of those that are not in *missed*.
+        First stop all servers, and wipe the disks of those that are not in *not_wiped*.
         """
         cluster, rng = self.cluster, self._rng
         if self._backup is None:
@@ -374,15 +394,18 @@ class Runbook:
         assert self._backup is not None, "a voter has a state"
         yield from self._shut_down(cluster.uids)
         for uid in cluster.uids:
-            if uid not in missed:
+            if uid not in not_wiped:
                 cluster.wipe(uid)
-        for uid in founders:
-            cluster.addresses.configure(uid, founders)
+        for uid in initial_members:
+            cluster.addresses.configure(uid, initial_members)
         before = cluster.chains.current
-        cluster.restore(rng.choice(founders), self._backup)
-        yield from self._start_up(founders)
-        yield from self._until(
-            lambda: cluster.chains.current is not before and {*self._voting()} == {*founders}
+        cluster.restore(rng.choice(initial_members), self._backup)
+        yield from self._start_up(initial_members)
+        yield from self._wait_until(
+            lambda: (
+                cluster.chains.current is not before
+                and {*self._available_voters()} == {*initial_members}
+            )
         )
 
     def _recover(self) -> Procedure:
@@ -391,10 +414,10 @@ class Runbook:
 
         Afterwards, add new members half of the time.
         """
-        cluster, voters, able = self.cluster, self._charter.voters, self._able_to_recover()
-        if not able or len(voters) == 1:
+        cluster, voters, candidates = self.cluster, self._membership.voters, self._able_to_recover()
+        if not candidates or len(voters) == 1:
             return
-        survivor = self._rng.choice(able)
+        survivor = self._rng.choice(candidates)
         for uid in self._shuffled({*voters} - {survivor})[: (len(voters) + 1) // 2]:
             cluster.servers[uid].is_enabled = False
             cluster.crash(uid)
@@ -417,22 +440,24 @@ class Runbook:
         are down. Those members are then restarted with the old log still on their disks.
         """
         cluster, abandoned = self.cluster, self.cluster.chains.current.name
-        if len(self._voting()) < SMALL:
+        if len(self._available_voters()) < SMALL_CLUSTER_SIZE:
             return
-        with self.quiet_period():
-            yield from self._until(lambda: not any(server.stalled for server in cluster.live()))
+        with self.suspend_faults():
+            yield from self._wait_until(
+                lambda: not any(server.stalled for server in cluster.live())
+            )
             # Make a write, so that most servers catch up and learn the members' present addresses.
             yield from self._write()
             yield SETTLE_SECONDS
-            survivor, *others = self._shuffled(self._voting())
-            returning = [uid for uid in others if self._knows_members(uid)]
+            survivor, *others = self._shuffled(self._available_voters())
+            returning = [uid for uid in others if self._has_current_membership(uid)]
             if survivor in self._able_to_recover() and self._rng.random() < 1 / 2:
                 yield from self._shut_down({*cluster.uids} - {survivor})
                 yield from self._recover_on(survivor)
             else:
-                yield from self._restore_on([survivor], missed=others)
+                yield from self._restore_on([survivor], not_wiped=others)
             yield from self._start_up(returning)
-            yield from self._await_end_of(abandoned)
+            yield from self._await_chain_halted(abandoned)
 
     def _recover_twice(self) -> Procedure:
         """
@@ -445,7 +470,7 @@ class Runbook:
         survivors = self._shuffled(self._able_to_recover())[:2]
         if not survivors[1:]:
             return
-        with self.quiet_period():
+        with self.suspend_faults():
             chains = []
             for survivor in survivors:
                 yield from self._shut_down(cluster.uids)
@@ -456,7 +481,7 @@ class Runbook:
                 chains.append(cluster.chains.current.name)
                 yield from self._write()
             yield from self._start_up(survivors)
-            yield from self._await_end_of(chains[0])
+            yield from self._await_chain_halted(chains[0])
             yield from self._write()
 
     def _drill(self) -> Procedure:
@@ -466,22 +491,22 @@ class Runbook:
         A spare server restores the last backup as a copy, while no member can call it. It then
         calls the members, as it would if its configuration came from theirs.
         """
-        cluster, spares = self.cluster, self._outsiders()
+        cluster, spares = self.cluster, self._non_members()
         if not spares:
             return
         if self._backup is None:
             yield from self._back_up()
         assert self._backup is not None, "a voter has a state"
-        with self.quiet_period():
-            uid, members = spares[0], self._charter.voters
+        with self.suspend_faults():
+            uid, members = spares[0], self._membership.voters
             yield from self._shut_down(spares)
             cluster.wipe(uid)
-            cluster.partition([uid], [each for each in cluster.uids if each != uid])
+            cluster.partition([uid], [peer for peer in cluster.uids if peer != uid])
             yield SETTLE_SECONDS
             cluster.addresses.configure(uid, [uid])
             cluster.restore(uid, self._backup, is_copy=True)
             yield from self._start_up([uid])
-            yield from self._until(lambda: self._chain_on_disk(uid) != "")
+            yield from self._wait_until(lambda: self._chain_on_disk(uid) != "")
             yield from self._shut_down([uid])
             cluster.heal()
             cluster.addresses.configure(uid, members)
@@ -495,7 +520,7 @@ class Runbook:
             yield from self._shut_down([uid])
             cluster.wipe(uid)
 
-    def _await_end_of(self, chain_id: str) -> Procedure:
+    def _await_chain_halted(self, chain_id: str) -> Procedure:
         """
         Check that all servers that still hold the old replicated log *chain_id* halt.
 
@@ -503,13 +528,15 @@ class Runbook:
         been replaced.
         """
         cluster = self.cluster
-        end = cluster.time.now + TRUCE_SECONDS_MAX
-        while left := [each.uid for each in cluster.live() if each.replica.chain_id == chain_id]:
-            if cluster.time.now >= end:
+        deadline = cluster.time.now + FAULT_FREE_TIMEOUT_SECONDS
+        while still_running := [
+            peer.uid for peer in cluster.live() if peer.replica.chain_id == chain_id
+        ]:
+            if cluster.time.now >= deadline:
                 raise InvariantViolation(
                     ONE_CHAIN,
                     None,
-                    f"chain {chain_id} lives on at {in_words(left)} for {TRUCE_SECONDS_MAX:g} s, "
+                    f"chain {chain_id} lives on at {format_names(still_running)} for {FAULT_FREE_TIMEOUT_SECONDS:g} s, "
                     f"although its successor {cluster.chains.current.name} can be reached",
                 )
             yield POLL_SECONDS
@@ -526,24 +553,24 @@ class Runbook:
         cluster, rng, users = self.cluster, self._rng, self._users
         # Without forwarding, a server's proposal waits for as long as another one is the master.
         all_forward = all(issubclass(cluster.class_of(uid), Forwarding) for uid in cluster.uids)
-        if not all_forward or self._charter.rules.machine_version < USERS_RELEASE:
+        if not all_forward or self._membership.rules.machine_version < USERS_RELEASE:
             return
-        old, new = users.newest + 1, users.newest + 2
+        old, new = users.newest_version + 1, users.newest_version + 2
         for uid in cluster.uids:
             users.put(uid, old)
         yield SETTLE_SECONDS
-        with self.quiet_period():
+        with self.suspend_faults():
             yield from self._write()
-            users.put(rng.choice(self._voting()), new)
+            users.put(rng.choice(self._available_voters()), new)
             yield from self._await_newest_users()
             for uid in cluster.uids:
                 users.put(uid, old)
             yield from self._await_newest_users()
             kind = rng.choice((StepKind.RESTART, StepKind.RECOVER, StepKind.RESTORE))
             if kind is StepKind.RESTORE:
-                founders = self._draw_founders()
-                users.put(rng.choice(founders), new)
-                yield from self._restore_on(founders)
+                initial_members = self._choose_initial_members()
+                users.put(rng.choice(initial_members), new)
+                yield from self._restore_on(initial_members)
             else:
                 yield from self._restart() if kind is StepKind.RESTART else self._recover()
             yield from self._await_newest_users()
@@ -551,18 +578,20 @@ class Runbook:
     def _await_newest_users(self) -> Procedure:
         """Check that the chain has the newest users' file, and that all voters use it."""
         cluster, users = self.cluster, self._users
-        end = cluster.time.now + TRUCE_SECONDS_MAX
+        deadline = cluster.time.now + FAULT_FREE_TIMEOUT_SECONDS
         yield SETTLE_SECONDS
         while True:
-            shared = self._charter.users
-            found = {"the chain": shared and shared.number}
-            found |= {uid: users.in_use(uid) for uid in self._voting()}
-            if {*found.values()} == {users.newest}:
+            replicated_users = self._membership.users
+            file_numbers = {"the chain": replicated_users and replicated_users.number}
+            file_numbers |= {uid: users.version_in_use(uid) for uid in self._available_voters()}
+            if {*file_numbers.values()} == {users.newest_version}:
                 return
-            if cluster.time.now >= end:
-                who_has = ", ".join(f"{who} has {number}" for who, number in found.items())
-                said = f"the newest users' file is number {users.newest}, but {who_has}"
-                raise InvariantViolation(NEWEST_USERS, None, said)
+            if cluster.time.now >= deadline:
+                listing = ", ".join(
+                    f"{holder} has {number}" for holder, number in file_numbers.items()
+                )
+                message = f"the newest users' file is number {users.newest_version}, but {listing}"
+                raise InvariantViolation(NEWEST_USERS, None, message)
             yield POLL_SECONDS
 
     # -- requests ----------------------------------------------------------------------------------
@@ -570,77 +599,89 @@ class Runbook:
     def _write(self) -> Procedure:
         """Write until a write is acknowledged. Call this only while faults are suspended."""
         cluster, machine = self.cluster, self.cluster.machine
-        commands = commands_of(machine.of_version(1) if machine.is_built_in else machine, self._rng)
-        end = cluster.time.now + TRUCE_SECONDS_MAX
-        while cluster.time.now < end:
-            outcome = yield from self._ask(commands.draw(self._requests, is_read=False))
+        commands = command_generator_for(
+            machine.of_version(1) if machine.is_built_in else machine, self._rng
+        )
+        deadline = cluster.time.now + FAULT_FREE_TIMEOUT_SECONDS
+        while cluster.time.now < deadline:
+            outcome = yield from self._send_request(
+                commands.generate(self._request_count, is_read=False)
+            )
             if isinstance(outcome, Chosen):
                 return
         raise InvariantViolation(
             PROGRESS,
             None,
-            f"{in_words(self._voting())} are up with their state, but decided no write in "
-            f"{TRUCE_SECONDS_MAX:g} s without faults, in {self.doing}",
+            f"{format_names(self._available_voters())} are up with their state, but decided no write in "
+            f"{FAULT_FREE_TIMEOUT_SECONDS:g} s without faults, in {self.current_step}",
         )
 
-    def _ask(self, command: Command) -> Generator[float, None, Outcome | None]:
+    def _send_request(self, command: Command) -> Generator[float, None, Outcome | None]:
         """
         Send *command* to one voter, and return the answer, or None if none comes in time.
 
         After a failure, the next call asks the next voter.
         """
         cluster = self.cluster
-        self._requests += 1
-        voting = self._voting() or cluster.uids
-        uid = voting[self._failures % len(voting)]
-        call = cluster.submit(uid, command, client=f"operator-{self._requests}")
-        end = cluster.time.now + RETRY_SECONDS
+        self._request_count += 1
+        available_voters = self._available_voters() or cluster.uids
+        uid = available_voters[self._failure_count % len(available_voters)]
+        call = cluster.submit(uid, command, client=f"operator-{self._request_count}")
+        deadline = cluster.time.now + RETRY_SECONDS
         yield POLL_SECONDS / 10
-        yield from self._until(lambda: call.answered or cluster.time.now >= end)
-        self._failures += not isinstance(call.outcome, Chosen)
+        yield from self._wait_until(lambda: call.answered or cluster.time.now >= deadline)
+        self._failure_count += not isinstance(call.outcome, Chosen)
         return call.outcome
 
     # -- what the operator sees --------------------------------------------------------------------
 
     @property
-    def _charter(self) -> Charter:
-        charter = self.cluster.charter
-        assert charter is not None, "no step begins before the chain knows its members"
-        return charter
+    def _membership(self) -> Charter:
+        membership = self.cluster.charter
+        assert membership is not None, "no step begins before the chain knows its members"
+        return membership
 
-    def _voting(self) -> list[PeerID]:
+    def _available_voters(self) -> list[PeerID]:
         """Return the members that can vote, leaving out those that the operator keeps down."""
-        return [uid for uid in self.cluster.enabled() if votes(self.cluster, uid, self._charter)]
+        return [
+            uid
+            for uid in self.cluster.enabled()
+            if is_reliable_voter(self.cluster, uid, self._membership)
+        ]
 
     def _able_to_recover(self) -> list[PeerID]:
-        return [uid for uid in self._voting() if issubclass(self.cluster.class_of(uid), Recovering)]
+        return [
+            uid
+            for uid in self._available_voters()
+            if issubclass(self.cluster.class_of(uid), Recovering)
+        ]
 
-    def _knows_members(self, uid: PeerID) -> bool:
+    def _has_current_membership(self, uid: PeerID) -> bool:
         state = self.cluster.servers[uid].disk.state
-        return state is not None and state.snapshot.charter == self._charter
+        return state is not None and state.snapshot.charter == self._membership
 
-    def _outsiders(self) -> list[PeerID]:
-        return self._shuffled(u for u in self.cluster.uids if self._charter.member(u) is None)
+    def _non_members(self) -> list[PeerID]:
+        return self._shuffled(u for u in self.cluster.uids if self._membership.member(u) is None)
 
-    def _free_to_stop(self) -> list[PeerID]:
+    def _safe_to_stop(self) -> list[PeerID]:
         """
         Return the members that the cluster could lose, any one at a time, and still decide.
 
         Members that the operator already keeps down are left out.
         """
         enabled = self.cluster.enabled()
-        members = self._shuffled(uid for uid in enabled if uid in self._charter.voters)
+        members = self._shuffled(uid for uid in enabled if uid in self._membership.voters)
         return [uid for uid in members if can_decide(self.cluster, {*enabled} - {uid})]
 
-    def _dispensable(self) -> list[PeerID]:
+    def _safe_to_remove(self) -> list[PeerID]:
         """Return the members after whose removal a majority of the rest could still vote."""
-        voters, voting = self._charter.voters, {*self._voting()}
+        voters, available_voters = self._membership.voters, {*self._available_voters()}
         return [
             uid
             for uid in self._shuffled(voters)
             if len(voters) > 1
-            and Quorums.majority([each for each in voters if each != uid]).can_decide(
-                voting - {uid}
+            and Quorums.majority([peer for peer in voters if peer != uid]).can_decide(
+                available_voters - {uid}
             )
         ]
 
@@ -649,13 +690,13 @@ class Runbook:
         return "" if state is None else state.chain_id
 
     def _addresses_of(self, uid: PeerID) -> tuple[str, str]:
-        peer = self.cluster.addresses.where[uid]
+        peer = self.cluster.addresses.actual[uid]
         return peer, peer.replace(":7", ":6")
 
     def _shuffled(self, uids: Iterable[PeerID]) -> list[PeerID]:
         ordered = sorted(uids)
         return self._rng.sample(ordered, len(ordered))
 
-    def _until(self, condition: Callable[[], bool]) -> Procedure:
+    def _wait_until(self, condition: Callable[[], bool]) -> Procedure:
         while not condition():
             yield POLL_SECONDS

@@ -9,16 +9,16 @@ from enum import StrEnum
 from itertools import count
 from random import Random
 
-NUMBERED_FROM = 2_000_001
+FIRST_STEP_NUMBER = 2_000_001
 """
 The number of the first step. It is above that of any fault, because --keep-faults selects both
 faults and steps by number.
 """
 
-PAUSE_SECONDS = 2.0
+MEAN_INTERVAL_SECONDS = 2.0
 """The average number of seconds between the scheduled times of two consecutive steps."""
 
-SHARE = 0.7
+INCLUDE_KIND_PROBABILITY = 0.7
 """The probability that a run includes any given kind of step."""
 
 
@@ -56,7 +56,7 @@ WEIGHTS = dict.fromkeys(StepKind, 1) | {
     StepKind.MAJORITY: 2,
     StepKind.HAND_OVER: 2,
 }
-ALWAYS = (StepKind.GROW, StepKind.MAJORITY)
+ALWAYS_INCLUDED = (StepKind.GROW, StepKind.MAJORITY)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,19 +69,23 @@ class OperatorStep:
     seed: int
 
 
-def draw_steps(seed: int, seconds: float) -> tuple[OperatorStep, ...]:
+def generate_steps(seed: int, seconds: float) -> tuple[OperatorStep, ...]:
     """
     Return the steps for a run that is *seconds* seconds long.
 
     A longer run with the same *seed* begins with the same steps.
     """
     rng = Random(f"{seed}/steps")
-    kinds = [kind for kind in StepKind if rng.random() < SHARE or kind in ALWAYS]
+    kinds = [
+        kind
+        for kind in StepKind
+        if rng.random() < INCLUDE_KIND_PROBABILITY or kind in ALWAYS_INCLUDED
+    ]
     weights = [WEIGHTS[kind] for kind in kinds]
     steps: list[OperatorStep] = []
     at = 0.0
-    for number in count(NUMBERED_FROM):
-        at += 2 * PAUSE_SECONDS * rng.random()
+    for number in count(FIRST_STEP_NUMBER):
+        at += 2 * MEAN_INTERVAL_SECONDS * rng.random()
         if at >= seconds:
             break
         # The first step always grows the cluster. A small cluster needs every one of its servers,

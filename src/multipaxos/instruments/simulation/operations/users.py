@@ -7,10 +7,10 @@ from typing_extensions import override
 
 from composable_paxos import PeerID
 from multipaxos.configuration.config import built_in_config
-from multipaxos.configuration.user_editions import edition_of, stamped
-from multipaxos.configuration.users import User, Users, written
+from multipaxos.configuration.user_editions import edition_of, with_new_stamp
+from multipaxos.configuration.users import User, Users, format_users_file
 from multipaxos.instruments.simulation.cluster import SimulatedCluster, SimulatedServer
-from multipaxos.runtime.node.users_watch import UsersWatch
+from multipaxos.runtime.node.users_reloader import UsersReloader
 
 
 class UsersFiles:
@@ -23,43 +23,45 @@ class UsersFiles:
 
     def __init__(self, cluster: SimulatedCluster) -> None:
         """Watch the processes of *cluster*."""
-        self.newest = 0
+        self.newest_version = 0
         """The highest number of any file so far."""
         self._cluster = cluster
-        self._numbers: dict[PeerID, int] = {}
-        self._watches: dict[PeerID, _Watch] = {}
+        self._file_versions: dict[PeerID, int] = {}
+        self._watchers: dict[PeerID, _SimulatedUsersWatcher] = {}
         cluster.watch(self)
 
-    def put(self, uid: PeerID, number: int) -> None:
-        """Copy the file with this *number* to the host *uid*."""
-        self.newest, self._numbers[uid] = max(self.newest, number), number
-        if uid in self._watches:
-            self._watches[uid].number = number
+    def put(self, uid: PeerID, version: int) -> None:
+        """Copy the file with this *version* to the host *uid*."""
+        self.newest_version, self._file_versions[uid] = max(self.newest_version, version), version
+        if uid in self._watchers:
+            self._watchers[uid].file_version = version
         elif self._cluster.servers[uid].up:
             self.process_began(self._cluster.servers[uid])
 
-    def in_use(self, uid: PeerID) -> int | None:
+    def version_in_use(self, uid: PeerID) -> int | None:
         """Return the number of the file whose user the server *uid* admits; None if it is down."""
-        return self._watches[uid].admits if uid in self._watches else None
+        return self._watchers[uid].active_version if uid in self._watchers else None
 
     def process_began(self, server: SimulatedServer) -> None:
         """Let the new process of *server* poll its file."""
-        if server.uid in self._numbers:
-            watch = self._watches[server.uid] = _Watch(server, self._numbers[server.uid])
-            watch.start()
+        if server.uid in self._file_versions:
+            watcher = self._watchers[server.uid] = _SimulatedUsersWatcher(
+                server, self._file_versions[server.uid]
+            )
+            watcher.start()
 
     def process_ended(self, server: SimulatedServer) -> None:
         """Forget what the process of *server* has admitted."""
-        self._watches.pop(server.uid, None)
+        self._watchers.pop(server.uid, None)
 
 
-class _Watch(UsersWatch):
-    """A server's real watch, which reads the file with this *number* instead of one on a disk."""
+class _SimulatedUsersWatcher(UsersReloader):
+    """A server's real watch, which reads the file with this *version* instead of one on a disk."""
 
-    def __init__(self, server: SimulatedServer, number: int) -> None:
+    def __init__(self, server: SimulatedServer, version: int) -> None:
         requests = server.requests
         assert requests is not None, "runs with an operator use the real server's requests"
-        self.number, self.admits = number, 0
+        self.file_version, self.active_version = version, 0
         logins: Any = self
         super().__init__(
             built_in_config(1),
@@ -70,16 +72,18 @@ class _Watch(UsersWatch):
             requests=requests,
         )
         # The usual name is random, and would make runs with the same seed differ.
-        self._submitter.client = f"users-{requests.name}"
+        self._client.client_id = f"users-{requests.name}"
 
-    def take(self, users: Users, **_: object) -> None:
+    def set_users(self, users: Users, **_: object) -> None:
         """Admit the *users*, as the server's logins would."""
-        (self.admits,) = map(int, users)
+        (self.active_version,) = map(int, users)
 
     @override
     def _load(self, path: Path | None, *, is_first: bool) -> None:
-        if self._own is None or self._own.file.number != self.number:
-            text = written({str(self.number): User()})
-            self._own = edition_of(stamped(text, before="", now_milliseconds=self.number))
-            self._withdraw()
-            self._take_newest(self._own)
+        if self._local_users is None or self._local_users.file.number != self.file_version:
+            text = format_users_file({str(self.file_version): User()})
+            self._local_users = edition_of(
+                with_new_stamp(text, old_text="", now_milliseconds=self.file_version)
+            )
+            self._withdraw_proposal()
+            self._use_newest(self._local_users)

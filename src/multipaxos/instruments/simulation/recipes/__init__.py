@@ -4,9 +4,9 @@ Tests the recipes (locks, elections, queues) in simulations where servers and cl
 Read the modules in this order:
 
 - ``programs``: a simulated client program, with its clock and its tasks.
-- ``feed``: the key changes that are reported to programs that watch keys.
+- ``change_feed``: the key changes that are reported to programs that watch keys.
 - ``workloads``: what the programs do.
 - ``checker``: the promises that the recipes must keep.
-- ``mistakes``: deliberately broken recipes, which the checker must catch.
+- ``injected_bugs``: deliberately broken recipes, which the checker must catch.
 - ``run``: a whole simulated run.
 """

@@ -20,10 +20,10 @@ from typing import NoReturn
 from typing_extensions import override
 
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.simulation.recipes.feed import Feed
-from multipaxos.instruments.simulation.recipes.programs import Program
-from multipaxos.recipes.calls import GRACE_SECONDS
-from multipaxos.recipes.line import WAITERS_MAX
+from multipaxos.instruments.simulation.recipes.change_feed import SimulatedChangeFeed
+from multipaxos.instruments.simulation.recipes.programs import ClientProgram
+from multipaxos.recipes.execution.calls import GRACE_SECONDS
+from multipaxos.recipes.leasing.wait_queue import WAITERS_MAX
 
 EXCLUSION = "Exclusion"
 """
@@ -45,9 +45,9 @@ HAND_OVER = "HandOver"
 The promise that, without faults, a waiter gets a free resource within PROMPT_SECONDS. A resource
 also counts as free once the lease of its dead holder has run out.
 """
-PATIENCE = "Patience"
+TIMELY_RETURN = "Patience"
 """The promise that a waiting call returns by its deadline, and does not fail in an outage."""
-TRUTH = "Truth"
+CORRECT_DATA = "Truth"
 """
 The name of the promise that programs see the right data and lose none. It has three parts:
 
@@ -70,7 +70,7 @@ own. A call takes effect at most once, and never if it has failed.
 NO_LEFTOVERS = "NoLeftovers"
 """The promise that a resource which nobody holds or waits for leaves no key behind."""
 
-PROMPT_SECONDS = 1.0
+TOLERATED_DELAY_SECONDS = 1.0
 """
 The delay, in seconds, that the checker tolerates when there are no faults.
 
@@ -78,31 +78,31 @@ A waiter must get a free resource within this time. Two callers that ask within 
 other may be served in either order. The value is much longer than a few requests take, and shorter
 than any lease.
 """
-LEASE_MARGIN = 1.05
+LEASE_DRIFT_FACTOR = 1.05
 """The largest factor by which clock errors may lengthen a lease on the servers."""
 
 
 @dataclass(eq=False, kw_only=True)
-class Claim:
+class Contender:
     """One caller's claim on *resource*: first it waits, and then it holds the resource."""
 
-    program: Program
+    program: ClientProgram
     resource: "Resource"
     lease_seconds: float
     is_shared: bool
-    since: float
+    waiting_since: float
     """The simulator's time at which the caller began to wait."""
     renewed_at: float
     """The simulator's time of the caller's last successful request to acquire or renew."""
-    highest_before: int
+    highest_earlier_token: int
     """The highest token that had been granted when the caller began to wait."""
-    is_crowded_out: bool
+    exceeds_waiter_limit: bool
     """
     Whether the caller's program already had WAITERS_MAX claims on the resource. If so, the callers
     of other programs are allowed to overtake this caller.
     """
     token: int | None = None
-    trusts: Callable[[], bool] | None = None
+    believes_held: Callable[[], bool] | None = None
     """
     A function that tells whether the caller believes that it still holds the resource.
 
@@ -120,22 +120,22 @@ class Resource:
 
     name: str
     permits: int = 1
-    claims: list[Claim] = field(default_factory=list)
+    contenders: list[Contender] = field(default_factory=list)
     tokens: set[int] = field(default_factory=set)
     busy_until: float = 0.0
     """The simulator's time until which the resource may be held, as far as the checker knows."""
 
 
-class Checker:
+class RecipeChecker:
     """Sees every call and its result, and raises InvariantViolation if a promise is broken."""
 
-    def __init__(self, feed: Feed) -> None:
+    def __init__(self, feed: SimulatedChangeFeed) -> None:
         """Begin without claims."""
         self.feed = feed
         self.resources: dict[str, Resource] = {}
-        self.calm_from = inf
+        self.fault_free_from = inf
         """The simulator's time after which there are no more faults."""
-        self.grants = 0
+        self.grant_count = 0
 
     @property
     def now(self) -> float:
@@ -146,53 +146,58 @@ class Checker:
         """Report that the promise *name* is broken."""
         raise InvariantViolation(name, None, f"at {self.now:.3f} s, {explanation}")
 
-    def ask(
+    def add_contender(
         self,
-        program: Program,
+        program: ClientProgram,
         name: str,
         *,
         lease_seconds: float,
         permits: int = 1,
         is_shared: bool = False,
-    ) -> Claim:
+    ) -> Contender:
         """Note that a caller in *program* begins to wait for the resource *name*."""
         resource = self.resources.setdefault(name, Resource(name, permits))
-        claim = Claim(
+        contender = Contender(
             program=program,
             resource=resource,
             lease_seconds=lease_seconds,
             is_shared=is_shared,
-            since=self.now,
+            waiting_since=self.now,
             renewed_at=self.now,
-            highest_before=max(resource.tokens, default=0),
-            is_crowded_out=sum(each.program is program for each in resource.claims) >= WAITERS_MAX,
+            highest_earlier_token=max(resource.tokens, default=0),
+            exceeds_waiter_limit=sum(other.program is program for other in resource.contenders)
+            >= WAITERS_MAX,
         )
-        resource.claims.append(claim)
-        return claim
+        resource.contenders.append(contender)
+        return contender
 
-    def grant(self, claim: Claim, token: int | None, trusts: Callable[[], bool]) -> None:
-        """Note that *claim* was granted, with a *token* if its recipe has them."""
-        self.grants += 1
-        claim.token, claim.trusts = token, trusts
-        self._check_exclusion(claim.resource)
+    def record_grant(
+        self, contender: Contender, token: int | None, believes_held: Callable[[], bool]
+    ) -> None:
+        """Note that *contender* was granted, with a *token* if its recipe has them."""
+        self.grant_count += 1
+        contender.token, contender.believes_held = token, believes_held
+        self._check_exclusion(contender.resource)
         if token is not None:
-            self._check_token(claim, token)
-        self._check_fairness(claim)
+            self._check_token(contender, token)
+        self._check_fairness(contender)
 
-    def end(self, claim: Claim) -> None:
+    def remove_contender(self, contender: Contender) -> None:
         """Note that the caller neither waits nor holds any more."""
-        claim.resource.claims.remove(claim)
-        if claim.program.is_dead:
-            until = self.now + claim.lease_seconds * LEASE_MARGIN
-            claim.resource.busy_until = max(claim.resource.busy_until, until)
+        contender.resource.contenders.remove(contender)
+        if contender.program.is_dead:
+            until = self.now + contender.lease_seconds * LEASE_DRIFT_FACTOR
+            contender.resource.busy_until = max(contender.resource.busy_until, until)
 
-    def returned(self, program: Program, asked_at: float, timeout_seconds: float | None) -> None:
+    def check_return_time(
+        self, program: ClientProgram, called_at: float, timeout_seconds: float | None
+    ) -> None:
         """Check that a call returned in time, unless *program* was paused during the call."""
-        if timeout_seconds is not None and program.paused_until <= asked_at:
-            seconds = self.now - asked_at
-            if seconds > (timeout_seconds + GRACE_SECONDS) * LEASE_MARGIN:
-                what = f"a call of {program.name} with a timeout of {timeout_seconds} s"
-                self.fail(PATIENCE, f"{what} returned after {seconds:.3f} s")
+        if timeout_seconds is not None and program.paused_until <= called_at:
+            seconds = self.now - called_at
+            if seconds > (timeout_seconds + GRACE_SECONDS) * LEASE_DRIFT_FACTOR:
+                description = f"a call of {program.name} with a timeout of {timeout_seconds} s"
+                self.fail(TIMELY_RETURN, f"{description} returned after {seconds:.3f} s")
 
     def check_now(self) -> None:
         """Check that no resource has too many holders, and that waiters get free ones in time."""
@@ -202,48 +207,67 @@ class Checker:
 
     def _check_exclusion(self, resource: Resource) -> None:
         holders = [
-            claim
-            for claim in resource.claims
-            if claim.trusts is not None and claim.trusts() and not self._may_be_erased(claim)
+            contender
+            for contender in resource.contenders
+            if contender.believes_held is not None
+            and contender.believes_held()
+            and not self._may_be_erased(contender)
         ]
-        if len(holders) > resource.permits and not all(claim.is_shared for claim in holders):
+        if len(holders) > resource.permits and not all(
+            contender.is_shared for contender in holders
+        ):
             self.fail(EXCLUSION, f"{' and '.join(map(str, holders))} hold {resource.name}")
 
-    def _may_be_erased(self, claim: Claim) -> bool:
-        replaced_at = self.feed.replaced_at
-        return claim.renewed_at <= replaced_at > self.now - claim.lease_seconds * LEASE_MARGIN
+    def _may_be_erased(self, contender: Contender) -> bool:
+        replaced_at = self.feed.chain_replaced_at
+        return (
+            contender.renewed_at
+            <= replaced_at
+            > self.now - contender.lease_seconds * LEASE_DRIFT_FACTOR
+        )
 
-    def _check_token(self, claim: Claim, token: int) -> None:
-        resource = claim.resource
+    def _check_token(self, contender: Contender, token: int) -> None:
+        resource = contender.resource
         # If a restore, a recovery or FLUSHDB has erased keys since the caller began to wait, this
         # grant may have been erased while its reply was on the way. Newer grants may then have been
         # reported first. In that case, compare the token only with those granted before the wait.
-        may_be_late = claim.since <= self.feed.erased_at
-        highest = claim.highest_before if may_be_late else max(resource.tokens, default=0)
+        may_be_late = contender.waiting_since <= self.feed.erased_at
+        highest = (
+            contender.highest_earlier_token if may_be_late else max(resource.tokens, default=0)
+        )
         if token <= highest or token in resource.tokens:
-            self.fail(GROWING_TOKENS, f"{claim} got {resource.name} after the token {highest}")
-        if not claim.is_shared:
+            self.fail(GROWING_TOKENS, f"{contender} got {resource.name} after the token {highest}")
+        if not contender.is_shared:
             resource.tokens.add(token)
 
-    def _check_fairness(self, granted: Claim) -> None:
-        for claim in self._calm_waiters(granted.resource):
-            is_overtaken = claim.since + PROMPT_SECONDS < granted.since
-            is_in_line = claim.program is granted.program or not claim.is_crowded_out
-            if is_overtaken and is_in_line and self._blocks(granted, claim):
-                self.fail(FAIRNESS, f"{granted} overtook {claim} at {granted.resource.name}")
+    def _check_fairness(self, granted: Contender) -> None:
+        for contender in self._fault_free_waiters(granted.resource):
+            is_overtaken = contender.waiting_since + TOLERATED_DELAY_SECONDS < granted.waiting_since
+            is_queued = contender.program is granted.program or not contender.exceeds_waiter_limit
+            if is_overtaken and is_queued and self._blocks(granted, contender):
+                self.fail(FAIRNESS, f"{granted} overtook {contender} at {granted.resource.name}")
 
-    def _blocks(self, holder: Claim, waiter: Claim) -> bool:
+    def _blocks(self, holder: Contender, waiter: Contender) -> bool:
         # Overtaking counts only if the two callers exclude each other. If both can hold the
         # resource at once, their replies may arrive in either order.
         return holder.resource.permits == 1 and not (holder.is_shared and waiter.is_shared)
 
     def _check_hand_over(self, resource: Resource) -> None:
-        holders = [claim for claim in resource.claims if claim.trusts is not None]
+        holders = [
+            contender for contender in resource.contenders if contender.believes_held is not None
+        ]
         if len(holders) >= resource.permits:
             resource.busy_until = max(resource.busy_until, self.now)
-        for claim in self._calm_waiters(resource):
-            if self.now > max(claim.since, resource.busy_until) + PROMPT_SECONDS:
-                self.fail(HAND_OVER, f"{claim} still waits for {resource.name}, which is free")
+        for contender in self._fault_free_waiters(resource):
+            if (
+                self.now
+                > max(contender.waiting_since, resource.busy_until) + TOLERATED_DELAY_SECONDS
+            ):
+                self.fail(HAND_OVER, f"{contender} still waits for {resource.name}, which is free")
 
-    def _calm_waiters(self, resource: Resource) -> list[Claim]:
-        return [c for c in resource.claims if c.trusts is None and c.since >= self.calm_from]
+    def _fault_free_waiters(self, resource: Resource) -> list[Contender]:
+        return [
+            contender
+            for contender in resource.contenders
+            if contender.believes_held is None and contender.waiting_since >= self.fault_free_from
+        ]

@@ -17,15 +17,15 @@ from typing_extensions import override
 from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.client.watching import Change
 from multipaxos.front_end.requests.ids import RequestIDPool
-from multipaxos.instruments.simulation.recipes.feed import Feed
-from multipaxos.recipes.async_runner import AsyncRunner
-from multipaxos.recipes.calls import Work
+from multipaxos.instruments.simulation.recipes.change_feed import SimulatedChangeFeed
+from multipaxos.recipes.execution.async_runner import AsyncRunner
+from multipaxos.recipes.execution.calls import JobFunction
 
 LATENCY_SECONDS = 0.003
 """The longest time that a message between a program and a server takes."""
-PATIENCE_SECONDS = 0.4
+RETRY_SECONDS = 0.4
 """How long a request waits for one server before it tries another."""
-TICK_SECONDS = 1e-6
+WAIT_SECONDS_MIN = 1e-6
 """
 The minimum length of a wait, in seconds.
 
@@ -33,7 +33,7 @@ A shorter wait could be rounded to zero, and the clock would then never reach th
 """
 
 
-class Ended(BaseException):
+class TaskStopped(BaseException):
     """Raised in a task that was stopped, or whose program has died."""
 
 
@@ -46,7 +46,7 @@ def _suspend() -> Generator[None, None, None]:
 class Task:
     """One coroutine of *program*."""
 
-    program: "Program"
+    program: "ClientProgram"
     work: Callable[[], Coroutine[Any, Any, object]]
     is_stopped: bool = False
     _coroutine: Coroutine[Any, Any, object] | None = None
@@ -59,7 +59,7 @@ class Task:
             self.wake()
 
     def stop(self) -> None:
-        """Stop the task, by making its current or next wait raise :class:`Ended`."""
+        """Stop the task, by making its current or next wait raise :class:`TaskStopped`."""
         self.is_stopped = True
         self.wake()
 
@@ -79,12 +79,12 @@ class Task:
         if program.is_paused and not program.is_dead:
             self.wake()
             return
-        program.task = self
+        program.current_task = self
         try:
             self._coroutine.send(None)
         except BaseException as end:
             del program.tasks[self]
-            if not isinstance(end, StopIteration | Ended):
+            if not isinstance(end, StopIteration | TaskStopped):
                 raise
 
 
@@ -106,15 +106,17 @@ class TaskSignal:
         return self._is_set
 
 
-class Program(AsyncRunner):
+class ClientProgram(AsyncRunner):
     """
-    A simulated client process, whose clock runs at *rate* times the simulator's speed.
+    A simulated client process, whose clock runs at *clock_rate* times the simulator's speed.
 
     It stands in for two things that recipes need: the asyncio event loop that runs their tasks, and
     the client (the *store*) through which they send commands.
     """
 
-    def __init__(self, feed: Feed, name: str, *, rate: float, timeout_seconds: float) -> None:
+    def __init__(
+        self, feed: SimulatedChangeFeed, name: str, *, clock_rate: float, timeout_seconds: float
+    ) -> None:
         """Begin without tasks."""
         self.feed = feed
         self.time = feed.cluster.time
@@ -124,13 +126,13 @@ class Program(AsyncRunner):
         self.timeout_seconds = timeout_seconds
         self.tasks: dict[Task, None] = {}
         """The tasks that have not ended, as an ordered set."""
-        self.task = Task(self, partial(self.sleep, 0))
+        self.current_task = Task(self, partial(self.sleep, 0))
         """The task that is running now."""
         self.paused_until = self.cut_off_until = 0.0
         """Until when the program is paused, and until when it is cut off from the servers."""
         self.is_dead = False
-        self._rate = rate
-        self._origin = self.rng.uniform(0, 1e4)
+        self._clock_rate = clock_rate
+        self._clock_origin = self.rng.uniform(0, 1e4)
         self._server = self.rng.choice(feed.cluster.uids)
         """The server to which the program sends its requests."""
         self._ids = RequestIDPool(self.new_id)
@@ -161,14 +163,17 @@ class Program(AsyncRunner):
 
         Whoever makes *is_ready* true must wake the task.
         """
-        task, end = self.caller(), self.time.now + max(seconds, TICK_SECONDS) / self._rate
+        task, end = (
+            self.current_caller(),
+            self.time.now + max(seconds, WAIT_SECONDS_MIN) / self._clock_rate,
+        )
         timer = None if end == inf else self.time.call_at(end, task.resume)
         try:
             while not (self.is_dead or task.is_stopped):
                 if is_ready() or self.time.now >= end:
                     return
                 await _suspend()
-            raise Ended
+            raise TaskStopped
         finally:
             if timer is not None:
                 timer.cancelled = True
@@ -177,7 +182,7 @@ class Program(AsyncRunner):
         """Wait *seconds* on the program's clock."""
         await self.wait(lambda: False, seconds)
 
-    async def travel(self) -> None:
+    async def network_delay(self) -> None:
         """Wait as long as a message takes."""
         await self.sleep(self.rng.uniform(0, LATENCY_SECONDS))
 
@@ -185,7 +190,7 @@ class Program(AsyncRunner):
 
     @override
     def now(self) -> float:
-        return self._origin + self.time.now * self._rate
+        return self._clock_origin + self.time.now * self._clock_rate
 
     @override
     def time_of_day(self) -> float:
@@ -196,11 +201,11 @@ class Program(AsyncRunner):
         return f"{self.rng.getrandbits(48):012x}"
 
     @override
-    def caller(self) -> Task:
-        return self.task
+    def current_caller(self) -> Task:
+        return self.current_task
 
     @override
-    def job(self, work: Work) -> Task:
+    def new_job(self, work: JobFunction) -> Task:
         return Task(self, partial(self.run_job, work))
 
     @override
@@ -208,16 +213,16 @@ class Program(AsyncRunner):
         return caller not in self.tasks
 
     @override
-    def signal(self) -> TaskSignal:
+    def new_event(self) -> TaskSignal:
         return TaskSignal()
 
     @override
-    async def wait_for(self, signal: TaskSignal, seconds: float) -> None:
-        signal.task = self.caller()
-        await self.wait(signal.is_set, seconds)
+    async def wait_for(self, event: TaskSignal, seconds: float) -> None:
+        event.task = self.current_caller()
+        await self.wait(event.is_set, seconds)
 
     @override
-    async def work_until(self, signal: TaskSignal, work: Awaitable[object]) -> None:
+    async def run_until_event(self, event: TaskSignal, work: Awaitable[object]) -> None:
         # Ignore *signal*, which asks to cancel the work when its lock is lost. Simulated work
         # checks for itself whether it still holds the lock.
         await work
@@ -231,20 +236,20 @@ class Program(AsyncRunner):
     async def execute(self, *command: str, timeout_seconds: float = inf) -> Outcome:
         """Send *command* and return its outcome. Like a real client, retry with the same id."""
         cluster, end = self.feed.cluster, self.now() + min(timeout_seconds, self.timeout_seconds)
-        await self.travel()
-        call = cluster.open_call(*self._ids.take(), command, on_return=self.caller().wake)
+        await self.network_delay()
+        call = cluster.open_call(*self._ids.take(), command, on_return=self.current_caller().wake)
         while not call.answered and (seconds := end - self.now()) > 0:
             server = self._server
             if cluster.servers[server].up and not self.is_cut_off:
                 # The simulator may pause the server in the middle of handling the request. So send
                 # it from a separate simulator event, where such a pause cannot hold up this task.
                 self.time.call_at(self.time.now, partial(cluster.retry, call, server))
-                await self.wait(lambda: call.answered, min(seconds, PATIENCE_SECONDS))
+                await self.wait(lambda: call.answered, min(seconds, RETRY_SECONDS))
             else:
-                await self.sleep(min(seconds, PATIENCE_SECONDS / 10))
+                await self.sleep(min(seconds, RETRY_SECONDS / 10))
             if not isinstance(call.outcome, Chosen):
                 self._server = self.rng.choice([uid for uid in cluster.uids if uid != server])
-        await self.travel()
+        await self.network_delay()
         self._ids.release(call.request_id)
         is_final = not isinstance(call.outcome, Refused) or len(call.tried) == 1
         if call.outcome is None or self.is_cut_off or not is_final:
@@ -255,45 +260,49 @@ class Program(AsyncRunner):
         """Return an object that reports changes to *key*, or else to all keys with *prefix*."""
         if key is not None:
             return SimulatedWatch(self, key.__eq__, from_link)
-        return SimulatedWatch(self, lambda each: each.startswith(prefix or ""), from_link)
+        return SimulatedWatch(
+            self, lambda changed_key: changed_key.startswith(prefix or ""), from_link
+        )
 
 
 class SimulatedWatch:
     """A watch of the keys for which *matches* is true, from log entry *from_link* on."""
 
-    def __init__(self, program: Program, matches: Callable[[str], object], from_link: int) -> None:
+    def __init__(
+        self, program: ClientProgram, matches: Callable[[str], object], from_link: int
+    ) -> None:
         """Start watching at the first change made by log entry *from_link* or a later entry."""
         self._program = program
         self._matches = matches
         self._from_link = from_link
-        self._place = program.feed.place_of(from_link)
+        self._next_index = program.feed.first_change_index(from_link)
         """The index in ``program.feed.changes`` of the next change to examine."""
 
     async def next(self, seconds: float) -> Change | None:
         """Return the next change, or None after *seconds*."""
         program, end = self._program, self._program.now() + seconds
-        wake = program.caller().wake
+        wake = program.current_caller().wake
         program.feed.listeners[wake] = None
         try:
             await program.wait(self._has_change, seconds)
         finally:
             del program.feed.listeners[wake]
-        await program.travel()
+        await program.network_delay()
         while program.is_cut_off and program.now() < end:
-            await program.sleep(min(PATIENCE_SECONDS, end - program.now()))
+            await program.sleep(min(RETRY_SECONDS, end - program.now()))
         if program.is_cut_off or not self._has_change():
             return None
-        self._place += 1
-        return program.feed.changes[self._place - 1]
+        self._next_index += 1
+        return program.feed.changes[self._next_index - 1]
 
     async def close(self) -> None:
         """Do nothing: there is no connection."""
 
     def _has_change(self) -> bool:
         changes = self._program.feed.changes
-        while self._place < len(changes):
-            change = changes[self._place]
+        while self._next_index < len(changes):
+            change = changes[self._next_index]
             if change.link >= self._from_link and (change.missed or self._matches(change.key)):
                 return True
-            self._place += 1
+            self._next_index += 1
         return False

@@ -15,19 +15,19 @@ from typing import Any, NoReturn
 from typing_extensions import override
 
 from multipaxos.chain.links import Outcome
-from multipaxos.client.atomic.tasks import TaskRunner
-from multipaxos.client.calls import Argument, Timeout, as_texts
+from multipaxos.client.atomic.async_runner import AsyncAtomicRunner
+from multipaxos.client.calls import Argument, Timeout, to_strings
 from multipaxos.client.errors import ClientError, UnknownOutcomeError
 from multipaxos.client.mapping import ReplicatedDict
 from multipaxos.client.methods import AsyncMethods
-from multipaxos.instruments.simulation.recipes.checker import ATOMICITY, Checker
-from multipaxos.instruments.simulation.recipes.programs import Program, Task, TaskSignal
-from multipaxos.machines.pipelines import TOGETHER, pack
+from multipaxos.instruments.simulation.recipes.checker import ATOMICITY, RecipeChecker
+from multipaxos.instruments.simulation.recipes.programs import ClientProgram, Task, TaskSignal
+from multipaxos.machines.pipelines import BATCH_SUBCOMMAND, pack
 
-BANK = "bank/"
-RECEIPTS = f"{BANK}receipts/"
-NAMES = ("ann", "bob", "cat", "dan")
-CREDIT = 10
+BANK_PREFIX = "bank/"
+RECEIPTS_PREFIX = f"{BANK_PREFIX}receipts/"
+ACCOUNT_NAMES = ("ann", "bob", "cat", "dan")
+OVERDRAFT_MAX = 10
 """How far an account may be overdrawn."""
 
 
@@ -43,25 +43,25 @@ class OverdrawnError(Exception):
 
 
 @dataclass
-class Outcomes:
+class TransferOutcomes:
     """What the programs of a run were told about their transfers."""
 
-    made: dict[str, float] = field(default_factory=dict)
+    acknowledged: dict[str, float] = field(default_factory=dict)
     """The acknowledged receipts, each with the true time at which its call began."""
     failed: set[str] = field(default_factory=set)
     """The receipts of the transfers that are said to have written nothing."""
 
-    def check(self, checker: Checker) -> None:
+    def check(self, checker: RecipeChecker) -> None:
         """Fail if the store has a transfer twice, or one that has failed."""
-        for key, count in sorted(checker.feed.texts.items()):
-            receipt = key.removeprefix(RECEIPTS)
+        for key, count in sorted(checker.feed.string_values.items()):
+            receipt = key.removeprefix(RECEIPTS_PREFIX)
             if receipt in self.failed:
                 checker.fail(ATOMICITY, f"transfer {receipt} has failed, and yet was made")
             if receipt != key and receipt.isalnum() and count != "1":
                 checker.fail(ATOMICITY, f"transfer {receipt} was made {count} times")
 
 
-class SimulatedRunner(TaskRunner):
+class SimulatedRunner(AsyncAtomicRunner):
     """The real runner of atomic functions, on the clock and the tasks of a simulated program."""
 
     def __init__(self, store: "SimulatedStore") -> None:
@@ -73,15 +73,15 @@ class SimulatedRunner(TaskRunner):
         return self._program.now()
 
     @override
-    def _new_signal(self) -> TaskSignal:
+    def _new_event(self) -> TaskSignal:
         return TaskSignal()
 
     @override
-    async def _wait(self, signal: TaskSignal, seconds: float) -> None:
-        await self._program.wait_for(signal, seconds)
+    async def _wait(self, event: TaskSignal, seconds: float) -> None:
+        await self._program.wait_for(event, seconds)
 
     @override
-    def _start(self, work: Callable[[], Coroutine[Any, Any, None]]) -> Task:
+    def _start_worker(self, work: Callable[[], Coroutine[Any, Any, None]]) -> Task:
         task = Task(self._program, work)
         task.start()
         return task
@@ -90,20 +90,20 @@ class SimulatedRunner(TaskRunner):
 class SimulatedStore(AsyncMethods):
     """The store of *program*. It cannot change the cluster's members."""
 
-    def __init__(self, program: Program, make_runner: Callable[..., SimulatedRunner]) -> None:
+    def __init__(self, program: ClientProgram, make_runner: Callable[..., SimulatedRunner]) -> None:
         self.program, self.timeout_seconds = program, program.timeout_seconds
         self._make_runner = make_runner
 
     @override
     async def execute(self, *command: Argument, timeout_seconds: Timeout = None) -> Outcome:
-        words = as_texts(command)
-        if words[1] == TOGETHER:
+        arguments = to_strings(command)
+        if arguments[1] == BATCH_SUBCOMMAND:
             # These servers have no front end, which would unpack a batch.
-            words = pack([*map(tuple, json.loads(words[2]))], reads=True)
-        return await self.program.execute(*words, timeout_seconds=timeout_seconds or inf)
+            arguments = pack([*map(tuple, json.loads(arguments[2]))], reads=True)
+        return await self.program.execute(*arguments, timeout_seconds=timeout_seconds or inf)
 
     @override
-    def _new_runner(self) -> SimulatedRunner:
+    def _new_atomic_runner(self) -> SimulatedRunner:
         return self._make_runner(self)
 
     @override
@@ -118,11 +118,13 @@ class SimulatedStore(AsyncMethods):
 class Bank:
     """One program's transfers and audits."""
 
-    def __init__(self, store: SimulatedStore, checker: Checker, outcomes: Outcomes) -> None:
+    def __init__(
+        self, store: SimulatedStore, checker: RecipeChecker, outcomes: TransferOutcomes
+    ) -> None:
         self._store, self._checker, self._outcomes = store, checker, outcomes
         self._program = store.program
-        self._accounts = ReplicatedDict(store, f"{BANK}accounts/", type=Account)
-        self._receipts = ReplicatedDict(store, RECEIPTS, type=int)
+        self._accounts = ReplicatedDict(store, f"{BANK_PREFIX}accounts/", type=Account)
+        self._receipts = ReplicatedDict(store, RECEIPTS_PREFIX, type=int)
         self._totals: set[int] = set()
         """The sums of the balances that any run has seen, even one that was then repeated."""
 
@@ -130,37 +132,45 @@ class Bank:
         """Move some money at the next full second, when other tasks and programs do so too."""
         program, rng = self._program, self._program.rng
         await program.sleep(1 - self._checker.now % 1)
-        receipt, asked_at = program.new_id(), self._checker.now
-        payer, payee = rng.sample(NAMES, 2)
+        receipt, called_at = program.new_id(), self._checker.now
+        payer, payee = rng.sample(ACCOUNT_NAMES, 2)
         try:
-            await self._store.atomic(self._move)(receipt, payer, payee, rng.randint(1, CREDIT))
+            await self._store.atomic(self._move)(
+                receipt, payer, payee, rng.randint(1, OVERDRAFT_MAX)
+            )
         except UnknownOutcomeError:
             pass
         except (OverdrawnError, ClientError):
             self._outcomes.failed.add(receipt)
         else:
-            self._outcomes.made[receipt] = asked_at
+            self._outcomes.acknowledged[receipt] = called_at
         await self._audit()
 
     def _move(self, receipt: str, payer: str, payee: str, amount: int) -> None:
         self._receipts[receipt] = self._receipts.get(receipt, 0) + 1
         self._accounts.setdefault(payee, Account()).balance += amount
         self._accounts.setdefault(payer, Account()).balance -= amount
-        if self._accounts[payer].balance < -CREDIT:
+        if self._accounts[payer].balance < -OVERDRAFT_MAX:
             raise OverdrawnError
 
     async def _audit(self) -> None:
-        checker, name, made = self._checker, self._program.name, self._outcomes.made
-        newest, lists = [*made][-3:], self._program.rng.random() < 1 / 4
+        checker, name, acknowledged = self._checker, self._program.name, self._outcomes.acknowledged
+        newest_receipts, scans_accounts = [*acknowledged][-3:], self._program.rng.random() < 1 / 4
         with suppress(ClientError):
-            counts = await self._store.atomic(self._inspect)(newest, lists=lists)
-            for receipt, count in zip(newest, counts, strict=True):
-                if count != 1 and made[receipt] > checker.feed.erased_at:
+            counts = await self._store.atomic(self._inspect)(
+                newest_receipts, scans_accounts=scans_accounts
+            )
+            for receipt, count in zip(newest_receipts, counts, strict=True):
+                if count != 1 and acknowledged[receipt] > checker.feed.erased_at:
                     checker.fail(ATOMICITY, f"{name} found transfer {receipt} {count or 0} times")
-        if wrong := self._totals - {0}:
-            checker.fail(ATOMICITY, f"{name} saw balances that add up to {min(wrong)}, not to 0")
+        if nonzero_totals := self._totals - {0}:
+            checker.fail(
+                ATOMICITY, f"{name} saw balances that add up to {min(nonzero_totals)}, not to 0"
+            )
 
-    def _inspect(self, receipts: list[str], *, lists: bool) -> list[int | None]:
-        accounts = self._accounts.values() if lists else map(self._accounts.get, NAMES)
+    def _inspect(self, receipts: list[str], *, scans_accounts: bool) -> list[int | None]:
+        accounts = (
+            self._accounts.values() if scans_accounts else map(self._accounts.get, ACCOUNT_NAMES)
+        )
         self._totals.add(sum(account.balance for account in accounts if account))
         return self._receipts.get_many(*receipts)

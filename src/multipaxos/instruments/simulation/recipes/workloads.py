@@ -16,18 +16,18 @@ from typing import Any
 
 from multipaxos.errors import MultipaxosError
 from multipaxos.instruments.simulation.recipes.checker import (
+    CORRECT_DATA,
     EXCLUSION,
-    PATIENCE,
-    TRUTH,
-    Checker,
-    Claim,
+    TIMELY_RETURN,
+    Contender,
+    RecipeChecker,
 )
-from multipaxos.instruments.simulation.recipes.programs import Program
+from multipaxos.instruments.simulation.recipes.programs import ClientProgram
 from multipaxos.instruments.simulation.recipes.transfers import (
     Bank,
-    Outcomes,
     SimulatedRunner,
     SimulatedStore,
+    TransferOutcomes,
 )
 from multipaxos.recipes import (
     AsyncConfiguration,
@@ -40,31 +40,31 @@ from multipaxos.recipes import (
     AsyncSession,
     LockLostError,
 )
-from multipaxos.recipes.calls import is_outage, is_refusal
-from multipaxos.recipes.leases import Hold
-from multipaxos.recipes.line import WAITERS_MAX
-from multipaxos.recipes.ownership import Owned
-from multipaxos.recipes.periods import PERIOD
-from multipaxos.recipes.ties import NAMED_MAX
+from multipaxos.recipes.base.ownership import AcquirableRecipe
+from multipaxos.recipes.execution.calls import is_outage, is_refusal
+from multipaxos.recipes.leasing.leases import HeldLease
+from multipaxos.recipes.leasing.session_leases import UNATTACHED_MAX
+from multipaxos.recipes.leasing.wait_queue import WAITERS_MAX
+from multipaxos.recipes.locking.once_per_period import PERIOD_KEY_INFIX
 
-TIMEOUTS = (0.0, 0.3, 1.5, 5.0, None)
-POLLED_SHARE = 0.97
+TIMEOUTS_SECONDS = (0.0, 0.3, 1.5, 5.0, None)
+TRUSTED_LEASE_FRACTION = 0.97
 """
 The fraction of a lease for which a program that polls a lock acts as its holder.
 
 The time counts from the start of each successful call.
 """
-RUSH_SECONDS = 3.0
+CONTENTION_INTERVAL_SECONDS = 3.0
 """The interval at which all programs ask for the same lock at once."""
-CROWD_SECONDS = 15.0
+WAITER_BURST_INTERVAL_SECONDS = 15.0
 """The interval at which a program starts a crowd of waiters for one lock."""
 PERIOD_SECONDS = 1.0
 PERMITS = 2
-ROWS = 5
-ROW_SECONDS = 8.0
+ROW_LOCK_COUNT = 5
+ROW_LOCK_SECONDS_MAX = 8.0
 """The longest time for which a program of the workload named "hoard" holds a contended lock."""
-SETTINGS, VIEWED = "config/", "viewed/"
-OPENING_SECONDS = 0.025
+CONFIG_PREFIX, RACING_CONFIG_PREFIX = "config/", "viewed/"
+CACHE_LOAD_SECONDS = 0.025
 """
 The longest delay between starting to open a view and changing one of its keys.
 
@@ -73,87 +73,95 @@ A new view takes about this long to read its keys, so the change races with that
 
 
 @dataclass(kw_only=True)
-class World:
+class SharedRunState:
     """What all programs of a run share."""
 
-    checker: Checker
-    wrong: type | None
+    checker: RecipeChecker
+    faulty_class: type | None
     """The deliberately wrong class that replaces a recipe, if any."""
-    begins: bool = True
+    starts_new_work: bool = True
     """Whether programs still begin new work."""
     may_be_full: bool = False
-    periods: dict[str, float] = field(default_factory=dict)
+    executed_periods: dict[str, float] = field(default_factory=dict)
     """
     The periods of ``run_once`` whose job has run. Maps the key of each period to the true time at
     which ``run_once`` was called.
     """
-    turned_away: set[str] = field(default_factory=set)
+    declined_periods: set[str] = field(default_factory=set)
     """
     The periods for which ``run_once`` returned False to a caller. A period is removed again if a
     caller gets an error for it.
     """
-    warned: set[str] = field(default_factory=set)
+    warned_periods: set[str] = field(default_factory=set)
     """The keys of the ``run_once`` periods about which the client library logged a warning."""
-    additions: list[float] = field(default_factory=list)
+    increment_times: list[float] = field(default_factory=list)
     """The true times at which the counter's acknowledged additions were requested."""
-    items: dict[str, float] = field(default_factory=dict)
+    enqueued_items: dict[str, float] = field(default_factory=dict)
     """The acknowledged items of the queue, with the true time at which each was put."""
-    worked: set[str] = field(default_factory=set)
+    processed_items: set[str] = field(default_factory=set)
     """The items that a worker has finished."""
-    views: list[tuple[Program, str, AsyncConfiguration]] = field(default_factory=list)
+    config_caches: list[tuple[ClientProgram, str, AsyncConfiguration]] = field(default_factory=list)
     """The open views of the settings, each with its program and its prefix."""
-    transfers: Outcomes = field(default_factory=Outcomes)
+    transfers: TransferOutcomes = field(default_factory=TransferOutcomes)
 
     def make(self, recipe: type, *arguments: object, **options: object) -> Any:
         """Instantiate the class *recipe*, or the deliberately wrong subclass that replaces it."""
-        kind = self.wrong if self.wrong and issubclass(self.wrong, recipe) else recipe
-        return kind(*arguments, **options)
+        recipe_class = (
+            self.faulty_class
+            if self.faulty_class and issubclass(self.faulty_class, recipe)
+            else recipe
+        )
+        return recipe_class(*arguments, **options)
 
 
 class Workload:
     """The work of one *program*, with its own lease length, and with or without a session."""
 
-    def __init__(self, world: World, program: Program, *, lease_seconds: float) -> None:
+    def __init__(
+        self, shared: SharedRunState, program: ClientProgram, *, lease_seconds: float
+    ) -> None:
         """Create the program's session, and start that session with a probability of one half."""
-        self._world = world
-        self._checker = world.checker
+        self._shared = shared
+        self._checker = shared.checker
         self._program = program
         self._rng = program.rng
         self._lease_seconds = lease_seconds
-        self._told: set[Hold] = set()
+        self._reported_lost: set[HeldLease] = set()
         """The holds whose loss has been reported to this program."""
-        self._used: dict[Hold, Owned | AsyncQueue] = {}
+        self._leases_in_use: dict[HeldLease, AcquirableRecipe | AsyncQueue] = {}
         """Maps each hold that the program is using now to the recipe object that granted it."""
         self._options: dict[str, Any] = {"name": program.name, "lease_seconds": lease_seconds}
-        self._session: AsyncSession = world.make(AsyncSession, program, **self._options)
+        self._session: AsyncSession = shared.make(AsyncSession, program, **self._options)
         if self._rng.random() < 1 / 2:
             self._session.start()
 
-    def start(self, subject: str) -> None:
-        """Start the tasks of the workload named *subject*, which is a key of SUBJECTS."""
-        for turn in SUBJECTS[subject](self):
-            self._program.start(partial(self._repeat, turn))
+    def start(self, workload_name: str) -> None:
+        """Start the tasks of the workload named *workload_name*, which is a key of SUBJECTS."""
+        for iteration in WORKLOADS[workload_name](self):
+            self._program.start(partial(self._repeat, iteration))
 
     # -- the subjects ------------------------------------------------------------------------------
 
-    def lock(self) -> list["Turn"]:
+    def lock(self) -> list["Iteration"]:
         """Return one or two tasks that contend for one lock, as writers or as a reader."""
-        lock = self._make(AsyncLock, key="lock")
-        reader = self._make(AsyncReadLock, key="lock")
-        turns = [
+        lock = self._make_recipe(AsyncLock, key="lock")
+        reader = self._make_recipe(AsyncReadLock, key="lock")
+        iterations = [
             partial(self._hold_in_block, lock),
             partial(self._hold_in_block, lock),
             partial(self._poll_lock, lock),
             partial(self._hold_in_block, reader),
         ]
-        return self._rng.sample(turns, self._rng.randint(1, 2))
+        return self._rng.sample(iterations, self._rng.randint(1, 2))
 
-    def rush(self) -> list["Turn"]:
+    def rush(self) -> list["Iteration"]:
         """Return a task that asks for a lock at the same instants as all other programs do."""
-        lock, program = self._make(AsyncLock, key="rush"), self._program
+        lock, program = self._make_recipe(AsyncLock, key="rush"), self._program
 
-        async def turn() -> None:
-            await program.sleep(RUSH_SECONDS - self._checker.now % RUSH_SECONDS)
+        async def iteration() -> None:
+            await program.sleep(
+                CONTENTION_INTERVAL_SECONDS - self._checker.now % CONTENTION_INTERVAL_SECONDS
+            )
             for _ in range(3):
                 is_slow = self._rng.random() < 1 / 12
                 await self._poll_lock(
@@ -162,52 +170,52 @@ class Workload:
                     work_seconds=self._lease_seconds if is_slow else self._rng.uniform(0, 0.02),
                 )
 
-        return [turn]
+        return [iteration]
 
-    def cron(self) -> list["Turn"]:
+    def cron(self) -> list["Iteration"]:
         """Return a task like a cron job: it makes a new lock each time, and waits only briefly."""
 
-        async def turn() -> None:
-            await self._poll_lock(self._make(AsyncLock, key="cron"), timeout_seconds=1.2)
+        async def iteration() -> None:
+            await self._poll_lock(self._make_recipe(AsyncLock, key="cron"), timeout_seconds=1.2)
             await self._program.sleep(self._rng.uniform(1, 4))
 
-        return [turn]
+        return [iteration]
 
-    def once(self) -> list["Turn"]:
+    def once(self) -> list["Iteration"]:
         """Return a task that calls ``run_once``, and checks that no period's job runs twice."""
-        checker, periods = self._checker, self._world.periods
+        checker, periods = self._checker, self._shared.executed_periods
 
-        async def turn() -> None:
-            lock, asked_at = self._make(AsyncLock, key="once"), checker.now
-            period = f"once{PERIOD}{asked_at // PERIOD_SECONDS * PERIOD_SECONDS:g}"
+        async def iteration() -> None:
+            lock, called_at = self._make_recipe(AsyncLock, key="once"), checker.now
+            period = f"once{PERIOD_KEY_INFIX}{called_at // PERIOD_SECONDS * PERIOD_SECONDS:g}"
 
             async def job(_token: int) -> None:
-                if periods.get(period, -inf) > checker.feed.replaced_at:
+                if periods.get(period, -inf) > checker.feed.chain_replaced_at:
                     checker.fail(EXCLUSION, f"{self._program.name} runs the period {period} again")
-                periods[period] = asked_at
+                periods[period] = called_at
                 await self._program.sleep(self._work_seconds() / 4)
 
             run = partial(lock.run_once, job, period_seconds=PERIOD_SECONDS)
             try:
-                if not await run(timeout_seconds=self._rng.choice((0, *TIMEOUTS))):
-                    self._world.turned_away.add(period)
+                if not await run(timeout_seconds=self._rng.choice((0, *TIMEOUTS_SECONDS))):
+                    self._shared.declined_periods.add(period)
             except MultipaxosError:
-                self._world.turned_away.discard(period)
+                self._shared.declined_periods.discard(period)
 
-        return [turn]
+        return [iteration]
 
-    def crowd(self) -> list["Turn"]:
+    def crowd(self) -> list["Iteration"]:
         """Return a task that starts a crowd of waiters for one lock, over the per-program limit."""
 
-        async def turn() -> None:
+        async def iteration() -> None:
             for _ in range(WAITERS_MAX + 8):
-                lock = self._make(AsyncLock, key="crowd")
+                lock = self._make_recipe(AsyncLock, key="crowd")
                 self._program.start(partial(self._hold_in_block, lock, work_seconds=0.01))
-            await self._program.sleep(CROWD_SECONDS)
+            await self._program.sleep(WAITER_BURST_INTERVAL_SECONDS)
 
-        return [turn]
+        return [iteration]
 
-    def hoard(self) -> list["Turn"]:
+    def hoard(self) -> list["Iteration"]:
         """
         Return tasks that hold many locks in one session.
 
@@ -216,73 +224,84 @@ class Workload:
         """
         self._session.start()
 
-        async def turn() -> None:
-            lock = self._make(AsyncLock, key=f"row {self._rng.randrange(ROWS)}")
-            await self._hold_in_block(lock, work_seconds=self._rng.uniform(0, ROW_SECONDS))
+        async def iteration() -> None:
+            lock = self._make_recipe(AsyncLock, key=f"row {self._rng.randrange(ROW_LOCK_COUNT)}")
+            await self._hold_in_block(lock, work_seconds=self._rng.uniform(0, ROW_LOCK_SECONDS_MAX))
 
         async def hold_more() -> None:
-            for number in range(2 * NAMED_MAX):
+            for number in range(2 * UNATTACHED_MAX):
                 with suppress(MultipaxosError):
                     await self._session.hold(f"{self._program.name}/{number}")
             await self._program.sleep(self._lease_seconds)
-            for number in range(NAMED_MAX + 1):
+            for number in range(UNATTACHED_MAX + 1):
                 with suppress(MultipaxosError):
                     await self._session.release(f"{self._program.name}/{number}")
 
-        return [turn, turn, hold_more]
+        return [iteration, iteration, hold_more]
 
-    def election(self) -> list["Turn"]:
+    def election(self) -> list["Iteration"]:
         """Return a candidate that polls ``campaign``, or one that waits in ``async with``."""
-        election: AsyncElection = self._make(AsyncElection, key="leader")
+        election: AsyncElection = self._make_recipe(AsyncElection, key="leader")
         poll = partial(self._poll, "leader", election.campaign, election.resign)
         return [self._rng.choice((poll, partial(self._hold_in_block, election)))]
 
-    def semaphore(self) -> list["Turn"]:
+    def semaphore(self) -> list["Iteration"]:
         """Return tasks that share a semaphore object."""
-        semaphore = self._make(AsyncSemaphore, key="permits", permits=PERMITS)
+        semaphore = self._make_recipe(AsyncSemaphore, key="permits", permits=PERMITS)
         return [partial(self._hold_in_block, semaphore)] * self._rng.randint(1, 2)
 
-    def queue(self) -> list["Turn"]:
+    def queue(self) -> list["Iteration"]:
         """Return a task that puts items in a queue. Also start a worker, which never stops."""
-        queue = self._make(AsyncQueue, key="queue")
+        queue = self._make_recipe(AsyncQueue, key="queue")
 
         async def work_for_ever() -> None:
             while True:
-                await self._work(queue)
+                await self._process_item(queue)
 
         self._program.start(work_for_ever)
         return [partial(self._put, queue)]
 
-    def counter(self) -> list["Turn"]:
+    def counter(self) -> list["Iteration"]:
         """Return a task that increments a shared counter and reads it back."""
-        return [partial(self._count, self._world.make(AsyncCounter, self._program, key="count"))]
+        return [
+            partial(
+                self._increment_and_check,
+                self._shared.make(AsyncCounter, self._program, key="count"),
+            )
+        ]
 
-    def configuration(self) -> list["Turn"]:
+    def configuration(self) -> list["Iteration"]:
         """Return a task that changes settings, and one that opens views of them."""
-        return [self._configure, self._view]
+        return [self._change_config, self._open_config_cache]
 
-    def transfers(self) -> list["Turn"]:
+    def transfers(self) -> list["Iteration"]:
         """Return tasks that move money between accounts with atomic functions."""
-        store = SimulatedStore(self._program, partial(self._world.make, SimulatedRunner))
-        return [Bank(store, self._checker, self._world.transfers).transfer] * self._rng.randint(
+        store = SimulatedStore(self._program, partial(self._shared.make, SimulatedRunner))
+        return [Bank(store, self._checker, self._shared.transfers).transfer] * self._rng.randint(
             1, 3
         )
 
     # -- holding -----------------------------------------------------------------------------------
 
-    def _make(self, recipe: type, **arguments: object) -> Any:
-        make = partial(self._world.make, recipe, on_lost=self._hear_of_loss, **arguments)
-        if self._session.leases.keeps_all:
+    def _make_recipe(self, recipe: type, **arguments: object) -> Any:
+        make = partial(self._shared.make, recipe, on_lost=self._on_lost, **arguments)
+        if self._session.leases.auto_renews_all:
             return make(self._session)
         return make(self._program, **self._options)
 
-    def _hear_of_loss(self, _key: str) -> None:
-        self._told |= {hold for hold, by in self._used.items() if not by.leases.is_held(hold)}
+    def _on_lost(self, _key: str) -> None:
+        self._reported_lost |= {
+            lease
+            for lease, recipe in self._leases_in_use.items()
+            if not recipe.leases.is_held(lease)
+        }
 
     @contextmanager
-    def _using(self, claim: Claim, by: Any, hold: Hold, token: int | None) -> Iterator[None]:
+    def _relying_on(
+        self, contender: Contender, recipe: Any, lease: HeldLease, token: int | None
+    ) -> Iterator[None]:
         """
-        Tell the checker that the program relies on *hold* for the length of a ``with`` block.
+        Tell the checker that the program relies on *lease* for the length of a ``with`` block.
 
         The program relies on the hold until its ``on_lost`` callback is called.
 
@@ -290,42 +309,50 @@ class Workload:
         only until its lease expires.
         """
 
-        def trusts() -> bool:
-            could_be_told = self._checker.now > self._program.paused_until
-            return by.leases.is_held(hold) or (could_be_told and hold not in self._told)
+        def believes_held() -> bool:
+            could_be_notified = self._checker.now > self._program.paused_until
+            return recipe.leases.is_held(lease) or (
+                could_be_notified and lease not in self._reported_lost
+            )
 
-        self._used[hold] = by
-        self._checker.grant(claim, token, trusts)
+        self._leases_in_use[lease] = recipe
+        self._checker.record_grant(contender, token, believes_held)
         try:
             yield
         finally:
-            claim.trusts = lambda: False
-            self._used.pop(hold, None)
+            contender.believes_held = lambda: False
+            self._leases_in_use.pop(lease, None)
 
     @contextmanager
-    def _claim(self, name: str, **options: Any) -> Iterator[Claim]:
-        claim = self._checker.ask(self._program, name, lease_seconds=self._lease_seconds, **options)
+    def _contend_for(self, name: str, **options: Any) -> Iterator[Contender]:
+        contender = self._checker.add_contender(
+            self._program, name, lease_seconds=self._lease_seconds, **options
+        )
         try:
-            yield claim
+            yield contender
         except MultipaxosError as error:
             # Only one error is allowed: the store may refuse a new hold because it is full.
             # Releasing a hold must work even when the store is full.
-            if not (self._world.may_be_full and is_refusal(error) and claim.trusts is None):
-                self._checker.fail(PATIENCE, f"a call of {claim} for {name} raised {error!r}")
+            if not (
+                self._shared.may_be_full and is_refusal(error) and contender.believes_held is None
+            ):
+                self._checker.fail(
+                    TIMELY_RETURN, f"a call of {contender} for {name} raised {error!r}"
+                )
         finally:
-            self._checker.end(claim)
+            self._checker.remove_contender(contender)
 
-    async def _repeat(self, turn: "Turn") -> None:
-        while self._world.begins:
-            await turn()
+    async def _repeat(self, iteration: "Iteration") -> None:
+        while self._shared.starts_new_work:
+            await iteration()
             await self._program.sleep(self._rng.expovariate(1.0))
 
     async def _hold_in_block(self, recipe: Any, *, work_seconds: float | None = None) -> None:
         permits, is_shared = getattr(recipe, "permits", 1), getattr(recipe, "is_shared", False)
-        claiming = self._claim(recipe.key, permits=permits, is_shared=is_shared)
-        with claiming as claim, suppress(LockLostError):
+        contending = self._contend_for(recipe.key, permits=permits, is_shared=is_shared)
+        with contending as contender, suppress(LockLostError):
             async with recipe as token:
-                with self._using(claim, recipe, recipe._current(), token):  # noqa: SLF001
+                with self._relying_on(contender, recipe, recipe._current_lease(), token):  # noqa: SLF001
                     await self._program.sleep(work_seconds or self._work_seconds())
 
     async def _poll_lock(self, lock: AsyncLock, **options: float) -> None:
@@ -348,41 +375,45 @@ class Workload:
         holder for slightly less than the length of a lease, as the manual advises.
         """
         program, checker = self._program, self._checker
-        timeout_seconds = options.get("timeout_seconds", self._rng.choice(TIMEOUTS))
+        timeout_seconds = options.get("timeout_seconds", self._rng.choice(TIMEOUTS_SECONDS))
         until, token = 0.0, None
-        with self._claim(name) as claim:
+        with self._contend_for(name) as contender:
             for _ in range(self._rng.choice((1, 1, 2, 3))):
-                asked_at, true_asked_at = program.now(), checker.now
-                token = await self._try(acquire, timeout_seconds if claim.token is None else 0.0)
-                if token is None or claim.token not in (None, token):
-                    break
-                until, claim.renewed_at = (
-                    asked_at + POLLED_SHARE * self._lease_seconds,
-                    true_asked_at,
+                called_at, virtual_called_at = program.now(), checker.now
+                token = await self._call_with_timeout(
+                    acquire, timeout_seconds if contender.token is None else 0.0
                 )
-                if claim.token is None:
-                    checker.grant(claim, token, lambda: program.now() < until)  # noqa: B023
+                if token is None or contender.token not in (None, token):
+                    break
+                until, contender.renewed_at = (
+                    called_at + TRUSTED_LEASE_FRACTION * self._lease_seconds,
+                    virtual_called_at,
+                )
+                if contender.token is None:
+                    checker.record_grant(contender, token, lambda: program.now() < until)  # noqa: B023
                 seconds = options.get("work_seconds", self._work_seconds())
                 await program.sleep(min(seconds, 0.6 * self._lease_seconds))
-            if token is not None or claim.token is not None:
-                claim.trusts = lambda: False
+            if token is not None or contender.token is not None:
+                contender.believes_held = lambda: False
                 await release()
 
-    async def _try(self, wait: Callable[..., Awaitable[Any]], seconds: float | None) -> Any:
+    async def _call_with_timeout(
+        self, wait: Callable[..., Awaitable[Any]], seconds: float | None
+    ) -> Any:
         """
         Call the function *wait* with *seconds* as its timeout, and return its result.
 
         A timeout of 0 means a single attempt. If such an attempt fails because of an outage, return
         None. Every other error is raised.
         """
-        asked_at = self._checker.now
+        called_at = self._checker.now
         try:
             result = await wait(timeout_seconds=seconds)
         except MultipaxosError as error:
             if seconds != 0 or not is_outage(error):
                 raise
             return None
-        self._checker.returned(self._program, asked_at, seconds or None)
+        self._checker.check_return_time(self._program, called_at, seconds or None)
         return result
 
     def _work_seconds(self) -> float:
@@ -392,73 +423,75 @@ class Workload:
     # -- queues, counters and settings -------------------------------------------------------------
 
     async def _put(self, queue: AsyncQueue) -> None:
-        text, asked_at = self._program.new_id(), self._checker.now
+        text, called_at = self._program.new_id(), self._checker.now
         with suppress(MultipaxosError):
             await queue.put(text)
-            self._world.items[text] = asked_at
+            self._shared.enqueued_items[text] = called_at
         await self._program.sleep(self._rng.uniform(0, 3))
 
-    async def _work(self, queue: AsyncQueue) -> None:
-        timeout_seconds, asked_at = self._rng.choice(TIMEOUTS[2:]), self._checker.now
+    async def _process_item(self, queue: AsyncQueue) -> None:
+        timeout_seconds, called_at = self._rng.choice(TIMEOUTS_SECONDS[2:]), self._checker.now
         try:
             item = await queue.take(timeout_seconds=timeout_seconds)
         except MultipaxosError as error:
-            self._checker.fail(PATIENCE, f"a worker of {self._program.name} got {error!r}")
-        self._checker.returned(self._program, asked_at, timeout_seconds)
+            self._checker.fail(TIMELY_RETURN, f"a worker of {self._program.name} got {error!r}")
+        self._checker.check_return_time(self._program, called_at, timeout_seconds)
         if item is None:
             return
-        with self._claim(f"item {item.text}") as claim:
-            claim.since = claim.renewed_at = asked_at
-            claim.highest_before = 0
-            with self._using(claim, queue, item.hold, item.token):
+        with self._contend_for(f"item {item.text}") as contender:
+            contender.waiting_since = contender.renewed_at = called_at
+            contender.highest_earlier_token = 0
+            with self._relying_on(contender, queue, item.hold, item.token):
                 await self._program.sleep(self._work_seconds() / 4)
             if self._rng.random() < 1 / 8:
                 await queue.give_back(item)
                 return
-            self._world.worked.add(item.text)
+            self._shared.processed_items.add(item.text)
             with suppress(MultipaxosError):
                 await queue.done(item)
 
-    async def _count(self, counter: AsyncCounter) -> None:
-        additions, asked_at = self._world.additions, self._checker.now
+    async def _increment_and_check(self, counter: AsyncCounter) -> None:
+        increment_times, called_at = self._shared.increment_times, self._checker.now
         with suppress(MultipaxosError):
             await counter.add()
-            additions.append(asked_at)
-        acknowledged = list(additions)
+            increment_times.append(called_at)
+        acknowledged = list(increment_times)
         with suppress(MultipaxosError):
             total = await counter.read()
-            least = sum(at > self._checker.feed.erased_at for at in acknowledged)
-            if total < least:
-                self._checker.fail(TRUTH, f"{self._program.name} read {total} after {least} adds")
+            expected_min = sum(at > self._checker.feed.erased_at for at in acknowledged)
+            if total < expected_min:
+                self._checker.fail(
+                    CORRECT_DATA, f"{self._program.name} read {total} after {expected_min} adds"
+                )
 
-    async def _configure(self) -> None:
-        key, text = f"{SETTINGS}{self._rng.randrange(8)}", self._program.new_id()
+    async def _change_config(self) -> None:
+        key, text = f"{CONFIG_PREFIX}{self._rng.randrange(8)}", self._program.new_id()
         await self._program.execute(*self._rng.choice([("SET", key, text)] * 3 + [("DEL", key)]))
 
-    async def _view(self) -> None:
+    async def _open_config_cache(self) -> None:
         """Open a view, and keep it until the run ends. Often, change its keys while it opens."""
-        program, prefix = self._program, SETTINGS
+        program, prefix = self._program, CONFIG_PREFIX
 
         async def change_soon(key: str) -> None:
-            await program.sleep(self._rng.uniform(0, OPENING_SECONDS))
+            await program.sleep(self._rng.uniform(0, CACHE_LOAD_SECONDS))
             await program.execute("SET", key, "new")
 
         if self._rng.random() < 2 / 3:
-            prefix = f"{VIEWED}{program.new_id()}/"
+            prefix = f"{RACING_CONFIG_PREFIX}{program.new_id()}/"
             keys = [f"{prefix}{number}" for number in range(4)]
-            await program.execute("MSET", *(word for key in keys for word in (key, "old")))
+            await program.execute("MSET", *(argument for key in keys for argument in (key, "old")))
             for key in keys:
                 program.start(partial(change_soon, key))
-        view = self._world.make(AsyncConfiguration, program, prefix=prefix)
+        cache = self._shared.make(AsyncConfiguration, program, prefix=prefix)
         with suppress(MultipaxosError):
-            self._world.views.append((program, prefix, await view.__aenter__()))
+            self._shared.config_caches.append((program, prefix, await cache.__aenter__()))
         await program.sleep(self._rng.uniform(0, 4))
 
 
-Turn = Callable[[], Coroutine[Any, Any, None]]
+Iteration = Callable[[], Coroutine[Any, Any, None]]
 """One round of a task's work."""
 
-SUBJECTS: dict[str, Callable[[Workload], list[Turn]]] = {
+WORKLOADS: dict[str, Callable[[Workload], list[Iteration]]] = {
     each.__name__: each
     for each in (
         *(Workload.lock, Workload.rush, Workload.cron, Workload.hoard, Workload.election),

@@ -10,21 +10,25 @@ import hiredis
 
 from multipaxos.front_end.commands.resp import Encoding
 from multipaxos.instruments.simulation.clock import VirtualTime
-from multipaxos.instruments.simulation.redis.connections import DISTANCES, Endpoint, Pipe
-from multipaxos.instruments.simulation.redis.record import Connection, Record, RecordedCall
-from multipaxos.instruments.simulation.redis.replies import Reader, Typed, parsed
-from multipaxos.instruments.simulation.workloads.redis.declared import Words
-from multipaxos.instruments.simulation.workloads.redis.visits import PROPOSE
-from multipaxos.machines.json_values import result_from_plain
+from multipaxos.instruments.simulation.redis.connections import LATENCIES_SECONDS, Endpoint, Pipe
+from multipaxos.instruments.simulation.redis.record import (
+    ClientRecording,
+    RecordedCall,
+    RecordedConnection,
+)
+from multipaxos.instruments.simulation.redis.replies import ReplyReader, TypedReply, parse_reply
+from multipaxos.instruments.simulation.workloads.redis.client_operations import PROPOSE
+from multipaxos.instruments.simulation.workloads.redis.command_generator import RawCommand
+from multipaxos.machines.json_values import result_from_json
 
-SLOW_READERS = 0.1
+SLOW_READER_FRACTION = 0.1
 """The fraction of clients that read so slowly that the server's buffer for them fills."""
-IN_PIECES = 0.1
+SPLIT_WRITE_FRACTION = 0.1
 """The fraction of a client's writes to its socket that are split and arrive in two parts."""
-INLINE = 0.01
+INLINE_COMMAND_FRACTION = 0.01
 """The fraction of requests that are sent as inline commands, instead of as RESP arrays."""
 
-_MESSAGES = ([b"message"], [b"pmessage"], [b"smessage"])
+_PUBSUB_MESSAGE_TYPES = ([b"message"], [b"pmessage"], [b"smessage"])
 _pack: Any = hiredis.pack_command
 
 
@@ -33,98 +37,106 @@ class RedisClient:
 
     def __init__(
         self,
-        connection: Connection,
+        connection: RecordedConnection,
         endpoint: Endpoint,
-        record: Record,
+        record: ClientRecording,
         time: VirtualTime,
         rng: Random,
         *,
-        is_near: bool,
+        low_latency: bool,
     ) -> None:
-        """Connect to *endpoint*. If *is_near* is true, the connection gets the lowest latency."""
+        """Connect to *endpoint*. If *low_latency* is true, the connection gets the lowest latency."""
         self.connection, self._record, self._rng = connection, record, rng
-        self._reader = Reader()
-        self._open: deque[RecordedCall] = deque()
+        self._reader = ReplyReader()
+        self._pending_calls: deque[RecordedCall] = deque()
         """The commands and transactions that were sent and still lack a reply, oldest first."""
-        self._then: Callable[[], None] = lambda: None
-        seconds = min(DISTANCES) if is_near else rng.choice(DISTANCES)
-        other_end = endpoint.accept(Pipe(time, seconds, self, rng.random() < SLOW_READERS))
+        self._on_replies: Callable[[], None] = lambda: None
+        seconds = min(LATENCIES_SECONDS) if low_latency else rng.choice(LATENCIES_SECONDS)
+        other_end = endpoint.accept(Pipe(time, seconds, self, rng.random() < SLOW_READER_FRACTION))
         self._pipe = None if other_end is None else Pipe(time, seconds, other_end)
         if other_end is None:
-            connection.dropped = record.now()
+            connection.closed_by_server = record.now()
 
     @property
     def is_connected(self) -> bool:
         """Whether neither end has closed the connection, as far as the client knows."""
         return self._pipe is not None and not self._pipe.is_closed
 
-    def send(self, requests: Sequence[Words], then: Callable[[], None]) -> None:
-        """Send *requests* together. Once all have their replies, run the callback *then*."""
+    def send(self, requests: Sequence[RawCommand], on_replies: Callable[[], None]) -> None:
+        """Send *requests* together. Once all have their replies, run the callback *on_replies*."""
         if self._pipe is None or self._pipe.is_closed:
             return
-        for some in _in_calls(requests):
+        for group in _group_transactions(requests):
             call = RecordedCall(
-                connection=self.connection, requests=some, called=self._record.now()
+                connection=self.connection, requests=group, called=self._record.now()
             )
             self.connection.calls.append(call)
-            self._open.append(call)
-        self._then, data = then, b"".join(map(self._encoded, requests))
-        cut = self._rng.randrange(len(data)) if self._rng.random() < IN_PIECES else 0
-        self._pipe.send(data[:cut])
-        self._pipe.send(data[cut:])
+            self._pending_calls.append(call)
+        self._on_replies, data = on_replies, b"".join(map(self._encode, requests))
+        split_at = (
+            self._rng.randrange(len(data)) if self._rng.random() < SPLIT_WRITE_FRACTION else 0
+        )
+        self._pipe.send(data[:split_at])
+        self._pipe.send(data[split_at:])
 
-    def _encoded(self, words: Words) -> bytes:
-        if self._rng.random() >= INLINE:
-            return bytes(_pack(words))
-        return b" ".join(map(_quoted, words)) + b"\r\n"
+    def _encode(self, arguments: RawCommand) -> bytes:
+        if self._rng.random() >= INLINE_COMMAND_FRACTION:
+            return bytes(_pack(arguments))
+        return b" ".join(map(_quote_inline, arguments)) + b"\r\n"
 
-    def leave(self) -> None:
+    def disconnect(self) -> None:
         """Close the connection. Replies that are already on their way are still recorded."""
         if self._pipe is not None and not self._pipe.is_closed:
-            self.connection.left = self.connection.left or self._record.now()
+            self.connection.closed_by_client = (
+                self.connection.closed_by_client or self._record.now()
+            )
             self._pipe.close()
 
     def receive(self, data: bytes) -> None:
         """Record the replies and published messages in *data*."""
         self._reader.feed(data)
         while (reply := self._reader.gets()) is not False:
-            items = reply.content if isinstance(reply, Typed) else reply
-            if isinstance(items, list) and items[:1] in _MESSAGES:
+            items = reply.content if isinstance(reply, TypedReply) else reply
+            if isinstance(items, list) and items[:1] in _PUBSUB_MESSAGE_TYPES:
                 self.connection.messages.append((items[-2], items[-1]))
-            elif self._open:
-                self._take(reply)
+            elif self._pending_calls:
+                self._record_reply(reply)
             else:
                 self.connection.changes.append(reply)
 
     def receive_close(self) -> None:
         """Note that the other end has closed the connection, and close this end too."""
         if self._pipe is not None and not self._pipe.is_closed:
-            self.connection.dropped = self._record.now()
+            self.connection.closed_by_server = self._record.now()
             self._pipe.close()
 
-    def _take(self, reply: object) -> None:
-        call = self._open[0]
-        is_of_library = call.requests[0][:2] == PROPOSE and isinstance(reply, list)
-        call.replies.append(_from_json(reply) if is_of_library else reply)
+    def _record_reply(self, reply: object) -> None:
+        call = self._pending_calls[0]
+        is_propose_reply = call.requests[0][:2] == PROPOSE and isinstance(reply, list)
+        call.replies.append(_from_json(reply) if is_propose_reply else reply)
         if len(call.replies) == len(call.requests):
             call.returned = self._record.now()
-            self._open.popleft()
-            if not self._open:
-                self._then()
+            self._pending_calls.popleft()
+            if not self._pending_calls:
+                self._on_replies()
 
 
 def _from_json(reply: Any) -> Any:
     """Convert the *reply* to MULTIPAXOS PROPOSE, a log index and JSON, to an ordinary reply."""
     _, text = reply
-    return parsed(Encoding(2).result(result_from_plain(json.loads(text))))
+    return parse_reply(Encoding(2).result(result_from_json(json.loads(text))))
 
 
-def _quoted(word: bytes) -> bytes:
-    """Return *word* as it is written in an inline command."""
-    return word if word.isalnum() else b'"%b"' % b"".join(b"\\x%02x" % byte for byte in word)
+def _quote_inline(argument: bytes) -> bytes:
+    """Return *argument* as it is written in an inline command."""
+    return (
+        argument
+        if argument.isalnum()
+        else b'"%b"' % b"".join(b"\\x%02x" % byte for byte in argument)
+    )
 
 
-def _in_calls(requests: Sequence[Words]) -> Iterator[tuple[Words, ...]]:
+def _group_transactions(requests: Sequence[RawCommand]) -> Iterator[tuple[RawCommand, ...]]:
     """Yield each request by itself, except that those of a transaction stay together."""
     begin = 0
     while begin < len(requests):

@@ -6,7 +6,7 @@ from typing import Protocol
 
 from multipaxos.instruments.simulation.clock import VirtualTime
 
-DISTANCES = (0.0001, 0.0001, 0.0001, 0.001, 0.003)
+LATENCIES_SECONDS = (0.0001, 0.0001, 0.0001, 0.001, 0.003)
 """The choices for the one-way latency of a connection, in seconds."""
 
 
@@ -22,10 +22,10 @@ class Receiver(Protocol):
 
 @dataclass(eq=False)
 class Pipe:
-    """One direction of a connection, which delivers to *receiver* with a latency of *seconds*."""
+    """One direction of a connection, which delivers to *receiver* with a latency of *latency_seconds*."""
 
     time: VirtualTime
-    seconds: float
+    latency_seconds: float
     receiver: Receiver
     is_slow: bool = False
     """Whether the receiver reads so slowly that the sender's buffer fills."""
@@ -34,13 +34,13 @@ class Pipe:
     def send(self, data: bytes) -> None:
         """Send *data*, unless the pipe is closed."""
         if data and not self.is_closed:
-            self.time.call_later(self.seconds, partial(self.receiver.receive, data))
+            self.time.call_later(self.latency_seconds, partial(self.receiver.receive, data))
 
     def close(self) -> None:
         """Close the pipe. The receiver learns of this after it gets the data already sent."""
         if not self.is_closed:
             self.is_closed = True
-            self.time.call_later(self.seconds, self.receiver.receive_close)
+            self.time.call_later(self.latency_seconds, self.receiver.receive_close)
 
 
 class Endpoint(Protocol):

@@ -13,49 +13,54 @@ from multipaxos.chain.links import Update
 from multipaxos.instruments.invariants.names import NO_NEEDLESS_WAIT
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.nemesis.injector import Nemesis
-from multipaxos.instruments.simulation.nemesis.long_links import SimulatedBackground
-from multipaxos.instruments.simulation.workloads.redis.declared import Words
+from multipaxos.instruments.simulation.nemesis.slow_apply import SimulatedApplyThread
+from multipaxos.instruments.simulation.workloads.redis.command_generator import RawCommand
 
-PROMISED_SECONDS = 1.0
+FAILOVER_MARGIN_SECONDS = 1.0
 """Writes resume within the master's lease and this much more."""
-WRITE_SECONDS = (0.0, 4.0, 4.0)
+APPLY_DURATIONS_SECONDS = (0.0, 4.0, 4.0)
 """The choices for how long the last write before the master's death takes to apply."""
-AFTER_SECONDS = (0.05, 0.2, 1.0)
+CRASH_DELAYS_SECONDS = (0.05, 0.2, 1.0)
 """The choices for the time from the end of that write to the master's death."""
-MAJORITY_LEFT = 3
+SERVERS_MIN = 3
 """The fewest servers of which a majority is left when one dies."""
 
 _KEY = "failover"
 
 
-def check_failover(nemesis: Nemesis, write: Callable[[PeerID, Words], None], rng: Random) -> None:
+def check_failover(
+    nemesis: Nemesis, write: Callable[[PeerID, RawCommand], None], rng: Random
+) -> None:
     """Kill the master, if there is one. *write* returns once a server has answered a write."""
-    cluster, seconds = nemesis.cluster, rng.choice(WRITE_SECONDS)
+    cluster, seconds = nemesis.cluster, rng.choice(APPLY_DURATIONS_SECONDS)
 
     def seconds_for(updates: Iterable[Update]) -> float:
-        return seconds if any({_KEY, "long"} <= {*one.command} for one in updates) else 0.0
+        return seconds if any({_KEY, "long"} <= {*update.command} for update in updates) else 0.0
 
     for uid in cluster.uids:
         write(uid, (b"SET", _KEY.encode(), uid.encode()))
-    backgrounds = [(server, server.replica.background) for server in cluster.live()]
-    for server, _ in backgrounds:
-        server.replica.background = SimulatedBackground(server, seconds_for)
+    apply_threads = [(server, server.replica.background) for server in cluster.live()]
+    for server, _ in apply_threads:
+        server.replica.background = SimulatedApplyThread(server, seconds_for)
     write(rng.choice(cluster.uids), (b"SET", _KEY.encode(), b"long"))
     cluster.run_until(
         lambda: not any(server.replica.is_applying for server in cluster.live()),
         limit_seconds=seconds,
     )
-    cluster.run_for(rng.choice(AFTER_SECONDS))
-    for server, background in backgrounds:
-        server.replica.background = background
+    cluster.run_for(rng.choice(CRASH_DELAYS_SECONDS))
+    for server, apply_thread in apply_threads:
+        server.replica.background = apply_thread
     master = next((server for server in cluster.live() if server.replica.lease), None)
-    if master is None or len(cluster.live()) < max(MAJORITY_LEFT, len(cluster.uids)):
+    if master is None or len(cluster.live()) < max(SERVERS_MIN, len(cluster.uids)):
         return
-    promised, began = master.replica.settings.lease_seconds + PROMISED_SECONDS, cluster.time.now
-    nemesis.note(f"crash of the master, {master.uid}")
+    limit_seconds, crashed_at = (
+        master.replica.settings.lease_seconds + FAILOVER_MARGIN_SECONDS,
+        cluster.time.now,
+    )
+    nemesis.log_fault(f"crash of the master, {master.uid}")
     cluster.crash(master.uid)
     write(rng.choice(cluster.live()).uid, (b"SET", _KEY.encode(), b"again"))
-    if (took := cluster.time.now - began) > promised:
-        wrong = f"writes resume only {took:.1f} s after the master's death, not in {promised:g} s"
-        raise InvariantViolation(NO_NEEDLESS_WAIT, None, wrong)
+    if (elapsed_seconds := cluster.time.now - crashed_at) > limit_seconds:
+        message = f"writes resume only {elapsed_seconds:.1f} s after the master's death, not in {limit_seconds:g} s"
+        raise InvariantViolation(NO_NEEDLESS_WAIT, None, message)
     cluster.start(master.uid)

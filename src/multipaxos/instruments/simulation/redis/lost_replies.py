@@ -7,29 +7,29 @@ from random import Random
 
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Answer
-from multipaxos.chain.proxy_sessions import OF_PROXY
-from multipaxos.instruments.simulation.clock import Gate
+from multipaxos.chain.proxy_sessions import PROXY_CLIENT_PREFIX
+from multipaxos.instruments.simulation.clock import PauseGate
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
 from multipaxos.instruments.simulation.nemesis.injector import Nemesis
-from multipaxos.instruments.simulation.nemesis.schedule import draw_fault
+from multipaxos.instruments.simulation.nemesis.schedule import random_fault
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.redis.proxy import SimulatedProxy
-from multipaxos.machines.commands.waits import BLOCKING
+from multipaxos.machines.commands.waits import BLOCKING_COMMANDS
 from multipaxos.machines.state_machine import Command, Failure
 
-OUTAGES = (0.06, 0.4, 0.4, 1.5)
+OUTAGES_SECONDS = (0.06, 0.4, 0.4, 1.5)
 """
 The possible durations of a fault, in seconds.
 
 Only the longest of them is long enough to make a proxy switch to another server.
 """
-POPS_STRUCK = 0.5
+POP_FAULT_PROBABILITY = 0.5
 """
 The probability of a fault when the reply gives a blocking command the data that it waited for.
 """
-KINDS = ("reset", "mute", "cut", "isolate", "proxy", FaultKind.CRASH, FaultKind.PAUSE)
+FAULT_KINDS = ("reset", "mute", "cut", "isolate", "proxy", FaultKind.CRASH, FaultKind.PAUSE)
 """The kinds of fault. Those given as strings hit a proxy or its network; the rest hit a server."""
-KINDS_FOR_POPS = (*KINDS, *["isolate"] * len(KINDS))
+POP_FAULT_KINDS = (*FAULT_KINDS, *["isolate"] * len(FAULT_KINDS))
 """
 The kinds of fault that may hit the reply to a blocking pop.
 
@@ -39,32 +39,40 @@ and "isolate" is meant to test that.
 """
 
 
-class LostReplies:
+class LostReplyInjector:
     """Observes the answers of servers to proxies, and keeps some of them from arriving."""
 
     def __init__(self, plan: RunPlan, nemesis: Nemesis, proxies: Sequence[SimulatedProxy]) -> None:
         """Inject faults through the fault injector *nemesis*, during the fault phase of *plan*."""
         self._nemesis, self._cluster, self._proxies = nemesis, nemesis.cluster, proxies
-        self._share, self._faults_end = plan.fault_plan().lost_replies, plan.seconds
-        self._seed, self._answers = plan.seed, Counter[Command]()
+        self._probability, self._faults_end = plan.fault_plan().lost_reply_probability, plan.seconds
+        self._seed, self._answer_counts = plan.seed, Counter[Command]()
 
     def answered(self, answer: Answer) -> None:
         """If *answer* is for a proxy, decide at random whether a fault delays or loses it."""
         call = self._cluster.own_calls.get(answer.request_id)
-        is_for_proxy = answer.request_id.client.startswith(OF_PROXY)
-        if not (self._share and call and is_for_proxy) or self._nemesis.stopped:
+        is_for_proxy = answer.request_id.client.startswith(PROXY_CLIENT_PREFIX)
+        if not (self._probability and call and is_for_proxy) or self._nemesis.stopped:
             return
         # Seed the random choice from this command alone, so that it stays the same when other
         # commands are removed to shrink a failing run.
-        self._answers[call.command] += 1
-        rng = Random(f"{self._seed}/lost replies/{call.command!a}/{self._answers[call.command]}")
+        self._answer_counts[call.command] += 1
+        rng = Random(
+            f"{self._seed}/lost replies/{call.command!a}/{self._answer_counts[call.command]}"
+        )
         result = getattr(answer.outcome, "result", None)
-        has_popped = call.command[0] in BLOCKING and result and not isinstance(result, Failure)
-        share, kinds = (POPS_STRUCK, KINDS_FOR_POPS) if has_popped else (self._share, KINDS)
-        if rng.random() < share:
-            self._strike(self._cluster.acting, rng.choice(kinds), rng)
+        has_popped = (
+            call.command[0] in BLOCKING_COMMANDS and result and not isinstance(result, Failure)
+        )
+        probability, kinds = (
+            (POP_FAULT_PROBABILITY, POP_FAULT_KINDS)
+            if has_popped
+            else (self._probability, FAULT_KINDS)
+        )
+        if rng.random() < probability:
+            self._inject(self._cluster.acting, rng.choice(kinds), rng)
 
-    def _strike(self, uid: PeerID, kind: str | FaultKind, rng: Random) -> None:
+    def _inject(self, uid: PeerID, kind: str | FaultKind, rng: Random) -> None:
         """
         Inject a fault of this *kind* while the server *uid* is about to send a reply.
 
@@ -72,26 +80,30 @@ class LostReplies:
         the one that the reply is for.
         """
         proxy = rng.choice(self._proxies)
-        path, seconds = proxy.paths[uid], rng.choice(OUTAGES)
+        path, seconds = proxy.paths[uid], rng.choice(OUTAGES_SECONDS)
         if not isinstance(kind, FaultKind):
-            self._nemesis.note(f"{kind}, between {proxy.name} and {uid}, for {seconds:.3f} s")
+            self._nemesis.log_fault(f"{kind}, between {proxy.name} and {uid}, for {seconds:.3f} s")
         match kind:
             case "reset":
                 path.reset()
             case "mute":
-                self._hold(seconds, path.replies)
+                self._pause_for(seconds, path.reply_gate)
             case "cut":
-                self._hold(seconds, path.replies, path.requests)
+                self._pause_for(seconds, path.reply_gate, path.request_gate)
             case "isolate":
-                for each in [path for one in self._proxies for path in one.paths.values()]:
-                    each.reset()
-                    self._hold(seconds, each.replies)
+                for isolated_path in [
+                    path for any_proxy in self._proxies for path in any_proxy.paths.values()
+                ]:
+                    isolated_path.reset()
+                    self._pause_for(seconds, isolated_path.reply_gate)
             case "proxy":
-                self._hold(seconds, proxy.gate)
+                self._pause_for(seconds, proxy.gate)
             case FaultKind():
-                self._strike_server(uid, kind, seconds, rng)
+                self._inject_server_fault(uid, kind, seconds, rng)
 
-    def _strike_server(self, uid: PeerID, kind: FaultKind, seconds: float, rng: Random) -> None:
+    def _inject_server_fault(
+        self, uid: PeerID, kind: FaultKind, seconds: float, rng: Random
+    ) -> None:
         """
         Crash or pause the server *uid* as soon as it has handled its current event.
 
@@ -102,13 +114,13 @@ class LostReplies:
             if kind is FaultKind.CRASH:
                 proxy.paths[uid].reset()
             else:
-                self._hold(seconds, proxy.paths[uid].replies)
-        fault = draw_fault(rng, at=0.0, kind=kind, outage_seconds_max=seconds)
-        fault = replace(fault, draw=self._cluster.uids.index(uid), seconds=seconds)
-        self._cluster.time.call_later(0.0, lambda: self._nemesis.strike(fault))
+                self._pause_for(seconds, proxy.paths[uid].reply_gate)
+        fault = random_fault(rng, at=0.0, kind=kind, outage_seconds_max=seconds)
+        fault = replace(fault, selector=self._cluster.uids.index(uid), seconds=seconds)
+        self._cluster.time.call_later(0.0, lambda: self._nemesis.inject(fault))
 
-    def _hold(self, seconds: float, *gates: Gate) -> None:
+    def _pause_for(self, seconds: float, *gates: PauseGate) -> None:
         time = self._cluster.time
         for gate in gates:
-            gate.closed = True
-            time.call_at(min(time.now + seconds, self._faults_end), gate.open)
+            gate.is_paused = True
+            time.call_at(min(time.now + seconds, self._faults_end), gate.resume)

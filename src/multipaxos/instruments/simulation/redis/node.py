@@ -14,29 +14,32 @@ from multipaxos.chain.messages import Envelope, IAmAt, WhereAreYou
 from multipaxos.configuration.config import Config
 from multipaxos.front_end.port.io_worker import IoWorker
 from multipaxos.instruments.simulation.redis.connections import Pipe, Receiver
-from multipaxos.instruments.simulation.redis.reactor import TURNS_SECONDS, Reactor
-from multipaxos.instruments.simulation.redis.threads import ScriptThreads
+from multipaxos.instruments.simulation.redis.reactor import (
+    ITERATION_DURATIONS_SECONDS,
+    SimulatedReactor,
+)
+from multipaxos.instruments.simulation.redis.threads import SimulatedScriptThreads
 from multipaxos.instruments.simulation.redis.transport import Transport
-from multipaxos.instruments.simulation.servers.processes import Process
+from multipaxos.instruments.simulation.servers.processes import ProcessParts
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.codec import decode_envelope, encode_envelope
 from multipaxos.runtime.codec.notices import Subscribers
 from multipaxos.runtime.driver import Driver, Observer
 from multipaxos.runtime.monitoring.metrics import Metrics
 from multipaxos.runtime.options import ServerOptions
-from multipaxos.runtime.ports import Host
+from multipaxos.runtime.ports import DriverHost
 from multipaxos.runtime.server import Server
 from multipaxos.trace import Silence
 
-SLOW_SCRIPTS = (0.0, 0.05, 0.2, 0.2)
+SLOW_SCRIPT_FRACTIONS = (0.0, 0.05, 0.2, 0.2)
 """
 The choices for the fraction of slow Lua scripts in a server process.
 
 A script is *slow* if the server's event loop stops waiting for it and goes on with other work.
 """
-WITH_METRICS = 0.3
+METRICS_PROBABILITY = 0.3
 """The fraction of server processes that collect metrics."""
-ENCODED = 0.03
+ENCODING_PROBABILITY = 0.03
 """The fraction of messages between servers that are encoded and decoded, as on a real network."""
 NO_DIRECTORY = Path("/nonexistent")
 """A server's data directory. It does not exist, because the server's disk is simulated."""
@@ -47,18 +50,22 @@ class SimulatedNode(Server):
 
     def __init__(
         self,
-        process: Process,
+        process: ProcessParts,
         config: Config,
         rng: Random,
-        send_notice: Callable[[Envelope], None],
+        send_subscriber_counts: Callable[[Envelope], None],
     ) -> None:
         """
         Build the server of *process*, and choose its options at random with *rng*.
 
-        *send_notice* sends a message with Pub/Sub subscriber counts to another server. These
+        *send_subscriber_counts* sends a message with Pub/Sub subscriber counts to another server. These
         messages bypass the simulated network that carries the Paxos messages.
         """
-        self._process, self._rng, self._send_notice = process, rng, send_notice
+        self._process, self._rng, self._send_subscriber_counts = (
+            process,
+            rng,
+            send_subscriber_counts,
+        )
         server, replica = process.server, process.replica
         self.gate = server.gate
         self.transports: dict[Transport, None] = {}
@@ -72,60 +79,64 @@ class SimulatedNode(Server):
             ),
             replica=replica,
             storage=process.storage,
-            observer=_Calls(process),
-            metrics=Metrics(replica.machine) if rng.random() < WITH_METRICS else None,
+            observer=_CallReporter(process),
+            metrics=Metrics(replica.machine) if rng.random() < METRICS_PROBABILITY else None,
             certificate=None,
             clock=SimpleNamespace(seconds=server.clock.peek, stop=lambda: None),
-            reactor=Reactor(server.clock, rng.choice(TURNS_SECONDS)),
+            reactor=SimulatedReactor(server.clock, rng.choice(ITERATION_DURATIONS_SECONDS)),
             on_halt=lambda _reason: None,
-            tell=lambda _warning: None,
+            warn=lambda _warning: None,
         )
         self.port.io_worker = IoWorker(self.port)
 
     @override
-    def _make_driver(self, host: Host, _watching: Observer | None) -> Driver:
+    def _make_driver(self, host: DriverHost, _watching: Observer | None) -> Driver:
         # Disable the server's own handling of internal errors. In a simulation, an exception either
         # fails the whole run or is the simulator's way to kill this process.
-        driver = self._process.make_driver(replace(host, on_fault=lambda: None))
+        driver = self._process.make_driver(replace(host, on_exception=lambda: None))
         self._send, driver.messenger = driver.messenger.send, self
         return driver
 
     @override
-    def _make_script_threads(self) -> ScriptThreads:
-        slow = self._rng.choice(SLOW_SCRIPTS)
-        self.threads = ScriptThreads(self.value_bytes_max, self.reactor, self._rng, slow)
+    def _make_script_threads(self) -> SimulatedScriptThreads:
+        slow_fraction = self._rng.choice(SLOW_SCRIPT_FRACTIONS)
+        self.threads = SimulatedScriptThreads(
+            self.value_bytes_max, self.reactor, self._rng, slow_fraction
+        )
         return self.threads
 
     # -- peers -------------------------------------------------------------------------------------
 
     def send(self, envelope: Envelope) -> None:
         """Send *envelope* to another server. With probability ENCODED, encode and decode it."""
-        if self._rng.random() < ENCODED:
+        if self._rng.random() < ENCODING_PROBABILITY:
             envelope = decode_envelope(encode_envelope(envelope))
-        (self._send_notice if type(envelope.message) is Subscribers else self._send)(envelope)
+        (self._send_subscriber_counts if type(envelope.message) is Subscribers else self._send)(
+            envelope
+        )
 
-    def hear(self, envelope: Envelope) -> None:
+    def record_peer_message(self, envelope: Envelope) -> None:
         """Record that the sender of *envelope* is alive, as the real network layer would."""
-        is_greeting = isinstance(envelope.message, IAmAt | WhereAreYou | Subscribers)
-        if is_greeting or envelope.sender not in self.last_heard:
-            self._greeted(envelope)
+        is_status_message = isinstance(envelope.message, IAmAt | WhereAreYou | Subscribers)
+        if is_status_message or envelope.sender not in self.last_heard:
+            self._on_peer_status(envelope)
         self.last_heard[envelope.sender] = self.reactor.seconds()
 
     # -- clients -----------------------------------------------------------------------------------
 
-    def build(self) -> Any:
+    def build_protocol(self) -> Any:
         """Return the Twisted protocol that serves a new connection."""
         return self.port.buildProtocol(None)
 
-    def closed(self, transport: Transport) -> None:
+    def on_transport_closed(self, transport: Transport) -> None:
         """Forget *transport*."""
         self.transports.pop(transport, None)
 
 
-class _Calls(Silence):
+class _CallReporter(Silence):
     """A stand-in for a server's event tracer. It reports requests and outcomes to the simulator."""
 
-    def __init__(self, process: Process) -> None:
+    def __init__(self, process: ProcessParts) -> None:
         super().__init__()
         self._process = process
         self.sinks = (SimpleNamespace(close=lambda: None),)
@@ -140,7 +151,7 @@ class _Calls(Silence):
 
 
 @dataclass(eq=False)
-class ServersPort:
+class SimulatedClientPort:
     """The client port of one server, which lasts through the server's restarts."""
 
     name: str

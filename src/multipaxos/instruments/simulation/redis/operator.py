@@ -7,21 +7,21 @@ from composable_paxos import PeerID
 from multipaxos.composition import strategy_names
 from multipaxos.instruments.simulation.nemesis.injector import Nemesis
 from multipaxos.instruments.simulation.plan import RunPlan
-from multipaxos.instruments.simulation.redis.node import ServersPort
-from multipaxos.instruments.simulation.workloads.redis.declared import Words
-from multipaxos.machines.versions.earlier import NEWEST_VERSION
+from multipaxos.instruments.simulation.redis.node import SimulatedClientPort
+from multipaxos.instruments.simulation.workloads.redis.command_generator import RawCommand
+from multipaxos.machines.versions.definitions import NEWEST_VERSION
 
 DOWN_SECONDS = 0.02
 """How long a server is down for its restart."""
-BETWEEN_SECONDS = 0.1
+RESTART_INTERVAL_SECONDS = 0.1
 """The time from the restart of one server to that of the next."""
 
 
-class Restarts:
+class RollingRestarts:
     """Stops servers gracefully, as SIGTERM does, and starts them again."""
 
     def __init__(
-        self, plan: RunPlan, nemesis: Nemesis, ports: Mapping[PeerID, ServersPort]
+        self, plan: RunPlan, nemesis: Nemesis, ports: Mapping[PeerID, SimulatedClientPort]
     ) -> None:
         """
         Prepare to restart the servers of ``nemesis.cluster``.
@@ -32,7 +32,7 @@ class Restarts:
         self._cluster = nemesis.cluster
         self._has_master = plan.master
 
-    def switch_master(self) -> None:
+    def toggle_master_election(self) -> None:
         """
         Switch leader election on or off, and restart all servers in turn to apply the change.
 
@@ -40,8 +40,8 @@ class Restarts:
         """
         plan, self._has_master = self._plan, not self._has_master
         strategies = strategy_names(master=self._has_master, without=plan.without, extra=plan.extra)
-        self._cluster.equipment = plan.swarm.equipment(
-            strategies, plan.sized_settings, bug=None, inherited=False
+        self._cluster.equipment = plan.swarm.replica_specs(
+            strategies, plan.sized_settings, bug=None, from_old_release=False
         )
         self.restart(self._cluster.uids)
 
@@ -50,35 +50,35 @@ class Restarts:
         cluster = self._cluster
         if not uids or self._nemesis.stopped:
             return
-        cluster.time.call_later(BETWEEN_SECONDS, partial(self.restart, uids[1:]))
+        cluster.time.call_later(RESTART_INTERVAL_SECONDS, partial(self.restart, uids[1:]))
         port = self._ports[uids[0]]
         if (node := port.node) is not None and port.is_listening:
-            self._nemesis.note(f"restart of {uids[0]}, with elect_master = {self._has_master}")
+            self._nemesis.log_fault(f"restart of {uids[0]}, with elect_master = {self._has_master}")
             port.is_listening = False
-            node.gate.run(partial(node.finish, partial(self._stop, port)))
+            node.gate.run(partial(node.drain, partial(self._stop, port)))
 
-    def _stop(self, port: ServersPort) -> None:
+    def _stop(self, port: SimulatedClientPort) -> None:
         if port.node is not None:
             port.node.stop()
             self._cluster.stop(port.name)
             self._cluster.time.call_later(DOWN_SECONDS, partial(self._start, port.name))
 
     def _start(self, uid: PeerID) -> None:
-        if uid not in self._nemesis.gone:
+        if uid not in self._nemesis.failed_servers:
             self._cluster.start(uid)
 
 
-def finishing_upgrade(since: int) -> Words:
+def finish_upgrade_command(config_version: int) -> RawCommand:
     """
     Return the request that ``multipaxos upgrade finish`` sends to enable the newest features.
 
-    *since* is the number of the log entry that last changed the cluster's replicated settings.
+    *config_version* is the number of the log entry that last changed the cluster's replicated settings.
     """
     return (
         b"MULTIPAXOS",
         b"RULES",
         b"SET",
-        b"%d" % since,
+        b"%d" % config_version,
         b"machine_version",
         b"%d" % NEWEST_VERSION,
     )

@@ -8,7 +8,7 @@ from multipaxos.instruments.simulation.clock import SimulatedClock
 
 # ruff: noqa: N802 - Twisted's names
 
-TURNS_SECONDS = (0.0, 0.0005, 0.003)
+ITERATION_DURATIONS_SECONDS = (0.0, 0.0005, 0.003)
 """
 The possible durations of a *turn*, which is one iteration of the reactor's event loop.
 
@@ -46,11 +46,11 @@ class DelayedCall:
 
 
 @dataclass(eq=False)
-class Reactor:
-    """An event loop that schedules calls on *clock*. Each iteration takes *turn_seconds*."""
+class SimulatedReactor:
+    """An event loop that schedules calls on *clock*. Each iteration takes *iteration_seconds*."""
 
     clock: SimulatedClock
-    turn_seconds: float
+    iteration_seconds: float
 
     def seconds(self) -> float:
         """Return the time."""
@@ -58,7 +58,7 @@ class Reactor:
 
     def callLater(self, delay: float, action: Callable[..., Any], *arguments: Any) -> DelayedCall:
         """Call *action* after *delay* seconds plus the duration of one event loop iteration."""
-        return DelayedCall(self.clock, delay + self.turn_seconds, lambda: action(*arguments))
+        return DelayedCall(self.clock, delay + self.iteration_seconds, lambda: action(*arguments))
 
     def callFromThread(self, action: Callable[[], Any]) -> None:
         """Call *action* in the next iteration of the event loop."""
@@ -71,47 +71,47 @@ class Reactor:
         *worker* is an I/O worker: an object that serves simple commands straight from the clients'
         sockets, without Twisted.
         """
-        poll: Poll = worker.fileno()
-        poll.on_readable = lambda: self.callLater(0, poll.report, worker.doRead)
+        poll: SimulatedEpoll = worker.fileno()
+        poll.on_readable = lambda: self.callLater(0, poll.dispatch_read, worker.doRead)
 
     def removeReader(self, _worker: object) -> None:
         """Do nothing: a reader is removed when it closes, and it then has no sockets to read."""
 
 
-class Polled(Protocol):
+class PolledSocket(Protocol):
     """A simulated socket. When data arrives, it wakes the *poll* that it is registered with."""
 
-    poll: "Poll | None"
+    poll: "SimulatedEpoll | None"
 
     @property
     def is_readable(self) -> bool:
         """Whether it has unread data, or its peer has closed it."""
 
 
-class Poll:
+class SimulatedEpoll:
     """A stand-in for ``select.epoll``. The object itself serves as its file descriptor."""
 
     def __init__(self) -> None:
         """Begin without sockets."""
         self.on_readable: Callable[[], object] = lambda: None
-        self._sockets: dict[Polled, None] = {}
-        self._is_reported = False
+        self._sockets: dict[PolledSocket, None] = {}
+        self._is_read_scheduled = False
 
-    def fileno(self) -> "Poll":
+    def fileno(self) -> "SimulatedEpoll":
         """Return this object, which stands in for a file descriptor."""
         return self
 
-    def register(self, socket: Polled, _events: object) -> None:
+    def register(self, socket: PolledSocket, _events: object) -> None:
         """Add *socket* to the sockets that are polled."""
         self._sockets[socket], socket.poll = None, self
         self.wake()
 
-    def unregister(self, socket: Polled) -> None:
+    def unregister(self, socket: PolledSocket) -> None:
         """Remove *socket* from the sockets that are polled."""
         del self._sockets[socket]
         socket.poll = None
 
-    def poll(self, _seconds: float, count_max: int) -> list[tuple[Polled, None]]:
+    def poll(self, _seconds: float, count_max: int) -> list[tuple[PolledSocket, None]]:
         """Return up to *count_max* sockets that can be read."""
         return [(socket, None) for socket in self._sockets if socket.is_readable][:count_max]
 
@@ -121,12 +121,12 @@ class Poll:
 
     def wake(self) -> None:
         """If a socket is readable, notify the reactor, unless a notification is already pending."""
-        if not self._is_reported and self.poll(0, 1):
-            self._is_reported = True
+        if not self._is_read_scheduled and self.poll(0, 1):
+            self._is_read_scheduled = True
             self.on_readable()
 
-    def report(self, read: Callable[[], None]) -> None:
+    def dispatch_read(self, read: Callable[[], None]) -> None:
         """Call *read*, and schedule another call if a socket is still readable afterwards."""
-        self._is_reported = False
+        self._is_read_scheduled = False
         read()
         self.wake()

@@ -5,21 +5,21 @@ from itertools import count
 from typing import Any, NamedTuple
 
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.workloads.redis.declared import Words
+from multipaxos.instruments.simulation.workloads.redis.command_generator import RawCommand
 from multipaxos.machines.state_machine import Command
-from multipaxos.runtime.scripting.runs import Run
+from multipaxos.runtime.scripting.executions import ScriptExecution
 
 
 class Moment(NamedTuple):
     """An instant at which a client sends or receives something."""
 
-    order: int
+    sequence: int
     """A serial number, which orders two moments even if no time has passed between them."""
     seconds: float
     """The simulation's own time, from which the clocks of servers may deviate."""
-    links: int
+    committed_links: int
     """How many entries (links) of the replicated log had been committed by then."""
-    learned: int
+    learned_links: int
     """How many of those entries the most advanced running server knew to be committed."""
 
 
@@ -42,7 +42,7 @@ class Route:
 
 
 @dataclass(eq=False, kw_only=True)
-class Connection:
+class RecordedConnection:
     """One client's connection."""
 
     name: str
@@ -52,28 +52,28 @@ class Connection:
     """The channel and the text of each published message that the client has received."""
     changes: list[list[Any]] = field(default_factory=list)
     """The changes, heartbeats and gaps that the client has received after MULTIPAXOS WATCH."""
-    left: Moment | None = None
+    closed_by_client: Moment | None = None
     """When the client closed the connection, or began to unsubscribe."""
-    dropped: Moment | None = None
+    closed_by_server: Moment | None = None
     """
     When the server or proxy closed or refused the connection. It stays None if the client closed
     the connection first.
     """
-    is_orphaned: bool = False
+    has_lost_server: bool = False
     """Whether the connection's server process has ended, or stays cut off until the run ends."""
 
     @property
     def is_open(self) -> bool:
         """Whether neither end has closed it."""
-        return not (self.left or self.dropped)
+        return not (self.closed_by_client or self.closed_by_server)
 
 
 @dataclass(eq=False, kw_only=True)
 class RecordedCall:
     """A command or a whole transaction that a client has sent, and what came back."""
 
-    connection: Connection
-    requests: tuple[Words, ...]
+    connection: RecordedConnection
+    requests: tuple[RawCommand, ...]
     """One command, or all commands from MULTI to EXEC."""
     called: Moment
     replies: list[Any] = field(default_factory=list)
@@ -84,7 +84,7 @@ class RecordedCall:
     @property
     def name(self) -> str:
         """What tells it from all other calls of the run."""
-        return f"{self.connection.name}/{self.called.order}"
+        return f"{self.connection.name}/{self.called.sequence}"
 
     @property
     def is_transaction(self) -> bool:
@@ -92,27 +92,27 @@ class RecordedCall:
         return len(self.requests) > 1
 
 
-class Record:
+class ClientRecording:
     """The connections of a run, each with its calls."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:
         """Start an empty record for the clients of *cluster*."""
-        self.connections: list[Connection] = []
+        self.connections: list[RecordedConnection] = []
         self.script_times: dict[Command, set[int]] = {}
         """For each write that a script has made, the times that its runs have seen."""
-        self._cluster, self._orders = cluster, count()
+        self._cluster, self._sequence_numbers = cluster, count()
 
     def now(self) -> Moment:
         """Return a moment that is later than all earlier ones."""
         cluster = self._cluster
         learned = max((server.replica.instance for server in cluster.live()), default=0)
         links = cluster.invariants.applied.model.length
-        return Moment(next(self._orders), cluster.time.now, links, learned)
+        return Moment(next(self._sequence_numbers), cluster.time.now, links, learned)
 
-    def note_run(self, run: Run) -> None:
-        """Note the time that a *run* of scripts has seen."""
-        for write in run.workspace.writes:
-            self.script_times.setdefault(write, set()).add(run.workspace.time)
+    def record_script_time(self, execution: ScriptExecution) -> None:
+        """Note the time that a *execution* of scripts has seen."""
+        for write in execution.workspace.writes:
+            self.script_times.setdefault(write, set()).add(execution.workspace.time)
 
     def calls(self) -> list[RecordedCall]:
         """Return all calls, in the order in which they began."""

@@ -17,15 +17,15 @@ _FIRST_LINES = {
 """For the byte that gives a reply's type, the pattern of the rest of its first line."""
 
 
-class MalformedError(Exception):
+class MalformedReplyError(Exception):
     """The received bytes are not a valid RESP reply."""
 
 
 @dataclass
-class Typed:
+class TypedReply:
     """A reply that is not a bulk string, an integer, an array or an error."""
 
-    sign: bytes
+    type_byte: bytes
     """The byte that gives its type in RESP, such as ``+`` or ``%``."""
     content: Any
 
@@ -34,12 +34,12 @@ class Typed:
         return bool(self.content)
 
 
-class Reader:
+class ReplyReader:
     """
     A reply parser that has the same interface as hiredis' Reader.
 
     A bulk string becomes bytes (None if it is null), an integer an int, an array a list, and an
-    error an Exception. Any other reply, including the null array, becomes a :class:`Typed`.
+    error an Exception. Any other reply, including the null array, becomes a :class:`TypedReply`.
     """
 
     def __init__(self) -> None:
@@ -67,30 +67,30 @@ class Reader:
 
     def _reply_at(self, begin: int) -> tuple[Any, int]:
         end = self._line_end(begin)
-        sign, line, end = self.unread[begin : begin + 1], self.unread[begin + 1 : end], end + 2
-        if sign not in _FIRST_LINES or not re.fullmatch(_FIRST_LINES[sign], line):
-            raise MalformedError(f"no reply begins with {(sign + line)[:80]!r}")
-        if sign in b"$*" and line == b"-1":
-            return None if sign == b"$" else Typed(sign, None), end
-        if sign in b"$=":
+        type_byte, line, end = self.unread[begin : begin + 1], self.unread[begin + 1 : end], end + 2
+        if type_byte not in _FIRST_LINES or not re.fullmatch(_FIRST_LINES[type_byte], line):
+            raise MalformedReplyError(f"no reply begins with {(type_byte + line)[:80]!r}")
+        if type_byte in b"$*" and line == b"-1":
+            return None if type_byte == b"$" else TypedReply(type_byte, None), end
+        if type_byte in b"$=":
             stop = end + int(line)
             if self._line_end(stop) != stop:
-                raise MalformedError("a string is longer than its header says")
+                raise MalformedReplyError("a string is longer than its header says")
             text = self.unread[end:stop]
-            return text if sign == b"$" else Typed(sign, text), stop + 2
-        if sign in b"*~%>":
+            return text if type_byte == b"$" else TypedReply(type_byte, text), stop + 2
+        if type_byte in b"*~%>":
             items = []
-            for _ in range(int(line) * (2 if sign == b"%" else 1)):
+            for _ in range(int(line) * (2 if type_byte == b"%" else 1)):
                 item, end = self._reply_at(end)
                 items.append(item)
-            return items if sign == b"*" else Typed(sign, items), end
-        if sign in b":-":
-            return int(line) if sign == b":" else Exception(line.decode(errors="replace")), end
-        return Typed(sign, line), end
+            return items if type_byte == b"*" else TypedReply(type_byte, items), end
+        if type_byte in b":-":
+            return int(line) if type_byte == b":" else Exception(line.decode(errors="replace")), end
+        return TypedReply(type_byte, line), end
 
 
-def parsed(encoded: bytes) -> Any:
+def parse_reply(encoded: bytes) -> Any:
     """Return the one complete reply in *encoded*."""
-    reader = Reader()
+    reader = ReplyReader()
     reader.feed(encoded)
     return reader.gets()

@@ -19,63 +19,67 @@ from composable_paxos import PeerID
 from multipaxos.chain.effects import Answer
 from multipaxos.chain.links import FORGOTTEN, NOT_PROPOSED, Chosen
 from multipaxos.chain.messages import CatchUp, Envelope
-from multipaxos.front_end.commands.actions import CommandRules
+from multipaxos.front_end.commands.actions import CommandConfig
 from multipaxos.instruments.bugs import find_bug
+from multipaxos.instruments.invariants.formatting import format_link
 from multipaxos.instruments.invariants.names import APPLIED_ONCE, PROGRESS
-from multipaxos.instruments.invariants.shown import shown
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.clock import Action
 from multipaxos.instruments.simulation.cluster import SimulatedServer
-from multipaxos.instruments.simulation.nemesis.fault_plan import HARD_LEVELS
+from multipaxos.instruments.simulation.nemesis.fault_plan import LEVELS_WITH_FAULTS
 from multipaxos.instruments.simulation.nemesis.injector import Nemesis
 from multipaxos.instruments.simulation.plan import RunPlan
-from multipaxos.instruments.simulation.redis.bystanders import Bystanders
+from multipaxos.instruments.simulation.redis.checker.allowed_errors import AllowedErrors
+from multipaxos.instruments.simulation.redis.checker.backups import check_backup
+from multipaxos.instruments.simulation.redis.checker.formatting import format_call
+from multipaxos.instruments.simulation.redis.checker.history import History
+from multipaxos.instruments.simulation.redis.checker.introspection import (
+    check_introspection_reply,
+    expected_pubsub_replies,
+    expected_role_replies,
+)
+from multipaxos.instruments.simulation.redis.checker.quota import check_quota
+from multipaxos.instruments.simulation.redis.checker.reference_model import ReferenceModel
+from multipaxos.instruments.simulation.redis.checker.run_checker import RunChecker
 from multipaxos.instruments.simulation.redis.connections import Endpoint
+from multipaxos.instruments.simulation.redis.environment import WALL_CLOCKS, RunEnvironment
 from multipaxos.instruments.simulation.redis.failover import check_failover
-from multipaxos.instruments.simulation.redis.judge.backups import check_backup
-from multipaxos.instruments.simulation.redis.judge.excuses import Excuses
-from multipaxos.instruments.simulation.redis.judge.history import History
-from multipaxos.instruments.simulation.redis.judge.quota import check_quota
-from multipaxos.instruments.simulation.redis.judge.reports import (
-    check_report,
-    report_of_subscribers,
-    reports_of_master,
-)
-from multipaxos.instruments.simulation.redis.judge.shown import shown_call
-from multipaxos.instruments.simulation.redis.judge.single_copy import SingleCopy
-from multipaxos.instruments.simulation.redis.judge.verdict import Verdict
-from multipaxos.instruments.simulation.redis.lost_replies import LostReplies
-from multipaxos.instruments.simulation.redis.node import ServersPort, SimulatedNode
-from multipaxos.instruments.simulation.redis.operator import Restarts, finishing_upgrade
+from multipaxos.instruments.simulation.redis.head_of_line_blocking import HeadOfLineCheck
+from multipaxos.instruments.simulation.redis.lost_replies import LostReplyInjector
+from multipaxos.instruments.simulation.redis.node import SimulatedClientPort, SimulatedNode
+from multipaxos.instruments.simulation.redis.operation_runner import OperationRunner
+from multipaxos.instruments.simulation.redis.operator import RollingRestarts, finish_upgrade_command
 from multipaxos.instruments.simulation.redis.proxy import SimulatedProxy
-from multipaxos.instruments.simulation.redis.record import Connection, Record, Route
-from multipaxos.instruments.simulation.redis.stale_reads import StaleReads
-from multipaxos.instruments.simulation.redis.surroundings import WALL_CLOCKS, RunSurroundings
+from multipaxos.instruments.simulation.redis.record import (
+    ClientRecording,
+    RecordedConnection,
+    Route,
+)
+from multipaxos.instruments.simulation.redis.stale_reads import StaleReadProber
 from multipaxos.instruments.simulation.redis.transcripts import (
+    format_transcript,
     is_related,
-    transcript_of,
 )
-from multipaxos.instruments.simulation.redis.visitors import Visitors
-from multipaxos.instruments.simulation.servers.processes import Process
-from multipaxos.instruments.simulation.workloads.redis.declared import Words
-from multipaxos.instruments.simulation.workloads.redis.thresholds import (
-    SCRIPT_CACHE,
-    errors_of,
-    has_usual_pages,
-)
-from multipaxos.instruments.simulation.workloads.redis.visits import (
-    LAST_WAITS,
-    LAST_WRITES,
-    Visit,
+from multipaxos.instruments.simulation.servers.processes import ProcessParts
+from multipaxos.instruments.simulation.workloads.redis.client_operations import (
+    FINAL_BLOCKING_REQUESTS,
+    FINAL_WRITES,
+    ClientOperation,
     flushes_scripts,
-    reading_all,
+    read_all_commands,
+)
+from multipaxos.instruments.simulation.workloads.redis.command_generator import RawCommand
+from multipaxos.instruments.simulation.workloads.redis.thresholds import (
+    SCRIPT_CACHE_LIMIT,
+    errors_for_settings,
+    has_default_page_size,
 )
 from multipaxos.instruments.simulation.workloads.schedule import Request
-from multipaxos.machines.execution.pipelined import inner
-from multipaxos.machines.keyspace.databases import databases_in
-from multipaxos.machines.keyspace.entries import by_key
-from multipaxos.machines.keyspace.quota import sized_state_of
-from multipaxos.machines.texts.sizes import TOO_LARGE
+from multipaxos.machines.execution.pipelined import unwrap_machine
+from multipaxos.machines.keyspace.databases import database_numbers
+from multipaxos.machines.keyspace.entries import as_entries
+from multipaxos.machines.keyspace.quota import measure_state
+from multipaxos.machines.texts.sizes import RESULT_TOO_LARGE
 from multipaxos.speed.parts import SnapshotPart
 
 PROXIES = ("proxy-1", "proxy-2")
@@ -84,7 +88,7 @@ SHORT_TIMEOUT_SECONDS = 0.2
 """The request timeout of the second proxy in a run with faults. Many faults outlast it."""
 SERVED_SECONDS_MAX = 12.0
 """The time within which every client must be served once the faults have ended."""
-SILENCE_SECONDS_MAX = 8.0
+ISOLATION_DETECTION_SECONDS = 8.0
 """The time that an isolated server needs to notice its isolation and disconnect its clients."""
 SETTLE_SECONDS = 4.0
 """
@@ -93,16 +97,16 @@ The time that healthy servers are given to finish their work at the end of a run
 They may have to serve blocked clients, to put back an element that was popped for a client that has
 left, or to stop counting the subscribers of a server that has crashed.
 """
-PROBED = 0.5
+LATENCY_CHECK_FRACTION = 0.5
 """The fraction of runs that look for needless waits."""
 POLL_SECONDS = 0.05
-MOVE_SECONDS = 0.5
+PROXY_SWITCH_SECONDS = 0.5
 """The time in which all servers hear that a proxy's subscribers have moved with it."""
-LAST_CALLS = 5
+FALLBACK_TRANSCRIPT_CALLS = 5
 """How many calls a transcript shows if none of them seems to bear on the failure."""
-UNDER_WAY_SECONDS = 0.5
+IN_FLIGHT_SECONDS_MAX = 0.5
 """A call without a reply that is older than this is taken to wait on purpose, as BLPOP does."""
-NOTICE_SECONDS = 0.001
+SUBSCRIBER_COUNT_LATENCY_SECONDS = 0.001
 """The latency of a *notice*, a message with which servers exchange their subscriber counts."""
 
 
@@ -120,75 +124,77 @@ class RedisRun:
         self._plan, self._nemesis = plan, nemesis
         self._cluster = cluster = nemesis.cluster
         self._rng = Random(f"{plan.seed}/redis")
-        self.surroundings = RunSurroundings(plan, lambda: cluster.acting)
-        self.record = Record(cluster)
+        self.environment = RunEnvironment(plan, lambda: cluster.acting)
+        self.record = ClientRecording(cluster)
         self._applied = cluster.invariants.applied
-        self._visitors = Visitors(self.record, cluster.time, plan.seed)
+        self._runner = OperationRunner(self.record, cluster.time, plan.seed)
         self._ports = {
-            uid: ServersPort(uid, (server.client.host, server.client.port))
-            for uid, server in self.surroundings.config.servers.items()
+            uid: SimulatedClientPort(uid, (server.client.host, server.client.port))
+            for uid, server in self.environment.config.servers.items()
         }
         self._proxies: list[SimulatedProxy] = []
-        self._restarts = Restarts(plan, nemesis, self._ports)
-        self._forgotten = 0
+        self._restarts = RollingRestarts(plan, nemesis, self._ports)
+        self._write_history_trimmed_to = 0
         """
         The highest log index that any server has dropped from its history of written keys.
 
         Such a server must assume that any key may have been written up to that index.
         """
-        limits = self.surroundings.limits
-        self._excuses = Excuses(
-            has_faults=plan.faults in HARD_LEVELS,
-            impatient_proxy=PROXIES[-1] if plan.faults in HARD_LEVELS else None,
-            may_drop=any(limit.drops for limit in limits),
-            of_limits=[
+        limits = self.environment.limits
+        self._allowed_errors = AllowedErrors(
+            has_faults=plan.faults in LEVELS_WITH_FAULTS,
+            short_timeout_proxy=PROXIES[-1] if plan.faults in LEVELS_WITH_FAULTS else None,
+            may_drop_connections=any(limit.drops_connections for limit in limits),
+            limit_errors=[
                 *(error for limit in limits for error in limit.errors),
                 *(
                     error
-                    for one in plan.swarm.servers.values()
-                    for error in errors_of(one.settings)
+                    for config in plan.swarm.servers.values()
+                    for error in errors_for_settings(config.settings)
                 ),
-                *errors_of(["sessions_max"] if plan.sessions else []),
+                *errors_for_settings(["sessions_max"] if plan.sessions else []),
             ],
-            forgets_scripts=SCRIPT_CACHE in self.surroundings.thresholds,
-            is_older=plan.first_version is not None,
+            forgets_scripts=SCRIPT_CACHE_LIMIT in self.environment.thresholds,
+            began_on_old_version=plan.first_version is not None,
         )
         cluster.build_service = self._build_node
-        cluster.watch(self, LostReplies(plan, nemesis, self._proxies))
-        cluster.watch(StaleReads(plan, cluster, self._read))
+        cluster.watch(self, LostReplyInjector(plan, nemesis, self._proxies))
+        cluster.watch(StaleReadProber(plan, cluster, self._read))
 
     # -- the servers -------------------------------------------------------------------------------
 
-    def _build_node(self, process: Process) -> Action:
-        server, around = process.server, self.surroundings
+    def _build_node(self, process: ProcessParts) -> Action:
+        server, environment = process.server, self.environment
         # All processes of a server get the same seed, so that it stays equally slow or fast when a
         # restart is removed to shrink a failing run.
         rng = Random(f"{self._plan.seed}/{server.uid}/node")
         process.replica.holds_version = self._plan.first_version is not None
         port = self._ports[server.uid]
-        port.node = node = SimulatedNode(process, around.config, rng, self._send_notice)
-        port.is_listening, node.threads.on_run = True, self.record.note_run
-        if around.users is not None:
-            node.logins.take(around.users)
-        self._plant(node, is_proxy=False)
+        port.node = node = SimulatedNode(
+            process, environment.config, rng, self._send_subscriber_counts
+        )
+        port.is_listening, node.threads.on_executed = True, self.record.record_script_time
+        if environment.users is not None:
+            node.logins.set_users(environment.users)
+        self._inject_bug(node, is_proxy=False)
         return node.start
 
-    def _plant(self, part: Any, *, is_proxy: bool) -> None:
+    def _inject_bug(self, component: Any, *, is_proxy: bool) -> None:
         """
-        Inject the deliberate bug that this run tests, if there is one, into *part*.
+        Inject the deliberate bug that this run tests, if there is one, into *component*.
 
-        *part* is a server or, if *is_proxy* is true, the object that forwards a proxy's requests.
+        *component* is a server or, if *is_proxy* is true, the object that forwards a proxy's requests.
         A proxy bug is injected only into proxies, and any other bug only into servers.
         """
         bug = self._plan.bug and find_bug(self._plan.bug)
         if bug and bug.plant and is_proxy == (bug.plan.get("focus") == "proxy"):
-            bug.plant(part)
+            bug.plant(component)
 
     def process_ended(self, server: SimulatedServer) -> None:
         """Close the port of *server*."""
-        self._note_forgotten()
+        self._record_write_history_trim()
         self._ports[server.uid].close()
-        self._orphan([server.uid])
+        self._mark_server_lost([server.uid])
 
     def delivered(self, envelope: Envelope) -> None:
         """
@@ -197,111 +203,124 @@ class RedisRun:
         If the message may contain a snapshot (a full copy of the data), record that fact for the
         final checks. A server that catches up from a snapshot skips published messages.
         """
-        self._excuses.has_snapshots |= isinstance(envelope.message, CatchUp | SnapshotPart)
+        self._allowed_errors.has_snapshots |= isinstance(envelope.message, CatchUp | SnapshotPart)
         if node := self._ports[envelope.receiver].node:
-            node.hear(envelope)
+            node.record_peer_message(envelope)
 
     def answered(self, answer: Answer) -> None:
         """If *answer* says that a request's result is lost, tell the judge to accept that loss."""
         outcome = answer.outcome
         is_lost = (
-            outcome.result == TOO_LARGE
+            outcome.result == RESULT_TOO_LARGE
             if isinstance(outcome, Chosen)
             else outcome in (FORGOTTEN, NOT_PROPOSED)
         )
         if is_lost and (call := self._cluster.own_calls.get(answer.request_id)):
-            self._excuses.forgotten_requests.add(answer.request_id)
-            self._excuses.forgotten_commands.add(call.command)
+            self._allowed_errors.forgotten_requests.add(answer.request_id)
+            self._allowed_errors.forgotten_commands.add(call.command)
 
-    def _send_notice(self, envelope: Envelope) -> None:
+    def _send_subscriber_counts(self, envelope: Envelope) -> None:
         node = self._ports[envelope.receiver].node
         if node and (envelope.sender, envelope.receiver) not in self._cluster.network.wires.blocked:
             self._cluster.servers[node.uid].clock.call_later(
-                NOTICE_SECONDS, partial(node.hear, envelope)
+                SUBSCRIBER_COUNT_LATENCY_SECONDS, partial(node.record_peer_message, envelope)
             )
 
-    def _note_forgotten(self) -> None:
+    def _record_write_history_trim(self) -> None:
         for port in self._ports.values():
             if port.node is not None:
-                self._forgotten = max(self._forgotten, port.node.requests.write_history.forgotten)
+                self._write_history_trimmed_to = max(
+                    self._write_history_trimmed_to, port.node.requests.write_history.forgotten_until
+                )
 
-    def _orphan(self, uids: Collection[PeerID]) -> None:
+    def _mark_server_lost(self, uids: Collection[PeerID]) -> None:
         for connection in self.record.connections:
-            connection.is_orphaned |= connection.route.endpoint in uids
+            connection.has_lost_server |= connection.route.endpoint in uids
 
     # -- the clients -------------------------------------------------------------------------------
 
     def start(self, requests: Sequence[Request]) -> None:
-        """Start the proxies, and schedule the *requests*. Each of them is a :class:`Visit`."""
-        visits = cast("Sequence[Visit]", requests)
-        time, plant = self._cluster.time, partial(self._plant, is_proxy=True)
-        for name in PROXIES if any(visit.is_proxied for visit in visits) else ():
-            ports, is_impatient = self._ports.values(), name == self._excuses.impatient_proxy
-            seconds = SHORT_TIMEOUT_SECONDS if is_impatient else LONG_TIMEOUT_SECONDS
-            self._proxies.append(SimulatedProxy(name, time, ports, self._rng, seconds, plant))
-        self._excuses.forgets_scripts |= any(map(flushes_scripts, visits))
-        for visit in visits:
-            time.call_at(visit.at, partial(self._begin, visit))
+        """Start the proxies, and schedule the *requests*. Each of them is a :class:`ClientOperation`."""
+        operations = cast("Sequence[ClientOperation]", requests)
+        time, inject_bug = self._cluster.time, partial(self._inject_bug, is_proxy=True)
+        for name in PROXIES if any(operation.is_proxied for operation in operations) else ():
+            ports, has_short_timeout = (
+                self._ports.values(),
+                name == self._allowed_errors.short_timeout_proxy,
+            )
+            seconds = SHORT_TIMEOUT_SECONDS if has_short_timeout else LONG_TIMEOUT_SECONDS
+            self._proxies.append(SimulatedProxy(name, time, ports, self._rng, seconds, inject_bug))
+        self._allowed_errors.forgets_scripts |= any(map(flushes_scripts, operations))
+        for operation in operations:
+            time.call_at(operation.at, partial(self._dispatch, operation))
 
-    def _begin(self, visit: Visit) -> None:
+    def _dispatch(self, operation: ClientOperation) -> None:
         endpoints: Sequence[Endpoint] = (
-            self._proxies if visit.is_proxied else [*self._ports.values()]
+            self._proxies if operation.is_proxied else [*self._ports.values()]
         )
-        endpoint = endpoints[visit.server_draw % len(endpoints)]
-        match visit.way:
-            case "upgrade" if self._excuses.is_older and (charter := self._cluster.charter):
-                self._visit(endpoint, "question", [finishing_upgrade(charter.since)])
-            case "switch master" if self._excuses.has_faults and self._plan.bug is None:
-                self._restarts.switch_master()
+        endpoint = endpoints[operation.server_selector % len(endpoints)]
+        match operation.kind:
+            case "upgrade" if self._allowed_errors.began_on_old_version and (
+                charter := self._cluster.charter
+            ):
+                self._send_requests(endpoint, "question", [finish_upgrade_command(charter.since)])
+            case "switch master" if self._allowed_errors.has_faults and self._plan.bug is None:
+                self._restarts.toggle_master_election()
             case "disturbance":
-                if self._excuses.has_faults and not visit.is_proxied:
-                    self._play(replace(visit, command=("question",)), endpoint)
-            case "restart" if self._excuses.has_faults:
-                self._restarts.restart([[*self._ports][visit.server_draw % len(self._ports)]])
+                if self._allowed_errors.has_faults and not operation.is_proxied:
+                    self._start_operation(replace(operation, command=("question",)), endpoint)
+            case "restart" if self._allowed_errors.has_faults:
+                self._restarts.restart(
+                    [[*self._ports][operation.server_selector % len(self._ports)]]
+                )
             case "follow":
-                (((name, subcommand, links_back, *rest),),) = visit.rounds
+                (((name, subcommand, links_back, *rest),),) = operation.pipelines
                 link = max(0, self._applied.model.length - 1 - int(links_back))
                 request = name, subcommand, b"%d" % link, *rest
-                self._play(replace(visit, rounds=((request,),)), endpoint)
-            case _ if visit.rounds:
-                self._play(visit, endpoint)
-                if visit.has_twin:
-                    self._play(visit, endpoints[(visit.server_draw + 1) % len(endpoints)])
+                self._start_operation(replace(operation, pipelines=((request,),)), endpoint)
+            case _ if operation.pipelines:
+                self._start_operation(operation, endpoint)
+                if operation.has_racing_client:
+                    self._start_operation(
+                        operation, endpoints[(operation.server_selector + 1) % len(endpoints)]
+                    )
 
-    def _play(self, visit: Visit, endpoint: Endpoint) -> Connection:
-        has_users = self.surroundings.users is not None
+    def _start_operation(
+        self, operation: ClientOperation, endpoint: Endpoint
+    ) -> RecordedConnection:
+        has_users = self.environment.users is not None
         route = Route(
             endpoint=endpoint.name,
             is_proxied=endpoint.name in PROXIES,
-            database=visit.database,
-            resp=visit.resp,
-            user=visit.user if has_users else "",
+            database=operation.database,
+            resp=operation.resp,
+            user=operation.user if has_users else "",
         )
-        return self._visitors.play(visit, endpoint, route)
+        return self._runner.start(operation, endpoint, route)
 
-    def _read(self, uid: PeerID, way: str, requests: Sequence[Words], database: int) -> None:
-        self._visit(self._ports[uid], way, requests, database)
+    def _read(self, uid: PeerID, kind: str, requests: Sequence[RawCommand], database: int) -> None:
+        self._send_requests(self._ports[uid], kind, requests, database)
 
-    def _visit(
-        self, endpoint: Endpoint, way: str, requests: Sequence[Words], database: int = 0
-    ) -> Connection:
-        visit = Visit(
+    def _send_requests(
+        self, endpoint: Endpoint, kind: str, requests: Sequence[RawCommand], database: int = 0
+    ) -> RecordedConnection:
+        operation = ClientOperation(
             number=0,
             at=0.0,
-            command=(way,),
-            patience_seconds=inf,
-            rounds=(tuple(requests),),
+            command=(kind,),
+            timeout_seconds=inf,
+            pipelines=(tuple(requests),),
             database=database,
         )
-        return self._play(visit, endpoint)
+        return self._start_operation(operation, endpoint)
 
     # -- the end -----------------------------------------------------------------------------------
 
-    def finish(self, gone: Collection[PeerID]) -> None:
+    def finish(self, failed_servers: Collection[PeerID]) -> None:
         """
         Check that clients are served once the faults have ended (invariant I12).
 
-        *gone* names the servers that stay cut off from the rest of the cluster. The steps are:
+        *failed_servers* names the servers that stay cut off from the rest of the cluster. The steps are:
 
         1. Clients send blocking commands and subscriptions to every server and proxy. This includes
            servers that are cut off and have not noticed it yet.
@@ -312,66 +331,69 @@ class RedisRun:
         Afterwards, check that the servers have counted the size of their data correctly, and have
         enforced the limit on that size.
         """
-        self._visitors.stop()
+        self._runner.stop()
         endpoints: list[Endpoint] = [*self._ports.values(), *self._proxies]
-        if self._plan.master and not gone:
-            self._check_waits(endpoints)
+        if self._plan.master and not failed_servers:
+            self._check_latency(endpoints)
         for endpoint in endpoints:
-            for way, request in LAST_WAITS:
-                self._visit(endpoint, way, [request])
-        serving = [port for uid, port in self._ports.items() if uid not in gone]
+            for kind, request in FINAL_BLOCKING_REQUESTS:
+                self._send_requests(endpoint, kind, [request])
+        serving = [port for uid, port in self._ports.items() if uid not in failed_servers]
         for port in serving:
-            self._await_reply(partial(self._visit, port, "pipeline", LAST_WRITES))
-        state = by_key(self._applied.model.prefixes[-1].value)
+            self._await_reply(partial(self._send_requests, port, "pipeline", FINAL_WRITES))
+        state = as_entries(self._applied.model.prefixes[-1].value)
         for port in serving:
-            for database in databases_in(state):
-                self._visit(port, "pipeline", reading_all(state, database), database)
-        self._await(self._is_quiet)
-        self._cluster.run_for(SILENCE_SECONDS_MAX if gone else SETTLE_SECONDS)
-        self._await(self._is_quiet)
-        self._orphan(gone)
-        self._check_reports([*serving, *self._proxies], has_cut=bool(gone))
-        self._recount()
+            for database in database_numbers(state):
+                self._send_requests(port, "pipeline", read_all_commands(state, database), database)
+        self._await(self._has_all_replies)
+        self._cluster.run_for(ISOLATION_DETECTION_SECONDS if failed_servers else SETTLE_SECONDS)
+        self._await(self._has_all_replies)
+        self._mark_server_lost(failed_servers)
+        self._check_introspection([*serving, *self._proxies], has_partition=bool(failed_servers))
+        self._check_size_counters()
         check_quota(self._applied)
 
-    def _check_waits(self, endpoints: Sequence[Endpoint]) -> None:
+    def _check_latency(self, endpoints: Sequence[Endpoint]) -> None:
         """In some runs, look for needless waits: in a failover, or else behind a slow script."""
         rng = Random(f"{self._plan.seed}/waits")
-        if rng.random() >= PROBED or self._excuses.is_older:
+        if rng.random() >= LATENCY_CHECK_FRACTION or self._allowed_errors.began_on_old_version:
             return
-        if self._excuses.has_faults:
+        if self._allowed_errors.has_faults:
             check_failover(self._nemesis, self._write_at, rng)
         else:
-            self._await(self._is_quiet)
-            Bystanders(self._cluster, self._visit, rng).check(endpoints)
+            self._await(self._has_all_replies)
+            HeadOfLineCheck(self._cluster, self._send_requests, rng).check(endpoints)
 
-    def _write_at(self, uid: PeerID, write: Words) -> None:
-        self._await_reply(partial(self._visit, self._ports[uid], "alone", [write]))
+    def _write_at(self, uid: PeerID, write: RawCommand) -> None:
+        self._await_reply(partial(self._send_requests, self._ports[uid], "alone", [write]))
 
-    def _await_reply(self, ask: Callable[[], Connection]) -> None:
+    def _await_reply(self, send: Callable[[], RecordedConnection]) -> None:
         """
-        Repeat the requests that *ask* sends until the last of them is served.
+        Repeat the requests that *send* sends until the last of them is served.
 
         A request is served if it gets a reply that is not an error caused by a fault. Raises
         InvariantViolation if that takes longer than SERVED_SECONDS_MAX.
         """
-        end, chosen = self._cluster.time.now + SERVED_SECONDS_MAX, self._cluster.invariants.chosen
+        deadline, chosen = (
+            self._cluster.time.now + SERVED_SECONDS_MAX,
+            self._cluster.invariants.chosen,
+        )
         links_before, last = len(chosen), None
-        while self._cluster.time.now < end:
-            connection = ask()
-            self._await(partial(self._is_quiet, [connection]))
+        while self._cluster.time.now < deadline:
+            connection = send()
+            self._await(partial(self._has_all_replies, [connection]))
             last = connection.calls[-1] if connection.calls else None
-            if last and last.returned and not self._excuses.is_of_fault(last):
+            if last and last.returned and not self._allowed_errors.has_fault_error(last):
                 return
             self._cluster.run_for(10 * POLL_SECONDS)
-        who = last.connection.name if last else "a Redis client"
-        what = f"{who} is not served in {SERVED_SECONDS_MAX:g} s of peace"
-        what += f", and last sent {shown_call(last)}" if last else ""
+        client_name = last.connection.name if last else "a Redis client"
+        message = f"{client_name} is not served in {SERVED_SECONDS_MAX:g} s of peace"
+        message += f", and last sent {format_call(last)}" if last else ""
         newer = [*chosen.values()][links_before:]
-        links = Counter(shown(one.value) or "nothing" for one in newer)
-        instead = ", ".join(f"{count} of {link}" for link, count in links.most_common(3))
-        what += f". Links meanwhile: {instead or 'none'}"
-        raise InvariantViolation(PROGRESS, None, what, calls=[last.name] if last else ())
+        links = Counter(format_link(chosen_link.value) or "nothing" for chosen_link in newer)
+        link_summary = ", ".join(f"{count} of {link}" for link, count in links.most_common(3))
+        message += f". Links meanwhile: {link_summary or 'none'}"
+        raise InvariantViolation(PROGRESS, None, message, calls=[last.name] if last else ())
 
     def _await(self, condition: Callable[[], bool]) -> None:
         """
@@ -379,77 +401,87 @@ class RedisRun:
 
         Running out of time is no error here, because the judge reports any missing reply later.
         """
-        end = self._cluster.time.now + SERVED_SECONDS_MAX
+        deadline = self._cluster.time.now + SERVED_SECONDS_MAX
         self._cluster.run_for(POLL_SECONDS)
-        while not condition() and self._cluster.time.now < end:
+        while not condition() and self._cluster.time.now < deadline:
             self._cluster.run_for(POLL_SECONDS)
 
-    def _is_quiet(self, connections: Sequence[Connection] = ()) -> bool:
+    def _has_all_replies(self, connections: Sequence[RecordedConnection] = ()) -> bool:
         """
         Tell whether no more replies are due on the *connections*, by default on all connections.
 
         No reply counts as due for a blocking command that has a long timeout or no timeout.
         """
-        copy = self._copy()
+        model = self._reference_model()
         return all(
-            call.returned or copy.may_outlast_run(call)
+            call.returned or model.may_outlast_run(call)
             for connection in connections or self.record.connections
             if connection.is_open
             for call in connection.calls[-1:]
         )
 
-    def _check_reports(self, endpoints: Sequence[Endpoint], *, has_cut: bool) -> None:
+    def _check_introspection(self, endpoints: Sequence[Endpoint], *, has_partition: bool) -> None:
         """Check what the *endpoints*, which are servers and proxies, say about the cluster."""
         for endpoint in endpoints:
             # While a proxy moves, two servers count its subscribers for a moment.
-            while any(one.may_move_within(MOVE_SECONDS) for one in self._proxies):
-                self._cluster.run_for(MOVE_SECONDS)
+            while any(one.may_switch_server_within(PROXY_SWITCH_SECONDS) for one in self._proxies):
+                self._cluster.run_for(PROXY_SWITCH_SECONDS)
             # Before an upgrade is finished, a server may count only its own subscribers.
-            is_older = self._excuses.is_older
-            expected = {} if is_older else report_of_subscribers(self.record, has_cut=has_cut)
+            began_on_old_version = self._allowed_errors.began_on_old_version
+            expected = (
+                {}
+                if began_on_old_version
+                else expected_pubsub_replies(self.record, has_partition=has_partition)
+            )
             master = next((one.uid for one in self._cluster.live() if one.replica.lease), None)
             if master and endpoint.name not in PROXIES:
-                address = self.surroundings.config.servers[master].client
-                expected |= reports_of_master(address, is_master=endpoint.name == master)
-            connection = self._visit(endpoint, "question", [(b"PING",), *expected])
-            self._await(partial(self._is_quiet, [connection]))
+                address = self.environment.config.servers[master].client
+                expected |= expected_role_replies(address, is_master=endpoint.name == master)
+            connection = self._send_requests(endpoint, "question", [(b"PING",), *expected])
+            self._await(partial(self._has_all_replies, [connection]))
             for call in connection.calls:
-                if call.requests[0] in expected and not self._excuses.for_error(call):
-                    check_report(call, expected)
+                if call.requests[0] in expected and not self._allowed_errors.find_allowed_error(
+                    call
+                ):
+                    check_introspection_reply(call, expected)
 
-    def _recount(self) -> None:
+    def _check_size_counters(self) -> None:
         """Check each server's running count of its data size by recounting (invariant I9)."""
         for server in self._cluster.live():
             snapshot = server.replica.snapshot
-            if (kept := snapshot.tally()) != (counted := sized_state_of(snapshot.value)):
-                wrong = (
-                    f"{server.uid} has miscounted its state: {kept.bytes} bytes, or {counted.bytes}"
-                )
-                raise InvariantViolation(APPLIED_ONCE, server.replica.instance - 1, wrong)
+            if (tracked := snapshot.tally()) != (counted := measure_state(snapshot.value)):
+                message = f"{server.uid} has miscounted its state: {tracked.bytes} bytes, or {counted.bytes}"
+                raise InvariantViolation(APPLIED_ONCE, server.replica.instance - 1, message)
 
-    def _copy(self) -> SingleCopy:
-        around = self.surroundings
-        rules = CommandRules(
-            machine=inner(self._cluster.machine), value_bytes_max=around.config.value_bytes_max
+    def _reference_model(self) -> ReferenceModel:
+        environment = self.environment
+        rules = CommandConfig(
+            machine=unwrap_machine(self._cluster.machine),
+            value_bytes_max=environment.config.value_bytes_max,
         )
-        return SingleCopy(
-            rules, WALL_CLOCKS, around.users or {}, has_usual_pages=has_usual_pages(self._plan.seed)
+        return ReferenceModel(
+            rules,
+            WALL_CLOCKS,
+            environment.users or {},
+            has_default_page_size=has_default_page_size(self._plan.seed),
         )
 
-    def judge(self) -> None:
-        """Check the clients' replies. Call this outside ``surroundings.of_servers()``."""
-        self._note_forgotten()
-        self._excuses.retrying_proxies = {one.name for one in self._proxies if one.has_retried}
-        with self.surroundings.of_judge():
-            Verdict(
+    def check(self) -> None:
+        """Check the clients' replies. Call this outside ``surroundings.patch_for_servers()``."""
+        self._record_write_history_trim()
+        self._allowed_errors.retrying_proxies = {
+            proxy.name for proxy in self._proxies if proxy.has_retried
+        }
+        with self.environment.patch_for_checker():
+            RunChecker(
                 record=self.record,
                 history=History(self._applied, self._cluster.machine),
-                copy=self._copy(),
-                excuses=self._excuses,
-                forgotten=self._forgotten,
+                model=self._reference_model(),
+                allowed_errors=self._allowed_errors,
+                write_history_trimmed_to=self._write_history_trimmed_to,
             ).check()
         for connection in self.record.connections:
-            check_backup(connection, self._applied.model, self._excuses)
+            check_backup(connection, self._applied.model, self._allowed_errors)
 
     def transcript(self, violation: InvariantViolation | None = None) -> list[str]:
         """
@@ -458,7 +490,7 @@ class RedisRun:
         The calls that a *violation* blames are marked, and only those that bear on them are shown.
         The calls of :meth:`finish` are the same in every run, and most are left out.
         """
-        calls, recent = self.record.calls(), self._cluster.time.now - UNDER_WAY_SECONDS
+        calls, recent = self.record.calls(), self._cluster.time.now - IN_FLIGHT_SECONDS_MAX
         blamed = [call for call in calls if violation and call.name in violation.calls]
         link = violation.link if violation and not blamed else None
         shown_calls = [
@@ -466,27 +498,33 @@ class RedisRun:
             for call in calls
             if call.called.seconds < self._plan.seconds
             or any(is_related(call, other) for other in blamed)
-            or (link and call.returned and call.called.links <= link < call.returned.links)
+            or (
+                link
+                and call.returned
+                and call.called.committed_links <= link < call.returned.committed_links
+            )
             or (call.returned is None and call.called.seconds > recent)
-        ] or calls[-LAST_CALLS:]
-        turns = [turn for proxy in self._proxies for turn in proxy.turns]
-        return transcript_of(shown_calls, self._nemesis.struck, turns, blamed)
+        ] or calls[-FALLBACK_TRANSCRIPT_CALLS:]
+        switches = [switch for proxy in self._proxies for switch in proxy.server_switches]
+        return format_transcript(shown_calls, self._nemesis.fault_log, switches, blamed)
 
     def summary(self) -> str:
         """Say how many connections and calls the Redis clients have made."""
         connections, calls = self.record.connections, self.record.calls()
         proxied = sum(connection.route.is_proxied for connection in connections)
-        scripts = sum(any(one[0].startswith(b"EVAL") for one in call.requests) for call in calls)
+        scripts = sum(
+            any(request[0].startswith(b"EVAL") for request in call.requests) for call in calls
+        )
         return (
             f"{len(connections):,} connections, {proxied:,} of them through proxies; "
             f"{len(calls):,} calls were judged, {scripts:,} of them with scripts"
         )
 
-    def ended(self) -> Counter[str]:
+    def outcome_counts(self) -> Counter[str]:
         """Return how many calls were answered or refused, or have an unknown outcome."""
-        ends = Counter[str]()
+        counts = Counter[str]()
         for call in self.record.calls():
-            error = self._excuses.for_error(call)
+            error = self._allowed_errors.find_allowed_error(call)
             is_unknown = call.returned is None or (error or "").startswith("UNKNOWN")
-            ends["unknown" if is_unknown else "refused" if error else "answered"] += 1
-        return ends
+            counts["unknown" if is_unknown else "refused" if error else "answered"] += 1
+        return counts

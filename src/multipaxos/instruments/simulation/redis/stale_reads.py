@@ -14,32 +14,36 @@ from composable_paxos import PeerID
 from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.plan import RunPlan
-from multipaxos.instruments.simulation.workloads.redis.declared import Words
-from multipaxos.instruments.simulation.workloads.redis.visits import BACKUP, NEXT_PART, keys_at
-from multipaxos.machines.keyspace.databases import databases_in
-from multipaxos.machines.keyspace.entries import by_key
+from multipaxos.instruments.simulation.workloads.redis.client_operations import (
+    BACKUP,
+    NEXT_BACKUP_CHUNK,
+    keys_at,
+)
+from multipaxos.instruments.simulation.workloads.redis.command_generator import RawCommand
+from multipaxos.machines.keyspace.databases import database_numbers
+from multipaxos.machines.keyspace.entries import as_entries
 
-READS_OF_ALL_KEYS: tuple[tuple[str, Sequence[Words]], ...] = (
+READS_OF_ALL_KEYS: tuple[tuple[str, Sequence[RawCommand]], ...] = (
     ("alone", [(b"KEYS", b"*")]),
     ("alone", [(b"SCAN", b"0", b"COUNT", b"200")]),
-    ("backup", [BACKUP, NEXT_PART]),
+    ("backup", [BACKUP, NEXT_BACKUP_CHUNK]),
 )
 """Other reads, for which servers have other code. Each is a kind of visit, and its requests."""
-OF_ALL_KEYS = 0.3
+ALL_KEYS_READ_FRACTION = 0.3
 """The fraction of the reads that are picked from READS_OF_ALL_KEYS."""
 
-Send = Callable[[PeerID, str, Sequence[Words], int], None]
+Send = Callable[[PeerID, str, Sequence[RawCommand], int], None]
 """Sends a read. It gets a server, a kind of visit, the requests, and their database."""
 
 
-class StaleReads:
+class StaleReadProber:
     """Observes the servers, and sends reads to those that lag behind."""
 
     def __init__(self, plan: RunPlan, cluster: SimulatedCluster, send: Send) -> None:
         """Prepare to *send* reads for as long as the faults of *plan* last."""
         self._cluster, self._send, self._until = cluster, send, plan.seconds
         self._rng = Random(f"{plan.seed}/stale reads")
-        self._learned = 0
+        self._learned_links = 0
         """How many links the most advanced server has learned."""
         self._keys: set[tuple[int, bytes]] = set()
         """The keys that exist after those links, each with its database."""
@@ -52,23 +56,25 @@ class StaleReads:
     def _check_for_link(self) -> None:
         instances = {server.uid: server.replica.instance for server in self._cluster.live()}
         learned = max(instances.values(), default=0)
-        if learned <= self._learned:
+        if learned <= self._learned_links:
             return
-        before, self._keys, self._learned = self._keys, self._keys_after(learned), learned
+        before, self._keys, self._learned_links = self._keys, self._keys_after(learned), learned
         if changed := sorted(before ^ self._keys):
             database, key = self._rng.choice(changed)
-            is_of_all = self._rng.random() < OF_ALL_KEYS
-            of_key = "alone", [(b"EXISTS", key)]
-            way, requests = self._rng.choice(READS_OF_ALL_KEYS) if is_of_all else of_key
+            reads_all_keys = self._rng.random() < ALL_KEYS_READ_FRACTION
+            single_key_read = "alone", [(b"EXISTS", key)]
+            kind, requests = (
+                self._rng.choice(READS_OF_ALL_KEYS) if reads_all_keys else single_key_read
+            )
             for uid, instance in instances.items():
                 if instance < learned:
-                    self._send(uid, way, requests, database)
+                    self._send(uid, kind, requests, database)
 
-    def _keys_after(self, links: int) -> set[tuple[int, bytes]]:
-        prefix = self._cluster.invariants.applied.model.prefix(links)
-        state = by_key(prefix.value)
+    def _keys_after(self, link_count: int) -> set[tuple[int, bytes]]:
+        prefix = self._cluster.invariants.applied.model.state_before(link_count)
+        state = as_entries(prefix.value)
         return {
             (database, key)
-            for database in databases_in(state)
+            for database in database_numbers(state)
             for key in keys_at(prefix.time, state, database)
         }

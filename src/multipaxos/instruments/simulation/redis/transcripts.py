@@ -8,85 +8,101 @@ from collections.abc import Sequence
 from itertools import chain
 from math import inf
 
-from multipaxos.instruments.simulation.redis.judge.shown import shown_exchange
+from multipaxos.instruments.simulation.redis.checker.formatting import format_exchange
 from multipaxos.instruments.simulation.redis.record import RecordedCall
-from multipaxos.instruments.simulation.workloads.redis.declared import FILLINGS, KEYS, key_of
-from multipaxos.instruments.simulation.workloads.redis.visits import CHANNELS, PATTERNS
+from multipaxos.instruments.simulation.workloads.redis.client_operations import CHANNELS, PATTERNS
+from multipaxos.instruments.simulation.workloads.redis.command_generator import (
+    KEYS,
+    SETUP_COMMANDS,
+    setup_key,
+)
 
 HEADING = "What the clients sent and got, and the faults, by seconds:"
 CALLS_MAX = 30
 """The most calls on the same keys that are shown, if a run could not be shrunk further."""
-_KEYS = frozenset({*KEYS, *map(key_of, FILLINGS)})
+_KEYS = frozenset({*KEYS, *map(setup_key, SETUP_COMMANDS)})
 _CHANNELS = frozenset({*CHANNELS, *PATTERNS})
-_SETTING_UP = frozenset({b"SELECT", b"HELLO", b"AUTH"})
-_ON_ALL_KEYS = frozenset({b"FLUSHDB", b"FLUSHALL"})
-_ACROSS_DATABASES = frozenset({b"FLUSHALL", b"MOVE", b"COPY", b"SELECT"})
+_HANDSHAKE_COMMANDS = frozenset({b"SELECT", b"HELLO", b"AUTH"})
+_FLUSH_COMMANDS = frozenset({b"FLUSHDB", b"FLUSHALL"})
+_CROSS_DATABASE_COMMANDS = frozenset({b"FLUSHALL", b"MOVE", b"COPY", b"SELECT"})
 
 
 def is_related(call: RecordedCall, blamed: RecordedCall) -> bool:
     """Tell whether *call* overlaps the start of *blamed*, begins alike, or may publish to it."""
-    if _words(call) & _CHANNELS:
-        return bool(_words(blamed) & _CHANNELS)
-    is_under_way = call.called.seconds <= blamed.called.seconds <= _end_of(call)
-    return is_under_way or call.requests[0][1:2] == blamed.requests[0][1:2]
+    if _all_arguments(call) & _CHANNELS:
+        return bool(_all_arguments(blamed) & _CHANNELS)
+    is_in_flight = call.called.seconds <= blamed.called.seconds <= _end_time(call)
+    return is_in_flight or call.requests[0][1:2] == blamed.requests[0][1:2]
 
 
-def transcript_of(
+def format_transcript(
     calls: Sequence[RecordedCall],
     faults: Sequence[tuple[float, str]],
-    turns: Sequence[tuple[float, str]],
-    named: Sequence[RecordedCall],
+    server_switches: Sequence[tuple[float, str]],
+    blamed: Sequence[RecordedCall],
 ) -> list[str]:
     """
     Return a heading, and a line for each of the *calls* and *faults*. A fault comes with its time.
 
-    The *named* calls are marked. Those that hardly bear on them are only counted.
-    The *turns* of the proxies to other servers are shown if they fall into a call.
+    The *blamed* calls are marked. Those that hardly bear on them are only counted.
+    The *server_switches* of the proxies to other servers are shown if they fall into a call.
     """
-    working = [call for call in calls if call in named or call.requests[0][0] not in _SETTING_UP]
-    shown = _relevant(working, named) if named else working
-    lines = [(at, f"{at:.3f} fault: {what}") for at, what in faults]
-    lines += [(at, f"{at:.3f} {what}") for at, what in turns if _is_during(at, what, shown)]
+    data_calls = [
+        call for call in calls if call in blamed or call.requests[0][0] not in _HANDSHAKE_COMMANDS
+    ]
+    shown = _relevant_calls(data_calls, blamed) if blamed else data_calls
+    lines = [(at, f"{at:.3f} fault: {description}") for at, description in faults]
+    lines += [
+        (at, f"{at:.3f} {description}")
+        for at, description in server_switches
+        if _switch_overlaps_call(at, description, shown)
+    ]
     for call in shown:
-        mark = "  <- here" if call in named else ""
-        lines.append((call.called.seconds, shown_exchange(call) + mark))
-    others = len(calls) - len(shown)
-    ending = f"Left out: {others:,} of {len(calls):,} calls, such as those on other keys."
-    in_order = (line for _, line in sorted(lines, key=lambda one: one[0]))
-    return [HEADING, *in_order, *[ending] * bool(others)]
+        mark = "  <- here" if call in blamed else ""
+        lines.append((call.called.seconds, format_exchange(call) + mark))
+    omitted_count = len(calls) - len(shown)
+    footer = f"Left out: {omitted_count:,} of {len(calls):,} calls, such as those on other keys."
+    in_order = (line for _, line in sorted(lines, key=lambda timed_line: timed_line[0]))
+    return [HEADING, *in_order, *[footer] * bool(omitted_count)]
 
 
-def _relevant(calls: Sequence[RecordedCall], named: Sequence[RecordedCall]) -> list[RecordedCall]:
-    """Return the calls on the channels of the *named* ones, or the last few on their keys."""
-    words = {word for call in named for word in _words(call)}
-    if words & _CHANNELS and not words & _KEYS:
-        return [call for call in calls if _words(call) & _CHANNELS]
-    databases = {call.connection.route.database for call in named}
-    end = max(map(_end_of, named))
+def _relevant_calls(
+    calls: Sequence[RecordedCall], blamed: Sequence[RecordedCall]
+) -> list[RecordedCall]:
+    """Return the calls on the channels of the *blamed* ones, or the last few on their keys."""
+    blamed_arguments = {argument for call in blamed for argument in _all_arguments(call)}
+    if blamed_arguments & _CHANNELS and not blamed_arguments & _KEYS:
+        return [call for call in calls if _all_arguments(call) & _CHANNELS]
+    databases = {call.connection.route.database for call in blamed}
+    end = max(map(_end_time, blamed))
 
     def may_matter(call: RecordedCall) -> bool:
-        used = _words(call)
-        is_near = call.connection.route.database in databases or bool(used & _ACROSS_DATABASES)
-        has_key = not words & _KEYS or bool(used & (words & _KEYS | _ON_ALL_KEYS))
-        return is_near and has_key and call.called.seconds <= end
+        arguments = _all_arguments(call)
+        shares_database = call.connection.route.database in databases or bool(
+            arguments & _CROSS_DATABASE_COMMANDS
+        )
+        has_key = not blamed_arguments & _KEYS or bool(
+            arguments & (blamed_arguments & _KEYS | _FLUSH_COMMANDS)
+        )
+        return shares_database and has_key and call.called.seconds <= end
 
     last = [*filter(may_matter, calls)][-CALLS_MAX:]
-    return [call for call in calls if call in last or call in named]
+    return [call for call in calls if call in last or call in blamed]
 
 
-def _is_during(at: float, turn: str, calls: Sequence[RecordedCall]) -> bool:
-    """Tell whether the proxy of *turn* then had one of the *calls* under way, or a subscriber."""
+def _switch_overlaps_call(at: float, server_switch: str, calls: Sequence[RecordedCall]) -> bool:
+    """Tell whether the proxy of *server_switch* then had one of the *calls* under way, or a subscriber."""
     return any(
-        call.connection.name.endswith(turn.split(maxsplit=1)[0])
-        and call.called.seconds <= at <= _end_of(call)
+        call.connection.name.endswith(server_switch.split(maxsplit=1)[0])
+        and call.called.seconds <= at <= _end_time(call)
         for call in calls
     )
 
 
-def _end_of(call: RecordedCall) -> float:
-    is_lasting = call.requests[0][0].endswith(b"SUBSCRIBE")
-    return inf if call.returned is None or is_lasting else call.returned.seconds
+def _end_time(call: RecordedCall) -> float:
+    is_subscription = call.requests[0][0].endswith(b"SUBSCRIBE")
+    return inf if call.returned is None or is_subscription else call.returned.seconds
 
 
-def _words(call: RecordedCall) -> set[bytes]:
+def _all_arguments(call: RecordedCall) -> set[bytes]:
     return {*chain(*call.requests)}

@@ -4,9 +4,9 @@ from socket import MSG_PEEK
 from types import SimpleNamespace
 from typing import Any, Protocol
 
-from multipaxos.instruments.simulation.clock import Gate
+from multipaxos.instruments.simulation.clock import PauseGate
 from multipaxos.instruments.simulation.redis.connections import Pipe
-from multipaxos.instruments.simulation.redis.reactor import Poll
+from multipaxos.instruments.simulation.redis.reactor import SimulatedEpoll
 
 # ruff: noqa: N802, N815, D102 - the names and meanings are those of Twisted and of sockets
 
@@ -19,14 +19,14 @@ _ADDRESS = SimpleNamespace(host="192.0.2.1", port=6379)
 class Listener(Protocol):
     """A server or a proxy that accepts connections."""
 
-    gate: Gate
+    gate: PauseGate
     """Holds back all events while the process is paused."""
     reactor: Any
 
-    def build(self) -> Any:
+    def build_protocol(self) -> Any:
         """Return the Twisted protocol that serves a new connection."""
 
-    def closed(self, transport: "Transport") -> None:
+    def on_transport_closed(self, transport: "Transport") -> None:
         """Learn that the protocol has closed *transport*."""
 
 
@@ -48,24 +48,24 @@ class Transport:
         self.to_client, self._listener = to_client, listener
         self.connection: Any = None
         """The Twisted protocol that serves the client."""
-        self.poll: Poll | None = None
+        self.poll: SimulatedEpoll | None = None
         """
         The stand-in for ``select.epoll`` with which the I/O worker watches this socket.
 
         The I/O worker serves simple commands without Twisted. While Twisted reads the socket, this
         field is None.
         """
-        self.has_client_left = False
+        self.has_client_closed = False
         self._unread = b""
         self._is_reading = True
-        self._has_told_end = False
+        self._has_reported_eof = False
         self._producer: Any = None
         self.connected, self.dataBuffer, self._tempDataBuffer = True, b"", ()
         listener.gate.run(self._open)
 
     def _open(self) -> None:
         if not self.to_client.is_closed:
-            self.connection = self._listener.build()
+            self.connection = self._listener.build_protocol()
             self.connection.makeConnection(self)
 
     # -- reading -----------------------------------------------------------------------------------
@@ -75,12 +75,12 @@ class Transport:
         self._read_soon()
 
     def receive_close(self) -> None:
-        self.has_client_left = True
+        self.has_client_closed = True
         self._read_soon()
 
     @property
     def is_readable(self) -> bool:
-        return bool(self._unread) or self.has_client_left
+        return bool(self._unread) or self.has_client_closed
 
     def recv(self, count: int, flags: int = 0) -> bytes:
         data = self._unread[:count]
@@ -106,10 +106,10 @@ class Transport:
             self.poll.wake()
         elif self._is_reading and self._unread:
             self.connection.dataReceived(self.recv(len(self._unread)))
-            if self.has_client_left:
+            if self.has_client_closed:
                 self._listener.reactor.callLater(0, self._read)
-        elif self._is_reading and self.has_client_left and not self._has_told_end:
-            self._has_told_end = True
+        elif self._is_reading and self.has_client_closed and not self._has_reported_eof:
+            self._has_reported_eof = True
             self.connection.readConnectionLost()
 
     # -- writing -----------------------------------------------------------------------------------
@@ -143,7 +143,7 @@ class Transport:
         if not self.to_client.is_closed:
             self.connected = False
             self.to_client.close()
-            self._listener.closed(self)
+            self._listener.on_transport_closed(self)
             self._listener.reactor.callLater(0, self.connection.connectionLost)
 
     # -- the rest ----------------------------------------------------------------------------------

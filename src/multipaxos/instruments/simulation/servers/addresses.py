@@ -12,9 +12,9 @@ from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import Charter
 
-Configuration: TypeAlias = Mapping[PeerID, str]
+ConfiguredAddresses: TypeAlias = Mapping[PeerID, str]
 """The peer address of each server that a configuration file lists."""
-Ask: TypeAlias = Callable[[PeerID], None]
+ProbePeer: TypeAlias = Callable[[PeerID], None]
 """
 A function that a server calls when it gets a message from a peer that it does not know.
 
@@ -25,7 +25,7 @@ The function asks that peer how far the peer has got in the replicated log.
 class Messenger(Protocol):
     """A real server's codec and address book, without sockets."""
 
-    def follow(self, charter: Charter) -> None:
+    def update_members(self, charter: Charter) -> None:
         """Take the members' addresses from *charter*, the cluster's list of members."""
 
     def pack(self, envelope: Envelope) -> Mapping[str, object]:
@@ -35,7 +35,9 @@ class Messenger(Protocol):
         """Return the envelope in *packet*, or None if it is refused."""
 
 
-MessengerFactory: TypeAlias = Callable[[BaseReplicatedValue, Configuration, Ask], Messenger]
+MessengerFactory: TypeAlias = Callable[
+    [BaseReplicatedValue, ConfiguredAddresses, ProbePeer], Messenger
+]
 
 
 class Addresses:
@@ -57,13 +59,13 @@ class Addresses:
 
         A server's file lists that server and the *founders*, the cluster's original members.
         """
-        self.are_real = make_messenger is not None
-        self.where: dict[PeerID, str] = {}
+        self.are_enabled = make_messenger is not None
+        self.actual: dict[PeerID, str] = {}
         """Each server's actual address."""
-        self.configurations: dict[PeerID, Configuration] = {}
+        self.configurations: dict[PeerID, ConfiguredAddresses] = {}
         """Each server's configuration file, which may be out of date."""
         self._make_messenger = make_messenger
-        self._given = 0
+        self._assigned_count = 0
         self._messengers: dict[PeerID, Messenger] = {}
         self._packets: dict[int, tuple[Envelope, str, object]] = {}
         """
@@ -71,20 +73,24 @@ class Addresses:
         because a duplicate may arrive at any time.
         """
         for uid in uids:
-            self.move(uid)
+            self.assign_new_address(uid)
         for uid in uids:
             self.configure(uid, founders)
 
-    def move(self, uid: PeerID) -> None:
+    def assign_new_address(self, uid: PeerID) -> None:
         """Give *uid* an address that was never used. Some servers share a host."""
-        self._given += 1
-        self.where[uid] = f"192.0.2.{1 + self._given // 2 % 254}:{7100 + self._given}"
+        self._assigned_count += 1
+        self.actual[uid] = (
+            f"192.0.2.{1 + self._assigned_count // 2 % 254}:{7100 + self._assigned_count}"
+        )
 
     def configure(self, uid: PeerID, listed: Sequence[PeerID]) -> None:
         """Write the configuration of *uid*, with the *listed* servers' current addresses."""
-        self.configurations[uid] = {each: self.where[each] for each in (*listed, uid)}
+        self.configurations[uid] = {peer: self.actual[peer] for peer in (*listed, uid)}
 
-    def connect(self, replica: BaseReplicatedValue, ask: Ask) -> Callable[[Charter], None]:
+    def connect(
+        self, replica: BaseReplicatedValue, probe_peer: ProbePeer
+    ) -> Callable[[Charter], None]:
         """
         Create a messenger for a server process that is starting.
 
@@ -94,21 +100,21 @@ class Addresses:
         if self._make_messenger is None:
             return lambda _charter: None
         uid = replica.uid
-        self._messengers[uid] = self._make_messenger(replica, self.configurations[uid], ask)
-        return self._messengers[uid].follow
+        self._messengers[uid] = self._make_messenger(replica, self.configurations[uid], probe_peer)
+        return self._messengers[uid].update_members
 
-    def post(self, envelope: Envelope) -> bool:
+    def encode(self, envelope: Envelope) -> bool:
         """Encode *envelope*; return whether its sender has the receiver's current address."""
-        address = self.where[envelope.receiver]
+        address = self.actual[envelope.receiver]
         packet = self._messengers[envelope.sender].pack(envelope).get(address)
         if packet is not None:
             # The entry keeps the envelope alive, so that its id cannot be reused.
             self._packets[id(envelope)] = (envelope, address, packet)
         return packet is not None
 
-    def collect(self, envelope: Envelope) -> Envelope | None:
+    def decode(self, envelope: Envelope) -> Envelope | None:
         """Decode the packet of *envelope*; None if the receiver has moved or refuses the packet."""
         _, address, packet = self._packets.get(id(envelope), (envelope, None, None))
-        if address != self.where[envelope.receiver]:
+        if address != self.actual[envelope.receiver]:
             return None
         return self._messengers[envelope.receiver].unpack(packet)

@@ -14,7 +14,7 @@ from random import Random
 
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Save
-from multipaxos.chain.ledger import charter_of
+from multipaxos.chain.ledger import initial_charter
 from multipaxos.chain.links import (
     DecidedLink,
     DurableState,
@@ -28,35 +28,35 @@ from multipaxos.chain.links import (
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Settings
-from multipaxos.composition import compose, names_in, strategy_names, throwaway_server
+from multipaxos.composition import compose, strategy_names, strategy_names_in, throwaway_server
 from multipaxos.instruments.invariants.cluster import ChosenLink, Invariants
-from multipaxos.instruments.invariants.quorums import QuorumsInUse
-from multipaxos.instruments.invariants.violation import InvariantViolation, raise_it
-from multipaxos.instruments.simulation.clock import Action, Gate, SimulatedClock, VirtualTime
+from multipaxos.instruments.invariants.quorums import QuorumTables
+from multipaxos.instruments.invariants.violation import InvariantViolation, raise_violation
+from multipaxos.instruments.simulation.clock import Action, PauseGate, SimulatedClock, VirtualTime
 from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.instruments.simulation.manual_network import ManualNetwork
 from multipaxos.instruments.simulation.network import CALM, NetworkModel, SimulatedNetwork
 from multipaxos.instruments.simulation.servers.addresses import Addresses, MessengerFactory
 from multipaxos.instruments.simulation.servers.calls import ClientCall
-from multipaxos.instruments.simulation.servers.chains import Chain, Chains
+from multipaxos.instruments.simulation.servers.chains import ChainRegistry, CheckedChain
 from multipaxos.instruments.simulation.servers.observers import (
+    MessageNumbers,
     NumberingObserver,
     TraceList,
-    Transmissions,
 )
 from multipaxos.instruments.simulation.servers.server import (
-    Equipment,
+    ReplicaSpec,
+    SimulatedSaveThread,
     SimulatedServer,
-    SimulatedWorker,
 )
 from multipaxos.machines.charter import Charter
-from multipaxos.machines.pipelines import is_effects
+from multipaxos.machines.pipelines import is_script_effects
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.runtime.driver import Driver
-from multipaxos.runtime.monitoring.observers import calls_of, together, together_with_two
+from multipaxos.runtime.monitoring.observers import fan_out, fan_out_two_arguments, find_listeners
 from multipaxos.trace import Silence, TraceObserver
-from multipaxos.trace.quorums import told_quorums
+from multipaxos.trace.quorums import quorums_for_header
 
 CLUSTER = "simulated"
 FOUNDED_CHAIN = "chain-1"
@@ -74,7 +74,7 @@ class ClusterAssembly(ABC):
         replica_class: type[BaseReplicatedValue] | None = None,
         driver_class: type[Driver] = Driver,
         settings: Settings | None = None,
-        equipment: Mapping[PeerID, Equipment] | None = None,
+        equipment: Mapping[PeerID, ReplicaSpec] | None = None,
         founded: bool = False,
         weather: NetworkModel = CALM,
         manual: bool = False,
@@ -137,10 +137,10 @@ class ClusterAssembly(ABC):
         """The server that is handling an event now, or that handled the most recent event."""
         self.observers: list[object] = []
         self.watch(*observers)
-        self.transmissions = Transmissions()
-        choice = throwaway_server(self.replica_class, self.founders).choose_quorums
-        quorums = choice(self.founders, None)
-        self.observer = self._observe("")
+        self.transmissions = MessageNumbers()
+        choose_quorums = throwaway_server(self.replica_class, self.founders).choose_quorums
+        quorums = choose_quorums(self.founders, None)
+        self.observer = self._make_trace_observer("")
         self.observer.header(
             engine,
             cluster=CLUSTER,
@@ -148,10 +148,10 @@ class ClusterAssembly(ABC):
             clock="virtual",
             about={
                 "seed": seed,
-                "strategies": list(names_in(self.replica_class)),
+                "strategies": list(strategy_names_in(self.replica_class)),
                 "state": self.machine.kind,
                 "sessions_max": self.settings.sessions_max,
-                **told_quorums(quorums),
+                **quorums_for_header(quorums),
                 **(about or {}),
             },
         )
@@ -167,17 +167,17 @@ class ClusterAssembly(ABC):
             uid: self._build_server(uid, (rates or {}).get(uid, 1.0)) for uid in servers
         }
         self.addresses = Addresses(self.uids, self.founders, messengers)
-        self.chains = Chains(
+        self.chains = ChainRegistry(
             self.uids,
             partial(
                 Invariants,
                 {uid: server.disk for uid, server in self.servers.items()},
                 machine=self.machine,
                 sessions_max=self.settings.sessions_max,
-                on_violation=self._violated if tolerant else raise_it,
-                quorums=QuorumsInUse(self.uids, quorums),
+                on_violation=self._record_violation if tolerant else raise_violation,
+                quorums=QuorumTables(self.uids, quorums),
             ),
-            self._chosen,
+            self._on_chosen,
         )
         """All chains in this simulation (usually one), each with its own invariant checkers."""
         self.tolerant = tolerant
@@ -198,11 +198,11 @@ class ClusterAssembly(ABC):
         for uid in self.uids:
             # Tell the invariant checkers now how this server chooses its quorums, without waiting
             # for it to start. They need every server's quorums to decide whether a value is chosen.
-            self.invariants.quorums.choose(uid, choice)
+            self.invariants.quorums.set_policy(uid, choose_quorums)
         self.is_manual = manual
         self.is_founded = founded
         if founded:
-            found(self, knows_members=not inherited, version=first_version)
+            bootstrap_chain(self, records_members=not inherited, version=first_version)
 
     @property
     def invariants(self) -> Invariants:
@@ -223,8 +223,8 @@ class ClusterAssembly(ABC):
         ``process_began`` and ``process_ended``, which are called with the server.
         """
         self.observers += observers
-        self._on_dropped = together_with_two(calls_of("dropped", self.observers))
-        self._on_duplicated = together(calls_of("duplicated", self.observers))
+        self._on_dropped = fan_out_two_arguments(find_listeners("dropped", self.observers))
+        self._on_duplicated = fan_out(find_listeners("duplicated", self.observers))
 
     def dropped(self, envelope: Envelope, reason: str) -> None:
         """Record that *envelope* did not arrive."""
@@ -239,35 +239,40 @@ class ClusterAssembly(ABC):
             self.servers[envelope.sender].trace.duplicated(envelope)
 
     @abstractmethod
-    def _perform(self, server: SimulatedServer, event: Action | Envelope) -> None:
+    def _handle_event(self, server: SimulatedServer, event: Action | Envelope) -> None:
         """Run an *event* of *server*: an action, or the arrival of a message."""
 
     @abstractmethod
     def _deliver(self, envelope: Envelope) -> bool:
         """Hand *envelope* to its receiver; return False if the receiver is down."""
 
-    def _violated(self, violation: InvariantViolation) -> None:
+    def _record_violation(self, violation: InvariantViolation) -> None:
         key = (violation.name, violation.link)
         if key in self.violations:
             return
         self.violations[key] = violation
         self.servers[self.acting].trace.record("violated", violation.traced)
 
-    def _event_began(self, server: SimulatedServer) -> float:
+    def _event_start_time(self, server: SimulatedServer) -> float:
         """Return the true time at which the current event of *server* began."""
         if server.driver is None:
             return self.time.now
-        return server.clock.true_time(server.event_began)
+        return server.clock.to_virtual_time(server.event_began)
 
-    def _chosen(self, chain: Chain, chosen: ChosenLink) -> None:
-        began = self._event_began(self.servers[self.acting])
-        formed = self._formed_at(chosen.value)
-        check = partial(chain.time_watch.chosen, began=began, now=self.time.now, formed=formed)
+    def _on_chosen(self, chain: CheckedChain, chosen: ChosenLink) -> None:
+        began = self._event_start_time(self.servers[self.acting])
+        formed = self._earliest_creation_time(chosen.value)
+        check = partial(
+            chain.time_checker.check_chosen,
+            event_started_at=began,
+            now=self.time.now,
+            created_at=formed,
+        )
         chain.invariants.run_check(check, chosen.link, chosen.value)
         if self.traced:
             self.servers[chosen.acceptors[-1]].trace.record("chosen", chosen.traced)
 
-    def _formed_at(self, link: Link) -> float:
+    def _earliest_creation_time(self, link: Link) -> float:
         """
         Return the earliest true time at which a server may have built *link*.
 
@@ -275,7 +280,7 @@ class ClusterAssembly(ABC):
         unknown, return infinity.
         """
         updates = updates_in(link)
-        if not (updates and all(is_effects(update.command) for update in updates)):
+        if not (updates and all(is_script_effects(update.command) for update in updates)):
             return self.tags_first_seen.get(tag_of(link), inf)
         # This link holds the writes of slow Lua scripts, and its timestamp is from when a script
         # began. A script begins only after it is requested, so use the time of the request as the
@@ -293,7 +298,7 @@ class ClusterAssembly(ABC):
         return self.replica_class if equipment is None else equipment.replica_class
 
     def _build_server(self, uid: PeerID, rate: float) -> SimulatedServer:
-        gate = Gate()
+        gate = PauseGate()
         # Clocks have different origins, because nothing may depend on absolute readings.
         origin_seconds = Random(f"{self.seed}/{uid}/clock").uniform(0, 1e6)
         clock = SimulatedClock(self.time, rate=rate, origin_seconds=origin_seconds, gate=gate)
@@ -303,15 +308,15 @@ class ClusterAssembly(ABC):
             disk=disk,
             gate=gate,
             clock=clock,
-            trace=self._observe(uid),
-            worker=SimulatedWorker(disk, clock),
+            trace=self._make_trace_observer(uid),
+            worker=SimulatedSaveThread(disk, clock),
         )
-        gate.perform = partial(self._perform, server)
+        gate.perform = partial(self._handle_event, server)
         if rate != 1.0:
             server.trace.record("clock rate", {"rate": rate})
         return server
 
-    def _observe(self, uid: PeerID) -> TraceObserver:
+    def _make_trace_observer(self, uid: PeerID) -> TraceObserver:
         """Return the trace observer of *uid*; an empty uid stands for the whole cluster."""
         if not self.traced:
             return Silence()
@@ -322,36 +327,38 @@ class ClusterAssembly(ABC):
             number=self.transmissions.number,
             began=lambda: self.servers[uid].event_began,
             # This needs a lambda, because the server is built only after its trace.
-            instant=lambda reading: self.servers[uid].clock.true_time(reading),  # noqa: PLW0108
+            instant=lambda reading: self.servers[uid].clock.to_virtual_time(reading),  # noqa: PLW0108
         )
 
 
-def found(
-    stage: ClusterAssembly, *, knows_members: bool = True, version: int | None = None
+def bootstrap_chain(
+    cluster: ClusterAssembly, *, records_members: bool = True, version: int | None = None
 ) -> None:
     """Save link 0, which founds the chain, on the founders' disks, so that they start at link 1."""
-    founders = tuple((uid, f"birth-of-{uid}") for uid in stage.founders)
-    founder = throwaway_server(stage.replica_class, stage.founders, stage.settings, stage.machine)
+    founders = tuple((uid, f"birth-of-{uid}") for uid in cluster.founders)
+    founder = throwaway_server(
+        cluster.replica_class, cluster.founders, cluster.settings, cluster.machine
+    )
     rules = founder.first_rules()
     founding = Founding(
         chain_id=FOUNDED_CHAIN,
-        machine_kind=stage.machine.kind,
+        machine_kind=cluster.machine.kind,
         founders=founders,
         rules=replace(rules, machine_version=version or rules.machine_version)
-        if knows_members
+        if records_members
         else None,
     )
-    snapshot = Snapshot(value=stage.machine.initial(), charter=charter_of(founding))
-    for uid, birth in founders:
+    snapshot = Snapshot(value=cluster.machine.initial(), charter=initial_charter(founding))
+    for uid, incarnation_id in founders:
         state = DurableState(
-            birth=birth,
+            birth=incarnation_id,
             founders=founders,
             founding=founding,
             instance=1,
             snapshot=snapshot,
         )
-        storage = stage.servers[uid].disk.open()
+        storage = cluster.servers[uid].disk.open()
         storage.save(Save(state=state, decided=(DecidedLink(number=0, link=founding),)))
         storage.close()
-    stage.invariants.take_as_chosen(0, founding)
-    stage.chains.founded(stage.chains.current, founding)
+    cluster.invariants.take_as_chosen(0, founding)
+    cluster.chains.record_bootstrap(cluster.chains.current, founding)

@@ -20,15 +20,15 @@ from multipaxos.chain.effects import Outbox, Timer
 from multipaxos.chain.links import Chosen, DurableState, Outcome
 from multipaxos.chain.messages import Answered, Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.instruments.invariants.applied import TRANSFERS
-from multipaxos.instruments.invariants.leases import check_respected
+from multipaxos.instruments.invariants.applied_state import STATE_TRANSFER_MESSAGES
+from multipaxos.instruments.invariants.leases import check_lease_respected
 from multipaxos.instruments.invariants.names import PROGRESS
-from multipaxos.instruments.invariants.outsiders import check_receiver
-from multipaxos.instruments.invariants.service_steps import ServiceSteps
-from multipaxos.instruments.invariants.step_coverage import CountedSteps
+from multipaxos.instruments.invariants.non_members import check_receiver_is_member
+from multipaxos.instruments.invariants.service_refinement import ServiceRefinementChecker
+from multipaxos.instruments.invariants.step_coverage import StepCoverageChecker
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.servers.calls import ClientCall
-from multipaxos.instruments.simulation.servers.chains import Chains
+from multipaxos.instruments.simulation.servers.chains import ChainRegistry
 from multipaxos.instruments.simulation.servers.server import SimulatedServer
 from multipaxos.speed.heartbeats import Heartbeats
 
@@ -36,7 +36,7 @@ _FOREIGN_LEASE = Timer.FOREIGN_LEASE
 
 
 @dataclass(eq=False)
-class Audit:
+class StateAudit:
     """
     Compares the servers' internal state and messages with what has really happened.
 
@@ -45,54 +45,58 @@ class Audit:
     fraction by which a server's clock may run fast or slow.
     """
 
-    chains: Chains
+    chains: ChainRegistry
     servers: Mapping[PeerID, SimulatedServer]
     now: Callable[[], float]
     rate_error: float
-    _disks: dict[PeerID, tuple[int, DurableState | None]] = field(default_factory=dict)
-    _hint: object = None
+    _last_saved: dict[PeerID, tuple[int, DurableState | None]] = field(default_factory=dict)
+    _last_decision_hint: object = None
     _audited_roles: dict[type[PaxosInstance], type[PaxosInstance]] = field(default_factory=dict)
 
-    def steps_of(self, uid: PeerID, chain_id: str) -> CountedSteps:
+    def spec_checker(self, uid: PeerID, chain_id: str) -> StepCoverageChecker:
         """
         Return the checker that compares the chain of *uid* with the formal specification.
 
         That comparison is invariant I14 in docs/reference/invariants.md.
         """
-        chain = self.chains.of(uid, chain_id)
-        if chain.steps is None:
-            chain.steps = CountedSteps(chain.invariants.applied, self.now, self.rate_error)
-        return chain.steps
+        chain = self.chains.lookup(uid, chain_id)
+        if chain.spec_checker is None:
+            chain.spec_checker = StepCoverageChecker(
+                chain.invariants.applied, self.now, self.rate_error
+            )
+        return chain.spec_checker
 
-    def started(self, server: SimulatedServer) -> None:
+    def check_start(self, server: SimulatedServer) -> None:
         """
         Check the disk of a starting process against the formal specification in spec/.
 
         This checks invariant I14 in docs/reference/invariants.md.
         """
         disk = server.disk
-        steps = self.steps_of(server.uid, disk.state.chain_id if disk.state else "")
-        life, state = self._disks.get(server.uid, (disk.life, disk.state))
-        if disk.state is not None and life != disk.life and state != disk.state:
-            steps.put_back.add(server.uid)
-        steps.take(steps.started, server.uid, disk.state)
+        spec_checker = self.spec_checker(server.uid, disk.state.chain_id if disk.state else "")
+        incarnation, state = self._last_saved.get(server.uid, (disk.life, disk.state))
+        if disk.state is not None and incarnation != disk.life and state != disk.state:
+            spec_checker.rolled_back_servers.add(server.uid)
+        spec_checker.run_check(spec_checker.on_start, server.uid, disk.state)
 
-    def saved(self, server: SimulatedServer, outbox: Outbox) -> None:
+    def check_save(self, server: SimulatedServer, outbox: Outbox) -> None:
         """Check a save's Paxos votes and decisions against the specification (invariant I14)."""
         assert outbox.save is not None
         state = outbox.save.state
-        self._disks[server.uid] = server.disk.life, state
-        steps = self.steps_of(server.uid, state.chain_id)
-        if not steps.lost:
-            steps.saved(server.uid, outbox)
+        self._last_saved[server.uid] = server.disk.life, state
+        spec_checker = self.spec_checker(server.uid, state.chain_id)
+        if not spec_checker.abandoned_reason:
+            spec_checker.on_save(server.uid, outbox)
 
-    def answered(self, server: SimulatedServer, call: ClientCall, outcome: Outcome) -> None:
+    def check_answer(self, server: SimulatedServer, call: ClientCall, outcome: Outcome) -> None:
         """Check the answer to a client against the specification (invariant I14)."""
         if isinstance(outcome, Chosen):
-            steps = self.steps_of(server.uid, server.replica.chain_id)
-            steps.take(steps.answered, server.uid, outcome.link, call.command, call.called_at)
+            spec_checker = self.spec_checker(server.uid, server.replica.chain_id)
+            spec_checker.run_check(
+                spec_checker.on_answer, server.uid, outcome.link, call.command, call.called_at
+            )
 
-    def trusts(self, server: SimulatedServer) -> None:
+    def check_master_lease(self, server: SimulatedServer) -> None:
         """
         Check that the formal specification allows *server* to rely on its lease as leader.
 
@@ -101,8 +105,8 @@ class Audit:
         replica = server.replica
         assert replica.lease is not None
         until = self.now() + server.true_seconds_left(replica.lease)
-        steps = self.steps_of(server.uid, replica.chain_id)
-        steps.take(steps.trusts, server.uid, replica.instance, until)
+        spec_checker = self.spec_checker(server.uid, replica.chain_id)
+        spec_checker.run_check(spec_checker.on_lease_trusted, server.uid, replica.instance, until)
 
     def watch_learner(self, replica: BaseReplicatedValue) -> None:
         """
@@ -114,23 +118,23 @@ class Audit:
         # Create the subclass that reports the votes only once, and share it among the servers.
         # Python runs code faster if the objects that it handles all have the same class.
         if replica.roles not in self._audited_roles:
-            self._audited_roles[replica.roles] = self._audited(replica.roles)
+            self._audited_roles[replica.roles] = self._make_audited_class(replica.roles)
         replica.roles = replica.paxos.__class__ = self._audited_roles[replica.roles]
 
-    def _audited(self, roles: type[PaxosInstance]) -> type[PaxosInstance]:
-        chain_of, servers = self.chains.of, self.servers
+    def _make_audited_class(self, roles: type[PaxosInstance]) -> type[PaxosInstance]:
+        chain_of, servers = self.chains.lookup, self.servers
 
         class Checked(PaxosInstance):
             @override
             def receive_accepted(self, message: Accepted) -> Resolution | None:
                 replica = servers[self.uid].replica
                 votes = chain_of(self.uid, replica.chain_id).invariants.votes
-                votes.counted(replica.instance, message, self.uid)
+                votes.check_counted_vote(replica.instance, message, self.uid)
                 return super().receive_accepted(message)
 
         return type("Audited", (Checked, roles), {})
 
-    def sent(self, envelope: Envelope) -> None:
+    def check_message(self, envelope: Envelope) -> None:
         """
         Check that the message's claims are true, and that its receiver is allowed to get it.
 
@@ -138,22 +142,24 @@ class Audit:
         """
         if envelope.decided_by is not None:
             hint = envelope.chain_id, envelope.instance, envelope.decided_by
-            if hint != self._hint:
-                self._hint = hint
-                votes = self.chains.of(envelope.sender, envelope.chain_id).invariants.votes
-                votes.announced(envelope.instance - 1, envelope.decided_by, envelope.sender)
-        if type(envelope.message) in ServiceSteps.SAID:
-            steps = self.steps_of(envelope.sender, envelope.chain_id)
-            if not steps.lost:
-                steps.sent(envelope)
-        elif type(envelope.message) in TRANSFERS:
-            chain = self.chains.of(envelope.sender, envelope.chain_id)
-            chain.invariants.applied.transfer(envelope)
-        if type(envelope.message) in TRANSFERS or type(envelope.message) is Answered:
-            chain = self.chains.of(envelope.sender, envelope.chain_id)
-            check_receiver(envelope, chain.invariants.applied.model.charter_before)
+            if hint != self._last_decision_hint:
+                self._last_decision_hint = hint
+                votes = self.chains.lookup(envelope.sender, envelope.chain_id).invariants.votes
+                votes.check_announced_decision(
+                    envelope.instance - 1, envelope.decided_by, envelope.sender
+                )
+        if type(envelope.message) in ServiceRefinementChecker.CHECKED_ON_SEND:
+            spec_checker = self.spec_checker(envelope.sender, envelope.chain_id)
+            if not spec_checker.abandoned_reason:
+                spec_checker.on_send(envelope)
+        elif type(envelope.message) in STATE_TRANSFER_MESSAGES:
+            chain = self.chains.lookup(envelope.sender, envelope.chain_id)
+            chain.invariants.applied.check_transfer(envelope)
+        if type(envelope.message) in STATE_TRANSFER_MESSAGES or type(envelope.message) is Answered:
+            chain = self.chains.lookup(envelope.sender, envelope.chain_id)
+            check_receiver_is_member(envelope, chain.invariants.applied.model.charter_before)
 
-    def began_life(self, server: SimulatedServer, before: DurableState) -> None:
+    def check_new_incarnation(self, server: SimulatedServer, before: DurableState) -> None:
         """
         Check that *server* had a valid reason to take a new identity (invariant I12).
 
@@ -162,11 +168,11 @@ class Audit:
         """
         rollback = server.disk.rollback
         if (
-            rollback and rollback.birth == before.birth
+            rollback and rollback.incarnation_id == before.birth
         ) or before.chain_id != self.chains.current.name:
             return
-        charter = before.snapshot.charter
-        if charter is not None and charter.names(server.uid, before.birth):
+        membership = before.snapshot.charter
+        if membership is not None and membership.has_voter(server.uid, before.birth):
             raise InvariantViolation(
                 PROGRESS,
                 before.instance,
@@ -174,7 +180,7 @@ class Audit:
                 "includes it could decide nothing",
             )
 
-    def after_event(self, server: SimulatedServer) -> None:
+    def check_follower_lease(self, server: SimulatedServer) -> None:
         """
         Check that the follower *server* respects the leader's lease for long enough.
 
@@ -186,21 +192,25 @@ class Audit:
         driver = server.driver
         if driver is None or driver.is_saving or driver.is_starting:
             return
-        bid = driver.replica.snapshot.master
-        seen = (bid, server.timers.get(_FOREIGN_LEASE), getattr(driver.replica, "respected", None))
-        if seen == server.lease_seen or bid is None or bid.uid == server.uid:
+        elected = driver.replica.snapshot.master
+        lease_state = (
+            elected,
+            server.timers.get(_FOREIGN_LEASE),
+            getattr(driver.replica, "respects_lease", None),
+        )
+        if lease_state == server.lease_seen or elected is None or elected.uid == server.uid:
             return
-        master = self.servers[bid.uid]
+        master = self.servers[elected.uid]
         # Skip the check if the leader is down or stalled. A stalled server is paused in the middle
         # of an event, and has not set its timers yet.
         if master.driver is None or master.stalled:
             return
         replica = master.driver.replica
-        if isinstance(replica, Heartbeats) and not replica.counts_on(server.uid):
+        if isinstance(replica, Heartbeats) and not replica.must_respect_lease(server.uid):
             return
-        if replica.lease is not None and replica.snapshot.master == bid:
-            server.lease_seen = seen
-            check_respected(
+        if replica.lease is not None and replica.snapshot.master == elected:
+            server.lease_seen = lease_state
+            check_lease_respected(
                 master=master.uid,
                 trusted_seconds=master.true_seconds_left(replica.lease),
                 follower=server.uid,

@@ -13,8 +13,8 @@ from composable_paxos import PeerID
 from multipaxos.chain.links import Chosen, Outcome, RequestID
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.instruments.simulation.clock import SimulatedClock
-from multipaxos.instruments.simulation.servers.chains import Chain
-from multipaxos.loop.slices import Slices
+from multipaxos.instruments.simulation.servers.chains import CheckedChain
+from multipaxos.loop.time_slices import TimeSlicer
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.node.requests import ServerRequests
@@ -37,7 +37,7 @@ class ClientCall:
     """The answer that the client got; None until it arrives."""
     returned_at: float | None = None
     answered_by: PeerID | None = None
-    chain: Chain | None = None
+    chain: CheckedChain | None = None
     """The chain of the server that answered."""
 
     @property
@@ -59,7 +59,7 @@ class SimulatedRequests(ServerRequests):
     with each outcome. They also see the requests that the server creates itself, which it needs to
     serve long-running reads.
 
-    If *gathers* is true, requests that arrive at the same instant are handled in one batch, as they
+    If *batches_requests* is true, requests that arrive at the same instant are handled in one batch, as they
     are in one iteration of a real server's event loop.
     """
 
@@ -69,12 +69,12 @@ class SimulatedRequests(ServerRequests):
         replica: BaseReplicatedValue,
         clock: SimulatedClock,
         *,
-        gathers: bool,
+        batches_requests: bool,
         on_call: Callable[[RequestID, Command], None],
         on_return: Callable[[RequestID, Outcome], None],
     ) -> None:
         """Prepare to submit requests to *replica*, the object that runs the consensus protocol."""
-        self.name, self.gathers = name, gathers
+        self.name, self.batches_requests = name, batches_requests
         self.reactor: Any = SimpleNamespace(
             seconds=clock.peek,
             callLater=lambda seconds, action: SimpleNamespace(
@@ -87,21 +87,21 @@ class SimulatedRequests(ServerRequests):
             returned=lambda request_id, _command, outcome: on_return(request_id, outcome),
         )
         self.change_log = ChangeLog(replica.instance)
-        slices = Slices(self.reactor)
+        slices = TimeSlicer(self.reactor)
         super().__init__(replica, self.reactor, slices, self.change_log, trace=trace)
         # Use a fixed client name for the server's own requests. The usual name is random, and would
         # make runs with the same seed differ.
-        self.barriers.client = f"look-{name}"
+        self.barrier_client.client_id = f"look-{name}"
 
-    def enter(self, call: ClientCall) -> None:
+    def submit_call(self, call: ClientCall) -> None:
         """
         Submit *call* to the server.
 
         Normally the call is passed on at once, as a real server's fast path for simple commands
-        would do. But if :attr:`gathers` is true, half of the calls wait, so that calls from the
+        would do. But if :attr:`batches_requests` is true, half of the calls wait, so that calls from the
         same instant form one batch.
         """
-        is_worker = (call.request_id.sequence + len(call.tried)) % 2 == 0
+        takes_fast_path = (call.request_id.sequence + len(call.tried)) % 2 == 0
         self.submit(call.request_id, call.command, lambda _outcome: None, since=call.since)
-        if is_worker or not self.gathers:
+        if takes_fast_path or not self.batches_requests:
             self.flush()

@@ -15,18 +15,18 @@ from dataclasses import dataclass, field, replace
 
 from composable_paxos import PeerID
 from multipaxos.chain.links import Backup, DurableState, Founding, Snapshot
+from multipaxos.instruments.invariants.chain_time import ChainTimeChecker
 from multipaxos.instruments.invariants.cluster import ChosenLink, Invariants
 from multipaxos.instruments.invariants.names import APPLIED_ONCE
-from multipaxos.instruments.invariants.step_coverage import CountedSteps
-from multipaxos.instruments.invariants.timing import TimeWatch
+from multipaxos.instruments.invariants.step_coverage import StepCoverageChecker
 from multipaxos.instruments.invariants.violation import InvariantViolation
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Branch:
+class BranchPoint:
     """Where a recovered or restored chain branched off from its *predecessor*."""
 
-    predecessor: "Chain"
+    predecessor: "CheckedChain"
     instance: int
     """The first link of the predecessor that the new chain does not have."""
     at: float
@@ -34,31 +34,31 @@ class Branch:
 
 
 @dataclass(kw_only=True, eq=False)
-class Chain:
-    """The checkers of one chain. Its *name* and *founders* are empty until it is founded."""
+class CheckedChain:
+    """The checkers of one chain. Its *name* and *initial_members* are empty until it is founded."""
 
     invariants: Invariants
-    steps: CountedSteps | None = None
-    time_watch: TimeWatch = field(default_factory=TimeWatch)
+    spec_checker: StepCoverageChecker | None = None
+    time_checker: ChainTimeChecker = field(default_factory=ChainTimeChecker)
     name: str = ""
-    founders: frozenset[PeerID] = frozenset()
-    branch: Branch | None = None
+    initial_members: frozenset[PeerID] = frozenset()
+    branch: BranchPoint | None = None
     is_copy: bool = False
 
 
-class Chains:
+class ChainRegistry:
     """Keeps track of all chains of a run, and tells which of them each server has."""
 
     def __init__(
         self,
         uids: Iterable[PeerID],
         make_invariants: Callable[..., Invariants],
-        on_chosen: Callable[[Chain, ChosenLink], None],
+        on_chosen: Callable[[CheckedChain, ChosenLink], None],
     ) -> None:
         """Begin with one chain that is not founded yet. *on_chosen* gets each chosen link."""
         self._make_invariants = make_invariants
         self._on_chosen = on_chosen
-        self.known: dict[str, Chain] = {}
+        self.by_name: dict[str, CheckedChain] = {}
         """All chains that have been founded, by name."""
         self.current = self._newest = self._new_chain()
         """
@@ -67,41 +67,41 @@ class Chains:
         Any other chain has been replaced in a recovery or restore, is about to replace this one, or
         was founded separately by servers that had lost their state.
         """
-        self._unfounded = dict.fromkeys(uids, self.current)
+        self._bootstrapping = dict.fromkeys(uids, self.current)
         """
         The chain that each server would help to found, by the server's uid.
 
         While a server has no chain yet, its Paxos votes are reported to this chain's checkers.
         """
 
-    def of(self, uid: PeerID, chain_id: str) -> Chain:
+    def lookup(self, uid: PeerID, chain_id: str) -> CheckedChain:
         """
         Return the chain named *chain_id*.
 
         If no chain has that name, return the chain that the server *uid* would help to found.
         """
-        return self.known.get(chain_id) or self._unfounded[uid]
+        return self.by_name.get(chain_id) or self._bootstrapping[uid]
 
-    def founded(self, chain: Chain, founding: Founding) -> None:
+    def record_bootstrap(self, chain: CheckedChain, founding: Founding) -> None:
         """Record the name and the founders of *chain*, which its link 0 (*founding*) gives."""
         chain.name = chain.name or founding.chain_id
-        chain.founders |= {uid for uid, _ in founding.founders}
-        self.known.setdefault(founding.chain_id, chain)
+        chain.initial_members |= {uid for uid, _ in founding.founders}
+        self.by_name.setdefault(founding.chain_id, chain)
 
-    def on_disk(self, uid: PeerID, state: DurableState | None) -> Chain:
+    def on_disk(self, uid: PeerID, state: DurableState | None) -> CheckedChain:
         """
         Return the chain that *state* belongs to. *state* is what the server *uid* has on its disk.
 
         If a recovery or restore created that chain, and it is newer than :attr:`current`, it
         becomes the current chain.
         """
-        chain = self.of(uid, "" if state is None else state.chain_id)
-        if chain.branch is not None and chain.name and chain.branch.at > _began(self.current):
-            self._check_above_all(chain)
+        chain = self.lookup(uid, "" if state is None else state.chain_id)
+        if chain.branch is not None and chain.name and chain.branch.at > _branch_time(self.current):
+            self._check_link_numbers_increase(chain)
             self.current = chain
         return chain
 
-    def expect_founding(self, uids: Iterable[PeerID]) -> None:
+    def expect_bootstrap(self, uids: Iterable[PeerID]) -> None:
         """
         Prepare for the servers *uids* to found a new chain.
 
@@ -109,19 +109,21 @@ class Chains:
         """
         if self._newest.name:
             self._newest = self._new_chain()
-        self._unfounded.update(dict.fromkeys(uids, self._newest))
+        self._bootstrapping.update(dict.fromkeys(uids, self._newest))
 
-    def expect_restore(self, backup: Backup, branch: Branch | None) -> None:
+    def expect_restore(self, backup: Backup, branch: BranchPoint | None) -> None:
         """Prepare for servers to found a new chain from *backup*. A copy has no *branch*."""
-        chain = self._newest = self._new_chain() if branch is None else self._successor(branch)
+        chain = self._newest = self._new_chain() if branch is None else self._new_successor(branch)
         chain.is_copy = branch is None
         model = chain.invariants.applied.model
         model.backup, model.backup_at = backup.snapshot, backup.instance
-        self._unfounded = dict.fromkeys(self._unfounded, chain)
+        self._bootstrapping = dict.fromkeys(self._bootstrapping, chain)
 
-    def expect_recovery(self, name: str, first: int, snapshot: Snapshot, branch: Branch) -> None:
-        """Expect a recovery to start the chain *name* from *snapshot*, at link number *first*."""
-        chain = self.known[name] = self._successor(branch)
+    def expect_recovery(
+        self, name: str, first_link: int, snapshot: Snapshot, branch: BranchPoint
+    ) -> None:
+        """Expect a recovery to start the chain *name* from *snapshot*, at link number *first_link*."""
+        chain = self.by_name[name] = self._new_successor(branch)
         chain.name = name
         before = branch.predecessor.invariants
         chain.invariants.votes.chosen.update(
@@ -129,12 +131,12 @@ class Chains:
         )
         # Take the expected data from the checkers' model of the old chain, not from *snapshot*.
         # That way, the checkers notice if the recovery has damaged the data.
-        kept = before.applied.model.prefix(branch.instance)
+        preserved = before.applied.model.state_before(branch.instance)
         chain.invariants.applied.model.begin_at(
-            first, replace(snapshot, value=kept.value, time=kept.time)
+            first_link, replace(snapshot, value=preserved.value, time=preserved.time)
         )
 
-    def keeps(self, chain: Chain, link: int, at: float) -> bool:
+    def is_answer_valid(self, chain: CheckedChain, link: int, at: float) -> bool:
         """
         Tell whether an answer that a client got at the time *at* is still valid.
 
@@ -144,43 +146,47 @@ class Chains:
         - A recovery or a restore had already replaced *chain* at the time of the answer.
         - *chain* is neither the cluster's current chain nor one of its predecessors.
         """
-        heir = self.current
-        while heir is not chain:
-            branch = heir.branch
+        descendant = self.current
+        while descendant is not chain:
+            branch = descendant.branch
             if branch is None or link >= branch.instance or at > branch.at:
                 return False
-            heir = branch.predecessor
+            descendant = branch.predecessor
         return True
 
-    def _new_chain(self) -> Chain:
+    def _new_chain(self) -> CheckedChain:
         def on_chosen(chosen: ChosenLink) -> None:
             if isinstance(chosen.value, Founding):
-                self.founded(chain, chosen.value)
+                self.record_bootstrap(chain, chosen.value)
             self._on_chosen(chain, chosen)
 
-        chain = Chain(invariants=self._make_invariants(on_chosen=on_chosen))
+        chain = CheckedChain(invariants=self._make_invariants(on_chosen=on_chosen))
         return chain
 
-    def _successor(self, branch: Branch) -> Chain:
+    def _new_successor(self, branch: BranchPoint) -> CheckedChain:
         chain = self._new_chain()
         chain.branch = branch
-        done = branch.predecessor.invariants.applied.model.done
-        chain.invariants.applied.model.done.update(
-            {request: how for request, how in done.items() if how.link < branch.instance}
+        executed = branch.predecessor.invariants.applied.model.applied_requests
+        chain.invariants.applied.model.applied_requests.update(
+            {
+                request: execution
+                for request, execution in executed.items()
+                if execution.link < branch.instance
+            }
         )
         return chain
 
-    def _check_above_all(self, successor: Chain) -> None:
-        first = successor.invariants.applied.model.first
+    def _check_link_numbers_increase(self, successor: CheckedChain) -> None:
+        first_link = successor.invariants.applied.model.first_link
         newest = self.current.invariants.applied.model.length
-        if first <= newest:
+        if first_link <= newest:
             raise InvariantViolation(
                 APPLIED_ONCE,
-                first,
+                first_link,
                 f"chain {successor.name} begins here, but chain {self.current.name} has reached "
                 f"link {newest}: link numbers must never repeat",
             )
 
 
-def _began(chain: Chain) -> float:
+def _branch_time(chain: CheckedChain) -> float:
     return -1.0 if chain.branch is None else chain.branch.at

@@ -18,35 +18,35 @@ from multipaxos.speed.pipelining import AcceptEarly
 from multipaxos.trace import TraceEvent, TraceObserver
 
 
-class TagWatch:
+class FirstSeenRecorder:
     """
     Records when each link's tag (its short id) was first sent or saved by a server.
 
-    The times go into *first_seen*. *began* returns the true time at which the current event began.
+    The times go into *first_seen*. *event_start_time* returns the true time at which the current event began.
     """
 
-    def __init__(self, first_seen: dict[str, float], began: Callable[[], float]) -> None:
+    def __init__(self, first_seen: dict[str, float], event_start_time: Callable[[], float]) -> None:
         self._first_seen = first_seen
-        self._began = began
+        self._event_start_time = event_start_time
 
     def sent(self, envelope: Envelope) -> None:
         """If *envelope* asks a server to accept a log entry, note that entry's tag (short id)."""
         if isinstance(envelope.message, Accept | AcceptEarly):
-            self._note(envelope.message.value)
+            self._record(envelope.message.value)
 
     def saved(self, outbox: Outbox) -> None:
         """Note the tags (short ids) of the links that this save records as accepted."""
         assert outbox.save is not None
         state = outbox.save.state
         for link in (state.acceptor.accepted_value, *(vote.value for vote in state.early_votes)):
-            self._note(link)
+            self._record(link)
 
-    def _note(self, link: Link) -> None:
+    def _record(self, link: Link) -> None:
         if (tag := tag_of(link)) and tag not in self._first_seen:
-            self._first_seen[tag] = self._began()
+            self._first_seen[tag] = self._event_start_time()
 
 
-class Transmissions:
+class MessageNumbers:
     """Numbers the messages for the trace. All copies of a message share its number."""
 
     def __init__(self) -> None:
@@ -58,7 +58,7 @@ class Transmissions:
         removed, because a duplicate may arrive at any time.
         """
 
-    def copy(self, envelope: Envelope, decoded: Envelope) -> None:
+    def share_number(self, envelope: Envelope, decoded: Envelope) -> None:
         """Give *decoded*, the receiver's copy of *envelope*, the same number as the original."""
         self._numbers[id(decoded)] = (decoded, self.number(envelope))
 

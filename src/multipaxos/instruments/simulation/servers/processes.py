@@ -19,32 +19,32 @@ from typing_extensions import override
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Answer, Outbox
 from multipaxos.chain.links import Outcome, RequestID
-from multipaxos.chain.messages import SHARED, Envelope, WhereAreYou
+from multipaxos.chain.messages import SHARED_MESSAGES, Envelope, WhereAreYou
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership
 from multipaxos.composition import check_sendable
-from multipaxos.instruments.invariants.service_steps import ServiceSteps
-from multipaxos.instruments.invariants.violation import InvariantViolation, violation_of
+from multipaxos.instruments.invariants.service_refinement import ServiceRefinementChecker
+from multipaxos.instruments.invariants.violation import InvariantViolation, violation_from_assertion
 from multipaxos.instruments.simulation.clock import Action
-from multipaxos.instruments.simulation.disks.disk import PowerCut
+from multipaxos.instruments.simulation.disks.disk import SimulatedCrash
 from multipaxos.instruments.simulation.network import LostBecause
 from multipaxos.instruments.simulation.servers.assembly import CLUSTER, ClusterAssembly
-from multipaxos.instruments.simulation.servers.audit import Audit
+from multipaxos.instruments.simulation.servers.audit import StateAudit
 from multipaxos.instruments.simulation.servers.calls import ClientCall, SimulatedRequests
-from multipaxos.instruments.simulation.servers.chains import Chain
-from multipaxos.instruments.simulation.servers.observers import TagWatch
-from multipaxos.instruments.simulation.servers.server import Equipment, SimulatedServer
+from multipaxos.instruments.simulation.servers.chains import CheckedChain
+from multipaxos.instruments.simulation.servers.observers import FirstSeenRecorder
+from multipaxos.instruments.simulation.servers.server import ReplicaSpec, SimulatedServer
 from multipaxos.instruments.simulation.servers.slots import with_slots
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.driver import Driver
-from multipaxos.runtime.monitoring.observers import Observers, calls_of, together
-from multipaxos.runtime.old_copies import OldCopyAlarm
-from multipaxos.runtime.ports import Host, Storage, StorageError
+from multipaxos.runtime.monitoring.observers import Observers, fan_out, find_listeners
+from multipaxos.runtime.ports import DriverHost, Storage, StorageError
+from multipaxos.runtime.rollback_detection import RollbackDetector
 from multipaxos.speed.pipelining import Pipelining
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Process:
+class ProcessParts:
     """
     The parts from which a new process of *server* builds its driver and its request handling.
 
@@ -54,11 +54,11 @@ class Process:
     server: SimulatedServer
     replica: BaseReplicatedValue
     storage: Storage
-    make_driver: Callable[[Host], Driver]
+    make_driver: Callable[[DriverHost], Driver]
     """
     A function that builds a driver with the simulated disk, network and clock.
 
-    Its argument, the ``Host``, holds the callbacks through which the driver reports to the server.
+    Its argument, the ``DriverHost``, holds the callbacks through which the driver reports to the server.
     """
     on_call: Callable[[RequestID, Command], None]
     """Reports a request to the checkers."""
@@ -83,14 +83,14 @@ class Processes(ClusterAssembly):
 
         *gathers_requests* makes a server handle requests from the same instant in one batch.
         """
-        self.build_service: Callable[[Process], Action] = self._build_plain_service
+        self.build_service: Callable[[ProcessParts], Action] = self._build_default_service
         """
         The function that builds the driver and the request handling for each new process.
 
         It returns another function, which starts what was built.
         """
         rate_error = self.settings.clock_rate_error
-        audit = Audit(self.chains, self.servers, lambda: self.time.now, rate_error)
+        audit = StateAudit(self.chains, self.servers, lambda: self.time.now, rate_error)
         self.audit = audit if audited else None
         """The checks of the servers' internal state; None unless *audited* was true."""
 
@@ -128,7 +128,7 @@ class Processes(ClusterAssembly):
         def end() -> None:
             assert driver is not None
             driver.stop()
-            self._end(server, "stopped")
+            self._end_process(server, "stopped")
 
         if driver is not None:
             server.gate.run(end)
@@ -137,7 +137,7 @@ class Processes(ClusterAssembly):
         """End the process of *uid* at once, as ``kill -9`` does: memory is lost, the disk stays."""
         server = self.servers[uid]
         if server.up:
-            self._end(server, "crashed")
+            self._end_process(server, "crashed")
 
     def fail_power(self, uid: PeerID, *, amount: float = 0.0) -> None:
         """
@@ -147,14 +147,14 @@ class Processes(ClusterAssembly):
         """
         self.crash(uid)
         server = self.servers[uid]
-        lost = server.disk.lose_power(amount)
-        if lost:
-            server.trace.record("disk", {"fault": lost})
+        damage = server.disk.lose_power(amount)
+        if damage:
+            server.trace.record("disk", {"fault": damage})
 
     def pause(self, uid: PeerID) -> None:
         """Stop the process of *uid* for a while: its events wait, its clock goes on."""
         server = self.servers[uid]
-        server.gate.closed = True
+        server.gate.is_paused = True
         server.trace.record("paused", {})
 
     def resume(self, uid: PeerID) -> None:
@@ -162,7 +162,7 @@ class Processes(ClusterAssembly):
         server = self.servers[uid]
         server.trace.record("resumed", {})
         server.stalled = False
-        server.gate.open()
+        server.gate.resume()
 
     def live(self) -> list[SimulatedServer]:
         """Return the servers that are up."""
@@ -172,9 +172,9 @@ class Processes(ClusterAssembly):
         """Return the servers that have not been disabled by an operator."""
         return [uid for uid, server in self.servers.items() if server.is_enabled]
 
-    def chain_of(self, server: SimulatedServer) -> Chain:
+    def chain_of(self, server: SimulatedServer) -> CheckedChain:
         """Return the replicated log that the running *server* has, or is about to create."""
-        return self.chains.of(server.uid, server.replica.chain_id)
+        return self.chains.lookup(server.uid, server.replica.chain_id)
 
     def trusting(self) -> list[PeerID]:
         """Return the servers that believe they hold the leader's lease, and so may read locally."""
@@ -187,15 +187,15 @@ class Processes(ClusterAssembly):
         If :attr:`is_manual` is true, the message is held until it is delivered explicitly.
         """
         rollback = self.servers[envelope.sender].disk.rollback
-        if rollback and not rollback.is_caught and type(envelope.message) is not WhereAreYou:
-            rollback.has_run = True
-        if type(envelope.message) not in SHARED:
+        if rollback and not rollback.is_detected and type(envelope.message) is not WhereAreYou:
+            rollback.has_run_undetected = True
+        if type(envelope.message) not in SHARED_MESSAGES:
             check_sendable(self.servers[envelope.sender].replica, envelope.message)
         if self.audit is not None:
-            self.audit.sent(envelope)
+            self.audit.check_message(envelope)
         if self.is_manual:
             self.manual.held.append(envelope)
-        elif self.addresses.are_real and not self.addresses.post(envelope):
+        elif self.addresses.are_enabled and not self.addresses.encode(envelope):
             self.dropped(envelope, LostBecause.ADDRESS)
         else:
             self.network.send(envelope)
@@ -204,7 +204,7 @@ class Processes(ClusterAssembly):
 
     def _start(self, server: SimulatedServer) -> None:
         disk = server.disk
-        observer = self._observer_of(server)
+        observer = self._make_observer(server)
         try:
             storage = disk.open()
             state = storage.load()
@@ -213,26 +213,26 @@ class Processes(ClusterAssembly):
             server.halted = str(error)
             server.trace.halted(server.halted)
             return
-        self._expect_stray_chain(server.uid)
+        self._expect_unrelated_chain(server.uid)
         server.starts += 1
         server.halted = None
         server.trace.started(memory=state is not None)
-        survived, disk.survived = disk.survived, None
-        if survived is not None:
+        recovered_outbox, disk.recovered_outbox = disk.recovered_outbox, None
+        if recovered_outbox is not None:
             # The previous process died during a save that still reached the disk. Report that save
             # now, because the observers have not seen it yet.
-            observer.saved(survived)
-        equipment = self.equipment.get(server.uid) or Equipment(self.replica_class, self.settings)
-        kind: Any = equipment.replica_class
+            observer.saved(recovered_outbox)
+        spec = self.equipment.get(server.uid) or ReplicaSpec(self.replica_class, self.settings)
+        replica_class: Any = spec.replica_class
         # Add __slots__ to the replica's class for speed, but only with the standard driver. A
         # custom driver class may read vars() of the replica, which slots would leave empty.
         if self.has_real_requests and self.driver_class is Driver:
-            kind = with_slots(kind)
-        replica = kind(
+            replica_class = with_slots(replica_class)
+        replica = replica_class(
             membership=Membership(
                 cluster=CLUSTER, uid=server.uid, servers=self.listed_by(server.uid)
             ),
-            settings=equipment.settings,
+            settings=spec.settings,
             machine=self.machine,
             state=state,
             rng=Random(f"{self.seed}/{server.uid}/{server.starts}"),
@@ -241,25 +241,25 @@ class Processes(ClusterAssembly):
             server.backup = None
         replica.backup = replica.backup or server.backup
         if self.audit is not None:
-            self.audit.started(server)
+            self.audit.check_start(server)
             self.audit.watch_learner(replica)
-        self.invariants.quorums.choose(server.uid, replica.choose_quorums)
+        self.invariants.quorums.set_policy(server.uid, replica.choose_quorums)
         start = self.build_service(
-            Process(
+            ProcessParts(
                 server=server,
                 replica=replica,
                 storage=storage,
                 make_driver=partial(self._make_driver, server, replica, storage, observer),
-                on_call=partial(self._called, server),
-                on_return=partial(self._answered, server),
+                on_call=partial(self._on_call, server),
+                on_return=partial(self._on_answer, server),
             )
         )
-        if disk.cut or disk.fails:
+        if disk.crash_point or disk.fails_next_save:
             server.note_outboxes()
-        together(calls_of("process_began", self.observers))(server)
+        fan_out(find_listeners("process_began", self.observers))(server)
         server.gate.run(start)
 
-    def _build_plain_service(self, process: Process) -> Action:
+    def _build_default_service(self, process: ProcessParts) -> Action:
         """
         Build the driver for *process*, and return the function that starts the driver.
 
@@ -270,7 +270,7 @@ class Processes(ClusterAssembly):
         clients' requests and passes them to the driver.
         """
         server = process.server
-        host = Host(
+        host = DriverHost(
             on_answer=lambda answer: process.on_return(answer.request_id, answer.outcome),
             on_halt=lambda _reason: None,
         )
@@ -280,7 +280,7 @@ class Processes(ClusterAssembly):
             f"{server.uid}{server.starts}",
             process.replica,
             server.clock,
-            gathers=self.gathers_requests,
+            batches_requests=self.gathers_requests,
             on_call=process.on_call,
             on_return=process.on_return,
         )
@@ -289,7 +289,7 @@ class Processes(ClusterAssembly):
                 host,
                 on_answer=requests.answer,
                 on_idle=requests.resume,
-                on_changes=requests.change_log.take,
+                on_changes=requests.change_log.record,
             )
         )
         return requests.driver.start
@@ -300,15 +300,15 @@ class Processes(ClusterAssembly):
         replica: BaseReplicatedValue,
         storage: Storage,
         observer: Observers,
-        host: Host,
+        host: DriverHost,
     ) -> Driver:
         connect = self.addresses.connect(replica, server.ask_where)
         server.driver = self.driver_class(
             replica,
             host=replace(
                 host,
-                on_halt=partial(self._halted, server),
-                on_charter=together([connect, host.on_charter]),
+                on_halt=partial(self._on_halted, server),
+                on_cluster_config=fan_out([connect, host.on_cluster_config]),
                 stopwatch=lambda: server.disk.busy_seconds,
             ),
             storage=storage,
@@ -316,14 +316,16 @@ class Processes(ClusterAssembly):
             clock=server.clock,
             observer=observer,
             worker=server.worker,
-            alarm=self._alarm_of(server, replica),
+            rollback_detector=self._make_rollback_detector(server, replica),
         )
         return server.driver
 
-    def _alarm_of(self, server: SimulatedServer, replica: BaseReplicatedValue) -> OldCopyAlarm:
-        alarm = OldCopyAlarm(
+    def _make_rollback_detector(
+        self, server: SimulatedServer, replica: BaseReplicatedValue
+    ) -> RollbackDetector:
+        detector = RollbackDetector(
             replica,
-            run=f"run-{server.starts}",
+            run_id=f"run-{server.starts}",
             saves=server.disk.file_saves,
             # A starting server normally waits for its peers to confirm that its disk is not an
             # outdated copy. Skip that wait in a hand-written scenario, where time stands still and
@@ -331,13 +333,13 @@ class Processes(ClusterAssembly):
             wait_seconds=0.0 if self.is_manual else replica.settings.rejoin_seconds,
         )
         is_first = self.is_founded and server.starts == 1 and not server.disk.life
-        if is_first and not self.addresses.are_real:
+        if is_first and not self.addresses.are_enabled:
             # The simulation pretends that the cluster was already running. So this first start is
             # not a real one, and the server need not check whether its disk is an outdated copy.
-            alarm.suspect = None
-        return alarm
+            detector.unverified_count = None
+        return detector
 
-    def _observer_of(self, server: SimulatedServer) -> Observers:
+    def _make_observer(self, server: SimulatedServer) -> Observers:
         """Return an observer that reports a new process's actions to the trace and the checkers."""
         uid, on_disk = server.uid, self.chains.on_disk
         check = on_disk(uid, server.disk.state).invariants.observer(uid)
@@ -348,7 +350,7 @@ class Processes(ClusterAssembly):
             before = check.before
             if before is not None and state.founding and state.founding is before.founding:
                 if state.birth != before.birth and self.audit is not None:
-                    self.audit.began_life(server, before)
+                    self.audit.check_new_incarnation(server, before)
                 check.saved(outbox)
             else:
                 check.cluster = on_disk(uid, state).invariants
@@ -356,31 +358,35 @@ class Processes(ClusterAssembly):
                 # Look up the chain again, because a vote in this save may have just created it.
                 on_disk(uid, state)
             if self.audit is not None:
-                self.audit.saved(server, outbox)
+                self.audit.check_save(server, outbox)
             # Let a planned crash happen here, after the checkers have seen the save and before any
             # message is sent.
-            server.disk.die_if_due()
+            server.disk.crash_if_due()
 
         def check_delivered(envelope: Envelope) -> None:
-            if type(envelope.message) in ServiceSteps.HEARD:
+            if type(envelope.message) in ServiceRefinementChecker.CHECKED_ON_DELIVERY:
                 check.delivered(envelope)
                 if self.audit is not None:
-                    self.audit.steps_of(uid, envelope.chain_id).delivered(envelope)
+                    self.audit.spec_checker(uid, envelope.chain_id).on_delivery(envelope)
 
         others = list(self.observers)
         if issubclass(self.class_of(uid), Pipelining):
-            others.append(TagWatch(self.tags_first_seen, partial(self._event_began, server)))
+            others.append(
+                FirstSeenRecorder(self.tags_first_seen, partial(self._event_start_time, server))
+            )
         # Put the trace before the checks, so that it also records an event that fails a check.
         earlier = (server.trace, *others) if server.trace.sinks else others
         checks = SimpleNamespace(
             sent=check.sent,
-            saved=partial(_told_if_wrong, earlier, check_saved) if self.traced else check_saved,
+            saved=partial(_check_and_trace_failure, earlier, check_saved)
+            if self.traced
+            else check_saved,
             timer_set=server.note_timer,
             delivered=check_delivered,
         )
         return Observers(*earlier, checks)
 
-    def _expect_stray_chain(self, uid: PeerID) -> None:
+    def _expect_unrelated_chain(self, uid: PeerID) -> None:
         """
         Prepare the checkers for a second, unrelated chain, if the server *uid* could create one.
 
@@ -389,16 +395,16 @@ class Processes(ClusterAssembly):
         """
         if not self.expects_stray_chains:
             return
-        states = {each: server.disk.state for each, server in self.servers.items()}
-        blank = [each for each, state in states.items() if state is None or state.is_blank]
+        states = {peer: server.disk.state for peer, server in self.servers.items()}
+        blank = [peer for peer, state in states.items() if state is None or state.is_blank]
         if {*self.listed_by(uid)} <= {*blank}:
-            members = [each for each, state in states.items() if state and state.founding]
-            self.chains.expect_founding([*blank, *members])
+            members = [peer for peer, state in states.items() if state and state.founding]
+            self.chains.expect_bootstrap([*blank, *members])
 
     @override
-    def _perform(self, server: SimulatedServer, event: Action | Envelope) -> None:
+    def _handle_event(self, server: SimulatedServer, event: Action | Envelope) -> None:
         driver = server.driver
-        server.clock.in_event = True
+        server.clock.is_handling_event = True
         self.acting = server.uid
         try:
             if not isinstance(event, Envelope):
@@ -408,15 +414,15 @@ class Processes(ClusterAssembly):
         except AssertionError as error:
             if not self.tolerant:
                 raise
-            self._found_out(server, error)
-        except PowerCut:
+            self._halt_on_assertion(server, error)
+        except SimulatedCrash:
             if driver is not None and server.driver is driver:
                 loses_power, server.loses_power = server.loses_power, False
                 if loses_power:
-                    self.fail_power(server.uid, amount=server.disk.amount)
+                    self.fail_power(server.uid, amount=server.disk.written_fraction)
                 else:
                     self.crash(server.uid)
-        server.clock.in_event = False
+        server.clock.is_handling_event = False
         if driver is not None and server.driver is driver:
             self._check_after_event(server, driver)
         if server.stalled:
@@ -437,7 +443,7 @@ class Processes(ClusterAssembly):
         saved, replica = server.disk.state, server.replica
         if saved is not None and saved.founding and saved.chain_id == replica.chain_id:
             checks = self.chains.on_disk(server.uid, saved).invariants
-            checks.run_check(checks.applied.position, server.uid, replica.instance)
+            checks.run_check(checks.applied.check_position, server.uid, replica.instance)
 
     def _check_leases(self, server: SimulatedServer) -> None:
         """
@@ -450,41 +456,47 @@ class Processes(ClusterAssembly):
         replica = server.replica
         if replica.lease is None:
             if self.audit is not None:
-                self.audit.after_event(server)
+                self.audit.check_follower_lease(server)
             return
-        seen = (replica.instance, server.timers.get(replica.lease), replica.paxos.proposal_id)
-        if seen == server.lease_seen:
+        lease_state = (
+            replica.instance,
+            server.timers.get(replica.lease),
+            replica.paxos.proposal_id,
+        )
+        if lease_state == server.lease_seen:
             return
-        server.lease_seen = seen
+        server.lease_seen = lease_state
         invariants = self.chain_of(server).invariants
-        invariants.run_check(invariants.leases.look, server.uid, lambda: server.trusts_lease)
+        invariants.run_check(
+            invariants.leases.check_server, server.uid, lambda: server.trusts_lease
+        )
         if self.audit is not None and server.trusts_lease:
-            self.audit.trusts(server)
+            self.audit.check_master_lease(server)
 
-    def _end(self, server: SimulatedServer, kind: str) -> None:
+    def _end_process(self, server: SimulatedServer, kind: str) -> None:
         assert server.driver is not None
         server.trace.record(kind, {})
         server.worker.close()
         server.driver.stop()
         server.stalled = False
-        self._halted(server, server.halted)
+        self._on_halted(server, server.halted)
 
-    def _halted(self, server: SimulatedServer, reason: str | None) -> None:
+    def _on_halted(self, server: SimulatedServer, reason: str | None) -> None:
         server.halted = reason
         server.driver = server.requests = None
         server.clock.cancel_all()
-        server.gate.forget()
+        server.gate.reset()
         # The messages that the server had not read yet do not count as delivered.
         self.network.delivered -= len(server.mail)
         server.mail.clear()
         server.disk.release()
-        together(calls_of("process_ended", self.observers))(server)
+        fan_out(find_listeners("process_ended", self.observers))(server)
 
-    def _found_out(self, server: SimulatedServer, error: AssertionError) -> None:
+    def _halt_on_assertion(self, server: SimulatedServer, error: AssertionError) -> None:
         """Halt *server* because one of its own assertions failed."""
-        self._violated(violation_of(error))
+        self._record_violation(violation_from_assertion(error))
         server.trace.halted(str(error))
-        self._halted(server, str(error))
+        self._on_halted(server, str(error))
 
     def _stall(self, server: SimulatedServer, seconds: float) -> None:
         driver = server.driver
@@ -494,12 +506,12 @@ class Processes(ClusterAssembly):
             return
         self.pause(server.uid)
         server.stalled = True
-        server.clock.in_event = False
+        server.clock.is_handling_event = False
         self.time.run_until(self.time.now + seconds)
         if server.driver is not driver:
             # Killed while stalled: the rest of the event never happens.
-            raise PowerCut
-        server.clock.in_event = True
+            raise SimulatedCrash
+        server.clock.is_handling_event = True
         self.acting = server.uid
 
     @override
@@ -507,35 +519,35 @@ class Processes(ClusterAssembly):
         server = self.servers[envelope.receiver]
         if server.driver is None:
             return False
-        if server.gate.closed:
+        if server.gate.is_paused:
             if not server.mail:
-                server.gate.run(partial(self._read_mail, server))
+                server.gate.run(partial(self._deliver_queued, server))
             server.mail.append(envelope)
-        elif self.addresses.are_real:
+        elif self.addresses.are_enabled:
             server.mail.append(envelope)
-            self._perform(server, partial(self._read_mail, server))
+            self._handle_event(server, partial(self._deliver_queued, server))
         else:
-            self._perform(server, envelope)
+            self._handle_event(server, envelope)
         return True
 
-    def _read_mail(self, server: SimulatedServer) -> None:
+    def _deliver_queued(self, server: SimulatedServer) -> None:
         """Deliver all messages that are queued for *server* in one batch."""
-        mail, server.mail = server.mail, []
+        queued, server.mail = server.mail, []
         assert server.driver is not None, "a process that ended has no mail"
-        if self.addresses.are_real:
-            mail = [opened for envelope in mail if (opened := self._open(envelope))]
-        if mail:
-            server.driver.receive(*mail)
+        if self.addresses.are_enabled:
+            queued = [decoded for envelope in queued if (decoded := self._decode(envelope))]
+        if queued:
+            server.driver.receive(*queued)
 
-    def _open(self, envelope: Envelope) -> Envelope | None:
-        opened = self.addresses.collect(envelope)
-        if opened is None:
+    def _decode(self, envelope: Envelope) -> Envelope | None:
+        decoded = self.addresses.decode(envelope)
+        if decoded is None:
             self.dropped(envelope, LostBecause.ADDRESS)
         elif self.traced:
-            self.transmissions.copy(envelope, opened)
-        return opened
+            self.transmissions.share_number(envelope, decoded)
+        return decoded
 
-    def _called(self, server: SimulatedServer, request_id: RequestID, command: Command) -> None:
+    def _on_call(self, server: SimulatedServer, request_id: RequestID, command: Command) -> None:
         if request_id not in self.calls:
             # Keep the time of the first attempt. A proxy may retry a request at another server
             # while the first server can still answer it.
@@ -548,7 +560,7 @@ class Processes(ClusterAssembly):
             )
             server.trace.called(request_id, command)
 
-    def _answered(self, server: SimulatedServer, request_id: RequestID, outcome: Outcome) -> None:
+    def _on_answer(self, server: SimulatedServer, request_id: RequestID, outcome: Outcome) -> None:
         call = self.calls.get(request_id) or self.own_calls[request_id]
         chain = self.chain_of(server)
         earlier = call.outcome if call.chain is chain else None
@@ -557,7 +569,7 @@ class Processes(ClusterAssembly):
             server.trace.returned(request_id, call.command, outcome)
         chain.invariants.check_return(server.uid, call.command, answer, earlier=earlier)
         if self.audit is not None:
-            self.audit.answered(server, call, outcome)
+            self.audit.check_answer(server, call, outcome)
         if call.outcome is None:
             call.chain = chain
             call.outcome = outcome
@@ -566,7 +578,7 @@ class Processes(ClusterAssembly):
             call.on_return()
 
 
-def _told_if_wrong(
+def _check_and_trace_failure(
     observers: Iterable[object], check: Callable[[Outbox], None], outbox: Outbox
 ) -> None:
     """Let *check* see a save. If that ends the run, the *observers* hear of the steps to blame."""

@@ -14,7 +14,7 @@ from multipaxos.chain.links import Backup
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Settings
-from multipaxos.instruments.simulation.clock import Gate, SimulatedClock
+from multipaxos.instruments.simulation.clock import PauseGate, SimulatedClock
 from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.instruments.simulation.servers.calls import SimulatedRequests
 from multipaxos.runtime.driver import Driver
@@ -23,7 +23,7 @@ from multipaxos.trace import TraceObserver
 
 
 @dataclass(frozen=True, slots=True)
-class Equipment:
+class ReplicaSpec:
     """What a server is started with: the class of its protocol object, and its settings."""
 
     replica_class: type[BaseReplicatedValue]
@@ -31,7 +31,7 @@ class Equipment:
 
 
 @dataclass
-class SimulatedWorker:
+class SimulatedSaveThread:
     """
     A stand-in for the thread in which a server saves while its disk is slow.
 
@@ -67,10 +67,10 @@ class SimulatedServer:
 
     uid: PeerID
     disk: SimulatedDisk
-    gate: Gate
+    gate: PauseGate
     clock: SimulatedClock
     trace: TraceObserver
-    worker: SimulatedWorker
+    worker: SimulatedSaveThread
     starts: int = 0
     is_enabled: bool = True
     """False while an operator keeps the server down."""
@@ -120,7 +120,7 @@ class SimulatedServer:
     def event_began(self) -> float:
         """The clock reading at the start of the current event. The server must be up."""
         assert self.driver is not None, f"{self.uid} is down"
-        return self.driver.event_began
+        return self.driver.event_started_at
 
     @property
     def trusts_lease(self) -> bool:
@@ -152,7 +152,7 @@ class SimulatedServer:
 
     def note_timer(self, timer: Timer, _seconds: float) -> None:
         """Record the serial number that the clock has just assigned to *timer*."""
-        self.timers[timer] = self.clock.last_call
+        self.timers[timer] = self.clock.last_call_id
 
     def note_outboxes(self) -> None:
         """
@@ -166,9 +166,9 @@ class SimulatedServer:
             return
         take_outbox = driver.replica.take_outbox
 
-        def take_and_note() -> Outbox:
+        def take_and_record() -> Outbox:
             outbox = take_outbox()
-            disk.in_flight = outbox if outbox.save is not None else None
+            disk.in_flight_outbox = outbox if outbox.save is not None else None
             return outbox
 
-        vars(driver.replica)["take_outbox"] = take_and_note
+        vars(driver.replica)["take_outbox"] = take_and_record

@@ -16,10 +16,10 @@ from multipaxos.composition import compose, strategy_names, throwaway_server
 @lru_cache
 def with_slots(replica_class: type) -> type[BaseReplicatedValue]:
     """Return a subclass of *replica_class* with slots for the standard mixins' attributes."""
-    names = [name for name in _usual_attributes() if not hasattr(replica_class, name)]
+    names = [name for name in _standard_attributes() if not hasattr(replica_class, name)]
     return type(replica_class.__name__, (replica_class,), {"__slots__": names})
 
 
 @cache
-def _usual_attributes() -> tuple[str, ...]:
+def _standard_attributes() -> tuple[str, ...]:
     return tuple(vars(throwaway_server(compose(strategy_names(master=True)), ("A",))))

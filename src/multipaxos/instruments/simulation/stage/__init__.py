@@ -9,11 +9,11 @@ from collections.abc import Callable
 
 from multipaxos.instruments.simulation.stage.base import BadCommandError, StageBase, Step
 from multipaxos.instruments.simulation.stage.clients import ClientCommands
-from multipaxos.instruments.simulation.stage.expecting import ExpectCommand
+from multipaxos.instruments.simulation.stage.expectations import ExpectCommand
 from multipaxos.instruments.simulation.stage.messages import MessageCommands
-from multipaxos.instruments.simulation.stage.passing import TimeCommands
 from multipaxos.instruments.simulation.stage.servers import ServerCommands
 from multipaxos.instruments.simulation.stage.settings import SettingCommands
+from multipaxos.instruments.simulation.stage.time_commands import TimeCommands
 
 __all__ = ["COMMANDS", "SETTINGS", "BadCommandError", "Stage", "Step"]
 
@@ -29,7 +29,7 @@ class Stage(
     """The stage with all its script commands, which :data:`COMMANDS` lists."""
 
 
-def _commands_of(*groups: type[StageBase]) -> dict[str, Callable[[Stage, str], None]]:
+def _collect_commands(*groups: type[StageBase]) -> dict[str, Callable[[Stage, str], None]]:
     """Return the public methods of the classes in *groups*, keyed by their names in scripts."""
     return {
         name.rstrip("_").replace("_", "-"): method
@@ -39,10 +39,10 @@ def _commands_of(*groups: type[StageBase]) -> dict[str, Callable[[Stage, str], N
     }
 
 
-COMMANDS = _commands_of(*Stage.__bases__)
+COMMANDS = _collect_commands(*Stage.__bases__)
 """The commands by name; the docstring of each shows how it is written."""
 
-SETTINGS = frozenset(_commands_of(SettingCommands))
+SETTINGS = frozenset(_collect_commands(SettingCommands))
 """The names of the commands that configure the cluster. They must precede all other commands."""
 
 Stage.commands = COMMANDS

@@ -9,7 +9,7 @@ from typing import Any, ClassVar
 from composable_paxos import PeerID
 from multipaxos.chain.messages import CatchUp
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.disks.disk import Copy
+from multipaxos.instruments.simulation.disks.disk import DiskImage
 from multipaxos.instruments.simulation.manual_network import ManualNetwork
 from multipaxos.instruments.simulation.stage.narration import narrate
 from multipaxos.instruments.simulation.stage.setup import Setup
@@ -74,27 +74,27 @@ class StageBase:
         ``after 3s crash A``, there is no separate entry ``crash A``.
         """
         self.steps_taken: list[Step] = []
-        self._copies: dict[PeerID, Copy] = {}
+        self._disk_images: dict[PeerID, DiskImage] = {}
         """The copies of state files that the command ``backup`` has made."""
         self._tolerant = tolerant
         self._on_step = on_step
-        self._started: SimulatedCluster | None = None
-        self._told = 0
+        self._cluster: SimulatedCluster | None = None
+        self._narrated_events = 0
         """The number of trace events that have been narrated."""
-        self._told_time = 0.0
-        self._depth = 0
+        self._narrated_time = 0.0
+        self._nesting_depth = 0
         """How many commands are running. A command scheduled by ``after`` runs inside another."""
 
     @property
     def begun(self) -> bool:
         """Whether the cluster has been built. From then on, the script cannot change settings."""
-        return self._started is not None
+        return self._cluster is not None
 
     @property
     def cluster(self) -> SimulatedCluster:
         """The simulated cluster. It does not exist while the script has run only settings."""
-        assert self._started is not None, "no command may use the cluster before it is built"
-        return self._started
+        assert self._cluster is not None, "no command may use the cluster before it is built"
+        return self._cluster
 
     @property
     def delivery(self) -> ManualNetwork:
@@ -111,9 +111,9 @@ class StageBase:
         verb, _, rest = command.partition(" ")
         method = self.commands.get(verb)
         if method is None:
-            shown = verb if len(verb) <= SHOWN_LENGTH_MAX else f"{verb[:SHOWN_LENGTH_MAX]}..."
+            truncated = verb if len(verb) <= SHOWN_LENGTH_MAX else f"{verb[:SHOWN_LENGTH_MAX]}..."
             raise BadCommandError(
-                f"{shown!r} is not a command; the commands are: {', '.join(self.commands)}"
+                f"{truncated!r} is not a command; the commands are: {', '.join(self.commands)}"
             )
         if verb in self.settings:
             if self.begun:
@@ -122,122 +122,126 @@ class StageBase:
             self.begin()
             if verb not in self.silent:
                 self.lines.append(f"> {command}")
-        is_outermost = self._depth == 0
+        is_outermost = self._nesting_depth == 0
         if is_outermost:
             self.performed.append(command)
-        self._depth += 1
+        self._nesting_depth += 1
         try:
             method(self, rest.strip())
         finally:
-            self._depth -= 1
+            self._nesting_depth -= 1
         if is_outermost and verb not in self.settings:
-            self._note_step(command, whole=True)
-        self._tell()
+            self._record_step(command, whole=True)
+        self._narrate_new_events()
 
     def begin(self) -> None:
         """Build and start the cluster, if it has not been built yet."""
-        if self._started is not None:
+        if self._cluster is not None:
             return
         try:
-            self._started = self.setup.build(tolerant=self._tolerant)
-            self.setup.start(self._started)
+            self._cluster = self.setup.build(tolerant=self._tolerant)
+            self.setup.start(self._cluster)
         except ValueError as error:
             # The script's settings are inconsistent: for example, the quorums do not overlap.
-            self._started = None
+            self._cluster = None
             raise BadCommandError(str(error)) from error
-        self._started.invariants.run_check(self._started.invariants.quorums.check)
+        self._cluster.invariants.run_check(self._cluster.invariants.quorums.check_intersection)
         if self.setup.founded:
             # Send the first log entry to the newcomers, the servers that are not members yet. (A
             # real server would get that entry only when it is added as a member.) Then leave the
             # events of the startup out of the narration: they are the same in every scenario.
-            self._greet_newcomers(self._started)
-            first = self._started.servers[self.setup.servers[0]]
+            self._deliver_newcomer_messages(self._cluster)
+            first = self._cluster.servers[self.setup.servers[0]]
             assert first.driver is not None, "all servers were started"
             assert first.replica.founding is not None, "the chain is founded"
             link_0 = CatchUp(founding=first.replica.founding, snapshot=first.replica.snapshot)
             for uid in self.setup.newcomers:
                 first.driver.run(first.replica.send, uid, link_0)
-            self._greet_newcomers(self._started)
-            self._started.manual.held.clear()
-            self._told = len(self._started.trace.events)
-        self._tell()
+            self._deliver_newcomer_messages(self._cluster)
+            self._cluster.manual.held.clear()
+            self._narrated_events = len(self._cluster.trace.events)
+        self._narrate_new_events()
 
-    def _greet_newcomers(self, cluster: SimulatedCluster) -> None:
+    def _deliver_newcomer_messages(self, cluster: SimulatedCluster) -> None:
         manual, newcomers = cluster.manual, {*self.setup.newcomers}
-        while theirs := [e for e in manual.held if newcomers & {e.sender, e.receiver}]:
-            manual.deliver(theirs[0])
+        while envelopes := [
+            envelope for envelope in manual.held if newcomers & {envelope.sender, envelope.receiver}
+        ]:
+            manual.deliver(envelopes[0])
 
     # -- helpers for the commands ------------------------------------------------------------------
 
-    def _step(self, command: str) -> None:
+    def _record_partial_step(self, command: str) -> None:
         """Record that one step has finished. *command* is a script line that repeats the step."""
-        if self._depth == 1:
-            self._note_step(command, whole=False)
+        if self._nesting_depth == 1:
+            self._record_step(command, whole=False)
 
-    def _note_step(self, command: str, *, whole: bool) -> None:
+    def _record_step(self, command: str, *, whole: bool) -> None:
         events, line = len(self.events), len(self.performed) - 1
         self.steps_taken.append(Step(events=events, line=line, command=command, whole=whole))
         self._on_step()
 
-    def _tell(self) -> None:
-        if self._started is None:
+    def _narrate_new_events(self) -> None:
+        if self._cluster is None:
             return
-        events = self._started.trace.events
-        for event in events[self._told :]:
+        events = self._cluster.trace.events
+        for event in events[self._narrated_events :]:
             line = narrate(event)
             if line is not None:
-                self._tell_time(event.seconds)
+                self._narrate_time(event.seconds)
                 self.lines.append(f"  {line}")
-        self._told = len(events)
-        self._tell_time(self._started.time.now)
+        self._narrated_events = len(events)
+        self._narrate_time(self._cluster.time.now)
 
-    def _tell_time(self, seconds: float) -> None:
-        if round(seconds, 3) != self._told_time:
-            self._told_time = round(seconds, 3)
-            self.lines.append(f"  -- {self._told_time:.3f} s")
+    def _narrate_time(self, seconds: float) -> None:
+        if round(seconds, 3) != self._narrated_time:
+            self._narrated_time = round(seconds, 3)
+            self.lines.append(f"  -- {self._narrated_time:.3f} s")
 
     # -- parsing a command's arguments -------------------------------------------------------------
 
-    def _uid(self, uid: str) -> PeerID:
+    def _parse_uid(self, uid: str) -> PeerID:
         if uid not in self.cluster.servers:
             servers = ", ".join(self.cluster.uids)
             raise BadCommandError(f"{uid!r} is not a server; the servers are: {servers}")
         return uid
 
-    def _pair(self, text: str, *, anyone: bool = False) -> tuple[str, str]:
+    def _parse_pair(self, text: str, *, allow_wildcard: bool = False) -> tuple[str, str]:
         sender, arrow, receiver = text.partition("->")
         if not arrow:
             raise BadCommandError(f"{text!r} is not a pair: write SENDER->RECEIVER")
         for uid in (sender, receiver):
-            if not (anyone and uid == "*"):
-                self._uid(uid)
+            if not (allow_wildcard and uid == "*"):
+                self._parse_uid(uid)
         if sender == receiver != "*":
             raise BadCommandError(f"what {sender} tells itself never travels: name two servers")
         return sender, receiver
 
-    def _seconds(self, text: str) -> float:
+    def _parse_seconds(self, text: str) -> float:
         for unit, factor in (("ms", 0.001), ("s", 1.0)):
             if text.endswith(unit):
-                seconds = self._number(text.removesuffix(unit)) * factor
+                seconds = self._parse_float(text.removesuffix(unit)) * factor
                 if seconds >= 0:
                     return seconds
                 raise BadCommandError(f"{text!r} is in the past: time only moves forward")
         raise BadCommandError(f"{text!r} is not a duration: write 3s or 250ms")
 
-    def _number(self, text: str) -> float:
+    def _parse_float(self, text: str) -> float:
         with suppress(ValueError):
             number = float(text)
             if isfinite(number):
                 return number
         raise BadCommandError(f"{text!r} is not a number")
 
-    def _count(self, text: str, least: int, most: int, what: str) -> int:
-        if text.isascii() and text.isdigit() and len(text) <= len(str(most)):
+    def _parse_int(self, text: str, minimum: int, maximum: int, description: str) -> int:
+        if text.isascii() and text.isdigit() and len(text) <= len(str(maximum)):
             number = int(text)
-            if least <= number <= most:
+            if minimum <= number <= maximum:
                 return number
-        raise BadCommandError(f"{what} is a whole number from {least} to {most}, not {text!r}")
+        raise BadCommandError(
+            f"{description} is a whole number from {minimum} to {maximum}, not {text!r}"
+        )
 
-    def _no_more(self, rest: str) -> None:
+    def _require_no_arguments(self, rest: str) -> None:
         if rest:
             raise BadCommandError(f"nothing may follow here, not even {rest!r}")

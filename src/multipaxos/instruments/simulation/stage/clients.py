@@ -27,15 +27,15 @@ class ClientCommands(StageBase):
         words = rest.split()
         match words:
             case [uid, value]:
-                self._ask(uid, ("SET", value), None)
+                self._submit(uid, ("SET", value), None)
             case [uid, value, "as", request]:
-                self._ask(uid, ("SET", value), request)
+                self._submit(uid, ("SET", value), request)
             case _:
                 raise BadCommandError("write: propose SERVER VALUE, or: ... as CLIENT/SEQUENCE")
 
     def read(self, rest: str) -> None:
         """``read A``: a new client asks server A for the stored value."""
-        self._ask(rest, ("GET",), None)
+        self._submit(rest, ("GET",), None)
 
     def ask(self, rest: str) -> None:
         """
@@ -52,59 +52,63 @@ class ClientCommands(StageBase):
                 command = (name.upper(), *arguments)
             case _:
                 raise BadCommandError("write: ask SERVER COMMAND, or: ... as CLIENT/SEQUENCE")
-        self._ask(uid, command, request)
+        self._submit(uid, command, request)
 
     def add(self, rest: str) -> None:
         """``add D``: add server D to the cluster; ``add D at B``: ask server B to do so."""
-        self._change("ADD", rest, 1, "add D, or: add D at B")
+        self._change_membership("ADD", rest, 1, "add D, or: add D at B")
 
     def remove(self, rest: str) -> None:
         """``remove B``: take B out of the cluster; ``remove B at A``: ask server A to do so."""
-        self._change("REMOVE", rest, 1, "remove B, or: remove B at A")
+        self._change_membership("REMOVE", rest, 1, "remove B, or: remove B at A")
 
     def replace(self, rest: str) -> None:
         """``replace B E``: swap member B for server E; ``replace B E at A``: ask A to do so."""
-        self._change("REPLACE", rest, 2, "replace B E, or: replace B E at A")
+        self._change_membership("REPLACE", rest, 2, "replace B E, or: replace B E at A")
 
-    def _ask(self, uid: str, command: Command, request: str | None) -> None:
-        self._uid(uid)
-        fault = self.cluster.machine.refusal(command)
-        if fault is not None:
-            raise BadCommandError(fault)
+    def _submit(self, uid: str, command: Command, request: str | None) -> None:
+        self._parse_uid(uid)
+        error = self.cluster.machine.refusal(command)
+        if error is not None:
+            raise BadCommandError(error)
         if request is None:
             self.cluster.submit(uid, command)
             return
         client, slash, sequence = request.partition("/")
         if not slash:
             raise BadCommandError(f"{request!r} is not a request id: write CLIENT/SEQUENCE")
-        number = self._count(sequence, 0, SEQUENCE_MAX, "the sequence of a request")
-        known = next((c for c in self.cluster.calls.values() if str(c.request_id) == request), None)
-        if known is None:
+        number = self._parse_int(sequence, 0, SEQUENCE_MAX, "the sequence of a request")
+        earlier_call = next(
+            (call for call in self.cluster.calls.values() if str(call.request_id) == request), None
+        )
+        if earlier_call is None:
             self.cluster.submit(uid, command, client=client, sequence=number)
         else:
-            self.cluster.retry(known, uid)
+            self.cluster.retry(earlier_call, uid)
 
-    def _change(self, verb: str, rest: str, count: int, written: str) -> None:
+    def _change_membership(self, verb: str, rest: str, count: int, usage: str) -> None:
         """
         Request a membership change. *verb* is ADD, REMOVE or REPLACE.
 
         *rest* holds the arguments from the script: *count* server names, optionally followed by
-        ``at SERVER``. *written* shows the correct syntax, for the error message.
+        ``at SERVER``. *usage* shows the correct syntax, for the error message.
         """
         words = rest.split()
-        uids, at = words[:count], words[count:]
-        if len(uids) < count or (at and (at[0] != "at" or len(at) != len(("at", "B")))):
-            raise BadCommandError(f"write: {written}")
-        for uid in (*uids, *at[1:]):
-            self._uid(uid)
-        server = self.cluster.servers[at[1]] if at else self._first_member()
-        charter = server.replica.snapshot.charter if server.up else None
-        if charter is None:
+        uids, at_clause = words[:count], words[count:]
+        if len(uids) < count or (
+            at_clause and (at_clause[0] != "at" or len(at_clause) != len(("at", "B")))
+        ):
+            raise BadCommandError(f"write: {usage}")
+        for uid in (*uids, *at_clause[1:]):
+            self._parse_uid(uid)
+        server = self.cluster.servers[at_clause[1]] if at_clause else self._first_member()
+        membership = server.replica.snapshot.charter if server.up else None
+        if membership is None:
             raise BadCommandError(f"{server.uid} knows of no members: it is down, or has no chain")
         # The command requires two addresses for a new member: one for peers and one for clients.
         # The simulation never uses them, so they are made up.
         addresses = () if verb == "REMOVE" else (f"{uids[-1]}:7100", f"{uids[-1]}:7000")
-        command = (MULTIPAXOS, "MEMBERS", verb, str(charter.since), *uids, *addresses)
+        command = (MULTIPAXOS, "MEMBERS", verb, str(membership.since), *uids, *addresses)
         self.cluster.submit(server.uid, command)
 
     def _first_member(self) -> SimulatedServer:

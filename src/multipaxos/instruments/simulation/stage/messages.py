@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from multipaxos.chain.messages import Envelope
-from multipaxos.instruments.simulation.manual_network import NoSuchMessageError, way_of
+from multipaxos.instruments.simulation.manual_network import NoSuchMessageError, describe_envelope
 from multipaxos.instruments.simulation.stage.base import BadCommandError, StageBase
 
 DELIVERIES_MAX = 10_000
@@ -58,19 +58,19 @@ class MessageCommands(StageBase):
         selector, _, duration = rest.rpartition(" ")
         if not selector:
             raise BadCommandError("write: delay #12 500ms, or: delay A->B Accept 500ms")
-        seconds = self._seconds(duration)
+        seconds = self._parse_seconds(duration)
         for envelope in self._select(selector):
             self.delivery.delay(envelope, seconds)
 
     def hold(self, rest: str) -> None:
         """Hold back all messages, including those under way, until the script delivers them."""
-        self._no_more(rest)
+        self._require_no_arguments(rest)
         self.cluster.is_manual = True
-        self.delivery.hold()
+        self.delivery.hold_all()
 
     def flow(self, rest: str) -> None:
         """Let the network deliver messages automatically, including those held back so far."""
-        self._no_more(rest)
+        self._require_no_arguments(rest)
         self.cluster.is_manual = False
         for envelope in list(self.delivery.held):
             self.delivery.delay(envelope)
@@ -81,7 +81,7 @@ class MessageCommands(StageBase):
         seen: set[str] = set()
         for group in groups:
             for uid in group:
-                self._uid(uid)
+                self._parse_uid(uid)
             twice = seen.intersection(group)
             if twice:
                 raise BadCommandError(f"{min(twice)} is in two groups")
@@ -90,11 +90,11 @@ class MessageCommands(StageBase):
 
     def block(self, rest: str) -> None:
         """``block A->B``: let no message pass from server A to server B; B can still reach A."""
-        self.cluster.block(*self._pair(rest))
+        self.cluster.block(*self._parse_pair(rest))
 
     def heal(self, rest: str) -> None:
         """Remove all partitions and blocks, so that all servers can reach each other again."""
-        self._no_more(rest)
+        self._require_no_arguments(rest)
         self.cluster.heal()
 
     # -- internals ---------------------------------------------------------------------------------
@@ -102,8 +102,8 @@ class MessageCommands(StageBase):
     def _deliver_all(self) -> None:
         count = 0
         while (envelope := self._first_deliverable()) is not None:
-            self._tell()
-            self.lines.append(f"  > {way_of(envelope)}")
+            self._narrate_new_events()
+            self.lines.append(f"  > {describe_envelope(envelope)}")
             self._deliver(envelope)
             count += 1
             if count > DELIVERIES_MAX:
@@ -116,7 +116,7 @@ class MessageCommands(StageBase):
     def _deliver(self, envelope: Envelope) -> None:
         number = self.delivery.number(envelope)
         self.delivery.deliver(envelope)
-        self._step(f"deliver #{number}")
+        self._record_partial_step(f"deliver #{number}")
 
     def _select_each(self, selectors: str) -> Iterator[Envelope]:
         """
@@ -131,10 +131,10 @@ class MessageCommands(StageBase):
     def _select(self, selector: str) -> list[Envelope]:
         wanted = selector.strip()
         if wanted.startswith("#"):
-            number = self._count(wanted[1:], 1, NUMBER_MAX, "the number of a message")
-            return [self.delivery.find_number(number)]
+            number = self._parse_int(wanted[1:], 1, NUMBER_MAX, "the number of a message")
+            return [self.delivery.find_by_number(number)]
         pair, _, kind = wanted.partition(" ")
-        sender, receiver = self._pair(pair, anyone=True)
+        sender, receiver = self._parse_pair(pair, allow_wildcard=True)
         manual = self.cluster.manual
         if "*" not in (sender, receiver, kind):
             return [manual.find(sender, receiver, kind)]

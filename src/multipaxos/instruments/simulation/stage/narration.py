@@ -3,10 +3,10 @@
 from typing import Any
 
 from multipaxos.trace import TraceEvent
-from multipaxos.trace.words.events import EVENTS
-from multipaxos.trace.words.messages import describe_message
+from multipaxos.trace.descriptions.events import EVENT_WORDINGS
+from multipaxos.trace.descriptions.messages import describe_message
 
-HIDDEN = frozenset(
+HIDDEN_EVENTS = frozenset(
     {
         "trace",
         "delivered",
@@ -27,21 +27,23 @@ SHOWN_TIMERS = frozenset({"backoff"})
 def narrate(event: TraceEvent) -> str | None:
     """Return *event* as one line of text; None if events of its kind are not shown."""
     fields = event.fields
-    if event.kind in HIDDEN or (event.kind == "timer set" and fields["timer"] not in SHOWN_TIMERS):
+    if event.kind in HIDDEN_EVENTS or (
+        event.kind == "timer set" and fields["timer"] not in SHOWN_TIMERS
+    ):
         return None
     match event.kind:
         case "sent":
-            return f"{event.server}->{fields['receiver']} {_message(fields)}"
+            return f"{event.server}->{fields['receiver']} {_format_message(fields)}"
         case "dropped":
-            way = f"{fields['sender']}->{fields['receiver']}"
-            return f"{way} {_message(fields)}: {fields['reason']}"
+            path = f"{fields['sender']}->{fields['receiver']}"
+            return f"{path} {_format_message(fields)}: {fields['reason']}"
         case "chosen":
-            return f"*** {EVENTS['chosen'].line(fields)} ***"
+            return f"*** {EVENT_WORDINGS['chosen'].line(fields)} ***"
         case "violated":
             return f"!!! {fields['text']} !!!"
         case kind:
-            return f"{event.server} {EVENTS[kind].line(fields)}"
+            return f"{event.server} {EVENT_WORDINGS[kind].line(fields)}"
 
 
-def _message(fields: Any) -> str:
+def _format_message(fields: Any) -> str:
     return f"#{fields['instance']} {describe_message(fields['message'])}"

@@ -1,10 +1,10 @@
 """The script commands that inject server faults."""
 
 from composable_paxos import PeerID
-from multipaxos.instruments.simulation.disks.disk import Cut
+from multipaxos.instruments.simulation.disks.disk import CrashPoint
 from multipaxos.instruments.simulation.stage.base import BadCommandError, StageBase
 
-READINGS_MAX = 1000
+CLOCK_READINGS_MAX = 1000
 
 
 class ServerCommands(StageBase):
@@ -18,44 +18,44 @@ class ServerCommands(StageBase):
         disk, and kill it just before or just after that save.
         """
         uid, _, when = rest.partition(" ")
-        self._uid(uid)
+        self._parse_uid(uid)
         if not when:
             self.cluster.crash(uid)
-        elif when in (cut.value for cut in Cut):
-            self.cluster.cut_at_save(uid, Cut(when))
+        elif when in (crash_point.value for crash_point in CrashPoint):
+            self.cluster.cut_at_save(uid, CrashPoint(when))
         else:
             raise BadCommandError("write: crash B, crash B before save, or: ... after save")
 
     def restart(self, rest: str) -> None:
         """``restart B``: start server B again, with the state that is saved on its disk."""
-        self.cluster.restart(self._uid(rest))
+        self.cluster.restart(self._parse_uid(rest))
 
     def wipe(self, rest: str) -> None:
         """``wipe B``: delete the state file of server B, which must be down."""
-        self.cluster.wipe(self._down(self._uid(rest)))
+        self.cluster.wipe(self._require_down(self._parse_uid(rest)))
 
     def backup(self, rest: str) -> None:
         """``backup B``: keep a copy of the state file of server B, for a later ``restore B``."""
-        uid = self._uid(rest)
-        recent = self.cluster.servers[uid].disk.recent
+        uid = self._parse_uid(rest)
+        recent = self.cluster.servers[uid].disk.recent_images
         if not recent:
             raise BadCommandError(f"{uid} has no state file")
-        self._copies[uid] = recent[-1]
+        self._disk_images[uid] = recent[-1]
 
     def restore(self, rest: str) -> None:
         """``restore B``: put the file from ``backup B`` back on server B, which must be down."""
-        uid = self._uid(rest)
-        if uid not in self._copies:
+        uid = self._parse_uid(rest)
+        if uid not in self._disk_images:
             raise BadCommandError(f"there is no copy of the state file of {uid}: back it up first")
-        self.cluster.put_back(self._down(uid), *self._copies[uid])
+        self.cluster.put_back(self._require_down(uid), *self._disk_images[uid])
 
     def pause(self, rest: str) -> None:
         """``pause A``: freeze server A; its events are queued, and its clock keeps running."""
-        self.cluster.pause(self._uid(rest))
+        self.cluster.pause(self._parse_uid(rest))
 
     def resume(self, rest: str) -> None:
         """``resume A``: let the paused server A continue, starting with its queued events."""
-        self.cluster.resume(self._uid(rest))
+        self.cluster.resume(self._parse_uid(rest))
 
     def stall(self, rest: str) -> None:
         """
@@ -65,21 +65,21 @@ class ServerCommands(StageBase):
         """
         match rest.split():
             case [uid, duration, "at", "reading", count]:
-                self._uid(uid)
-                number = self._count(count, 1, READINGS_MAX, "the number of a reading")
-                self.cluster.stall_at_reading(uid, number, self._seconds(duration))
+                self._parse_uid(uid)
+                number = self._parse_int(count, 1, CLOCK_READINGS_MAX, "the number of a reading")
+                self.cluster.stall_at_reading(uid, number, self._parse_seconds(duration))
             case _:
                 raise BadCommandError("write: stall SERVER 12s at reading 2")
 
     def disk_full(self, rest: str) -> None:
         """``disk-full A``: fill the disk of server A, so that its next save fails."""
-        self.cluster.fill_disk(self._uid(rest))
+        self.cluster.fill_disk(self._parse_uid(rest))
 
     def disk_ok(self, rest: str) -> None:
         """``disk-ok A``: clear the faults of server A's disk, so that saves succeed again."""
-        self.cluster.mend_disk(self._uid(rest))
+        self.cluster.mend_disk(self._parse_uid(rest))
 
-    def _down(self, uid: PeerID) -> PeerID:
+    def _require_down(self, uid: PeerID) -> PeerID:
         if self.cluster.servers[uid].up:
             raise BadCommandError(f"{uid} is running: crash it first")
         return uid

@@ -11,7 +11,7 @@ from typing import Any
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import UnknownStrategyError, strategy_names
 from multipaxos.instruments.bugs import UnknownBugError, find_bug
-from multipaxos.instruments.simulation.nemesis.fault_plan import LEVELS
+from multipaxos.instruments.simulation.nemesis.fault_plan import FAULT_LEVELS
 from multipaxos.instruments.simulation.nemesis.schedule import SERVERS_MAX
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.stage.base import BadCommandError, StageBase, as_bad_command
@@ -37,11 +37,11 @@ class SettingCommands(StageBase):
 
     def seed(self, rest: str) -> None:
         """``seed 7``: set the random seed."""
-        self.setup.seed = self._count(rest, 0, SEED_MAX, "a seed")
+        self.setup.seed = self._parse_int(rest, 0, SEED_MAX, "a seed")
 
     def master(self, rest: str) -> None:
         """Let the servers elect a leader, which is called the master."""
-        self._no_more(rest)
+        self._require_no_arguments(rest)
         self.setup.master = True
 
     def with_(self, rest: str) -> None:
@@ -70,7 +70,9 @@ class SettingCommands(StageBase):
         """``quorums 3 1``: make Paxos require promises from 3 servers, and acceptance by 1."""
         match rest.split():
             case [promises, acceptances]:
-                size = partial(self._count, least=1, most=SERVERS_MAX, what="a quorum's size")
+                size = partial(
+                    self._parse_int, minimum=1, maximum=SERVERS_MAX, description="a quorum's size"
+                )
                 self.setup.quorums = size(promises), size(acceptances)
             case _:
                 raise BadCommandError("write: quorums PROMISES ACCEPTANCES")
@@ -83,12 +85,12 @@ class SettingCommands(StageBase):
 
     def newborn(self, rest: str) -> None:
         """Start the servers with empty disks, so that they must create the cluster."""
-        self._no_more(rest)
+        self._require_no_arguments(rest)
         self.setup.founded = False
 
     def automatic(self, rest: str) -> None:
         """Deliver messages automatically and without faults, as ``advance`` lets time pass."""
-        self._no_more(rest)
+        self._require_no_arguments(rest)
         self.setup.manual = False
 
     def faults(self, rest: str) -> None:
@@ -98,10 +100,10 @@ class SettingCommands(StageBase):
         "rough" is one of the fault levels in LEVELS. No message waits for the script to deliver it.
         """
         match rest.split():
-            case [level, duration] if level in LEVELS:
-                seconds = self._duration_up_to(duration)
+            case [level, duration] if level in FAULT_LEVELS:
+                seconds = self._parse_bounded_duration(duration)
             case _:
-                raise BadCommandError(f"write: faults LEVEL 20s; levels: {', '.join(LEVELS)}")
+                raise BadCommandError(f"write: faults LEVEL 20s; levels: {', '.join(FAULT_LEVELS)}")
         self.setup.faults = RunPlan(seed=0, faults=level, seconds=seconds)
         self.setup.manual = False
 
@@ -109,16 +111,18 @@ class SettingCommands(StageBase):
         """``clients 3 2 20s``: 3 clients send a total of 2 requests a second for 20 s."""
         match rest.split():
             case [count, rate, duration]:
-                number = self._count(count, 1, CLIENTS_MAX, "the number of clients")
-                often = self._number(rate)
-                seconds = self._duration_up_to(duration)
+                number = self._parse_int(count, 1, CLIENTS_MAX, "the number of clients")
+                requests_per_second = self._parse_float(rate)
+                seconds = self._parse_bounded_duration(duration)
             case _:
                 raise BadCommandError("write: clients COUNT REQUESTS-A-SECOND 20s")
-        if not 0 < often <= RATE_MAX:
+        if not 0 < requests_per_second <= RATE_MAX:
             raise BadCommandError(f"requests a second are above 0 and at most {RATE_MAX:g}")
-        if often * seconds > REQUESTS_MAX:
+        if requests_per_second * seconds > REQUESTS_MAX:
             raise BadCommandError(f"clients make at most {REQUESTS_MAX:,} requests")
-        self.setup.clients = RunPlan(seed=0, clients=number, rate=often, seconds=seconds)
+        self.setup.clients = RunPlan(
+            seed=0, clients=number, rate=requests_per_second, seconds=seconds
+        )
 
     def state(self, rest: str) -> None:
         """``state dictionary``: replicate this kind of state instead of a single value."""
@@ -131,11 +135,11 @@ class SettingCommands(StageBase):
         name, _, number = rest.partition(" ")
         if name not in Settings.__dataclass_fields__:
             raise BadCommandError(f"there is no setting {name!r}")
-        wanted = self._number(number)
-        if wanted < 0:
+        requested = self._parse_float(number)
+        if requested < 0:
             raise BadCommandError(f"a setting is 0 or more, not {number!r}")
-        value = type(getattr(Settings(), name))(wanted)
-        if value != wanted:
+        value = type(getattr(Settings(), name))(requested)
+        if value != requested:
             raise BadCommandError(f"{name} is a whole number, not {number!r}")
         changed: dict[str, Any] = {**self.setup.settings, name: value}
         with as_bad_command(ValueError):
@@ -148,16 +152,16 @@ class SettingCommands(StageBase):
         self.setup.without = tuple(dict.fromkeys(without))
         self.setup.extra = tuple(dict.fromkeys(extra))
 
-    def _duration_up_to(self, duration: str) -> float:
-        seconds = self._seconds(duration)
+    def _parse_bounded_duration(self, duration: str) -> float:
+        seconds = self._parse_seconds(duration)
         if seconds > SECONDS_MAX:
             raise BadCommandError(f"random faults and clients last at most {SECONDS_MAX:g} s")
         return seconds
 
 
 def _check_names(names: Sequence[str]) -> None:
-    twice = next((name for name in names if names.count(name) > 1), None)
-    if twice is not None:
-        raise BadCommandError(f"name each server once: {twice!r} is there more than once")
+    duplicate = next((name for name in names if names.count(name) > 1), None)
+    if duplicate is not None:
+        raise BadCommandError(f"name each server once: {duplicate!r} is there more than once")
     if len(names) > SERVERS_MAX:
         raise BadCommandError(f"there are at most {SERVERS_MAX} servers, not {len(names)}")

@@ -8,18 +8,18 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import strategy_names, with_quorums
 from multipaxos.instruments.bugs import compose_with
-from multipaxos.instruments.simulation.clock import draw_rates
+from multipaxos.instruments.simulation.clock import random_clock_rates
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.nemesis.injector import Nemesis
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.workloads.clients import SimulatedClient
-from multipaxos.instruments.simulation.workloads.schedule import by_client
+from multipaxos.instruments.simulation.workloads.schedule import split_by_client
 from multipaxos.machines import find_machine
 from multipaxos.machines.register import Register
 
 NO_FAULTS = RunPlan(seed=0, faults="calm")
 
-ONLY_IF_NAMED = ("comparison", "heartbeats", "pipelining")
+OPT_IN_STRATEGIES = ("comparison", "heartbeats", "pipelining")
 """
 The strategies (optional mixins of the protocol) that are left out of a scripted cluster unless the
 script names them in a ``with`` command. Real servers have them by default.
@@ -58,7 +58,7 @@ class Setup:
 
     def build(self, *, tolerant: bool) -> SimulatedCluster:
         """Return the cluster; nothing runs yet."""
-        about = {"bug": self.bug, "settings": dict(self.settings)}
+        metadata = {"bug": self.bug, "settings": dict(self.settings)}
         uids, faults = (*self.servers, *self.newcomers), self._plan(self.faults or NO_FAULTS)
         return SimulatedCluster(
             uids,
@@ -73,9 +73,9 @@ class Setup:
             machine=find_machine(self.state) if self.state else None,
             manual=self.manual,
             weather=faults.fault_plan().network,
-            rates=draw_rates(self.seed, uids, faults.clock_error),
+            rates=random_clock_rates(self.seed, uids, faults.clock_error),
             engine="scenario",
-            about={name: value for name, value in about.items() if value},
+            about={name: value for name, value in metadata.items() if value},
             tolerant=tolerant or self.bug is not None,
         )
 
@@ -84,8 +84,10 @@ class Setup:
         cluster.start()
         if self.clients is not None:
             plan = replace(self._plan(self.clients), state=self.state or Register.kind)
-            for number, own in enumerate(by_client(plan.request_schedule(), plan.clients), 1):
-                SimulatedClient(cluster, f"random-{number}", own).start()
+            for number, requests in enumerate(
+                split_by_client(plan.request_schedule(), plan.clients), 1
+            ):
+                SimulatedClient(cluster, f"random-{number}", requests).start()
         if self.faults is not None:
             plan = self._plan(self.faults)
             nemesis = Nemesis(cluster, plan.fault_schedule(), clock_error=plan.clock_error)
@@ -95,12 +97,12 @@ class Setup:
 
     def _replica_class(self) -> type[BaseReplicatedValue]:
         strategies = strategy_names(master=self.master, without=self.without, extra=self.extra)
-        needless = {*ONLY_IF_NAMED} - {*self.extra}
-        composed = compose_with([name for name in strategies if name not in needless], self.bug)
+        excluded = {*OPT_IN_STRATEGIES} - {*self.extra}
+        composed = compose_with([name for name in strategies if name not in excluded], self.bug)
         if self.quorums is None:
             return composed
         promise_size, accept_size = self.quorums
         return with_quorums(composed, promise_size=promise_size, accept_size=accept_size)
 
-    def _plan(self, pattern: RunPlan) -> RunPlan:
-        return replace(pattern, seed=self.seed, settings=Settings(**self.settings))
+    def _plan(self, template: RunPlan) -> RunPlan:
+        return replace(template, seed=self.seed, settings=Settings(**self.settings))

@@ -8,7 +8,7 @@ from functools import partial
 from composable_paxos import PeerID
 from multipaxos.chain.links import Chosen
 from multipaxos.instruments.invariants.linearizability import Operation
-from multipaxos.instruments.invariants.linearizability.operation import operation_of
+from multipaxos.instruments.invariants.linearizability.operation import build_operation
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.instruments.simulation.workloads.schedule import Request
@@ -22,16 +22,16 @@ class SimulatedClient:
     A client that makes its *requests* one at a time, in order, and none before it is due.
 
     If a request gets no answer, the client retries it at another server under the same request id.
-    When the request's ``patience_seconds`` have passed, the client gives up, and the outcome is
+    When the request's ``timeout_seconds`` have passed, the client gives up, and the outcome is
     unknown. If a request is refused, the client goes on to the next one.
 
     With each request, the client sends the number of the first log entry that could contain the
     request. This is one more than the highest entry number that the client has seen in an answer.
 
-    *echo_of* returns the delay after which a finished request is sent again as a duplicate, or None
-    for no duplicate. *on_heard* is called when an answer confirms that a request is in the log.
+    *late_retry_delay* returns the delay after which a finished request is sent again as a duplicate, or None
+    for no duplicate. *on_committed* is called when an answer confirms that a request is in the log.
 
-    *stays_with* is called with the name of the server that has received the request. If it returns
+    *should_stick_to* is called with the name of the server that has received the request. If it returns
     true, the client does not retry for as long as that server's process is running. This exposes a
     server that loses requests, a bug that retries would hide.
     """
@@ -39,101 +39,103 @@ class SimulatedClient:
     cluster: SimulatedCluster
     name: str
     requests: Iterable[Request]
-    echo_of: Callable[[Request], float | None] = lambda _request: None
-    on_heard: Callable[[Request], None] = lambda _request: None
-    stays_with: Callable[[PeerID], bool] = lambda _uid: False
+    late_retry_delay: Callable[[Request], float | None] = lambda _request: None
+    on_committed: Callable[[Request], None] = lambda _request: None
+    should_stick_to: Callable[[PeerID], bool] = lambda _uid: False
 
     def __post_init__(self) -> None:
         self.call: ClientCall | None = None
         """The client's latest request and its outcome, or None before the first request."""
         self.stopped = False
         self._requests = deque(self.requests)
-        self._taken_by: Driver | None = None
+        self._receiving_process: Driver | None = None
         """The server process to which the latest call was last sent."""
-        self._asked = 0
+        self._sequence = 0
         """The sequence number of the latest call."""
-        self._heard_of = -1
+        self._highest_link_seen = -1
         """The highest log index that an answer to this client has named."""
 
     def start(self) -> None:
         """Plan the first call."""
-        self._plan_next()
+        self._schedule_next()
 
     def stop(self) -> None:
         """Send no new requests. If a request is still unanswered, never give up on it."""
         self.stopped = True
 
-    def ask_now(self, request: Request) -> None:
+    def send_now(self, request: Request) -> None:
         """Make *request* at once, if nothing else is planned or under way."""
-        if not (self.waits or self._requests):
+        if not (self.is_waiting or self._requests):
             self._requests.append(request)
-            self._ask()
+            self._send_next()
 
     @property
-    def waits(self) -> bool:
+    def is_waiting(self) -> bool:
         """Whether the client is waiting for the answer to a request."""
         return self.call is not None and not self.call.answered
 
-    def _plan_next(self) -> None:
+    def _schedule_next(self) -> None:
         if self._requests:
-            self.cluster.time.call_at(self._requests[0].at, self._ask)
+            self.cluster.time.call_at(self._requests[0].at, self._send_next)
 
-    def _ask(self) -> None:
+    def _send_next(self) -> None:
         if self.stopped:
             return
         request = self._requests.popleft()
         # Increase the sequence number first: if the server stalls during the call, time passes, and
         # the answer may come before this method returns.
-        self._asked += 1
+        self._sequence += 1
         call = self.call = self.cluster.open_call(
             self.name,
-            self._asked,
+            self._sequence,
             request.command,
-            since=self._heard_of + 1,
-            on_return=partial(self._hear, request),
+            since=self._highest_link_seen + 1,
+            on_return=partial(self._on_answer, request),
         )
-        self.cluster.time.call_later(request.patience_seconds, partial(self._give_up, call))
-        self._try(call, request)
+        self.cluster.time.call_later(request.timeout_seconds, partial(self._give_up, call))
+        self._attempt(call, request)
 
-    def _hear(self, request: Request) -> None:
+    def _on_answer(self, request: Request) -> None:
         if self.call is not None and isinstance(self.call.outcome, Chosen):
-            self._heard_of = max(self._heard_of, self.call.outcome.link)
-            self.on_heard(request)
-        echo_seconds = self.echo_of(request)
-        if self.call is not None and echo_seconds is not None:
-            self.cluster.time.call_later(echo_seconds, partial(self._echo, self.call, request))
-        self._plan_next()
+            self._highest_link_seen = max(self._highest_link_seen, self.call.outcome.link)
+            self.on_committed(request)
+        delay_seconds = self.late_retry_delay(request)
+        if self.call is not None and delay_seconds is not None:
+            self.cluster.time.call_later(
+                delay_seconds, partial(self._send_late_retry, self.call, request)
+            )
+        self._schedule_next()
 
-    def _try(self, call: ClientCall, request: Request) -> None:
+    def _attempt(self, call: ClientCall, request: Request) -> None:
         if call.answered:
             return
         cluster = self.cluster
-        cluster.time.call_later(request.retry_seconds, partial(self._try, call, request))
-        if not self._is_in_good_hands(call):
+        cluster.time.call_later(request.retry_seconds, partial(self._attempt, call, request))
+        if not self._should_keep_waiting(call):
             uid = self._next_server(call, request)
-            self._taken_by = cluster.servers[uid].driver
+            self._receiving_process = cluster.servers[uid].driver
             cluster.retry(call, uid)
 
-    def _is_in_good_hands(self, call: ClientCall) -> bool:
-        driver = self._taken_by
+    def _should_keep_waiting(self, call: ClientCall) -> bool:
+        driver = self._receiving_process
         if not call.tried or driver is None or driver.halted:
             return False
-        return self.stays_with(driver.replica.uid)
+        return self.should_stick_to(driver.replica.uid)
 
-    def _echo(self, call: ClientCall, request: Request) -> None:
+    def _send_late_retry(self, call: ClientCall, request: Request) -> None:
         if not self.stopped:
             self.cluster.retry(call, self._next_server(call, request))
 
     def _next_server(self, call: ClientCall, request: Request) -> PeerID:
         uids = self.cluster.enabled() or self.cluster.uids
-        return uids[(request.server_draw + len(call.tried)) % len(uids)]
+        return uids[(request.server_selector + len(call.tried)) % len(uids)]
 
     def _give_up(self, call: ClientCall) -> None:
         if not (call.answered or self.stopped):
             self.cluster.give_up(call)
 
 
-def history_of(cluster: SimulatedCluster) -> list[Operation]:
+def client_history(cluster: SimulatedCluster) -> list[Operation]:
     """
     Return the requests that the clients of *cluster* made, with the outcomes that they saw.
 
@@ -146,23 +148,23 @@ def history_of(cluster: SimulatedCluster) -> list[Operation]:
     - The answer came from a second log, which servers may start by mistake after losing their
       disks.
     """
-    done = cluster.invariants.applied.model.done
+    executed = cluster.invariants.applied.model.applied_requests
     return [
-        operation_of(
+        build_operation(
             call.request_id,
             call.command,
-            call.outcome if _still_counts(call, cluster) else None,
+            call.outcome if _is_outcome_valid(call, cluster) else None,
             called_at=call.called_at,
-            returned_at=call.returned_at if _still_counts(call, cluster) else None,
+            returned_at=call.returned_at if _is_outcome_valid(call, cluster) else None,
             tries=len(call.tried),
-            link=done[call.request_id].link if call.request_id in done else None,
+            link=executed[call.request_id].link if call.request_id in executed else None,
         )
         for call in cluster.calls.values()
         if call.command[0] != MULTIPAXOS
     ]
 
 
-def _still_counts(call: ClientCall, cluster: SimulatedCluster) -> bool:
+def _is_outcome_valid(call: ClientCall, cluster: SimulatedCluster) -> bool:
     if not isinstance(call.outcome, Chosen) or call.chain is None or call.returned_at is None:
         return True
-    return cluster.chains.keeps(call.chain, call.outcome.link, call.returned_at)
+    return cluster.chains.is_answer_valid(call.chain, call.outcome.link, call.returned_at)

@@ -16,46 +16,48 @@ from typing_extensions import override
 
 from multipaxos.machines.commands import all_keys, strings
 from multipaxos.machines.dictionary import Dictionary, FirstDictionary
-from multipaxos.machines.execution.pipelined import inner
-from multipaxos.machines.keyspace.databases import tagged
-from multipaxos.machines.pipelines import knows_databases
+from multipaxos.machines.execution.pipelined import unwrap_machine
+from multipaxos.machines.keyspace.databases import append_database
+from multipaxos.machines.pipelines import supports_databases
 from multipaxos.machines.register import FirstRegister, Register
 from multipaxos.machines.state_machine import Command, Failure, StateMachine, apply_safely
 
-_NOT_DRAWN = ("MOVE", "SETEX", "PSETEX", "RENAMENX")
-STRINGS = [name for name in strings.COMMANDS | all_keys.COMMANDS if name not in _NOT_DRAWN]
+_EXCLUDED_COMMANDS = ("MOVE", "SETEX", "PSETEX", "RENAMENX")
+STRING_COMMANDS = [
+    name for name in strings.COMMANDS | all_keys.COMMANDS if name not in _EXCLUDED_COMMANDS
+]
 """
 The names of the string and key commands that may be picked at random. The list has no command whose
 result depends on the time.
 """
-RECENT = 3
+RECENT_VALUES_MAX = 3
 """How many recently written values are kept as guesses for the expected value of a CAS command."""
 
-CONDITIONS = 0.2
+CAS_FRACTION = 0.2
 """The fraction of a register's writes that are compare-and-sets."""
 
 TEXT_KEYS = ("a", "b", "c")
 COUNTER_KEYS = ("n", "m")
-CROSSED = 0.1
+ANY_KEY_PROBABILITY = 0.1
 """
 The probability that a command's key is picked from TEXT_KEYS and COUNTER_KEYS together. INCR may
 then hit a key that holds text, and APPEND a key that holds a number.
 """
 
-UNUSUAL = 0.05
+RARE_COMMAND_PROBABILITY = 0.05
 """
 The probability that a command for the dictionary is picked from the full list STRINGS, rather than
 from the short lists of common commands.
 """
 
-DATABASES_IN_TURN = (0, 0, 0, 1)
+DATABASE_CYCLE = (0, 0, 0, 1)
 """The database numbers that successive requests cycle through."""
 
-EXAMPLES = 0.75
+EXAMPLE_PROBABILITY = 0.75
 """The probability that a command which has examples is one of those."""
 
 TRIES_MAX = 100
-ARGUMENTS_MORE_MAX = 3
+OPTIONAL_ARGUMENTS_MAX = 3
 """The maximum number of optional arguments in a random command."""
 
 
@@ -63,7 +65,7 @@ class NoCommandError(ValueError):
     """A state machine refuses every command that can be drawn for it, or one of its examples."""
 
 
-class Commands(ABC):
+class CommandGenerator(ABC):
     """A generator of random commands. Each request writes a different value."""
 
     def __init__(self, machine: StateMachine, rng: Random) -> None:
@@ -72,11 +74,11 @@ class Commands(ABC):
         self.rng = rng
 
     @abstractmethod
-    def draw(self, number: int, *, is_read: bool) -> Command:
+    def generate(self, number: int, *, is_read: bool) -> Command:
         """Return the command of request *number*: a read if *is_read*, otherwise a write."""
 
 
-def in_its_database(machine: StateMachine, command: Command, number: int) -> Command:
+def with_database(machine: StateMachine, command: Command, number: int) -> Command:
     """
     Return *command*, marked with the database that it is to run in.
 
@@ -84,48 +86,48 @@ def in_its_database(machine: StateMachine, command: Command, number: int) -> Com
     *command* unchanged.
     """
     return (
-        tagged(command, DATABASES_IN_TURN[number % len(DATABASES_IN_TURN)])
-        if knows_databases(machine)
+        append_database(command, DATABASE_CYCLE[number % len(DATABASE_CYCLE)])
+        if supports_databases(machine)
         else command
     )
 
 
-def commands_of(machine: StateMachine, rng: Random) -> Commands:
+def command_generator_for(machine: StateMachine, rng: Random) -> CommandGenerator:
     """Return a command generator for *machine*. Raises NoCommandError."""
-    machine = inner(machine)
+    machine = unwrap_machine(machine)
     match machine:
         case FirstRegister() | Register() if machine.forms in (FirstRegister.forms, Register.forms):
             return RegisterCommands(machine, rng)
         case Dictionary() if machine.forms in (FirstDictionary.forms, Dictionary.forms):
             return DictionaryCommands(machine, rng)
         case _:
-            return AnyCommands(machine, rng)
+            return GenericCommands(machine, rng)
 
 
-def filling(machine: StateMachine, entries: int, value: str = "v0") -> Command | None:
+def populate_command(machine: StateMachine, key_count: int, value: str = "v0") -> Command | None:
     """
-    Return an MSET that adds keys to enlarge the state. *entries* is the number of keys.
+    Return an MSET that adds keys to enlarge the state. *key_count* is the number of keys.
 
     In sorted order, the new keys lie between the keys that other commands use. Return None if
     *machine* is not a dictionary with the commands of the newest release.
     """
-    machine = inner(machine)
+    machine = unwrap_machine(machine)
     if not isinstance(machine, Dictionary) or machine.forms != Dictionary.forms:
         return None
-    keys = (f"{key}{number}" for number in range(entries) for key in (*TEXT_KEYS, *COUNTER_KEYS))
-    return ("MSET", *(part for key in islice(keys, entries) for part in (key, value)))
+    keys = (f"{key}{number}" for number in range(key_count) for key in (*TEXT_KEYS, *COUNTER_KEYS))
+    return ("MSET", *(part for key in islice(keys, key_count) for part in (key, value)))
 
 
-class RegisterCommands(Commands):
+class RegisterCommands(CommandGenerator):
     """Draws a register's commands: GET, SET, and a compare-and-set that expects a recent value."""
 
     def __init__(self, machine: StateMachine, rng: Random) -> None:
         """Begin with an empty list of recently written values."""
         super().__init__(machine, rng)
-        self._recent: deque[str] = deque(maxlen=RECENT)
+        self._recent: deque[str] = deque(maxlen=RECENT_VALUES_MAX)
 
     @override
-    def draw(self, number: int, *, is_read: bool) -> Command:
+    def generate(self, number: int, *, is_read: bool) -> Command:
         if is_read:
             return ("GET",)
         value = f"v{number}"
@@ -133,12 +135,12 @@ class RegisterCommands(Commands):
         newest = list(self._recent)[-1:]
         expected = self.rng.choice((None, *self._recent, *newest))
         self._recent.append(value)
-        if self.rng.random() >= CONDITIONS:
+        if self.rng.random() >= CAS_FRACTION:
             return ("SET", value)
         return ("CAS", value) if expected is None else ("CAS", expected, value)
 
 
-class DictionaryCommands(Commands):
+class DictionaryCommands(CommandGenerator):
     """
     Generates random string commands on a few keys. Some keys hold text, and others hold numbers.
 
@@ -163,20 +165,24 @@ class DictionaryCommands(Commands):
     def __init__(self, machine: StateMachine, rng: Random) -> None:
         """Begin with an empty list of recently written values for each key."""
         super().__init__(machine, rng)
-        self._recent = {key: deque[str](maxlen=RECENT) for key in (*TEXT_KEYS, *COUNTER_KEYS)}
+        self._recent = {
+            key: deque[str](maxlen=RECENT_VALUES_MAX) for key in (*TEXT_KEYS, *COUNTER_KEYS)
+        }
         """Each key's recent values."""
         # Only the commands in STRINGS are drawn, because the linearizability check cannot model
         # results that depend on the time.
-        self._any = AnyCommands(machine, rng, names=[*filter(machine.forms.__contains__, STRINGS)])
+        self._generic = GenericCommands(
+            machine, rng, names=[*filter(machine.forms.__contains__, STRING_COMMANDS)]
+        )
         """Draws the less usual string commands."""
 
     @override
-    def draw(self, number: int, *, is_read: bool) -> Command:
-        return in_its_database(self.machine, self._draw(number, is_read=is_read), number)
+    def generate(self, number: int, *, is_read: bool) -> Command:
+        return with_database(self.machine, self._random_command(number, is_read=is_read), number)
 
-    def _draw(self, number: int, *, is_read: bool) -> Command:
-        if self.rng.random() < UNUSUAL:
-            return self._any.draw(number, is_read=is_read)
+    def _random_command(self, number: int, *, is_read: bool) -> Command:
+        if self.rng.random() < RARE_COMMAND_PROBABILITY:
+            return self._generic.generate(number, is_read=is_read)
         if is_read:
             return self._read(self.rng.choice(self.READS))
         return self._write(self.rng.choice(self.WRITES), f"v{number}")
@@ -195,38 +201,38 @@ class DictionaryCommands(Commands):
             case "DEL":
                 return (name, *self._keys(2))
             case "MSET":
-                pairs = [(key, self._note(key, value)) for key in self._keys(3)]
+                pairs = [(key, self._remember_value(key, value)) for key in self._keys(3)]
                 return (name, *(part for pair in pairs for part in pair))
             case _:
-                return (name, *self._of_one_text(name, value))
+                return (name, *self._string_write_arguments(name, value))
 
-    def _of_one_text(self, name: str, value: str) -> tuple[str, ...]:
+    def _string_write_arguments(self, name: str, value: str) -> tuple[str, ...]:
         key = self._key(TEXT_KEYS)
         match name:
             case "APPEND":
                 return (key, f"+{value}")
             case "CAS":
                 expected = self.rng.choice((value, *self._recent[key]))
-                return (key, expected, self._note(key, value))
+                return (key, expected, self._remember_value(key, value))
             case _:
-                return (key, self._note(key, value), *self.rng.choice(self.OPTIONS))
+                return (key, self._remember_value(key, value), *self.rng.choice(self.OPTIONS))
 
     def _key(self, keys: tuple[str, ...]) -> str:
-        is_crossed = self.rng.random() < CROSSED
-        return self.rng.choice((*TEXT_KEYS, *COUNTER_KEYS) if is_crossed else keys)
+        uses_any_key = self.rng.random() < ANY_KEY_PROBABILITY
+        return self.rng.choice((*TEXT_KEYS, *COUNTER_KEYS) if uses_any_key else keys)
 
-    def _keys(self, most: int) -> tuple[str, ...]:
+    def _keys(self, count_max: int) -> tuple[str, ...]:
         keys = [*TEXT_KEYS, *COUNTER_KEYS]
         self.rng.shuffle(keys)
-        return tuple(keys[: self.rng.randint(1, most)])
+        return tuple(keys[: self.rng.randint(1, count_max)])
 
-    def _note(self, key: str, value: str) -> str:
+    def _remember_value(self, key: str, value: str) -> str:
         """Record *value* as one of the recent values of *key*, and return *value*."""
         self._recent[key].append(value)
         return value
 
 
-class AnyCommands(Commands):
+class GenericCommands(CommandGenerator):
     """
     Generates random commands for any state machine, from the syntax that the machine declares.
 
@@ -244,12 +250,12 @@ class AnyCommands(Commands):
         If *names* is given, try only those commands. Raises NoCommandError if none is accepted.
         """
         super().__init__(machine, rng)
-        self._recent: deque[str] = deque(maxlen=RECENT)
+        self._recent: deque[str] = deque(maxlen=RECENT_VALUES_MAX)
         self._examples = [_checked_example(machine, example) for example in machine.examples]
         self._accepted: dict[str, Command] = {}
         """For each command name, one command that the machine accepts, as a fallback."""
         for name in sorted(machine.forms if names is None else names):
-            command = self._try(name, 0)
+            command = self._try_generate(name, 0)
             if command is not None:
                 self._accepted[name] = command
         if not self._accepted:
@@ -259,35 +265,41 @@ class AnyCommands(Commands):
             )
 
     @override
-    def draw(self, number: int, *, is_read: bool) -> Command:
+    def generate(self, number: int, *, is_read: bool) -> Command:
         names = [
             name
             for name, command in self._accepted.items()
             if self.machine.is_read(command) is is_read
         ]
         name = self.rng.choice(names or list(self._accepted))
-        return self._try(name, number) or self._accepted[name]
+        return self._try_generate(name, number) or self._accepted[name]
 
-    def _try(self, name: str, number: int) -> Command | None:
+    def _try_generate(self, name: str, number: int) -> Command | None:
         examples = [example for example in self._examples if example[0] == name]
         if not examples:
-            return self._make_up(name, number)
-        made_up = None if self.rng.random() < EXAMPLES else self._make_up(name, number)
-        return made_up or self.rng.choice(examples)
+            return self._generate_from_syntax(name, number)
+        generated = (
+            None
+            if self.rng.random() < EXAMPLE_PROBABILITY
+            else self._generate_from_syntax(name, number)
+        )
+        return generated or self.rng.choice(examples)
 
-    def _make_up(self, name: str, number: int) -> Command | None:
+    def _generate_from_syntax(self, name: str, number: int) -> Command | None:
         form = self.machine.forms[name]
-        most = form.arguments_min + ARGUMENTS_MORE_MAX
+        count_max = form.arguments_min + OPTIONAL_ARGUMENTS_MAX
         if form.arguments_max is not None:
-            most = min(most, form.arguments_max)
+            count_max = min(count_max, form.arguments_max)
         for _ in range(TRIES_MAX):
-            places = [str(place) for place in range(self.rng.randint(form.arguments_min, most))]
-            keys = form.keys((name, *places))
-            drawn = [self._argument(number, is_key=place in keys) for place in places]
+            positions = [
+                str(position) for position in range(self.rng.randint(form.arguments_min, count_max))
+            ]
+            keys = form.keys((name, *positions))
+            arguments = [self._argument(number, is_key=position in keys) for position in positions]
             # A word in capitals in the usage line is a subcommand, as in MEMORY USAGE key.
-            words = form.usage.split()[1 : len(drawn) + 1]
+            words = form.usage.split()[1 : len(arguments) + 1]
             literal = [word for word in words if word.isalpha() and word.isupper()]
-            command = (name, *literal, *drawn[len(literal) :])
+            command = (name, *literal, *arguments[len(literal) :])
             if self.machine.refusal(command) is None:
                 self._recent.append(f"v{number}")
                 return command
@@ -302,18 +314,20 @@ class AnyCommands(Commands):
 def _checked_example(machine: StateMachine, example: object) -> Command:
     command = tuple(example) if isinstance(example, tuple | list) else ()
     is_command = {*map(type, command)} == {str}
-    if fault := machine.refusal(command) if is_command else "it must be a tuple of strings":
-        raise NoCommandError(f"the example {example!r} of {machine.kind} is invalid: {fault}")
+    if error := machine.refusal(command) if is_command else "it must be a tuple of strings":
+        raise NoCommandError(f"the example {example!r} of {machine.kind} is invalid: {error}")
     return command
 
 
-def untried(machine: StateMachine, commands: Iterable[Command]) -> tuple[list[str], list[str]]:
+def find_untested_commands(
+    machine: StateMachine, commands: Iterable[Command]
+) -> tuple[list[str], list[str]]:
     """Return the names that *commands* lack, and those that always fail when applied in order."""
-    state, sent, done = machine.initial(), set(), set()
+    state, sent, succeeded = machine.initial(), set(), set()
     for command in commands:
         state, result = apply_safely(machine, state, command)
         sent.add(command[0])
         is_declined = result is False and not machine.is_read(command)
         if not (is_declined or isinstance(result, Failure)):
-            done.add(command[0])
-    return sorted(machine.forms.keys() - sent), sorted(machine.forms.keys() & sent - done)
+            succeeded.add(command[0])
+    return sorted(machine.forms.keys() - sent), sorted(machine.forms.keys() & sent - succeeded)

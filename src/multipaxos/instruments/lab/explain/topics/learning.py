@@ -7,21 +7,21 @@ from multipaxos.instruments.invariants.names import (
     PROGRESS,
     RESOLVED_MEANS_CHOSEN,
 )
-from multipaxos.instruments.lab.explain.bug_rules import BROKEN
-from multipaxos.instruments.lab.explain.choice import requests_in
-from multipaxos.instruments.lab.explain.context import EventContext, Why
+from multipaxos.instruments.lab.explain.bug_rules import RULE_BROKEN_MARKER
+from multipaxos.instruments.lab.explain.context import EventContext, RuleExplanation
 from multipaxos.instruments.lab.explain.rules import Rule
 from multipaxos.instruments.lab.explain.state import ClusterState
-from multipaxos.trace.words.values import (
-    call,
-    counted,
-    joined,
-    name,
-    number,
+from multipaxos.instruments.lab.explain.value_choice import request_ids_in
+from multipaxos.trace.descriptions.values import (
+    brief_state,
+    describe_call,
+    describe_value,
+    format_name,
+    format_proposal,
+    join_names,
+    pluralize,
     request_name,
-    state,
-    text,
-    value,
+    safe_text,
 )
 
 _BASE = "multipaxos.chain.replicated_value:BaseReplicatedValue"
@@ -135,7 +135,7 @@ RULES = (
         invariant=APPLIED_ONCE,
         paper="Viewstamped Replication Revisited, 4.1",
         function="multipaxos.chain.ledger:_apply_updates",
-        mark="outcome_so_far",
+        mark="recorded_outcome",
     ),
     Rule(
         id="unknown",
@@ -144,7 +144,7 @@ RULES = (
         "chain or may enter it later. It is told just that: unknown. It may ask again under "
         "the same id.",
         invariant=LINEARIZABLE,
-        function="multipaxos.chain.ledger:outcome_so_far",
+        function="multipaxos.chain.ledger:recorded_outcome",
         mark="Unknown(",
     ),
     Rule(
@@ -159,104 +159,112 @@ RULES = (
 )
 
 
-def why_chosen(now: EventContext) -> Why:
+def why_chosen(context: EventContext) -> RuleExplanation:
     """Explain the instant of choice; a second one that differs is a violation."""
-    link, proposal_id = now.fields["instance"], now.fields["proposal_id"]
-    acceptors, n = now.fields["acceptors"], number(proposal_id)
-    said = (
-        f"{joined(acceptors)} have {n} on their disks now: {len(acceptors)} of "
-        f"{now.voters} servers. "
+    link, proposal_id = context.fields["instance"], context.fields["proposal_id"]
+    acceptors, proposal = context.fields["acceptors"], format_proposal(proposal_id)
+    paragraph = (
+        f"{join_names(acceptors)} have {proposal} on their disks now: {len(acceptors)} of "
+        f"{context.voter_count} servers. "
     )
-    others = [c for c in now.past.chosen.get(link, ()) if c.value != now.fields["value"]]
-    if others:
-        before = others[0]
+    conflicting = [
+        choice
+        for choice in context.cluster.choices_by_link.get(link, ())
+        if choice.value != context.fields["value"]
+    ]
+    if conflicting:
+        earlier_choice = conflicting[0]
         return "chosen", (
-            f"{said}But {value(before.value)} was chosen for link {link} before, under "
-            f"{number(before.proposal_id)} by {joined(before.acceptors)}: two values are chosen, "
+            f"{paragraph}But {describe_value(earlier_choice.value)} was chosen for link {link} before, under "
+            f"{format_proposal(earlier_choice.proposal_id)} by {join_names(earlier_choice.acceptors)}: two values are chosen, "
             "and that must never happen."
         )
-    if not now.quorums.have_accepted(acceptors):
+    if not context.quorums.have_accepted(acceptors):
         return "chosen", (
-            f"{said}The servers count that as a quorum, but a quorum is {now.accepting_quorum()}: "
-            f"{value(now.fields['value'])} passes for chosen, and another value may still be. "
-            f"{BROKEN}"
+            f"{paragraph}The servers count that as a quorum, but a quorum is {context.format_accept_quorum()}: "
+            f"{describe_value(context.fields['value'])} passes for chosen, and another value may still be. "
+            f"{RULE_BROKEN_MARKER}"
         )
-    other = "No other value can be chosen for it any more"
-    if now.past.bug is not None:
-        other = "If all rules were kept, no other value could be chosen for it any more"
+    guarantee = "No other value can be chosen for it any more"
+    if context.cluster.bug is not None:
+        guarantee = "If all rules were kept, no other value could be chosen for it any more"
     return "chosen", (
-        f"{said}That is a quorum ({now.accepting_quorum()}), so {value(now.fields['value'])} is "
-        f"chosen for link {link}: {_when(now)}, whether anybody knows it or not. {other}: every "
+        f"{paragraph}That is a quorum ({context.format_accept_quorum()}), so {describe_value(context.fields['value'])} is "
+        f"chosen for link {link}: {_describe_choice_time(context)}, whether anybody knows it or not. {guarantee}: every "
         "later round asks a quorum, which includes one of these servers, and that one reports what "
         "it accepted."
     )
 
 
-def _when(now: EventContext) -> str:
+def _describe_choice_time(context: EventContext) -> str:
     # With real servers, the votes may be older than their first mention in a trace.
-    return "at this instant" if now.past.sees_all else "at this instant at the latest"
-
-
-def why_resolved(now: EventContext) -> Why:
-    """Explain how a learner came to know a link."""
-    link, n = now.fields["instance"], number(now.fields["proposal_id"])
-    acceptors = now.fields["acceptors"]
-    what = value(now.fields["link"])
-    chosen = now.past.chosen.get(link, [])
-    if chosen and all(choice.value != now.fields["link"] for choice in chosen):
-        return "resolved-by-being-told", (
-            f"{now.who} believes that link {link} decided {what}. But the chosen value is "
-            f"{value(chosen[0].value)}, under {number(chosen[0].proposal_id)}. {BROKEN}"
-        )
-    if not acceptors:
-        return "resolved-by-being-told", (
-            f"{now.who} has accepted {n} itself and hears now that {n} decided link {link}. A "
-            f"number stands for one value, so the link is what {now.who} accepted: {what}. It need "
-            "not count votes, and nobody had to resend the value."
-        )
-    if not now.quorums.have_accepted(acceptors):
-        return "resolved-by-counting", (
-            f"{now.who} considers {what} chosen, because {joined(acceptors)} accepted {n}: a "
-            f"quorum is {now.accepting_quorum()}. {BROKEN}"
-        )
-    return "resolved-by-counting", (
-        f"{now.who} has the acceptances of {n} from {joined(acceptors)}: that is "
-        f"{counted(len(acceptors), 'server')} of {now.voters}, a quorum. So {what} is "
-        f"chosen for link {link}; {now.who} applies it and moves on to link "
-        f"{link + 1}.{_was_chosen(now, link)}"
+    return (
+        "at this instant" if context.cluster.has_complete_trace else "at this instant at the latest"
     )
 
 
-def _was_chosen(now: EventContext, link: int) -> str:
-    chosen = now.past.chosen.get(link)
+def why_resolved(context: EventContext) -> RuleExplanation:
+    """Explain how a learner came to know a link."""
+    link, proposal = context.fields["instance"], format_proposal(context.fields["proposal_id"])
+    acceptors = context.fields["acceptors"]
+    link_value = describe_value(context.fields["link"])
+    chosen = context.cluster.choices_by_link.get(link, [])
+    if chosen and all(choice.value != context.fields["link"] for choice in chosen):
+        return "resolved-by-being-told", (
+            f"{context.server_name} believes that link {link} decided {link_value}. But the chosen value is "
+            f"{describe_value(chosen[0].value)}, under {format_proposal(chosen[0].proposal_id)}. {RULE_BROKEN_MARKER}"
+        )
+    if not acceptors:
+        return "resolved-by-being-told", (
+            f"{context.server_name} has accepted {proposal} itself and hears now that {proposal} decided link {link}. A "
+            f"number stands for one value, so the link is what {context.server_name} accepted: {link_value}. It need "
+            "not count votes, and nobody had to resend the value."
+        )
+    if not context.quorums.have_accepted(acceptors):
+        return "resolved-by-counting", (
+            f"{context.server_name} considers {link_value} chosen, because {join_names(acceptors)} accepted {proposal}: a "
+            f"quorum is {context.format_accept_quorum()}. {RULE_BROKEN_MARKER}"
+        )
+    return "resolved-by-counting", (
+        f"{context.server_name} has the acceptances of {proposal} from {join_names(acceptors)}: that is "
+        f"{pluralize(len(acceptors), 'server')} of {context.voter_count}, a quorum. So {link_value} is "
+        f"chosen for link {link}; {context.server_name} applies it and moves on to link "
+        f"{link + 1}.{_describe_earlier_choice(context, link)}"
+    )
+
+
+def _describe_earlier_choice(context: EventContext, link: int) -> str:
+    chosen = context.cluster.choices_by_link.get(link)
     if not chosen:
         return ""
-    other = next((choice for choice in chosen if choice.value != now.fields["link"]), None)
-    if other is not None:
-        return f" But {value(other.value)} is chosen for it, too: two servers may disagree now."
-    if not now.past.is_timed:
+    conflicting = next(
+        (choice for choice in chosen if choice.value != context.fields["link"]), None
+    )
+    if conflicting is not None:
+        return f" But {describe_value(conflicting.value)} is chosen for it, too: two servers may disagree now."
+    if not context.cluster.is_timed:
         return " It was chosen before."
-    since = now.event.seconds - now.causes.events[chosen[0].place].seconds
-    return f" It was chosen {since * 1000:.1f} ms earlier." if since > 0 else ""
+    elapsed_seconds = context.event.seconds - context.causes.events[chosen[0].place].seconds
+    return f" It was chosen {elapsed_seconds * 1000:.1f} ms earlier." if elapsed_seconds > 0 else ""
 
 
-def why_learned(now: EventContext) -> Why:
+def why_learned(context: EventContext) -> RuleExplanation:
     """Explain a link learned from another server."""
-    link, told_by = now.fields["instance"], name(now.fields["told_by"])
+    link, sender = context.fields["instance"], format_name(context.fields["told_by"])
     return "learned", (
-        f"{told_by} has learned link {link} and tells {now.who}, which had not. What one server "
-        f"has learned is decided, so {now.who} applies {value(now.fields['link'])} without "
+        f"{sender} has learned link {link} and tells {context.server_name}, which had not. What one server "
+        f"has learned is decided, so {context.server_name} applies {describe_value(context.fields['link'])} without "
         "counting votes itself."
     )
 
 
-def why_caught_up(now: EventContext) -> Why:
+def why_caught_up(context: EventContext) -> RuleExplanation:
     """Explain a jump to a later link."""
-    link, at = now.fields["instance"], now.server.link
-    skipped = "" if at is None else f" from link {at}"
+    link, old_link = context.fields["instance"], context.server.link
+    skipped = "" if old_link is None else f" from link {old_link}"
     return "caught-up", (
-        f"{now.who} jumps{skipped} to link {link}: it missed the earlier ones. All of them are "
-        f"decided, and their result is {state(now.fields['value'])}; what {now.who} promised or "
+        f"{context.server_name} jumps{skipped} to link {link}: it missed the earlier ones. All of them are "
+        f"decided, and their result is {brief_state(context.fields['value'])}; what {context.server_name} promised or "
         "accepted in them no longer matters."
     )
 
@@ -264,82 +272,95 @@ def why_caught_up(now: EventContext) -> Why:
 # ----------------------------------------------------------------------------------------- clients
 
 
-def why_called(now: EventContext) -> Why:
+def why_called(context: EventContext) -> RuleExplanation:
     """Explain what becomes of a client's request."""
-    request, asked = str(now.fields["request"]), call(now.fields)
-    kinds, sent = now.causes.kinds(now.place), now.sent
-    queued = f"{now.who} queues it until it is in a link of the chain. "
-    if "forwarded" in kinds:
-        goes = "It must not propose now, so it forwards the request to the leader"
-    elif "answered" in kinds:
-        queued, goes = "", f"{now.who} can answer at once"
-    elif "Prepare" in sent:
-        goes = "Nothing else is in flight here, so it begins a round for it"
-    elif "Accept" in sent:
-        goes = "It is the master, so it asks for acceptance at once"
+    request, command = str(context.fields["request"]), describe_call(context.fields)
+    effect_kinds, sent_types = (
+        context.causes.effect_kinds(context.event_index),
+        context.sent_message_types,
+    )
+    queue_note = f"{context.server_name} queues it until it is in a link of the chain. "
+    if "forwarded" in effect_kinds:
+        next_step = "It must not propose now, so it forwards the request to the leader"
+    elif "answered" in effect_kinds:
+        queue_note, next_step = "", f"{context.server_name} can answer at once"
+    elif "Prepare" in sent_types:
+        next_step = "Nothing else is in flight here, so it begins a round for it"
+    elif "Accept" in sent_types:
+        next_step = "It is the master, so it asks for acceptance at once"
     else:
-        goes = "It waits until this server may propose it"
-    again = " This is a retry with the same id." if request in now.server.requests else ""
+        next_step = "It waits until this server may propose it"
+    retry_note = (
+        " This is a retry with the same id." if request in context.server.pending_requests else ""
+    )
     return "request", (
-        f"{name(now.fields['client'])} asks {now.who} for {asked}, under the id "
-        f"{request_name(request)}.{again} {queued}{goes}."
+        f"{format_name(context.fields['client'])} asks {context.server_name} for {command}, under the id "
+        f"{request_name(request)}.{retry_note} {queue_note}{next_step}."
     )
 
 
-def why_answered(now: EventContext) -> Why:
+def why_answered(context: EventContext) -> RuleExplanation:
     """Explain an answer that a server has for its client."""
-    outcome, request = now.fields["outcome"], request_name(now.fields["request"])
+    outcome, request = context.fields["outcome"], request_name(context.fields["request"])
     match outcome["type"]:
         case "Chosen":
             return "answer", (
                 f"Link {outcome['link']} holds request {request}, or the read is as of that link. "
-                f"{now.who} has applied it, so it can answer its client: nothing can undo it."
+                f"{context.server_name} has applied it, so it can answer its client: nothing can undo it."
             )
         case "Refused":
             return "refused-request", (
-                f"{now.who} has not proposed request {request} and will not: "
-                f"{text(outcome['reason'])}."
+                f"{context.server_name} has not proposed request {request} and will not: "
+                f"{safe_text(outcome['reason'])}."
             )
         case _:
             return "unknown", (
-                f"{now.who} cannot know whether request {request} is, or will be, in the chain: "
-                f"{text(outcome['reason'])}. Yes or no would be a guess."
+                f"{context.server_name} cannot know whether request {request} is, or will be, in the chain: "
+                f"{safe_text(outcome['reason'])}. Yes or no would be a guess."
             )
 
 
-def _done(now: EventContext, client: str, request: str) -> str:
-    link, past = now.fields["link"], now.past
-    said = f"{client} is told that request {request} is done"
-    if past.sees_all and link > 0 and not past.is_decided(link):
-        return f"{said}, in link {link}. But no quorum has accepted that link yet. {BROKEN}"
-    told = past.called.get(str(now.fields["request"]), 0)
-    if past.sees_all and link < told and not _holds(past, link, str(now.fields["request"])):
+def _explain_success(context: EventContext, client: str, request: str) -> str:
+    link, cluster = context.fields["link"], context.cluster
+    paragraph = f"{client} is told that request {request} is done"
+    if cluster.has_complete_trace and link > 0 and not cluster.is_decided(link):
+        return f"{paragraph}, in link {link}. But no quorum has accepted that link yet. {RULE_BROKEN_MARKER}"
+    acknowledged_link = cluster.acknowledged_link_at_call.get(str(context.fields["request"]), 0)
+    if (
+        cluster.has_complete_trace
+        and link < acknowledged_link
+        and not _link_contains_request(cluster, link, str(context.fields["request"]))
+    ):
         return (
-            f"{said}, as of link {link}. But a client had already seen link {told} before {client} "
-            f"asked: this answer is out of date. {BROKEN}"
+            f"{paragraph}, as of link {link}. But a client had already seen link {acknowledged_link} before {client} "
+            f"asked: this answer is out of date. {RULE_BROKEN_MARKER}"
         )
-    return f"{said}: link {link} is decided and applied. No crash and no later round can undo it."
+    return (
+        f"{paragraph}: link {link} is decided and applied. No crash and no later round can undo it."
+    )
 
 
-def _holds(past: ClusterState, link: int, request: str) -> bool:
+def _link_contains_request(cluster: ClusterState, link: int, request: str) -> bool:
     """Return whether *link* contains *request*, in which case the answer is not stale."""
-    return any(request in requests_in(choice.value) for choice in past.chosen.get(link, ()))
+    return any(
+        request in request_ids_in(choice.value) for choice in cluster.choices_by_link.get(link, ())
+    )
 
 
-def why_returned(now: EventContext) -> Why:
+def why_returned(context: EventContext) -> RuleExplanation:
     """Explain what a client is told."""
-    client, request = name(now.fields["client"]), request_name(now.fields["request"])
-    match now.fields["status"]:
+    client, request = format_name(context.fields["client"]), request_name(context.fields["request"])
+    match context.fields["status"]:
         case "ok":
-            return "answer", _done(now, client, request)
+            return "answer", _explain_success(context, client, request)
         case "refused":
             return "refused-request", (
-                f"{client} is told that {now.who} has not proposed request {request}: "
-                f"{text(now.fields['reason'])}. It may ask again, here or elsewhere."
+                f"{client} is told that {context.server_name} has not proposed request {request}: "
+                f"{safe_text(context.fields['reason'])}. It may ask again, here or elsewhere."
             )
         case _:
             return "unknown", (
                 f"{client} does not learn the outcome of request {request}: "
-                f"{text(now.fields['reason'])}. It may be chosen already or be chosen later; "
+                f"{safe_text(context.fields['reason'])}. It may be chosen already or be chosen later; "
                 "unknown is not the same as failed."
             )

@@ -7,11 +7,11 @@ from multipaxos.instruments.invariants.names import (
     ONE_READER,
     PROGRESS,
 )
-from multipaxos.instruments.lab.explain.bug_rules import BROKEN
-from multipaxos.instruments.lab.explain.context import EventContext, Why
+from multipaxos.instruments.lab.explain.bug_rules import RULE_BROKEN_MARKER
+from multipaxos.instruments.lab.explain.context import EventContext, RuleExplanation
 from multipaxos.instruments.lab.explain.rules import Rule
+from multipaxos.trace.descriptions.values import format_duration, format_name, request_name
 from multipaxos.trace.plain import master_in
-from multipaxos.trace.words.values import duration, name, request_name
 
 _MASTER = "multipaxos.strategies.master:MasterLease"
 _LEASE = "multipaxos.strategies.lease:LeaseRespect"
@@ -24,7 +24,7 @@ RULES = (
         "won, and respect the lease from then on, so the master's own time ends first.",
         invariant=ONE_READER,
         paper="Paxos Made Live, 5.2",
-        function="multipaxos.chain.leader_hooks:LeaderHooks._time_next_lease",
+        function="multipaxos.chain.leader_hooks:LeaderHooks._start_next_lease_timer",
         mark="self.settings.held_lease_seconds",
     ),
     Rule(
@@ -35,7 +35,7 @@ RULES = (
         "clock drift.",
         invariant=ONE_READER,
         paper="Paxos Made Live, 5.2",
-        function=f"{_MASTER}._elected",
+        function=f"{_MASTER}._on_bid_won",
         mark="self._trust_lease",
     ),
     Rule(
@@ -57,7 +57,7 @@ RULES = (
         "restart it starts over. That is never earlier than when the master began to count.",
         invariant=ONE_READER,
         paper="Paxos Made Live, 5.2",
-        function=f"{_LEASE}._count_for",
+        function=f"{_LEASE}._start_foreign_lease_timer",
         mark="bid.lease_seconds",
     ),
     Rule(
@@ -67,7 +67,7 @@ RULES = (
         "waits a random moment before it seeks mastership itself, so that not all do at once.",
         invariant=PROGRESS,
         function=f"{_LEASE}.timeout_foreign_lease",
-        mark="self.respected = False",
+        mark="self.respects_lease = False",
     ),
     Rule(
         id="election",
@@ -77,7 +77,7 @@ RULES = (
         invariant=PROGRESS,
         paper="Paxos Made Simple, 2.4: a distinguished proposer",
         function=f"{_MASTER}.timeout_election",
-        mark="self._want()",
+        mark="self._seek_mastership()",
     ),
     Rule(
         id="local-read",
@@ -98,137 +98,145 @@ RULES = (
         "expires early, no matter who proposes.",
         invariant=NOTHING_ENDS_EARLY,
         paper="Leases (Gray and Cheriton), 2",
-        function="multipaxos.strategies.expiry:Expiring.time_proposal",
-        mark="return self._passed",
+        function="multipaxos.strategies.expiry:Expiring.record_proposal_time",
+        mark="return self._elapsed_microseconds",
     ),
 )
 
 
-def why_lease_began(now: EventContext) -> Why:
+def why_lease_began(context: EventContext) -> RuleExplanation:
     """Explain when a master's lease starts, and why it trusts less than all of it."""
-    seconds, since, until = (now.fields[field] for field in ("seconds", "from", "until"))
-    late = left = ""
-    if now.past.is_timed:
-        late = f", {duration(max(0.0, now.event.seconds - since))} ago"
-        left = f", so {duration(until - now.event.seconds)} are left"
-    message = now.cause_message
+    seconds, since, until = (context.fields[field] for field in ("seconds", "from", "until"))
+    age_clause = remaining_clause = ""
+    if context.cluster.is_timed:
+        age_clause = f", {format_duration(max(0.0, context.event.seconds - since))} ago"
+        remaining_clause = f", so {format_duration(until - context.event.seconds)} are left"
+    message = context.trigger_message
     is_granted = message is not None and message["type"] == "LeaseRenewed"
-    won = "has a quorum of grants" if is_granted else "finds its own bid in the chain"
+    how_elected = "has a quorum of grants" if is_granted else "finds its own bid in the chain"
     return "lease-began", (
-        f"{_overlap(now)}{now.who} {won}: it is master. It counts its lease from its "
-        f"{'request' if is_granted else 'bid'}{late}, not from now: the others learned of it "
-        f"later, and respect it for a whole lease from then on. {now.who} trusts it for "
-        f"{duration(seconds)} of its own clock{_shortened(now, seconds)}{left}. When that time is "
+        f"{_describe_lease_overlap(context)}{context.server_name} {how_elected}: it is master. It counts its lease from its "
+        f"{'request' if is_granted else 'bid'}{age_clause}, not from now: the others learned of it "
+        f"later, and respect it for a whole lease from then on. {context.server_name} trusts it for "
+        f"{format_duration(seconds)} of its own clock{_describe_drift_margin(context, seconds)}{remaining_clause}. When that time is "
         "up, the others still respect it."
     )
 
 
-def _overlap(now: EventContext) -> str:
-    if not (now.past.sees_all and now.past.is_timed):
+def _describe_lease_overlap(context: EventContext) -> str:
+    if not (context.cluster.has_complete_trace and context.cluster.is_timed):
         return ""
-    for other in now.past.servers.values():
-        if other.lease is not None and other.uid != now.event.server:
-            until = other.lease["until"] - now.event.seconds
-            if until > 0:
+    for other in context.cluster.servers.values():
+        if other.lease is not None and other.uid != context.event.server:
+            remaining_seconds = other.lease["until"] - context.event.seconds
+            if remaining_seconds > 0:
                 return (
-                    f"{name(other.uid)} trusts its lease, too, for another {duration(until)}: two "
-                    f"servers may answer reads alone. {BROKEN} "
+                    f"{format_name(other.uid)} trusts its lease, too, for another {format_duration(remaining_seconds)}: two "
+                    f"servers may answer reads alone. {RULE_BROKEN_MARKER} "
                 )
     return ""
 
 
-def _shortened(now: EventContext, seconds: float) -> str:
-    bids = [
+def _describe_drift_margin(context: EventContext, seconds: float) -> str:
+    requested_seconds = [
         choice.value["lease_seconds"]
-        for choice in now.past.choices[-RECENT_CHOICES:]
-        if master_in(choice.value) == now.event.server
+        for choice in context.cluster.choices[-RECENT_CHOICES:]
+        if master_in(choice.value) == context.event.server
     ]
-    if not bids or not seconds < bids[-1]:
+    if not requested_seconds or not seconds < requested_seconds[-1]:
         return ""
-    return f", not {duration(bids[-1])}, because two clocks may differ"
+    return f", not {format_duration(requested_seconds[-1])}, because two clocks may differ"
 
 
-def why_lease_ended(now: EventContext) -> Why:
+def why_lease_ended(context: EventContext) -> RuleExplanation:
     """Explain why a server is no longer master."""
-    cause = now.cause
-    if cause is not None and cause.kind == "timer fired":
+    trigger = context.trigger
+    if trigger is not None and trigger.kind == "timer fired":
         return "lease-ended", (
-            f"The lease timer that {now.who} started with its bid has run out, and it saw no "
+            f"The lease timer that {context.server_name} started with its bid has run out, and it saw no "
             "renewal chosen in time. It may no longer answer reads alone, because the others "
             "will soon be free to elect another master."
         )
-    master = now.server.master
-    if master == now.event.server:
+    master = context.server.master
+    if master == context.event.server:
         return "lease-ended", (
-            f"{now.who} gives up its lease before it proposes a successor or other members: those "
+            f"{context.server_name} gives up its lease before it proposes a successor or other members: those "
             "that learn of that link first need no longer respect the lease."
         )
-    who = "another server" if master is None else name(master)
+    new_master = "another server" if master is None else format_name(master)
     return "lease-ended", (
-        f"{now.who} learns that the chain names {who} as master: its own lease is void, whatever "
+        f"{context.server_name} learns that the chain names {new_master} as master: its own lease is void, whatever "
         "its timer shows."
     )
 
 
-def why_foreign_lease(now: EventContext) -> Why:
+def why_foreign_lease(context: EventContext) -> RuleExplanation:
     """Explain when a server starts to respect another's lease."""
-    master, length = name(now.fields["master"]), duration(now.fields["seconds"])
-    cause, message = now.cause, now.cause_message
-    since = f"learns that the chain names {master} as master"
-    if cause is not None and cause.kind == "started":
-        since = (
+    master, length = (
+        format_name(context.fields["master"]),
+        format_duration(context.fields["seconds"]),
+    )
+    trigger, message = context.trigger, context.trigger_message
+    occasion = f"learns that the chain names {master} as master"
+    if trigger is not None and trigger.kind == "started":
+        occasion = (
             f"restarts and does not know how long ago it learned that the chain names {master} "
             "as master"
         )
     elif message is not None and message["type"] == "Accept" and master_in(message["value"]):
-        since = f"accepts that {master} stays master, which may be chosen now"
+        occasion = f"accepts that {master} stays master, which may be chosen now"
     elif message is not None and message["type"] == "RenewLease":
-        since = f"grants that {master} stays master, without a link"
+        occasion = f"grants that {master} stays master, without a link"
     return "foreign-lease", (
-        f"{now.who} {since}. From this moment it votes for "
+        f"{context.server_name} {occasion}. From this moment it votes for "
         f"nobody else, and proposes nothing itself, for {length} of its own clock. {master} counts "
         "from when it sent its bid, which was earlier, so its own lease ends first."
     )
 
 
-def why_forwarded(now: EventContext) -> Why:
+def why_forwarded(context: EventContext) -> RuleExplanation:
     """Explain why a request goes to the master."""
-    master = name(now.fields["master"])
-    why = f"The lease of {master} runs" if now.past.has_leases else f"It is {master}'s turn"
+    master = format_name(context.fields["master"])
+    reason = (
+        f"The lease of {master} runs" if context.cluster.has_leases else f"It is {master}'s turn"
+    )
     return "forward", (
-        f"{why}, so {now.who} must not propose request "
-        f"{request_name(now.fields['request_id'])} itself. It sends it to {master}, and keeps it "
+        f"{reason}, so {context.server_name} must not propose request "
+        f"{request_name(context.fields['request_id'])} itself. It sends it to {master}, and keeps it "
         "until it is in the chain: if the message is lost, it sends it again."
     )
 
 
-def why_left_hourglass_set(now: EventContext) -> Why:
+def why_left_hourglass_set(context: EventContext) -> RuleExplanation:
     """Explain the lease timer that starts with a bid."""
-    lease = now.server.lease
-    if lease is not None and lease["lease"] == now.fields["timer"]:
+    lease = context.server.lease
+    if lease is not None and lease["lease"] == context.fields["timer"]:
         return "bid", (
-            f"{now.who} restarts the timer of its current lease, and so trusts it "
-            f"for {duration(now.fields['after'])} from now on: longer than the others respect it. "
-            f"{BROKEN}"
+            f"{context.server_name} restarts the timer of its current lease, and so trusts it "
+            f"for {format_duration(context.fields['after'])} from now on: longer than the others respect it. "
+            f"{RULE_BROKEN_MARKER}"
         )
-    r = Settings().clock_rate_error
+    clock_error = Settings().clock_rate_error
     return "bid", (
-        f"{now.who} bids to become or remain master, and starts the lease timer as it sends the "
-        f"bid: {duration(now.fields['after'])}. That is a lease times (1 - r) / (1 + r), where "
-        f"clocks run within r of true time (usually {r:g}): however the clocks drift, its own time "
+        f"{context.server_name} bids to become or remain master, and starts the lease timer as it sends the "
+        f"bid: {format_duration(context.fields['after'])}. That is a lease times (1 - r) / (1 + r), where "
+        f"clocks run within r of true time (usually {clock_error:g}): however the clocks drift, its own time "
         "ends first."
     )
 
 
-def why_left_hourglass_fired(now: EventContext) -> Why:
+def why_left_hourglass_fired(context: EventContext) -> RuleExplanation:
     """Explain the expiry of a lease timer."""
-    if now.server.lease is not None and now.server.lease["lease"] == now.fields["timer"]:
+    if (
+        context.server.lease is not None
+        and context.server.lease["lease"] == context.fields["timer"]
+    ):
         return "lease-ended", (
-            f"The lease that {now.who} trusted is over by its own clock. The others respect it a "
+            f"The lease that {context.server_name} trusted is over by its own clock. The others respect it a "
             "little longer; so at no instant do two servers trust a lease."
         )
     return "lease-ended", (
-        f"A bid's lease timer ran out before {now.who} found the bid in the chain. Even if the bid "
+        f"A bid's lease timer ran out before {context.server_name} found the bid in the chain. Even if the bid "
         "wins, its lease has already expired and will not count."
     )
 
@@ -237,29 +245,29 @@ why_right_hourglass_set = why_left_hourglass_set
 why_right_hourglass_fired = why_left_hourglass_fired
 
 
-def why_foreign_lease_fired(now: EventContext) -> Why:
+def why_foreign_lease_fired(context: EventContext) -> RuleExplanation:
     """Explain what follows when a foreign lease ends."""
-    master = now.server.master
-    whose = "the master" if master is None else name(master)
+    master = context.server.master
+    master_name = "the master" if master is None else format_name(master)
     return "foreign-lease-ended", (
-        f"{now.who} has respected the lease of {whose} for its whole length, and learned of no "
+        f"{context.server_name} has respected the lease of {master_name} for its whole length, and learned of no "
         "renewal. From now on it votes for anybody again. If it seeks mastership, it waits a "
         "random moment first, so that not all do so at once."
     )
 
 
-def why_election_fired(now: EventContext) -> Why:
+def why_election_fired(context: EventContext) -> RuleExplanation:
     """Explain a bid for mastership."""
     return "election", (
-        f"{now.who} respects nobody's lease now, and the random wait before a bid is over. It "
+        f"{context.server_name} respects nobody's lease now, and the random wait before a bid is over. It "
         "proposes a link that names itself master: the chain decides, as for any link."
     )
 
 
-def why_renewal_fired(now: EventContext) -> Why:
+def why_renewal_fired(context: EventContext) -> RuleExplanation:
     """Explain when a master renews its lease."""
     return "election", (
-        f"The lease of {now.who} ends soon. It renews it, with a link or a round of grants, early "
+        f"The lease of {context.server_name} ends soon. It renews it, with a link or a round of grants, early "
         "enough that a lost message does not cost it the lease."
     )
 

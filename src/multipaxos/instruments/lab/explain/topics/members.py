@@ -6,10 +6,10 @@ from multipaxos.instruments.invariants.names import (
     PROMISE_KEPT,
     QUORUMS_INTERSECT,
 )
-from multipaxos.instruments.lab.explain.context import EventContext, Why
+from multipaxos.instruments.lab.explain.context import EventContext, RuleExplanation
 from multipaxos.instruments.lab.explain.rules import Rule
+from multipaxos.trace.descriptions.values import format_name, join_names, pluralize, safe_text
 from multipaxos.trace.plain import voters_in
-from multipaxos.trace.words.values import counted, joined, name, text
 
 _REJOIN = "multipaxos.strategies.rejoin:Rejoining"
 
@@ -22,8 +22,8 @@ RULES = (
         "counts from the link after it.",
         invariant=QUORUMS_INTERSECT,
         paper="Paxos Made Simple, 3: the set of servers is part of the state",
-        function="multipaxos.chain.position:ChainPosition._take_place",
-        mark="self._name_voters(charter.voters)",
+        function="multipaxos.chain.position:ChainPosition._derive_membership",
+        mark="self._set_voters(charter.voters)",
     ),
     Rule(
         id="waiting",
@@ -42,7 +42,7 @@ RULES = (
         text="Link 0 needs the votes of all configured servers. If a majority were enough, "
         "one of them could lose its memory and found another chain with the rest.",
         invariant=AGREEMENT,
-        function="multipaxos.chain.position:ChainPosition._take_place",
+        function="multipaxos.chain.position:ChainPosition._derive_membership",
         mark="everybody = len(self.voters)",
     ),
     Rule(
@@ -64,8 +64,8 @@ RULES = (
         "a server that starts asks what the others have heard. If that is more than its disk "
         "knows, it begins a new life. This is an alarm, no guarantee: those who know may be down.",
         invariant=PROMISE_KEPT,
-        function="multipaxos.runtime.old_copies:OldCopyAlarm._exposes",
-        mark="saves > own_saves",
+        function="multipaxos.runtime.rollback_detection:RollbackDetector._proves_rollback",
+        mark="saves > disk_saves",
     ),
     Rule(
         id="differs",
@@ -89,71 +89,75 @@ RULES = (
 )
 
 
-ONCE = "Older versions did this before the chain named its members."
+LEGACY_NOTE = "Older versions did this before the chain named its members."
 
 
-def why_members(now: EventContext) -> Why:
+def why_members(context: EventContext) -> RuleExplanation:
     """Explain who votes from now on, and why."""
-    charter = now.fields["charter"]
+    charter = context.fields["charter"]
     voters = sorted(voters_in(charter))
-    expected = [member["uid"] for member in charter["members"] if not member["birth"]]
-    first, size = charter["since"] + 1, now.quorums.size
-    if now.server.members is None and now.fields["instance"] > first:
-        said = f"{now.who} reads the members from the current state."
+    joining = [member["uid"] for member in charter["members"] if not member["birth"]]
+    first_link, quorum_size = charter["since"] + 1, context.quorums.size
+    if context.server.members is None and context.fields["instance"] > first_link:
+        paragraph = f"{context.server_name} reads the members from the current state."
     elif charter["since"] == 0:
-        said = f"Link 0 names them: they founded the chain. {now.who} knows it now."
-    else:
-        said = (
-            f"Link {charter['since']} has changed the members, and {now.who} has learned it. The "
-            f"change applies from link {first} on."
+        paragraph = (
+            f"Link 0 names them: they founded the chain. {context.server_name} knows it now."
         )
-    wait = (
-        f" {joined(expected)} will vote after catching up, when a link names it."
-        if expected
+    else:
+        paragraph = (
+            f"Link {charter['since']} has changed the members, and {context.server_name} has learned it. The "
+            f"change applies from link {first_link} on."
+        )
+    joining_note = (
+        f" {join_names(joining)} will vote after catching up, when a link names it."
+        if joining
         else ""
     )
     return "members", (
-        f"{said} {joined(voters)} vote there: {counted(len(voters), 'server')}, of which {size} "
-        f"are a quorum.{wait} Nobody can vote on a link without having learned the earlier ones, "
+        f"{paragraph} {join_names(voters)} vote there: {pluralize(len(voters), 'server')}, of which {quorum_size} "
+        f"are a quorum.{joining_note} Nobody can vote on a link without having learned the earlier ones, "
         "so all its voters know the same members."
     )
 
 
-def why_waiting(now: EventContext) -> Why:
+def why_waiting(context: EventContext) -> RuleExplanation:
     """Explain for whom, or for what, a server waits."""
-    waits_for = now.fields["waits_for"]
-    if not now.past.quorums.tells_members:
+    waits_for = context.fields["waits_for"]
+    if not context.cluster.quorums.has_membership:
         return "waiting", (
-            f"{now.who} has no memory, so it asks the others where they are, and waits for "
-            f"{joined(waits_for)}. Once a quorum of others has answered, it knows how far it may "
-            f"have voted; until then it votes on nothing. {ONCE}"
+            f"{context.server_name} has no memory, so it asks the others where they are, and waits for "
+            f"{join_names(waits_for)}. Once a quorum of others has answered, it knows how far it may "
+            f"have voted; until then it votes on nothing. {LEGACY_NOTE}"
         )
     if waits_for:
         return "waiting", (
-            f"{now.who} knows no chain, so it asks the others, and waits for {joined(waits_for)}. "
+            f"{context.server_name} knows no chain, so it asks the others, and waits for {join_names(waits_for)}. "
             "If one knows a chain, that is the one to join. If all have answered and none does, "
             "they found a new one. Until then it votes on nothing."
         )
-    if now.server.members is not None:
+    if context.server.members is not None:
         return "members", (
-            f"{now.who} {text(now.fields['text'])}. Only the chain decides who votes: "
-            f"{joined(now.server.members)}. {now.who} has no vote, and learns what they decide."
+            f"{context.server_name} {safe_text(context.fields['text'])}. Only the chain decides who votes: "
+            f"{join_names(context.server.members)}. {context.server_name} has no vote, and learns what they decide."
         )
     return "founded", (
-        f"{now.who} {text(now.fields['text'])}. There must be one chain only, so it votes on "
+        f"{context.server_name} {safe_text(context.fields['text'])}. There must be one chain only, so it votes on "
         "nothing before that is clear."
     )
 
 
-def why_founded(now: EventContext) -> Why:
+def why_founded(context: EventContext) -> RuleExplanation:
     """Explain why servers may begin a chain."""
-    lives = now.fields["founders"]
-    founders = joined([one[0] if isinstance(one, list | tuple) and one else one for one in lives])
-    if not now.past.quorums.tells_members:
+    incarnations = context.fields["founders"]
+    founders = join_names(
+        [entry[0] if isinstance(entry, list | tuple) and entry else entry for entry in incarnations]
+    )
+    if not context.cluster.quorums.has_membership:
         return "founded", (
             f"{founders} have no memory, that is a quorum, and nobody who answered has any: no "
             "chain can have been decided that all of them forgot. They found a new one; its link 0 "
-            f"names it and says who may vote from the beginning. {ONCE}"
+            f"names it and says who may vote from the beginning. {LEGACY_NOTE}"
         )
     return "founded", (
         f"{founders} are all the configured servers, and none knows a chain, so there "
@@ -163,39 +167,39 @@ def why_founded(now: EventContext) -> Why:
     )
 
 
-def why_rejoined(now: EventContext) -> Why:
+def why_rejoined(context: EventContext) -> RuleExplanation:
     """Explain from which link on a server votes."""
-    first = now.fields["votes_from"]
-    if now.past.quorums.tells_members:
+    first_link = context.fields["votes_from"]
+    if context.cluster.quorums.has_membership:
         return "rejoined", (
-            f"Link {first - 1} names {now.who} in its current life. Had an earlier life "
-            f"voted on a later link, it would first have learned link {first - 1}, which names "
-            f"this one. So {now.who} has forgotten no vote from link {first} on, and votes there."
+            f"Link {first_link - 1} names {context.server_name} in its current life. Had an earlier life "
+            f"voted on a later link, it would first have learned link {first_link - 1}, which names "
+            f"this one. So {context.server_name} has forgotten no vote from link {first_link} on, and votes there."
         )
-    highest = max(0, first - 2)
+    highest = max(0, first_link - 2)
     return "rejoined", (
         f"A quorum has answered; none of them can have voted beyond link {highest}. Had "
-        f"{now.who} voted on a link, the one before was decided by a quorum, which shares a server "
+        f"{context.server_name} voted on a link, the one before was decided by a quorum, which shares a server "
         f"with those that answered: so it voted on link {highest + 1} at most. It votes from link "
-        f"{first} on, and helps to decide nothing below. {ONCE}"
+        f"{first_link} on, and helps to decide nothing below. {LEGACY_NOTE}"
     )
 
 
-def why_forgot(now: EventContext) -> Why:
+def why_forgot(context: EventContext) -> RuleExplanation:
     """Explain how an older copy of a disk was noticed."""
-    witness, voted = name(now.fields["witness"]), now.fields["voted"]
+    observer, voted_link = format_name(context.fields["witness"]), context.fields["voted"]
     return "forgot", (
-        f"{witness} knows that the disk of {now.who} is an older copy. "
-        f"{now.who} could take back a vote on link {voted} without knowing. So it counts "
+        f"{observer} knows that the disk of {context.server_name} is an older copy. "
+        f"{context.server_name} could take back a vote on link {voted_link} without knowing. So it counts "
         "as a server that lost its memory: it begins a new life, and asks for a link that names it."
     )
 
 
-def why_differs(now: EventContext) -> Why:
+def why_differs(context: EventContext) -> RuleExplanation:
     """Explain what it means that states differ."""
-    others = joined(now.fields["others"])
+    others = join_names(context.fields["others"])
     return "differs", (
-        f"{now.who} and {others} have applied the same links and have different states. That is "
+        f"{context.server_name} and {others} have applied the same links and have different states. That is "
         "impossible with the same program on sound machines. A server that differs from a quorum "
         "stops."
     )
@@ -204,10 +208,10 @@ def why_differs(now: EventContext) -> Why:
 # --------------------------------------------------------------------------- questions and answers
 
 
-def why_where_are_you_sent(now: EventContext) -> Why:
+def why_where_are_you_sent(context: EventContext) -> RuleExplanation:
     """Explain a position request."""
-    sender, receiver = now.ends
-    if now.fields["chain"]:
+    sender, receiver = context.sender_and_receiver
+    if context.fields["chain"]:
         return "forgot", (
             f"{sender} asks {receiver} where it is, and what it has heard from {sender}. "
             "After a start this may expose an old copy of a disk; later it checks that others "
@@ -219,20 +223,20 @@ def why_where_are_you_sent(now: EventContext) -> Why:
     )
 
 
-def why_i_am_at_sent(now: EventContext) -> Why:
+def why_i_am_at_sent(context: EventContext) -> RuleExplanation:
     """Explain the reply to a position request."""
-    message, (sender, receiver) = now.fields["message"], now.ends
-    at = message["may_have_voted_on"]
+    message, (sender, receiver) = context.fields["message"], context.sender_and_receiver
+    link = message["may_have_voted_on"]
     if message["newborn"]:
         return "waiting", (
             f"{sender} knows no chain either and says so: if nobody does, they may found one."
         )
     if not message.get("release"):
         return "waiting", (
-            f"{sender} says how far it may have voted: to link {at}. The answer names the life of "
+            f"{sender} says how far it may have voted: to link {link}. The answer names the life of "
             f"{receiver} that asked, so an old one cannot mislead it."
         )
     return "forgot", (
-        f"{sender} says that it is at link {at}, and what it has heard from {receiver}. If the "
+        f"{sender} says that it is at link {link}, and what it has heard from {receiver}. If the "
         f"disk of {receiver} ends before that, it is an older copy."
     )

@@ -2,17 +2,17 @@
 
 from collections.abc import Sequence
 
-from multipaxos.instruments.lab.explain.context import EventContext, Why
-from multipaxos.trace.words.events import PAIRS_MAX
-from multipaxos.trace.words.messages import is_to_be_named, label
-from multipaxos.trace.words.values import joined, name, number, text
+from multipaxos.instruments.lab.explain.context import EventContext, RuleExplanation
+from multipaxos.trace.descriptions.events import PAIRS_MAX
+from multipaxos.trace.descriptions.messages import is_admission_request, message_label
+from multipaxos.trace.descriptions.values import format_name, format_proposal, join_names, safe_text
 
 
-def why_dropped(now: EventContext) -> Why:
+def why_dropped(context: EventContext) -> RuleExplanation:
     """Explain a loss: its cause, and why nothing depends on the message."""
-    message = now.fields["message"]
-    sender, receiver = now.ends
-    match now.fields["reason"]:
+    message = context.fields["message"]
+    sender, receiver = context.sender_and_receiver
+    match context.fields["reason"]:
         case "partition":
             cause = f"Nothing passes from {sender} to {receiver} now: there is a partition"
         case "receiver is down":
@@ -20,12 +20,15 @@ def why_dropped(now: EventContext) -> Why:
         case "lost":
             cause = "The network loses it"
         case reason:
-            cause = f"The reason: {text(reason, 100)}"
-    return "network", f"{label(message)} of {sender} never reaches {receiver}. {cause}. {_so(now)}"
+            cause = f"The reason: {safe_text(reason, 100)}"
+    return (
+        "network",
+        f"{message_label(message)} of {sender} never reaches {receiver}. {cause}. {_explain_loss_is_harmless(context)}",
+    )
 
 
-def _so(now: EventContext) -> str:
-    message, (sender, receiver) = now.fields["message"], now.ends
+def _explain_loss_is_harmless(context: EventContext) -> str:
+    message, (sender, receiver) = context.fields["message"], context.sender_and_receiver
     match message["type"]:
         case "Prepare" | "Accept":
             return (
@@ -39,7 +42,7 @@ def _so(now: EventContext) -> str:
             )
         case "Accepted":
             return (
-                f"{sender} has accepted {number(message['proposal_id'])} anyway, and that "
+                f"{sender} has accepted {format_proposal(message['proposal_id'])} anyway, and that "
                 f"counts: what is chosen depends on the disks. {receiver} just does not know it "
                 "yet."
             )
@@ -51,42 +54,48 @@ def _so(now: EventContext) -> str:
             return "It is sent again, or its content is learned another way."
 
 
-def why_duplicated(now: EventContext) -> Why:
+def why_duplicated(context: EventContext) -> RuleExplanation:
     """Explain why a second copy does no harm."""
-    receiver = name(now.fields["receiver"])
+    receiver = format_name(context.fields["receiver"])
     return "network", (
-        f"The network makes a second copy of {label(now.fields['message'])} for {receiver}. A "
+        f"The network makes a second copy of {message_label(context.fields['message'])} for {receiver}. A "
         "repeated request gets the same answer, and a repeated answer counts once: servers "
         "are counted, not messages."
     )
 
 
-def why_datagram_refused(now: EventContext) -> Why:
+def why_datagram_refused(context: EventContext) -> RuleExplanation:
     """Explain why an invalid message does no harm."""
     return "network", (
-        f"{now.who} got an invalid message and ignores it: {text(now.fields['reason'], 200)}."
+        f"{context.server_name} got an invalid message and ignores it: {safe_text(context.fields['reason'], 200)}."
     )
 
 
-def why_wires(now: EventContext) -> Why:
+def why_wires(context: EventContext) -> RuleExplanation:
     """Explain what a partition allows, and what it does not."""
-    blocked = {(one, other) for one, other in now.fields["blocked"][:PAIRS_MAX] if one != other}
+    blocked = {
+        (sender, receiver)
+        for sender, receiver in context.fields["blocked"][:PAIRS_MAX]
+        if sender != receiver
+    }
     if not blocked:
         return "network", (
             "All servers can reach each other again. Lost requests are repeated, and lagging "
             "servers catch up."
         )
-    quorums = now.past.quorums.of(now.past.newest_link)
+    quorums = context.cluster.quorums.for_link(context.cluster.newest_link)
     voters = sorted(quorums.acceptors)
-    able = [uid for uid in voters if _reached(voters, uid, blocked) >= quorums.size]
-    if not able:
+    quorum_connected = [
+        uid for uid in voters if _count_reachable(voters, uid, blocked) >= quorums.size
+    ]
+    if not quorum_connected:
         progress = "No server has two-way contact with a quorum: no new round can finish"
     else:
-        verb = "is" if len(able) == 1 else "are"
+        verb = "is" if len(quorum_connected) == 1 else "are"
         progress = (
-            f"{joined(able)} {verb} in two-way contact with a quorum, and can finish rounds; "
+            f"{join_names(quorum_connected)} {verb} in two-way contact with a quorum, and can finish rounds; "
             "nobody else can"
-            if len(able) < len(voters)
+            if len(quorum_connected) < len(voters)
             else "All still have two-way contact with a quorum"
         )
     return "network", (
@@ -95,85 +104,93 @@ def why_wires(now: EventContext) -> Why:
     )
 
 
-def _reached(voters: Sequence[str], uid: str, blocked: set[tuple[str, str]]) -> int:
+def _count_reachable(voters: Sequence[str], uid: str, blocked: set[tuple[str, str]]) -> int:
     return sum(not {(uid, other), (other, uid)} & blocked for other in voters)
 
 
-def why_sync_sent(now: EventContext) -> Why:
+def why_sync_sent(context: EventContext) -> RuleExplanation:
     """Explain a greeting that is sent."""
-    receiver, link = name(now.fields["receiver"]), now.fields["instance"]
-    if now.fields["message"]["votes_from"] > link:
+    receiver, link = format_name(context.fields["receiver"]), context.fields["instance"]
+    if context.fields["message"]["votes_from"] > link:
         return "rejoined", (
-            f"{now.who} must sit out the links below {now.fields['message']['votes_from']} and "
+            f"{context.server_name} must sit out the links below {context.fields['message']['votes_from']} and "
             f"tells {receiver} so: an idle server closes them, with no-ops if necessary."
         )
-    if now.fields["message"].get("digest"):
+    if context.fields["message"].get("digest"):
         return "differs", (
-            f"{now.who} sends {receiver} a digest of its state, which {receiver} compares with its "
+            f"{context.server_name} sends {receiver} a digest of its state, which {receiver} compares with its "
             "own for the same link: equal links must give equal states."
         )
-    cause = now.cause
+    cause = context.trigger
     if cause is not None and cause.kind == "timer fired" and cause.fields["timer"] == "tell":
         return "brevity", (
-            f"{now.who} tells {receiver} that it is at link {link}, and under which number link "
+            f"{context.server_name} tells {receiver} that it is at link {link}, and under which number link "
             f"{link - 1} was decided. If {receiver} has accepted that one, it knows the link now, "
             "without being sent the value again."
         )
     return "sync", (
-        f"{now.who} says where it is: at link {link}. If it is behind, {receiver} helps; if it is "
+        f"{context.server_name} says where it is: at link {link}. If it is behind, {receiver} helps; if it is "
         f"ahead, {receiver} asks for help. So nobody stays behind for long, whatever was lost."
     )
 
 
-def why_sync_arrived(now: EventContext) -> Why:
+def why_sync_arrived(context: EventContext) -> RuleExplanation:
     """Explain what the receiver learns from a greeting."""
-    sender, theirs, ours = name(now.fields["sender"]), now.fields["instance"], now.server.link
-    if ours is None:
-        where = f"{sender} is at link {theirs}"
-    elif theirs < ours:
-        where = (
-            f"{sender} is at link {theirs} and so behind {now.who}, at link {ours}: it is helped"
-        )
-    elif theirs > ours:
-        where = (
-            f"{sender} is at link {theirs}, ahead of {now.who}, at link {ours}, which asks for help"
-        )
+    sender, sender_link, receiver_link = (
+        format_name(context.fields["sender"]),
+        context.fields["instance"],
+        context.server.link,
+    )
+    if receiver_link is None:
+        comparison = f"{sender} is at link {sender_link}"
+    elif sender_link < receiver_link:
+        comparison = f"{sender} is at link {sender_link} and so behind {context.server_name}, at link {receiver_link}: it is helped"
+    elif sender_link > receiver_link:
+        comparison = f"{sender} is at link {sender_link}, ahead of {context.server_name}, at link {receiver_link}, which asks for help"
     else:
-        where = f"{sender} and {now.who} are both at link {ours}: nobody needs help"
-    return "sync", f"{where}."
+        comparison = f"{sender} and {context.server_name} are both at link {receiver_link}: nobody needs help"
+    return "sync", f"{comparison}."
 
 
-def why_help(now: EventContext) -> Why:
+def explain_catch_up_sent(context: EventContext) -> RuleExplanation:
     """Explain help that is sent to a server that is behind."""
-    receiver = name(now.fields["receiver"])
-    cause = now.cause_message
-    shown = "shown that it is behind" if cause is None else f"sent {label(cause)}, and so is behind"
+    receiver = format_name(context.fields["receiver"])
+    cause = context.trigger_message
+    evidence = (
+        "shown that it is behind"
+        if cause is None
+        else f"sent {message_label(cause)}, and so is behind"
+    )
     return "help", (
-        f"{receiver} has {shown}. {now.who} tells it what was decided: one round trip, and it "
+        f"{receiver} has {evidence}. {context.server_name} tells it what was decided: one round trip, and it "
         "takes part again."
     )
 
 
-def why_forward_sent(now: EventContext) -> Why:
+def why_forward_sent(context: EventContext) -> RuleExplanation:
     """Explain a request on its way to the master, or of a newcomer to the members."""
-    sender, receiver = now.ends
-    if is_to_be_named(now.fields["message"]):
+    sender, receiver = context.sender_and_receiver
+    if is_admission_request(context.fields["message"]):
         return "rejoined", (
             f"The chain expects {sender}, or knows an earlier life of it. {sender} asks {receiver} "
             "and the other members for a link to name its current life. They propose that once it "
             "has caught up, and it is done only once. From the next link on it votes."
         )
-    lasts = f"the lease of {receiver} runs" if now.past.has_leases else f"it is {receiver}'s turn"
+    condition = (
+        f"the lease of {receiver} runs"
+        if context.cluster.has_leases
+        else f"it is {receiver}'s turn"
+    )
     return "forward", (
-        f"{sender} may not propose while {lasts}, and forwards its clients' requests. {receiver} "
+        f"{sender} may not propose while {condition}, and forwards its clients' requests. {receiver} "
         f"queues them as if they were its own, and adds none twice. {sender} sends them again "
         "until they are in the chain, and then answers its clients itself."
     )
 
 
-def why_answered_sent(now: EventContext) -> Why:
+def why_answered_sent(context: EventContext) -> RuleExplanation:
     """Explain the result of a read that another server's client asked for."""
-    message, (sender, receiver) = now.fields["message"], now.ends
+    message, (sender, receiver) = context.fields["message"], context.sender_and_receiver
     return "local-read", (
         f"{sender} is master. Its lease still ran after it had read the value, and no link was in "
         f"flight: so the result, as of link {message['link']}, is the newest there was. {receiver} "
@@ -181,24 +198,24 @@ def why_answered_sent(now: EventContext) -> Why:
     )
 
 
-def why_nothing_came(now: EventContext) -> Why:
+def explain_no_effect(context: EventContext) -> RuleExplanation:
     """Explain a request that has no visible effect."""
-    kind = name(now.fields["message"]["type"])
+    kind = format_name(context.fields["message"]["type"])
     return "network", (
-        f"{now.who} received the {kind}, but this trace shows no effect: the server stopped first, "
+        f"{context.server_name} received the {kind}, but this trace shows no effect: the server stopped first, "
         "or its next events are not in the trace."
     )
 
 
-def why_known_already(now: EventContext) -> Why:
+def explain_redundant_catch_up(context: EventContext) -> RuleExplanation:
     """Explain a message whose content the receiver already knows."""
     return "help", (
-        f"{now.who} already knows the links that {name(now.fields['sender'])} sent: it "
+        f"{context.server_name} already knows the links that {format_name(context.fields['sender'])} sent: it "
         "asked twice, or found out in between. A link is applied once."
     )
 
 
-def why_snapshot_part_arrived(_now: EventContext) -> Why:
+def why_snapshot_part_arrived(_context: EventContext) -> RuleExplanation:
     """Explain a part of a snapshot."""
     return "help", (
         "A state too large for one message is sent in parts, which the lagging server requests one "
@@ -206,6 +223,6 @@ def why_snapshot_part_arrived(_now: EventContext) -> Why:
     )
 
 
-why_catch_up_sent = why_decided_sent = why_snapshot_part_sent = why_help
-why_catch_up_arrived = why_decided_arrived = why_known_already
-why_prepare_arrived = why_accept_arrived = why_nothing_came
+why_catch_up_sent = why_decided_sent = why_snapshot_part_sent = explain_catch_up_sent
+why_catch_up_arrived = why_decided_arrived = explain_redundant_catch_up
+why_prepare_arrived = why_accept_arrived = explain_no_effect

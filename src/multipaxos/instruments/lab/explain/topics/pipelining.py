@@ -6,9 +6,9 @@ from multipaxos.instruments.invariants.names import (
     SAVED_BEFORE_SENT,
     VALUE_IS_SAFE,
 )
-from multipaxos.instruments.lab.explain.context import EventContext, Why
+from multipaxos.instruments.lab.explain.context import EventContext, RuleExplanation
 from multipaxos.instruments.lab.explain.rules import Rule
-from multipaxos.trace.words.values import name, number, value
+from multipaxos.trace.descriptions.values import describe_value, format_name, format_proposal
 
 _PIPELINING = "multipaxos.speed.pipelining:Pipelining"
 
@@ -20,7 +20,7 @@ RULES = (
         "the one that it proposed. It counts these votes only when that turns out to be true.",
         invariant=AGREEMENT,
         paper="Paxos Made Simple, 3: a leader can get ahead",
-        function=f"{_PIPELINING}.window_holds",
+        function=f"{_PIPELINING}.is_window_valid",
         mark="snapshot.follows",
     ),
     Rule(
@@ -39,7 +39,7 @@ RULES = (
         "every later proposer hears of the vote. A vote whose condition is false is dropped.",
         invariant=VALUE_IS_SAFE,
         function="multipaxos.chain.replicated_value:BaseReplicatedValue.promote_early_vote",
-        mark="acceptor_on_entering",
+        mark="initial_acceptor_state",
     ),
     Rule(
         id="refuse-condition",
@@ -56,61 +56,61 @@ RULES = (
         text="With each renewal, the master measures the round trip to the servers that can vote "
         "early. If they make a quorum and are distant, it keeps several links in flight.",
         function=f"{_PIPELINING}._adjust_window",
-        mark="DISTANT_SECONDS",
+        mark="ROUND_TRIP_SECONDS_MIN",
     ),
 )
 
 
-def why_accept_early_sent(now: EventContext) -> Why:
+def why_accept_early_sent(context: EventContext) -> RuleExplanation:
     """Explain an AcceptEarly."""
-    message = now.fields["message"]
+    message = context.fields["message"]
     link = message["link"]
     return "propose-early", (
-        f"{name(now.fields['sender'])} is still at link {now.fields['instance']}, and asks for "
-        f"{value(message['value'])} in link {link} already. The request holds only if link "
+        f"{format_name(context.fields['sender'])} is still at link {context.fields['instance']}, and asks for "
+        f"{describe_value(message['value'])} in link {link} already. The request holds only if link "
         f"{link - 1} turns out to be its own proposal."
     )
 
 
-def why_accepted_early_sent(now: EventContext) -> Why:
+def why_accepted_early_sent(context: EventContext) -> RuleExplanation:
     """Explain an AcceptedEarly."""
-    link = now.fields["message"]["link"]
+    link = context.fields["message"]["link"]
     return "vote-early", (
-        f"{name(now.fields['sender'])} has its early vote for link {link} on disk. "
-        f"{name(now.fields['receiver'])} counts it once link {link - 1} is decided as proposed."
+        f"{format_name(context.fields['sender'])} has its early vote for link {link} on disk. "
+        f"{format_name(context.fields['receiver'])} counts it once link {link - 1} is decided as proposed."
     )
 
 
-def why_accepted_early(now: EventContext) -> Why:
+def why_accepted_early(context: EventContext) -> RuleExplanation:
     """Explain an early vote."""
-    link = now.fields["instance"]
+    link = context.fields["instance"]
     return "vote-early", (
-        f"{now.who} has not reached link {link}, so it has promised nothing there. It votes for "
-        f"{value(now.fields['value'])} on the condition that link {link - 1} is the master's "
+        f"{context.server_name} has not reached link {link}, so it has promised nothing there. It votes for "
+        f"{describe_value(context.fields['value'])} on the condition that link {link - 1} is the master's "
         "proposal, and keeps the vote on disk until it knows."
     )
 
 
-def why_promoted(now: EventContext) -> Why:
+def why_promoted(context: EventContext) -> RuleExplanation:
     """Explain an acceptance that was an early vote."""
-    link = now.fields["instance"]
+    link = context.fields["instance"]
     return "promote", (
-        f"Link {link - 1} is what the master proposed, so the early vote of {now.who} takes "
-        f"effect: it has accepted {value(now.fields['value'])} under "
-        f"{number(now.fields['proposal_id'])}, and reports that to any proposer in link {link}."
+        f"Link {link - 1} is what the master proposed, so the early vote of {context.server_name} takes "
+        f"effect: it has accepted {describe_value(context.fields['value'])} under "
+        f"{format_proposal(context.fields['proposal_id'])}, and reports that to any proposer in link {link}."
     )
 
 
-def why_refused_condition(now: EventContext) -> Why:
+def why_refused_condition(context: EventContext) -> RuleExplanation:
     """Explain the refusal of a request that was made for another history."""
-    link = now.fields["instance"]
+    link = context.fields["instance"]
     return "refuse-condition", (
-        f"{name(now.fields['sender'])} asked for this vote on the condition that link {link - 1} "
-        f"is its own proposal. {now.who} knows that another value was decided there."
+        f"{format_name(context.fields['sender'])} asked for this vote on the condition that link {link - 1} "
+        f"is its own proposal. {context.server_name} knows that another value was decided there."
     )
 
 
-def why_probe_sent(_: EventContext) -> Why:
+def why_probe_sent(_: EventContext) -> RuleExplanation:
     """Explain a Probe, or its answer."""
     return "probe", (
         "A probe and its answer tell the master that this peer can vote early, and how far away "

@@ -9,17 +9,17 @@ from multipaxos.instruments.invariants.names import (
     PROMISE_KEPT,
     SAVED_BEFORE_SENT,
 )
-from multipaxos.instruments.lab.explain.context import EventContext, Why
+from multipaxos.instruments.lab.explain.context import EventContext, RuleExplanation
 from multipaxos.instruments.lab.explain.rules import Rule
-from multipaxos.trace.words.values import (
-    NOTHING,
-    acceptance,
-    call,
-    duration,
-    name,
-    number,
-    phrase,
-    text,
+from multipaxos.trace.descriptions.values import (
+    NO_PROPOSAL,
+    describe_acceptance,
+    describe_call,
+    format_duration,
+    format_name,
+    format_proposal,
+    join_with_and,
+    safe_text,
 )
 
 _DRIVER = "multipaxos.runtime.driver:Driver"
@@ -43,7 +43,7 @@ RULES = (
         "was saved stays, and every vote that the server sent was saved first.",
         invariant=SAVED_BEFORE_SENT,
         paper="Paxos Made Simple, 2.1: agents may fail by stopping and may restart",
-        function=f"{_DRIVER}._perform",
+        function=f"{_DRIVER}._perform_effects",
         mark="self._save(outbox, outbox.save)",
     ),
     Rule(
@@ -63,8 +63,8 @@ RULES = (
         "the next life votes only where none of its votes can be forgotten.",
         invariant=PROMISE_KEPT,
         paper="Paxos Made Live, 5.1",
-        function="multipaxos.machines.charter:Charter.names",
-        mark="member.birth == birth",
+        function="multipaxos.machines.charter:Charter.has_voter",
+        mark="member.birth == incarnation_id",
     ),
     Rule(
         id="pause",
@@ -73,7 +73,7 @@ RULES = (
         "whatever the clock says; a lease is checked again after a value is read.",
         invariant=ONE_READER,
         paper="Paxos Made Simple, 2.1: agents operate at arbitrary speed",
-        function=f"{_DRIVER}._check_reads",
+        function=f"{_DRIVER}._finish_lease_reads",
         mark="self.seconds_left(lease) > 0",
     ),
     Rule(
@@ -108,142 +108,148 @@ RULES = (
 )
 
 
-def why_started(now: EventContext) -> Why:
+def why_started(context: EventContext) -> RuleExplanation:
     """Explain the state that a server starts with."""
-    disk = now.server.disk
-    if not now.fields["memory"]:
+    last_save = context.server.last_save
+    if not context.fields["memory"]:
         return "start", (
-            f"{now.who} finds no state file. That is not the same as an empty one: it may have "
+            f"{context.server_name} finds no state file. That is not the same as an empty one: it may have "
             "voted and forgotten. So it votes on nothing, and asks the others first where they are."
         )
-    if disk is None:
+    if last_save is None:
         return "start", (
-            f"{now.who} starts with what is on its disk: that includes every vote it ever sent, so "
+            f"{context.server_name} starts with what is on its disk: that includes every vote it ever sent, so "
             "it may vote at once."
         )
-    asks = "WhereAreYou" in now.sent
-    doubt = " But the disk may be an older copy, so it asks the others about that." * asks
+    probes_peers = "WhereAreYou" in context.sent_message_types
+    rollback_note = (
+        " But the disk may be an older copy, so it asks the others about that." * probes_peers
+    )
     return "start", (
-        f"{now.who} starts with what is on its disk: it is at link {disk['instance']}, "
-        f"{_votes(disk)}. It honours that, so nobody can tell the crash from a slow "
-        f"network.{doubt}"
+        f"{context.server_name} starts with what is on its disk: it is at link {last_save['instance']}, "
+        f"{_describe_saved_votes(last_save)}. It honours that, so nobody can tell the crash from a slow "
+        f"network.{rollback_note}"
     )
 
 
-def _votes(disk: Mapping[str, Any]) -> str:
-    if disk["promised"] == NOTHING:
+def _describe_saved_votes(last_save: Mapping[str, Any]) -> str:
+    if last_save["promised"] == NO_PROPOSAL:
         return "no votes there"
-    accepted = acceptance(disk["accepted"], disk["value"])
-    return f"promised {number(disk['promised'])}, accepted {accepted}"
+    accepted = describe_acceptance(last_save["accepted"], last_save["value"])
+    return f"promised {format_proposal(last_save['promised'])}, accepted {accepted}"
 
 
-def why_crashed(now: EventContext) -> Why:
+def why_crashed(context: EventContext) -> RuleExplanation:
     """Explain what is lost and what stays."""
-    server, disk = now.server, now.server.disk
+    server, last_save = context.server, context.server.last_save
     lost = []
-    if server.round is not None:
-        lost.append(f"its round {number(server.round)}")
-    if server.requests:
-        lost.append(f"its clients' requests ({call(next(iter(server.requests.values())))})")
+    if server.own_proposal_id is not None:
+        lost.append(f"its round {format_proposal(server.own_proposal_id)}")
+    if server.pending_requests:
+        lost.append(
+            f"its clients' requests ({describe_call(next(iter(server.pending_requests.values())))})"
+        )
     if server.lease is not None:
         lost.append("its lease")
-    if any(server.counted.values()):
+    if any(server.acceptances.values()):
         lost.append("the acceptances that it had counted")
-    gone = phrase(lost) if lost else "nothing that it had told anybody"
-    stays = (
+    lost_state = join_with_and(lost) if lost else "nothing that it had told anybody"
+    kept_state = (
         "its disk as it was"
-        if disk is None
-        else f"its disk: link {disk['instance']}, {_votes(disk)}"
+        if last_save is None
+        else f"its disk: link {last_save['instance']}, {_describe_saved_votes(last_save)}"
     )
     return "crash", (
-        f"The process of {now.who} ends at once. It loses {gone}. It keeps {stays}. Messages "
-        f"already delivered still count, and a quorum of the others can go on without {now.who}."
+        f"The process of {context.server_name} ends at once. It loses {lost_state}. It keeps {kept_state}. Messages "
+        f"already delivered still count, and a quorum of the others can go on without {context.server_name}."
     )
 
 
-def why_wiped(now: EventContext) -> Why:
+def why_wiped(context: EventContext) -> RuleExplanation:
     """Explain what the loss of a disk costs."""
-    disk = now.server.disk
-    had = (
+    last_save = context.server.last_save
+    lost_votes = (
         ""
-        if disk is None or disk["promised"] == NOTHING
-        else f" In link {disk['instance']} it had {_votes(disk)}."
+        if last_save is None or last_save["promised"] == NO_PROPOSAL
+        else f" In link {last_save['instance']} it had {_describe_saved_votes(last_save)}."
     )
     return "wiped", (
-        f"{now.who} loses what it had promised and accepted.{had} If it voted again as if it had "
+        f"{context.server_name} loses what it had promised and accepted.{lost_votes} If it voted again as if it had "
         "never voted, it could take that back, and two values could be chosen. So it will ask the "
         "others, and vote on no link on which it may have voted."
     )
 
 
-def why_halted(now: EventContext) -> Why:
+def why_halted(context: EventContext) -> RuleExplanation:
     """Explain why a server stops for good."""
     return "halt", (
-        f"{now.who} stops, and says why: {text(now.fields['reason'])} It sends nothing more, "
+        f"{context.server_name} stops, and says why: {safe_text(context.fields['reason'])} It sends nothing more, "
         "which is always safe."
     )
 
 
-def why_stopped(now: EventContext) -> Why:
+def why_stopped(context: EventContext) -> RuleExplanation:
     """Explain an orderly end."""
     return "crash", (
-        f"{now.who} stops on request. To the protocol that is a crash like any other: what "
+        f"{context.server_name} stops on request. To the protocol that is a crash like any other: what "
         "is on its disk is all that matters."
     )
 
 
-def why_paused(now: EventContext) -> Why:
+def why_paused(context: EventContext) -> RuleExplanation:
     """Explain what a pause does."""
-    lease = " It trusts a lease, and cannot see it end now." if now.server.lease is not None else ""
+    lease = (
+        " It trusts a lease, and cannot see it end now." if context.server.lease is not None else ""
+    )
     return "pause", (
-        f"{now.who} is paused and does not know it: to the others it looks dead or "
+        f"{context.server_name} is paused and does not know it: to the others it looks dead or "
         f"slow.{lease} Messages wait for it."
     )
 
 
-def why_resumed(now: EventContext) -> Why:
+def why_resumed(context: EventContext) -> RuleExplanation:
     """Explain what follows a pause."""
-    lease = now.server.lease
-    trust = ""
-    if lease is not None and now.past.is_timed:
-        over = now.event.seconds >= lease["until"]
-        trust = (
+    lease = context.server.lease
+    lease_note = ""
+    if lease is not None and context.cluster.is_timed:
+        has_expired = context.event.seconds >= lease["until"]
+        lease_note = (
             " Its lease ended meanwhile, and it does not know. Before it answers a read alone it "
             "must check its clock again, after reading the value."
-            if over
+            if has_expired
             else " Its lease still runs."
         )
     return "pause", (
-        f"{now.who} resumes where it stopped, as if no time had passed. What it sends now may be "
-        f"long out of date: the others refuse what is below their promises.{trust}"
+        f"{context.server_name} resumes where it stopped, as if no time had passed. What it sends now may be "
+        f"long out of date: the others refuse what is below their promises.{lease_note}"
     )
 
 
-def why_clock_rate(now: EventContext) -> Why:
+def why_clock_rate(context: EventContext) -> RuleExplanation:
     """Explain why a clock's rate matters."""
-    rate = now.fields["rate"]
-    how = "too fast" if rate > 1 else "too slow" if rate < 1 else "at the true rate"
-    lengths = "" if rate <= 0 else f" A lease of 10 s on it lasts {duration(10 / rate)}."
+    rate = context.fields["rate"]
+    speed = "too fast" if rate > 1 else "too slow" if rate < 1 else "at the true rate"
+    lease_note = "" if rate <= 0 else f" A lease of 10 s on it lasts {format_duration(10 / rate)}."
     return "clock", (
-        f"The clock of {now.who} runs {how} from now on.{lengths} Votes do not care. A lease stays "
+        f"The clock of {context.server_name} runs {speed} from now on.{lease_note} Votes do not care. A lease stays "
         "safe as long as no clock errs by more than the cluster's settings allow."
     )
 
 
-def why_disk(now: EventContext) -> Why:
+def why_disk(context: EventContext) -> RuleExplanation:
     """Explain what a fault of the disk leads to."""
-    fault = name(now.fields["fault"])
+    fault = format_name(context.fields["fault"])
     if fault == "mended":
-        return "disk", f"The disk of {now.who} takes writes again."
+        return "disk", f"The disk of {context.server_name} takes writes again."
     return "disk", (
-        f"The disk of {now.who}: {fault}. What is not durable must not be revealed: if the "
-        f"next save fails, {now.who} stops before a message leaves."
+        f"The disk of {context.server_name}: {fault}. What is not durable must not be revealed: if the "
+        f"next save fails, {context.server_name} stops before a message leaves."
     )
 
 
-def why_other_chain_sent(now: EventContext) -> Why:
+def why_other_chain_sent(context: EventContext) -> RuleExplanation:
     """Explain the answer to a message of another chain."""
-    sender, receiver = now.ends
+    sender, receiver = context.sender_and_receiver
     return "refuse-other-chain", (
         f"{sender} got a message about another chain and says which one it keeps. If a majority "
         f"says so, {receiver} stops: it has the wrong chain."

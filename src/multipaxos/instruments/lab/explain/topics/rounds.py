@@ -9,28 +9,28 @@ from multipaxos.instruments.invariants.names import (
     QUORUMS_INTERSECT,
     VALUE_IS_SAFE,
 )
-from multipaxos.instruments.lab.explain.ballots import rank
-from multipaxos.instruments.lab.explain.bug_rules import BROKEN
-from multipaxos.instruments.lab.explain.choice import (
-    BOUND,
-    FREE,
-    NUMBER_ONE,
-    choice_in_words,
-    choice_of,
-)
-from multipaxos.instruments.lab.explain.context import EventContext, Why
+from multipaxos.instruments.lab.explain.ballots import parse_proposal_id
+from multipaxos.instruments.lab.explain.bug_rules import RULE_BROKEN_MARKER
+from multipaxos.instruments.lab.explain.context import EventContext, RuleExplanation
 from multipaxos.instruments.lab.explain.rules import Rule
-from multipaxos.instruments.lab.explain.topics.saving import unsaved_promise
-from multipaxos.trace.words.values import (
-    NOTHING,
-    acceptance,
-    counted,
-    duration,
-    joined,
-    name,
-    number,
-    value,
-    who_has,
+from multipaxos.instruments.lab.explain.topics.saving import describe_unsaved_promise
+from multipaxos.instruments.lab.explain.value_choice import (
+    BOUND_CHOICE,
+    FREE_CHOICE,
+    PHASE_1_SKIPPED,
+    classify_choice,
+    explain_choice,
+)
+from multipaxos.trace.descriptions.values import (
+    NO_PROPOSAL,
+    describe_acceptance,
+    describe_value,
+    format_duration,
+    format_name,
+    format_proposal,
+    join_names,
+    names_with_have,
+    pluralize,
 )
 
 _PROPOSER = "composable_paxos.paxos:Proposer"
@@ -157,234 +157,274 @@ RULES = (
 )
 
 
-def why_prepare_sent(now: EventContext) -> Why:
+def why_prepare_sent(context: EventContext) -> RuleExplanation:
     """Explain a Prepare: its number, or that it is a retransmission."""
-    if now.past.was_sent(now.fields):
-        return _repeated(now)
-    server, link = now.server, now.fields["instance"]
-    proposal_id = now.fields["message"]["proposal_id"]
-    n = number(proposal_id)
-    lower = (other.proposal_id for other in now.past.ballots.below(link, proposal_id))
-    seen = next((other for other in lower if rank(other) <= rank(server.highest)), NOTHING)
-    above = (
-        f"The highest number it has seen in this link is {number(seen)}; {n} is above that"
-        if seen != NOTHING
-        else f"It has seen no number in this link{_lowest(now)}, so it begins with {n}"
+    if context.cluster.was_sent(context.fields):
+        return _explain_retransmission(context)
+    server, link = context.server, context.fields["instance"]
+    proposal_id = context.fields["message"]["proposal_id"]
+    proposal = format_proposal(proposal_id)
+    lower = (other.proposal_id for other in context.cluster.ballots.below(link, proposal_id))
+    highest_seen = next(
+        (
+            other
+            for other in lower
+            if parse_proposal_id(other) <= parse_proposal_id(server.highest_seen)
+        ),
+        NO_PROPOSAL,
     )
-    again = f" It has lost {counted(server.lost, 'round')} here before." if server.lost else ""
+    number_note = (
+        f"The highest number it has seen in this link is {format_proposal(highest_seen)}; {proposal} is above that"
+        if highest_seen != NO_PROPOSAL
+        else f"It has seen no number in this link{_reserved_number_clause(context)}, so it begins with {proposal}"
+    )
+    retry_note = (
+        f" It has lost {pluralize(server.lost_rounds, 'round')} here before."
+        if server.lost_rounds
+        else ""
+    )
     return "prepare", (
-        f"{now.who} begins a round for link {link}. {above}. The number bears its name, so "
-        f"nobody else can issue {n}.{again} It asks every server to promise it, and to report what "
-        f"it has accepted, because a value may be chosen already.{unsaved_promise(now)}"
+        f"{context.server_name} begins a round for link {link}. {number_note}. The number bears its name, so "
+        f"nobody else can issue {proposal}.{retry_note} It asks every server to promise it, and to report what "
+        f"it has accepted, because a value may be chosen already.{describe_unsaved_promise(context)}"
     )
 
 
-def _lowest(now: EventContext) -> str:
-    return ", and number 1 belongs to the master" if now.past.has_masters else ""
+def _reserved_number_clause(context: EventContext) -> str:
+    return ", and number 1 belongs to the master" if context.cluster.reserves_master_number else ""
 
 
-def _repeated(now: EventContext) -> Why:
-    message = now.fields["message"]
-    kind, n = message["type"], number(message["proposal_id"])
-    why = "No quorum has answered it yet"
-    if now.cause is not None and now.cause.kind == "delivered":
-        why = f"{name(now.fields['receiver'])} has shown that it missed something"
+def _explain_retransmission(context: EventContext) -> RuleExplanation:
+    message = context.fields["message"]
+    kind, proposal = message["type"], format_proposal(message["proposal_id"])
+    reason = "No quorum has answered it yet"
+    if context.trigger is not None and context.trigger.kind == "delivered":
+        reason = f"{format_name(context.fields['receiver'])} has shown that it missed something"
     return "retransmission", (
-        f"{now.who} already sent {kind} {n} to {name(now.fields['receiver'])}. {why}: the request "
+        f"{context.server_name} already sent {kind} {proposal} to {format_name(context.fields['receiver'])}. {reason}: the request "
         "or the answer may be lost. It asks again, with the same number and the same value, so a "
         "server that already answered repeats its answer and is counted once."
     )
 
 
-def why_accept_sent(now: EventContext) -> Why:
+def why_accept_sent(context: EventContext) -> RuleExplanation:
     """Explain an Accept: the choice of value, or that it is a retransmission."""
-    link, message = now.fields["instance"], now.fields["message"]
-    ballot = now.past.ballots.of(link, message["proposal_id"])
-    if ballot.asked is not None and ballot.value != message["value"]:
+    link, message = context.fields["instance"], context.fields["message"]
+    ballot = context.cluster.ballots.get_or_create(link, message["proposal_id"])
+    if ballot.first_accept_index is not None and ballot.value != message["value"]:
         return "prepare", (
-            f"{now.who} asks for {value(message['value'])} under {number(message['proposal_id'])}, "
-            f"and has asked for {value(ballot.value)} under it before: one number stands for two "
-            f"values. {BROKEN}"
+            f"{context.server_name} asks for {describe_value(message['value'])} under {format_proposal(message['proposal_id'])}, "
+            f"and has asked for {describe_value(ballot.value)} under it before: one number stands for two "
+            f"values. {RULE_BROKEN_MARKER}"
         )
-    if now.past.was_sent(now.fields):
-        return _repeated(now)
-    if ballot.asked is None:
+    if context.cluster.was_sent(context.fields):
+        return _explain_retransmission(context)
+    if ballot.first_accept_index is None:
         ballot = replace(ballot, value=message["value"])
-    rule = _CHOICES.get(choice_of(now.past, ballot), "bound-choice")
-    return rule, choice_in_words(now.past, ballot) + _own_vote(now) + unsaved_promise(now)
+    rule = _RULE_BY_CHOICE.get(classify_choice(context.cluster, ballot), "bound-choice")
+    return rule, explain_choice(context.cluster, ballot) + _describe_delayed_self_vote(
+        context
+    ) + describe_unsaved_promise(context)
 
 
-def _own_vote(now: EventContext) -> str:
+def _describe_delayed_self_vote(context: EventContext) -> str:
     """Return what is special about the proposer's own vote: that it comes later."""
-    saved_before, saved_after = now.siblings("saved")
+    saved_before, saved_after = context.sibling_events("saved")
     if saved_after and not saved_before:
         return (
-            f" The request leaves while {now.who} still saves its own vote (group commit): it says "
+            f" The request leaves while {context.server_name} still saves its own vote (group commit): it says "
             "what it wants, not what it has accepted, and its number can stand for nothing else."
         )
     return ""
 
 
-_CHOICES = {FREE: "free-choice", BOUND: "bound-choice", NUMBER_ONE: "number-one"}
+_RULE_BY_CHOICE = {
+    FREE_CHOICE: "free-choice",
+    BOUND_CHOICE: "bound-choice",
+    PHASE_1_SKIPPED: "number-one",
+}
 
 
 # ------------------------------------------------------------------------------ what comes back
 
 
-def why_promise_arrived(now: EventContext) -> Why | None:
+def why_promise_arrived(context: EventContext) -> RuleExplanation | None:
     """Explain what a promise means to the proposer."""
-    message, link, server = now.fields["message"], now.fields["instance"], now.server
-    acceptor, n = name(message["acceptor"]), number(message["proposal_id"])
-    ballot = now.past.ballots.of(link, message["proposal_id"])
-    late = _is_late(now, link)
-    if late:
-        return "count-promise", f"The promise of {n} comes too late. {late}"
-    if server.round not in (None, message["proposal_id"]):
+    message, link, server = context.fields["message"], context.fields["instance"], context.server
+    acceptor, proposal = format_name(message["acceptor"]), format_proposal(message["proposal_id"])
+    ballot = context.cluster.ballots.get_or_create(link, message["proposal_id"])
+    late_note = _describe_lateness(context, link)
+    if late_note:
+        return "count-promise", f"The promise of {proposal} comes too late. {late_note}"
+    if server.own_proposal_id not in (None, message["proposal_id"]):
         return "count-promise", (
-            f"The promise of {n} is about a round that {now.who} has given up: it drives "
-            f"{number(server.round)} now, and counts promises of that one only."
+            f"The promise of {proposal} is about a round that {context.server_name} has given up: it drives "
+            f"{format_proposal(server.own_proposal_id)} now, and counts promises of that one only."
         )
-    if message["acceptor"] in ballot.promised:
+    if message["acceptor"] in ballot.promises:
         return "count-promise", (
-            f"{acceptor} has promised {n} before, and that has been counted. {now.who} counts "
+            f"{acceptor} has promised {proposal} before, and that has been counted. {context.server_name} counts "
             "servers, not messages: a promise that comes twice is one promise."
         )
-    if ballot.asked is not None:
+    if ballot.first_accept_index is not None:
         return "count-promise", (
-            f"{now.who} had its quorum of promises for {n} without {acceptor}, and has asked for "
+            f"{context.server_name} had its quorum of promises for {proposal} without {acceptor}, and has asked for "
             "acceptance already: this promise changes nothing."
         )
-    promised = {*ballot.promised, message["acceptor"]}
-    reports = acceptance(message["accepted_id"], message["accepted_value"])
-    enough = (
-        f"that is a quorum, so {now.who} may ask for acceptance"
-        if now.quorums.have_promised(promised)
-        else f"a quorum is {now.promising_quorum()}, so {now.who} waits for more"
+    promised = {*ballot.promises, message["acceptor"]}
+    reports = describe_acceptance(message["accepted_id"], message["accepted_value"])
+    quorum_note = (
+        f"that is a quorum, so {context.server_name} may ask for acceptance"
+        if context.quorums.have_promised(promised)
+        else f"a quorum is {context.format_promise_quorum()}, so {context.server_name} waits for more"
     )
     return "count-promise", (
-        f"{acceptor} promises {n} and reports that it has accepted {reports}. {who_has(promised)} "
-        f"promised {n}: {enough}."
+        f"{acceptor} promises {proposal} and reports that it has accepted {reports}. {names_with_have(promised)} "
+        f"promised {proposal}: {quorum_note}."
     )
 
 
-def _is_late(now: EventContext, link: int) -> str:
-    at = now.server.link
-    if at is None or link >= at:
+def _describe_lateness(context: EventContext, link: int) -> str:
+    current_link = context.server.link
+    if current_link is None or link >= current_link:
         return ""
     return (
-        f"{now.who} knows what link {link} decided and is at link {at}: messages about link {link} "
+        f"{context.server_name} knows what link {link} decided and is at link {current_link}: messages about link {link} "
         "no longer matter."
     )
 
 
-def why_accepted_arrived(now: EventContext) -> Why:
+def why_accepted_arrived(context: EventContext) -> RuleExplanation:
     """Explain what an acceptance means to the learner."""
-    message, link = now.fields["message"], now.fields["instance"]
-    acceptor, n = name(message["acceptor"]), number(message["proposal_id"])
-    late = _is_late(now, link)
-    if late:
-        return "count-acceptance", f"The acceptance of {n} by {acceptor} comes too late. {late}"
-    known = now.server.count(link, message["proposal_id"])
-    if message["acceptor"] in known:
+    message, link = context.fields["message"], context.fields["instance"]
+    acceptor, proposal = format_name(message["acceptor"]), format_proposal(message["proposal_id"])
+    late_note = _describe_lateness(context, link)
+    if late_note:
+        return (
+            "count-acceptance",
+            f"The acceptance of {proposal} by {acceptor} comes too late. {late_note}",
+        )
+    known_acceptors = context.server.acceptors_seen(link, message["proposal_id"])
+    if message["acceptor"] in known_acceptors:
         return "count-acceptance", (
-            f"{now.who} already knows that {acceptor} has accepted {n}. It counts servers, not "
+            f"{context.server_name} already knows that {acceptor} has accepted {proposal}. It counts servers, not "
             "messages: a duplicate counts once."
         )
-    accepted = {*known, message["acceptor"]}
-    enough = (
-        f"That is a quorum: {n} is chosen for link {link}, and {now.who} knows it now."
-        if now.quorums.have_accepted(accepted)
+    accepted = {*known_acceptors, message["acceptor"]}
+    quorum_note = (
+        f"That is a quorum: {proposal} is chosen for link {link}, and {context.server_name} knows it now."
+        if context.quorums.have_accepted(accepted)
         else (
-            f"A quorum is {now.accepting_quorum()}: {now.who} cannot know yet whether {n} is "
+            f"A quorum is {context.format_accept_quorum()}: {context.server_name} cannot know yet whether {proposal} is "
             "chosen."
         )
     )
     return (
         "count-acceptance",
-        f"As far as {now.who} knows, {who_has(accepted)} accepted {n}. {enough}",
+        f"As far as {context.server_name} knows, {names_with_have(accepted)} accepted {proposal}. {quorum_note}",
     )
 
 
-def why_nack_arrived(now: EventContext) -> Why:
+def why_nack_arrived(context: EventContext) -> RuleExplanation:
     """Explain what a refusal means to the proposer that it reaches."""
-    message, link = now.fields["message"], now.fields["instance"]
-    acceptor, n = name(message["acceptor"]), number(message["proposal_id"])
-    promised = number(message["promised_id"])
-    late = _is_late(now, link)
-    if late or now.server.round not in (None, message["proposal_id"]):
-        driven = late or f"{now.who} drives {number(now.server.round)} now."
-        return "nack", (
-            f"{acceptor} refuses {n}, because it has promised {promised}. That round is over. "
-            f"{driven}"
+    message, link = context.fields["message"], context.fields["instance"]
+    acceptor, proposal = format_name(message["acceptor"]), format_proposal(message["proposal_id"])
+    promised = format_proposal(message["promised_id"])
+    late_note = _describe_lateness(context, link)
+    if late_note or context.server.own_proposal_id not in (None, message["proposal_id"]):
+        current_round_note = (
+            late_note
+            or f"{context.server_name} drives {format_proposal(context.server.own_proposal_id)} now."
         )
-    ballot = now.past.ballots.of(link, message["proposal_id"])
-    refused = {*ballot.refused, message["acceptor"]}
-    left = now.voters - len(refused)
-    quorums = now.quorums
-    needed = quorums.promise_size if ballot.asked is None else quorums.accept_size
-    if left >= needed:
-        so = f"{counted(left, 'server')} may still grant it, a quorum: the round goes on"
+        return "nack", (
+            f"{acceptor} refuses {proposal}, because it has promised {promised}. That round is over. "
+            f"{current_round_note}"
+        )
+    ballot = context.cluster.ballots.get_or_create(link, message["proposal_id"])
+    refused = {*ballot.refused_by, message["acceptor"]}
+    remaining_voters = context.voter_count - len(refused)
+    quorums = context.quorums
+    needed = quorums.promise_size if ballot.first_accept_index is None else quorums.accept_size
+    if remaining_voters >= needed:
+        consequence = f"{pluralize(remaining_voters, 'server')} may still grant it, a quorum: the round goes on"
     else:
-        so = f"only {left} could still grant it, which is no quorum: the round is lost"
+        consequence = (
+            f"only {remaining_voters} could still grant it, which is no quorum: the round is lost"
+        )
     return "nack", (
-        f"{acceptor} refuses {n}, because it has promised {promised}. Of {now.voters} servers "
-        f"{len(refused)} {'has' if len(refused) == 1 else 'have'} refused; {so}. The next round of "
-        f"{now.who} will be above {promised}."
+        f"{acceptor} refuses {proposal}, because it has promised {promised}. Of {context.voter_count} servers "
+        f"{len(refused)} {'has' if len(refused) == 1 else 'have'} refused; {consequence}. The next round of "
+        f"{context.server_name} will be above {promised}."
     )
 
 
 # ----------------------------------------------------------------------------------- lost rounds
 
 
-def why_round_lost(now: EventContext) -> Why:
+def why_round_lost(context: EventContext) -> RuleExplanation:
     """Explain why a round is given up."""
-    link, proposal_id = now.fields["instance"], now.fields["proposal_id"]
-    n, promised = number(proposal_id), number(now.fields["promised_id"])
-    ballot = now.past.ballots.of(link, proposal_id)
-    by = f"{joined(sorted(ballot.refused))} refused {n}" if ballot.refused else f"{n} was refused"
-    accepted = sorted(ballot.accepted)
-    left = (
-        f" {joined(accepted)} accepted it; that is no quorum, and a later proposer that hears of "
+    link, proposal_id = context.fields["instance"], context.fields["proposal_id"]
+    proposal, promised = (
+        format_proposal(proposal_id),
+        format_proposal(context.fields["promised_id"]),
+    )
+    ballot = context.cluster.ballots.get_or_create(link, proposal_id)
+    refusal_clause = (
+        f"{join_names(sorted(ballot.refused_by))} refused {proposal}"
+        if ballot.refused_by
+        else f"{proposal} was refused"
+    )
+    accepted = sorted(ballot.accepted_by)
+    acceptance_note = (
+        f" {join_names(accepted)} accepted it; that is no quorum, and a later proposer that hears of "
         "it adopts its value."
-        if accepted and not now.quorums.have_accepted(accepted)
+        if accepted and not context.quorums.have_accepted(accepted)
         else ""
     )
     return "round-lost", (
-        f"{by}, having promised up to {promised}. The rest are not a quorum of {now.voters}, so "
-        f"{n} cannot succeed in link {link}.{left} {now.who} will begin another round above "
+        f"{refusal_clause}, having promised up to {promised}. The rest are not a quorum of {context.voter_count}, so "
+        f"{proposal} cannot succeed in link {link}.{acceptance_note} {context.server_name} will begin another round above "
         f"{promised}, after a wait."
     )
 
 
-def why_backoff_set(now: EventContext) -> Why:
+def why_backoff_set(context: EventContext) -> RuleExplanation:
     """Explain a wait after a lost round, with the window that it was drawn from."""
-    server, losses = now.server, max(1, now.server.lost)
-    after = now.fields["after"]
-    window = _window(now, losses)
-    drawn = f"one of {duration(window)}" if after <= window else "one that begins small"
+    server, losses = context.server, max(1, context.server.lost_rounds)
+    delay_seconds = context.fields["after"]
+    window = _backoff_window_seconds(context, losses)
+    window_clause = (
+        f"one of {format_duration(window)}" if delay_seconds <= window else "one that begins small"
+    )
     return "backoff", (
-        f"{now.who} has lost {counted(losses, 'round')} in link {server.link}. Its next one begins "
-        f"in {duration(after)}: drawn at random from a window, {drawn}, which doubles with each "
+        f"{context.server_name} has lost {pluralize(losses, 'round')} in link {server.link}. Its next one begins "
+        f"in {format_duration(delay_seconds)}: drawn at random from a window, {window_clause}, which doubles with each "
         "loss. Duelling proposers draw different waits, and the larger the window, the likelier it "
         "is that one of them has the time to finish."
     )
 
 
-def _window(now: EventContext, losses: int) -> float:
-    usual = Settings()
-    first = now.past.settings.get("backoff_seconds_min", usual.backoff_seconds_min)
-    longest = now.past.settings.get("backoff_seconds_max", usual.backoff_seconds_max)
-    doubled = min(losses - 1, DOUBLINGS_MAX)
-    return float(min(first * 2**doubled, longest))
+def _backoff_window_seconds(context: EventContext, losses: int) -> float:
+    defaults = Settings()
+    initial_seconds = context.cluster.settings.get(
+        "backoff_seconds_min", defaults.backoff_seconds_min
+    )
+    seconds_max = context.cluster.settings.get("backoff_seconds_max", defaults.backoff_seconds_max)
+    doublings = min(losses - 1, DOUBLINGS_MAX)
+    return float(min(initial_seconds * 2**doublings, seconds_max))
 
 
-def why_takeover(now: EventContext) -> Why:
+def why_takeover(context: EventContext) -> RuleExplanation:
     """Explain why a server finishes what another began."""
-    accepted = now.fields["accepted_id"]
-    vote = now.server.vote(now.fields["instance"])
-    what = acceptance(accepted, vote.value) if vote.accepted == accepted else number(accepted)
+    accepted = context.fields["accepted_id"]
+    vote = context.server.vote(context.fields["instance"])
+    description = (
+        describe_acceptance(accepted, vote.value)
+        if vote.accepted == accepted
+        else format_proposal(accepted)
+    )
     return "takeover", (
-        f"{now.who} has accepted {what} in link {now.fields['instance']} and heard nothing about "
+        f"{context.server_name} has accepted {description} in link {context.fields['instance']} and heard nothing about "
         "it for a while. It may be chosen, and its proposer may be down. A round of its own finds "
         "out: if it is chosen, the promises will report it."
     )

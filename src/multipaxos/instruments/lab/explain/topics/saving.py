@@ -4,132 +4,148 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from multipaxos.chain.replicated_value import MASTERS_NUMBER
-from multipaxos.instruments.lab.explain.ballots import rank
-from multipaxos.instruments.lab.explain.bug_rules import BROKEN
-from multipaxos.instruments.lab.explain.context import EventContext, Why
+from multipaxos.instruments.lab.explain.ballots import parse_proposal_id
+from multipaxos.instruments.lab.explain.bug_rules import RULE_BROKEN_MARKER
+from multipaxos.instruments.lab.explain.context import EventContext, RuleExplanation
 from multipaxos.trace import TraceEvent
-from multipaxos.trace.words.values import NOTHING, acceptance, joined, links_in_words, name, number
+from multipaxos.trace.descriptions.values import (
+    NO_PROPOSAL,
+    describe_acceptance,
+    describe_link_range,
+    format_name,
+    format_proposal,
+    join_names,
+)
 
-REVEALING = ("Prepare", "Promise", "Accept", "Accepted")
+TYPES_NEEDING_SAVE = ("Prepare", "Promise", "Accept", "Accepted")
 """Messages that reveal the sender's state, and so must wait for the save."""
 
 
-def why_saved(now: EventContext) -> Why:
+def why_saved(context: EventContext) -> RuleExplanation:
     """Explain a save: what is new in it, what waits for it, what did not wait."""
-    new = _news(now)
-    sent_before, sent_after = map(_types, now.siblings("sent"))
-    waiting = [kind for kind in sent_after if kind in REVEALING]
-    said = f"{now.who} saves what this event changed: {new}.{_taken_back(now)}"
+    changes = _describe_changes(context)
+    sent_before, sent_after = map(_message_types, context.sibling_events("sent"))
+    waiting = [kind for kind in sent_after if kind in TYPES_NEEDING_SAVE]
+    paragraph = f"{context.server_name} saves what this event changed: {changes}.{_describe_lowered_promise(context)}"
     if waiting:
-        said += (
-            f" Only then may its {joined(waiting)} leave: after a crash it must still know what it "
+        paragraph += (
+            f" Only then may its {join_names(waiting)} leave: after a crash it must still know what it "
             "told the others."
         )
     if "Accept" not in sent_before:
-        return "save-before-send", said
+        return "save-before-send", paragraph
     return "early-send", (
-        f"{said} Its Accept was sent first: it says what {now.who} wants, not what it has "
+        f"{paragraph} Its Accept was sent first: it says what {context.server_name} wants, not what it has "
         "accepted, and its number can stand for no other value in a later life."
     )
 
 
-def _types(sent: Sequence[TraceEvent]) -> list[str]:
+def _message_types(sent: Sequence[TraceEvent]) -> list[str]:
     return list(dict.fromkeys(event.fields["message"]["type"] for event in sent))
 
 
-def _news(now: EventContext) -> str:
-    fields, before = now.fields, now.server.disk
+def _describe_changes(context: EventContext) -> str:
+    fields, last_save = context.fields, context.server.last_save
     link = fields["instance"]
-    is_new_link = before is None or before["instance"] != link
-    news = []
-    decided = [one["number"] for one in fields["decided"]]
+    is_new_link = last_save is None or last_save["instance"] != link
+    changes = []
+    decided = [entry["number"] for entry in fields["decided"]]
     if decided:
-        news.append(f"the decided {links_in_words(decided)}")
-    elif is_new_link and before is not None:
-        news.append(f"that it is at link {link}")
-    had_accepted = NOTHING if before is None or is_new_link else before["accepted"]
-    had_promised = NOTHING if before is None or is_new_link else before["promised"]
+        changes.append(f"the decided {describe_link_range(decided)}")
+    elif is_new_link and last_save is not None:
+        changes.append(f"that it is at link {link}")
+    had_accepted = NO_PROPOSAL if last_save is None or is_new_link else last_save["accepted"]
+    had_promised = NO_PROPOSAL if last_save is None or is_new_link else last_save["promised"]
     if fields["accepted"] != had_accepted:
-        news.append(f"its acceptance of {acceptance(fields['accepted'], fields['value'])}")
+        changes.append(
+            f"its acceptance of {describe_acceptance(fields['accepted'], fields['value'])}"
+        )
     elif fields["promised"] != had_promised:
-        news.append(f"its promise of {number(fields['promised'])}")
+        changes.append(f"its promise of {format_proposal(fields['promised'])}")
     if fields["votes_from"] > link:
-        news.append(f"that it votes from link {fields['votes_from']} on")
-    return " and ".join(news) or "its place in the chain"
+        changes.append(f"that it votes from link {fields['votes_from']} on")
+    return " and ".join(changes) or "its place in the chain"
 
 
-def _taken_back(now: EventContext) -> str:
-    before, fields = now.server.disk, now.fields
-    if before is None or before["instance"] != fields["instance"]:
+def _describe_lowered_promise(context: EventContext) -> str:
+    last_save, fields = context.server.last_save, context.fields
+    if last_save is None or last_save["instance"] != fields["instance"]:
         return ""
-    if rank(fields["promised"]) >= rank(before["promised"]):
+    if parse_proposal_id(fields["promised"]) >= parse_proposal_id(last_save["promised"]):
         return ""
     return (
-        f" Its disk had {number(before['promised'])} promised before, and a promise is never taken "
-        f"back. {BROKEN}"
+        f" Its disk had {format_proposal(last_save['promised'])} promised before, and a promise is never taken "
+        f"back. {RULE_BROKEN_MARKER}"
     )
 
 
-def why_vote_leaves(now: EventContext) -> Why:
+def explain_vote_sent(context: EventContext) -> RuleExplanation:
     """Explain why the answer of an acceptor may leave."""
-    message, receiver = now.fields["message"], name(now.fields["receiver"])
-    n = number(message["proposal_id"])
-    safe = _is_on_disk(now, message)
+    message, receiver = context.fields["message"], format_name(context.fields["receiver"])
+    proposal = format_proposal(message["proposal_id"])
+    durability_note = _describe_durability(context, message)
     if message["type"] == "Accepted" and message["value"] is None:
-        if rank(message["proposal_id"]).uid == now.fields["sender"]:
+        if parse_proposal_id(message["proposal_id"]).uid == context.fields["sender"]:
             return "brevity", (
-                f"{now.who} sends {receiver} its own vote for {n}, because a client waits there. "
-                f"{receiver} adds its own, and need not wait to be told the decision. {safe}"
+                f"{context.server_name} sends {receiver} its own vote for {proposal}, because a client waits there. "
+                f"{receiver} adds its own, and need not wait to be told the decision. {durability_note}"
             )
         return "brevity", (
-            f"{now.who} tells {receiver}, which proposed {n}, and nobody else, that it has "
-            f"accepted it. It leaves the value out: {receiver} knows what {n} stands for. {safe}"
+            f"{context.server_name} tells {receiver}, which proposed {proposal}, and nobody else, that it has "
+            f"accepted it. It leaves the value out: {receiver} knows what {proposal} stands for. {durability_note}"
         )
-    what = "promise" if message["type"] == "Promise" else "acceptance"
-    tells = (
-        f"{now.who} tells {receiver} of its {what} of {n}"
-        if what == "promise"
-        else f"{now.who} tells {receiver} of its {what} of {n}: every server counts for itself "
+    vote_kind = "promise" if message["type"] == "Promise" else "acceptance"
+    paragraph = (
+        f"{context.server_name} tells {receiver} of its {vote_kind} of {proposal}"
+        if vote_kind == "promise"
+        else f"{context.server_name} tells {receiver} of its {vote_kind} of {proposal}: every server counts for itself "
         "what is chosen"
     )
-    return "save-before-send", f"{tells}. {safe}"
+    return "save-before-send", f"{paragraph}. {durability_note}"
 
 
-why_promise_sent = why_accepted_sent = why_vote_leaves
+why_promise_sent = why_accepted_sent = explain_vote_sent
 
 
-def unsaved_promise(now: EventContext) -> str:
+def describe_unsaved_promise(context: EventContext) -> str:
     """Return what is wrong if a request reveals a number that its sender may forget."""
-    message = now.fields["message"]
-    if rank(message["proposal_id"]).number == MASTERS_NUMBER and now.past.has_masters:
+    message = context.fields["message"]
+    if (
+        parse_proposal_id(message["proposal_id"]).number == MASTERS_NUMBER
+        and context.cluster.reserves_master_number
+    ):
         return ""
-    said = _is_on_disk(now, message)
-    return f" {said}" if BROKEN in said else ""
+    paragraph = _describe_durability(context, message)
+    return f" {paragraph}" if RULE_BROKEN_MARKER in paragraph else ""
 
 
-def _is_on_disk(now: EventContext, message: Mapping[str, Any]) -> str:
-    disk, link = now.server.disk, now.fields["instance"]
-    what = "accepted" if message["type"] == "Accepted" else "promised"
-    n = number(message["proposal_id"])
-    if disk is None and not now.server.is_seen_whole:
+def _describe_durability(context: EventContext, message: Mapping[str, Any]) -> str:
+    last_save, link = context.server.last_save, context.fields["instance"]
+    vote_kind = "accepted" if message["type"] == "Accepted" else "promised"
+    proposal = format_proposal(message["proposal_id"])
+    if last_save is None and not context.server.is_fully_traced:
         return "This trace does not show what is on its disk."
-    if disk is None or disk["instance"] < link:
+    if last_save is None or last_save["instance"] < link:
         on_disk = "nothing of this link"
-    elif disk["instance"] > link or rank(disk[what]) >= rank(message["proposal_id"]):
-        return f"Its disk already records {n} as {what}, so a crash cannot take it back."
+    elif last_save["instance"] > link or parse_proposal_id(
+        last_save[vote_kind]
+    ) >= parse_proposal_id(message["proposal_id"]):
+        return (
+            f"Its disk already records {proposal} as {vote_kind}, so a crash cannot take it back."
+        )
     else:
-        on_disk = f"only that it {what} {number(disk[what])}"
+        on_disk = f"only that it {vote_kind} {format_proposal(last_save[vote_kind])}"
     return (
         f"Its disk records {on_disk}: after a crash it would have forgotten what it says here. "
-        f"{BROKEN}"
+        f"{RULE_BROKEN_MARKER}"
     )
 
 
-def why_nack_sent(now: EventContext) -> Why:
+def why_nack_sent(context: EventContext) -> RuleExplanation:
     """Explain a Nack."""
-    message, receiver = now.fields["message"], name(now.fields["receiver"])
+    message, receiver = context.fields["message"], format_name(context.fields["receiver"])
     return "nack", (
-        f"{now.who} tells {receiver} that it refuses {number(message['proposal_id'])}, and why: it "
-        f"has promised {number(message['promised_id'])}. Silence would be as safe; the answer "
+        f"{context.server_name} tells {receiver} that it refuses {format_proposal(message['proposal_id'])}, and why: it "
+        f"has promised {format_proposal(message['promised_id'])}. Silence would be as safe; the answer "
         f"spares {receiver} a wait, and tells it which number to go above."
     )

@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 
 from multipaxos.composition import TIMERS
-from multipaxos.instruments.lab.explain.context import EventContext, Why
-from multipaxos.trace.words.values import duration, name, number
+from multipaxos.instruments.lab.explain.context import EventContext, RuleExplanation
+from multipaxos.trace.descriptions.values import format_duration, format_name, format_proposal
 
 _PURPOSES: Mapping[str, tuple[str, str]] = {
     "retransmit": ("retransmission", "to ask again if no quorum has answered by then"),
@@ -35,32 +35,43 @@ _PURPOSES: Mapping[str, tuple[str, str]] = {
 """The rule that each timer serves, and what it is set for."""
 
 
-def why_timer_set(now: EventContext) -> Why:
+def why_timer_set(context: EventContext) -> RuleExplanation:
     """Explain what a timer is set for."""
-    after = duration(now.fields["after"])
-    return _with_purpose(now, f"{{who}} sets its timer {{timer}} for {after} from now, {{to}}.")
+    delay = format_duration(context.fields["after"])
+    return _explain_timer(
+        context, f"{{who}} sets its timer {{timer}} for {delay} from now, {{to}}."
+    )
 
 
-def why_timer_cancelled(now: EventContext) -> Why:
+def why_timer_cancelled(context: EventContext) -> RuleExplanation:
     """Explain why a timer is not needed any more."""
-    return _with_purpose(now, "{who} had set its timer {timer} {to}. It is no longer needed.")
+    return _explain_timer(context, "{who} had set its timer {timer} {to}. It is no longer needed.")
 
 
-def why_timer_fired(now: EventContext) -> Why:
+def why_timer_fired(context: EventContext) -> RuleExplanation:
     """Explain what a timer that fires leads to."""
-    rule, said = _with_purpose(now, "{who} had set its timer {timer} {to}. The time is up.")
-    if now.fields["timer"] in ("retransmit", "backoff") and now.server.round is not None:
-        said += f" Its round in link {now.server.link} was {number(now.server.round)}."
-    return rule, said
+    rule, paragraph = _explain_timer(
+        context, "{who} had set its timer {timer} {to}. The time is up."
+    )
+    if (
+        context.fields["timer"] in ("retransmit", "backoff")
+        and context.server.own_proposal_id is not None
+    ):
+        paragraph += f" Its round in link {context.server.link} was {format_proposal(context.server.own_proposal_id)}."
+    return rule, paragraph
 
 
-def _with_purpose(now: EventContext, template: str) -> Why:
+def _explain_timer(context: EventContext, template: str) -> RuleExplanation:
     """Fill in *template*; a timer whose purpose is not listed is explained by its docstring."""
-    timer = now.fields["timer"]
+    timer = context.fields["timer"]
     if timer in _PURPOSES:
         rule, purpose = _PURPOSES[timer]
-        return rule, template.format(who=now.who, timer=repr(name(timer)), to=purpose)
-    does = next((doc for known, doc in TIMERS.items() if known == timer), "").partition("\n")[0]
-    if not does:
-        return "strategy-timer", f"The timer {name(timer)!r} belongs to a user's strategy."
-    return "strategy-timer", f"What the timer {name(timer)!r} does when it fires: {does}"
+        return rule, template.format(
+            who=context.server_name, timer=repr(format_name(timer)), to=purpose
+        )
+    summary = next(
+        (doc for timer_name, doc in TIMERS.items() if timer_name == timer), ""
+    ).partition("\n")[0]
+    if not summary:
+        return "strategy-timer", f"The timer {format_name(timer)!r} belongs to a user's strategy."
+    return "strategy-timer", f"What the timer {format_name(timer)!r} does when it fires: {summary}"

@@ -8,12 +8,20 @@ from multipaxos.instruments.invariants.names import (
     PROMISE_KEPT,
     SAVED_BEFORE_SENT,
 )
-from multipaxos.instruments.lab.explain.ballots import proposer_of, rank
-from multipaxos.instruments.lab.explain.bug_rules import BROKEN
-from multipaxos.instruments.lab.explain.context import EventContext, Why
+from multipaxos.instruments.lab.explain.ballots import parse_proposal_id, proposer_of
+from multipaxos.instruments.lab.explain.bug_rules import RULE_BROKEN_MARKER
+from multipaxos.instruments.lab.explain.context import EventContext, RuleExplanation
 from multipaxos.instruments.lab.explain.rules import Rule
 from multipaxos.instruments.lab.explain.topics.pipelining import why_promoted
-from multipaxos.trace.words.values import NOTHING, acceptance, joined, name, number, value, who_has
+from multipaxos.trace.descriptions.values import (
+    NO_PROPOSAL,
+    describe_acceptance,
+    describe_value,
+    format_name,
+    format_proposal,
+    join_names,
+    names_with_have,
+)
 
 _ACCEPTOR = "composable_paxos.paxos:Acceptor"
 _BASE = "multipaxos.chain.replicated_value:BaseReplicatedValue"
@@ -58,7 +66,7 @@ RULES = (
         invariant=ONE_READER,
         paper="Paxos Made Live, 5.2",
         function="multipaxos.strategies.lease:LeaseRespect.vote_refusal",
-        mark="self.respected",
+        mark="self.respects_lease",
     ),
     Rule(
         id="refuse-number-one",
@@ -185,277 +193,298 @@ RULES = (
 )
 
 
-def why_promised(now: EventContext) -> Why:
+def why_promised(context: EventContext) -> RuleExplanation:
     """Explain a promise: what was promised before, what it binds to, what it reports."""
-    proposal_id, link = now.fields["proposal_id"], now.fields["instance"]
-    own = proposer_of(proposal_id) == now.event.server
-    asks = "As its own acceptor it asks itself first. " if own else ""
-    saved_before, _ = now.siblings("saved")
-    saves = "It saves the promise before the answer leaves." if saved_before else ""
+    proposal_id, link = context.fields["proposal_id"], context.fields["instance"]
+    is_own_proposal = proposer_of(proposal_id) == context.event.server
+    self_note = "As its own acceptor it asks itself first. " if is_own_proposal else ""
+    saved_before, _ = context.sibling_events("saved")
+    save_note = "It saves the promise before the answer leaves." if saved_before else ""
     return "promise", (
-        f"{asks}{_before_promise(now, link, proposal_id)} That binds it to refuse "
-        f"everything below {number(proposal_id)} in link {link}. "
-        f"{_report(now, link)}{saves}"
+        f"{self_note}{_explain_promise_check(context, link, proposal_id)} That binds it to refuse "
+        f"everything below {format_proposal(proposal_id)} in link {link}. "
+        f"{_describe_reported_acceptance(context, link)}{save_note}"
     )
 
 
-def _before_promise(now: EventContext, link: int, proposal_id: str) -> str:
-    before, p = now.server.vote(link).promised, number(proposal_id)
-    if before is None:
+def _explain_promise_check(context: EventContext, link: int, proposal_id: str) -> str:
+    old_promise, proposal = context.server.vote(link).promised, format_proposal(proposal_id)
+    if old_promise is None:
         return (
-            f"This trace does not show what {now.who} had promised; it cannot have been higher "
-            f"than {p}: it promises."
+            f"This trace does not show what {context.server_name} had promised; it cannot have been higher "
+            f"than {proposal}: it promises."
         )
-    if before == NOTHING:
+    if old_promise == NO_PROPOSAL:
         return (
-            f"{now.who} had promised nothing in link {link}; any number is higher than that: it "
-            f"promises {p}."
+            f"{context.server_name} had promised nothing in link {link}; any number is higher than that: it "
+            f"promises {proposal}."
         )
-    if before == proposal_id:
+    if old_promise == proposal_id:
         return (
-            f"{now.who} had promised {p} already: this is a repetition, and its first answer may "
+            f"{context.server_name} had promised {proposal} already: this is a repetition, and its first answer may "
             "have been lost. It gives the same promise again."
         )
-    if rank(before) > rank(proposal_id):
+    if parse_proposal_id(old_promise) > parse_proposal_id(proposal_id):
         return (
-            f"{now.who} had promised {number(before)}, and {p} is lower: a correct acceptor "
-            f"refuses here. {BROKEN}"
+            f"{context.server_name} had promised {format_proposal(old_promise)}, and {proposal} is lower: a correct acceptor "
+            f"refuses here. {RULE_BROKEN_MARKER}"
         )
-    return f"{now.who} had promised {number(before)}; {p} is higher: it promises."
+    return f"{context.server_name} had promised {format_proposal(old_promise)}; {proposal} is higher: it promises."
 
 
-def _report(now: EventContext, link: int) -> str:
-    vote, reported = now.server.vote(link), now.fields["accepted_id"]
-    if reported == NOTHING and vote.accepted not in (None, NOTHING):
+def _describe_reported_acceptance(context: EventContext, link: int) -> str:
+    vote, reported = context.server.vote(link), context.fields["accepted_id"]
+    if reported == NO_PROPOSAL and vote.accepted not in (None, NO_PROPOSAL):
         return (
-            f"It had accepted {acceptance(vote.accepted, vote.value)} and does not report it. "
-            f"{BROKEN} "
+            f"It had accepted {describe_acceptance(vote.accepted, vote.value)} and does not report it. "
+            f"{RULE_BROKEN_MARKER} "
         )
-    if reported == NOTHING:
+    if reported == NO_PROPOSAL:
         return "It reports that it has accepted nothing. "
-    what = acceptance(reported, vote.value) if vote.accepted == reported else f"{number(reported)}"
-    return f"It reports that it has accepted {what}: the proposer must take that into account. "
+    description = (
+        describe_acceptance(reported, vote.value)
+        if vote.accepted == reported
+        else f"{format_proposal(reported)}"
+    )
+    return (
+        f"It reports that it has accepted {description}: the proposer must take that into account. "
+    )
 
 
-def why_accepted(now: EventContext) -> Why:
+def why_accepted(context: EventContext) -> RuleExplanation:
     """Explain an acceptance: what was promised, and how many have accepted now."""
-    proposal_id, link = now.fields["proposal_id"], now.fields["instance"]
-    vote = now.server.vote(link)
-    if now.fields.get("was_early"):
-        return why_promoted(now)
+    proposal_id, link = context.fields["proposal_id"], context.fields["instance"]
+    vote = context.server.vote(link)
+    if context.fields.get("was_early"):
+        return why_promoted(context)
     if vote.accepted == proposal_id:
         return "accept", (
-            f"{now.who} has accepted {number(proposal_id)} already. It is asked again, because the "
+            f"{context.server_name} has accepted {format_proposal(proposal_id)} already. It is asked again, because the "
             "request or the answer may have been lost, and gives the same answer: a repetition "
             "changes nothing."
         )
     return "accept", (
-        f"{_before_acceptance(now, link, proposal_id)} "
-        f"{_overwritten(vote.accepted, vote.value)}{_count(now, link, proposal_id)}"
+        f"{_explain_accept_check(context, link, proposal_id)} "
+        f"{_describe_replaced_acceptance(vote.accepted, vote.value)}{_describe_vote_count(context, link, proposal_id)}"
     )
 
 
-def _before_acceptance(now: EventContext, link: int, proposal_id: str) -> str:
-    promised, p = now.server.vote(link).promised, number(proposal_id)
-    if promised is None or rank(promised) < rank(proposal_id):
-        had = (
-            "nothing higher" if promised in (None, NOTHING) else f"{number(promised)}, a lower one"
+def _explain_accept_check(context: EventContext, link: int, proposal_id: str) -> str:
+    promised, proposal = context.server.vote(link).promised, format_proposal(proposal_id)
+    if promised is None or parse_proposal_id(promised) < parse_proposal_id(proposal_id):
+        old_promise = (
+            "nothing higher"
+            if promised in (None, NO_PROPOSAL)
+            else f"{format_proposal(promised)}, a lower one"
         )
         return (
-            f"{now.who} has promised {had}: it accepts {p}. Accepting is promising, too: "
+            f"{context.server_name} has promised {old_promise}: it accepts {proposal}. Accepting is promising, too: "
             "nothing lower can be accepted here any more."
         )
     if promised == proposal_id:
-        return f"{now.who} has promised {p} itself and nothing higher: it accepts."
+        return (
+            f"{context.server_name} has promised {proposal} itself and nothing higher: it accepts."
+        )
     return (
-        f"{now.who} has promised {number(promised)}, which is higher than {p}: a correct acceptor "
-        f"refuses here. {BROKEN}"
+        f"{context.server_name} has promised {format_proposal(promised)}, which is higher than {proposal}: a correct acceptor "
+        f"refuses here. {RULE_BROKEN_MARKER}"
     )
 
 
-def _overwritten(accepted: str | None, before: object) -> str:
-    if accepted in (None, NOTHING):
+def _describe_replaced_acceptance(accepted: str | None, old_value: object) -> str:
+    if accepted in (None, NO_PROPOSAL):
         return ""
-    return f"It had accepted {acceptance(accepted, before)}; only the newest acceptance is kept. "
+    return f"It had accepted {describe_acceptance(accepted, old_value)}; only the newest acceptance is kept. "
 
 
-def _count(now: EventContext, link: int, proposal_id: str) -> str:
-    ballot = now.past.ballots.in_link(link).get(proposal_id)
-    accepted = {*(() if ballot is None else ballot.accepted), now.event.server}
-    if ballot is not None and ballot.value not in (None, now.fields["value"]):
+def _describe_vote_count(context: EventContext, link: int, proposal_id: str) -> str:
+    ballot = context.cluster.ballots.in_link(link).get(proposal_id)
+    accepted = {*(() if ballot is None else ballot.accepted_by), context.event.server}
+    if ballot is not None and ballot.value not in (None, context.fields["value"]):
         return (
-            f"{number(proposal_id)} has stood for {value(ballot.value)}, and stands for "
-            f"{value(now.fields['value'])} here: one number, two values. {BROKEN}"
+            f"{format_proposal(proposal_id)} has stood for {describe_value(ballot.value)}, and stands for "
+            f"{describe_value(context.fields['value'])} here: one number, two values. {RULE_BROKEN_MARKER}"
         )
-    if now.past.quorums.tells_members and now.event.server not in now.quorums.acceptors:
-        return f"But it has no vote on link {link}: {_voters(now)} there. {BROKEN}"
-    have = f"{who_has(accepted)} accepted it now"
-    if not now.quorums.have_accepted(accepted):
-        return f"{have}; a quorum is {now.accepting_quorum()}, so it is not chosen yet."
-    if len(accepted) == now.quorums.accept_size:
+    if (
+        context.cluster.quorums.has_membership
+        and context.event.server not in context.quorums.acceptors
+    ):
+        return f"But it has no vote on link {link}: {_describe_voters(context)} there. {RULE_BROKEN_MARKER}"
+    count_clause = f"{names_with_have(accepted)} accepted it now"
+    if not context.quorums.have_accepted(accepted):
+        return f"{count_clause}; a quorum is {context.format_accept_quorum()}, so it is not chosen yet."
+    if len(accepted) == context.quorums.accept_size:
         return (
-            f"{have}. That is a quorum: {value(now.fields['value'])} is chosen for link {link}, "
+            f"{count_clause}. That is a quorum: {describe_value(context.fields['value'])} is chosen for link {link}, "
             "though nobody may know it yet."
         )
-    return f"{have}, more than a quorum: the link was decided before."
+    return f"{count_clause}, more than a quorum: the link was decided before."
 
 
-def _voters(now: EventContext) -> str:
-    voters = sorted(now.quorums.acceptors)
-    return f"{joined(voters)} {'votes' if len(voters) == 1 else 'vote'}"
+def _describe_voters(context: EventContext) -> str:
+    voters = sorted(context.quorums.acceptors)
+    return f"{join_names(voters)} {'votes' if len(voters) == 1 else 'vote'}"
 
 
 # --------------------------------------------------------------------------------------- refusals
 
 
-def _asked(now: EventContext) -> str:
-    message = now.fields["message"]
-    what = "accept" if message["type"] in ("Accept", "AcceptEarly") else "promise"
-    under = f" {number(message['proposal_id'])}" if "proposal_id" in message else ""
-    return f"{name(now.fields['sender'])} asks {now.who} to {what}{under}"
+def _describe_request(context: EventContext) -> str:
+    message = context.fields["message"]
+    verb = "accept" if message["type"] in ("Accept", "AcceptEarly") else "promise"
+    number_clause = (
+        f" {format_proposal(message['proposal_id'])}" if "proposal_id" in message else ""
+    )
+    return f"{format_name(context.fields['sender'])} asks {context.server_name} to {verb}{number_clause}"
 
 
-def why_refused_promised(now: EventContext) -> Why:
+def why_refused_promised(context: EventContext) -> RuleExplanation:
     """Explain why a promise rules out a lower number."""
-    promised, asked = now.fields["promised_id"], now.fields["message"]["proposal_id"]
-    since = "" if proposer_of(promised) != now.event.server else ", its own number"
+    promised, requested = context.fields["promised_id"], context.fields["message"]["proposal_id"]
+    owner_clause = "" if proposer_of(promised) != context.event.server else ", its own number"
     return "refuse-promised", (
-        f"{_asked(now)} in link {now.fields['instance']}. {now.who} has promised "
-        f"{number(promised)}{since}, and {number(promised)} > {number(asked)}. Promising "
-        f"{number(promised)} means refusing everything below it, however late it comes: otherwise "
-        f"{number(asked)} could still be chosen after {name(proposer_of(promised))} was told that "
-        f"it was not. The answer names {number(promised)}, so that {name(proposer_of(asked))} "
+        f"{_describe_request(context)} in link {context.fields['instance']}. {context.server_name} has promised "
+        f"{format_proposal(promised)}{owner_clause}, and {format_proposal(promised)} > {format_proposal(requested)}. Promising "
+        f"{format_proposal(promised)} means refusing everything below it, however late it comes: otherwise "
+        f"{format_proposal(requested)} could still be chosen after {format_name(proposer_of(promised))} was told that "
+        f"it was not. The answer names {format_proposal(promised)}, so that {format_name(proposer_of(requested))} "
         "knows what it must go above."
     )
 
 
-def why_refused_lease(now: EventContext) -> Why:
+def why_refused_lease(context: EventContext) -> RuleExplanation:
     """Explain why a master's rival gets no vote."""
-    foreign, until = now.server.foreign, ""
-    if foreign is not None and now.past.is_timed:
-        until = f", for another {max(0.0, foreign['until'] - now.event.seconds):.2f} s"
-    master = name(now.fields["master"])
+    respected_lease, remaining_clause = context.server.respected_lease, ""
+    if respected_lease is not None and context.cluster.is_timed:
+        remaining_clause = (
+            f", for another {max(0.0, respected_lease['until'] - context.event.seconds):.2f} s"
+        )
+    master = format_name(context.fields["master"])
     return "refuse-lease", (
-        f"{_asked(now)}, and the lease of {master} still runs here{until}. {now.who} votes for "
+        f"{_describe_request(context)}, and the lease of {master} still runs here{remaining_clause}. {context.server_name} votes for "
         f"nobody but {master} until it ends, and gives no answer: with its vote another master "
         f"could be elected, and decide links, while {master} still answers reads alone."
     )
 
 
-def why_refused_number_one(now: EventContext) -> Why:
+def why_refused_number_one(context: EventContext) -> RuleExplanation:
     """Explain why only the master may use number 1."""
-    master = now.fields["master"]
-    owner = "the chain names no master yet" if master is None else f"it belongs to {name(master)}"
+    master = context.fields["master"]
+    owner = (
+        "the chain names no master yet"
+        if master is None
+        else f"it belongs to {format_name(master)}"
+    )
     return "refuse-number-one", (
-        f"{_asked(now)}. Number 1 of link {now.fields['instance']} is the master's alone, and "
-        f"{owner}. {name(now.fields['sender'])} may believe it is master, or may not know of "
+        f"{_describe_request(context)}. Number 1 of link {context.fields['instance']} is the master's alone, and "
+        f"{owner}. {format_name(context.fields['sender'])} may believe it is master, or may not know of "
         "another yet; its requests under number 1 get no vote, so no two values can travel under "
         "that number."
     )
 
 
-def why_refused_votes_from(now: EventContext) -> Why:
+def why_refused_votes_from(context: EventContext) -> RuleExplanation:
     """Explain why a server sits out a link."""
-    first = now.fields["votes_from"]
+    first_link = context.fields["votes_from"]
     return "refuse-votes-from", (
-        f"{_asked(now)} in link {now.fields['instance']}. {now.who} has lost its memory and may "
-        f"have voted on links below {first} without knowing: a new vote there could take an old "
-        f"one back. It votes from link {first} on."
+        f"{_describe_request(context)} in link {context.fields['instance']}. {context.server_name} has lost its memory and may "
+        f"have voted on links below {first_link} without knowing: a new vote there could take an old "
+        f"one back. It votes from link {first_link} on."
     )
 
 
-def why_refused_founders(now: EventContext) -> Why:
+def why_refused_founders(context: EventContext) -> RuleExplanation:
     """Explain why a server does not help to found a chain."""
-    if now.past.quorums.tells_members:
+    if context.cluster.quorums.has_membership:
         return "refuse-founders", (
-            f"{_asked(now)} for the first link of a chain, and {name(now.fields['sender'])} founds "
+            f"{_describe_request(context)} for the first link of a chain, and {format_name(context.fields['sender'])} founds "
             "it by a majority, as older versions did. That majority could forget it, so founding "
             "needs every server."
         )
     return "refuse-founders", (
-        f"{_asked(now)} for the first link of a chain that {name(now.fields['sender'])} founds "
-        f"without {now.who}. {now.who} votes only for founders that name its current life, "
+        f"{_describe_request(context)} for the first link of a chain that {format_name(context.fields['sender'])} founds "
+        f"without {context.server_name}. {context.server_name} votes only for founders that name its current life, "
         "so that a chain begins with the quorum that its first link names."
     )
 
 
-def why_refused_no_memory(now: EventContext) -> Why:
+def why_refused_no_memory(context: EventContext) -> RuleExplanation:
     """Explain why a server without memory ignores a message."""
-    kind = name(now.fields["message"]["type"])
+    kind = format_name(context.fields["message"]["type"])
     return "refuse-no-memory", (
-        f"{now.who} has no memory yet, so it ignores the {kind}. It may have forgotten promises "
+        f"{context.server_name} has no memory yet, so it ignores the {kind}. It may have forgotten promises "
         "and acceptances, so it takes part in nothing until it has heard where the others are."
     )
 
 
-def why_refused_no_member(now: EventContext) -> Why:
+def why_refused_no_member(context: EventContext) -> RuleExplanation:
     """Explain why a server that is not a member casts no vote."""
-    members = now.server.members
-    who = "others" if members is None else joined(members)
+    members = context.server.members
+    member_names = "others" if members is None else join_names(members)
     return "refuse-no-member", (
-        f"{_asked(now)} in link {now.fields['instance']}. The chain names {who} there, not the "
-        f"current life of {now.who}. Its vote would not count, and it may have voted before and "
+        f"{_describe_request(context)} in link {context.fields['instance']}. The chain names {member_names} there, not the "
+        f"current life of {context.server_name}. Its vote would not count, and it may have voted before and "
         "forgotten it; so it casts none, and learns what the members decide."
     )
 
 
-def why_refused_unsure(now: EventContext) -> Why:
+def why_refused_unsure(context: EventContext) -> RuleExplanation:
     """Explain why a server that has just started casts no vote."""
     return "forgot", (
-        f"{_asked(now)}. {now.who} has just started, and its disk may be an older copy. Until "
+        f"{_describe_request(context)}. {context.server_name} has just started, and its disk may be an older copy. Until "
         "enough others have said that they know of no later vote, it casts none."
     )
 
 
-def why_refused_other_chain(now: EventContext) -> Why:
+def why_refused_other_chain(context: EventContext) -> RuleExplanation:
     """Explain why a message of another chain is ignored."""
     return "refuse-other-chain", (
-        f"The message of {name(now.fields['sender'])} is about chain {name(now.fields['chain'])}, "
-        f"and {now.who} keeps another one. Links of two chains have nothing to do with each other; "
-        f"{now.who} says so and ignores the message."
+        f"The message of {format_name(context.fields['sender'])} is about chain {format_name(context.fields['chain'])}, "
+        f"and {context.server_name} keeps another one. Links of two chains have nothing to do with each other; "
+        f"{context.server_name} says so and ignores the message."
     )
 
 
-def why_refused_no_strategy(now: EventContext) -> Why:
+def why_refused_no_strategy(context: EventContext) -> RuleExplanation:
     """Explain why a message of a missing strategy is ignored."""
     return "refuse-no-strategy", (
-        f"{name(now.fields['sender'])} runs a strategy that {now.who} lacks, so {now.who} ignores "
+        f"{format_name(context.fields['sender'])} runs a strategy that {context.server_name} lacks, so {context.server_name} ignores "
         "its message. To the sender, that is no different from a lost message."
     )
 
 
-def why_refused_other_founding(now: EventContext) -> Why:
+def why_refused_other_founding(context: EventContext) -> RuleExplanation:
     """Explain why a history with another link 0 is refused."""
     return "refuse-other-founding", (
-        f"What {name(now.fields['sender'])} sends is based on another link 0, that of chain "
-        f"{name(now.fields['chain'])}. {now.who} knows its own chain's link 0, and accepts no "
+        f"What {format_name(context.fields['sender'])} sends is based on another link 0, that of chain "
+        f"{format_name(context.fields['chain'])}. {context.server_name} knows its own chain's link 0, and accepts no "
         "history that began differently."
     )
 
 
-def why_refused_too_far(now: EventContext) -> Why:
+def why_refused_too_far(context: EventContext) -> RuleExplanation:
     """Explain why an implausible jump is refused."""
     return "refuse-too-far", (
-        f"{name(now.fields['sender'])} offers a jump over {now.fields['links']} links. No cluster "
-        f"decides that many while {now.who} is away: it must be a forgery or an accident."
+        f"{format_name(context.fields['sender'])} offers a jump over {context.fields['links']} links. No cluster "
+        f"decides that many while {context.server_name} is away: it must be a forgery or an accident."
     )
 
 
-def why_refused_behind(now: EventContext) -> Why:
+def why_refused_behind(context: EventContext) -> RuleExplanation:
     """Explain why a closed link gets no vote."""
-    asked = now.fields["asked"]
+    requested_link = context.fields["asked"]
     return "refuse-behind", (
-        f"{_asked(now)} in link {asked}. {now.who} knows what that link decided and is at link "
-        f"{now.fields['instance']}; its votes on link {asked} are gone, and it must not vote there "
-        f"again. {name(now.fields['sender'])} is behind, and {now.who} tells it what it missed."
+        f"{_describe_request(context)} in link {requested_link}. {context.server_name} knows what that link decided and is at link "
+        f"{context.fields['instance']}; its votes on link {requested_link} are gone, and it must not vote there "
+        f"again. {format_name(context.fields['sender'])} is behind, and {context.server_name} tells it what it missed."
     )
 
 
-def why_refused_ahead(now: EventContext) -> Why:
+def why_refused_ahead(context: EventContext) -> RuleExplanation:
     """Explain why a later link gets no vote yet."""
-    asked = now.fields["asked"]
+    requested_link = context.fields["asked"]
     return "refuse-ahead", (
-        f"{_asked(now)} in link {asked}. {now.who} is at link {now.fields['instance']} and does "
+        f"{_describe_request(context)} in link {requested_link}. {context.server_name} is at link {context.fields['instance']} and does "
         "not know the earlier links yet, or even who the master is there. It casts no vote now, "
         "and asks for what it missed."
     )

@@ -3,10 +3,10 @@ Generates the random workload of a simulation with Redis clients. To *draw* is t
 
 The modules of this package:
 
-- ``declared`` draws commands that work on keys, using the syntax that each command declares.
+- ``command_generator`` draws commands that work on keys, using the syntax that each command declares.
 - ``usages`` draws one of the forms that a command's syntax allows.
-- ``questions`` draws the commands about a connection or a server, such as INFO.
+- ``introspection`` draws the commands about a connection or a server, such as INFO.
 - ``scripts`` wraps commands in Lua.
-- ``visits`` decides where the commands are sent, and in which way: alone, in a transaction, etc.
+- ``client_operations`` decides where the commands are sent, and in which way: alone, in a transaction, etc.
 - ``thresholds`` lowers the servers' size thresholds, so that small requests reach rare code paths.
 """

@@ -12,9 +12,9 @@ from collections.abc import Iterator, Sequence
 from hashlib import sha1
 from typing import NamedTuple
 
-from multipaxos.instruments.simulation.workloads.redis.declared import Words
+from multipaxos.instruments.simulation.workloads.redis.command_generator import RawCommand
 
-END, LAST_STRING, IF_STRING = b";", b"@", b"?"
+END_OF_COMMAND, LAST_STRING, IF_STRING = b";", b"@", b"?"
 
 _TEMPLATE = b"""
 %(beginning)b
@@ -55,51 +55,53 @@ class Script(NamedTuple):
         return sha1(self.source, usedforsecurity=False).hexdigest().encode()
 
 
-def _script(
+def _build_script(
     *,
-    beginning: bytes = b"",
+    prelude: bytes = b"",
     call: bytes = b"pcall",
     arguments: bytes = b"ARGV",
     replies: bytes = b"replies",
 ) -> Script:
-    parts = {b"beginning": beginning, b"call": call, b"arguments": arguments, b"replies": replies}
+    parts = {b"beginning": prelude, b"call": call, b"arguments": arguments, b"replies": replies}
     return Script(_TEMPLATE % parts, raises=call == b"call")
 
 
-_WITHOUT_KEYS = b"""
+_KEYLESS_CALLS = b"""
 local function ask(...) return redis.pcall(...) end
 assert(ask('echo', 'x') == 'x' and ask('ping').ok == 'PONG' and #ask('time') == 2)
 assert(ask('select', 16).err and ask('multi').err and ask('get').err)
 """
 SCRIPTS = (
-    _script(),
-    _script(call=b"call"),
-    _script(beginning=_WITHOUT_KEYS),
-    _script(arguments=b"cjson.decode(cjson.encode({words = ARGV, share = 0.5})).words"),
-    _script(replies=b"cmsgpack.unpack(cmsgpack.pack({all = replies})).all"),
+    _build_script(),
+    _build_script(call=b"call"),
+    _build_script(prelude=_KEYLESS_CALLS),
+    _build_script(arguments=b"cjson.decode(cjson.encode({words = ARGV, share = 0.5})).words"),
+    _build_script(replies=b"cmsgpack.unpack(cmsgpack.pack({all = replies})).all"),
 )
-LENGTHY = _script(beginning=b"-- This takes long.")
+LONG_RUNNING_SCRIPT = _build_script(prelude=b"-- This takes long.")
 """A script that simulated servers take very long to run."""
-BY_FIRST_ARGUMENT = {name: one for one in (*SCRIPTS, LENGTHY) for name in (one.source, one.digest)}
+BY_SOURCE_OR_DIGEST = {
+    name: one for one in (*SCRIPTS, LONG_RUNNING_SCRIPT) for name in (one.source, one.digest)
+}
 """Finds a script by its source, as sent with EVAL, or by its digest, as sent with EVALSHA."""
 
 
-def arguments_for(commands: Sequence[Words], keys: Sequence[bytes] = ()) -> Words:
+def eval_arguments(commands: Sequence[RawCommand], keys: Sequence[bytes] = ()) -> RawCommand:
     """Return the arguments that follow the script in EVAL: the key count, *keys* and *commands*."""
-    words = (word for command in commands for word in (*command, END))
-    return b"%d" % len(keys), *keys, *words
+    arguments = (argument for command in commands for argument in (*command, END_OF_COMMAND))
+    return b"%d" % len(keys), *keys, *arguments
 
 
-def keys_of(call: Words) -> Words:
+def declared_keys(call: RawCommand) -> RawCommand:
     """Return the keys that an EVAL or EVALSHA *call* declares. Its script may use others too."""
     _, _, count, *arguments = call
     return tuple(arguments[: int(count)])
 
 
-def commands_in(call: Words) -> Iterator[Words]:
+def embedded_commands(call: RawCommand) -> Iterator[RawCommand]:
     """Yield the commands in the arguments of an EVAL or EVALSHA *call*."""
-    begin = len((b"EVAL", b"script", b"numkeys", *keys_of(call)))
+    begin = len((b"EVAL", b"script", b"numkeys", *declared_keys(call)))
     while begin < len(call):
-        end = call.index(END, begin)
+        end = call.index(END_OF_COMMAND, begin)
         yield call[begin:end]
         begin = end + 1

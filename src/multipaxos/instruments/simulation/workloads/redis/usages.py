@@ -3,11 +3,16 @@
 from collections.abc import Iterator
 from random import Random
 
-from multipaxos.machines.declaring.syntax import SUPPLIED
-from multipaxos.machines.declaring.usage import Options, Parts, Repetition, Usage
+from multipaxos.machines.declaring.command_parser import INJECTED_ARGUMENTS
+from multipaxos.machines.declaring.usage import (
+    CommandUsage,
+    OptionGroup,
+    Repetition,
+    SyntaxElements,
+)
 
 
-def drawn_names(usage: Usage, rng: Random, repetitions: int) -> list[str]:
+def random_syntax_tokens(usage: CommandUsage, rng: Random, repetitions: int) -> list[str]:
     """
     Return one random form that *usage* allows, as a list of keywords and argument names.
 
@@ -15,21 +20,21 @@ def drawn_names(usage: Usage, rng: Random, repetitions: int) -> list[str]:
     arguments that a server adds by itself, such as the time, are left out.
     """
     variants = [parts for parts in usage.variants if parts != ["HELP"]]
-    return [*_names_in([usage.name, *rng.choice(variants or usage.variants)], rng, repetitions)]
+    return [*_expand_parts([usage.name, *rng.choice(variants or usage.variants)], rng, repetitions)]
 
 
-def _names_in(parts: Parts, rng: Random, repetitions: int) -> Iterator[str]:
+def _expand_parts(parts: SyntaxElements, rng: Random, repetitions: int) -> Iterator[str]:
     for part in parts:
-        if isinstance(part, Options):
-            for alternative in _some_of(part, rng):
-                yield from _names_in(alternative, rng, repetitions)
+        if isinstance(part, OptionGroup):
+            for alternative in _sample_options(part, rng):
+                yield from _expand_parts(alternative, rng, repetitions)
         elif isinstance(part, Repetition):
-            yield from part.names * (part.least + repetitions)
+            yield from part.names * (part.minimum + repetitions)
         else:
             yield rng.choice(part.split("|"))
 
 
-def _some_of(options: Options, rng: Random) -> list[Parts]:
+def _sample_options(options: OptionGroup, rng: Random) -> list[SyntaxElements]:
     """
     Return the required options and up to two random optional ones, shuffled.
 
@@ -39,10 +44,10 @@ def _some_of(options: Options, rng: Random) -> list[Parts]:
         alternative
         for brackets in options.brackets
         for alternative in brackets.alternatives
-        if not brackets.is_needed and alternative[-1] not in SUPPLIED
+        if not brackets.is_required and alternative[-1] not in INJECTED_ARGUMENTS
     ]
     chosen = rng.sample(optional, min(len(optional), rng.choice((0, 1, 1, 2))))
-    chosen += [rng.choice(one.alternatives) for one in options.brackets if one.is_needed]
+    chosen += [rng.choice(group.alternatives) for group in options.brackets if group.is_required]
     rng.shuffle(chosen)
     # An optional argument without a keyword is recognized by its position, so it comes first.
-    return sorted(chosen, key=lambda alternative: alternative is not options.by_word.get(""))
+    return sorted(chosen, key=lambda alternative: alternative is not options.by_keyword.get(""))

@@ -1,0 +1,177 @@
+"""When keys expire. Each database has its own times, which FLUSHDB drops at once."""
+
+from bisect import bisect_left, insort
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass, field, replace
+from itertools import chain, islice, takewhile
+from operator import itemgetter
+from typing import Self
+
+from immutables import Map
+
+from multipaxos.machines.keyspace.databases import FlushChanges, split_qualified_key
+from multipaxos.machines.keyspace.flat_view import flatten_databases
+from multipaxos.machines.state_machine import KeyExpiry, State, StateMachine
+
+BUCKET_SIZE_MAX = 1024
+"""A longer run is split, so that no change takes time in proportion to all keys."""
+
+_last_item = itemgetter(-1)
+
+
+@dataclass(slots=True)
+class _DatabaseExpiries:
+    """The expiry times *by_key* in one database, and in sorted *buckets*, of which none is empty."""
+
+    by_key: dict[str, int] = field(default_factory=dict)
+    buckets: list[list[tuple[int, str]]] = field(default_factory=list)
+
+    def build_buckets(self) -> None:
+        items = [(expiry, key) for key, expiry in self.by_key.items()]
+        # Pairs compare slowly if many have the same time, as after a bulk load.
+        items.sort(key=_last_item)
+        items.sort(key=itemgetter(0))
+        self.buckets = [
+            items[start : start + BUCKET_SIZE_MAX]
+            for start in range(0, len(items), BUCKET_SIZE_MAX)
+        ]
+
+    def add(self, key: str, expiry: int) -> None:
+        self.by_key[key], item, buckets = expiry, (expiry, key), self.buckets
+        if not buckets:
+            buckets.append([item])
+            return
+        position = (
+            len(buckets) - 1
+            if item > buckets[-1][0]
+            else bisect_left(buckets, item, key=_last_item)
+        )
+        insort(bucket := buckets[position], item)
+        if len(bucket) > BUCKET_SIZE_MAX:
+            buckets[position : position + 1] = (
+                bucket[: BUCKET_SIZE_MAX // 2],
+                bucket[BUCKET_SIZE_MAX // 2 :],
+            )
+
+    def discard(self, key: str) -> None:
+        if key in self.by_key:
+            item = self.by_key.pop(key), key
+            bucket = self.buckets[position := bisect_left(self.buckets, item, key=_last_item)]
+            del bucket[bisect_left(bucket, item)]
+            if not bucket:
+                del self.buckets[position]
+
+    def expired_by(self, time: int) -> Iterator[tuple[int, str]]:
+        return takewhile(lambda item: item[0] <= time, chain.from_iterable(self.buckets))
+
+
+@dataclass(slots=True)
+class ExpiryIndex:
+    """An index of the keys that expire, by their stored names."""
+
+    databases: defaultdict[int, _DatabaseExpiries] = field(
+        default_factory=lambda: defaultdict(_DatabaseExpiries)
+    )
+    """The expiry times of the keys, by the number of their database."""
+    earliest_time: int | None = None
+    """The earliest of all expiry times; None if no key expires."""
+    earliest_key: str = ""
+    """The key that expires at that time."""
+    attached_to: dict[str, str] = field(default_factory=dict)
+    """For each key that expires together with another, that other key: its anchor."""
+    lease_keys: set[str] = field(default_factory=set)
+    """The keys that others are tied to. It may still hold keys to which none is tied any more."""
+
+    @classmethod
+    def from_state(cls, machine: StateMachine, state: State) -> Self:
+        """Return the index of a whole *state*."""
+        index = cls()
+        for key, expiry in index._record_attachments(machine.ends(state)).items():
+            index.databases[split_qualified_key(key)[0]].by_key[key] = expiry
+        for expiries in index.databases.values():
+            expiries.build_buckets()
+        index._record_times((), {})
+        return index
+
+    def copy(self) -> Self:
+        """Return an index that can follow a link while this one is still read."""
+        databases = defaultdict[int, _DatabaseExpiries](_DatabaseExpiries)
+        for number, expiries in self.databases.items():
+            databases[number] = _DatabaseExpiries(
+                expiries.by_key.copy(), [bucket.copy() for bucket in expiries.buckets]
+            )
+        return replace(
+            self,
+            databases=databases,
+            attached_to={**self.attached_to},
+            lease_keys={*self.lease_keys},
+        )
+
+    def update_keys(
+        self, machine: StateMachine, state: State, keys: Collection[str] | FlushChanges
+    ) -> None:
+        """Follow a link that has led to *state*, and may have changed the expiry of *keys*."""
+        if isinstance(keys, FlushChanges):
+            for database in keys.databases:
+                self.databases.pop(database, None)
+            detached = [
+                key for key in self.attached_to if split_qualified_key(key)[0] in keys.databases
+            ]
+            keys = (*keys.qualified_keys, *detached)
+        expiries = machine.ends(state, keys)
+        if self.lease_keys and (orphans := self._detach(state, keys)):
+            expiries = (*expiries, *machine.ends(state, orphans))
+        if expiries or self.earliest_time is not None:
+            self._record_times(keys, self._record_attachments(expiries))
+
+    def expired_keys(self, time: int, at_most: int) -> list[str]:
+        """Return the first keys that have expired by *time*. Only a link removes them."""
+        due = [
+            entry
+            for expiries in self.databases.values()
+            for entry in islice(expiries.expired_by(time), at_most)
+        ]
+        return [key for _, key in sorted(due)[:at_most]]
+
+    def _detach(self, state: State, keys: Collection[str]) -> list[str]:
+        """Forget the ties of *keys*. Forget and return those to any of them that *state* lacks."""
+        for key in keys:
+            self.attached_to.pop(key, None)
+        remaining = flatten_databases(state) if isinstance(state, Map) else ()
+        deleted = {key for key in keys if key in self.lease_keys and key not in remaining}
+        self.lease_keys -= deleted
+        orphans = (
+            [key for key, lease_key in self.attached_to.items() if lease_key in deleted]
+            if deleted
+            else []
+        )
+        for key in orphans:
+            del self.attached_to[key]
+        return orphans
+
+    def _record_attachments(self, expiries: Iterable[KeyExpiry]) -> dict[str, int]:
+        """Record the ties among *expiries*, and return the times."""
+        times = {}
+        for expiry, key in expiries:
+            if isinstance(expiry, str):
+                self.attached_to[key] = expiry
+                self.lease_keys.add(expiry)
+            else:
+                times[key] = expiry
+        return times
+
+    def _record_times(self, keys: Iterable[str], times: dict[str, int]) -> None:
+        """Record *times*, and that no other of *keys* has one."""
+        for key in keys:
+            if key not in times:
+                self.databases[split_qualified_key(key)[0]].discard(key)
+        for key, expiry in times.items():
+            expiries = self.databases[split_qualified_key(key)[0]]
+            if expiries.by_key.get(key) != expiry:
+                expiries.discard(key)
+                expiries.add(key, expiry)
+        earliest_entries = [
+            expiries.buckets[0][0] for expiries in self.databases.values() if expiries.buckets
+        ]
+        self.earliest_time, self.earliest_key = min(earliest_entries, default=(None, ""))

@@ -1,0 +1,282 @@
+"""Cluster-wide alarms, derived from the statuses of all servers."""
+
+import textwrap
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from itertools import combinations
+from typing import Any
+
+from rich.text import Text
+
+from multipaxos.cli.cluster_access.statuses import (
+    StatusResponses,
+    has_vote,
+    successful_statuses,
+    voters_and_quorums,
+)
+from multipaxos.cli.framework.entry_point import as_sentence
+from multipaxos.client import ClientError, NotReachableError, OtherServerError
+from multipaxos.configuration.advice import JOIN_CLUSTER_NAME, lost_quorum_advice
+from multipaxos.trace import printable
+from multipaxos.trace.colours import ERROR_STYLE, WAITING_STYLE
+
+WIDTH_MIN = 20
+LOST_MAJORITY_ADVICE = (
+    "Start the missing servers, or repair the network between them. Meanwhile, 'multipaxos backup "
+    "--stale FILE' saves what a survivor has. If they are gone for good, run 'multipaxos recover'."
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QuorumHealth:
+    """Which of the voting members have answered."""
+
+    voters: list[str]
+    quorum_size: int
+    """How many voters make a majority."""
+    missing: list[str]
+    unknown: list[str]
+    """
+    The voters that run but refuse to tell their status, and for which no other server vouches.
+
+    They may belong to a majority that we cannot see.
+    """
+
+    @property
+    def failures_tolerated(self) -> int:
+        """How many more voters may fail, at best; negative if the majority is lost."""
+        return len(self.voters) - len(self.missing) - self.quorum_size
+
+    def describe(self) -> str:
+        """Say how many voters are needed, and which are missing."""
+        return (
+            f"{self.quorum_size} of {format_names(self.voters)} must take part, and {format_names(self.missing)} "
+            f"{'does' if len(self.missing) == 1 else 'do'} not"
+        )
+
+
+def quorum_health(responses: StatusResponses) -> QuorumHealth | None:
+    """Judge the voters by the statuses *responses*; None without a chain, or if not all were asked."""
+    statuses = successful_statuses(responses)
+    with_members = [
+        status
+        for status in statuses.values()
+        if status.get("members") or (status.get("chain") and "peers" in status)
+    ]
+    if not with_members:
+        return None
+    voters, quorums = voters_and_quorums(with_members)
+    if not responses.keys() >= set(voters):
+        return None
+    quorum_size = max(quorums.promise_size, quorums.accept_size)
+    unreachable = [
+        uid for uid in voters if uid not in statuses and not peers_in_contact_with(uid, responses)
+    ]
+    unknown = [uid for uid in unreachable if is_refusal(responses[uid])]
+    missing = {*unreachable} - {*unknown}
+    missing |= {uid for uid in voters if uid in statuses and not has_vote(statuses[uid])}
+    if len(voters) - len(missing) >= quorum_size:
+        # Otherwise the survivors are not to blame for being cut off.
+        missing |= {uid for uid in voters if uid in statuses and _is_cut_off(statuses[uid])}
+    return QuorumHealth(
+        voters=voters, quorum_size=quorum_size, missing=sorted(missing), unknown=unknown
+    )
+
+
+def lost_majority_advice(responses: StatusResponses) -> str:
+    """Say what to do when too few voters take part."""
+    lost = {
+        uid
+        for status in successful_statuses(responses).values()
+        for uid in status.get("lost_votes", ())
+    }
+    return f"{printable(lost_quorum_advice(sorted(lost)))}." if lost else LOST_MAJORITY_ADVICE
+
+
+def peers_in_contact_with(uid: str, responses: StatusResponses) -> list[str]:
+    """Return the servers which report that voter *uid* answers them."""
+    return [
+        other
+        for other, status in successful_statuses(responses).items()
+        if uid in status.get("hears", ())
+    ]
+
+
+def is_refusal(answer: object) -> bool:
+    """Tell whether *answer* is an error that shows a running server, such as a wrong password."""
+    if isinstance(answer, NotReachableError):
+        return answer.is_about_tls
+    return isinstance(answer, ClientError) and not isinstance(answer, OtherServerError)
+
+
+def cluster_alarms(responses: StatusResponses) -> dict[str, str]:
+    """Return the description of each cluster-wide alarm, by name."""
+    if split := describe_split_brain(responses):
+        return {"MultipaxosTwoChains": split}
+    alarms, quorum = {}, quorum_health(responses)
+    if quorum is not None and quorum.failures_tolerated < 0:
+        alarms["MultipaxosNobodyDecides"] = f"nothing can be decided: {quorum.describe()}"
+    elif quorum is not None and quorum.failures_tolerated == 0 and quorum.missing:
+        message = f"one more failure, and nothing can be decided: {quorum.describe()}"
+        alarms["MultipaxosNoSpareServer"] = message
+    if differing := _differing_users(responses):
+        alarms["MultipaxosUsersDiffer"] = differing
+    return alarms
+
+
+def has_quorum(responses: StatusResponses) -> bool | None:
+    """Tell whether enough voters take part, given the statuses of all; None if that is unknown."""
+    quorum = quorum_health(responses)
+    if quorum is None or quorum.failures_tolerated < 0:
+        return None if quorum is None and any(map(is_refusal, responses.values())) else False
+    return True if quorum.failures_tolerated >= len(quorum.unknown) else None
+
+
+def describe_split_brain(responses: StatusResponses) -> str:
+    """Say which voters keep which chain, and which was given up; empty if all keep the same."""
+    voting = {
+        uid: status for uid, status in successful_statuses(responses).items() if has_vote(status)
+    }
+    groups = describe_by_value({uid: status["chain"] for uid, status in voting.items()})
+    message = [f"the servers keep different chains: {'; '.join(groups)}"] if len(groups) > 1 else []
+    if replaced_by := {
+        uid: status["given_up_for"] for uid, status in voting.items() if "given_up_for" in status
+    }:
+        message.append(
+            f"the chain at {format_names(replaced_by)} was given up when the cluster was recovered or restored "
+            f"as chain {printable(next(iter(replaced_by.values())))}, so what is written there is lost: "
+            f"stop {format_names(replaced_by)}{voting[next(iter(replaced_by))].get('advice', '')}"
+        )
+    return "; and ".join(message)
+
+
+def alarm_lines(responses: StatusResponses, width: int) -> Iterator[Text]:
+    """Yield all alarms and warnings, wrapped to *width*."""
+    for message in cluster_alarms(responses).values():
+        yield from wrap_lines(as_sentence(message), ERROR_STYLE, width)
+    quorum = quorum_health(responses)
+    if quorum is not None and quorum.unknown:
+        message = f"It is unknown whether these servers take part: {format_names(quorum.unknown)}."
+        yield from wrap_lines(message, WAITING_STYLE, width)
+    for message in _broken_routes(responses):
+        yield from wrap_lines(message, WAITING_STYLE, width)
+    for message in filter(
+        None,
+        (
+            why_not_bootstrapped(responses),
+            *_non_member_warnings(responses),
+            *_ignored_users_warnings(responses),
+        ),
+    ):
+        yield from wrap_lines(message, WAITING_STYLE, width)
+    statuses = successful_statuses(responses)
+    for uid, status in statuses.items():
+        for message in (status.get("alarms") or {}).values():
+            yield from wrap_lines(f"{printable(uid)} {printable(message)}.", WAITING_STYLE, width)
+    if faulty := [
+        uid for uid, status in statuses.items() if status.get("fault_layer", "off") != "off"
+    ]:
+        message = "These servers were started for the lab and may lose messages on purpose"
+        yield from wrap_lines(f"{message}: {format_names(faulty)}.", WAITING_STYLE, width)
+
+
+def _is_cut_off(status: Mapping[str, Any]) -> bool:
+    return "MultipaxosServerMissing" in (status.get("alarms") or {})
+
+
+def _broken_routes(responses: StatusResponses) -> Iterator[str]:
+    """Name each two servers that miss each other. One that is cut off has its own alarm."""
+    statuses = successful_statuses(responses).items()
+    unreachable_peers = {
+        uid: status.get("peers_gone", ()) for uid, status in statuses if not _is_cut_off(status)
+    }
+    for first, second in combinations(unreachable_peers, 2):
+        if first in unreachable_peers[second] and second in unreachable_peers[first]:
+            pair = f"{printable(first)} and {printable(second)}"
+            yield f"{pair} do not answer each other: check UDP and TCP between their peer ports."
+
+
+def _differing_users(responses: StatusResponses) -> str:
+    """Say which servers have which users' file; nothing if all have the same."""
+    voting = {
+        uid: status
+        for uid, status in successful_statuses(responses).items()
+        if status["phase"] != "removed"
+    }
+    groups = describe_by_value(
+        {uid: status.get("users") or "none" for uid, status in voting.items()}
+    )
+    advice = "Copy the newest to each host; 'multipaxos users FILE' shows a file's digest"
+    return (
+        f"the servers' users files differ: {'; '.join(groups)}. {advice}" if len(groups) > 1 else ""
+    )
+
+
+def why_users_ignored(status: Mapping[str, Any]) -> str:
+    """Say that the server with this *status* has an outdated users' file; nothing if it has not."""
+    file_digest, cluster_digest = status.get("users_file"), status.get("users")
+    if file_digest in (None, cluster_digest):
+        return ""
+    return printable(
+        f"ignores its users' file {file_digest}, which is older than the cluster's, {cluster_digest}. Install the "
+        "newest one, or make this one the newest with 'multipaxos users FILE touch'"
+    )
+
+
+def why_not_bootstrapped(responses: StatusResponses) -> str:
+    """Name the listed servers that keep a new cluster from forming; nothing if there are none."""
+    statuses = successful_statuses(responses)
+    absent = [uid for uid in responses if uid not in statuses and not is_refusal(responses[uid])]
+    if not (statuses and absent) or any(status.get("chain") for status in statuses.values()):
+        return ""
+    removals = " ".join(f"--remove {printable(uid)}" for uid in absent)
+    if any(status.get("cluster") == JOIN_CLUSTER_NAME for status in statuses.values()):
+        remedy = "take any voter that is gone off the list of replicas"
+    else:
+        remedy = (
+            "take any server that is gone out of the configuration: in a set-up, run "
+            f"'multipaxos setup DIR {removals}', and install"
+        )
+    return (
+        f"A new cluster needs all listed servers, so start {format_names(absent)}. If you are restoring a "
+        f"backup, {remedy}."
+    )
+
+
+def _ignored_users_warnings(responses: StatusResponses) -> Iterator[str]:
+    for uid, status in successful_statuses(responses).items():
+        if message := why_users_ignored(status):
+            yield f"{printable(uid)} {message}."
+
+
+def _non_member_warnings(responses: StatusResponses) -> Iterator[str]:
+    """Name each server that calls the members, but is not one of them."""
+    statuses = successful_statuses(responses).values()
+    non_members = {
+        (sender["uid"], sender["host"])
+        for status in statuses
+        for sender in status.get("outsiders", ())
+    }
+    for uid, host in sorted(non_members):
+        yield printable(f"{uid} is no member, but calls from {host}: stop it, or add it.")
+
+
+def format_names(uids: Iterable[str]) -> str:
+    """Return *uids* as a list in words."""
+    return ", ".join(map(printable, uids))
+
+
+def describe_by_value(values: Mapping[str, str]) -> list[str]:
+    """Return each of the servers' *values* once, with those that have it: ``0.4.0 at A, B``."""
+    servers_by_value: dict[str, list[str]] = {}
+    for uid, value in values.items():
+        servers_by_value.setdefault(value, []).append(uid)
+    return [
+        f"{printable(value)} at {format_names(uids)}" for value, uids in servers_by_value.items()
+    ]
+
+
+def wrap_lines(message: str, style: str, width: int) -> Iterator[Text]:
+    """Yield what is *message* in lines of at most *width* columns."""
+    for line in textwrap.wrap(message, max(WIDTH_MIN, width)):
+        yield Text(line, style=style)

@@ -1,0 +1,143 @@
+"""How client commands find their cluster, log in, and open their connections."""
+
+import socket
+from dataclasses import replace
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+import click
+
+from multipaxos.cli.cluster_access.join_variables import config_from_join_variables
+from multipaxos.cli.framework.entry_point import BadInputError
+from multipaxos.cli.framework.parameters import F, FilePath, ParsedType, option
+from multipaxos.client import BadArgumentError
+from multipaxos.client.sessions.addresses import ParsedAddresses, check_database, parse_addresses
+from multipaxos.client.transport.blocking_backend import Connect
+from multipaxos.configuration.config import (
+    Config,
+    built_in_config,
+    load_config,
+    load_servers_or_hosts,
+)
+from multipaxos.configuration.password import read_password
+from multipaxos.configuration.patroni import PatroniSection
+from multipaxos.configuration.tls_files import TlsFiles
+from multipaxos.configuration.users import check_user_name
+
+LOGIN_OPTIONS = {
+    "user": "The user to log in as. Default: the configuration's client_user.",
+    "password_file": "A file with the clients' password. Default: the file that the configuration "
+    "names.",
+    "tls_ca_file": "Use TLS, and trust servers whose certificate is from the CA in this file. "
+    "Default: as the configuration says.",
+    "tls_certificate_file": "The certificate to show to servers that ask for one.",
+    "tls_key_file": "That certificate's private key, if it is in a separate file.",
+}
+"""The options for logging in, and their help."""
+
+
+def login_options(command: F) -> F:
+    """Add the LOGIN options. The command does not see them, but :func:`login_option_values` does."""
+
+    def store_value(context: click.Context, parameter: click.Parameter, value: object) -> None:
+        context.meta[parameter.name or ""] = value
+
+    for name, text in reversed(LOGIN_OPTIONS.items()):
+        metavar, kind = (
+            ("NAME", ParsedType(check_user_name))
+            if name == "user"
+            else ("FILE", FilePath(what="file"))
+        )
+        command = option(
+            option_flag(name),
+            metavar=metavar,
+            type=kind,
+            help=text,
+            callback=store_value,
+            expose_value=False,
+        )(command)
+    return command
+
+
+def option_flag(name: str) -> str:
+    """Return the option *name* as it is typed."""
+    return f"--{name.replace('_', '-')}"
+
+
+def login_option_values() -> dict[str, Any]:
+    """Return the values of the LOGIN options that this command was given."""
+    context = click.get_current_context(silent=True)
+    option_values = {} if context is None else context.meta
+    return {
+        name: option_values[name] for name in LOGIN_OPTIONS if option_values.get(name) is not None
+    }
+
+
+def client_config(
+    path: Path | None, *, allows_host_list: bool = False, allows_join_variables: bool = False
+) -> Config:
+    """
+    Return the configuration in the file *path*, or the built-in one; the LOGIN options win.
+
+    If the cluster *allows_join_variables*, the variables of ``join`` stand in for a missing file.
+    """
+    load, login = load_servers_or_hosts if allows_host_list else load_config, login_option_values()
+    file = login.get("password_file")
+    config = config_from_join_variables(path) if allows_join_variables else None
+    if config is None:
+        config = built_in_config() if path is None else load(path, reads_password=file is None)
+    return replace(
+        config,
+        tls=_tls_files(config.tls, config.patroni),
+        client_user=login.get("user", config.client_user),
+        client_password=read_password(file, "--password-file") if file else config.client_password,
+    )
+
+
+def _tls_files(configured: TlsFiles | None, patroni: PatroniSection | None) -> TlsFiles | None:
+    """Return this command's TLS files; options, or else *patroni*, override the *configured*."""
+    configured = configured and configured.for_local_client()
+    overrides = {
+        name.removeprefix("tls_"): path
+        for name, path in login_option_values().items()
+        if "tls_" in name
+    }
+    if patroni is not None and not overrides:
+        overrides = dict(patroni.tls_files)
+    if "certificate_file" in overrides:
+        overrides.setdefault("key_file", None)
+    return replace(configured or TlsFiles(), **overrides) if overrides else configured
+
+
+def apply_url_settings(config: Config, via: ParsedAddresses) -> Config:
+    """Return *config* with the TLS, user and password of the URLs in *via*; options win."""
+    login = login_option_values()
+    if via.password is not None and "password_file" not in login:
+        config = replace(config, client_password=via.password, client_user=None)
+    config = replace(config, client_user=login.get("user") or via.user or config.client_user)
+    if via.uses_tls is None:
+        return config
+    return replace(config, tls=(config.tls or TlsFiles()) if via.uses_tls else None)
+
+
+def socket_opener(config: Config) -> Connect:
+    """Return the function that opens connections to the servers of *config*."""
+    return socket.create_connection if config.tls is None else _tls_socket_opener(config.tls)
+
+
+@cache
+def _tls_socket_opener(files: TlsFiles) -> Connect:
+    from multipaxos.client.transport.tls import ReloadingTlsConnector
+
+    return ReloadingTlsConnector(files).open_socket
+
+
+def parse_via(via: str) -> ParsedAddresses:
+    """Take apart the value of ``--via``, or raise BadInputError."""
+    try:
+        addresses = parse_addresses(via)
+        check_database(addresses.database or 0)
+    except BadArgumentError as error:
+        raise BadInputError(f"In --via, {error}.") from error
+    return addresses

@@ -1,0 +1,96 @@
+"""Explain why a request takes long, or what is wrong with its form."""
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from threading import Event, Thread
+
+import click
+
+from multipaxos.cli.cluster_access.failures import NoResultError
+from multipaxos.cli.cluster_access.targets import EXPLANATION_SECONDS_MAX, Targets
+from multipaxos.cli.framework.entry_point import EXIT_USAGE, BadInputError
+from multipaxos.client import ClientError, CommandError, Value
+from multipaxos.client.protocol.error_messages import ErrorKind, classify_error, with_phase_fields
+from multipaxos.trace import printable
+
+HINT_DELAY_SECONDS = 1.0
+
+
+@contextmanager
+def explain_long_wait(targets: Targets) -> Iterator[None]:
+    """If the block takes long, ask a server why, and tell the user on standard error."""
+    is_done = Event()
+
+    def explain() -> None:
+        if targets.as_json or is_done.wait(HINT_DELAY_SECONDS):
+            return
+        with suppress(ClientError, OSError), targets.client() as client:
+            status = client.status(timeout_seconds=EXPLANATION_SECONDS_MAX)
+            sentence = _why_waiting(str(status.get("uid")), with_phase_fields(status)["waits_for"])
+            if sentence is not None and not is_done.is_set():
+                click.echo(printable(sentence), err=True)
+
+    Thread(target=explain, daemon=True).start()
+    try:
+        yield
+    finally:
+        is_done.set()
+
+
+def _why_waiting(uid: str, awaited: list[str]) -> str | None:
+    """Return the explanation if server *uid* cannot begin without the *awaited* servers."""
+    if not awaited:
+        return None
+    missing = ", ".join(awaited)
+    return (
+        f"waiting: server {uid} has no state yet, and has not heard from {missing}. "
+        f"Start {missing}: a server without state cannot tell by itself whether the cluster is new."
+    )
+
+
+def usage_hint(name: str, kind: ErrorKind | None, usages: Mapping[str, str]) -> str:
+    """Return what to add to an error of this *kind* about the command *name*, if anything."""
+    if name in usages and kind in (ErrorKind.ARGUMENT_COUNT, ErrorKind.SYNTAX):
+        return f" Usage: {usages[name]}"
+    if kind is ErrorKind.UNKNOWN_COMMAND and usages:
+        return f" Known commands: {', '.join(usages)}."
+    return ""
+
+
+@contextmanager
+def explain_key_errors(store: Value, key: str | None) -> Iterator[None]:
+    """If the servers reject a command because of its *key*, or because it has none, say so."""
+    try:
+        yield
+    except CommandError as error:
+        is_usage_error = classify_error(error) in (
+            ErrorKind.ARGUMENT_COUNT,
+            ErrorKind.UNKNOWN_COMMAND,
+        )
+        sentence = _key_hint(store, key) if is_usage_error else None
+        if sentence is None:
+            raise
+        raise NoResultError("command", sentence, EXIT_USAGE) from error
+
+
+def _key_hint(store: Value, key: str | None) -> str | None:
+    store.timeout_seconds = EXPLANATION_SECONDS_MAX
+    with suppress(ClientError):
+        match store.status().get("state"):
+            case "register" if key is not None:
+                return (
+                    "This chain has no keys yet. Once all servers run this version, add them with: "
+                    "'multipaxos rules set machine_version 2'"
+                )
+            case "dictionary" if key is None:
+                return "These servers hold a dictionary: give the key first."
+    return None
+
+
+def argument_count_error(
+    command_name: str, expected: str, arguments: tuple[str, ...]
+) -> BadInputError:
+    """Return the error for a wrong number of arguments to the command *command_name*."""
+    return BadInputError(
+        f"{command_name} takes {expected}; {len(arguments)} given. A value with blanks needs quotes."
+    )

@@ -1,0 +1,72 @@
+"""Lets the commands find a cluster through the variables of ``join``, where no program has run."""
+
+import os
+from pathlib import Path
+
+import click
+
+from multipaxos.cli.framework.entry_point import BadInputError
+from multipaxos.cli.framework.parameters import is_given
+from multipaxos.configuration.address import ConfigError
+from multipaxos.configuration.config import Config
+from multipaxos.configuration.server_defaults import ServerDefaults
+from multipaxos.configuration.tls_files import TlsFiles
+
+PEERS_VARIABLE = "MULTIPAXOS_PEERS"
+JOINED_CONFIG = "joined_config"
+"""The key under which a command's context keeps the configuration, for a proxy that rereads it."""
+
+
+def config_from_join_variables(path: Path | None) -> Config | None:
+    """Return the cluster in the variables of ``join``, unless --config or the file *path* wins."""
+    if not os.environ.get(PEERS_VARIABLE, "").strip():
+        return None
+    if is_given("config_path") or not _is_missing(path):
+        return None
+    context = click.get_current_context()
+    if JOINED_CONFIG not in context.meta:
+        try:
+            context.meta[JOINED_CONFIG] = _derive_config(context)
+        except (ConfigError, OSError) as error:
+            raise BadInputError(f"The variables of join cannot be used: {error}") from error
+    config: Config = context.meta[JOINED_CONFIG]
+    return config
+
+
+def uses_join_variables() -> bool:
+    """Tell whether this command has found its cluster through those variables."""
+    return JOINED_CONFIG in click.get_current_context().meta
+
+
+def _is_missing(path: Path | None) -> bool:
+    if path is None:
+        return True
+    try:
+        path.stat()
+    except OSError as error:
+        # A file that this user may not see could describe another cluster.
+        return isinstance(error, FileNotFoundError | NotADirectoryError)
+    return False
+
+
+def _derive_config(context: click.Context) -> Config:
+    """Write no configuration, because a later command would prefer it to changed variables."""
+    from multipaxos.joining.directory import CONFIG_FILE
+    from multipaxos.joining.generated_files import ca_certificates, issue_certificate
+    from multipaxos.joining.settings import CLUSTER_NAME, read_settings
+    from multipaxos.joining.tls import temporary_file
+
+    settings = read_settings()
+    return Config(
+        cluster=CLUSTER_NAME,
+        servers={entry.uid: entry.server for entry in settings.entries},
+        tls=TlsFiles(
+            certificate_file=context.with_resource(
+                temporary_file(issue_certificate(settings, None))
+            ),
+            ca_file=context.with_resource(temporary_file(ca_certificates(settings))),
+        ),
+        options=ServerDefaults(state_dir=settings.directory),
+        # The replica's record of restores and recoveries lies beside this path.
+        path=settings.directory / CONFIG_FILE,
+    )

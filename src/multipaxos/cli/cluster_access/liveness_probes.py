@@ -1,0 +1,83 @@
+"""Finds out whether servers still run, without logging in to them."""
+
+import select
+import socket
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+
+from multipaxos.chain.messages import Envelope, OtherChain
+from multipaxos.chain.successor_chains import origin_of
+from multipaxos.client import Endpoint
+from multipaxos.configuration.address import Address
+from multipaxos.configuration.cluster_key import NO_KEY, read_keys
+from multipaxos.configuration.config import Config
+from multipaxos.runtime.codec import encode_envelope
+from multipaxos.runtime.peers.encryption import PeerEncryption
+from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX
+from multipaxos.runtime.peers.removal_notices import RemovalNotice, verify_notice
+
+PROBE_SECONDS = 2.0
+PAUSE_SECONDS = 0.5
+PROBE_ATTEMPTS = 3
+"""How often a server is asked for a bulletin, because datagrams can be lost."""
+PLACEHOLDER_UID = "-"
+"""The receiver of the question. A member answers a message for another server with a bulletin."""
+
+
+def accepts_connections(endpoint: Endpoint) -> bool:
+    """Tell whether a program takes a connection and keeps it, unlike a forwarder to a dead one."""
+    with suppress(OSError), socket.create_connection(endpoint, PROBE_SECONDS) as connection:
+        return not select.select([connection], [], [], PAUSE_SECONDS)[0]
+    return False
+
+
+def possibly_active_peers(config: Config, peers: Sequence[Address], chain_id: str) -> list[Address]:
+    """
+    Return those of the *peers* that keep *chain_id* or a relative, unless they cannot decide.
+
+    The *peers* may be only a part of their cluster. So it counts as stopped only if those that run
+    are a minority, and each says in its bulletin that no majority answers it. A server that takes
+    connections but sends no bulletin may be frozen, or have another key.
+    """
+    with ThreadPoolExecutor() as threads:
+        are_open = threads.map(accepts_connections, [peer.endpoint for peer in peers])
+        running = [peer for peer, is_listening in zip(peers, are_open, strict=True) if is_listening]
+        notices = dict(
+            zip(running, threads.map(partial(_probe_peer, config), running), strict=True)
+        )
+    related = {
+        peer: notice
+        for peer, notice in notices.items()
+        if notice is None or origin_of(notice.chain) == origin_of(chain_id)
+    }
+    has_stopped = all(
+        notice is not None and notice.lacks_majority and 2 * len(related) <= len(notice.births)
+        for notice in related.values()
+    )
+    return [] if has_stopped else [*related]
+
+
+def _probe_peer(config: Config, peer: Address) -> RemovalNotice | None:
+    keys = NO_KEY if config.cluster_key_file is None else read_keys(config.cluster_key_file)
+    probe = Envelope(
+        cluster=config.cluster,
+        chain_id="",
+        instance=0,
+        sender=PLACEHOLDER_UID,
+        receiver=PLACEHOLDER_UID,
+        message=OtherChain(),
+    )
+    messages = PeerEncryption(config.cluster, PLACEHOLDER_UID, keys).encrypt(
+        encode_envelope(probe), PLACEHOLDER_UID
+    )
+    with suppress(OSError):
+        family, kind, _, _, address = socket.getaddrinfo(*peer.endpoint, type=socket.SOCK_DGRAM)[0]
+        with socket.socket(family, kind) as udp:
+            for _ in range(PROBE_ATTEMPTS):
+                for message in messages:
+                    udp.sendto(message, address)
+                if select.select([udp], [], [], PAUSE_SECONDS)[0]:
+                    return verify_notice(udp.recv(DATAGRAM_BYTES_MAX), keys)
+    return None

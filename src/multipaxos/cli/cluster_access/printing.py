@@ -1,0 +1,39 @@
+"""Print the result of a request, as a line or as JSON."""
+
+import json
+from typing import Any, NoReturn
+
+import click
+
+from multipaxos.chain.links import Chosen
+from multipaxos.cli.cluster_access.targets import Targets
+from multipaxos.cli.framework.entry_point import EXIT_NOT_DONE, CommandFailedError, OutputLostError
+
+
+def print_result(targets: Targets, line: str | bytes, *, done: str, **fields: Any) -> None:
+    """
+    Print *line*, or *fields* as JSON. Bytes get no newline.
+
+    *done* says what was done, for the error message if printing fails.
+    """
+    try:
+        click.echo(json.dumps(fields) if targets.as_json else line, nl=isinstance(line, str))
+    except OSError as error:
+        raise OutputLostError(error, f"{done}. This") from error
+
+
+def print_write_result(targets: Targets, chosen: Chosen, key: str | None, *, why_not: str) -> None:
+    """Print that the value, or that of *key*, was set; or *why_not*, with exit code 3."""
+    if chosen.result or targets.as_json:
+        line = f"done: link {chosen.link}"
+        done = f"The value was set, in link {chosen.link}" if chosen.result else "Nothing was done"
+        print_result(targets, line, done=done, link=chosen.link, key=key, result=chosen.result)
+    if not chosen.result:
+        exit_as_not_done(targets, f"{why_not}, as of link {chosen.link}")
+
+
+def exit_as_not_done(targets: Targets, why: str) -> NoReturn:
+    """Exit with code 3 and the message *why*, unless the result was printed as JSON."""
+    if targets.as_json:
+        raise click.exceptions.Exit(EXIT_NOT_DONE)
+    raise CommandFailedError(f"not done: {why}", EXIT_NOT_DONE)

@@ -1,0 +1,76 @@
+"""Send one request through the client library."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, nullcontext
+
+from multipaxos.chain.links import Chosen
+from multipaxos.cli.cluster_access.failures import NoResultError, to_cli_error, warn_on_interrupt
+from multipaxos.cli.cluster_access.hints import explain_key_errors, explain_long_wait, usage_hint
+from multipaxos.cli.cluster_access.targets import Targets
+from multipaxos.cli.framework.entry_point import EXIT_USAGE, BadInputError
+from multipaxos.client import ClientError, Value
+from multipaxos.client.calls import chosen_or_raise
+from multipaxos.client.protocol.error_messages import ErrorKind, classify_error
+from multipaxos.machines.texts import byte_length, from_python_string
+
+
+def check_arguments(targets: Targets, *arguments: str) -> None:
+    """Refuse texts that the servers would refuse; exit code 2."""
+    for argument in arguments:
+        try:
+            size = byte_length(from_python_string(argument))
+        except UnicodeEncodeError:
+            raise BadInputError("The value is not UTF-8 text.") from None
+        if size > targets.config.value_bytes_max:
+            raise BadInputError(
+                f"The value is too large: it has {size} bytes, and limits.value_bytes_max allows "
+                f"{targets.config.value_bytes_max}."
+            )
+
+
+@contextmanager
+def connect_for_request(
+    targets: Targets,
+    *arguments: str,
+    key: str | None = None,
+    is_read: bool = False,
+    wait_seconds: float = 0,
+) -> Iterator[Value]:
+    """
+    Connect for a request with these *texts*, and explain whatever goes wrong or takes long.
+
+    The request is about *key*, or about a state without keys if that is None.
+    """
+    check_arguments(targets, *arguments)
+    with (
+        explain_long_wait(targets),
+        targets.open_store(is_read=is_read, wait_seconds=wait_seconds) as store,
+        explain_key_errors(store, key),
+        nullcontext() if is_read else warn_on_interrupt(),
+    ):
+        yield store
+
+
+def execute_for_key(
+    targets: Targets, key: str | None, *command: str, is_read: bool = False
+) -> Chosen:
+    """Execute a *command* about *key*; return its link and its result."""
+    with connect_for_request(targets, *command, key=key, is_read=is_read) as store:
+        return chosen_or_raise(store.execute(*command))
+
+
+def execute_any(
+    targets: Targets, store: Value, command: Sequence[str], *, hint: str = ""
+) -> Chosen:
+    """Execute any *command*. An error shows its right form, or *hint* if it is unknown."""
+    name = command[0].upper()
+    try:
+        return chosen_or_raise(store.execute(name, *command[1:]))
+    except ClientError as error:
+        failure = to_cli_error(error)
+        if failure.kind == "command":
+            kind = classify_error(error)
+            is_unknown = hint and kind is ErrorKind.UNKNOWN_COMMAND
+            advice = hint if is_unknown else usage_hint(name, kind, targets.usages())
+            failure = NoResultError("command", failure.message + advice, EXIT_USAGE)
+        raise failure from error

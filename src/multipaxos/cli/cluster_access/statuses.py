@@ -1,0 +1,172 @@
+"""Ask all servers for their statuses."""
+
+from collections.abc import Iterable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any, TypeAlias
+
+from composable_paxos import Quorums
+from multipaxos.chain.successor_chains import SuccessorChain, origin_of
+from multipaxos.cli.cluster_access.failures import to_cli_error
+from multipaxos.cli.cluster_access.targets import Targets, TargetServer
+from multipaxos.client import Client, ClientError, Identity, NotReachableError
+from multipaxos.client.discovery.chain_record import ChainRecord
+from multipaxos.configuration.address import parse_address
+from multipaxos.machines import MACHINES
+from multipaxos.machines.charter import Rules, quorums_of
+
+StatusResponses: TypeAlias = Mapping[str, dict[str, Any] | ClientError]
+"""Each server's status by its name, or the error that came instead."""
+
+EARLIER_RELEASES = {2: "0.2.0", 3: "0.3.0", 4: "0.4.0"}
+"""The releases that do not report their number, by their version of the built-in machines."""
+
+
+def successful_statuses(responses: StatusResponses) -> dict[str, dict[str, Any]]:
+    """Return the statuses of the servers that answered."""
+    return {
+        uid: response
+        for uid, response in responses.items()
+        if not isinstance(response, ClientError)
+    }
+
+
+def require_an_answer(responses: StatusResponses) -> None:
+    """If no server answered, end the command with the first one's reason."""
+    errors = [response for response in responses.values() if isinstance(response, ClientError)]
+    if len(errors) == len(responses):
+        raise to_cli_error(errors[0], is_read=True)
+
+
+def newest_status(statuses: Iterable[Mapping[str, Any]]) -> Mapping[str, Any]:
+    """Return the status of the server that knows the most links."""
+    return max(statuses, key=lambda status: int(status["link"]))
+
+
+def release_of(status: Mapping[str, Any]) -> str:
+    """Return the release of the server with this *status*; empty if that does not show it."""
+    version = status.get("machine_version", 0) if status.get("state") in MACHINES else 0
+    return status.get("release") or EARLIER_RELEASES.get(version, "")
+
+
+def voters_and_quorums(statuses: Iterable[Mapping[str, Any]]) -> tuple[list[str], Quorums]:
+    """Return the voters and their quorums, according to the newest of these *statuses*."""
+    newest = newest_status(statuses)
+    if not newest.get("members"):
+        voters = sorted({*newest["peers"], newest["uid"]})
+        return voters, quorums_of(voters, Rules(sessions_max=1))
+    voters = [member["uid"] for member in newest["members"] if member["votes"]]
+    sizes = {name: newest["rules"].get(name, 0) for name in ("promise_size", "accept_size")}
+    return voters, quorums_of(voters, Rules(sessions_max=1, **sizes))
+
+
+def fetch_target_statuses(targets: Targets) -> StatusResponses:
+    """Return each server's status or error by name; all are asked at once."""
+
+    def fetch(client: Client) -> dict[str, Any] | ClientError:
+        try:
+            with client:
+                return client.status(timeout_seconds=targets.timeout_seconds)
+        except ClientError as error:
+            return error
+
+    clients = [targets.client(server) for server in targets.servers.values()]
+    with ThreadPoolExecutor(max_workers=len(clients)) as threads:
+        responses = dict(zip(targets.servers, threads.map(fetch, clients), strict=True))
+    return mark_obsolete_chains(responses, targets.chain_record())
+
+
+def mark_obsolete_chains(responses: StatusResponses, record: ChainRecord) -> StatusResponses:
+    """
+    Name in each status the chain that its own was *given_up_for*, by the others or *record*.
+
+    Such a status also gets the record's *advice*, which ends a message about it.
+    """
+    statuses = successful_statuses(responses)
+    successors = [*record.successors, *filter(None, map(successor_chain, statuses.values()))]
+    marked = dict(responses)
+    for uid, status in statuses.items():
+        chain, link, predecessor = (
+            status.get("chain", ""),
+            status.get("link", -1),
+            status.get("succeeds", ""),
+        )
+        for successor in successors:
+            if successor.supersedes(chain, link, succeeds=predecessor):
+                advice = record.deletion_hint(successor.chain_id)
+                marked[uid] = {**status, "given_up_for": successor.chain_id, "advice": advice}
+    return marked
+
+
+def successor_chain(status: Mapping[str, Any]) -> SuccessorChain | None:
+    """Return the chain in *status*, if it began with a recovery or a restore."""
+    # Before release 0.7.0, only the chain's name shows that, by beginning with its origin.
+    origin = origin_of(status["chain"]) if "." in status.get("chain", "") else ""
+    predecessor = status.get("succeeds", origin)
+    return SuccessorChain(status["chain"], predecessor, status["link"]) if predecessor else None
+
+
+def has_vote(status: Mapping[str, Any]) -> bool:
+    """Tell whether the server with this *status* votes on the link in progress."""
+    return status["phase"] in ("serving", "cut off")
+
+
+def fetch_member_statuses(targets: Targets) -> tuple[Targets, StatusResponses]:
+    """Return the statuses of all servers by uid, also of members that the configuration lacks."""
+    initial_responses = fetch_target_statuses(targets)
+    uids = {
+        name: response["uid"]
+        for name, response in successful_statuses(initial_responses).items()
+        if ":" in name
+    }
+    responses = {uids.get(name, name): answer for name, answer in initial_responses.items()}
+    servers = {uids.get(name, name): server for name, server in targets.servers.items()}
+    targets = replace(targets, servers=servers)
+    statuses = successful_statuses(responses).values()
+    member_servers = {}
+    for status in sorted(statuses, key=lambda status: status["link"]):
+        for member in status.get("members") or ():
+            if member["client"] is not None:
+                address = parse_address(member["client"], member["uid"])
+                identity = Identity(status["cluster"], member["uid"])
+                member_servers[member["uid"]] = TargetServer(address.endpoint, identity)
+    others = {
+        uid: server for uid, server in member_servers.items() if server != targets.servers.get(uid)
+    }
+    answers = fetch_target_statuses(replace(targets, servers=others)) if others else {}
+    for uid, answer in answers.items():
+        # The chain's address counts, unless only the configured one can be reached from here.
+        if not (isinstance(answer, ClientError) and isinstance(responses.get(uid), dict)):
+            responses[uid] = answer
+            targets = replace(targets, servers={**targets.servers, uid: others[uid]})
+    return targets, mark_obsolete_chains(responses, targets.chain_record())
+
+
+def fetch_cluster_status(targets: Targets) -> tuple[Targets, StatusResponses]:
+    """
+    Like :func:`fetch_member_statuses`, but with an entry for every voter.
+
+    A voter that gives no status may still work with the others. In that case the serving servers
+    are asked about it, and their statuses list the voters that each one *hears*.
+    """
+    targets, responses = fetch_member_statuses(targets)
+    statuses = successful_statuses(responses)
+    with_members = {uid: status for uid, status in statuses.items() if status.get("members")}
+    unresponsive = (
+        [uid for uid in voters_and_quorums(with_members.values())[0] if uid not in statuses]
+        if with_members
+        else []
+    )
+
+    def fetch(uid: str) -> None:
+        with suppress(ClientError), targets.client(targets.servers[uid]) as client:
+            with_members[uid]["hears"] = client.voters_heard(
+                timeout_seconds=targets.timeout_seconds
+            )
+
+    if unresponsive:
+        with ThreadPoolExecutor(max_workers=len(with_members)) as threads:
+            list(threads.map(fetch, [uid for uid in with_members if has_vote(with_members[uid])]))
+    unlisted = NotReachableError("no configuration has its address")
+    return targets, {**responses, **{uid: unlisted for uid in unresponsive if uid not in responses}}

@@ -1,0 +1,76 @@
+"""
+Keeps ``multipaxos install`` from putting an empty cluster in place of the one that a set-up had.
+
+A cluster keeps its *origin*, the first part of its chain's name, through every restore and
+recovery. Servers that all start without data found a cluster with a new origin, and look healthy.
+That is what follows a failed restore, so the set-up remembers its origin.
+"""
+
+from multipaxos.chain.successor_chains import origin_of
+from multipaxos.cli.cluster_access.alarms import format_names
+from multipaxos.cli.cluster_access.statuses import StatusResponses, successful_statuses
+from multipaxos.cli.deployment.folder import Deployment
+from multipaxos.cli.deployment.hosts import EXIT_LOST_DATA, EXIT_NEVER_HAD_DATA, Hosts
+from multipaxos.cli.framework.entry_point import CommandFailedError
+
+RESTORE_ADVICE = "Restore a backup, and repeat this. To begin again without data, use --force."
+
+
+def why_not_to_start(hosts: Hosts, responses: StatusResponses) -> str:
+    """Return a reason if the set-up has had a cluster, and no host has its data."""
+    if any(status.get("chain") for status in successful_statuses(responses).values()):
+        return ""
+    codes = {
+        uid: hosts.run_installer(uid, "--check", "--has-data")
+        for uid in hosts.deployment.config.servers
+    }
+    empty = [uid for uid, code in codes.items() if code in (EXIT_NEVER_HAD_DATA, EXIT_LOST_DATA)]
+    # The folder of release 0.9.0 has no origin, but its hosts know that they have run a server.
+    had_cluster = hosts.deployment.origin or EXIT_LOST_DATA in codes.values()
+    if not had_cluster or 0 in codes.values():
+        return ""
+    if not empty:
+        return "no host has said whether it has data. Fix the cause above, and repeat this."
+    return (
+        "this set-up has had a cluster, but there is neither a state nor a backup on "
+        f"{format_names(empty)}, so the servers could form an empty one. {RESTORE_ADVICE}"
+    )
+
+
+def refuse_empty_cluster(deployment: Deployment, responses: StatusResponses) -> None:
+    """Refuse to carry on with servers that have already formed an empty cluster."""
+    if empty_servers := _servers_of_empty_cluster(deployment, responses):
+        raise CommandFailedError(
+            f"This set-up has had the cluster {deployment.origin}, but a new one has begun without "
+            f"data on {format_names(empty_servers)}. {RESTORE_ADVICE}"
+        )
+
+
+def record_cluster(
+    deployment: Deployment, responses: StatusResponses, *, allows_empty_cluster: bool
+) -> None:
+    """Let *deployment* remember what its serving servers tell of their cluster."""
+    empty_servers = [] if allows_empty_cluster else _servers_of_empty_cluster(deployment, responses)
+    for uid, status in successful_statuses(responses).items():
+        if status["phase"] != "serving" or "given_up_for" in status or uid in empty_servers:
+            continue
+        origin = origin_of(status["chain"])
+        deployment.record_origin(origin)
+        peers = [member.get("peer") for member in status.get("members") or ()]
+        if peers and all(peers):
+            deployment.record_members(origin, peers)
+
+
+def _servers_of_empty_cluster(deployment: Deployment, responses: StatusResponses) -> list[str]:
+    """Return the servers whose chain is not the set-up's, and did not begin with a backup."""
+    chains = {
+        uid: status.get("chain", "") for uid, status in successful_statuses(responses).items()
+    }
+    return [
+        uid
+        for uid, chain in chains.items()
+        if deployment.origin
+        and chain
+        and "." not in chain
+        and origin_of(chain) != deployment.origin
+    ]

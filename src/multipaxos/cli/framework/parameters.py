@@ -1,0 +1,316 @@
+"""The options that commands share, and the checks of their values."""
+
+import importlib
+import re
+import sys
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from functools import partial
+from ipaddress import ip_address
+from pathlib import Path
+from traceback import extract_tb, format_exception_only, format_list
+from typing import Any, Generic, TypeVar
+
+import click
+from click.core import ParameterSource
+from typing_extensions import override
+
+from multipaxos.cli.framework.entry_point import BadInputError, as_sentence
+from multipaxos.configuration.address import Address, parse_address
+from multipaxos.configuration.config import Config, ServerConfig, built_in_config, load_config
+from multipaxos.configuration.server_defaults import TRANSPORTS
+from multipaxos.configuration.state_directory import default_directory
+from multipaxos.machines import UnknownMachineError, find_machine
+from multipaxos.text_file import TextFileError, read_text, user_path
+from multipaxos.trace import printable
+
+CONFIG_VARIABLE = "MULTIPAXOS_CONFIG"
+SECONDS_MAX = 86_400.0
+SHOWN_LENGTH_MAX = 40
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+T = TypeVar("T")
+
+
+class ParsedType(click.ParamType, Generic[T]):  # type: ignore[type-arg]  # generic only since click 8.4
+    """A parameter type made of a function, which gets the typed text and the parameter's name."""
+
+    def __init__(self, parse: Callable[[str, str], T]) -> None:
+        """Convert with *parse*, which raises BadInputError."""
+        self.parse = parse
+        self.name = parse.__name__
+
+    @override
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> T:
+        return self.parse(str(value), _shown_name(param))
+
+
+def _shown_name(param: click.Parameter | None) -> str:
+    if param is None:
+        return "the value"
+    if isinstance(param, click.Argument) and param.metavar is not None:
+        return param.metavar.strip("[].")
+    return param.opts[-1]
+
+
+def invalid_value_error(name: str, expected: str, text: str) -> BadInputError:
+    """Return the error for the parameter *name*, whose *text* is not what is *expected*."""
+    return BadInputError(f"{name} must be {expected}, not {quote_truncated(text)}")
+
+
+def quote_truncated(text: str) -> str:
+    """Return the user's *text* in quotes, for a message."""
+    return f'"{printable(text, length_max=SHOWN_LENGTH_MAX)}"'
+
+
+def float_type(expected: str, accepts: Callable[[float], bool]) -> ParsedType[float]:
+    """Return the type of a number that *accepts* holds for; *expected* says which those are."""
+
+    def number(text: str, name: str) -> float:
+        with suppress(ValueError):
+            if accepts(float(text)):
+                return float(text)
+        raise invalid_value_error(name, expected, text)
+
+    return ParsedType(number)
+
+
+def integer_type(minimum: int, maximum: int) -> ParsedType[int]:
+    """Return the type of a whole number from *minimum* to *maximum*."""
+
+    def number(text: str, name: str) -> int:
+        # int() alone would also accept non-ASCII digits, blanks and underscores.
+        if re.fullmatch("[0-9]{1,9}", text) and minimum <= int(text) <= maximum:
+            return int(text)
+        raise invalid_value_error(name, f"a whole number from {minimum} to {maximum}", text)
+
+    return ParsedType(number)
+
+
+@ParsedType
+def host_and_port(text: str, name: str) -> Address:
+    """Parse an address, by the same rules as in the configuration."""
+    return parse_address(text, name)
+
+
+@ParsedType
+def own_address(text: str, name: str) -> str:
+    """Parse a numeric address to listen at."""
+    with suppress(ValueError):
+        return str(ip_address(text))
+    raise invalid_value_error(name, "a numeric address of this machine, or 0.0.0.0 for all", text)
+
+
+@ParsedType
+def state_kind(text: str, _name: str) -> str:
+    """Check the name of a state machine; a user's class may be in the current folder."""
+    allow_import_from_cwd(text)
+    try:
+        find_machine(text)
+    except UnknownMachineError as error:
+        raise BadInputError(as_sentence(error) + _user_traceback(error.__cause__)) from error
+    return text
+
+
+def _user_traceback(cause: BaseException | None) -> str:
+    """Return the traceback of *cause* from the user's code on; nothing if that raised nothing."""
+    frames = extract_tb(cause.__traceback__) if cause else []
+    library_paths = (
+        str(Path(__file__).parents[2]),
+        str(Path(importlib.__file__).parent),
+        "<frozen",
+    )
+    user_frames = [frame for frame in frames if not frame.filename.startswith(library_paths)]
+    if cause is None or not user_frames:
+        return ""
+    return "".join(["\n", *format_list(user_frames), *format_exception_only(cause)]).rstrip()
+
+
+class FilePath(click.Path):
+    """A path that is not empty. A leading ``~`` is expanded, even where the shell does not."""
+
+    def __init__(self, *, what: str, file_okay: bool = True, dir_okay: bool = True) -> None:
+        """Accept the path of a *what*, such as a file, which need not exist."""
+        super().__init__(path_type=Path, file_okay=file_okay, dir_okay=dir_okay)
+        self.what = what
+
+    @override
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if not str(value):
+            name = _shown_name(param)
+            raise BadInputError(f"{name} is empty: name a {self.what}, or leave it out.")
+        return super().convert(user_path(value), param, ctx)
+
+
+class RenamedOption(click.Option):
+    """An option whose last name is its *former* one, which works but is not shown."""
+
+    def __init__(self, *arguments: Any, **extra: Any) -> None:
+        """Hide the last name."""
+        super().__init__(*arguments, **extra)
+        self.former = self.opts.pop()
+
+    @override
+    def add_to_parser(self, parser: Any, ctx: click.Context) -> None:
+        """Let *parser* accept the former name, too."""
+        shown = self.opts
+        self.opts = [*shown, self.former]
+        try:
+            super().add_to_parser(parser, ctx)
+        finally:
+            self.opts = shown
+
+
+def is_given(name: str) -> bool:
+    """Return whether the user typed the option *name*, even with its default value."""
+    return click.get_current_context().get_parameter_source(name) is ParameterSource.COMMANDLINE
+
+
+def refuse_options(names: Iterable[str], why: str) -> None:
+    """Refuse the first of the options *names* that is given; *why* names it as ``{option}``."""
+    flags = {
+        parameter.name: parameter.opts[0]
+        for parameter in click.get_current_context().command.params
+    }
+    for name in filter(is_given, names):
+        raise BadInputError(why.format(option=flags[name]))
+
+
+def refuse_overwriting(outputs: Mapping[str, Path | None], inputs: Iterable[Path]) -> None:
+    """Refuse to overwrite an input file or to write one file twice; *outputs* are by option."""
+    taken = {path.resolve(): "is an input" for path in inputs}
+    for option, path in outputs.items():
+        # Devices such as /dev/null can be written any number of times.
+        if path is None or (path.exists() and not path.is_file()):
+            continue
+        resolved = path.resolve()
+        if resolved in taken:
+            raise BadInputError(
+                f"{option} would overwrite {path}, which {taken[resolved]}: name another file."
+            )
+        taken[resolved] = f"{option} writes, too"
+
+
+def read_user_text(path: Path, what: str, *, length_max: int) -> str:
+    """Return the text of the user's file at *path*, or say why it is not *what* it should be."""
+    try:
+        return read_text(path, length_max=length_max)
+    except OSError as error:
+        raise BadInputError(f"{path} cannot be read: {error.strerror}.") from error
+    except TextFileError as error:
+        raise BadInputError(f"{path} is not {what}: {error}.") from error
+
+
+def allow_import_from_cwd(name: str) -> None:
+    """If *name* is a user's class, let it be imported from the current folder, too."""
+    if ":" in name and "" not in sys.path:
+        # As with python -m; an installed program does not do this by itself.
+        sys.path.insert(0, "")
+
+
+def option(*names: str, **attributes: Any) -> Callable[[F], F]:
+    """Return a click option whose help ends with its default, unless the help says it in words."""
+    is_shown = "default" in attributes and "Default" not in attributes["help"]
+    return click.option(*names, **{"show_default": is_shown, **attributes})
+
+
+def number_option(*names: str, within: tuple[int, int], **attributes: Any) -> Callable[[F], F]:
+    """Return an option for a whole number *within* a minimum and a maximum."""
+    return option(*names, **{"metavar": "N", "type": integer_type(*within), **attributes})
+
+
+seconds = float_type(
+    f"a number of seconds above 0 and at most {SECONDS_MAX:.0f}", lambda s: 0 < s <= SECONDS_MAX
+)
+FILE = FilePath(what="file", dir_okay=False)
+file_option = partial(option, metavar="FILE", type=FILE)
+directory_option = partial(option, metavar="DIR", type=FilePath(what="directory", file_okay=False))
+seconds_option = partial(option, metavar="S", type=seconds)
+timeout_option = partial(
+    seconds_option, "--timeout", "timeout_seconds", help="Wait this many seconds for an answer."
+)
+machine_option = partial(
+    option,
+    "--state-machine",
+    "--state",
+    "state",
+    cls=RenamedOption,
+    metavar="KIND",
+    type=state_kind,
+)
+state_directory_option = partial(
+    directory_option, "--state-dir", "--data", "directory", cls=RenamedOption
+)
+elect_master_option = partial(
+    option, "--elect-master", "--master", "master", cls=RenamedOption, is_flag=True
+)
+
+state_dir_option = state_directory_option(
+    help="The directory for the state. Default: as the configuration says, or else where this "
+    "system keeps application state."
+)
+storage_option = option(
+    "--storage-format",
+    "--storage",
+    "storage",
+    cls=RenamedOption,
+    type=click.Choice(["log", "sqlite", "json"]),
+    help="The format of the state on disk. Default: the one that it has, and log for a new "
+    "server. Naming log converts the others.",
+)
+state_option = machine_option(
+    default="register",
+    help="What the servers replicate: register, dictionary (where every command needs a key), "
+    "or your own package.module:Class.",
+)
+transport_option = option(
+    "--transport",
+    type=click.Choice(TRANSPORTS),
+    default="auto",
+    help="How servers send to each other: auto uses UDP for what fits in one packet, and TCP "
+    "for the rest.",
+)
+config_option = file_option(
+    "--config",
+    "config_path",
+    type=FilePath(what="file"),
+    envvar=CONFIG_VARIABLE,
+    help="The cluster's configuration, as TOML, or Patroni's YAML. Default: the file that "
+    f"{CONFIG_VARIABLE} names, or else servers A, B and C on this machine.",
+)
+json_option = option("--json", "as_json", is_flag=True, help="Print JSON, for programs.")
+quiet_option = option("--quiet", "is_quiet", is_flag=True, help="Do not print the traffic.")
+verbose_option = option(
+    "--verbose",
+    "is_verbose",
+    is_flag=True,
+    help="Also list the strategies, and print routine traffic: lease renewals and syncs.",
+)
+
+
+def state_directory(config: Config, explicit: Path | None) -> Path:
+    """Return the directory for the state of *config*'s servers: the *explicit* one, if any."""
+    if explicit is not None:
+        return explicit
+    if config.patroni is not None and config.patroni.directory is not None:
+        return config.patroni.directory
+    if config.options.state_dir is not None:
+        return config.options.state_dir
+
+    return default_directory(config.cluster)
+
+
+def read_config(path: Path | None) -> Config:
+    """Return the configuration in the file *path*, or the built-in one."""
+    return built_in_config() if path is None else load_config(path)
+
+
+def require_server(config: Config, uid: str) -> ServerConfig:
+    """Return the server *uid* of *config*, or raise BadInputError."""
+    if uid not in config.servers:
+        server_names = ", ".join(config.servers)
+        raise BadInputError(
+            f"The cluster has no server {quote_truncated(uid)}, only {server_names}"
+        )
+    return config.server(uid)

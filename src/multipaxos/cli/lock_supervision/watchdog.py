@@ -1,0 +1,358 @@
+"""
+The process between ``multipaxos lock`` and its command, which ends the command in time.
+
+The wrapper that renews the lease may be killed or paused, so it is not the one to enforce it. It
+keeps telling this process until when the command may run. When that time comes, or the wrapper is
+gone, or the command exits, all that the command has started gets SIGTERM, and soon after SIGKILL.
+
+The command stays in the wrapper's process group, as under flock, so the terminal and the shell
+treat it as they would without us. This process blocks all signals and moves to a session of its
+own. From another group of the same session, it would keep that group from ever being orphaned.
+
+This file runs as a script, and imports only the standard library so that it starts quickly. It
+reads orders from a socket, one JSON object a line: first the *command*, and then again and again a
+time to *stop_at* and *signals*. It answers with the command's *pid*, then its exit *code*.
+"""
+
+import ctypes
+import errno
+import fcntl
+import json
+import os
+import select
+import signal
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+POLL_SECONDS = 0.02
+EXIT_GRACE_SECONDS = 0.5
+"""What the command leaves behind gets this long to end by itself, as a tee of its output does."""
+SCAN_TIME_FRACTION, SCAN_INTERVAL_SECONDS_MAX = 0.01, 2.0
+"""Looking for new descendants takes this share of the time, but is done at least this often."""
+DESCENDANT_SIGNALS = (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM)
+"""The command's descendants get these too: a shell acts on them only once its child has ended."""
+TERMINATING_SIGNALS = (signal.SIGHUP, *DESCENDANT_SIGNALS)
+"""A stopped command is continued after these signals, so that it can act on them."""
+NAMES_MAX = 10
+FIRST_LINE_BYTES = 256
+PR_SET_CHILD_SUBREAPER = 36
+
+
+def _processes() -> Iterator[tuple[int, int, str]]:
+    """Yield the id, the parent and the name of each process."""
+    if sys.platform == "linux":
+        for folder in Path("/proc").glob("[0-9]*"):
+            with suppress(OSError, IndexError):  # It has just ended.
+                head, _, tail = os.fsdecode((folder / "stat").read_bytes()).rpartition(")")
+                yield int(folder.name), int(tail.split()[1]), head.partition("(")[2]
+    else:
+        command = ["/bin/ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "ucomm="]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, start_new_session=True) as ps:
+            for row in ps.communicate()[0].splitlines():
+                pid, parent, *name = os.fsdecode(row).split()
+                if int(pid) != ps.pid:
+                    yield int(pid), int(parent), " ".join(name)
+
+
+class Descendants:
+    """The processes that descend from this one from now on; on Linux, even daemons."""
+
+    def __init__(self) -> None:
+        """Spare the children that this process has already."""
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # If it is ignored, no exit is reported.
+        if sys.platform == "linux":
+            ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
+        self.names: dict[int, str] = {}
+        """The names of the processes that were last seen, by process id."""
+        self.command_process: dict[int, str] = {}
+        """
+        The id and name of the command itself, which counts even if the system does not list it.
+        """
+        self._kill_pipes: dict[int, tuple[int, int]] = {}
+        """For each process, a pipe through which the kernel kills it if this process dies."""
+        self._preexisting_children = {
+            pid for pid, parent, _ in _processes() if parent == os.getpid()
+        }
+
+    def scan(self) -> dict[int, str]:
+        """Bring *names* up to date, and return it."""
+        children: dict[int, list[tuple[int, str]]] = {}
+        for pid, parent, name in _processes():
+            if pid not in self._preexisting_children:
+                is_adopted = sys.platform != "linux" and pid in self.names
+                children.setdefault(os.getpid() if is_adopted else parent, []).append((pid, name))
+        descendants = children.pop(os.getpid(), [])
+        for pid, _ in descendants:
+            descendants += children.pop(pid, [])
+        self.names = self.command_process | dict(descendants)
+        return self.names
+
+    def in_process_group(self, group: int) -> Iterator[int]:
+        """Yield those last seen that are in this process *group*, parents before their children."""
+        for pid in self.names:
+            with suppress(OSError):
+                if os.getpgid(pid) == group:
+                    yield pid
+
+    def send_signals(self, *signal_numbers: int) -> dict[int, str]:
+        """Send these signals to all; return the names of those that we may signal."""
+        signalled = {}
+        for pid, name in self.scan().items():
+            with suppress(OSError):
+                for signal_number in signal_numbers:
+                    os.kill(pid, signal_number)
+                signalled[pid] = name
+        return signalled
+
+    def kill_when_watchdog_dies(self, pids: list[int]) -> None:
+        """On Linux, let the kernel kill these processes, and no others, if this one is killed."""
+        if sys.platform == "linux":
+            wanted = set(pids[: os.sysconf("SC_OPEN_MAX") // 4])
+            for pid in self._kill_pipes.keys() - wanted:
+                for end in self._kill_pipes[pid]:
+                    fcntl.fcntl(end, fcntl.F_SETFL, 0)
+                for end in self._kill_pipes.pop(pid):
+                    os.close(end)
+            for pid in wanted - self._kill_pipes.keys():
+                # Whichever end of the pipe is closed first, the other signals that to its owner.
+                for end in self._kill_pipes.setdefault(pid, os.pipe()):
+                    with suppress(ProcessLookupError):
+                        fcntl.fcntl(end, fcntl.F_SETOWN, pid)
+                        fcntl.fcntl(end, fcntl.F_SETSIG, signal.SIGKILL)
+                        fcntl.fcntl(end, fcntl.F_SETFL, os.O_ASYNC)
+
+
+def _send_signal(pid: int, signal_number: int) -> None:
+    with suppress(OSError):  # It has just ended, or is another user's.
+        os.kill(pid, signal_number)
+
+
+def _is_job_of_a_shell(wrapper: int, caller: int) -> bool:
+    """Tell whether the *caller* of the *wrapper* does job control at a terminal."""
+    with suppress(OSError):
+        os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK))
+        return os.getpgid(caller) != os.getpgid(wrapper)
+    return False
+
+
+def _is_script_without_shebang(path: str) -> bool:
+    """Tell whether the file at *path* is no binary, and names no interpreter."""
+    with Path(path).open("rb") as file:
+        line = file.readline(FIRST_LINE_BYTES)
+    return b"\0" not in line and not (line.startswith(b"#!") and line[2:].strip())
+
+
+def _report_processes(template: str, names: dict[int, str]) -> None:
+    """Write *template* about these processes to standard error, if there are any."""
+    listed = [f"{name!a} ({pid})" for pid, name in names.items()]
+    if len(listed) > NAMES_MAX:
+        listed[NAMES_MAX:] = [f"and {len(listed) - NAMES_MAX} more"]
+    if listed and sys.stderr is not None:
+        with suppress(OSError):
+            os.write(2, f"multipaxos lock {template.format(', '.join(listed))}\n".encode())
+
+
+class Watchdog:
+    """Runs one command for the wrapper at the other end of *connection*."""
+
+    def __init__(self, connection: socket.socket) -> None:
+        """Say that it is ready, and wait for the first order: the wrapper has the lock."""
+        self.connection = connection
+        self.wrapper_pid, self.process_group, self.descendants = (
+            os.getppid(),
+            os.getpgrp(),
+            Descendants(),
+        )
+        self.messages = connection.makefile("rb", buffering=0)
+        self._reply()
+        try:
+            self.start_message = json.loads(self.messages.readline())
+        except (OSError, ValueError):
+            sys.exit()  # The wrapper is gone.
+        self.stop_at: float = self.start_message["stop_at"]
+        """When the command must be stopped."""
+        self.has_job_control = _is_job_of_a_shell(self.wrapper_pid, self.start_message["caller"])
+        self.exit_code: int | None = None
+        """The command's exit code, once it has ended."""
+        self.is_stopped = False
+        """Whether the command is suspended, as by Ctrl+Z."""
+        self._next_scan_at = 0.0
+
+    def run(self) -> None:
+        """Start the command, follow orders until it ends or must end, and end what is left."""
+        try:
+            if self._now() >= self.stop_at:
+                self._reply(code=None)
+                return
+            self.pid = self._spawn()
+        except OSError as error:
+            self._reply(code=None, errno=error.errno)
+            return
+        self.descendants.command_process = {self.pid: self.start_message["path"]}
+        self._reply(pid=self.pid)
+        while self.exit_code is None and self._now() < self.stop_at:
+            if self._now() >= self._next_scan_at:
+                self._scan_descendants()
+            self._process_messages()
+            self._reap()
+        code = self.exit_code
+        if code is None:
+            self._terminate_descendants("has ended {}, because it could not keep the lock.")
+        elif not self.start_message["leaves_running"]:
+            self._terminate_descendants(
+                "has ended {}, which the command left behind. See --leave-running."
+            )
+        self.descendants.kill_when_watchdog_dies([])
+        self._reply(code=code)
+
+    def _spawn(self) -> int:
+        """Fork the command, and let it run once a SIGKILL to its group cannot hit this process."""
+        parent_socket, child_socket = socket.socketpair()
+        if not (pid := os.fork()):
+            try:
+                parent_socket.close()
+                if child_socket.recv(1):
+                    self._execute(self.start_message["path"], self.start_message["command"])
+            except OSError as error:
+                child_socket.sendall(str(error.errno).encode())
+            finally:
+                os._exit(1)
+        child_socket.close()
+        os.setsid()
+        for signal_number in signal.sigpending() & set(
+            TERMINATING_SIGNALS
+        ):  # The group got it before the command ran.
+            os.kill(pid, signal_number)
+        with parent_socket:
+            parent_socket.sendall(b"!")
+            if failure := parent_socket.recv(16):
+                raise OSError(int(failure), "the command cannot be executed")
+        return pid
+
+    def _execute(self, path: str, command: list[str]) -> None:
+        """Become the command, with the caller's environment and signals."""
+        for name, value in self.start_message["environment"].items():
+            os.unsetenv(name) if value is None else os.putenv(name, value)
+        if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+            signal.signal(signal.SIGINT, signal.SIG_DFL)  # Ctrl+C may come between fork and exec.
+        for signal_number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them.
+            signal.signal(signal_number, signal.SIG_DFL)
+        signal.pthread_sigmask(signal.SIG_SETMASK, self.start_message["mask"])
+        try:
+            os.execv(path, command)  # noqa: S606 - the caller's command
+        except OSError as error:
+            if error.errno != errno.ENOEXEC or not _is_script_without_shebang(path):
+                raise
+        os.execv("/bin/sh", ["/bin/sh", path, *command[1:]])  # noqa: S606 - a script without "#!"
+
+    def _scan_descendants(self) -> None:
+        began_at = self._now()
+        self.descendants.kill_when_watchdog_dies(list(self.descendants.scan()))
+        self._next_scan_at = began_at + min(
+            (self._now() - began_at) / SCAN_TIME_FRACTION, SCAN_INTERVAL_SECONDS_MAX
+        )
+
+    def _process_messages(self) -> set[int]:
+        """Follow the orders that have come; return the signals among them."""
+        wait_seconds, signal_numbers = POLL_SECONDS, set()
+        while select.select([self.connection], [], [], wait_seconds)[0]:
+            try:
+                message = json.loads(self.messages.readline())
+            except (OSError, ValueError):
+                self.stop_at = min(self.stop_at, self._now())  # The wrapper is gone.
+                break
+            self.stop_at, wait_seconds = message["stop_at"], 0
+            for signal_number, is_for_group in message["signals"]:
+                signal_numbers.add(signal_number)
+                if signal_number in TERMINATING_SIGNALS:
+                    self._scan_descendants()  # The signal may end the command, and orphan its children.
+                with suppress(OSError):
+                    self._forward_signal(signal_number, is_for_group=is_for_group)
+        return signal_numbers
+
+    def _forward_signal(self, signal_number: int, *, is_for_group: bool) -> None:
+        pid = self.pid
+        self._reap()
+        if self.exit_code is not None:
+            return
+        group = os.getpgid(pid)
+        if not is_for_group:
+            # The caller may be in this group too. Parents come first, or a script would go on.
+            for descendant in (
+                self.descendants.in_process_group(group)
+                if signal_number in DESCENDANT_SIGNALS
+                else [pid]
+            ):
+                _send_signal(descendant, signal_number)
+        elif group != self.process_group:  # It has left the group, as timeout does.
+            os.killpg(group, signal_number)
+        if self.is_stopped and signal_number in TERMINATING_SIGNALS:
+            for descendant in self.descendants.in_process_group(group):
+                _send_signal(descendant, signal.SIGCONT)
+
+    def _reap(self) -> bool:
+        """Note what has become of the children; return whether any is left."""
+        with suppress(ChildProcessError):
+            while (wait_result := os.waitpid(-1, os.WNOHANG | os.WUNTRACED | os.WCONTINUED))[0]:
+                if wait_result[0] == self.pid:
+                    self._handle_wait_status(wait_result[1])
+            return True
+        return False
+
+    def _handle_wait_status(self, status: int) -> None:
+        was_stopped, self.is_stopped = self.is_stopped, os.WIFSTOPPED(status)
+        if not (self.is_stopped or os.WIFCONTINUED(status)):
+            self.exit_code, self.descendants.command_process = os.waitstatus_to_exitcode(status), {}
+        # The shell sees only the wrapper, so that stops and continues with the command.
+        if (
+            self.has_job_control
+            and (was_stopped or self.is_stopped)
+            and os.getppid() == self.wrapper_pid
+        ):
+            os.kill(self.wrapper_pid, os.WSTOPSIG(status) if self.is_stopped else signal.SIGCONT)
+
+    def _terminate_descendants(self, template: str) -> None:
+        term_at = min(self._now() + EXIT_GRACE_SECONDS, self.stop_at)
+        if not self._any_alive_at(term_at):
+            return
+        ended = self.descendants.send_signals(signal.SIGTERM, signal.SIGCONT)
+        self._any_alive_at(term_at + self.start_message["grace_seconds"])
+        killed: dict[int, str] = {}
+        while (signalled := self.descendants.send_signals(signal.SIGKILL)).keys() - killed.keys():
+            killed |= signalled  # One of them may have forked meanwhile.
+        # Only now, because a write may block.
+        _report_processes(template, ended | killed)
+        unkillable = {
+            pid: name for pid, name in self.descendants.names.items() if pid not in killed
+        }
+        _report_processes("waits for {}, which it may not end.", unkillable)
+        while self._any_alive_at(self._now() + EXIT_GRACE_SECONDS):
+            if self._process_messages().intersection(TERMINATING_SIGNALS) and unkillable:
+                return
+            self.descendants.send_signals(signal.SIGKILL)
+
+    def _any_alive_at(self, deadline: float) -> bool:
+        """Wait for the family to end; return whether any of it is left at *deadline*."""
+        while self._reap() or self.descendants.scan():
+            if self._now() >= deadline:
+                return True
+            time.sleep(POLL_SECONDS)
+        return False
+
+    def _now(self) -> float:
+        return time.clock_gettime(self.start_message["clock"])
+
+    def _reply(self, **fields: object) -> None:
+        with suppress(OSError):
+            self.connection.sendall(json.dumps(fields).encode() + b"\n")
+
+
+if __name__ == "__main__":
+    with socket.socket(fileno=int(sys.argv[1])) as wrapper:
+        wrapper.set_inheritable(False)
+        Watchdog(wrapper).run()

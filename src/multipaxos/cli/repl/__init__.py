@@ -1,0 +1,1 @@
+"""The parts of ``multipaxos shell``: its prompt, its tokenizer and its interpreter."""

@@ -1,0 +1,286 @@
+"""One run of an atomic function: what it has read, and what it would write."""
+
+from collections.abc import Iterable, Mapping
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, NamedTuple, TypeAlias
+
+from typing_extensions import override
+
+from multipaxos.client.codecs.introspection import SCALARS, StructuralCopy
+from multipaxos.client.codecs.origin_registry import ORIGIN_REGISTRY
+from multipaxos.client.codecs.origins import StoredOrigin, parse_json, unwrap_root_model
+from multipaxos.client.codecs.unknown_fields import (
+    NO_UNKNOWN_FIELDS,
+    OriginTable,
+    UnknownFieldRestorer,
+    check_inherited_once,
+    check_no_element_loses_fields,
+)
+from multipaxos.client.codecs.untyped import Codec, DecodedValue
+
+JsonByKey: TypeAlias = dict[str, str | None]
+"""The JSON of some keys, with None for a key that does not exist."""
+
+
+class Restart(BaseException):
+    """The function needs a key that has not been read yet. It will run again: do not catch this."""
+
+
+@dataclass(slots=True)
+class ReadSnapshot:
+    """The result of one atomic read."""
+
+    json_by_key: JsonByKey = field(default_factory=dict)
+    prefixes: tuple[str, ...] = ()
+    """All keys that begin with one of these are in *texts*."""
+
+    def covers(self, key: str) -> bool:
+        """Tell whether the read has shown the value of *key*, or its absence."""
+        return key in self.json_by_key or key.startswith(self.prefixes)
+
+
+class BufferedWrite(NamedTuple):
+    """Gives *key* the JSON *json_value*, or deletes it if that is None."""
+
+    key: str
+    json_value: str | None
+    ttl_ms: str | None = None
+    """The key's time to live. Without one, the write removes any expiry."""
+
+
+class _CachedObject(NamedTuple):
+    """An object that the function has read or assigned, and may still change in place."""
+
+    value: Any
+    codec: Codec
+    decoded: DecodedValue | None = None
+    """None if it was assigned."""
+
+
+class Attempt:
+    """The keys of *store* as one run sees them: a *snapshot*, and the *earlier_writes* calls' writes."""
+
+    def __init__(
+        self, store: object, snapshot: ReadSnapshot, earlier_writes: Mapping[str, str | None]
+    ) -> None:
+        self.store = store
+        self.has_ended = False
+        self.has_all_reads = True
+        """False once it has needed more than the snapshot has. It is then never committed."""
+        self.read_set: JsonByKey = {}
+        """The keys on which it depends, with their values in the snapshot."""
+        self.prefixes: set[str] = set()
+        """The prefixes whose keys it has listed."""
+        self.snapshot = snapshot
+        self._earlier_writes = earlier_writes
+        self._objects: dict[str, _CachedObject] = {}
+        self._deleted: dict[str, None] = {}
+        self._ttls_ms: dict[str, str | None] = {}
+        """The milliseconds after which keys shall expire; None for never."""
+        self.origins = OriginTable()
+        self._origin_by_key: dict[str, StoredOrigin] = {}
+        """The origin of the last object at each key that was not new. A new object inherits it."""
+        self._has_blind_write = False
+        """Whether it overwrites a value that may have unknown fields, and was not read."""
+        self._restorers: list[UnknownFieldRestorer] = []
+        self._has_returned = False
+
+    def remember_origins(self, *, is_committed: bool) -> None:
+        """Remember the objects of this run, the last of its call. The program may keep them."""
+        for restorer in self._restorers if is_committed else ():
+            restorer.record_commit()
+        if self.origins.has_unknown_fields:
+            json_bytes = sum(len(json_value or "") for json_value in self.read_set.values())
+            ORIGIN_REGISTRY.remember(self.origins.entries_to_remember(), json_bytes)
+
+    def require_keys(self, keys: Iterable[str]) -> None:
+        """Depend on *keys*. Raises Restart unless all their values are known."""
+        for key in keys:
+            if key not in self._objects and key not in self._deleted:
+                self.has_all_reads &= self._depend_on(key)
+        if not self.has_all_reads:
+            raise Restart
+
+    def has(self, key: str) -> bool:
+        """Tell whether *key* exists."""
+        self.require_keys([key])
+        return key in self._objects or (
+            key not in self._deleted and self._stored_json(key) is not None
+        )
+
+    def get(self, key: str, codec: Codec) -> Any:
+        """Return the value of *key*, which exists: the same object each time."""
+        if key not in self._objects:
+            decoded = codec.decode_for_update(key, self._stored_json(key) or "")
+            self._objects[key] = _CachedObject(decoded.value, codec, decoded)
+            self.origins.add_decoded(decoded)
+            self._origin_by_key[key] = (
+                decoded.origins[0][1] if decoded.origins else NO_UNKNOWN_FIELDS
+            )
+        if self._objects[key].codec.type != codec.type:
+            raise TypeError(f"an atomic function cannot read {key!r} as two different types")
+        cached = self._objects[key]
+        if cached.decoded is None and codec.type is not None and type(cached.value) not in SCALARS:
+            # The function reads what it has assigned, and may go on to move it.
+            self._read_overwritten_origin(key, codec)
+            self._origin_by_key[key] = self._new_restorer(key).assign_origins()
+        return cached.value
+
+    def assign(self, key: str, value: Any, codec: Codec) -> None:
+        """Let *key* have *value*, as that will be at the end of the run."""
+        self._begin_write(key)
+        if origin := self.origins.origin(unwrap_root_model(value)):
+            self._origin_by_key[key] = origin
+        self._objects[key] = _CachedObject(value, codec)
+
+    def delete(self, key: str) -> None:
+        """Remove *key*."""
+        self._begin_write(key)
+        self._objects.pop(key, None)
+        self._origin_by_key[key] = NO_UNKNOWN_FIELDS
+        self._deleted[key] = None
+
+    def expire(self, key: str, ttl_ms: str | None) -> None:
+        """Let *key*, which exists, expire after *ttl_ms*, or never if that is None."""
+        self._begin_write(key)
+        self._ttls_ms[key] = ttl_ms
+
+    def _begin_write(self, key: str) -> None:
+        if self._has_returned:
+            raise TypeError("a validator or a serializer may read a dict, but not write to it")
+        self._ttls_ms.pop(key, None)
+
+    def list_keys(self, prefix: str) -> list[str]:
+        """Return the keys that begin with *prefix*. Raises Restart unless they are known."""
+        self.prefixes.add(prefix)
+        if not prefix.startswith(self.snapshot.prefixes):
+            self.has_all_reads = False
+            raise Restart
+        known_keys = sorted({*self.snapshot.json_by_key, *self._objects})
+        return [key for key in known_keys if key.startswith(prefix) and self.has(key)]
+
+    def writes(self, *, assumes_absent: bool) -> list[BufferedWrite]:
+        """
+        Return what the function, which has returned, has changed.
+
+        A value that is overwritten may have unknown fields, so it must be read even if the function
+        has not looked at it. With *assumes_absent*, the commit requires instead that there is none.
+        That lets a function make up a new key in each run.
+        """
+        self._has_returned = True
+        json_by_key: JsonByKey = {
+            **self._deleted,
+            **self._encode_changes(assumes_absent=assumes_absent),
+        }
+        json_by_key |= {
+            key: self._stored_json(key) for key in self._ttls_ms if key not in json_by_key
+        }
+        if json_by_key and self.prefixes:
+            raise TypeError(
+                f"an atomic function that writes cannot list or count {min(self.prefixes)!r}: "
+                "list the keys before the call, or keep the count in a key of its own"
+            )
+        return [
+            BufferedWrite(key, json_value, self._ttls_ms.get(key))
+            for key, json_value in json_by_key.items()
+        ]
+
+    def _encode_changes(self, *, assumes_absent: bool) -> dict[str, str]:
+        """Return the JSON of each object that was assigned, or changed in place."""
+        json_by_key = {}
+        # A validator may read further keys meanwhile, and the run then depends on those too.
+        for key, (value, codec, decoded) in [*self._objects.items()]:
+            if decoded is None or codec.has_changed(key, decoded):
+                json_value = json_by_key[key] = codec.encode(key, value)
+                if decoded is None and codec.type is not None and json_value.startswith(("{", "[")):
+                    self._read_overwritten_origin(key, codec)
+        self.has_all_reads &= assumes_absent or not self._has_blind_write
+        if self.has_all_reads and (self.origins.has_unknown_fields or ORIGIN_REGISTRY.entries):
+            self._add_unknown_fields(json_by_key)
+        return json_by_key
+
+    def _read_overwritten_origin(self, key: str, codec: Codec) -> None:
+        """Depend on the stored value of *key*, which is overwritten, and find its origin."""
+        if key not in self._deleted and not self._depend_on(key):
+            self._has_blind_write = True
+        if key not in self._origin_by_key and (json_value := self._stored_json(key)):
+            self._origin_by_key[key] = codec.find_origin(key, json_value) or NO_UNKNOWN_FIELDS
+            self.origins.has_unknown_fields |= self._origin_by_key[key].has_unknown_fields
+
+    def _new_restorer(self, key: str) -> UnknownFieldRestorer:
+        value, codec, _ = self._objects[key]
+        return UnknownFieldRestorer(
+            key, value, codec, self._origin_by_key.get(key, NO_UNKNOWN_FIELDS), self.origins
+        )
+
+    def _add_unknown_fields(self, json_by_key: dict[str, str]) -> None:
+        # Two objects may have changed places although they differ only in their unknown fields.
+        moved = {
+            key: decoded.initial_json
+            for key, (_, _, decoded) in self._objects.items()
+            if key not in json_by_key and decoded and _has_moved_objects(decoded)
+        }
+        for key, json_value in (json_by_key | moved).items():
+            if (
+                json_value.startswith(("{", "["))
+                and (restorer := self._new_restorer(key)).has_unknown_fields
+            ):
+                self._restorers.append(restorer)
+                restored_json = restorer.restore_fields(json_value)
+                if key in json_by_key or parse_json(restored_json) != parse_json(
+                    self._stored_json(key) or ""
+                ):
+                    json_by_key[key] = restored_json
+        absent = {key for key in self.read_set if self._stored_json(key) is None}
+        check_inherited_once(self._restorers)
+        check_no_element_loses_fields(self._restorers, deleted=absent.union(self._deleted))
+
+    def _depend_on(self, key: str) -> bool:
+        """Note that the run depends on *key*; return whether its value is known."""
+        self.read_set[key] = self.snapshot.json_by_key.get(key)
+        return key in self._earlier_writes or self.snapshot.covers(key)
+
+    def _stored_json(self, key: str) -> str | None:
+        return self._earlier_writes.get(key, self.read_set[key])
+
+
+def _has_moved_objects(decoded: DecodedValue) -> bool:
+    """Tell whether an object in a value has been moved or replaced since the value was read."""
+    if not (decoded.initial_copy and decoded.initial_copy.objects):
+        return False
+    return [*map(id, decoded.initial_copy.objects)] != [
+        *map(id, StructuralCopy(decoded.value).objects)
+    ]
+
+
+CURRENT_ATTEMPT: ContextVar[Attempt | None] = ContextVar("multipaxos_run", default=None)
+
+
+def current_attempt(store: object) -> Attempt | None:
+    """Return the run that the caller is in, if any. Raises TypeError unless it is of *store*."""
+    attempt = CURRENT_ATTEMPT.get()
+    # A task that the function has started inherits the variable, and outlives the run.
+    if attempt is None or attempt.has_ended:
+        return None
+    if attempt.store is not store:
+        raise TypeError("an atomic function cannot use another store, or a dict of another store")
+    return attempt
+
+
+class NonAtomicMethod(partial[Any]):
+    """
+    A method of a store or of a recipe, which raises TypeError within an atomic function.
+
+    The method cannot check that itself: a plain function cannot await it, so it would never run.
+    """
+
+    @override
+    def __call__(self, /, *arguments: Any, **options: Any) -> Any:
+        if (attempt := CURRENT_ATTEMPT.get()) is not None and not attempt.has_ended:
+            raise TypeError(
+                "an atomic function can use a store only through a ReplicatedDict: call the "
+                "store's methods and the recipes before or after it"
+            )
+        return super().__call__(*arguments, **options)

@@ -1,0 +1,62 @@
+"""Atomic functions of a blocking store. Each call runs and commits on its caller's thread."""
+
+import threading
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from typing_extensions import override
+
+from multipaxos.client.atomic.call import AtomicCall
+from multipaxos.client.atomic.runner import AtomicRunner
+from multipaxos.client.errors import RefusedError
+from multipaxos.client.transport.backend import run_blocking
+
+
+class ThreadAtomicRunner(AtomicRunner):
+    """Once a thread has lost a race for a key, the threads that use that key take turns."""
+
+    @override
+    def after_fork(self) -> None:
+        super().after_fork()
+        self._lock = threading.Lock()
+        self._queues: dict[str, deque[threading.Event]] = {}
+        """The threads that want each contested key. It is the turn of the first."""
+
+    @override
+    def _call(self, start_call: Callable[[], AtomicCall]) -> Any:
+        call = start_call()
+        while not call.is_done:
+            locked_keys = [key for key in call.read_set if key in self._queues]
+            if locked_keys or (call.conflict_count and call.contended_keys):
+                with self._local_key_lock(min(locked_keys or call.contended_keys), call):
+                    while not call.is_done:
+                        run_blocking(self._run_round([call]))
+            else:
+                run_blocking(self._run_round([call]))
+        return call.result()
+
+    @contextmanager
+    def _local_key_lock(self, key: str, call: AtomicCall) -> Iterator[None]:
+        granted = threading.Event()
+        with self._lock:
+            queue = self._queues.setdefault(key, deque())
+            queue.append(granted)
+            queue[0].set()
+        try:
+            if not granted.wait(call.commit_deadline - self._now()):
+                reason = f"other threads were using {key!r} until the time was up"
+                call.finish(RefusedError(f"the atomic function wrote nothing: {reason}"))
+            yield
+        finally:
+            with self._lock:
+                queue.remove(granted)
+                if queue:
+                    queue[0].set()
+                else:
+                    del self._queues[key]
+
+    @override
+    async def _sleep(self, seconds: float) -> None:
+        threading.Event().wait(seconds)

@@ -1,0 +1,218 @@
+"""
+Looks inside the objects that atomic functions take, store and return.
+
+A *record* is an object with declared fields: a dataclass, a pydantic model, a msgspec struct or an
+attrs class. Records and containers are *data*. Anything else, such as a connection, is *foreign*.
+"""
+
+import dataclasses
+import gc
+import sys
+from array import array
+from collections import ChainMap, Counter, UserDict, UserList, deque
+from collections.abc import Callable, Container, Iterator, Mapping
+from datetime import date, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from functools import cached_property, lru_cache
+from itertools import repeat
+from types import NoneType, SimpleNamespace
+from typing import Any
+from uuid import UUID
+
+import msgspec
+
+SCALARS = frozenset({NoneType, bool, int, float, str, bytes})
+_EQUAL_TO_ITSELF = SCALARS - {float}
+_IMMUTABLE = (*SCALARS, Decimal, date, time, timedelta, UUID, Enum, type)
+_SEQUENCES = (list, tuple, deque)
+_COLLECTIONS = (*_SEQUENCES, dict, set, frozenset, Mapping)
+_CONTAINERS = (
+    *(list, tuple, dict, set, frozenset, deque, bytearray, array),
+    *(ChainMap, UserDict, UserList, SimpleNamespace),
+)
+
+
+def is_pydantic_model(value_type: type) -> bool:
+    """Tell whether *value_type* is a model of pydantic 2."""
+    # A program that has a model has imported pydantic, so we need not depend on it.
+    pydantic = sys.modules.get("pydantic")
+    return (
+        pydantic is not None
+        and hasattr(value_type, "model_dump")
+        and issubclass(value_type, pydantic.BaseModel)
+    )
+
+
+def _field_names(value_type: Any) -> dict[str, tuple[str, ...]] | None:
+    if issubclass(value_type, msgspec.Struct):
+        return dict(
+            zip(value_type.__struct_fields__, zip(value_type.__struct_encode_fields__), strict=True)
+        )
+    if is_pydantic_model(value_type) or hasattr(value_type, "__pydantic_fields__"):
+        fields = (
+            value_type.model_fields
+            if is_pydantic_model(value_type)
+            else value_type.__pydantic_fields__
+        )
+        return {name: (*_aliases(field), name) for name, field in fields.items()}
+    if dataclasses.is_dataclass(value_type):
+        return {field.name: (field.name,) for field in dataclasses.fields(value_type)}
+    if hasattr(value_type, "__attrs_attrs__"):
+        return {field.name: (field.name,) for field in value_type.__attrs_attrs__}
+    return None
+
+
+field_names: Callable[[Any], dict[str, tuple[str, ...]] | None] = lru_cache(1024)(_field_names)
+"""Returns the fields of a class, each with its names in JSON; None unless it is a record."""
+
+
+def _aliases(field: Any) -> list[str]:
+    validation_aliases = getattr(field.validation_alias, "choices", [field.validation_alias])
+    return [
+        alias
+        for alias in (field.serialization_alias, *validation_aliases)
+        if isinstance(alias, str)
+    ]
+
+
+def reachable_objects(
+    value: object, skipped: Container[int] = ()
+) -> tuple[dict[int, object], list[object]]:
+    """Return all objects in *value* but scalars, by identity, and the foreign ones among them."""
+    opaque_objects, seen, children = [], {}, [value]
+    while children:
+        child = children.pop()
+        if type(child) in SCALARS or id(child) in seen or id(child) in skipped:
+            continue
+        seen[id(child)] = child
+        if isinstance(child, msgspec.Struct) and not gc.is_tracked(child):
+            children += msgspec.structs.astuple(child)
+        elif isinstance(child, _CONTAINERS) or field_names(type(child)) is not None:
+            children += gc.get_referents(child)
+        elif not isinstance(child, _IMMUTABLE):
+            opaque_objects.append(child)
+    return seen, opaque_objects
+
+
+class StructuralCopy:
+    """A copy of what a value holds, which can be compared whatever ``__eq__`` its classes have."""
+
+    def __init__(self, value: Any, *, with_attributes: bool = True) -> None:
+        """Copy *value*. Raises TypeError for an iterator."""
+        self.objects: list[object] = []
+        """The records and containers themselves."""
+        self._with_attributes = with_attributes
+        self._non_field_attributes: list[tuple[str, object]] = []
+        self.fields = self._copy(value)
+        """All fields, in built-in types. What cannot be looked into stands for itself."""
+        self.attributes: Counter[Any] | None = None
+        """The records' private attributes, and the others that are no fields."""
+        if self._non_field_attributes:
+            copied_ids = {id(child) for child in self.objects if field_names(type(child))}
+            self.attributes = Counter(
+                _hashable_copy(item, copied_ids) for item in self._non_field_attributes
+            )
+
+    def differs_from(self, other: "StructuralCopy") -> bool:
+        """Tell whether a field or another attribute differs."""
+        return self.fields != other.fields or self.attributes != other.attributes
+
+    def differing_attributes(self, other: "StructuralCopy") -> set[str]:
+        """Return the names of the attributes that differ, apart from the fields."""
+        ours, theirs = self.attributes or Counter(), other.attributes or Counter()
+        return {name for (name, _), _ in ours.items() ^ theirs.items()}
+
+    def _copy(self, value: Any) -> object:
+        value_type: Any = type(value)
+        if value_type in SCALARS:
+            return value if value == value else "not a number"  # noqa: PLR0124 - false for NaN
+        if layout := _class_and_field_names(value_type):
+            return self._copy_records([value], layout)
+        if not isinstance(value, _COLLECTIONS):
+            return _copy_opaque_object(value)
+        self.objects.append(value)
+        if isinstance(value, _SEQUENCES):
+            return isinstance(value, tuple), self._copy_all([*value])
+        if isinstance(value, Mapping):
+            return dict(zip(value, map(self._copy, value.values()), strict=True))
+        return "set", sorted(map(self._copy, value), key=_sort_key)
+
+    def _copy_all(self, children: list[Any]) -> object:
+        value_types: set[Any] = {*map(type, children)}
+        if value_types <= _EQUAL_TO_ITSELF:
+            return children
+        layout, *others = {*map(_class_and_field_names, value_types)}
+        if layout is None or others:
+            return [*map(self._copy, children)]
+        return self._copy_records(children, layout)
+
+    def _copy_records(self, records: list[Any], layout: tuple[str, ...]) -> object:
+        """Copy *records* of one class field by field, which is quicker than one by one."""
+        self.objects += records
+        names = layout[1:]
+        if self._with_attributes:
+            self._collect_attributes(records, names)
+        if len(records) == 1:
+            return layout, [self._copy(getattr(records[0], name, None)) for name in names]
+        columns = ([*map(getattr, records, repeat(name), repeat(None))] for name in names)
+        return layout, len(records), *map(self._copy_all, columns)
+
+    def _collect_attributes(self, records: list[Any], names: tuple[str, ...]) -> None:
+        value_type = type(records[0])
+        attributes: set[str] = {*vars(value_type).get("__private_attributes__", ())}
+        if value_type.__dictoffset__:
+            attributes.update(*map(vars, records))
+        for name in attributes.difference(names):
+            if not (
+                name.endswith("__") or isinstance(getattr(value_type, name, None), cached_property)
+            ):
+                self._non_field_attributes += [
+                    (name, getattr(record, name, None)) for record in records
+                ]
+
+
+def _hashable_copy(value: Any, copied_ids: set[int]) -> object:
+    """Return a hashable copy of the data in *value*, but for objects that are *copied_ids* already."""
+    if isinstance(value, _IMMUTABLE):
+        return StructuralCopy(value).fields
+    fields = field_names(type(value))
+    if id(value) in copied_ids or not (fields or isinstance(value, _COLLECTIONS)):
+        return ...  # A reference to a parent, or a foreign object such as a lock.
+    children = [getattr(value, name, None) for name in fields] if fields else value
+    copied_ids.add(id(value))
+    items = children.items() if isinstance(children, Mapping) else children
+    copies = [_hashable_copy(item, copied_ids) for item in items]
+    copied_ids.remove(id(value))
+    return tuple(copies) if isinstance(children, _SEQUENCES) else frozenset(copies)
+
+
+@lru_cache(1024)
+def _class_and_field_names(value_type: Any) -> tuple[str, ...] | None:
+    """Return the name of the class *value_type*, and those of its fields; None unless it is a record."""
+    if (fields := field_names(value_type)) is None:
+        return None
+    # pydantic makes a subclass for each use of a generic model, such as Page[int].
+    name = value_type.__qualname__.partition("[")[0]
+    return name, *fields, *["__pydantic_extra__"] * is_pydantic_model(value_type)
+
+
+def _sort_key(contents: object) -> tuple[float, str]:
+    return (contents, "") if isinstance(contents, int | float) else (0, repr(contents))
+
+
+def _copy_opaque_object(value: Any) -> object:
+    if isinstance(value, bytearray):
+        return bytes(value)
+    if isinstance(value, Iterator):
+        raise TypeError(
+            "a stored value cannot hold an iterator, which encoding uses up: use a list"
+        )
+    package = type(value).__module__.partition(".")[0]
+    if isinstance(value, _IMMUTABLE) or package in sys.stdlib_module_names:
+        return value
+    try:
+        # The arguments and the state of a pickle.
+        return StructuralCopy(value.__reduce_ex__(2)[1:3]).fields
+    except TypeError:
+        return value

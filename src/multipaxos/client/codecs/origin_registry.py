@@ -1,0 +1,96 @@
+"""Remembers the origins of the objects that typed dicts have handed out, while they are in use."""
+
+import gc
+import sys
+import weakref
+from collections import Counter
+from collections.abc import Iterable
+from functools import partial
+from itertools import chain
+from typing import Any
+
+from multipaxos.client.codecs.introspection import reachable_objects
+from multipaxos.client.codecs.origins import StoredOrigin
+
+SWEEP_BYTES_MIN = 250_000
+"""About this much is handed out between two sweeps, or as much as is in use if that is more."""
+_OBJECT_BYTES = 100
+"""A rough size for an object, without its texts."""
+
+
+class OriginRegistry:
+    """
+    The objects from values with unknown fields that the program still refers to.
+
+    An object has an entry only while it is alive, so no other object can have its identity.
+    Threads share a memory without a lock, since each step is one operation of a built-in type.
+    """
+
+    def __init__(self) -> None:
+        self.entries: dict[int, tuple[object, StoredOrigin]] = {}
+        """Each object with its origin, by identity. A weak reference stands for it if possible."""
+        self._bytes_until_sweep = SWEEP_BYTES_MIN
+
+    def remember(self, objects: Iterable[tuple[object, StoredOrigin]], json_bytes: int) -> None:
+        """Remember the origins of these *objects*, whose JSON has about *json_bytes*."""
+        if self._bytes_until_sweep < 0:
+            self._sweep()
+        self._bytes_until_sweep -= json_bytes
+        for instance, origin in objects:
+            reference = instance
+            if type(instance).__weakrefoffset__:
+                reference = weakref.ref(instance, partial(self.entries.pop, id(instance)))
+            self.entries.setdefault(id(instance), (reference, origin))
+            self._bytes_until_sweep -= _OBJECT_BYTES
+
+    def _sweep(self) -> None:
+        """Drop the objects that only their entries keep alive."""
+        self._bytes_until_sweep = SWEEP_BYTES_MIN
+        strongly_held = {
+            object_id: entry
+            for object_id, entry in self.entries.copy().items()
+            if id(entry[0]) == object_id
+        }
+        objects = [
+            *reachable_objects([instance for instance, _ in strongly_held.values()])[0].values()
+        ]
+        live_ids = _find_live_ids(objects, strongly_held)
+        for object_id in strongly_held.keys() - live_ids:
+            self.entries.pop(object_id, None)
+        size = _OBJECT_BYTES * max(len(live_ids), len(self.entries))
+        self._bytes_until_sweep = max(SWEEP_BYTES_MIN, size)
+
+
+def _find_live_ids(objects: list[object], strongly_held: Iterable[int]) -> set[int]:
+    """
+    Return the ids of what the program can reach of *objects*. The *strongly_held* ones have an entry.
+
+    As in Python's garbage collector, an object is in use if it has more references than these
+    objects account for, or if an object in use refers to it. So a cycle alone keeps nothing.
+    """
+    objects.append(object())  # Its count shows how many references this function causes.
+    # This is one call of a built-in, so that no other thread changes the objects meanwhile.
+    counts_and_referents: list[Any] = [
+        *chain(map(sys.getrefcount, objects), map(gc.get_referents, objects))
+    ]
+    counts = counts_and_referents[: len(objects)]
+    referents = dict(zip(map(id, objects), counts_and_referents[len(objects) :], strict=True))
+    internal_references = Counter(
+        chain(strongly_held, map(id, chain.from_iterable(referents.values())))
+    )
+    pairs = zip(referents, counts, strict=True)
+    pending = [
+        object_id
+        for object_id, count in pairs
+        if count > counts[-1] + internal_references[object_id]
+    ]
+    live_ids = set()
+    while pending:
+        if (object_id := pending.pop()) not in live_ids:
+            live_ids.add(object_id)
+            pending += map(id, referents.get(object_id, ()))
+    return live_ids
+
+
+ORIGIN_REGISTRY = OriginRegistry()
+"""All dicts share it, since an object may outlive its dict, and go to any other."""

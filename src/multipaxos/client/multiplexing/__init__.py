@@ -1,0 +1,1 @@
+"""Lets concurrent calls share a request, and watches share a connection."""

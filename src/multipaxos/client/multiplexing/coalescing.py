@@ -1,0 +1,266 @@
+"""
+Batches concurrent calls into shared requests, so that many calls cost little more than one.
+
+A call is sent at once while few requests are in flight, so a program that makes one call at a time
+is unaffected. Otherwise the call waits until a request is answered, and is sent with all other
+waiting calls. A request keeps its id through all attempts, so each call in it is applied at most
+once. Only calls with the same command name share a request, so that a quick command does not wait
+for a slow one.
+"""
+
+import threading
+from abc import ABC, abstractmethod
+from collections import deque
+from collections.abc import Awaitable, Sequence
+from copy import copy
+from dataclasses import dataclass, field
+from typing import Generic, TypeAlias, TypeVar
+
+import msgspec
+
+from multipaxos.chain.outcomes import Chosen, Outcome, Refused, Unknown
+from multipaxos.client.errors import ClientError
+from multipaxos.client.protocol.command_kinds import SLOW_OR_RETURNING_OLD_VALUE
+from multipaxos.client.sessions.pool import SessionPool
+from multipaxos.client.sessions.session import ClientSession
+from multipaxos.client.wire import RawCommand, has_bytes, refusal_if_invalid, strings_to_bytes
+from multipaxos.machines.charter import MULTIPAXOS
+from multipaxos.machines.pipelines import (
+    BATCH_SUBCOMMAND,
+    PIPELINE_CHARACTERS_MAX,
+    PIPELINE_COMMANDS_MAX,
+    PIPELINE_NAMES,
+    RESEND_ALONE,
+)
+from multipaxos.machines.state_machine import Command
+from multipaxos.machines.texts import escapes, value_from_bytes
+from multipaxos.system.forking import check_for_fork, reset_after_fork
+
+IN_FLIGHT_MAX = 2
+"""
+The most requests in flight for one :class:`BatchQueue` (the calls that may be batched together). A limit
+of two lets the next request travel while the servers are still agreeing on the first.
+"""
+QUEUE_WAIT_SECONDS_MAX = 0.05
+"""
+The longest time, in seconds, that a call waits in the queue. After that, the call is sent even if
+the maximum number of requests (UNDER_WAY_MAX) is already in flight.
+"""
+QUEUE_WAIT_FRACTION_MAX = 0.05
+"""The largest fraction of its timeout that a call may spend waiting in the queue."""
+
+NEVER_BATCHED = PIPELINE_NAMES | SLOW_OR_RETURNING_OLD_VALUE | {MULTIPAXOS}
+"""
+The commands that are never batched.
+
+There are three kinds: those that servers refuse in a batch, those that may be slow, and writes that
+return the old value, such as GETSET.
+
+The last kind is excluded because of retries. Servers store a request's result in order to answer a
+retry, but only up to a size limit. An old value could push a batch's result over that limit, and a
+retry would then lose the results of all calls in the batch.
+"""
+
+CallResult: TypeAlias = Outcome | ClientError | None
+"""What a waiting caller gets. None means that its command did not run, and must be sent alone."""
+
+
+INTERRUPTED = Unknown(reason="the program ended the request")
+"""The answer for callers whose shared request was cancelled or interrupted."""
+
+
+class QueuedCall(ABC):
+    """One call that waits for the outcome of *command*, until *deadline*."""
+
+    __slots__ = ("command", "deadline", "is_abandoned")
+
+    def __init__(self, command: Command, deadline: float) -> None:
+        """Record the *command* and the *deadline* of a call that is about to be queued."""
+        self.command = command
+        self.deadline = deadline
+        self.is_abandoned = False
+        """Whether the caller has stopped waiting, so that its command need not be sent."""
+
+    @abstractmethod
+    def deliver(self, answer: CallResult) -> None:
+        """Give the caller its *answer*. Later answers to the same caller are ignored."""
+
+
+C = TypeVar("C", bound=QueuedCall)
+
+
+@dataclass(slots=True)
+class BatchQueue(Generic[C]):
+    """The calls that may share a request: those with the same command name and timeout."""
+
+    timeout_seconds: float
+    in_flight: int = 0
+    """The number of requests in flight."""
+    defers_new_calls: bool = False
+    """
+    True for a moment after a batch has been answered. New calls are queued during that moment, so
+    that they are sent together in the next request.
+    """
+    waiting: deque[C] = field(default_factory=deque)
+    """The callers whose commands have not been sent, oldest first."""
+
+    @property
+    def may_send(self) -> bool:
+        """Whether one more request may be in flight."""
+        return self.in_flight < IN_FLIGHT_MAX
+
+    @property
+    def wait_seconds_max(self) -> float:
+        """How long a call waits for the requests in flight before it is sent anyway."""
+        return min(QUEUE_WAIT_SECONDS_MAX, QUEUE_WAIT_FRACTION_MAX * self.timeout_seconds)
+
+    def pop_batch(self) -> list[C]:
+        """Remove the oldest waiting callers that fit into one request, and return them."""
+        batch: list[C] = []
+        characters_left = PIPELINE_CHARACTERS_MAX
+        while self.waiting and len(batch) < PIPELINE_COMMANDS_MAX and characters_left > 0:
+            call = self.waiting.popleft()
+            if not call.is_abandoned:
+                batch.append(call)
+                characters_left -= sum(map(len, call.command))
+        return batch
+
+
+class CallCoalescer(ABC, Generic[C]):
+    """Batches the commands of many callers into few requests over *pool*."""
+
+    _call_type: type[C]
+
+    def __init__(self, pool: SessionPool) -> None:
+        """Start with no queued calls. Requests will be sent through *pool*."""
+        self._pool = pool
+        self.after_fork()
+        reset_after_fork(self)
+
+    def after_fork(self) -> None:
+        """Forget all callers, which belong to the parent process."""
+        self._queues: dict[tuple[str, float], BatchQueue[C]] = {}
+        """The groups of calls, by command name and timeout."""
+        self._lock = threading.Lock()
+
+    async def execute(self, command: Command, timeout_seconds: float) -> Outcome:
+        """Return the outcome of *command*."""
+        check_for_fork()
+        deadline = self._pool.clock() + timeout_seconds
+        if self._is_batching_disabled() or not can_batch(command):
+            return await self._execute_unbatched(command, deadline)
+        key = command[0].upper(), timeout_seconds
+        with self._lock:
+            queue = self._queues.get(key) or self._queues.setdefault(
+                key, BatchQueue(timeout_seconds)
+            )
+            call = None
+            if queue.may_send and not (queue.defers_new_calls or queue.waiting):
+                queue.in_flight += 1
+            else:
+                call = self._call_type(command, deadline)
+                queue.waiting.append(call)
+        if call is None:
+            try:
+                return await self._execute_unbatched(command, deadline)
+            finally:
+                self._end_request(queue)
+        answer = await self._wait(queue, call)
+        if answer is None:
+            return await self._execute_unbatched(command, deadline)
+        if isinstance(answer, ClientError):
+            # An exception holds the traceback of where it was raised, so each caller raises its own
+            # copy.
+            raise copy(answer)
+        return answer
+
+    def _is_batching_disabled(self) -> bool:
+        """Tell whether the current thread must send all its calls without batching."""
+        return False
+
+    def _execute_unbatched(self, command: Command, deadline: float) -> Awaitable[Outcome]:
+        return self._pool.run(ClientSession.execute, command, deadline=deadline)
+
+    @abstractmethod
+    async def _wait(self, queue: BatchQueue[C], call: C) -> CallResult:
+        """Wait for the answer to *call*, which has just joined the queue of *queue*."""
+
+    @abstractmethod
+    def _end_request(self, queue: BatchQueue[C], calls: Sequence[C] = ()) -> None:
+        """
+        Record that a request of *queue* has finished, so that the next request can be sent.
+
+        *calls* are the calls that the request carried. Any that are still unanswered are told
+        that their outcome is unknown (the answer ENDED).
+        """
+
+
+def can_batch(command: Command) -> bool:
+    """
+    Tell whether *command* may be batched with other commands.
+
+    It must be valid and not too large. The commands listed in SOLITARY are never batched, and
+    neither is SET with the GET option.
+    """
+    try:
+        if (
+            sum(map(len, command)) >= PIPELINE_CHARACTERS_MAX
+            or refusal_if_invalid(command) is not None
+        ):
+            return False
+    except TypeError:
+        return False
+    name = command[0].upper()
+    has_get = name == "SET" and any(argument.upper() in ("GET", b"GET") for argument in command[3:])
+    return not (has_get or name in NEVER_BATCHED)
+
+
+async def send_batch(pool: SessionPool, calls: Sequence[QueuedCall]) -> None:
+    """Send the commands of all *calls* in one request, and give each its outcome."""
+    # Use the deadline of the oldest caller for the whole batch. That deadline is the earliest, and
+    # the other callers' deadlines are only slightly later.
+    deadline = calls[0].deadline
+    answers: Sequence[CallResult]
+    try:
+        outcome = await pool.run(ClientSession.execute, _batch_command(calls), deadline=deadline)
+    except ClientError as error:
+        answers = [error] * len(calls)
+    else:
+        answers = _split_outcome(outcome, len(calls), is_past_deadline=pool.clock() >= deadline)
+    for call, answer in zip(calls, answers, strict=True):
+        call.deliver(answer)
+
+
+def _batch_command(calls: Sequence[QueuedCall]) -> RawCommand:
+    if len(calls) == 1:
+        return calls[0].command
+    return pack_batch([call.command for call in calls])
+
+
+def pack_batch(commands: Sequence[RawCommand]) -> RawCommand:
+    """Return a request that runs *commands* at one moment, with a result for each."""
+    wants_bytes = all(map(has_bytes, commands))
+    encode_argument = value_from_bytes if wants_bytes else escapes.text_of
+    encoded_commands = [
+        (name.upper(), *map(encode_argument, map(strings_to_bytes, rest)))
+        for name, *rest in commands
+    ]
+    payload = msgspec.json.encode(encoded_commands)
+    flag = ("PACKED",) if wants_bytes and b"\\u0000" in payload else ()
+    return (MULTIPAXOS, BATCH_SUBCOMMAND, payload if wants_bytes else payload.decode(), *flag)
+
+
+def _split_outcome(outcome: Outcome, count: int, *, is_past_deadline: bool) -> Sequence[CallResult]:
+    match outcome:
+        case _ if count == 1:
+            return [outcome]
+        case Chosen(link=link, result=tuple(results)) if len(results) == count:
+            return [
+                None if result == RESEND_ALONE else Chosen(link=link, result=result)
+                for result in results
+            ]
+        case Refused() if not is_past_deadline:
+            # Nothing was done, so each caller resends its command alone to get its own error.
+            return [None] * count
+        case _:
+            return [outcome] * count

@@ -1,0 +1,416 @@
+"""
+Let a client's *watches* (feeds of key changes) subscribe to a few shared connections (*streams*).
+
+A watch reports the changes to one key, or to all keys with a prefix. It receives them through a
+*subscription* to a stream. These streams have nothing to do with Redis' streams.
+
+Watches of the same key or prefix share a stream. Once there are NARROW_MAX such streams, all
+further watches share a *wide* stream, which covers their common prefix. If the user may not read
+all keys with that prefix, the watches are split over several wide streams (*branches*), by the
+character that follows the prefix.
+
+No thread or task reads in the background. Instead, one of the callers that wait for a change reads
+the stream on behalf of all its subscriptions (its *members*). That caller wakes the other callers
+when their changes arrive.
+"""
+
+from collections import deque
+from collections.abc import Iterable
+from contextlib import suppress
+from itertools import takewhile
+from math import inf
+from os.path import commonprefix
+from typing import Any
+from weakref import WeakSet, WeakValueDictionary
+
+from multipaxos.client.calls import StrOrBytes, to_strings
+from multipaxos.client.errors import ClosedError, RefusedError
+from multipaxos.client.sessions.pool import SessionPool
+from multipaxos.client.watching import Change, FailoverWatcher, WatchPosition, WatchTarget
+from multipaxos.configuration.limits import END_OF_LINK
+from multipaxos.system.forking import check_for_fork, reset_after_fork
+
+DEDICATED_STREAMS_MAX = 6
+"""
+The maximum number of streams that are dedicated to a single key or prefix (*narrow* streams).
+Further watches share a *wide* stream, which covers their common prefix.
+"""
+BUFFERED_CHANGES_MAX = 1024
+"""
+The maximum number of changes in a buffer. There are two kinds of buffer.
+
+Each watch buffers the changes that its caller has not taken yet. Each stream buffers its recent
+changes, for new watches that start slightly in the past.
+"""
+BUFFERED_VALUE_LENGTH_MAX = 4096
+"""
+The maximum length, in characters or bytes, of a value in a stream's buffer of recent changes. A
+change with a longer value empties that buffer.
+"""
+
+
+class WatchStream:
+    """
+    A connection that receives the changes to *target* (a key or prefix) for its subscriptions.
+
+    *shared_prefix* is None if the stream is dedicated to a single key or prefix. Otherwise the stream is
+    *wide*: it can serve any watch whose key or prefix begins with the string *shared_prefix*.
+    """
+
+    def __init__(
+        self,
+        pool: SessionPool,
+        target: WatchTarget,
+        position: WatchPosition,
+        shared_prefix: str | None,
+    ) -> None:
+        """Create a stream of the changes after *position*. It does not connect yet."""
+        self.pool, self.shared_prefix, self.is_multiplexed = (
+            pool,
+            shared_prefix,
+            shared_prefix is not None,
+        )
+        # The subscriptions that this stream serves, grouped by the key that they watch. Those that
+        # watch a prefix are stored under None. All references are weak, so a watch that the program
+        # abandons disappears from here.
+        self.subscriptions_by_key = WeakValueDictionary[str | None, WeakSet[Subscription]]()
+        self.pending_subscriptions: WeakSet[Subscription] = WeakSet()
+        """
+        The subscriptions that are waiting for this stream to restart, because they need changes
+        that it does not provide yet.
+        """
+        self._start(target, position)
+        self.after_fork()
+        reset_after_fork(self)
+
+    def after_fork(self) -> None:
+        """Forget the calls that were reading or waiting in the parent process before a fork."""
+        self.reader: Subscription | None = None
+        """The subscription that is currently reading the connection on behalf of all, if any."""
+        self.waiting: dict[Subscription, Any] = {}
+        """
+        The subscriptions that are waiting while another one reads the connection. Each is mapped to
+        the event that wakes it.
+        """
+
+    def _start(self, target: WatchTarget, position: WatchPosition) -> None:
+        self.target, self.position, self.buffer_start = target, position, position
+        """
+        *position* is how far the stream has got: its subscriptions have been given all changes up
+        to that point.
+
+        *begin* is where the *recent* buffer starts: the buffer holds every change after that point.
+        """
+        self.recent_changes: deque[tuple[WatchPosition, Change]] = deque()
+        self.is_interrupted = False
+        """Whether the connection was closed. If so, the stream is restarted before it is read."""
+        self.session = self.pool.new_tracked_session()
+        self.watcher = FailoverWatcher(
+            self.session, self.pool.new_untracked_session(), target, position
+        )
+
+    def can_serve(self, subscription: "Subscription") -> bool:
+        """Tell whether this stream has every change that the given subscription needs."""
+        wanted, provided = subscription.target, self.target
+        covers_prefix = provided.key is None and wanted.prefix.startswith(provided.prefix)
+        is_compatible = (
+            wanted.wants_bytes == provided.wants_bytes
+            and subscription.position >= self.buffer_start
+        )
+        return is_compatible and (wanted == provided or (self.is_multiplexed and covers_prefix))
+
+    def add(self, subscription: "Subscription") -> None:
+        """Add a subscription. If it needs changes that this stream lacks, force a restart."""
+        subscription.stream = self
+        if not self.can_serve(subscription):
+            self.pending_subscriptions.add(subscription)
+            self.interrupt()
+            return
+        subscription.same_key_group = self.subscriptions_by_key.setdefault(
+            subscription.target.key, WeakSet()
+        )
+        subscription.same_key_group.add(subscription)
+        newer = takewhile(
+            lambda buffered: buffered[0] > subscription.position, reversed(self.recent_changes)
+        )
+        for position, change in reversed([*newer]):
+            subscription.buffer_if_wanted(position, change)
+
+    def remove(self, subscription: "Subscription") -> None:
+        """
+        Remove a subscription, which may then join another stream.
+
+        The connection is closed if no subscription is left.
+        """
+        same_key_group, subscription.same_key_group = subscription.same_key_group, None
+        if same_key_group is not None:
+            subscription.position = max(subscription.position, self.position)
+            same_key_group.remove(subscription)
+        self.pending_subscriptions.discard(subscription)
+        subscription.stream = None
+        self.wake(subscription)
+        if not (self.pending_subscriptions or any(self.subscriptions_by_key.values())):
+            self.pool.watch_streams.discard(self)
+            self.interrupt()
+        elif self.reader is subscription:
+            self.interrupt()
+        _wake_next_reader(self)
+
+    def wake(self, subscription: "Subscription") -> None:
+        """Wake the thread or task that is waiting on the given subscription, if there is one."""
+        if event := self.waiting.pop(subscription, None):
+            event.set()
+
+    def interrupt(self) -> None:
+        """Close the connection, aborting any read. The stream restarts before the next read."""
+        self.is_interrupted = True
+        self.pool.close_session(self.session)
+
+    def restart(self) -> None:
+        """Prepare a new connection, for the current subscriptions and those waiting to join."""
+        subscriptions = self._active_subscriptions()
+        for subscription in subscriptions:
+            subscription.position = max(subscription.position, self.position)
+        subscriptions += self.pending_subscriptions
+        target = self.target
+        if any(subscription.target != target for subscription in subscriptions):
+            common_prefix = commonprefix(
+                [subscription.target.prefix for subscription in subscriptions]
+            )  # noqa: RUF071
+            target = WatchTarget(None, common_prefix, target.wants_bytes)
+        self._start(target, min(subscription.position for subscription in subscriptions))
+        while self.pending_subscriptions:
+            self.add(self.pending_subscriptions.pop())
+
+    def dispatch(self, change: Change | None) -> None:
+        """Pass the *change* that was just read, if any, to the subscriptions that want it."""
+        position = self.watcher.position
+        if change is not None and change.missed:
+            self._remove_all_at_gap(position, change)
+        elif change is not None:
+            for key in {None, _key_as_string(change)}:
+                for subscription in tuple(self.subscriptions_by_key.get(key, ())):
+                    if len(subscription.changes) >= BUFFERED_CHANGES_MAX:
+                        self.remove(subscription)
+                    elif subscription.buffer_if_wanted(position, change):
+                        self.wake(subscription)
+            self.recent_changes.append((position, change))
+            is_long = (
+                isinstance(change.value, str | bytes)
+                and len(change.value) > BUFFERED_VALUE_LENGTH_MAX
+            )
+            while len(self.recent_changes) > (0 if is_long else BUFFERED_CHANGES_MAX):
+                self.buffer_start, _ = self.recent_changes.popleft()
+        self.position = position
+
+    def _remove_all_at_gap(self, position: WatchPosition, gap: Change) -> None:
+        """
+        Remove all subscriptions, because the servers no longer have some of the changes.
+
+        A watch that missed changes must be told the current value of its key. *gap* is the notice
+        that changes were missed, and it carries a value only for the key that this stream watches.
+        So an affected watch of any other key is marked to get a stream of its own.
+        """
+        self.pool.watch_streams.discard(self)
+        for subscription in [*self._active_subscriptions(), *self.pending_subscriptions]:
+            has_missed = (
+                subscription not in self.pending_subscriptions
+                and subscription.position <= self.position
+            )
+            self.remove(subscription)
+            subscription.needs_own_stream = (
+                has_missed and subscription.target.key != self.target.key
+            )
+            if has_missed and not subscription.needs_own_stream:
+                subscription.position = position
+                subscription.changes.append(gap)
+
+    def remove_all(self) -> None:
+        """Remove all subscriptions, so that they join other streams."""
+        for subscription in [*self._active_subscriptions(), *self.pending_subscriptions]:
+            self.remove(subscription)
+
+    def _active_subscriptions(self) -> list["Subscription"]:
+        return [
+            subscription
+            for subscriptions in self.subscriptions_by_key.values()
+            for subscription in subscriptions
+        ]
+
+
+class Subscription:
+    """A watch's subscription to a stream, which it may share with other watches in *pool*."""
+
+    def __init__(
+        self, pool: SessionPool, link: int, key: StrOrBytes | None, prefix: StrOrBytes | None
+    ) -> None:
+        """Watch *key*, or all keys with *prefix*, for changes after log entry number *link*."""
+        check_for_fork()
+        key_or_prefix = key if prefix is None else prefix
+        string = "" if key_or_prefix is None else to_strings([key_or_prefix])[0]
+        if not isinstance(string, str):
+            raise TypeError(f"a watch needs a text, not {key_or_prefix!r}")
+        is_key = prefix is None and key is not None
+        self.target = WatchTarget(
+            string if is_key else None, string, isinstance(key_or_prefix, bytes)
+        )
+        self.position = WatchPosition(pool.servers.progress.rewind_count, link, END_OF_LINK)
+        """
+        The log position up to which all changes have been received. Some of them may still be
+        waiting in *changes*.
+        """
+        self.changes: deque[Change] = deque()
+        """The changes that were received, and that the caller has not taken yet."""
+        self.stream: WatchStream | None = None
+        self.same_key_group: WeakSet[Subscription] | None = None
+        """
+        The set in which the stream groups this subscription with others that watch the same key.
+        The stream holds that set only weakly, so this reference keeps it alive.
+        """
+        self.needs_own_stream = self._is_closed = False
+        """*is_alone* is true if this watch needs a new stream, rather than an existing one."""
+        self._pool = pool
+        with pool.lock:
+            self._join_stream()
+
+    def buffer_if_wanted(self, position: WatchPosition, change: Change) -> bool:
+        """Keep *change* if this watch wants it and has not had it yet; tell whether it was kept."""
+        is_wanted = position > self.position and self.target.covers(_key_as_string(change))
+        if is_wanted:
+            self.position = position
+            self.changes.append(change)
+        return is_wanted
+
+    async def next_change(self, deadline: float = inf) -> Change | None:
+        """
+        Wait for the next change and return it; return None if the deadline *deadline* passes first.
+
+        Raises ClosedError if the watch or its client is closed.
+        """
+        check_for_fork()
+        clock = self._pool.clock
+        try:
+            while not isinstance(result := self._pop_change_or_register(), Change):
+                stream, event = result
+                if event is None:
+                    await self._read(stream, deadline)
+                else:
+                    await stream.session.backend.wait(event, deadline - clock())
+                if not self.changes and clock() >= deadline:
+                    return None
+            return result
+        finally:
+            self._stop_waiting()
+
+    def _pop_change_or_register(self) -> Change | tuple[WatchStream, Any]:
+        """
+        Return the next change if there is one, or else the stream and an event.
+
+        If another caller is reading the stream, this caller must wait for the event. Otherwise the
+        event is None, and this caller must read the stream itself.
+        """
+        with self._pool.lock:
+            if self._is_closed or self._pool.is_closed:
+                raise ClosedError("this client is closed")
+            stream = self.stream if self.changes else self.stream or self._join_stream()
+            if self.changes or stream is None:
+                return self.changes.popleft()
+            if stream.reader is not None:
+                event = stream.waiting[self] = stream.session.backend.new_event()
+                return stream, event
+            if stream.is_interrupted:
+                stream.restart()
+            stream.reader = self
+            return stream, None
+
+    async def _read(self, stream: WatchStream, deadline: float) -> None:
+        """Read one change for all subscriptions of *stream*, then let another caller read."""
+        change = None
+        try:
+            # Ignore ClosedError, since the stream may merely have been interrupted for a restart.
+            # If this watch itself was closed, the next call of _take raises the error.
+            with suppress(ClosedError):
+                change = await stream.watcher.next_change(deadline)
+        except RefusedError:
+            with self._pool.lock:
+                stream.remove_all()
+                if stream.target.prefix == self.target.prefix:
+                    raise
+                self._pool.forbidden_prefixes.add(stream.target.prefix)
+        finally:
+            with self._pool.lock:
+                stream.reader = None
+                stream.dispatch(change)
+                if self.stream is not stream:
+                    _wake_next_reader(stream)
+
+    def _stop_waiting(self) -> None:
+        """Stop waiting. If nobody is reading the stream, wake another caller to read it."""
+        with self._pool.lock:
+            if self.stream is not None:
+                self.stream.wake(self)
+                _wake_next_reader(self.stream)
+
+    def close(self) -> None:
+        """End the watch, and wake any caller that is waiting for its next change."""
+        check_for_fork()
+        with self._pool.lock:
+            self._is_closed = True
+            if self.stream is not None:
+                self.stream.remove(self)
+
+    def _join_stream(self) -> WatchStream:
+        streams: list[WatchStream] = [*self._pool.watch_streams]
+        must_multiplex = (
+            sum(not candidate.is_multiplexed for candidate in streams) >= DEDICATED_STREAMS_MAX
+            and not self.needs_own_stream
+        )
+        candidates = [
+            candidate
+            for candidate in streams
+            if candidate.can_serve(self) and not self.needs_own_stream
+        ]
+        shared_prefix = (
+            _shortest_allowed_prefix(self.target.prefix, self._pool.forbidden_prefixes)
+            if must_multiplex
+            else None
+        )
+        if must_multiplex:
+            stream_key = shared_prefix, self.target.wants_bytes
+            candidates += [
+                candidate
+                for candidate in streams
+                if (candidate.shared_prefix, candidate.target.wants_bytes) == stream_key
+            ]
+        stream = (
+            candidates[0]
+            if candidates
+            else WatchStream(self._pool, self.target, self.position, shared_prefix)
+        )
+        self._pool.watch_streams.add(stream)
+        stream.add(self)
+        return stream
+
+
+def _shortest_allowed_prefix(key: str, forbidden_prefixes: Iterable[str]) -> str:
+    """
+    Return the shortest prefix of *key* that is not known to cover too many keys.
+
+    *forbidden_prefixes* holds the prefixes that the servers refused to watch. The result is one character
+    longer than the longest of those that *key* begins with, or empty if none matches.
+    """
+    return key[
+        : max(
+            (len(prefix) + 1 for prefix in forbidden_prefixes if key.startswith(prefix)), default=0
+        )
+    ]
+
+
+def _wake_next_reader(stream: WatchStream) -> None:
+    """If nobody reads *stream*, wake the newest waiter to read it: its timeout likely ends last."""
+    if stream.reader is None and stream.waiting:
+        stream.wake(next(reversed(stream.waiting)))
+
+
+def _key_as_string(change: Change) -> str | None:
+    return None if change.key is None else to_strings([change.key])[0]

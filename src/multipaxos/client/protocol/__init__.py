@@ -1,0 +1,1 @@
+"""What a client must know about the servers' commands and error messages."""

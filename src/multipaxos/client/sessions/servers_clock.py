@@ -1,0 +1,86 @@
+"""
+The time of day according to the servers, such that one wrong clock does not matter.
+
+Asking one server would not do: it may run on the client's own machine, and share its wrong clock.
+"""
+
+import json
+from contextlib import suppress
+from math import inf
+
+from multipaxos.client.errors import ClientError, NotReachableError
+from multipaxos.client.servers import Endpoint
+from multipaxos.client.sessions.pool import SessionPool
+from multipaxos.client.sessions.session import ClientSession
+from multipaxos.client.wire import decode_optional_string, encode_resp
+
+TIMEOUTS_SECONDS = (0.3, 2.0)
+"""The seconds for each server, in the first round and in the second."""
+AGREEMENT_SECONDS = 0.2
+"""Once two clocks are this close, no further server is asked."""
+CACHE_SECONDS = 10.0
+"""For this long, the client counts on from the servers' last answers."""
+
+
+class ServersClock:
+    """Reads the clocks of the servers of *pool*."""
+
+    def __init__(self, pool: SessionPool) -> None:
+        self._pool = pool
+        self._offset, self._read_at = 0.0, -inf
+
+    async def read(self) -> float:
+        """
+        Return the seconds since 1970 that two servers have reached, unless only one answers.
+
+        Raises NotReachableError or ClosedError.
+        """
+        if self._pool.clock() > self._read_at + CACHE_SECONDS:
+            session = self._pool.new_tracked_session()
+            try:
+                self._offset, self._read_at = (
+                    await _measure_cluster_offset(session),
+                    self._pool.clock(),
+                )
+            finally:
+                self._pool.close_session(session)
+        return self._offset + self._pool.clock()
+
+
+async def _measure_cluster_offset(session: ClientSession) -> float:
+    """Return how far the second-latest clock is ahead of the clock of *session*."""
+    if not session.servers.chain:  # The program may have named only one of the servers.
+        session.servers.request_chain_discovery()
+        await session.connect_any(deadline=session.clock() + sum(TIMEOUTS_SECONDS))
+    offsets: dict[object, float] = {}
+    two_largest: list[float] = []
+    for timeout_seconds in TIMEOUTS_SECONDS:
+        for server in session.servers.in_preferred_order():
+            with suppress(ClientError):
+                offsets |= await _measure_server_offset(
+                    session, server, session.clock() + timeout_seconds
+                )
+            two_largest = sorted(offsets.values())[-2:]
+            if len(two_largest) > 1 and two_largest[1] - two_largest[0] < AGREEMENT_SECONDS:
+                break
+        if len(two_largest) > 1:
+            break
+    if not two_largest:
+        raise NotReachableError("no server has told its time")
+    return two_largest[0]
+
+
+async def _measure_server_offset(
+    session: ClientSession, server: Endpoint, deadline: float
+) -> dict[object, float]:
+    """Return the server's offset under its name, because a server may have two addresses."""
+    await session.ensure_connected(server, deadline=deadline)
+    if identity := session.servers.expected_identity(server):
+        name = identity.uid
+    else:
+        status = await session.round_trip(encode_resp("MULTIPAXOS", "STATUS"), deadline=deadline)
+        name = json.loads(decode_optional_string(status) or "{}").get("uid")
+    match await session.round_trip(encode_resp("TIME"), deadline=deadline):
+        case [seconds, microseconds]:
+            return {name: int(seconds) + int(microseconds) / 1e6 - session.clock()}
+    return {}

@@ -1,0 +1,1 @@
+"""The client's network I/O: a blocking backend, an asyncio backend, and TLS."""

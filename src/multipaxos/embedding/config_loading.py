@@ -1,0 +1,50 @@
+"""Reads an embedded server's configuration, including the table ``[options]``."""
+
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from multipaxos.configuration.config import Config, ConfigError, built_in_config, load_config
+from multipaxos.configuration.validation import config_problems, normalize_config
+from multipaxos.runtime.operations.restore import backup_path
+from multipaxos.runtime.options import ServerOptions
+from multipaxos.runtime.storage import default_directory
+from multipaxos.runtime.storage.base import SUFFIXES
+
+
+def read_config(config: Config | Path | str | None) -> Config:
+    """Return the configuration that a program has given, or raise ConfigError."""
+    if isinstance(config, Config):
+        return normalize_config(config)
+    return built_in_config() if config is None else load_config(config)
+
+
+def state_directory(config: Config, uid: str) -> Path:
+    """Return where the server *uid* keeps its state, if the program names no directory."""
+    if config.options.state_dir is None:
+        return default_directory(config.cluster)
+    # Releases up to 0.9.0 ignored state_dir, and their state must still be found.
+    with suppress(ConfigError):
+        legacy_directory = default_directory(config.cluster)
+        state_files = (legacy_directory / f"{uid}{suffix}" for suffix in SUFFIXES.values())
+        if any(map(os.path.lexists, (*state_files, backup_path(legacy_directory, uid)))):
+            return legacy_directory
+    return config.options.state_dir
+
+
+def config_warnings(options: ServerOptions, *, has_explicit_directory: bool) -> Iterator[str]:
+    """Yield what is invalid in the configuration of *options*, and what the server ignores."""
+    for mistake in config_problems(options.config):
+        yield f"a file with its configuration would be refused: {mistake}"
+    configured = options.config.options
+    if not has_explicit_directory and configured.state_dir not in (None, options.directory):
+        yield (
+            f"it ignores options.state_dir, because it has a state in {options.directory}. Stop "
+            f"it, and move the files {options.uid}.* from there to {configured.state_dir}"
+        )
+    # To obey these two would change what a program of an earlier release does.
+    if configured.state_machine not in (None, options.state):
+        yield f"it ignores options.state_machine, and runs {options.state}: pass state= to change"
+    if configured.elect_master and not options.is_master:
+        yield "it ignores options.elect_master: pass master=True to elect a master"

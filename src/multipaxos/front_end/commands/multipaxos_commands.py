@@ -1,0 +1,340 @@
+"""
+Commands that Redis lacks: requests with ids, stale reads and server status.
+
+The *state machine* is the code that applies commands to the data. It has numbered versions, and all
+servers of a cluster use the same version.
+"""
+
+import re
+import secrets
+from collections.abc import Sequence
+from functools import lru_cache, partial
+
+import msgspec
+
+from multipaxos.chain.links import RequestID
+from multipaxos.chain.message_fields import INTEGER_MAX, is_client_id
+from multipaxos.configuration.address import ConfigError, parse_address
+from multipaxos.front_end.commands import resp
+from multipaxos.front_end.commands.actions import (
+    Action,
+    CommandConfig,
+    InvalidCommandError,
+    Propose,
+    ReadStale,
+    ServeProxyMessages,
+    SetClientState,
+    StreamChanges,
+)
+from multipaxos.front_end.commands.command_table import (
+    CommandRequest,
+    CommandTable,
+    check_message_size,
+    check_sizes,
+    command_name,
+    decode_arguments,
+    decode_truncated,
+    local_command,
+    parse_bounded_int,
+    raise_if_refused,
+    unknown_command_error,
+)
+from multipaxos.front_end.rights import ADMIN, ANY_USER, READ_ALL_KEYS
+from multipaxos.machines import pipelines
+from multipaxos.machines.charter import MULTIPAXOS
+from multipaxos.machines.declaring.command_parser import ascii_upper
+from multipaxos.machines.execution.arguments import bind_to_database, decode_command
+from multipaxos.machines.execution.incremental_reads import TOO_MUCH_TO_READ
+from multipaxos.machines.execution.pipelined import PipelinedMachine, unwrap_machine
+from multipaxos.machines.guard import key_watch_problem
+from multipaxos.machines.keyed_machine import COMMANDS as DECLARED
+from multipaxos.machines.keyed_machine import RANDOM_COMMANDS
+from multipaxos.machines.keyspace.cost import TOO_COSTLY
+from multipaxos.machines.keyspace.legacy_cost_limits import PIPELINE_TOO_COSTLY
+from multipaxos.machines.pipelines import (
+    BATCH_SUBCOMMAND,
+    PIPELINE_COMMANDS_MAX,
+    PLACEHOLDER_COMMAND,
+    READ_PIPELINE,
+    RESEND_ALONE,
+    TRANSACTION,
+    supports_transactions,
+)
+from multipaxos.machines.register import Register
+from multipaxos.machines.state_machine import NEEDS_BUILT_IN, Command, Result, StateMachine
+from multipaxos.machines.texts import bytes_of, escapes
+from multipaxos.system.clock import wall_milliseconds
+
+_DIGITS = re.compile("[0-9]+")
+_with_pipeline_support = lru_cache(maxsize=16)(PipelinedMachine)
+
+COMMANDS = CommandTable()
+COMMANDS.register("MULTIPAXOS HELLO [cluster uid]", "MULTIPAXOS STATUS", needs=ANY_USER)(
+    local_command
+)
+COMMANDS.register(
+    "MULTIPAXOS HISTORY count", "MULTIPAXOS BACKUP [STALE|NEXT]", needs=READ_ALL_KEYS
+)(local_command)
+COMMANDS.register("MULTIPAXOS RECOVER chain [CODES]", "MULTIPAXOS HANDOVER uid", needs=ADMIN)(
+    local_command
+)
+
+
+def parse_data_command(
+    name: bytes, arguments: Sequence[bytes], config: CommandConfig, database: int = 0
+) -> Command:
+    """Return a validated state machine command for *database*, or raise RefusedError."""
+    upper_name = command_name(name)
+    if upper_name == MULTIPAXOS and command_name(b"".join(arguments[:1])) == BATCH_SUBCOMMAND:
+        return bind_to_database(config.machine, parse_client_batch(arguments[1:], config), database)
+    if upper_name == MULTIPAXOS:
+        return _reconfiguration_command(arguments, config)
+    machine = config.machine
+    if upper_name == TRANSACTION and supports_transactions(machine):
+        machine = _with_pipeline_support(machine)
+    elif upper_name not in machine.forms:
+        if not machine.is_built_in and (upper_name in DECLARED or upper_name == TRANSACTION):
+            raise InvalidCommandError(
+                f"ERR unknown command '{upper_name}': this call {NEEDS_BUILT_IN}, and the cluster "
+                f"runs {machine.kind}"
+            )
+        raise unknown_command_error(name, arguments)
+    raise_if_refused(config.forbidden_commands.get(upper_name))
+    check_sizes(arguments, config)
+    command = check_message_size(decode_command(config.machine, upper_name, arguments))
+    if pipelines.is_script_effects(command):
+        raise InvalidCommandError("ERR only a server can propose the effects of a script")
+    command = _inject_time_or_seed(command, machine)
+    raise_if_refused(machine.refusal(command))
+    return bind_to_database(machine, machine.bounded(command, config.value_bytes_max), database)
+
+
+def _inject_time_or_seed(command: Command, machine: StateMachine) -> Command:
+    """
+    Return *command* with the time of day or a random number added, if it needs one.
+
+    The server that receives the command chooses the time or the number, so that all servers apply
+    the command in the same way.
+    """
+    if command[0] in RANDOM_COMMANDS and machine.forms.get(command[0]) is DECLARED[command[0]].form:
+        return DECLARED[command[0]].syntax.with_seed(command, secrets.randbits(32))
+    if command[0] == TRANSACTION and not RANDOM_COMMANDS.isdisjoint(command):
+        return pipelines.map_commands(
+            command,
+            lambda queued_command: _inject_time_or_seed(queued_command, unwrap_machine(machine)),
+        )
+    return machine.dated(command, wall_milliseconds())
+
+
+def _reconfiguration_command(arguments: Sequence[bytes], config: CommandConfig) -> Command:
+    """
+    Return a command that changes the cluster's members or its shared settings (the rules).
+
+    The servers decide whether the change is allowed when they apply the command. Two things cannot
+    be checked then, so they are checked here: that the addresses are valid, and that this server
+    has the requested version of the state machine.
+    """
+    decoded, machine = decode_arguments(arguments, config), config.machine
+    command = (MULTIPAXOS, *map(ascii_upper, decoded[:2]), *decoded[2:])
+    match command:
+        case (_, "MEMBERS", "ADD", _, _, peer, client, *_) | (
+            (_, "MEMBERS", "REPLACE", _, _, _, peer, client, *_)
+        ):
+            try:
+                parse_address(peer, "the peer address")
+                parse_address(client, "the client address")
+            except ConfigError as error:
+                raise InvalidCommandError(f"ERR {error}") from error
+        case (_, "RULES", "SET", _, "machine_version", version) if _DIGITS.fullmatch(version):
+            if int(version[:10]) > machine.version:
+                raise InvalidCommandError(
+                    f"ERR this server's {machine.kind} has no version {version[:10]}, only up to "
+                    f"{machine.version}: upgrade all servers first"
+                )
+        case (_, "MEMBERS" | "RULES", *_):
+            pass
+        case _:
+            raise InvalidCommandError("ERR MEMBERS or RULES must follow")
+    return command
+
+
+@COMMANDS.register(
+    "MULTIPAXOS PROPOSE client sequence since command [argument ...]", needs=ANY_USER
+)
+def _propose(request: CommandRequest) -> Action:
+    client, sequence, since, name, *arguments = request.arguments
+    if not is_client_id(decode_truncated(client)):
+        raise InvalidCommandError(
+            "ERR a client's name must be 1 to 40 letters, digits or '_', '-', '.', ':'"
+        )
+    return Propose(
+        request_id=RequestID(
+            decode_truncated(client), parse_bounded_int(sequence, "sequence", INTEGER_MAX)
+        ),
+        earliest_link=parse_bounded_int(since, "since", INTEGER_MAX, minimum=0),
+        command=parse_data_command(name, arguments, request.config, request.client_state.database),
+        encoding=None,
+        accepts_base64=request.client_state.accepts_base64,
+    )
+
+
+@COMMANDS.register("MULTIPAXOS PROXY messages", needs=ANY_USER)
+def _proxy_messages(request: CommandRequest) -> Action:
+    return ServeProxyMessages(request.arguments[0])
+
+
+@COMMANDS.register("MULTIPAXOS PACKED", needs=ANY_USER)
+def _enable_base64(request: CommandRequest) -> Action:
+    return SetClientState(
+        client_state=request.client_state._replace(accepts_base64=True), reply=resp.OK
+    )
+
+
+@COMMANDS.register("MULTIPAXOS CODES", needs=ANY_USER)
+def _enable_error_codes(request: CommandRequest) -> Action:
+    return SetClientState(
+        client_state=request.client_state._replace(wants_error_codes=True), reply=resp.OK
+    )
+
+
+@COMMANDS.register("MULTIPAXOS STALE command [argument ...]", needs=ANY_USER)
+def _read_stale(request: CommandRequest) -> Action:
+    name, *arguments = request.arguments
+    command = parse_data_command(name, arguments, request.config, request.client_state.database)
+    if not request.config.machine.is_read(command):
+        raise InvalidCommandError(
+            f"ERR '{command[0].lower()}' is not a read, so it cannot be stale"
+        )
+    return ReadStale(command=command)
+
+
+@COMMANDS.register("MULTIPAXOS WATCH link index [key | PREFIX prefix]", needs=ANY_USER)
+def _watch(request: CommandRequest) -> Action:
+    link, index, *arguments = request.arguments
+    position = (
+        parse_bounded_int(link, "link", INTEGER_MAX, minimum=0),
+        parse_bounded_int(index, "index", INTEGER_MAX, minimum=0),
+    )
+    decoded = decode_arguments(arguments, request.config)
+    watch = partial(
+        StreamChanges,
+        position=position,
+        database=request.client_state.database,
+        uses_register_machine=isinstance(unwrap_machine(request.config.machine), Register),
+        accepts_base64=request.client_state.accepts_base64,
+    )
+    match decoded:
+        case (option, prefix) if ascii_upper(option) == "PREFIX":
+            return watch(key=None, prefix=prefix)
+        case (_, _):
+            raise InvalidCommandError("ERR syntax error")
+        case (_,) if why := key_watch_problem(unwrap_machine(request.config.machine)):
+            raise InvalidCommandError(f"ERR {why}")
+        case _:
+            return watch(key=decoded[0] if decoded else None)
+
+
+@COMMANDS.register(
+    "MULTIPAXOS MEMBERS [word [argument ...]]",
+    "MULTIPAXOS RULES SET since name value",
+    needs=ANY_USER,
+)
+def _reconfigure(request: CommandRequest) -> Action:
+    if [argument.upper() for argument in request.arguments] in ([], [b"CHECK"]):
+        return local_command(request)
+    subcommand = request.name.partition("|")[2].encode()
+    return Propose(
+        None, _reconfiguration_command((subcommand, *request.arguments), request.config), None
+    )
+
+
+# -- batches from our client library: the commands of many threads under one request id ------------
+
+BATCH_CHARACTERS_MAX = 64 * 1024
+"""
+The approximate limit on the characters in the results of a batch of reads. The reads beyond the
+limit get no result, and the client sends them again.
+"""
+
+_BATCH_DECODER = msgspec.json.Decoder(list[tuple[str, ...]])
+
+
+def parse_client_batch(arguments: Sequence[bytes], config: CommandConfig) -> Command:
+    """
+    Pack a batch of commands into one pipeline, or raise RefusedError if none of them can run.
+
+    Our Python client sends the commands of several threads or tasks as one request: ``MULTIPAXOS
+    PROPOSE client sequence since MULTIPAXOS TOGETHER commands``. *arguments* holds what follows
+    ``TOGETHER``. First come the commands, as a JSON list of lists of strings. If binary values are
+    in base64, the word ``PACKED`` follows; older servers refuse that word.
+
+    Each command gets its own result. A command that is invalid or cannot be batched gets the error
+    :data:`~multipaxos.machines.pipelines.RESEND_ALONE`, which tells the client to resend it separately.
+    The other commands still run.
+    """
+    uses_base64 = list(arguments[1:]) == [b"PACKED"]
+    if len(arguments) != 1 + uses_base64 or len(arguments[0]) > config.value_bytes_max:
+        raise InvalidCommandError("ERR the commands must be one JSON text, no longer than a value")
+    try:
+        commands = _BATCH_DECODER.decode(arguments[0])
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise InvalidCommandError(f"ERR these are no commands: {error}") from error
+    if len(commands) > PIPELINE_COMMANDS_MAX:
+        raise InvalidCommandError(f"ERR at most {PIPELINE_COMMANDS_MAX} commands share a request")
+    machine, now_ms = unwrap_machine(config.machine), wall_milliseconds()
+    if not (arguments[0].isascii() and b"\\u" not in arguments[0]):
+        # Normalize the arguments by converting them to bytes and back. A client can write the same
+        # bytes in several ways in JSON, and all of these must become the same string.
+        decode = bytes_of if uses_base64 else escapes.bytes_of
+        commands = [
+            raw_command and decode_command(machine, raw_command[0], map(decode, raw_command[1:]))
+            for raw_command in commands
+        ]
+    checked = [_command_or_placeholder(command, machine, now_ms) for command in commands]
+    is_any_runnable = any(command is not PLACEHOLDER_COMMAND for command in checked)
+    if not is_any_runnable or (
+        PLACEHOLDER_COMMAND in checked and machine.refusal(PLACEHOLDER_COMMAND) != RESEND_ALONE.text
+    ):
+        # A command that cannot run was replaced by the placeholder LEFT_OUT, which must fail with
+        # the error ALONE so that the client resends the command.
+        #
+        # Refuse the whole batch in two cases:
+        # - No command can run.
+        # - A custom state machine would accept the placeholder, or give it a different error.
+        raise InvalidCommandError("ERR these commands cannot be done together")
+    size_limited = [machine.bounded(command, config.value_bytes_max) for command in checked]
+    return pipelines.pack(size_limited, reads=all(map(machine.is_read, size_limited)))
+
+
+def limit_batch_results(command: Command, result: Result) -> Result:
+    """
+    Return *result*, the results of a batch, after applying the limits on size and cost.
+
+    *command* is the whole batch. Each command in it that is affected by a limit gets the error
+    ALONE, which tells the client to resend that command separately.
+    """
+    if result in (TOO_COSTLY, PIPELINE_TOO_COSTLY, TOO_MUCH_TO_READ) and command[0] != TRANSACTION:
+        # The batch was too costly as a whole, so nothing was done. Each command may still succeed
+        # alone.
+        return (RESEND_ALONE,) * len(pipelines.commands_of(command))
+    if command[0] != READ_PIPELINE or not isinstance(result, tuple):
+        return result
+    characters_left, results = BATCH_CHARACTERS_MAX, []
+    for command_result in result:
+        results.append(command_result if characters_left > 0 else RESEND_ALONE)
+        characters_left -= resp.estimated_length(command_result)
+    return tuple(results)
+
+
+def _command_or_placeholder(command: Command, machine: StateMachine, now_ms: int) -> Command:
+    """
+    Return *command*, with the current time added if it needs it.
+
+    If the command is invalid or cannot be part of a batch, return the placeholder LEFT_OUT.
+    """
+    if not command or command[0] in RANDOM_COMMANDS:
+        return PLACEHOLDER_COMMAND
+    if machine.refusal(command) is None:
+        return command
+    command = machine.dated(command, now_ms)
+    return command if machine.refusal(command) is None else PLACEHOLDER_COMMAND

@@ -1,0 +1,131 @@
+"""Holds what the example's servers send and save to the rules in ``spec/rules.py``."""
+
+from bisect import bisect
+from collections.abc import Callable
+from math import inf
+from typing import Any, NamedTuple
+
+from typing_extensions import override
+
+from composable_paxos import Accept, Accepted, PeerID, Prepare, Promise
+from multipaxos.instruments.invariants.quorums import QuorumTables
+from multipaxos.instruments.invariants.refinement import (
+    NO_MASTER,
+    LinkNode,
+    RefinementChecker,
+    to_spec_ballot,
+)
+from multipaxos.instruments.invariants.specification import rules
+from multipaxos.instruments.invariants.violation import InvariantViolation
+
+CLOCK_DRIFT_MAX = 0.05
+"""A clock may run this much faster or slower than true time."""
+MICROSECONDS = range(3600 * 10**6)
+
+
+class BrokenRule(BaseException):
+    """The servers broke a rule. This is no Exception, so that their code does not catch it."""
+
+
+def require(rule: str, condition: object, explanation: str) -> None:
+    """Raise BrokenRule unless *condition* holds. This is for rules that the proof leaves out."""
+    if not condition:
+        raise BrokenRule(f'The rule "{rule}" is broken: {explanation}.')
+
+
+class SentMessage(NamedTuple):
+    """A message, which its *sender* sent while at *instance*. *description* describe it."""
+
+    sender: PeerID
+    receiver: PeerID
+    instance: int
+    message: Any
+    description: str = ""
+
+
+class ExampleRefinementChecker(RefinementChecker):
+    """
+    Raises BrokenRule for a step that the specification does not allow.
+
+    A link that names a master is its bid, which the master trusts for *trusted_seconds* on its own
+    clock. If that is None, leases are not checked but measured, into *longest_trust*.
+
+    The example saves every decided link, and every number that it uses, number 1 included. So a
+    crash forgets nothing that the rules rely on, and a server stays in one run of theirs.
+    """
+
+    def __init__(self, uids: str, now: Callable[[], float], trusted_seconds: float | None) -> None:
+        self.quorums = QuorumTables(uids)
+        super().__init__(lambda _: self.quorums, now)
+        self.trusted_seconds = trusted_seconds
+        self.longest_lease_seconds = 0.0
+
+    @override
+    def require(self, rule: str, condition: bool, /) -> None:
+        try:
+            super().require(rule, condition)
+        except InvariantViolation as violation:
+            explanation = f"In link {violation.link}, {violation.explanation}."
+            if rule in ("wait-out-lease", "lease-runs"):
+                explanation += (
+                    f" With no faults, your master trusts a lease for {self.trusted_seconds:.2f} s"
+                    f" from its proposal. Each clock may be {CLOCK_DRIFT_MAX:.0%} fast or slow."
+                )
+            raise BrokenRule(explanation) from None
+
+    @override
+    def init_link_node(self, node: LinkNode, proposer: rules.Server) -> None:
+        if node.content.master is None:
+            self.grant_lease(node, NO_MASTER, 0, 0)
+        else:  # The lease ends when the master's trust would, on the slowest clock.
+            self.grant_lease(
+                node,
+                self.server(node.content.master).run,
+                self.trusted_seconds or 0,
+                -CLOCK_DRIFT_MAX,
+            )
+
+    def note_started(self, server: Any) -> None:
+        """Take the start of *server*, which has forgotten the promises that it had counted."""
+        self.received_promises[self.server(server.uid).uid] = {}
+        self.quorums.set_quorums(server.uid, server.paxos.quorums)
+
+    def note_all_stopped(self) -> None:
+        """End all leases, since no master outlives its process."""
+        for node in (self.chain[-1], *self.chain[-1].descendants()):
+            node.expires = -inf
+
+    def note_sent(self, sent: SentMessage, disk: Any) -> None:
+        """Check a message against its sender's *disk*, and against all earlier steps."""
+        server, number, message = self.server(sent.sender), sent.instance, sent.message
+        if isinstance(message, Prepare):
+            self.on_prepare(server, number, to_spec_ballot(message.proposal_id))
+        elif isinstance(message, Accept):
+            self.on_propose(server, number, message.proposal_id, message.value)
+        elif isinstance(message, Promise | Accepted) and message.acceptor == server.uid:
+            votes = disk.acceptor
+            saved = votes.promised_id if isinstance(message, Promise) else votes.accepted_id
+            is_saved = (disk.instance, saved) >= (number, message.proposal_id)
+            require("save-first", is_saved, "a promise or a vote must be on disk before it leaves")
+
+    def note_saved(self, uid: PeerID, old: Any, new: Any) -> None:
+        """Check a change of the disk of *uid*."""
+        server, votes = self.server(uid), new.acceptor
+        if new.instance != old.instance:
+            self.on_learn(server, new.instance - 1, new.last_link)
+        elif votes.accepted_id.uid == uid and votes.accepted_id != old.acceptor.accepted_id:
+            # A server's Accept to itself need not pass through the network.
+            self.on_propose(server, new.instance, votes.accepted_id, votes.accepted_value)
+        self.on_disk_state(server, new.instance, votes)
+
+    def note_master(self, uid: PeerID, number: int, is_master_at: Callable[[float], bool]) -> None:
+        """Check for how long *uid*, which is at the link *number*, will believe it is master."""
+        lease_link = self.decided_link_before(number)
+        if self.trusted_seconds is None:
+            end = bisect(
+                MICROSECONDS, 0, key=lambda us: not is_master_at(lease_link.sent_at + us / 1e6)
+            )
+            self.longest_lease_seconds = max(self.longest_lease_seconds, end / 1e6)
+        else:
+            too_late = max(self.now(), lease_link.expires + 0.001)
+            self.on_lease_trusted(uid, number, too_late if is_master_at(too_late) else self.now())

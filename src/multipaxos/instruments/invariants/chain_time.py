@@ -1,0 +1,57 @@
+"""I13: the chain's time, by which keys expire, never runs faster than true time."""
+
+from math import inf
+
+from multipaxos.chain.links import Link, Updates
+from multipaxos.instruments.invariants.names import NOTHING_ENDS_EARLY
+from multipaxos.instruments.invariants.violation import InvariantViolation
+
+MICROSECONDS_PER_SECOND = 1_000_000
+ROUNDING_SECONDS = 1e-6
+
+
+class ChainTimeChecker:
+    """
+    Compares the chain's time with true time, link by link.
+
+    A link is proposed after the event began in which the one before it was chosen, and before it is
+    chosen itself. So from a key's link to any later one, the chain's time may grow by as much as
+    true time between these two instants. For a link that was proposed early, the first instant is
+    the start of the event that proposed it. For the link of a slow script, it is the script's call.
+    """
+
+    def __init__(self) -> None:
+        """Begin before the first link."""
+        self.time = 0.0
+        """The chain's time."""
+        self._last_event_started_at = 0.0
+        """When the event began that chose the last link."""
+        self._lowest_offset = inf
+        """The chain's time minus true time, at the moment when it lagged the most."""
+
+    def check_chosen(
+        self,
+        number: int,
+        link: Link,
+        *,
+        event_started_at: float,
+        now: float,
+        created_at: float = inf,
+    ) -> None:
+        """
+        Check *link*, the chain's *number*-th, chosen *now* in an event that *event_started_at* then.
+
+        If it may have been formed before the last link was chosen, *created_at* is the earliest time.
+        """
+        if isinstance(link, Updates):
+            self.time += link.passed / MICROSECONDS_PER_SECOND
+            gained_seconds = self.time - now - self._lowest_offset
+            earliest = min(self._last_event_started_at, created_at)
+            self._lowest_offset = min(self._lowest_offset, self.time - earliest)
+            if gained_seconds > ROUNDING_SECONDS:
+                raise InvariantViolation(
+                    NOTHING_ENDS_EARLY,
+                    number,
+                    f"a key that an earlier link set ends {gained_seconds:.3f} s too early",
+                )
+        self._last_event_started_at = event_started_at

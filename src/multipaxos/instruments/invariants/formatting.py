@@ -1,0 +1,93 @@
+"""Formats links, states and numbers for explanations."""
+
+from collections.abc import Callable
+
+from immutables import Map
+
+from composable_paxos import LOWEST, ProposalID
+from multipaxos.chain.links import Updates
+from multipaxos.machines.keyspace.databases import split_database, split_qualified_key
+from multipaxos.machines.state_machine import Command, Failure, Result, State
+from multipaxos.trace.descriptions.values import describe_link, describe_state, printable, quoted
+from multipaxos.trace.plain import plain
+
+
+def format_link(link: object) -> str:
+    """Return in words what *link* holds, as the traces and the history do: ``"hello"``."""
+    return describe_link(plain(link))
+
+
+def format_differing_links(first: object, second: object) -> tuple[str, str]:
+    """Describe two different links in enough detail to tell them apart."""
+    formatters: tuple[Callable[[object], str], ...] = (
+        format_link,
+        _format_with_request_ids,
+        _format_with_time,
+        lambda link: str(plain(link)),
+    )
+    pairs = [(formatter(first), formatter(second)) for formatter in formatters]
+    return next((pair for pair in pairs if pair[0] != pair[1]), pairs[0])
+
+
+def format_command(command: Command) -> str:
+    """Return *command* as a person writes it, its arguments in quotes: ``SET "x"``."""
+    (name, *arguments), database = split_database(command)
+    where = f" in database {database}" if database else ""
+    return " ".join((printable(name), *(quoted(argument) for argument in arguments))) + where
+
+
+def format_result(result: Result) -> str:
+    """Return in words what the client of a command is told."""
+    match result:
+        case None:
+            return "nothing"
+        case bool():
+            return "done" if result else "not done"
+        case Failure(text=text):
+            return printable(text)
+        case tuple():
+            return f"[{', '.join(map(format_result, result))}]"
+        case str():
+            return quoted(result)
+        case _:
+            return str(result)
+
+
+def format_state(state: State) -> str:
+    """Return in words what a state machine holds: ``"hello"``, or ``a "1", b "2"``."""
+    return describe_state(plain(state))
+
+
+def format_differing_states(first: State, second: State) -> tuple[str, str]:
+    """Describe two different states; for dictionaries, only the keys that differ."""
+    if isinstance(first, Map) and isinstance(second, Map) and first != second:
+        keys = {key for key in (*first, *second) if first.get(key) != second.get(key)}
+        first, second = (
+            Map({_format_key(key): state.get(key) for key in keys}) for state in (first, second)
+        )
+    return format_state(first), format_state(second)
+
+
+def format_upper_bound(proposal_id: ProposalID, noun: str) -> str:
+    """Say up to which number there is a *noun*: ``no promise at all``, ``no promise above 2.A``."""
+    return f"no {noun} at all" if proposal_id == LOWEST else f"no {noun} above {proposal_id}"
+
+
+def _format_with_request_ids(link: object) -> str:
+    if not isinstance(link, Updates):
+        return format_link(link)
+    requests = ", ".join(str(update.request_id) for update in link.updates)
+    return f"{format_link(link)} of request {requests}"
+
+
+def _format_with_time(link: object) -> str:
+    if not isinstance(link, Updates):
+        return format_link(link)
+    return f"{format_link(link)} with {link.passed / 1e6:.3f} s since the link before"
+
+
+def _format_key(stored_key: object) -> object:
+    database, key = (
+        split_qualified_key(stored_key) if isinstance(stored_key, str) else (0, stored_key)
+    )
+    return f"{key} in database {database}" if database else key

@@ -1,0 +1,58 @@
+"""Explore every order of events for the page, as ``multipaxos explore`` does by default."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from multipaxos.instruments.bugs import Bug, find_bug
+from multipaxos.instruments.bugs.bug import Model
+from multipaxos.instruments.exploration.chain.case import chain_case
+from multipaxos.instruments.exploration.engine import explore
+from multipaxos.instruments.exploration.result import Exploration
+from multipaxos.instruments.exploration.roles.case import role_case
+from multipaxos.instruments.lab.run_json import trace_to_json
+from multipaxos.instruments.lab.trace_files import add_choices_and_violation
+from multipaxos.trace.descriptions.values import pluralize
+
+STATES_MAX = 200_000
+"""More than correct servers have. A count, unlike a time limit, gives one result everywhere."""
+
+
+def explore_bug(bug_name: str, *, states_max: int = STATES_MAX) -> Mapping[str, Any]:
+    """
+    Explore servers with the bug *bug_name*, or correct ones if it is empty.
+
+    Return the *bounds* of the search, its result in words (*said*), and the shortest *run* that
+    breaks an invariant, or None. Raises ValueError for a bug that is unknown or cannot be explored.
+    """
+    bug = _find_explorable_bug(bug_name) if bug_name else None
+    case = chain_case({}, bug) if bug and bug.model is Model.CHAIN else role_case({}, bug)
+    result = explore(case.model, states_max=states_max)
+    run = None
+    if result.violation is not None:
+        events = add_choices_and_violation(case.build_trace(result), result.violation)
+        run = trace_to_json(
+            events, title=f"The shortest failure of {bug_name or 'correct servers'}"
+        )
+    return {"bounds": dict(case.bounds), "said": _describe_result(result), "run": run}
+
+
+def _find_explorable_bug(bug_name: str) -> Bug:
+    bug = find_bug(bug_name)
+    if bug.not_explored:
+        raise ValueError(f"The explorer cannot find the bug {bug_name}: {bug.not_explored}")
+    return bug
+
+
+def _describe_result(result: Exploration[Any, Any]) -> str:
+    if result.violation is not None:
+        steps = pluralize(len(result.path), "step")
+        return (
+            f"{result.violation.name.partition(' ')[2]} breaks after {steps}, and in no shorter "
+            f"run. The search visited {result.states:,} states."
+        )
+    if result.complete:
+        return f"No invariant breaks in any of the {result.states:,} reachable states."
+    return (
+        f"No invariant breaks in the first {result.states:,} states, but there are more. "
+        "`multipaxos explore` searches them all."
+    )

@@ -1,0 +1,105 @@
+"""Play a script, within limits on its events and running time."""
+
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+
+from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.lab.final_checks import check_finished_run
+from multipaxos.instruments.lab.script import ScriptError, ScriptLine, parse_script
+from multipaxos.instruments.simulation.clock import TooManyStepsError
+from multipaxos.instruments.simulation.manual_network import NoSuchMessageError
+from multipaxos.instruments.simulation.stage import BadCommandError, Stage
+from multipaxos.trace import printable
+from multipaxos.trace.descriptions.values import truncate
+
+EVENTS_MAX = 30_000
+STEPS_MAX = 60_000
+RUN_SECONDS_MAX = 15.0
+QUOTED_COMMAND_LENGTH_MAX = 60
+TOO_LONG_ADVICE = "Let less time pass, or less happen; `multipaxos simulate` plays longer ones"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ScriptRun:
+    """
+    A script that was played on *stage*.
+
+    *lines* holds the commands that the stage performed, and *checked_invariants* the invariants checked.
+    """
+
+    script: str
+    lines: tuple[ScriptLine, ...]
+    stage: Stage
+    checked_invariants: Sequence[str] = ()
+
+
+def run_script(script: str, *, clock: Callable[[], float] = time.monotonic) -> ScriptRun:
+    """
+    Play *script* and check linearizability.
+
+    Raises ScriptError if it is invalid, too long, or takes more than PLAY_SECONDS_MAX by *clock*.
+    """
+    return run_final_checks(run_script_unchecked(script, clock=clock))
+
+
+def run_script_unchecked(script: str, *, clock: Callable[[], float] = time.monotonic) -> ScriptRun:
+    """Play *script* so that it can be continued. Raises as :func:`run_script` does."""
+    lines = parse_script(script)
+    deadline = clock() + RUN_SECONDS_MAX
+    stage = Stage(tolerant=True, on_step=lambda: _check_limits(stage, clock, deadline))
+    for line in lines:
+        execute_line(stage, line)
+    try:
+        stage.begin()
+    except BadCommandError as error:
+        # The script has only settings, and they conflict.
+        raise _script_error(lines[-1], error) from error
+    return ScriptRun(script=script, lines=lines, stage=stage)
+
+
+def append_command(script_run: ScriptRun, command: str) -> ScriptRun:
+    """
+    Append *command* to the *script_run* run, changing its stage in place.
+
+    The run must be unchecked: linearizability is checked once, at the end. Raises as :func:`run_script`
+    does.
+    """
+    script = f"{script_run.script.rstrip()}\n{command}\n"
+    line = ScriptLine(number=len(script.splitlines()), command=command)
+    execute_line(script_run.stage, line)
+    return ScriptRun(script=script, lines=(*script_run.lines, line), stage=script_run.stage)
+
+
+def execute_line(stage: Stage, line: ScriptLine) -> None:
+    """Carry out *line* on a tolerant *stage*. Raises ScriptError."""
+    try:
+        stage.perform(line.command)
+    except (BadCommandError, NoSuchMessageError) as error:
+        raise _script_error(line, error) from error
+    except TooManyStepsError as error:
+        raise _script_error(
+            line, f"the run is too long for the lab: {error}. {TOO_LONG_ADVICE}"
+        ) from error
+    except InvariantViolation as violation:
+        # A violation outside any server's event, such as a disk that lies.
+        stage.cluster.invariants.on_violation(violation)
+    if stage.begun:
+        stage.cluster.time.steps_max = STEPS_MAX
+
+
+def _check_limits(stage: Stage, clock: Callable[[], float], deadline: float) -> None:
+    if len(stage.events) > EVENTS_MAX:
+        raise TooManyStepsError(f"its trace has more than {EVENTS_MAX:,} events")
+    if clock() > deadline:
+        raise TooManyStepsError(f"playing it takes more than {RUN_SECONDS_MAX:g} s")
+
+
+def _script_error(line: ScriptLine, reason: object) -> ScriptError:
+    command = truncate(printable(line.command), QUOTED_COMMAND_LENGTH_MAX)
+    return ScriptError(f"line {line.number}, {command}: {reason}")
+
+
+def run_final_checks(script_run: ScriptRun) -> ScriptRun:
+    """Check the finished run *script_run* for linearizability (I11) if possible, and return it."""
+    return replace(script_run, checked_invariants=check_finished_run(script_run.stage.cluster))

@@ -1,0 +1,289 @@
+"""
+Play a chapter on the real protocol; each frame is an instant of the run.
+
+The page gets plain data. ``3.4`` names a frame of chapter 3, and ``3.4a1`` the first that plays out
+the first answer to its question.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from functools import cache
+from itertools import pairwise
+from typing import Any
+
+from multipaxos.instruments.lab.script import CLEANUP_MARKER
+from multipaxos.instruments.lab.story.chapter import Chapter, Frame, Question, StoryError
+from multipaxos.instruments.lab.story.chapter_parser import chapters
+from multipaxos.instruments.lab.story.code_excerpts import method_excerpt
+from multipaxos.instruments.lab.story.moves import move_menus
+from multipaxos.instruments.lab.story.navigation import (
+    build_navigation,
+    frame_names,
+    rule_index,
+    table_of_contents,
+)
+from multipaxos.instruments.lab.story.playground import Playground, is_drawn
+from multipaxos.instruments.lab.story.sliders import SLIDERS
+from multipaxos.instruments.lab.story.story_run import StoryRun, Transition, setting_lines
+
+ANSWER_LETTERS = "abcdefgh"
+MULTI_SLOT_DIRECTIVES = {"show list", "show members"}
+"""A run with one of these points has more than one ticket."""
+
+
+class ExecutedFrame:
+    """
+    A frame that was played, with its run.
+
+    *past*, *events* and *offers* are the run's frames, events and moves at that point. *previous* is
+    the shot whose last scene it starts from. *branch_suffix* is its position within a wrong answer, and
+    empty in the main story. *futures* are the runs that continue from here; they determine which
+    messages in flight are shown.
+    """
+
+    def __init__(
+        self,
+        frame: Frame,
+        run: StoryRun,
+        previous: "ExecutedFrame | None",
+        *,
+        branch_suffix: str = "",
+    ) -> None:
+        """Play *frame* in *run*."""
+        self.frame = frame
+        self.run = run
+        self.previous = previous
+        self.branch_suffix = branch_suffix
+        self.transitions = run.run_frame(frame)
+        self.frames_so_far = tuple(run.frames)
+        self.event_count = run.event_count
+        self.menus = move_menus(run, self.transitions[-1].scene)
+        self.continuations = [run]
+
+
+@cache
+def load_chapter_json(number: int) -> Mapping[str, Any]:
+    """Return the chapter with this *number* as plain data. Raises StoryError."""
+    return chapter_to_json(_find_chapter(str(number)), chapters())
+
+
+def apply_reader_moves(
+    name: str, moves: Sequence[str], *, slider_position: int | None = None
+) -> Mapping[str, Any]:
+    """
+    Make the reader's *moves* in the frame *name*, with its slider at *slider_position*. Raises StoryError.
+
+    Return what the last of them leads to, as plain data.
+    """
+    executed = _execute_chapter(_find_chapter(name.partition(".")[0])).get(name)
+    if executed is None:
+        raise StoryError("the story has no frame of that name")
+    slider = SLIDERS.get("".join(executed.frame.directive_arguments("drag")))
+    if slider is None or slider_position is None:
+        run = executed.run.replay(executed.frames_so_far)
+    elif slider_position < len(slider.values):
+        run = slider.replay(executed.run, executed.frame, slider.values[slider_position])
+    else:
+        raise StoryError(f"the slider has {len(slider.values)} stops")
+    result = Playground(run, executed.frame).apply_moves(moves)
+    return result | {"script": _format_script(run, "By hand, from the story")}
+
+
+def _find_chapter(number: str) -> Chapter:
+    for chapter in chapters():
+        if str(chapter.number) == number:
+            return chapter
+    raise StoryError(f"there is no chapter of that number: the story has {len(chapters())}")
+
+
+def chapter_to_json(chapter: Chapter, story: Sequence[Chapter]) -> Mapping[str, Any]:
+    """Play *chapter* of the *story*, and return it as plain data. Raises StoryError."""
+    executed_frames, navigation = _execute_chapter(chapter), build_navigation(story)
+    names = {executed: name for name, executed in executed_frames.items()}
+    runs = list(dict.fromkeys(executed.run for executed in names))
+    frames = [
+        _frame_to_json(executed)
+        | _navigation_entry(navigation, executed, name, [*executed_frames])
+        | {"run": runs.index(executed.run), "since": executed.previous and names[executed.previous]}
+        | ({"rules": list(rule_index(story))} if executed.frame.view == "rules" else {})
+        for name, executed in executed_frames.items()
+    ]
+    return {
+        "number": chapter.number,
+        "title": chapter.title,
+        "frames": frames,
+        "contents": list(table_of_contents(story)),
+        "runs": [_format_script(run, chapter.title) + _cleanup_command(run) for run in runs],
+    }
+
+
+# -- the runs --------------------------------------------------------------------------------------
+
+
+@cache
+def _execute_chapter(chapter: Chapter) -> dict[str, ExecutedFrame]:
+    executed_frames, names, name = {}, frame_names(chapter), ""
+    for executed in (
+        executed for frames in chapter.runs for executed in _execute_run(chapter, frames)
+    ):
+        if not executed.branch_suffix:
+            name = next(names)[0]
+        executed_frames[name + executed.branch_suffix] = executed
+    return executed_frames
+
+
+def _execute_run(chapter: Chapter, frames: Sequence[Frame]) -> Iterator[ExecutedFrame]:
+    """Play one run of *chapter*, including its wrong answers."""
+    directives = {directive for frame in frames for directive in frame.directives}
+    run = StoryRun(
+        chapter.name,
+        setting_lines(frames[0]),
+        is_single_decree=not directives & MULTI_SLOT_DIRECTIVES,
+    )
+    newest: ExecutedFrame | None = None
+    for frame in frames:
+        newest = ExecutedFrame(frame, run, newest)
+        branches = list(_execute_wrong_answers(run, newest))
+        newest.continuations += [branch.run for branch in branches]
+        yield newest
+        yield from branches
+
+
+def _execute_wrong_answers(run: StoryRun, question_frame: ExecutedFrame) -> Iterator[ExecutedFrame]:
+    """Play out the wrong answers to the question at the frame *question_frame*."""
+    answers = question_frame.frame.question.answers if question_frame.frame.question else ()
+    for letter, answer in zip(ANSWER_LETTERS, answers, strict=False):
+        # An answer without commands needs no run of its own.
+        has_commands = any(frame.commands for frame in answer.frames)
+        branch_run = (
+            run.replay(run.frames, setting_lines(answer.frames[0])) if has_commands else run
+        )
+        newest = question_frame
+        for number, frame in enumerate(answer.frames, start=1):
+            newest = ExecutedFrame(frame, branch_run, newest, branch_suffix=f"{letter}{number}")
+            yield newest
+
+
+# -- plain data ------------------------------------------------------------------------------------
+
+
+def _navigation_entry(
+    navigation: Mapping[str, Any], executed: ExecutedFrame, name: str, names: Sequence[str]
+) -> dict[str, Any]:
+    """Return the name of *executed*, and its links: next, previous, and by answer."""
+    main_name = name.removesuffix(executed.branch_suffix)
+    entry = dict(navigation[main_name])
+    if executed.branch_suffix:
+        back, forward = (
+            f"{main_name}{executed.branch_suffix[0]}{int(executed.branch_suffix[1:]) + step}"
+            for step in (-1, 1)
+        )
+        back, forward = (target if target in names else main_name for target in (back, forward))
+        entry |= {"name": name, "formerly": [], "back": back, "next": forward}
+    elif executed.frame.question is not None:
+        entry["question"] = _question_to_json(executed.frame.question, name, entry["next"])
+    return entry
+
+
+def _question_to_json(question: Question, name: str, next_name: str) -> dict[str, Any]:
+    """Return *question* with the target of each answer, shortest answer first."""
+    answers: list[dict[str, Any]] = []
+    leads_to = next_name
+    for letter, answer in reversed([*zip(ANSWER_LETTERS, question.answers, strict=False)]):
+        leads_to = f"{name}{letter}1" if answer.frames else leads_to
+        is_right = answer is question.answers[-1]
+        answers.append({"words": answer.text, "to": leads_to, "right": is_right})
+    answers.sort(key=lambda answer: (len(answer["words"]), answer["words"]))
+    return {"words": question.text, "answers": answers}
+
+
+def _frame_to_json(executed: ExecutedFrame) -> dict[str, Any]:
+    frame = executed.frame
+    transitions = [
+        _keep_relevant_messages(transition, executed).to_json()
+        for transition in executed.transitions
+    ]
+    changes = [
+        transition
+        for before, transition in pairwise(transitions)
+        if transition != {"scene": before["scene"]}
+    ]
+    slider_name = "".join(frame.directive_arguments("drag"))
+    extras = {
+        "note": frame.note,
+        "code": [method_excerpt(name) for name in frame.directive_arguments("code")],
+        "dare": "".join(frame.directive_arguments("dare")),
+        "drag": slider_name,
+        "slider": _slider_to_json(executed, slider_name) if slider_name in SLIDERS else None,
+    }
+    return {
+        "words": frame.text,
+        "beats": [transitions[0], *changes],
+        "at": executed.event_count,
+        "offers": executed.menus,
+        "look": _display_options(frame),
+    } | {name: extra for name, extra in extras.items() if extra}
+
+
+def _display_options(frame: Frame) -> dict[str, Any]:
+    """Return how the page is to draw *frame*."""
+    groups = [directive.partition(": ") for directive in frame.directive_arguments("around")]
+    return {
+        "around": [members.split() for members, _, _ in groups],
+        "labels": [label for _, _, label in groups],
+        "lit": [
+            uid for directive in frame.directive_arguments("look") for uid in directive.split()[1:]
+        ],
+        "view": frame.view,
+        "isPlain": bool(frame.directive_arguments("plain")),
+        "hasClocks": "without clocks" not in frame.directives,
+        "hasStars": "without stars" not in frame.directives,
+    }
+
+
+def _slider_to_json(executed: ExecutedFrame, name: str) -> dict[str, Any]:
+    slider, positions = SLIDERS[name], []
+    for value in slider.values:
+        run = slider.replay(executed.run, executed.frame, value)
+        scene = run.observer.current_scene()
+        scene["under_way"] = []
+        positions.append(
+            {
+                "value": f"{value} {slider.unit}",
+                "words": slider.describe(run),
+                "beats": [{"scene": scene}],
+                "offers": move_menus(run, scene),
+                "script": _format_script(run, slider.label),
+            }
+        )
+    return {"label": slider.label, "stops": positions}
+
+
+def _format_script(run: StoryRun, title: str) -> str:
+    return "\n".join([f"# {title}", "", *run.script, ""])
+
+
+def _cleanup_command(run: StoryRun) -> str:
+    """Return the command that keeps the lab from drawing messages that the story never drew."""
+    return "" if run.frames[-1].directive_arguments("dare") else f"drop all{CLEANUP_MARKER}\n"
+
+
+def _keep_relevant_messages(transition: Transition, executed: ExecutedFrame) -> Transition:
+    """Leave only the messages in flight that the story is about; in a dare, that is any of them."""
+    is_challenge = executed.frame.directive_arguments("dare")
+    drawn = filter(is_drawn, transition.scene["under_way"])
+    in_flight = [
+        message
+        for message in drawn
+        if is_challenge or _is_relevant(message["id"], executed.continuations)
+    ]
+    return replace(transition, scene=transition.scene | {"under_way": in_flight})
+
+
+def _is_relevant(message_id: int, continuations: Sequence[StoryRun]) -> bool:
+    """Tell whether *message_id* arrives, or is lost by name, soon after it was sent."""
+    return any(
+        message_id in run.ended_in_frame
+        and run.ended_in_frame[message_id] <= run.sent_in_frame[message_id] + 2
+        for run in continuations
+    )

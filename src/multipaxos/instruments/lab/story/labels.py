@@ -1,0 +1,50 @@
+"""Links and messages of a trace, in the word or two that a picture has room for."""
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from multipaxos.trace.descriptions.values import describe_reconfiguration
+
+CUSTOMER_NAMES = ("x", "z", "y", "w")
+NAMED_CLIENT = "order"
+"""The client whose request ids are drawn."""
+
+
+def link_label(link: Any) -> str:
+    """Return what the plain *link* decides."""
+    match link:
+        case {"type": "Updates", "updates": [*updates]}:
+            return ", ".join(
+                command_label(update["command"], update["request_id"]) for update in updates
+            )
+        case {"type": "NewMaster", "uid": uid}:
+            return f"{uid} is master"
+        case _:
+            return "nothing"
+
+
+def command_label(command: Sequence[str], request_id: str) -> str:
+    """
+    Return what a customer wants with *command*: in the story, that is its last word.
+
+    If the chapter has named the *request_id*, its number follows: ``w#17``.
+    """
+    label = describe_reconfiguration(command) or ("read" if len(command) == 1 else command[-1])
+    label = re.sub(" is a member.*", " joins", label)
+    client, _, number = request_id.partition("/")
+    return f"{label}#{number}" if client == NAMED_CLIENT else label
+
+
+def message_labels(message: Mapping[str, Any]) -> dict[str, Any]:
+    """Return what the plain *message* says."""
+    labels: dict[str, Any] = {"kind": message["type"]}
+    if "proposal_id" in message:
+        labels["number"] = message["proposal_id"]
+    if message["type"] == "Promise" and message["accepted_value"] is not None:
+        labels["had"] = [message["accepted_id"], link_label(message["accepted_value"])]
+    if message["type"] == "Nack":
+        labels["promised"] = message["promised_id"]
+    if message.get("value") is not None:
+        labels["value"] = link_label(message["value"])
+    return labels

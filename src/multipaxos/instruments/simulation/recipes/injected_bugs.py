@@ -1,0 +1,317 @@
+"""
+Recipes that are wrong on purpose. Each shows that the checker finds its kind of mistake.
+
+The *recipes* are the client library's locks, elections, counters and the like. A *hold* is a
+granted lock or leadership, and its *token* is a fencing token.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any
+
+from typing_extensions import override
+
+from multipaxos.client.atomic.requests import Send
+from multipaxos.client.atomic.runner import CommitBatch
+from multipaxos.client.errors import ClientError, NotReachableError, UnknownOutcomeError
+from multipaxos.client.watching import Change
+from multipaxos.instruments.simulation.recipes import checker
+from multipaxos.instruments.simulation.recipes.transfers import SimulatedRunner
+from multipaxos.machines.state_machine import Command
+from multipaxos.recipes import (
+    AsyncConfiguration,
+    AsyncCounter,
+    AsyncElection,
+    AsyncLock,
+    AsyncSession,
+)
+from multipaxos.recipes.execution.calls import (
+    RecipeCall,
+    Reply,
+)
+from multipaxos.recipes.leasing.leases import HeldLease, LeaseSet
+from multipaxos.recipes.leasing.session_leases import SessionLeaseSet
+from multipaxos.recipes.leasing.wait_queue import Blocked, QueuedWaiter
+from multipaxos.recipes.locking.lock_handoff import HandoffWaiter
+
+
+class WaiterShortensLease(AsyncLock):
+    """The mistake: a waiter shortens the holder's lease to the length of the waiter's own lease."""
+
+    @override
+    async def _attempt(
+        self, call: RecipeCall, *arguments: Any, **options: Any
+    ) -> HeldLease | Blocked:
+        result = await super()._attempt(call, *arguments, **options)
+        if isinstance(result, Blocked) and self.key in result.observed_values:
+            milliseconds = str(round(1000 * self.leases.lease_seconds))
+            await call.execute("PEXPIRE", self.key, milliseconds, "LT")
+        return result
+
+
+class ObjectOwnsLock(AsyncLock):
+    """The mistake: while one task holds the lock, other tasks using the same object get it too."""
+
+    @override
+    async def __aenter__(self) -> int:
+        hold = next(reversed(self._owners), None)
+        if hold is not None and self.leases.is_held(hold):
+            return hold.token
+        return await super().__aenter__()
+
+
+class EndlessLease(AsyncLock):
+    """
+    The mistake: the lock's key never expires.
+
+    So if the holder dies, the lock stays taken, and callers with a short timeout never get it.
+    """
+
+    @override
+    async def _attempt(
+        self, call: RecipeCall, *arguments: Any, **options: Any
+    ) -> HeldLease | Blocked:
+        result = await super()._attempt(call, *arguments, **options)
+        if isinstance(result, HeldLease):
+            await call.execute("PERSIST", self.key)
+        return result
+
+
+class KeyLeftAfterRelease(AsyncLock):
+    """The mistake: releasing the lock leaves its key behind, with the last fencing token in it."""
+
+    @override
+    async def _release_lease(self, lease: HeldLease, call: RecipeCall) -> bool:
+        self._handoff.has_legacy_record = True
+        return await super()._release_lease(lease, call)
+
+
+class CountedTokens(KeyLeftAfterRelease):
+    """
+    The mistake: fencing tokens come from a counter that is stored in the lock's key.
+
+    So FLUSHDB or a restore from a backup makes the tokens go backwards.
+    """
+
+    class CountingLeases(LeaseSet):
+        """
+        Makes each fencing token by adding one to the previous token.
+
+        The correct class uses the number of the replicated log entry that grants the lock.
+        """
+
+        @override
+        async def acquire(
+            self, lease: HeldLease, *arguments: Any, previous_token: int = 0, **options: Any
+        ) -> Reply | None:
+            reply = await super().acquire(lease, *arguments, **options)
+            lease.token = previous_token + 1
+            return reply
+
+    leases_type = CountingLeases
+
+
+class PeriodNotRecorded(AsyncLock):
+    """
+    The mistake: ``run_once`` takes the lock, but does not record that the job ran in this period.
+
+    After a quick job has released the lock, another host runs the job again in the same period.
+    """
+
+    @override
+    async def _acquire_job_lock(
+        self, job: object, _: Any, timeout_seconds: Any
+    ) -> HeldLease | None:
+        return await super()._acquire_job_lock(job, None, timeout_seconds)
+
+
+class PeriodMarkedBeforeLock(AsyncLock):
+    """
+    The mistake: ``run_once`` marks the period as done first, and only then waits for the lock.
+
+    If the caller fails in between, nobody runs the job in that period.
+    """
+
+    @override
+    async def _acquire_job_lock(
+        self, job: object, period: Any, timeout_seconds: Any
+    ) -> HeldLease | None:
+        text = self.leases.new_lease(period.key, auto_renews=False, on_lost=None).value
+        with self._new_call() as call:
+            _, is_first = await call.execute("SET", period.key, text, "NX", "EX", "240")
+        hold = await super()._acquire_job_lock(job, None, timeout_seconds) if is_first else None
+        if is_first and hold is None:
+            period.warn("is skipped")
+        return hold
+
+
+class WaiterGivesUpEarly(AsyncLock):
+    """
+    The mistake: a caller stops waiting for the lock as soon as one request gets no reply.
+
+    The caller should retry until its timeout.
+    """
+
+    @override
+    async def _attempt(
+        self, call: RecipeCall, *arguments: Any, **options: Any
+    ) -> HeldLease | Blocked:
+        try:
+            return await super()._attempt(call, *arguments, **options)
+        except UnknownOutcomeError as error:
+            raise ClientError(str(error)) from error
+
+
+class SilentLoss(AsyncLock):
+    """The mistake: *on_lost* is never called, so a holder is not told when it loses the lock."""
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        """Drop the callback."""
+        super().__init__(*arguments, **{**options, "on_lost": lambda _: None})
+
+
+class NoWaitQueue(AsyncLock):
+    """The mistake: each waiter joins a queue of its own, so all of them race for the lock."""
+
+    @override
+    async def _wait_in_queue(self, call: RecipeCall) -> HeldLease | None:
+        return await QueuedWaiter(self.leases, self.runner.new_id(), self._attempt, call).wait()
+
+
+class LeaseCountedFromWakeup(AsyncLock):
+    """
+    The mistake: a waiter counts its lease from the moment it learns that it has the lock.
+
+    It should count from when it sent its request, because the lease may have begun that early.
+    """
+
+    class LeaseRestartingQueue(HandoffWaiter):
+        """Restarts the lease on the local clock, without asking the servers."""
+
+        @override
+        async def _accept_handoff(self, lease: HeldLease, link: int) -> HeldLease | Blocked:
+            lease.valid_until = self._leases.now() + self._leases.validity_seconds
+            return await super()._accept_handoff(lease, link)
+
+    @override
+    async def _wait_in_queue(self, call: RecipeCall) -> HeldLease | None:
+        return await self.LeaseRestartingQueue(self._handoff, self._attempt, call).wait()
+
+
+class IgnoresLeaseKeyExpiry(AsyncSession):
+    """
+    The mistake: a session believes that it still holds its locks after their keys are gone.
+
+    A session with many locks ties their keys to one *anchor* key, and renews only the anchor. When
+    the anchor expires, the servers delete all the tied keys. This session fails to notice that.
+    """
+
+    class ForgetfulLeases(SessionLeaseSet):
+        """Ties the locks' keys to one shared key (the anchor), but then forgets the anchor."""
+
+        @override
+        async def _attach(self, leases: Sequence[HeldLease], call: RecipeCall) -> None:
+            await super()._attach(leases, call)
+            for hold in self._attached:
+                hold.session_lease = None
+
+    leases_type = ForgetfulLeases
+
+
+class FlushedLock(AsyncLock):
+    """The mistake: FLUSHDB, which spares held locks, does not recognize this one as a lock."""
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        """Draw ids that are not hexadecimal, so that the key's value does not look like a lock."""
+        super().__init__(*arguments, **options)
+        self.runner.new_id = lambda: f"x{self.runner.rng.getrandbits(48)}"
+
+
+class PollWithoutRenewal(AsyncElection):
+    """The mistake: a leader's next ``campaign`` succeeds without renewing the leader's lease."""
+
+    @override
+    async def _renew_lease(self, lease: HeldLease, call: RecipeCall) -> None:
+        pass
+
+
+class ZeroOnTimeout(AsyncCounter):
+    """The mistake: when a read gets no reply, the counter returns 0 instead of raising an error."""
+
+    @override
+    async def read(self) -> int:
+        try:
+            return await super().read()
+        except UnknownOutcomeError:
+            return 0
+
+
+class IgnoresChangeInSameLink(AsyncConfiguration):
+    """
+    The mistake: a cached configuration ignores a change that shares a log entry with its own read.
+
+    One entry of the replicated log can hold several commands. If the change came after the read
+    within that entry, the read did not see it, and the cache stays out of date.
+    """
+
+    @override
+    def _is_already_loaded(self, change: Change) -> bool:
+        return change.link <= self._read_link_by_key.get(change.key, 0)
+
+
+class UncheckedAbsence(SimulatedRunner):
+    """The mistake: a commit does not require the keys that were missing to be missing still."""
+
+    @override
+    async def _commit(self, batch: CommitBatch, reservations: set[str], send: Send) -> bool:
+        seen: Any = {key: text for key, text in batch.read_set.items() if text is not None}
+        return await super()._commit(replace(batch, read_set=seen), reservations, send)
+
+
+class RerunAfterTimeout(SimulatedRunner):
+    """The mistake: a commit that gets no answer counts as not made."""
+
+    @override
+    async def _send(self, deadline: float, command: Command) -> Any:
+        try:
+            return await super()._send(min(deadline, self._now() + 0.2), command)
+        except UnknownOutcomeError as error:
+            raise NotReachableError(str(error)) from error
+
+
+@dataclass(frozen=True)
+class RecipeBug:
+    """
+    A deliberate mistake in a recipe.
+
+    *faulty_class* is the faulty class, *workload* names the workload that uses it, and *violates* names the
+    promise that the checker must report as broken.
+    """
+
+    faulty_class: type
+    workload: str
+    violates: str
+
+
+RECIPE_BUGS: Mapping[str, RecipeBug] = {
+    "waiters-lease": RecipeBug(WaiterShortensLease, "lock", checker.EXCLUSION),
+    "object-owns-lock": RecipeBug(ObjectOwnsLock, "lock", checker.EXCLUSION),
+    "endless-lease": RecipeBug(EndlessLease, "cron", checker.HAND_OVER),
+    "lasting-record": RecipeBug(KeyLeftAfterRelease, "cron", checker.NO_LEFTOVERS),
+    "no-period": RecipeBug(PeriodNotRecorded, "once", checker.EXCLUSION),
+    "period-first": RecipeBug(PeriodMarkedBeforeLock, "once", checker.EVERY_PERIOD),
+    "counted-tokens": RecipeBug(CountedTokens, "lock", checker.GROWING_TOKENS),
+    "impatient-standby": RecipeBug(WaiterGivesUpEarly, "lock", checker.TIMELY_RETURN),
+    "silent-loss": RecipeBug(SilentLoss, "lock", checker.EXCLUSION),
+    "no-line": RecipeBug(NoWaitQueue, "lock", checker.FAIRNESS),
+    "lease-from-ring": RecipeBug(LeaseCountedFromWakeup, "rush", checker.GROWING_TOKENS),
+    "flushed-lock": RecipeBug(FlushedLock, "lock", checker.EXCLUSION),
+    "forgotten-anchor": RecipeBug(IgnoresLeaseKeyExpiry, "hoard", checker.EXCLUSION),
+    "poll-without-renewal": RecipeBug(PollWithoutRenewal, "election", checker.EXCLUSION),
+    "invented-answer": RecipeBug(ZeroOnTimeout, "counter", checker.CORRECT_DATA),
+    "read-covers-its-link": RecipeBug(
+        IgnoresChangeInSameLink, "configuration", checker.CORRECT_DATA
+    ),
+    "unchecked-absence": RecipeBug(UncheckedAbsence, "transfers", checker.ATOMICITY),
+    "rerun-after-silence": RecipeBug(RerunAfterTimeout, "transfers", checker.ATOMICITY),
+}

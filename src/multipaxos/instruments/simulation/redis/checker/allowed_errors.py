@@ -1,0 +1,122 @@
+"""
+The errors that simulated clients may get although a single Redis would give none.
+
+An error that this module does not excuse, and that Redis would not give, violates the invariant I18
+in docs/reference/invariants.md. A *run* is one simulation, and a *call* is one command or one
+transaction that a client has sent.
+"""
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Any
+
+from multipaxos.chain.links import FORGOTTEN, NOT_PROPOSED, RequestID
+from multipaxos.instruments.simulation.redis.record import RecordedCall, RecordedConnection
+from multipaxos.instruments.simulation.workloads.redis.client_operations import (
+    PROPOSE,
+    WATCH_CHANGES,
+)
+from multipaxos.machines.state_machine import Command
+
+FAULT_ERRORS = ("CLUSTERDOWN", "UNKNOWN", "REFUSED busy")
+"""The prefixes of the errors that a fault may cause."""
+SCRIPT_ERRORS = ("NOSCRIPT", "REFUSED other clients kept changing the script's keys")
+"""
+The prefixes of the errors that any script may get, even in a run without faults.
+
+A server may not know the script's digest, or other clients may keep changing a slow script's keys.
+"""
+UPGRADE_ERRORS = ("upgrade", "unknown command", "DB index")
+"""Substrings of the errors for a feature that a cluster lacks until its upgrade is finished."""
+
+
+@dataclass(kw_only=True)
+class AllowedErrors:
+    """The facts about a run, such as faults and lowered limits, that can explain errors."""
+
+    has_faults: bool = False
+    """Whether the run has faults. Clients that connect directly to a server may notice them."""
+    has_snapshots: bool = False
+    """Whether a server may have caught up by copying all data, which skips published messages."""
+    short_timeout_proxy: str | None = None
+    """The name of the proxy whose timeout is so short that its clients may see faults, if any."""
+    retrying_proxies: set[str] = field(default_factory=set)
+    """The proxies that have sent requests to a second server, as when the first master appears."""
+    may_drop_connections: bool = False
+    """Whether the run has set a limit so low that any connection may be closed for exceeding it."""
+    limit_errors: list[str] = field(default_factory=list)
+    """Substrings of the errors that the run's lowered limits may cause."""
+    forgets_scripts: bool = False
+    """Whether a running server may forget a script, because of SCRIPT FLUSH or a small cache."""
+    began_on_old_version: bool = False
+    """Whether the cluster started the run with an older version of the command set."""
+    forgotten_requests: set[RequestID] = field(default_factory=set)
+    """The requests for which a server has answered that it no longer knows the result."""
+    forgotten_commands: set[Command] = field(default_factory=set)
+    """The commands of the :attr:`forgotten_requests`."""
+
+    def find_allowed_error(self, call: RecordedCall) -> str | None:
+        """Return an error in the replies to *call* that has an excuse; None if there is none."""
+        is_exposed_to_faults = self._is_exposed_to_faults(call.connection)
+        substrings = (*self.limit_errors, *(UPGRADE_ERRORS if self.began_on_old_version else ()))
+        # NOPERM is excused only for SELECT, subscriptions and MULTIPAXOS WATCH. For any other
+        # command, the model of a single Redis (``ReferenceModel``) predicts whether it is permitted.
+        arguments = call.requests[0]
+        is_unpredicted = (
+            arguments[0].endswith((b"SELECT", b"SUBSCRIBE")) or arguments[:2] == WATCH_CHANGES
+        )
+        may_lack_permission = is_unpredicted and call.connection.route.user == "limited"
+        # Excuse a syntax error in a transaction if the cluster began with an older version of the
+        # command set. That version refuses the whole transaction if one command uses newer syntax.
+        may_be_too_new = self.began_on_old_version and call.is_transaction
+        for error in _errors_in(call.replies):
+            if FORGOTTEN.reason in error and not self._may_be_forgotten(call, error):
+                continue
+            if (
+                error.startswith(SCRIPT_ERRORS)
+                or (may_lack_permission and error.startswith("NOPERM"))
+                or (is_exposed_to_faults and error.startswith(FAULT_ERRORS))
+                or (may_be_too_new and error.startswith("ERR syntax"))
+                or any(substring in error for substring in substrings)
+            ):
+                return error
+        return None
+
+    def has_fault_error(self, call: RecordedCall) -> bool:
+        """Tell whether *call* has an error that only a fault explains."""
+        return any(error.startswith(FAULT_ERRORS) for error in _errors_in(call.replies))
+
+    def may_be_dropped(self, connection: RecordedConnection) -> bool:
+        """Tell whether the server or proxy had a valid reason to close *connection*."""
+        is_subscriber = any(call.requests[0][0].endswith(b"SUBSCRIBE") for call in connection.calls)
+        has_gap = is_subscriber and (self.has_faults or self.has_snapshots)
+        return (
+            self.may_drop_connections
+            or has_gap
+            or self._is_exposed_to_faults(connection)
+            or self.began_on_old_version
+        )
+
+    def _may_be_forgotten(self, call: RecordedCall, error: str) -> bool:
+        """Tell whether that *error* has a cause. A server that sees each link forgets nothing."""
+        # A server may get a request that is old already: from a client of MULTIPAXOS PROPOSE, which
+        # says since when it has asked, or from a proxy that has first asked another server.
+        may_be_proxy_retry = call.connection.route.endpoint in self.retrying_proxies
+        may_be_old = may_be_proxy_retry or call.requests[0][:2] == PROPOSE
+        is_old = may_be_old and NOT_PROPOSED.reason in error
+        return is_old or self.has_faults or self.has_snapshots
+
+    def _is_exposed_to_faults(self, connection: RecordedConnection) -> bool:
+        route = connection.route
+        return self.has_faults and (
+            not route.is_proxied or route.endpoint == self.short_timeout_proxy
+        )
+
+
+def _errors_in(replies: list[Any]) -> Iterator[str]:
+    """Yield the errors in *replies*. Inside arrays, yield only UNKNOWN (a lost result)."""
+    for reply in replies:
+        if isinstance(reply, Exception):
+            yield str(reply)
+        elif isinstance(reply, list):
+            yield from (error for error in _errors_in(reply) if error.startswith("UNKNOWN"))

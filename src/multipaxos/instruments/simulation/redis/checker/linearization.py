@@ -1,0 +1,512 @@
+"""
+Checks linearizability by finding the point at which each client's call took effect.
+
+A *call* is one command or one transaction that a client has sent. The *history* is the series of
+states that a single copy of the data goes through when it replays the replicated log. Each state is
+a *place*, and a *step* leads from one place to the next.
+
+The search for a place for each call follows these rules:
+
+- A call that writes must be placed where the next writes in the history are exactly that call's
+  writes. Each write in the history belongs to exactly one call.
+- A call that only reads may be at any place where the copy gives the same reply.
+- A call comes after all calls that were answered before it began, and after the earlier calls of
+  its own connection. It comes before the links that were committed after its reply.
+- A call also comes after the links that any server had learned when the call began. That server
+  could have told a client about them, so it does not matter whether it really has.
+- A call is *indeterminate* if it got no reply, or the error UNKNOWN. It may take effect at any time
+  after it began, or never.
+
+The search walks through the history once. It places each read as early as possible, because that
+never hinders another call. So the only choice arises when a write could belong to any of several
+equal calls. The search then follows all of those possibilities side by side.
+
+This checks the invariants I9, I11 and I15 in docs/reference/invariants.md.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from functools import cache
+from itertools import takewhile
+from math import inf
+from typing import NamedTuple, TypeVar
+
+from multipaxos.chain.links import RequestID
+from multipaxos.instruments.invariants.formatting import format_command
+from multipaxos.instruments.invariants.names import APPLIED_ONCE, LINEARIZABLE, ONE_TAKER
+from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.simulation.redis.checker import watches
+from multipaxos.instruments.simulation.redis.checker.formatting import (
+    describe_outcome,
+    format_call,
+    format_last_reply,
+)
+from multipaxos.instruments.simulation.redis.checker.history import History, Transition
+from multipaxos.instruments.simulation.redis.checker.reference_model import (
+    Prediction,
+    ReferenceModel,
+    reply_matches,
+)
+from multipaxos.instruments.simulation.redis.record import RecordedCall
+from multipaxos.instruments.simulation.workloads.redis.command_generator import RawCommand
+from multipaxos.instruments.simulation.workloads.redis.scripts import IF_STRING, embedded_commands
+from multipaxos.machines.commands.waits import (
+    BLOCKING_COMMANDS,
+    last_id_queries,
+    push_back_command,
+    resolve_last_ids,
+)
+from multipaxos.machines.keyed_machine import COMMANDS
+from multipaxos.machines.keyspace.databases import split_database
+from multipaxos.machines.pipelines import supports_watches
+from multipaxos.machines.state_machine import EXPIRED, Command, Failure
+from multipaxos.machines.texts import bytes_of
+from multipaxos.machines.versions.definitions import with_durations, without_size_limits
+
+T = TypeVar("T")
+
+CANDIDATES_MAX = 200
+"""
+The maximum number of partial solutions (candidates) that the search follows at one place.
+
+If there are more, the search keeps the most promising ones.
+"""
+_ALWAYS_WRITING = {
+    name.encode()
+    for name, declared in COMMANDS.items()
+    if not (declared.is_read or name in (*BLOCKING_COMMANDS, EXPIRED))
+}
+"""The commands that appear as a write in the history whenever they succeed."""
+_END_SENTINEL = Transition(link=2**63)
+"""
+A dummy step after the last state of the history.
+
+Its log index is so high that every reply came before it. So a call that has no place by this step
+counts as overdue.
+"""
+
+
+class UndeliveredPop(NamedTuple):
+    """A blocking pop that took an element, although its client never got that reply."""
+
+    call: RecordedCall
+    """The call that asked for the pop, or another call with the same command."""
+    request: RequestID
+    undo: Command
+    """The write that would put the element back."""
+
+
+class Candidate(NamedTuple):
+    """A partial solution of the search. It records which calls and writes are still unmatched."""
+
+    started_count: int = 0
+    """How many calls the search has considered so far. It takes them in order of starting time."""
+    pending: tuple[RecordedCall, ...] = ()
+    """Of the calls considered so far, those that got a definite reply and still need a place."""
+    indeterminate: tuple[RecordedCall, ...] = ()
+    """Of the calls considered so far, those with an unknown outcome that have no place yet."""
+    undelivered: tuple[UndeliveredPop, ...] = ()
+    """The blocking pops that took an element which no client got and nobody has put back yet."""
+
+
+class LinearizationSearch:
+    """
+    The search for the places of calls in a history.
+
+    Places are numbered from 0. In all methods, the parameter *at* is the number of a place.
+    """
+
+    def __init__(
+        self,
+        history: History,
+        model: ReferenceModel,
+        answered: Sequence[RecordedCall],
+        indeterminate: Sequence[RecordedCall],
+    ) -> None:
+        """
+        Prepare the search.
+
+        Every call in *answered* must get a place. The calls in *indeterminate* have an unknown
+        outcome, so they may stay without one.
+        """
+        self._history, self._model, self._indeterminate = history, model, {*indeterminate}
+        self._calls = sorted([*answered, *indeterminate], key=lambda call: call.called)
+        self._writing_calls = {
+            call for call in answered if _has_written(call.requests, call.replies[-1])
+        }
+        """
+        The calls whose replies prove that they wrote something.
+
+        To save time, the search tries to place such a call only just before a write whose command
+        name occurs in the call.
+        """
+        self._earliest_index: dict[RecordedCall, int] = {}
+        """Maps each call to the number of the earliest place at which it could have run."""
+        self.is_exhaustive = True
+        """Whether the search has followed all candidates. If not, its failure proves nothing."""
+        self._end_index: Callable[[RecordedCall, int], int | None] = cache(self._find_end_index)
+
+    def linearize(self) -> list[Candidate]:
+        """Return the ways to place all calls. Raises InvariantViolation if there is none."""
+        # A transaction advances a partial solution (a candidate) by several places at once. So
+        # ``waiting`` maps the number of each place to the candidates that have reached it. They
+        # wait there until the loop gets to that place.
+        candidates_by_index: dict[int, dict[Candidate, None]] = defaultdict(
+            dict, {0: {Candidate(): None}}
+        )
+        end = len(self._history.transitions) + 1
+        for index in range(end):
+            candidates = [
+                *dict.fromkeys(
+                    self._linearize_reads(arrived, index)
+                    for arrived in candidates_by_index.pop(index, ())
+                )
+            ]
+            if len(candidates) > CANDIDATES_MAX:
+                candidates, self.is_exhaustive = (
+                    sorted(candidates, key=_candidate_priority)[:CANDIDATES_MAX],
+                    False,
+                )
+            for candidate in candidates:
+                for next_index, successor in self._successors(candidate, index):
+                    candidates_by_index[next_index][successor] = None
+            if candidates and not candidates_by_index:
+                raise self._violation(candidates[0], index)
+        return [*candidates_by_index[end]]
+
+    # -- from one place to the next ----------------------------------------------------------------
+
+    def _linearize_reads(self, candidate: Candidate, index: int) -> Candidate:
+        """
+        Place every call that can run at place number *index* without writing anything.
+
+        Return a copy of the partial solution *candidate* in which those calls are placed.
+        """
+        while True:
+            candidate = self._with_new_calls(candidate, index)
+            ready = _first_of_each_connection(candidate.pending)
+            linearized = [call for call in ready if self._end_index(call, index) == index]
+            if not linearized:
+                return candidate
+            remaining = tuple(call for call in candidate.pending if call not in linearized)
+            candidate = candidate._replace(pending=remaining)
+
+    def _with_new_calls(self, candidate: Candidate, index: int) -> Candidate:
+        """
+        Return a copy of *candidate* that also includes the calls that could take effect next.
+
+        A call could be next if it began before any of the still unplaced calls was answered.
+        """
+        pending, indeterminate = [*candidate.pending], [*candidate.indeterminate]
+        started_count, first_reply = (
+            candidate.started_count,
+            min(map(_returned_at, pending), default=inf),
+        )
+        while (
+            started_count < len(self._calls)
+            and self._calls[started_count].called.sequence < first_reply
+        ):
+            call = self._calls[started_count]
+            started_count += 1
+            self._earliest_index.setdefault(call, index)
+            if call in self._indeterminate:
+                indeterminate.append(call)
+            else:
+                pending.append(call)
+                first_reply = min(first_reply, _returned_at(call))
+        return Candidate(started_count, tuple(pending), tuple(indeterminate), candidate.undelivered)
+
+    def _successors(self, candidate: Candidate, index: int) -> Iterator[tuple[int, Candidate]]:
+        """
+        Yield each way for *candidate* to take the step that leaves place number *index*.
+
+        Each way is a pair: the number of the place that it reaches, and the updated candidate.
+        """
+        transition = self._transition_at(index)
+        if _overdue_call(candidate, transition):
+            return
+        if not transition.requires_client_call:
+            yield index + 1, candidate
+        if not transition.command:
+            return
+        for call in _first_of_each_connection(candidate.pending):
+            if end := self._end_index(call, index):
+                yield end, candidate._replace(pending=_without(candidate.pending, call))
+        yield from self._indeterminate_successors(candidate, index)
+        for pop in candidate.undelivered:
+            if pop.undo == transition.command:
+                yield (
+                    index + 1,
+                    candidate._replace(undelivered=_without(candidate.undelivered, pop)),
+                )
+
+    def _indeterminate_successors(
+        self, candidate: Candidate, index: int
+    ) -> Iterator[tuple[int, Candidate]]:
+        """
+        Yield each way to attribute the next write to a call whose outcome is unknown.
+
+        Each way is a pair: the number of the place that it reaches, and the updated *candidate*.
+        """
+        transition = self._transition_at(index)
+        # Identical calls with unknown outcomes are interchangeable, so only the oldest is tried.
+        possible = [
+            call
+            for call in reversed(candidate.indeterminate)
+            if _contains_command(call, transition)
+        ]
+        for call in {
+            _equivalence_key(possible_call): possible_call for possible_call in possible
+        }.values():
+            end = self._end_index(call, index)
+            if end is None or end == index:
+                continue
+            successor = candidate._replace(indeterminate=_without(candidate.indeterminate, call))
+            undo = self._model.blocking_wait(call) and push_back_command(
+                transition.command, transition.result
+            )
+            if undo and transition.request:
+                pop = UndeliveredPop(call, transition.request, undo)
+                successor = successor._replace(undelivered=(*candidate.undelivered, pop))
+            yield end, successor
+
+    def _transition_at(self, index: int) -> Transition:
+        steps = self._history.transitions
+        return steps[index] if index < len(steps) else _END_SENTINEL
+
+    # -- one call at one place ---------------------------------------------------------------------
+
+    def _find_end_index(self, call: RecordedCall, index: int) -> int | None:
+        """
+        Check whether *call* could have run at place number *index*.
+
+        If so, return the number of the place after the call's writes. Otherwise return None.
+        """
+        if call in self._writing_calls and not _contains_command(call, self._transition_at(index)):
+            return None
+        if self._transition_at(index).link < call.called.learned_links:
+            return None
+        watch = watches.watch_before(call)
+        if watch and watches.is_aborted(call):
+            since = self._earliest_index[watch]
+            return (
+                index
+                if watches.is_watched_key_written(watch, self._history, since, index)
+                else None
+            )
+        for outcome in self._outcomes(call, index):
+            if call in self._indeterminate or reply_matches(call.replies, outcome.replies):
+                end = self._match_writes(call, index, outcome.writes)
+                if end is not None and not (watch and self._violates_watch(watch, call, index)):
+                    return end
+        return None
+
+    def _outcomes(self, call: RecordedCall, index: int) -> Iterator[Prediction]:
+        """Yield the replies and writes that *call* could produce if it ran at place number *index*."""
+        point = self._history.points[index]
+        if variants := self._xread_variants(call, index):
+            for arguments in variants:
+                yield from self._model.predict(call, point, arguments)
+            return
+        yield from self._model.predict(call, point)
+        first = self._history.points[self._earliest_index[call]].machine
+        if first.version < point.machine.version:
+            # Under an earlier version of the state machine, a script runs before its log entry is
+            # committed. The cluster may be upgraded between those two moments, so also try the
+            # version that the cluster had when the call began.
+            older = point._replace(machine=first.at(point.machine.time))
+            yield from self._model.predict(call, older)
+        if self._model.blocking_wait(call):
+            # A blocking command need not reach the state machine until there is data. So a cluster
+            # whose version lacks the command's syntax may let it time out instead of refusing it.
+            # To allow for that, also try the newest version, for outcomes that write nothing.
+            upgraded = self._model.predict(call, self._history.upgraded(point))
+            yield from (outcome for outcome in upgraded if not outcome.writes)
+
+    def _xread_variants(self, call: RecordedCall, index: int) -> list[RawCommand]:
+        """
+        Return the commands that *call* may stand for, if it is a blocking XREAD with the id ``$``.
+
+        ``$`` stands for the last id of the stream at some moment between the start of the call and
+        place number *index*. There is one command for each such id. Any other call gives an empty
+        list.
+        """
+        if not self._model.blocking_wait(call):
+            return []
+        command = self._model.parse(call.requests[0], call.connection.route.database)
+        if isinstance(command, Failure) or not (reads := last_id_queries(command)):
+            return []
+        variants = (
+            resolve_last_ids(command, [point.execute(read)[1] for read in reads])
+            for point in self._history.points[self._earliest_index[call] : index + 1]
+        )
+        return [
+            tuple(map(bytes_of, split_database(variant)[0])) for variant in dict.fromkeys(variants)
+        ]
+
+    def _match_writes(
+        self, call: RecordedCall, index: int, writes: Sequence[Command]
+    ) -> int | None:
+        """
+        Match the expected *writes* of *call* with the history, starting at place number *index*.
+
+        Return the number of the place after the last write. Return None if the history has other
+        writes there, if the writes belong to several requests, or if they were committed before the
+        call began.
+        """
+        first, end = self._transition_at(index), index
+        if writes and first.link < call.called.committed_links:
+            # The log entry with the first write was committed before the call began, so the write
+            # cannot belong to this call.
+            return None
+        for write in writes:
+            while (
+                transition := self._transition_at(end)
+            ).request and not transition.requires_client_call:
+                end += 1
+            if transition.request != first.request or transition.command not in _logged_forms(
+                write
+            ):
+                return None
+            end += 1
+        return end
+
+    def _violates_watch(self, watch: RecordedCall, call: RecordedCall, index: int) -> bool:
+        """
+        Tell whether the transaction *call* ran although its *watch* should have aborted it.
+
+        It should have been aborted if a watched key was written between the reply to WATCH and
+        place number *index*.
+        """
+        history = self._history
+        assert watch.returned is not None, "it has a reply"
+        # Skip this check under earlier versions of the state machine. Their WATCH compares values,
+        # so it is allowed to miss a write that was undone later.
+        is_exact = supports_watches(history.points[self._earliest_index[watch]].machine)
+        has_run = call in self._indeterminate or isinstance(call.replies[-1], list)
+        since = history.index_after_links(watch.returned.committed_links)
+        return is_exact and has_run and watches.is_watched_key_written(watch, history, since, index)
+
+    # -- explaining a failure ----------------------------------------------------------------------
+
+    def _violation(self, candidate: Candidate, index: int) -> InvariantViolation:
+        """Return a violation that explains why *candidate* cannot get past place number *index*."""
+        transition = self._transition_at(index)
+        call = _overdue_call(candidate, transition) or self._likely_caller(candidate, index)
+        if call is None:
+            problem = f"{transition.request} applies {format_command(transition.command)}"
+            reason = "which no client has asked for, or not this often"
+            earlier = (
+                previous
+                for previous in map(self._transition_at, range(index))
+                if previous.command == transition.command
+            )
+            if links := [previous.link for previous in earlier]:
+                reason += f": link {links[-1]} has applied it too"
+            return InvariantViolation(APPLIED_ONCE, transition.link, f"{problem}, {reason}")
+        has_data = isinstance(call.replies[-1], list | bytes)
+        is_pop = has_data and self._model.blocking_wait(call) and call.requests[0][0] != b"XREAD"
+        link = self._transition_at(index - 1).link if index else None
+        problem = f"{describe_outcome(call)}, but {self._explain_mismatch(call, index)}"
+        calls = [involved.name for involved in (call, watches.watch_before(call)) if involved]
+        return InvariantViolation(ONE_TAKER if is_pop else LINEARIZABLE, link, problem, calls=calls)
+
+    def _likely_caller(self, candidate: Candidate, index: int) -> RecordedCall | None:
+        """Return an unplaced call whose first write would be the next step, if there is one."""
+        transition = self._transition_at(index)
+        for call in candidate.pending:
+            first_writes = (outcome.writes[:1] for outcome in self._outcomes(call, index))
+            if [
+                transition.command
+            ] in first_writes and transition.link >= call.called.committed_links:
+                return call
+        return None
+
+    def _explain_mismatch(self, call: RecordedCall, index: int) -> str:
+        """Say why *call* does not fit place number *index*."""
+        watch = watches.watch_before(call)
+        if watch and watches.is_aborted(call):
+            return f"nothing was written to the keys of its {format_call(watch)}"
+        if watch and self._violates_watch(watch, call, index):
+            change = watches.describe_first_change(watch, self._history, index)
+            return f"{change} after its {format_call(watch)}"
+        outcome = next(self._outcomes(call, index))
+        if not reply_matches(call.replies, outcome.replies):
+            return f"a single copy would give {format_last_reply(outcome.replies)}"
+        if self._transition_at(index).link < call.called.learned_links:
+            return "only without a link that a server had learned before the call began"
+        if not outcome.writes:
+            return "only at a moment when an earlier call of its client had not ended"
+        return f"the links lack its {' and '.join(map(format_command, outcome.writes))}"
+
+
+def _logged_forms(write: Command) -> Iterator[Command]:
+    """
+    Yield the forms in which the log may hold *write*.
+
+    While a server does not know the cluster's state machine version, it uses a form that every
+    version understands. That form has no limit on the size of values, and no absolute expiry time.
+    """
+    yield write
+    yield with_durations(write)
+    yield with_durations(without_size_limits(write))
+
+
+def _overdue_call(candidate: Candidate, transition: Transition) -> RecordedCall | None:
+    """Return an unplaced call that was answered before *transition* was committed; None if none was."""
+    late = [
+        call
+        for call in candidate.pending
+        if call.returned and call.returned.committed_links <= transition.link
+    ]
+    return min(late, key=_returned_at, default=None)
+
+
+def _candidate_priority(candidate: Candidate) -> list[float]:
+    """Return a sort key that puts first the candidates whose unplaced calls were answered last."""
+    return [-order for order in sorted(map(_returned_at, candidate.pending))]
+
+
+def _first_of_each_connection(calls: Sequence[RecordedCall]) -> list[RecordedCall]:
+    return [*{call.connection: call for call in reversed(calls)}.values()]
+
+
+def _contains_command(call: RecordedCall, transition: Transition) -> bool:
+    """Tell whether the name of the command in *transition* is among the words of *call*."""
+    names = {name.encode() for name in transition.command[:1]}
+    if b"PEXPIRE" in names:
+        # A server may have rewritten either of these commands as PEXPIRE (see ``with_durations``).
+        names |= {b"EXPIREAT", b"PEXPIREAT"}
+    return any(not names.isdisjoint(arguments) for arguments in call.requests)
+
+
+def _has_written(requests: Sequence[RawCommand], reply: object) -> bool:
+    """Tell whether the *reply* to a command, a transaction or a script proves that it wrote."""
+    arguments = requests[0]
+    if len(requests) > 1:
+        parts = requests[1:-1]
+    elif arguments[0].startswith(b"EVAL"):
+        # Look only at the script's commands before its first conditional command. That command may
+        # have been skipped, so from there on the replies may not line up with the commands.
+        parts = [*takewhile(lambda command: command[0] != IF_STRING, embedded_commands(arguments))]
+    else:
+        return arguments[0] in _ALWAYS_WRITING and not isinstance(reply, Exception)
+    replies = reply if isinstance(reply, list) else ()
+    return any(
+        _has_written([part], part_reply) for part, part_reply in zip(parts, replies, strict=False)
+    )
+
+
+def _equivalence_key(call: RecordedCall) -> object:
+    """Return everything that decides what *call* writes."""
+    route = call.connection.route
+    return call.requests, route.database, route.user, watches.watch_before(call)
+
+
+def _returned_at(call: RecordedCall) -> float:
+    return inf if call.returned is None else call.returned.sequence
+
+
+def _without(items: tuple[T, ...], item: T) -> tuple[T, ...]:
+    index = items.index(item)
+    return items[:index] + items[index + 1 :]

@@ -1,0 +1,181 @@
+"""``join`` and ``join_async``: a store whose servers are the program's replicas, and its URL."""
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import partial
+from math import inf
+from pathlib import Path
+from typing import TYPE_CHECKING, TypeVar
+
+from multipaxos.client.base_value import TIMEOUT_SECONDS, BaseValue
+from multipaxos.client.errors import BadArgumentError
+from multipaxos.client.servers import check_timeout
+from multipaxos.client.sessions.master_route import MasterRoute
+from multipaxos.client.sessions.pool import SessionPool
+from multipaxos.client.transport.backend import IOBackend
+from multipaxos.client.transport.blocking_backend import BlockingBackend
+from multipaxos.client.transport.tls import TlsConnector
+from multipaxos.client.value import Value
+from multipaxos.configuration.address import ConfigError
+from multipaxos.joining.generated_files import client_credentials, proxy_passwords
+from multipaxos.joining.python_environment import check_uwsgi, is_frozen
+from multipaxos.joining.settings import JoinSettings, StringOrList, read_settings
+from multipaxos.joining.supervisor import Supervisor
+from multipaxos.joining.tls import SharedSecretTlsConnector, build_server_list
+
+if TYPE_CHECKING:
+    from multipaxos.client.async_value import AsyncValue
+
+S = TypeVar("S", bound=BaseValue)
+
+LAST_DATABASE = 15
+
+supervisors: dict[Path, Supervisor] = {}
+"""This process's supervisor for each directory. A second would release the locks of the first."""
+
+
+def join(
+    peers: StringOrList | None = None,
+    *,
+    me: str | None = None,
+    secret: StringOrList | None = None,
+    directory: Path | str | None = None,
+    metrics: str | None = None,
+    settings: Mapping[str, float | str] | None = None,
+    timeout_seconds: float = TIMEOUT_SECONDS,
+) -> Value:
+    """
+    Form a cluster with the program's other replicas, and return a client for their shared data.
+
+    Call this in every process of every replica, as at import time. It returns at once. Each call of
+    the store then waits up to *timeout_seconds* for the cluster.
+
+    *peers* lists the voters, each as ``host`` or ``host:port``. A listed replica runs a server in
+    the background, for as long as one of its processes has a store that is not closed. Any other
+    replica is only a client. *me* is this replica's entry; by default, it is the entry with this
+    machine's name or address.
+
+    *secret* has at least 32 characters, and protects all traffic. Of several secrets, the first is
+    used and all are accepted. *directory* holds this replica's state, and must outlast the replica.
+    ``join("localhost")`` needs neither, and keeps both in ``.multipaxos``.
+
+    A voter's server serves its metrics and health pages at the address *metrics*, such as
+    ``"0.0.0.0:9100"``. *settings* takes the keys of a configuration's table ``[settings]``. It also
+    takes ``lease_reads``: with False, no read relies on clocks, and each costs as much as a write.
+    With ``"transport": "tcp"``, the server sends nothing by UDP.
+
+    These six arguments can also come from the variables MULTIPAXOS_PEERS, MULTIPAXOS_ME,
+    MULTIPAXOS_SECRET, MULTIPAXOS_STATE_DIR, MULTIPAXOS_METRICS and MULTIPAXOS_SETTINGS. Raises
+    BadArgumentError.
+    """
+    seconds = check_timeout(timeout_seconds)
+    load_settings = partial(
+        read_settings, peers, me, secret, directory, metrics=metrics, settings=settings
+    )
+    return _join(Value, lambda tls: BlockingBackend(tls.open_socket), load_settings, seconds)
+
+
+def join_async(
+    peers: StringOrList | None = None,
+    *,
+    me: str | None = None,
+    secret: StringOrList | None = None,
+    directory: Path | str | None = None,
+    metrics: str | None = None,
+    settings: Mapping[str, float | str] | None = None,
+    timeout_seconds: float = TIMEOUT_SECONDS,
+) -> "AsyncValue":
+    """
+    Do as :func:`join`, but return a client for asyncio.
+
+    This function is not awaited, and needs no event loop. Only the store's calls are awaited.
+    """
+    from multipaxos.client.async_value import AsyncValue  # noqa: PLC0415 - it imports asyncio
+    from multipaxos.client.transport.asyncio_backend import AsyncioBackend  # noqa: PLC0415
+
+    seconds = check_timeout(timeout_seconds)
+    load_settings = partial(
+        read_settings, peers, me, secret, directory, metrics=metrics, settings=settings
+    )
+    return _join(AsyncValue, lambda tls: AsyncioBackend(tls.open_streams), load_settings, seconds)
+
+
+def redis_url(
+    store: "Value | AsyncValue", *, database: int = 1, cache_mib: float | None = None
+) -> str:
+    """
+    Return a ``redis://`` URL, with a password, for a *database* of the cluster of *store*.
+
+    *store* must come from :func:`join` or :func:`join_async`. The first call starts a proxy on this
+    replica's loopback, which is kept running like a voter's server. The call waits only for the
+    proxy's port, and not for the cluster. If the proxy cannot start, the log says why.
+
+    *database* is 1 to 15, because database 0 holds the dicts and locks.
+
+    *cache_mib* declares the database a cache: while it is larger than that, arbitrary keys are
+    deleted from it, with or without a timeout. By default, nothing is evicted.
+
+    Raises BadArgumentError, also if an earlier call gave this database another *cache_mib*.
+    """
+    supervisor = next(
+        (candidate for candidate in [*supervisors.values()] if candidate.owns_store(store)), None
+    )
+    if supervisor is None:
+        raise BadArgumentError("redis_url needs an open store from join or join_async")
+    if type(database) is not int or not 1 <= database <= LAST_DATABASE:
+        raise BadArgumentError(
+            f"database must be a number from 1 to {LAST_DATABASE}, not {database!r}. Database 0 "
+            "holds the dicts and locks, which clearing a cache would delete"
+        )
+    if cache_mib is not None and not (type(cache_mib) in (int, float) and 0 < cache_mib < inf):
+        raise BadArgumentError(f"cache_mib must be a positive number of MiB, not {cache_mib!r}")
+    if is_frozen():
+        raise BadArgumentError("a frozen program has no Python with which to start a proxy")
+    with _convert_to_bad_argument_error():
+        settings = supervisor.start_proxy(database, cache_mib)
+        return f"redis://:{proxy_passwords(settings)[0]}@{settings.proxy_address}/{database}"
+
+
+def _join(
+    store_type: type[S],
+    make_backend: Callable[[TlsConnector], IOBackend],
+    load_settings: Callable[[], JoinSettings],
+    seconds: float,
+) -> S:
+    """Make this process a part of its replica, and return a store that is not connected yet."""
+    with _convert_to_bad_argument_error():
+        check_uwsgi()
+        settings = load_settings()
+        pool, key = _build_pool(make_backend, settings), settings.directory.resolve()
+        supervisor = supervisors.get(key) or supervisors.setdefault(key, Supervisor(settings))
+        supervisor.register_pool(settings, pool)
+    pool.servers.explain_outage = supervisor.explain_outage
+    store = store_type(pool, timeout_seconds=seconds)
+    store._make_pool = partial(_build_pool, make_backend, settings)  # noqa: SLF001 - only join sets it
+    return store
+
+
+def _build_pool(
+    make_backend: Callable[[TlsConnector], IOBackend], settings: JoinSettings
+) -> SessionPool:
+    servers, tls = (
+        build_server_list(settings),
+        SharedSecretTlsConnector(settings, *client_credentials(settings)),
+    )
+    return SessionPool(
+        name="client",
+        servers=servers,
+        password=None,
+        route=MasterRoute(servers.configured),
+        make_backend=lambda: make_backend(tls),
+    )
+
+
+@contextmanager
+def _convert_to_bad_argument_error() -> Iterator[None]:
+    try:
+        yield
+    except ConfigError as error:
+        raise BadArgumentError(str(error)) from None
+    except OSError as error:
+        raise BadArgumentError(f"the replica's directory cannot be used: {error}") from error

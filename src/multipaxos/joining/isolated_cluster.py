@@ -1,0 +1,85 @@
+"""Gives each ``join`` in a test run, and in its subprocesses, one private cluster."""
+
+import atexit
+import os
+import shutil
+import socket
+from contextlib import suppress
+from functools import cached_property
+from pathlib import Path
+from secrets import randbelow
+from tempfile import mkdtemp
+
+from multipaxos.client.errors import ClosedError
+from multipaxos.client.value import Value
+from multipaxos.configuration.address import ConfigError
+from multipaxos.joining import settings
+from multipaxos.joining.api import join, supervisors
+from multipaxos.joining.directory import CONFIG_FILE
+from multipaxos.joining.peer_list import PEER_PORT_OFFSET, PROXY_PORT_OFFSET
+from multipaxos.recipes.configuration import Configuration, live_views
+from multipaxos.recipes.leasing.leases import all_lease_sets
+
+FIRST_PORT, PORT_BLOCKS = 12_000, 20
+"""The ports lie below those that systems give to outgoing connections."""
+PORT_ATTEMPTS = 100
+TIMEOUT_SECONDS = 60.0
+"""The servers of many test processes may start at once."""
+
+
+class IsolatedTestCluster:
+    """From now until this process ends, ``join`` ignores its arguments and variables."""
+
+    def __init__(self) -> None:
+        """Start nothing yet. Raises ConfigError."""
+        if supervisors:
+            raise ConfigError(
+                "join has run before the plugin, so the tests could reach a real cluster. Do not "
+                "import the program from a plugin, or before pytest starts"
+            )
+        self._port_reservation = socket.socket(type=socket.SOCK_DGRAM)
+        port, self._directory = self._reserve_port(), Path(mkdtemp(prefix="multipaxos-")).resolve()
+        os.environ[settings.ISOLATED_VARIABLE] = settings.isolated_port_and_directory = (
+            f"{port} {self._directory}"
+        )
+        os.environ["MULTIPAXOS_CONFIG"] = str(self._directory / CONFIG_FILE)
+        # Python calls this after the functions that the program registers, which may use the store.
+        atexit.register(self._clean_up, os.getpid())
+
+    @cached_property
+    def _store(self) -> Value:
+        return join(timeout_seconds=TIMEOUT_SECONDS)
+
+    def reset(self) -> None:
+        """Delete all data, free all locks, and bring the views up to date."""
+        store, supervisor = self._store, supervisors[self._directory]
+        for leases in [*all_lease_sets]:
+            if supervisor.owns_store(leases.runner.store):
+                leases.forget_all()
+        store.call("FLUSHALL")
+        for key in store.keys("*"):  # A flush only revokes what is held.
+            store.call("DEL", key)
+        for view in live_views():
+            if supervisor.owns_store(view.value) and isinstance(view, Configuration):
+                with suppress(ClosedError):
+                    view.refresh()
+
+    def _reserve_port(self) -> int:
+        """Return a free port for clients. Its twin for UDP keeps other test processes away."""
+        offsets = (0, PEER_PORT_OFFSET, PROXY_PORT_OFFSET)
+        for _ in range(PORT_ATTEMPTS):
+            block = FIRST_PORT + len(offsets) * PEER_PORT_OFFSET * randbelow(PORT_BLOCKS)
+            port = block + randbelow(PEER_PORT_OFFSET)
+            with suppress(OSError):
+                for offset in offsets:
+                    socket.create_server(("127.0.0.1", port + offset)).close()
+                self._port_reservation.bind(("127.0.0.1", port))
+                return port
+        raise ConfigError("no ports are free on loopback")
+
+    def _clean_up(self, owner_pid: int) -> None:
+        if os.getpid() == owner_pid:
+            for supervisor in supervisors.values():
+                supervisor.stop()
+            shutil.rmtree(self._directory, ignore_errors=True)
+        self._port_reservation.close()

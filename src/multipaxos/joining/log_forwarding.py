@@ -1,0 +1,52 @@
+"""Passes the warnings in the server's log on to the program's log, and limits that file's size."""
+
+import json
+import logging
+from pathlib import Path
+
+from multipaxos.joining.directory import LOG_FILE, ByteLocks, write_file
+from multipaxos.joining.fork_safe_log import log
+from multipaxos.system.native import native
+
+LOG_BYTES_MAX = 2**20
+"""A longer log is moved to a second file, which replaces the previous one."""
+LEVELS = {"warning": logging.WARNING, "error": logging.ERROR}
+POSITION_BYTES = 8
+
+
+def forward_log(directory: Path, locks: ByteLocks, *, discards: bool = False) -> None:
+    """
+    Log the lines that no process has relayed yet, unless it *discards* them. Needs the lock RELAY.
+
+    The position in the log is the content of the locks' file, so that another process can continue.
+    """
+    path = directory / LOG_FILE
+    size = path.stat().st_size if path.exists() else 0
+    position = int.from_bytes(native.file_calls.pread(locks.descriptor, POSITION_BYTES, 0))
+    if size == position:
+        return
+    with path.open("a+b") as file:
+        file.seek(position if position < size else 0)
+        text = file.read()
+        whole_lines = text[: text.rfind(b"\n") + 1]
+        position = file.tell() - len(text) + len(whole_lines)
+        if position > LOG_BYTES_MAX:
+            file.seek(0)
+            write_file(path.with_name(f"{LOG_FILE}.1"), file.read(), is_durable=False)
+            # The server appends to this file, so it continues at the beginning.
+            position = file.truncate(0)
+    native.file_calls.pwrite(locks.descriptor, position.to_bytes(POSITION_BYTES), 0)
+    for line in () if discards else whole_lines.decode(errors="replace").splitlines():
+        _forward_line(line)
+
+
+def _forward_line(line: str) -> None:
+    try:
+        record = json.loads(line)
+        level, text = LEVELS.get(record["level"]), str(record["text"])
+        if record["event"] != "message":
+            text = f"server {record['server']}: {text}".replace("server proxy:", "proxy:", 1)
+    except (ValueError, KeyError, TypeError):
+        level, text = logging.ERROR, line  # Python itself has printed this, as in a traceback.
+    if level is not None:
+        log(level, text)

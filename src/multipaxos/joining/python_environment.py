@@ -1,0 +1,74 @@
+"""How the program was packaged and started, as far as that matters to its server."""
+
+import os
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from multipaxos.configuration.address import ConfigError
+
+UWSGI_FALSE = (b"false", b"off", b"no", b"0")
+
+
+def interpreter() -> str:
+    """Return the program's Python. Under uWSGI, ``sys.executable`` is the web server."""
+    is_python = Path(sys.executable or "").name.lower().startswith("python")
+    return sys.executable if is_python else str(Path(sys.prefix, "bin", "python3"))
+
+
+def python_path() -> str:
+    """
+    Return the program's ``sys.path``, as the server's PYTHONPATH.
+
+    The program's own folders come last, so that a module such as its ``resource.py`` does not hide
+    a module that only the server needs.
+    """
+    folders = [Path(entry).absolute() for entry in sys.path if entry] + [_package_parent()]
+    return os.pathsep.join(map(str, sorted(folders, key=_has_libraries, reverse=True)))
+
+
+def _package_parent() -> Path:
+    return Path(__file__).parents[2]
+
+
+def _has_libraries(folder: Path) -> bool:
+    if folder == _package_parent() or folder.is_relative_to(Path(os.__file__).parent):
+        return True
+    with suppress(OSError):
+        return any(entry.suffix == ".dist-info" for entry in folder.iterdir())
+    return False
+
+
+def is_frozen() -> bool:
+    """Tell whether the program is bundled with its Python, which then runs nothing else."""
+    return bool(getattr(sys, "frozen", False))
+
+
+def check_uwsgi() -> None:
+    """Raise ConfigError if uWSGI would not run our threads, or would fork beside them unsafely."""
+    uwsgi: Any = sys.modules.get("uwsgi")
+    if not hasattr(uwsgi, "worker_id"):
+        return
+    problems = []
+    if not uwsgi.has_threads:
+        problems.append("uWSGI has threads turned off: start it with --enable-threads")
+    if _will_fork(uwsgi) and not _is_set(uwsgi.opt.get("py-call-uwsgi-fork-hooks", False)):
+        # A worker would wait for ever if our thread held the interpreter's lock at the fork.
+        problems.append(
+            "uWSGI is going to fork this process without telling Python: start it with "
+            "--lazy-apps, so that each worker imports the program"
+        )
+    if problems:
+        raise ConfigError(f"join needs a thread, but {'. Also, '.join(problems)}")
+
+
+def _will_fork(uwsgi: Any) -> bool:
+    if master_pid := uwsgi.masterpid():
+        return bool(master_pid == os.getpid())
+    return bool(uwsgi.worker_id() == 0 and uwsgi.numproc > 1)
+
+
+def _is_set(option: object) -> bool:
+    last = option[-1] if isinstance(option, list) else option
+    return last.lower() not in UWSGI_FALSE if isinstance(last, bytes) else bool(last)

@@ -1,0 +1,147 @@
+"""
+Lets the working copy of a state switch between its databases.
+
+A database's *notable* keys are the few that FLUSHDB and upgrades must find without visiting all
+keys, such as the keys of held locks. A *tag* is the prefix that says which database a key is in.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, TypeAlias
+
+from multipaxos.machines.keyspace.databases import (
+    database_entries,
+    database_numbers,
+    isolate_database,
+    split_qualified_key,
+    with_databases,
+)
+from multipaxos.machines.keyspace.entries import Entries
+from multipaxos.machines.keyspace.quota import (
+    EMPTY_SUMMARY,
+    DatabaseSummary,
+    KeyIndex,
+    SizedState,
+    size_of,
+)
+from multipaxos.machines.keyspace.working_copy import WorkingCopy
+
+_SavedDatabase: TypeAlias = tuple[Entries, Any, Any, Any, int]
+"""
+The saved attributes of a database that is not selected.
+
+They are ``_original_entries``, ``_entries``, ``_mutable_entries``, ``notable``, and the bytes by which the database
+has grown.
+"""
+
+
+class DatabaseSelection(WorkingCopy):
+    """The part of the keyspace that selects a database. The other parts see only that database."""
+
+    database = 0
+    """The number of the selected database. Between two commands, it is 0."""
+    _other_growth_bytes = 0
+    """By how many bytes the other databases have grown. ``growth`` includes this amount."""
+    key_index: KeyIndex | None
+    """
+    An index of the selected database's keys that must be found quickly, such as the held locks
+    that FLUSHDB keeps. None if no such index is available.
+    """
+    _sized_state: SizedState | None
+    """The initial state together with its size; None if the caller did not supply the size."""
+    _saved_databases: dict[int, _SavedDatabase] | None = None
+    """
+    The saved attributes of each database, from when it was last deselected; None until the first
+    switch.
+    """
+
+    def select(self, database: int) -> int:
+        """Switch to *database*, and return the database that was selected before."""
+        previous = self.database
+        if database != previous:
+            saved = self._saved_databases = self._saved_databases or {}
+            growth = self.growth_bytes - self._other_growth_bytes
+            saved[previous] = (
+                self._original_entries,
+                self._entries,
+                self._mutable_entries,
+                self.key_index,
+                growth,
+            )
+            if database not in saved:
+                entries = database_entries(saved[0][0], database)
+                key_index = self._sized_state and self._sized_state.key_index_of(database)
+                saved[database] = entries, entries, None, key_index, 0
+            self._original_entries, self._entries, self._mutable_entries, self.key_index, growth = (
+                saved[database]
+            )
+            self.database, self._other_growth_bytes = database, self.growth_bytes - growth
+        return previous
+
+    def select_for_each(self, qualified_keys: Iterable[str]) -> Iterator[str]:
+        """
+        For each of *qualified_keys*, select the database that it belongs to, and yield the plain key.
+
+        A name is a key with an optional prefix that identifies a database. A name without a prefix
+        belongs to the database that was selected at first. That database is selected again at the
+        end.
+        """
+        previous = self.database
+        for qualified_key in qualified_keys:
+            database, key = (
+                split_qualified_key(qualified_key)
+                if self.encoding.has_databases
+                else (0, qualified_key)
+            )
+            self.select(database or previous)
+            yield key
+        self.select(previous)
+
+    def database_growth_bytes(self, database: int) -> int:
+        """Return by how many bytes *database* has grown."""
+        previous = self.select(database)
+        growth = self.growth_bytes - self._other_growth_bytes
+        self.select(previous)
+        return growth
+
+    def database_summaries(self, before: SizedState) -> Mapping[int, DatabaseSummary]:
+        """
+        Return the current size and index of special keys of each non-empty database except 0.
+
+        *before* supplies the sizes and indexes from before the commands ran.
+        """
+        if self._saved_databases is None:
+            return before.other_databases
+        summaries = dict(before.other_databases)
+        for database, (*_, key_index, growth) in self._saved_databases.items():
+            summaries[database] = DatabaseSummary(
+                summaries.get(database, EMPTY_SUMMARY).bytes + growth, key_index
+            )
+        return {
+            database: summary
+            for database, summary in summaries.items()
+            if database and summary.bytes
+        }
+
+    def _select_each_database(self) -> Iterator[int]:
+        """Go through the databases that may have entries: select each, and yield its number."""
+        previous = self.select(0)
+        for database in sorted(
+            {*database_numbers(self._original_entries), *(self._saved_databases or ())}
+        ):
+            self.select(database)
+            yield database
+        self.select(previous)
+
+    def _growth_if_emptied(self) -> int:
+        if self._sized_state is None:
+            return self._other_growth_bytes - size_of(isolate_database(self._original_entries, 0))
+        return self._other_growth_bytes - self._sized_state.database_bytes(self.database)
+
+    def _combine_databases(self, finished: Mapping[int, Entries | None]) -> Entries | None:
+        """
+        Combine the databases into one state. Return None if no database has changed.
+
+        *finished* maps a database's number to its new entries, or to None if it is unchanged.
+        """
+        changed = {number: entries for number, entries in finished.items() if entries is not None}
+        return with_databases(changed.pop(0, self._original_entries), changed) if changed else None

@@ -1,0 +1,191 @@
+"""
+Presents all databases of a state as one flat mapping, which can be saved and sent in slices.
+
+Each key appears under its *stored name*: a short prefix that names its database (the *tag*),
+followed by the key.
+
+In a state, databases 1 to 15 are nested in one hidden entry. In the flat mapping, that entry is
+replaced by an empty marker. If a mapping has no such marker, all its names are taken as plain keys
+of database 0, even those that seem to begin with a tag. The reason is that early versions and
+users' own state machines allow any key.
+
+A *page* is a node of the tree in which a collection is stored. Pages are hidden entries too.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import chain, repeat
+from typing import Any
+
+from immutables import Map
+from typing_extensions import override
+
+from multipaxos.machines.keyspace import pages
+from multipaxos.machines.keyspace.databases import (
+    DATABASE_MARKER,
+    DATABASE_PREFIX_LENGTH,
+    DATABASE_PREFIXES,
+    database_entries,
+    database_numbers,
+    other_databases,
+    split_qualified_key,
+    with_databases,
+)
+from multipaxos.machines.keyspace.entries import Entries
+from multipaxos.machines.keyspace.pages import HIDDEN_EXPIRY, OTHER_DATABASES_KEY
+from multipaxos.machines.state_machine import State
+
+_DATABASES_PLACEHOLDER = "", HIDDEN_EXPIRY
+
+
+def flatten_databases(state: State) -> Any:
+    """
+    Return a view of all databases in *state* as one mapping.
+
+    In the view, a key outside database 0 has a prefix that identifies its database. If *state* has
+    only database 0, return *state* itself.
+    """
+    return (
+        _FlatView(state)
+        if type(state) is Map and OTHER_DATABASES_KEY in state and other_databases(state)
+        else state
+    )
+
+
+def entry_count(state: State) -> int:
+    """
+    Return the number of entries in all databases; 0 if *state* is not a Map.
+
+    The count includes the hidden entries (pages) that hold the elements of collections.
+    """
+    return len(state) + sum(map(len, other_databases(state).values())) if type(state) is Map else 0
+
+
+def changed_pages(
+    old_state: Entries, new_state: Entries, qualified_keys: Iterable[str]
+) -> Iterator[str]:
+    """
+    Yield the names of the internal entries that differ between the states *old_state* and *new_state*.
+
+    Most internal entries are pages: nodes of the trees in which collections are stored. *qualified_keys* are
+    the keys used by the commands that ran between the two states. All names, both given and
+    yielded, have the prefix that identifies their database.
+    """
+    if not (other_databases(old_state) or other_databases(new_state)):
+        yield from pages.changed_pages(old_state, new_state, qualified_keys)
+        return
+    yield OTHER_DATABASES_KEY
+    keys = defaultdict[int, list[str]](list)
+    for database, key in map(split_qualified_key, qualified_keys):
+        keys[database].append(key)
+    for database, prefix in enumerate(DATABASE_PREFIXES):
+        old, new = database_entries(old_state, database), database_entries(new_state, database)
+        yield from map(prefix.__add__, pages.changed_pages(old, new, keys[database]))
+
+
+def _split_databases(state: Entries) -> dict[int, Entries]:
+    databases = {number: database_entries(state, number) for number in database_numbers(state)}
+    return (
+        databases | {0: state.set(OTHER_DATABASES_KEY, _DATABASES_PLACEHOLDER)}
+        if len(databases) > 1
+        else databases
+    )
+
+
+class _FlatView(Mapping[str, State]):
+    def __init__(self, state: Entries) -> None:
+        self._databases = _split_databases(state)
+        self._by_prefix = {
+            DATABASE_PREFIXES[number]: entries for number, entries in self._databases.items()
+        }
+
+    @override
+    def __len__(self) -> int:
+        return sum(map(len, self._databases.values()))
+
+    @override
+    def __iter__(self) -> Iterator[str]:
+        return chain(
+            *[
+                map(DATABASE_PREFIXES[number].__add__, entries)
+                for number, entries in self._databases.items()
+            ]
+        )
+
+    @override
+    def __getitem__(self, qualified_key: str) -> State:
+        database, key = split_qualified_key(qualified_key)
+        return self._databases[database][key]
+
+    @override
+    def get(self, qualified_key: str, default: State = None, /) -> State:
+        if entries := self._by_prefix.get(qualified_key[:DATABASE_PREFIX_LENGTH]):
+            return entries.get(qualified_key[DATABASE_PREFIX_LENGTH:], default)
+        return self._databases[0].get(qualified_key, default)
+
+    @override
+    def items(self) -> Any:
+        return zip(
+            self, chain(*[entries.values() for entries in self._databases.values()]), strict=True
+        )
+
+
+class StateBuilder:
+    """Rebuilds a state from the form that :func:`flatten_databases` gives, a few entries at a time."""
+
+    def __init__(self, state: Entries | None = None) -> None:
+        """Begin with a copy of the entries of *state*, or with no entries if *state* is None."""
+        self._databases = defaultdict[int, Any](Map().mutate)
+        """The entries of each database so far, as a mutable Map, by the database's number."""
+        self._databases.update(
+            {
+                number: entries.mutate()
+                for number, entries in _split_databases(state or Map()).items()
+            }
+        )
+
+    def __contains__(self, qualified_key: str) -> bool:
+        """Tell whether *qualified_key* has an entry."""
+        entries, key = self._locate(qualified_key)
+        return key in entries
+
+    def update(self, new_entries: Mapping[str, State]) -> None:
+        """Add or replace the entries that the mapping *new_entries* holds."""
+        if not any(map(str.startswith, new_entries, repeat(DATABASE_MARKER))):
+            self._databases[0].update(new_entries)
+            return
+        for qualified_key, entry in new_entries.items():
+            self.put(qualified_key, entry)
+
+    def put(self, qualified_key: str, entry: State) -> None:
+        """Add or replace one entry."""
+        entries, key = self._locate(qualified_key)
+        entries[key] = entry
+
+    def remove(self, qualified_keys: Iterable[str]) -> None:
+        """Remove the entry of each name in *qualified_keys*; ignore names that have no entry."""
+        for entries, key in map(self._locate, qualified_keys):
+            entries.pop(key, None)
+
+    def finish(self) -> Entries:
+        """Return the state; nothing can be changed afterwards."""
+        others: dict[int, Entries] = {
+            number: entries.finish() for number, entries in self._databases.items()
+        }
+        state = others.pop(0)
+        if state.get(OTHER_DATABASES_KEY) == _DATABASES_PLACEHOLDER:
+            return with_databases(state.delete(OTHER_DATABASES_KEY), others)
+        return state.update(
+            {
+                DATABASE_PREFIXES[number] + key: entry
+                for number, entries in others.items()
+                for key, entry in entries.items()
+            }
+        )
+
+    def _locate(self, qualified_key: str) -> tuple[Any, str]:
+        is_unprefixed = (
+            not qualified_key.startswith(DATABASE_MARKER) or qualified_key in self._databases[0]
+        )
+        database, key = (0, qualified_key) if is_unprefixed else split_qualified_key(qualified_key)
+        return self._databases[database], key

@@ -1,0 +1,63 @@
+"""
+FLUSHDB marks the locks of our client library as lost, instead of deleting them.
+
+The holder of such a lock finds that its value has changed. But nobody else can take the lock until
+the holder has released it or its lease is over, so there are never two holders at once.
+"""
+
+from collections.abc import Iterator
+
+from multipaxos.machines.keyspace.encodings import CURRENT_ENCODING, Encoding
+from multipaxos.machines.keyspace.entries import (
+    ATTACHED,
+    Entries,
+    Entry,
+    expiry_time_or_lease_key,
+    is_held_lock,
+)
+from multipaxos.machines.keyspace.lock_records import mark_lost
+
+READERS_INFIX = "#readers/"
+"""
+The middle part of the key of each reader of a read-write lock.
+
+The whole key consists of the lock's key, this text, and the reader's name. The lock's value lists
+the names of its readers.
+"""
+SESSION_KEY_PREFIX = "#session/"
+"""
+The prefix of the key that stands for a session of our client library. All locks of the session
+expire together with that key.
+
+If the client has logged in, the user's name and "/" follow the prefix.
+"""
+
+
+def flush_survivors(
+    time: int, entries: Entries, indexed_keys: Entries, encoding: Encoding = CURRENT_ENCODING
+) -> Iterator[tuple[str, Entry]]:
+    """
+    Yield the keys and entries that survive a FLUSHDB of *entries*.
+
+    Only the keys in *indexed_keys* are examined, so it must include all held locks. A lock that is still
+    held at *time* survives, marked as lost. A read-write lock has a main key, and one key for each
+    reader. If a reader's key survives, so does the main key.
+    """
+    for key in indexed_keys:
+        if is_held_lock(entry := entries[key]) and (text := mark_lost(entry[0])):
+            expires_at = expiry_time_or_lease_key(entries.get, entry)
+            expires_at = (
+                expiry_time_or_lease_key(entries.get, entries[expires_at])
+                if isinstance(expires_at, str)
+                else expires_at
+            )
+            if isinstance(expires_at, int) and time < expires_at < ATTACHED:
+                yield key, (text, expires_at)
+                lock, is_reader, _ = encoding.as_escaped(key).rpartition(READERS_INFIX)
+                lock = encoding.from_escaped(lock)
+                if (
+                    is_reader
+                    and lock in entries
+                    and (type(entries[lock]) is str or not mark_lost(entries[lock][0]))
+                ):
+                    yield lock, entries[lock]

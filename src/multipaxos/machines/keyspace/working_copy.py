@@ -1,0 +1,109 @@
+"""
+A working copy of a state's entries. Commands make their changes in this copy.
+
+*Work* is an estimate of the time that commands take, in units of about a nanosecond. A *page* is a
+node of the tree in which a collection is stored.
+"""
+
+from collections.abc import Callable
+from typing import Any
+
+from multipaxos.machines.keyspace.cost import cost_to_store
+from multipaxos.machines.keyspace.encodings import Encoding
+from multipaxos.machines.keyspace.entries import (
+    Entries,
+    Entry,
+    value_at_time,
+)
+from multipaxos.machines.keyspace.legacy_cost_limits import CommandCostMeter
+
+
+class WorkingCopy(CommandCostMeter):
+    """A private copy of a state's entries. The copying is put off until the first write."""
+
+    time: int
+    """The time at which the commands run, in microseconds of the clock that all servers share."""
+    encoding: Encoding
+    """How the version of the commands that is in use stores bytes as text."""
+    growth_bytes = 0
+    """By how many bytes the state has grown so far; negative if it has shrunk."""
+    peak_growth_bytes = 0
+    """The highest value that ``growth`` has had."""
+    new_change_marker: object = None
+    """
+    A marker that shows that a write may have changed an expiry or dropped a large value.
+
+    It is None at first, and each such write sets it to a new ``object()``. When the server sees a
+    new marker, it examines the written keys for new expiries and freed memory: see
+    :attr:`SizedState.change_marker`.
+    """
+    undo_log: list[tuple[str, Entry]] | None = None
+    """
+    The undo log: the key and the old entry of each write. None while writes are not recorded.
+    """
+    written_keys: list[str]
+    """
+    The keys that were written, for WATCH. A write counts even if it leaves the value the same.
+
+    Each key has the prefix of its database.
+    """
+    _original_entries: Entries
+    """The entries as they were before the first write."""
+    _entries: Any
+    """The current entries: an immutable Map, or the mutable copy in ``_mutable_entries``."""
+    _mutable_entries: Any = None
+    """The latest mutable copy of the entries; None until the first write."""
+
+    def entry(self, key: str) -> Entry:
+        """Return what is stored for *key*, even if it has expired."""
+        entry: Entry = self._entries.get(key)
+        return entry
+
+    def raw_value(self, key: str) -> str | None:
+        """
+        Return the text that is stored for *key*; None if the key is missing or has expired.
+
+        That text is a string's value, or the summary (the head) of a collection.
+        """
+        entry = self._entries.get(key)
+        return value_at_time(self.time, entry) if type(entry) is tuple else entry
+
+    def checkpoint(self) -> Callable[[], None]:
+        """
+        Return a function that rolls this draft back to its current contents.
+
+        The rollback also restores ``spent``, the estimate of the time that commands have taken.
+        """
+        self._freeze_entries()
+        fields, written_count = vars(self).copy(), len(self.written_keys)
+
+        def roll_back() -> None:
+            self.__dict__ = fields
+            del self.written_keys[written_count:]
+
+        return roll_back
+
+    def _put(self, key: str, old: Entry, entry: Entry, growth: int) -> None:
+        entries = self._entries
+        if self.undo_log is not None:
+            self.undo_log.append((key, old))
+        if entries is not self._mutable_entries:
+            entries = self._entries = self._mutable_entries = entries.mutate()
+        if entry is None:
+            del entries[key]
+        else:
+            entries[key] = entry
+        if growth:
+            self.growth_bytes += growth
+            if self.growth_bytes > self.peak_growth_bytes:  # noqa: PLR1730 - max() takes three times as long
+                self.peak_growth_bytes = self.growth_bytes
+            if growth > self.encoding.large_value_bytes:
+                # Add the estimated time for storing a long value. If the entry is a node of a
+                # collection's tree, text_at() gives None and nothing is added, because the tree
+                # accounts for its own nodes.
+                self.add_cost(cost_to_store(value_at_time(0, entry) or ""))
+
+    def _freeze_entries(self) -> Entries:
+        if self._entries is self._mutable_entries:
+            self._entries = self._mutable_entries.finish()
+        return self._entries  # type: ignore[no-any-return]

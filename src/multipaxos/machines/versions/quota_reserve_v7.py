@@ -1,0 +1,51 @@
+"""
+How version 7 of the state machine decides by how much a request may exceed the storage quota.
+
+The space beyond the quota is called the *reserve*, and lets workers drain a full job queue. Logs of
+version 7 are replayed with this code, so its behaviour must never change.
+
+From version 8 on, a request itself states how far it may exceed the quota.
+"""
+
+from collections.abc import Sequence
+
+from multipaxos.machines.keyspace.database_selection import DatabaseSelection
+from multipaxos.machines.keyspace.quota import MIB
+from multipaxos.machines.quota_reserve.job_queues import TaskStage
+from multipaxos.machines.quota_reserve.queue_effects import (
+    QueueEffect,
+    classify_queue_effect,
+    classify_task_stage,
+)
+from multipaxos.machines.state_machine import Command, State
+
+_RESERVE_MIB_MIN = 64
+_QUOTA_DIVISOR = 8
+"""
+A job queue of an unrecognized library may exceed the quota by at most the quota divided by this.
+
+A request may use all of that extra space if it clearly moves a task along (``QueueEffect.ADVANCES_TASK``),
+and half of it if the request's purpose is unclear.
+"""
+
+
+def reserve_bytes_for(
+    before: State,
+    after: DatabaseSelection,
+    commands: Sequence[Command],
+    keys: Sequence[str],
+    quota_mib: int,
+) -> int:
+    """Return by how many bytes *commands* may exceed the quota, given what they did to *keys*."""
+    stage = classify_task_stage(before, after, commands, keys)
+    for_known_queues = max(quota_mib, _RESERVE_MIB_MIN) * MIB * stage // TaskStage.IN_FLIGHT
+    effect, for_unknown_queues = (
+        classify_queue_effect(before, after, keys),
+        quota_mib * MIB // _QUOTA_DIVISOR,
+    )
+    if effect is QueueEffect.ADDS:
+        return for_known_queues
+    return max(
+        for_known_queues,
+        for_unknown_queues // 2 if effect is QueueEffect.OTHER else for_unknown_queues,
+    )

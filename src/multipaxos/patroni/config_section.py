@@ -1,0 +1,95 @@
+"""What our section means for one Patroni: how it connects, and which server it runs."""
+
+import os
+import stat
+import sys
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any
+
+from multipaxos.client import BadArgumentError, Value, connect, connect_async
+from multipaxos.configuration.advice import shell_quote
+from multipaxos.configuration.cluster_key import read_keys
+from multipaxos.configuration.config import Config, ConfigError, config_from_patroni
+from multipaxos.configuration.patroni import PatroniSection, parse_section
+from multipaxos.configuration.users import read_users
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DcsSettings:
+    """
+    *connect* takes ``timeout_seconds``, and returns a client. Our commands can read *path*.
+
+    With a *directory*, Patroni runs server *uid* of *config* itself, and keeps its state there.
+    """
+
+    connect: Callable[..., Value]
+    config: Config
+    uid: str
+    directory: Path | None
+    path: Path | None
+
+
+def read_section(section: Any) -> DcsSettings:
+    """Return what *section* says; ConfigError says what is wrong with it."""
+    parsed, path = parse_section(section), _patroni_config_path()
+    config = config_from_patroni(parsed, path, reads_password=True)
+    uid = str(section.get("server", section.get("name", "")))
+    if parsed.directory and uid and uid not in config.servers and not section.get("patronictl"):
+        raise ConfigError(
+            f"the cluster has no server {uid!r}, only {', '.join(config.servers)}. List it among "
+            "the servers; or say with server which of them runs here; or leave out data_dir, and "
+            "this Patroni runs none"
+        )
+    return DcsSettings(
+        connect=_make_connect_function(parsed, config),
+        config=config,
+        uid=uid,
+        directory=parsed.directory,
+        path=path or config.path,
+    )
+
+
+def check_host(section: DcsSettings, postgresql_directory: str | None) -> None:
+    """Raise ConfigError if this host lacks something that the embedded server needs to start."""
+    if section.directory is None:
+        return
+    if find_spec("multipaxos.embedding") is None:
+        raise ConfigError("data_dir runs a server here: install multipaxos, not only its client")
+    if section.config.cluster_key_file is not None:
+        read_keys(section.config.cluster_key_file)
+    if section.config.users_file is not None:
+        read_users(section.config.users_file)
+    directory = section.directory.resolve()
+    existing = next(filter(os.path.exists, (directory, *directory.parents)))
+    if not (existing.is_dir() and os.access(existing, os.W_OK | os.X_OK)):
+        raise ConfigError(f"data_dir: this user cannot create files in {existing}")
+    if existing == directory and directory.stat().st_mode & stat.S_IWOTH:
+        raise ConfigError(
+            f"data_dir: other users can write to it: run chmod go-w {shell_quote(directory)}"
+        )
+    if postgresql_directory and directory.is_relative_to(Path(postgresql_directory).resolve()):
+        raise ConfigError("data_dir must be outside postgresql.data_dir, which Patroni may replace")
+
+
+def _patroni_config_path() -> Path | None:
+    """Return the argument of the command ``patroni``, if this is that program."""
+    program = Path(sys.argv[0])
+    is_patroni = program.stem == "patroni" or program.match("patroni/__main__.py")
+    return Path(sys.argv[-1]).absolute() if is_patroni and sys.argv[1:] else None
+
+
+def _make_connect_function(section: PatroniSection, config: Config) -> Callable[..., Value]:
+    cluster = config if section.hosts is None else section.hosts
+    options: dict[str, Any] = {f"tls_{name}": path for name, path in section.tls_files.items()}
+    options |= {"name": "patroni", "user": section.user, "password": section.password}
+    try:
+        connect_async(
+            cluster, **options
+        )  # This checks the arguments, and connects only if awaited.
+    except BadArgumentError as error:
+        raise ConfigError(str(error)) from error
+    return partial(connect, cluster, **options)

@@ -1,0 +1,1 @@
+"""The recipes' base classes: common options, and which thread or task owns a lease."""

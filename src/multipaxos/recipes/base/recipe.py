@@ -1,0 +1,229 @@
+"""What all recipes have in common: each takes a store or a session, and the same options."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from inspect import iscoroutinefunction, isfunction
+from typing import Any, ClassVar, TypeAlias, TypedDict, Unpack
+from weakref import WeakValueDictionary
+
+from typing_extensions import override
+
+from multipaxos.client.atomic.attempt import NonAtomicMethod
+from multipaxos.client.calls import to_strings
+from multipaxos.client.methods import AsyncMethods, BlockingMethods
+from multipaxos.errors import MultipaxosError
+from multipaxos.recipes.execution.calls import RecipeCall, RecipeRunner, is_outage, log
+from multipaxos.recipes.execution.limiter import ConcurrencyLimiter
+from multipaxos.recipes.execution.thread_runner import ThreadRunner
+from multipaxos.recipes.leasing.leases import HeldLease, LeaseSet, OnLost, OnRenewalInDoubt
+from multipaxos.system.forking import check_for_fork
+
+StoreOrSession: TypeAlias = "BlockingMethods | AsyncMethods | RecipeRunner | Recipe"
+"""What a recipe is built on: a store or a session. The simulator passes a runner."""
+
+
+class RecipeOptions(TypedDict, total=False):
+    """
+    The options of a session, and of a recipe that is given a store instead.
+
+    *name* is what others see (default: host and process id). *lease_seconds* is how long holds
+    outlast their holder (default: 10). *clock_rate_error* is the tolerated error of *clock*'s rate
+    (default: 0.01). *on_lost* is called with a key that is no longer held (default: a warning).
+    *on_doubt* is called with True when a renewal goes unanswered, and with False when one succeeds.
+    """
+
+    name: str | None
+    lease_seconds: float | None
+    clock_rate_error: float | None
+    on_lost: OnLost | None
+    on_doubt: OnRenewalInDoubt | None
+    clock: Callable[[], float] | None
+
+
+@dataclass
+class _NonAtomicDescriptor:
+    """A public coroutine *method*, which an atomic function would call but could not await."""
+
+    method: Callable[..., Any]
+
+    def __get__(self, recipe: object, _: type) -> Callable[..., Any]:
+        return self.method if recipe is None else NonAtomicMethod(self.method, recipe)
+
+
+class Recipe:
+    """
+    The base class of recipes and sessions.
+
+    *value* is the store. *leases* holds the keys: it is the session's, or the recipe's own. Recipes
+    that *share leases* have one among them for equal options, and so one renewal. The calls of
+    one that *is paced* take turns; see :mod:`multipaxos.recipes.execution.limiter`.
+    """
+
+    is_async: ClassVar = False
+    is_paced: ClassVar = True
+    shares_leases: ClassVar = False
+    leases_type: ClassVar[type[LeaseSet]] = LeaseSet
+
+    @override
+    def __init_subclass__(cls) -> None:
+        """Let the public coroutines of an asyncio recipe refuse a call from an atomic function."""
+        super().__init_subclass__()
+        for name, method in [*vars(cls).items()]:
+            if isfunction(method) and iscoroutinefunction(method) and not name.startswith("_"):
+                setattr(cls, name, _NonAtomicDescriptor(method))
+
+    def __init__(
+        self,
+        value: StoreOrSession,
+        *,
+        name: str | None = None,
+        lease_seconds: float | None = None,
+        clock_rate_error: float | None = None,
+        on_lost: OnLost | None = None,
+        on_doubt: OnRenewalInDoubt | None = None,
+        clock: Callable[[], float] | None = None,
+    ) -> None:
+        """Build on the store or session *value*; see :class:`RecipeOptions` for the rest."""
+        options: dict[str, Any] = {
+            "name": name,
+            "lease_seconds": lease_seconds,
+            "clock_rate_error": clock_rate_error,
+            "on_doubt": on_doubt,
+            "clock": clock,
+        }
+        explicit_options = {
+            option: setting for option, setting in options.items() if setting is not None
+        }
+        self.session = value if isinstance(value, Recipe) else None
+        if self.session is not None and explicit_options:
+            raise TypeError(f"{min(explicit_options)} belongs to the session: pass it there")
+        self.leases: LeaseSet = (
+            self.session.leases
+            if self.session
+            else self.leases_type(_get_runner(value), **explicit_options)
+        )
+        warn = _warn_of_async_loss if self.is_async else _warn_of_loss
+        self.on_lost: OnLost = on_lost or (self.session.on_lost if self.session else warn)
+        self.runner: Any = self.leases.runner
+        if self.shares_leases and not (self.session or on_doubt or clock):
+            sharing_key = (name, lease_seconds, clock_rate_error)
+            self.leases = self.runner.shared_object(sharing_key, lambda: self.leases)
+        self.value = self.runner.store
+        if self.runner.is_async != self.is_async:
+            class_name = type(self).__name__
+            counterpart_name = (
+                class_name.removeprefix("Async") if self.is_async else f"Async{class_name}"
+            )
+            store_description = "blocks" if self.is_async else "is for asyncio"
+            raise TypeError(
+                f"this store {store_description}: use {counterpart_name} instead of {class_name}"
+            )
+
+    @property
+    def name(self) -> str:
+        """The name that others see."""
+        return self.leases.name
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether the last renewal went unanswered, so that what is held may soon be lost."""
+        return self.leases.is_in_doubt
+
+    def _new_call(self, timeout_seconds: float | None = None) -> RecipeCall:
+        check_for_fork()
+        limiter = (
+            self.runner.call_limiter
+            if self.is_paced
+            else ConcurrencyLimiter(1, self.runner.new_event)
+        )
+        return RecipeCall(self.runner, limiter, timeout_seconds)
+
+    async def _acquire_or_renew_key(
+        self, key: str, *, auto_renews: bool, on_lost: OnLost | None, call: RecipeCall
+    ) -> HeldLease | None:
+        """Take *key* if it is free, or renew it if it is held; return the hold, if any."""
+        lease = self.leases.find(key)
+        if lease is not None and not (lease.auto_renews or self.leases.auto_renews_all):
+            await self.leases.renew([lease], call)
+        if self.leases.is_held(lease):
+            return lease
+        if lost := self.leases.pop_lost(key):
+            await self.leases.release_now([lost], call)
+        lease = self.leases.new_lease(key, auto_renews=auto_renews, on_lost=on_lost)
+        await self.leases.acquire(lease, {key: None}, call=call)
+        return self.leases.find(key)
+
+    async def _release_key(self, key: str, call: RecipeCall) -> bool:
+        """Release *key*; return whether it was held."""
+        lease = self.leases.find(key) or self.leases.pop_lost(key)
+        return lease is not None and await self.leases.release(lease, call=call)
+
+
+class KeyedRecipe(Recipe):
+    """A recipe whose keys all start with *key*."""
+
+    def __init__(
+        self, session: StoreOrSession, *, key: str, **options: Unpack[RecipeOptions]
+    ) -> None:
+        """Build on a store or a *session*; nothing is written yet."""
+        super().__init__(session, **options)
+        (self.key,) = to_strings([key])
+        if not isinstance(self.key, str):
+            raise TypeError(f"key must be a text, not {key!r}")
+
+    def _outage_tolerant_call(self, seconds: float | None) -> "_OutageTolerantCall":
+        return _OutageTolerantCall(
+            self._new_call(seconds), self.key, has_timeout=(seconds or 0) > 0
+        )
+
+
+@dataclass
+class _OutageTolerantCall:
+    """
+    The block of a *call* for *key*. If the call *has_timeout*, an outage ends the block without an error.
+
+    A loop of such calls thus outlasts the outage. A single attempt raises instead.
+    """
+
+    call: RecipeCall
+    key: str
+    has_timeout: bool
+
+    def __enter__(self) -> RecipeCall:
+        return self.call
+
+    def __exit__(self, _kind: object, error: object, _trace: object) -> bool:
+        self.call.__exit__()
+        is_suppressed = self.has_timeout and isinstance(error, MultipaxosError) and is_outage(error)
+        if is_suppressed:
+            log.warning("the wait for %r has ended without an answer: %s", self.key, error)
+        return is_suppressed
+
+
+def _warn_of_loss(key: str) -> None:
+    log.warning("the hold on %r is lost: it was not renewed in time, or was deleted", key)
+
+
+def _warn_of_async_loss(key: str) -> None:
+    log.warning(
+        "the hold on %r is lost: it was not renewed in time, or was deleted. If some code has "
+        "blocked the event loop, run that code with asyncio.to_thread",
+        key,
+    )
+
+
+_runners: WeakValueDictionary[int, RecipeRunner] = WeakValueDictionary()
+"""The runner of each store, by the store's identity."""
+
+
+def _get_runner(store: object) -> RecipeRunner:
+    if isinstance(store, RecipeRunner):
+        return store
+    if not hasattr(store, "execute"):
+        raise TypeError(f"a recipe needs a connected store or a session, not {store!r}")
+    runner_type: type[RecipeRunner] = ThreadRunner
+    if iscoroutinefunction(store.execute):
+        from multipaxos.recipes.execution.async_runner import AsyncRunner  # noqa: PLC0415 - imports asyncio
+
+        runner_type = AsyncRunner
+    return _runners.get(id(store)) or _runners.setdefault(id(store), runner_type(store))

@@ -1,0 +1,85 @@
+"""The runner for asyncio."""
+
+import asyncio
+from collections.abc import Awaitable
+from typing import Any, cast
+
+from typing_extensions import override
+
+from multipaxos.client.errors import ClosedError
+from multipaxos.client.transport.asyncio_backend import none_on_timeout
+from multipaxos.client.watching import Change
+from multipaxos.recipes.execution.calls import BackgroundJob, JobFunction, RecipeCall, RecipeRunner
+from multipaxos.recipes.execution.limiter import EventLike
+
+
+class AsyncRunner(RecipeRunner):
+    """Suspends the calling task, and runs jobs in tasks of their own."""
+
+    is_async = True
+
+    @override
+    def current_caller(self) -> object:
+        try:
+            return asyncio.current_task() or self
+        except RuntimeError:
+            return self  # Twisted drives this coroutine, and has no tasks.
+
+    @override
+    def has_ended(self, caller: Any) -> bool:
+        return caller is not self and caller.done()
+
+    @override
+    def new_event(self) -> EventLike:
+        return asyncio.Event()
+
+    @override
+    def new_job(self, work: JobFunction) -> BackgroundJob:
+        return _AsyncJob(self, work)
+
+    @override
+    async def wait_for(self, event: Any, seconds: float) -> None:
+        await none_on_timeout(seconds, event.wait())
+
+    @override
+    async def next_change(self, watch: Any, seconds: float) -> Change | None:
+        try:
+            return await none_on_timeout(seconds, anext(watch))
+        except StopAsyncIteration:
+            raise ClosedError("this client is closed") from None
+
+    async def run_job(self, work: JobFunction) -> None:
+        """Do *work* as a job, in the calling task."""
+        with RecipeCall(self, self.job_limiter) as call:
+            await work(call)
+
+    async def run_until_event(self, event: Any, work: Awaitable[object]) -> None:
+        """Await *work*, but cancel it once *event* is set."""
+        work_task, event_task = asyncio.ensure_future(work), asyncio.ensure_future(event.wait())
+        event_task.add_done_callback(lambda _: work_task.cancel())
+        try:
+            await work_task
+        except asyncio.CancelledError:
+            if not event.is_set() or cast("asyncio.Task[Any]", self.current_caller()).cancelling():
+                raise
+        finally:
+            event_task.cancel()
+
+
+_running_tasks: set[asyncio.Task[None]] = set()
+"""The running jobs: an event loop refers to its tasks only weakly."""
+
+
+class _AsyncJob:
+    def __init__(self, runner: AsyncRunner, work: JobFunction) -> None:
+        self._runner, self._work = runner, work
+        self._task: asyncio.Task[None] | None = None
+
+    def start(self) -> None:
+        self._task = asyncio.get_running_loop().create_task(self._runner.run_job(self._work))
+        _running_tasks.add(self._task)
+        self._task.add_done_callback(_running_tasks.discard)
+
+    def stop(self) -> None:
+        if self._task is not None and not self._task.get_loop().is_closed():
+            self._task.cancel()

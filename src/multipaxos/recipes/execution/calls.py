@@ -1,0 +1,373 @@
+"""
+A recipe does all its waiting through a :class:`RecipeCall`: for answers, changes, signals and time.
+
+Recipes are written once, as coroutines, like the client (see :mod:`multipaxos.client.transport.backend`). With
+a blocking store they never suspend. So the same code runs in threads, under asyncio and in the
+simulator.
+"""
+
+import logging
+import os
+import secrets
+import socket
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from math import inf, isnan
+from typing import Any, ClassVar, NamedTuple, Protocol, Self, TypeAlias, TypeVar, cast
+from weakref import WeakValueDictionary
+
+from multipaxos.chain.outcomes import Chosen
+from multipaxos.client.calls import result_or_raise
+from multipaxos.client.errors import (
+    ClosedError,
+    CommandError,
+    NotReachableError,
+    RefusedError,
+    UnknownOutcomeError,
+)
+from multipaxos.client.sessions.request_state import RETRYABLE_CODES
+from multipaxos.client.transport.backend import run_blocking
+from multipaxos.client.watching import Change
+from multipaxos.errors import MultipaxosError
+from multipaxos.machines.pipelines import TRANSACTION, pack_transaction
+from multipaxos.machines.state_machine import Command
+from multipaxos.machines.texts.patterns import escape_pattern
+from multipaxos.machines.texts.sizes import RESULT_LOST, RESULT_TOO_LARGE
+from multipaxos.recipes.execution.limiter import ConcurrencyLimiter, EventLike
+from multipaxos.system.clock import boot_seconds, wall_milliseconds
+from multipaxos.system.forking import reset_after_fork
+
+A = TypeVar("A")
+
+GRACE_SECONDS = 1.0
+"""How long requests may go on after a deadline. A single attempt has the store's timeout."""
+RETRY_SECONDS = 0.1
+"""The pause before a failed request is repeated."""
+CONFLICTS_MAX = 10
+"""After this many transactions whose condition failed, a call checks that it can succeed at all."""
+CONCURRENT_CALLS_MAX = 64
+"""
+The maximum number of calls that send requests to one store at a time.
+
+The store batches most of their requests. Even if each needs a connection, the store has more, so
+none of the jobs' renewals waits for one.
+"""
+CONCURRENT_JOBS_MAX = 4
+"""The maximum number of background jobs that send requests to one store at a time."""
+
+log = logging.getLogger("multipaxos.recipes")
+
+JobFunction: TypeAlias = Callable[["RecipeCall"], Coroutine[Any, Any, None]]
+
+
+class BackgroundJob(Protocol):
+    """Work that runs in the background."""
+
+    def start(self) -> None:
+        """Begin to run."""
+
+    def stop(self) -> None:
+        """End the work where it waits next; do not wait for that."""
+
+
+class RecipeRunner(ABC):
+    """
+    What the recipes of one *store* need from their surroundings.
+
+    Calls and background jobs pass separate gates, so that no crowd of calls delays a renewal.
+    """
+
+    is_async: ClassVar[bool]
+
+    def __init__(self, store: Any) -> None:
+        """Send requests to *store*."""
+        self.store = store
+        self.after_fork()
+        reset_after_fork(self)
+
+    def after_fork(self) -> None:
+        """Forget the parent's callers."""
+        self.id = self.new_id()
+        self.name = f"{socket.gethostname()}:{os.getpid()}"
+        """The name of this process, as others see it."""
+        self.call_limiter, self.job_limiter = (
+            ConcurrencyLimiter(CONCURRENT_CALLS_MAX, self.new_event),
+            ConcurrencyLimiter(CONCURRENT_JOBS_MAX, self.new_event),
+        )
+        self._shared_objects: WeakValueDictionary[object, Any] = WeakValueDictionary()
+        """The objects that the store's recipes share, by name."""
+
+    def shared_object(self, name: object, make: Callable[[], A]) -> A:
+        """Return what the store's recipes share under *name*; *make* it if nobody has it."""
+        return cast(
+            "A", self._shared_objects.get(name) or self._shared_objects.setdefault(name, make())
+        )
+
+    def now(self) -> float:
+        """Return the boot time, so that a holder sees its lease end while its machine sleeps."""
+        return boot_seconds()
+
+    def time_of_day(self) -> float:
+        """Return the seconds on a clock that other machines roughly share. It may jump."""
+        return wall_milliseconds() / 1000
+
+    async def servers_time(self) -> float:
+        """Return the servers' time of day. An embedded server has only this process's clock."""
+        clock = getattr(self.store, "_servers_clock", None)
+        if clock is None:
+            return self.time_of_day()
+        # Asking takes new connections. So one caller asks, and the others find its answer cached.
+        limiter = self.shared_object(clock, lambda: ConcurrencyLimiter(1, self.new_event))
+        permit = limiter.request_permit()
+        try:
+            if not permit.is_set():
+                await self.wait_for(permit, inf)
+            return float(await clock.read())
+        finally:
+            limiter.release_permit(permit)
+
+    def new_id(self) -> str:
+        """Return a text that nobody else will ever draw."""
+        return secrets.token_hex(8)
+
+    def start_cleanup_job(self, work: JobFunction) -> None:
+        """Start a job that gives up what a call has left behind."""
+        with suppress(RuntimeError):  # The program or its event loop is ending.
+            self.new_job(work).start()
+
+    @abstractmethod
+    def current_caller(self) -> object:
+        """Return the thread or task that is running."""
+
+    @abstractmethod
+    def has_ended(self, caller: Any) -> bool:
+        """Tell whether the thread or task *caller* has ended."""
+
+    @abstractmethod
+    def new_event(self) -> EventLike:
+        """Return a signal that is not set."""
+
+    @abstractmethod
+    def new_job(self, work: JobFunction) -> BackgroundJob:
+        """Return a job for *work* that has not started yet."""
+
+    @abstractmethod
+    async def wait_for(self, event: Any, seconds: float) -> None:
+        """Wait until *event* is set, but at most *seconds*."""
+
+    @abstractmethod
+    async def next_change(self, watch: Any, seconds: float) -> Change | None:
+        """Return the next change of *watch*, or None after *seconds*. May raise ClosedError."""
+
+
+@dataclass(frozen=True, slots=True)
+class Deadline:
+    """The reading *at* which a call gives up on *clock*; requests get *grace_seconds* more."""
+
+    clock: Callable[[], float]
+    at: float
+    grace_seconds: float = 0.0
+
+    @classmethod
+    def after(cls, clock: Callable[[], float], timeout_seconds: float | None) -> "Deadline":
+        """Return the deadline of a call that waits *timeout_seconds*; None means for ever."""
+        if timeout_seconds is not None and isnan(timeout_seconds):
+            raise ValueError("timeout_seconds must be a number of seconds or None, not nan")
+        seconds = inf if timeout_seconds is None else max(0.0, timeout_seconds)
+        return cls(clock, clock() + seconds, GRACE_SECONDS if seconds else inf)
+
+    def capped_at(self, seconds: float) -> "Deadline":
+        """Return the earlier of this deadline and the one *seconds* from now."""
+        return Deadline(self.clock, min(self.at, self.clock() + seconds))
+
+    @property
+    def seconds_left(self) -> float:
+        """The time until the deadline; negative after it."""
+        return self.at - self.clock()
+
+    @property
+    def has_passed(self) -> bool:
+        """Whether the deadline has passed."""
+        return self.seconds_left <= 0
+
+
+class Reply(NamedTuple):
+    """A command's *result*, and the *link* that holds it or as of which it was read."""
+
+    link: int
+    result: Any
+
+
+class RecipeCall:
+    """One call of a recipe's method, or one job; use it in a ``with`` block."""
+
+    def __init__(
+        self,
+        runner: RecipeRunner,
+        limiter: ConcurrencyLimiter,
+        timeout_seconds: float | None = None,
+    ) -> None:
+        """Begin now."""
+        self.deadline = Deadline.after(runner.now, timeout_seconds)
+        """
+        When the call gives up. Without one, each request still ends after the store's timeout.
+        """
+        self._runner = runner
+        self._limiter = limiter
+        self._permit: EventLike | None = None
+        """The call's place at the gate, which it keeps from each request until its next wait."""
+        self._watch: Any = None
+        self._watch_from_link = 0
+        self.is_cancelled = False
+        """Whether another thread or task wants the call to end."""
+        self._conflict_count = 0
+        """How many of its transactions have failed because of their conditions."""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._release_permit()
+        self._close_watch(self._watch)
+
+    async def execute(self, *command: str) -> Reply:
+        """Return the reply to *command*, or raise as the store's methods do."""
+        seconds, store = await self._acquire_permit(), self._runner.store
+        timeout_option = {"timeout_seconds": seconds} if seconds < store.timeout_seconds else {}
+        outcome = store.execute(*command, **timeout_option)
+        if self._runner.is_async:
+            outcome = await outcome
+        if isinstance(outcome, Chosen):
+            self._limiter.last_reply_at = self._runner.now()
+        result: Any = result_or_raise(outcome)
+        if command[0] == TRANSACTION and RESULT_TOO_LARGE in (result or ()):
+            # The request was repeated, and the chain remembers only its short results.
+            raise UnknownOutcomeError(RESULT_LOST)
+        return Reply(outcome.link, result)
+
+    async def transact(self, watched: Mapping[str, str | None], *commands: Command) -> Reply:
+        """Run *commands* atomically if the *watched* keys have these values; else give None."""
+        reply = await self.execute(*pack_transaction(watched, commands))
+        self._conflict_count += reply.result is None
+        if reply.result is None and self._conflict_count >= CONFLICTS_MAX:
+            # MGET shows a collection as missing, so the caller would try for ever. GET raises.
+            for key in (key for key, expected_value in watched.items() if expected_value is None):
+                await self.execute("GET", key)
+            self._conflict_count = 0
+        return reply
+
+    async def key_suffixes(self, prefix: str) -> list[str]:
+        """Return the rest of each key that starts with *prefix*, in order."""
+        _, keys = await self.execute("KEYS", f"{escape_pattern(prefix)}*")
+        return sorted(key.removeprefix(prefix) for key in keys)
+
+    def watch(self, from_link: int, *, key: str | None = None, prefix: str | None = None) -> None:
+        """Watch *key*, or all keys with *prefix*, instead of whatever this call watched before."""
+        self._release_permit()
+        old_watch, self._watch, self._watch_from_link = self._watch, None, from_link
+        with suppress(NotReachableError):  # An embedded server is restarting.
+            self._watch = self._runner.store.watch(key, prefix=prefix, from_link=from_link)
+        self._close_watch(old_watch)  # Only now, so that the new one gets its connection.
+
+    async def next_change(self, deadline: Deadline) -> Change | None:
+        """Return the watch's next change, or None at the *deadline*. May raise ClosedError."""
+        self._release_permit()
+        seconds = deadline.seconds_left
+        if seconds <= 0 or self.is_cancelled:
+            return None
+        try:
+            if self._watch is not None:
+                return await self._runner.next_change(self._watch, seconds)
+        except ClosedError:
+            if self.deadline.has_passed:
+                return None  # It was cancelled meanwhile.
+            if not getattr(self._runner.store, "_restarts_after_halt", False):
+                raise
+        # The watches of an embedded server end when it halts, so its caller must look again.
+        await self.sleep(min(RETRY_SECONDS, seconds))
+        return Change(link=self._watch_from_link - 1, index=0, key=None, value=None, missed=True)
+
+    def cancel(self) -> None:
+        """Let the deadline pass now, and end any wait for a change. Any thread may call this."""
+        self.deadline = Deadline(self._runner.now, self._runner.now(), GRACE_SECONDS)
+        self.is_cancelled = True
+        self._close_watch(self._watch)
+
+    async def wait(self, event: EventLike, seconds: float) -> None:
+        """Wait until *event* is set, but at most *seconds*."""
+        self._release_permit()
+        await self._runner.wait_for(event, max(0.0, seconds))
+
+    async def sleep(self, seconds: float) -> None:
+        """Wait *seconds*."""
+        await self.wait(self._runner.new_event(), seconds)
+
+    async def retry_on_outage(self, attempt: Callable[[], Awaitable[A]]) -> A:
+        """Return the result of *attempt*, repeating it through outages until the deadline."""
+        while True:
+            try:
+                return await attempt()
+            except MultipaxosError as error:
+                await self.back_off_or_raise(error)
+
+    async def back_off_or_raise(self, error: MultipaxosError) -> None:
+        """Pause for the next attempt; raise *error* if it is no outage, or if time is up."""
+        if not is_outage(error) or self.deadline.has_passed:
+            raise error
+        await self.sleep(min(RETRY_SECONDS, self.deadline.seconds_left))
+
+    async def _acquire_permit(self) -> float:
+        """
+        Wait for a place at the gate; return the seconds that are left for a request.
+
+        The wait also ends when nobody has had an answer for the store's timeout. So overload only
+        delays a request.
+        """
+        runner, limiter = self._runner, self._limiter
+        started_at, seconds = runner.now(), self.deadline.seconds_left + self.deadline.grace_seconds
+        if seconds <= 0:
+            raise NotReachableError("there was no time left to ask a server")
+        permit = self._permit = self._permit or limiter.request_permit()
+        while (seconds_left := seconds - (runner.now() - started_at)) > 0:
+            if permit.is_set():
+                return seconds_left
+            seconds_until_timeout = (
+                max(started_at, limiter.last_reply_at) + runner.store.timeout_seconds - runner.now()
+            )
+            if seconds_until_timeout <= 0:
+                break
+            await runner.wait_for(permit, min(seconds_left, seconds_until_timeout))
+        raise NotReachableError("this program's earlier requests are still unanswered")
+
+    def _release_permit(self) -> None:
+        permit, self._permit = self._permit, None
+        if permit is not None:
+            self._limiter.release_permit(permit)
+
+    def _close_watch(self, watch: Any) -> None:
+        if watch is not None and (closing := watch.close()):
+            run_blocking(closing)  # Under asyncio, too, a watch closes at once.
+
+
+def is_outage(error: MultipaxosError) -> bool:
+    """Tell whether *error* means only that the cluster did not serve in time."""
+    if isinstance(error, RefusedError):
+        return error.code in RETRYABLE_CODES
+    return isinstance(error, NotReachableError | UnknownOutcomeError)
+
+
+def is_refusal(error: BaseException) -> bool:
+    """Tell whether *error* says that nothing was done, as when the chain is too old or full."""
+    return isinstance(error, CommandError | RefusedError) and not is_outage(error)
+
+
+async def none_if_refused(work: Awaitable[A]) -> A | None:
+    """Return the result of *work*; None if the chain refuses one of its requests."""
+    try:
+        return await work
+    except MultipaxosError as error:
+        if not is_refusal(error):
+            raise
+        return None

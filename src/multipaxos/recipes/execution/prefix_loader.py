@@ -1,0 +1,99 @@
+"""Loads all settings of a configuration: on demand, or in the background before its first read."""
+# ruff: noqa: SLF001 - the pools of a joined store are not public
+
+import os
+from contextlib import suppress
+from typing import NamedTuple
+from weakref import WeakSet, ref
+
+from multipaxos.client.sessions.pool import SessionPool
+from multipaxos.client.transport.backend import run_blocking
+from multipaxos.client.value import Value
+from multipaxos.recipes.execution.calls import RecipeCall
+from multipaxos.recipes.execution.thread_runner import ThreadRunner
+from multipaxos.system.forking import restart_after_fork
+from multipaxos.system.threads import may_gevent_patch, sleep_for_new_thread, start_daemon
+
+KEYS_PER_READ = 1000
+"""The most keys that one request reads."""
+POLL_SECONDS = 1.0
+"""The pause between two loads in the background, and between two checks that they are wanted."""
+
+
+class LoadedKeys(NamedTuple):
+    """The *raw_values* by name, the link that each key was *read in*, and whence changes are due."""
+
+    raw_values: dict[str, str]
+    read_link_by_key: dict[str, int]
+    from_link: int
+
+
+async def load_prefix(prefix: str, call: RecipeCall) -> LoadedKeys:
+    """Read all keys that start with *prefix*."""
+    loaded = LoadedKeys({}, {}, (await call.execute("EXISTS", prefix)).link)
+    keys = [prefix + name for name in await call.key_suffixes(prefix)]
+    for start in range(0, len(keys), KEYS_PER_READ):
+        batch = keys[start : start + KEYS_PER_READ]
+        link, values = await call.execute("MGET", *batch)
+        for key, value in zip(batch, values, strict=True):
+            loaded.read_link_by_key[key] = link
+            if value is not None:
+                loaded.raw_values[key.removeprefix(prefix)] = value
+    return loaded
+
+
+class Preloader:
+    """
+    Keeps the keys with *prefix* loaded, until it is dropped or *store* is closed.
+
+    Its thread may begin before gevent patches the process. So that thread has a *pool* of its
+    own, and shares nothing with the program but :attr:`loaded`.
+    """
+
+    def __init__(self, store: Value, pool: SessionPool, prefix: str) -> None:
+        self.loaded: LoadedKeys | None = None
+        self._store, self._prefix = store, prefix
+        self._runner = ThreadRunner(Value(pool, timeout_seconds=store.timeout_seconds))
+        _preloaders.add(self)
+        self._start()
+
+    def _start(self) -> None:
+        weak_self, pid, sleep = ref(self), os.getpid(), sleep_for_new_thread()
+        pool, runner, prefix = self._store._pool, self._runner, self._prefix
+
+        def is_needed() -> bool:
+            # Under gevent, the parent's thread goes on in a forked child.
+            return bool(weak_self()) and not pool.is_closed and os.getpid() == pid
+
+        async def load_and_await_change(call: RecipeCall) -> None:
+            loaded = await load_prefix(prefix, call)
+            setattr(weak_self(), "loaded", loaded)  # noqa: B010 - no variable may keep it alive
+            call.watch(loaded.from_link, prefix=prefix)
+            while is_needed() and not await call.next_change(call.deadline.capped_at(POLL_SECONDS)):
+                pass
+
+        def preload_loop() -> None:
+            while is_needed():
+                # The first read reports what is wrong.
+                with suppress(Exception), RecipeCall(runner, runner.job_limiter) as call:
+                    run_blocking(load_and_await_change(call))
+                sleep(POLL_SECONDS)
+            if os.getpid() == pid:
+                with suppress(Exception):  # gevent cannot close a socket from before its patch.
+                    runner.store.close()
+
+        with suppress(RuntimeError):  # The program is ending.
+            start_daemon(preload_loop)
+
+
+_preloaders: WeakSet[Preloader] = WeakSet()
+
+
+def _restart_all() -> None:
+    if may_gevent_patch():
+        return  # A real thread that connects during the patch can hang the worker.
+    for preloader in [*_preloaders]:
+        preloader._start()
+
+
+restart_after_fork(_restart_all)

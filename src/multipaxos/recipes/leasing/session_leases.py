@@ -1,0 +1,131 @@
+"""
+A session with many holds ties their keys to one more key, its *anchor*, and renews only that.
+
+A tied key has no expiry of its own, and the servers remove it once the anchor is gone. So a tied
+hold is trusted for as long as the anchor is. A tie is for life: otherwise a request that arrives
+late could move a key to a lease that ends sooner than its holder believes.
+"""
+
+from collections import OrderedDict
+from collections.abc import Sequence
+from itertools import islice
+from math import inf
+
+from typing_extensions import override
+
+from multipaxos.client.errors import RefusedError
+from multipaxos.client.protocol.error_messages import parse_noperm_user
+from multipaxos.machines.keyspace.lock_revocation import SESSION_KEY_PREFIX
+from multipaxos.recipes.execution.calls import RecipeCall, none_if_refused
+from multipaxos.recipes.leasing.leases import (
+    SESSION_LEASE_VALUE,
+    HeldLease,
+    LeaseSet,
+    split_into_batches,
+)
+
+UNATTACHED_MAX = 10
+"""A session ties its holds once more are loose. Each renewal checks this many tied ones in turn."""
+LINKS_PER_SECOND_MAX = 100_000
+"""No chain is this fast, but a restore or a recovery skips ten times as many links a second."""
+
+
+class SessionLeaseSet(LeaseSet):
+    """Leases that are all renewed together."""
+
+    @override
+    def after_fork(self) -> None:
+        super().after_fork()
+        self._unattached: dict[HeldLease, None] = {}
+        """The holds that are not tied to the anchor, including the anchor itself."""
+        self._attached: OrderedDict[HeldLease, None] = OrderedDict()
+        """The holds that are tied to the anchor. The next to be checked comes first."""
+        self._session_lease: HeldLease | None = None
+        self._last_link_and_time = 0, -inf
+        """The newest link that the session has heard of, and when."""
+
+    async def renew_all(self, call: RecipeCall) -> None:
+        """Start a new lease for everything that is held."""
+        await self._renew_and_attach(list(self._unattached), call)
+
+    @override
+    async def _auto_renew(self, leases: Sequence[HeldLease], call: RecipeCall) -> None:
+        await (self._renew_and_attach if self.auto_renews_all else self.renew)(leases, call)
+
+    async def _renew_and_attach(self, leases: Sequence[HeldLease], call: RecipeCall) -> None:
+        with self._lock:
+            to_verify = list(islice(self._attached, UNATTACHED_MAX))
+            for lease in to_verify:
+                self._attached.move_to_end(lease)
+        await self.renew([*to_verify, *leases], call)
+        unattached = [
+            lease for lease in leases if self.is_held(lease) and lease is not self._session_lease
+        ]
+        unattached = [lease for lease in unattached if lease.index_key is None]
+        if len(unattached) > UNATTACHED_MAX:
+            await none_if_refused(self._attach(unattached, call))
+
+    async def _attach(self, leases: Sequence[HeldLease], call: RecipeCall) -> None:
+        if self._session_lease is None:
+            try:
+                await self._acquire_session_lease(SESSION_KEY_PREFIX, call)
+            except RefusedError as error:
+                # The refusal names the user, which a client with a certificate does not know.
+                if not (user := parse_noperm_user(error)):
+                    raise
+                await self._acquire_session_lease(f"{SESSION_KEY_PREFIX}{user}/", call)
+        for chunk in split_into_batches(leases):
+            with self._lock:
+                session_lease = self._session_lease
+                if session_lease is None:
+                    return
+                batch = [lease for lease in chunk if lease.session_lease in (None, session_lease)]
+                for lease in batch:
+                    lease.session_lease = session_lease
+            # The anchor is renewed, so that no key ends sooner than its holder was promised.
+            attach_commands = [
+                ("TIE", lease.key, session_lease.key, lease.value) for lease in batch
+            ]
+            commands = [*self._renewal_commands(session_lease), *attach_commands]
+            reply = await call.transact({session_lease.key: session_lease.value}, *commands)
+            if reply.result is None:
+                return
+            with self._lock:
+                for lease in filter(self._unattached.__contains__, batch):
+                    self._attached[lease], lease.valid_until = self._unattached.pop(lease), inf
+
+    async def _acquire_session_lease(self, prefix: str, call: RecipeCall) -> None:
+        key = f"{prefix}{self.runner.new_id()}"
+        session_lease = HeldLease(key, SESSION_LEASE_VALUE, (("DEL", key),))
+        # This ties nothing, but fails the transaction if the chain lacks the command.
+        await self.acquire(session_lease, {}, ("TIE", key, key, ""), call=call)
+        with self._lock:
+            if self._session_lease is None and session_lease in self._unattached:
+                self._session_lease = session_lease
+
+    @override
+    def _observe_link(self, link: int) -> None:
+        """Give up the anchor in a new chain, which may have other keys tied to it than we know."""
+        (last_link, observed_at), now = self._last_link_and_time, self.now()
+        self._last_link_and_time = link, now
+        if self._session_lease is not None and link - last_link > LINKS_PER_SECOND_MAX * (
+            1 + now - observed_at
+        ):
+            self._mark_lost([self._session_lease])
+
+    @override
+    def _monitored_leases(self) -> list[HeldLease]:
+        return list(self._unattached) if self.auto_renews_all else self.held_leases
+
+    @override
+    def _register(self, lease: HeldLease) -> None:
+        super()._register(lease)
+        self._unattached[lease] = None
+
+    @override
+    def _unregister(self, lease: HeldLease) -> None:
+        super()._unregister(lease)
+        self._unattached.pop(lease, None)
+        self._attached.pop(lease, None)
+        if lease is self._session_lease:
+            self._session_lease = None

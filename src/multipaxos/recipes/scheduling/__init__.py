@@ -1,0 +1,1 @@
+"""Schedule internals: cron expressions, time zones, due times, and the stored record."""

@@ -1,0 +1,93 @@
+"""When a schedule is due. All times are milliseconds since the Unix epoch."""
+
+from collections.abc import Iterator
+from datetime import datetime, tzinfo
+from itertools import count, islice, takewhile
+from math import inf
+
+from cronsim import CronSim
+
+from multipaxos.recipes.locking.once_per_period import resolve_zone
+from multipaxos.recipes.scheduling.cron import parse_cron, shortest_gap_seconds
+from multipaxos.recipes.scheduling.schedule_record import Timetable
+from multipaxos.recipes.scheduling.time_zones import FoldAwareZone, zone_name
+
+SKIPPED_COUNT_MAX = 10_000
+"""No more skipped times are counted, because a year has millions of them."""
+EVERY_SECONDS_MIN = 0.001
+
+
+class DueTimes:
+    """The times that match *cron* in *zone*, or the multiples of *every_seconds*."""
+
+    def __init__(
+        self, cron: str | None, every_seconds: float | None, zone: tzinfo | str | None
+    ) -> None:
+        """Raise TypeError or ValueError."""
+        if (cron is None) == (every_seconds is None):
+            raise TypeError("a schedule needs either cron or every_seconds")
+        if not isinstance(zone, tzinfo | str | None):
+            raise TypeError(f'zone must be a tzinfo, or a name like "Europe/Berlin", not {zone!r}')
+        if every_seconds is not None:
+            if not isinstance(every_seconds, int | float):
+                raise TypeError(f"every_seconds must be a number, like 300, not {every_seconds!r}")
+            if not EVERY_SECONDS_MIN <= every_seconds < inf:
+                raise ValueError(f"every_seconds must be 0.001 or more, not {every_seconds!r}")
+            if zone is not None:
+                raise ValueError("zone needs cron, because every_seconds counts from 1970 in UTC")
+        self._zone = self._cron_zone = resolve_zone(zone)
+        if isinstance(zone, tzinfo):
+            self._cron_zone = FoldAwareZone(zone)
+        self._interval_ms = round(1000 * (every_seconds or 0))
+        if cron is None:
+            self._cron = None
+            self.timetable = Timetable(every_seconds=self._interval_ms / 1000, zone="UTC")
+        else:
+            self._cron = parse_cron(cron, has_zone=zone is not None)
+            self.timetable = Timetable(cron=" ".join(cron.split()), zone=zone_name(self._zone))
+
+    def shortest_gap_seconds(self) -> float:
+        """Return the shortest time between two due times, but at most a minute."""
+        if self._cron is None:
+            return min(self._interval_ms / 1000, 60)
+        return shortest_gap_seconds(self._cron)
+
+    def to_datetime(self, time_ms: int) -> datetime:
+        """Return *time_ms* in the schedule's zone."""
+        return datetime.fromtimestamp(time_ms / 1000, self._zone)
+
+    def first_after(self, time_ms: int) -> int:
+        """Return the first due time that is later than *time_ms*."""
+        return next(self._iterate_after(time_ms))
+
+    def latest(self, now_ms: int) -> int:
+        """Return the last due time up to *now_ms*."""
+        # Going backwards, cronsim would treat a time that summer time skips differently.
+        lookback_ms = 1000
+        while self.first_after(now_ms - lookback_ms) > now_ms:
+            lookback_ms *= 2
+        return max(
+            takewhile(lambda due_ms: due_ms <= now_ms, self._iterate_after(now_ms - lookback_ms))
+        )
+
+    def count_between(self, start_ms: int, end_ms: int) -> int:
+        """Return how many due times lie strictly between these times, but at most COUNTED."""
+        return len(
+            [
+                *islice(
+                    takewhile(lambda due_ms: due_ms < end_ms, self._iterate_after(start_ms)),
+                    SKIPPED_COUNT_MAX,
+                )
+            ]
+        )
+
+    def _iterate_after(self, time_ms: int) -> Iterator[int]:
+        if self._cron is None:
+            yield from count(
+                time_ms - time_ms % self._interval_ms + self._interval_ms, self._interval_ms
+            )
+            return
+        for moment in CronSim(self._cron, datetime.fromtimestamp(time_ms / 1000, self._cron_zone)):
+            # In the hour that is repeated in autumn, a later local time may be an earlier instant.
+            if (due_ms := round(1000 * moment.timestamp())) > time_ms:
+                yield (time_ms := due_ms)

@@ -1,0 +1,78 @@
+"""
+What a schedule stores: its times, and the last run that any process has begun.
+
+All times are milliseconds since the Unix epoch.
+"""
+
+from contextlib import suppress
+from typing import Literal, TypeAlias
+
+import msgspec
+
+LOCK_SUFFIX = "#running"
+ERROR_CHARACTERS_MAX = 200
+
+RunOutcome: TypeAlias = Literal["running", "done", "raised", "died"]
+
+
+class Timetable(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The arguments that define a schedule's due times."""
+
+    cron: str | None = None
+    zone: str | None = None
+    every_seconds: float | None = None
+
+
+class ScheduleRecord(msgspec.Struct, frozen=True, omit_defaults=True):
+    """
+    The stored JSON. Release 0.11.0 drops the optional fields when it writes.
+
+    Unless it adds an error, the end of a run makes the record shorter, so a full store takes it.
+    """
+
+    due: int
+    name: str
+    attempt: int
+    """Attempt 0 is no run: *due* is then the time of the schedule's first start."""
+    outcome: RunOutcome
+    timetable: Timetable | None = None
+    timetable_since: int = 0
+    """If the timetable has changed since the run: the time from which the new one applies."""
+    next_due: int | None = None
+    began: int | None = None
+    ended: int | None = None
+    """Equals *began* until the job has ended, which reserves the space."""
+    error: str | None = None
+
+    @property
+    def serialized(self) -> str:
+        """The record as stored."""
+        return msgspec.json.encode(self).decode()
+
+    @property
+    def handled_until_ms(self) -> int:
+        """The time up to which no further run is owed."""
+        return max(self.due, self.timetable_since)
+
+    def current_outcome(self, *, is_locked: bool) -> RunOutcome:
+        """Return the outcome, given that a process cannot record its own death."""
+        if self.outcome == "running" and not is_locked:
+            return "died"
+        return self.outcome
+
+
+def parse_schedule_record(key: str, value: str) -> ScheduleRecord:
+    """Parse the *value* of *key*. Raises ValueError."""
+    try:
+        return msgspec.json.decode(value, type=ScheduleRecord)
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
+        raise ValueError(f"{key!r} holds something other than a schedule's record") from None
+
+
+def summarize_error(error: BaseException) -> str:
+    """Return the type of *error* and the first line of its message, fit to be stored."""
+    summary = type(error).__name__
+    with suppress(Exception):  # The message may be empty, or its __str__ may fail.
+        summary += ": " + str(error).strip().splitlines()[0]
+    # JSON cannot hold the surrogates that stand for the bytes of a file name, for example.
+    return summary[:ERROR_CHARACTERS_MAX].encode(errors="backslashreplace").decode()

@@ -1,0 +1,394 @@
+"""
+Converts links and durable state to JSON and back.
+
+The durable state has two parts: the *snapshot* is the replicated data, and the *votes* are the
+server's own Paxos state. An *update* is a client's request inside a link.
+
+This module also checks the constraints that involve several fields:
+
+- None of the servers that began the cluster may be listed twice, nor may any client session.
+- An accepted Paxos proposal must have a value, and must not be higher than the promised proposal.
+
+These checks run before a dataclass is built. The dataclasses assert some of the same constraints,
+and external input must never fail an assertion.
+"""
+
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+from functools import partial
+from threading import Lock
+from typing import Any, TypeVar
+
+import msgspec
+
+from composable_paxos import LOWEST, AcceptorState, ProposalID
+from multipaxos.chain import links
+from multipaxos.chain.links import DurableState
+from multipaxos.chain.proxy_sessions import (
+    ProxySession,
+    ProxySessions,
+)
+from multipaxos.machines import charter
+from multipaxos.machines.json_values import freeze, result_from_json, result_to_json, thaw
+from multipaxos.machines.pipelines import LargeRequest, measure_if_large
+from multipaxos.machines.state_machine import Result, State
+from multipaxos.runtime.codec import wire
+from multipaxos.runtime.codec.chunked_json import (
+    MalformedDatagramError,
+    SlowEncodingError,
+    convert,
+    copy_in_chunks,
+    decode,
+    decode_strings,
+    deferred_json,
+    encode_strings,
+    raw_json,
+    to_json,
+)
+from multipaxos.thresholds import LARGE_MESSAGE_BYTES
+
+T = TypeVar("T")
+
+BATCH_BYTES_MAX = 3 * 2**19
+"""
+The size in bytes of the largest link that is decoded in one go.
+
+A link that holds only short requests is never larger than this. A larger link may therefore hold a
+long request, so it is decoded in pieces.
+"""
+LINKS_MAX = 8
+"""
+The approximate capacity, in MiB, of the cache of encoded links. The newest link is not counted.
+
+A server saves each link and also sends it to several peers. The cache lets it encode the link only
+once for all of these uses.
+"""
+CACHED_LINKS_MAX = 64
+"""The maximum number of cached links: enough for all that a leader may propose at once."""
+_CACHE_BYTES = LINKS_MAX * 2**20
+_SMALL_LINK_BYTES = _CACHE_BYTES // CACHED_LINKS_MAX
+
+to_proposal_id: Callable[[wire.Proposal], ProposalID] = partial(tuple.__new__, ProposalID)
+_NULL = msgspec.Raw(b"null")
+_LINK_TYPES: dict[Any, Any] = {
+    wire.WireFounding: links.Founding,
+    wire.WireUpdates: links.Updates,
+    wire.WireNewMaster: links.NewMaster,
+    wire.WireNothing: links.Nothing,
+}
+_WIRE_TYPES = {kind: wire_kind for wire_kind, kind in _LINK_TYPES.items()}
+_link_decoder: msgspec.json.Decoder[wire.WireLink] = msgspec.json.Decoder(wire.WireLink)
+_large_link_decoder: msgspec.json.Decoder[wire.RawLink] = msgspec.json.Decoder(wire.RawLink)
+_large_encoding_lock = Lock()
+"""
+Held while a long link is encoded, so that two threads do not both encode the same link.
+
+That could happen when one thread saves the link while another thread sends it.
+"""
+_link_cache: OrderedDict[int, tuple[links.Link, bytes]] = OrderedDict()
+"""
+The cache of encoded links. The key is ``id(link)``, which is unique while the link is in here.
+"""
+
+
+# -------------------------------------------------------------------------------------------- text
+
+
+def encode_link(link: links.Link) -> bytes:
+    """Return *link* as JSON; raise MalformedDatagramError if it cannot be encoded."""
+    if cached := _link_cache.get(id(link)):
+        return cached[1]
+    try:
+        return _encode_small_link(link)
+    except SlowEncodingError:
+        with _large_encoding_lock:
+            cached = _link_cache.get(id(link))
+            return cached[1] if cached else _add_to_cache(link, to_json(link_to_wire(link)))
+
+
+def _encode_small_link(link: links.Link) -> bytes:
+    return _add_to_cache(link, to_json(link_to_wire(link), fail_if_slow=True))
+
+
+def decode_link(written: bytes) -> links.Link:
+    """Decode the link in *written*, or raise MalformedDatagramError."""
+    is_large = len(written) > BATCH_BYTES_MAX
+    link = link_from_wire(
+        decode(written, _large_link_decoder) if is_large else decode(written, _link_decoder)
+    )
+    _add_to_cache(link, written)
+    return link
+
+
+def _add_to_cache(link: links.Link, encoded: bytes) -> bytes:
+    _link_cache[id(link)] = (link, encoded)
+    if len(_link_cache) > CACHED_LINKS_MAX:
+        _link_cache.popitem(last=False)
+    while len(encoded) > _SMALL_LINK_BYTES and (len(_link_cache) - 1) * len(encoded) > _CACHE_BYTES:
+        _link_cache.popitem(last=False)
+    return encoded
+
+
+def link_to_raw(link: links.Link) -> msgspec.Raw:
+    """Return *link* as raw JSON, to be embedded in another structure."""
+    cached = _link_cache.get(id(link))
+    try:
+        return raw_json(cached[1] if cached else _encode_small_link(link))
+    except SlowEncodingError:
+        return deferred_json(lambda: [encode_link(link)])
+
+
+def link_from_raw(raw: msgspec.Raw) -> links.Link:
+    """
+    Decode the link in *raw*.
+
+    A long link is first looked up in the cache, because several peers may send the same one.
+    """
+    if len(raw) > _SMALL_LINK_BYTES:
+        for link, encoded in [*_link_cache.values()]:
+            if msgspec.Raw(encoded) == raw:
+                return link
+    return decode_link(bytes(raw) if len(raw) <= LARGE_MESSAGE_BYTES else copy_in_chunks(raw))
+
+
+def link_or_none_to_raw(link: links.Link | None) -> msgspec.Raw:
+    """Return *link* as raw JSON, or null for None, to be embedded in another structure."""
+    return _NULL if link is None else link_to_raw(link)
+
+
+def link_or_none_from_raw(raw: msgspec.Raw) -> links.Link | None:
+    """Decode the link in *raw*, or return None if *raw* is the JSON null."""
+    return None if raw == _NULL else link_from_raw(raw)
+
+
+# -------------------------------------------------------------------------------- updates and links
+
+
+def update_to_wire(update: links.Update) -> wire.WireUpdate:
+    """Convert *update* to its wire form, and check it."""
+    if type(update.command) is not LargeRequest:
+        return convert(update, wire.WireUpdate)
+    checked = convert(replace(update, command=update.command[:1]), wire.WireUpdate)
+    deferred_command = deferred_json(partial(encode_strings, update.command))
+    return msgspec.structs.replace(checked, command=deferred_command)
+
+
+def update_from_wire(update: wire.RawUpdate) -> links.Update:
+    """Convert *update* from its wire form."""
+    return links.Update(
+        request_id=links.RequestID(update.client, update.sequence),
+        command=measure_if_large(decode_strings(update.command)),
+        since=update.since,
+    )
+
+
+def link_to_wire(link: links.Link) -> wire.WireLink:
+    """Convert *link* to its wire form, and check it."""
+    wire_type = _WIRE_TYPES.get(type(link))
+    if wire_type is None:
+        # The Paxos library types its values as Any, so a caller may pass an object that is no link.
+        raise MalformedDatagramError(f"{type(link).__name__} is not a kind of link")
+    if type(link) is links.Updates and links.has_large_request(link):
+        checked = convert(replace(link, updates=()), wire.WireUpdates)
+        return msgspec.structs.replace(checked, updates=tuple(map(update_to_wire, link.updates)))
+    converted: wire.WireLink = convert(link, wire_type)
+    return converted
+
+
+def link_from_wire(link: wire.WireLink | wire.RawLink) -> links.Link:
+    """Convert *link* from its wire form."""
+    if type(link) is wire.WireFounding:
+        return founding_from_wire(link)
+    if type(link) is wire.RawUpdates:
+        updates = tuple(map(update_from_wire, link.updates))
+        return links.Updates(updates=updates, passed=link.passed, tag=link.tag)
+    converted: links.Link = convert(link, _LINK_TYPES[type(link)])
+    return converted
+
+
+def founding_from_wire(link: wire.WireFounding) -> links.Founding:
+    """Convert *link*, the first link of a log, from its wire form."""
+    founders_from_wire(link.founders)
+    return convert(link, links.Founding)
+
+
+def _charter_from_wire(wire_charter: wire.WireCharter) -> charter.Charter:
+    _check_unique("member", (member.uid for member in wire_charter.members))
+    converted = convert(wire_charter, charter.Charter)
+    try:
+        charter.quorums_of(converted.voters, converted.rules)
+    except ValueError as error:
+        raise MalformedDatagramError(str(error)) from None
+    return converted
+
+
+# ------------------------------------------------------------------------------------ durable state
+
+
+def snapshot_to_wire(snapshot: links.Snapshot) -> wire.WireSnapshot:
+    """Convert *snapshot* to its wire form."""
+    sessions = tuple(
+        (client, session.sequence, session.link, result_to_json(session.result))
+        for client, session in snapshot.sessions.items()
+    )
+    serializable = snapshot.replaced(value=thaw(snapshot.value), sessions=sessions)
+    if (proxies := snapshot.proxies) is not None:
+        rows = tuple(
+            (
+                client,
+                session.sequence,
+                session.link,
+                result_to_json(session.stored_result),
+                session.time,
+                session.size,
+            )
+            for client, session in proxies.sessions.items()
+        )
+        serializable = serializable.replaced(proxies=(rows, proxies.forgotten_before))
+    return convert(serializable, wire.WireSnapshot)
+
+
+def snapshot_from_wire(snapshot: wire.WireSnapshot) -> links.Snapshot:
+    """Convert *snapshot* from its wire form."""
+    _check_unique("session", (client for client, *_ in snapshot.sessions))
+    return links.Snapshot(
+        value=_state_from_wire(snapshot.value),
+        sessions={
+            client: links.Session(sequence=sequence, link=link, result=result_from_wire(result))
+            for client, sequence, link, result in snapshot.sessions
+        },
+        forgotten_before=snapshot.forgotten_before,
+        master=convert(snapshot.master, links.NewMaster | None),
+        charter=None if snapshot.charter is None else _charter_from_wire(snapshot.charter),
+        digest=snapshot.digest,
+        time=snapshot.time,
+        tag=snapshot.tag,
+        proxies=snapshot.proxies and _proxies_from_wire(*snapshot.proxies),
+    )
+
+
+def _proxies_from_wire(
+    rows: tuple[wire.ProxySessionRow, ...], forgotten_before: int
+) -> ProxySessions:
+    _check_unique("session", (client for client, *_ in rows))
+    sessions = {
+        client: ProxySession(
+            sequence=sequence, link=link, result=result_from_wire(result), time=time, size=size
+        )
+        for client, sequence, link, result, time, size in rows
+    }
+    return ProxySessions(sessions, forgotten_before)
+
+
+def votes_to_wire(state: DurableState) -> wire.WireVotes:
+    """Convert *state*, without its snapshot, to its wire form."""
+    acceptor = state.acceptor
+    return wire.WireVotes(
+        birth=state.birth,
+        founders=state.founders,
+        founding=convert(state.founding, wire.WireFounding | None),
+        instance=state.instance,
+        votes_from=state.votes_from,
+        promised=proposal_or_none_to_wire(acceptor.promised_id),
+        accepted=proposal_or_none_to_wire(acceptor.accepted_id),
+        value=None if acceptor.accepted_id == LOWEST else link_to_wire(acceptor.accepted_value),
+        early=tuple(map(early_vote_to_wire, state.early_votes)),
+    )
+
+
+def state_from_wire(votes: wire.WireVotes, snapshot: links.Snapshot) -> DurableState:
+    """Combine *votes* and *snapshot* into a durable state."""
+    promised_id = proposal_id_from_wire(votes.promised)
+    accepted_id = proposal_id_from_wire(votes.accepted)
+    check_acceptance(accepted_id, votes.value, promised_id)
+    value = None if votes.value is None else link_from_wire(votes.value)
+    return DurableState(
+        birth=votes.birth,
+        founders=founders_from_wire(votes.founders),
+        founding=None if votes.founding is None else founding_from_wire(votes.founding),
+        instance=votes.instance,
+        votes_from=votes.votes_from,
+        acceptor=AcceptorState(
+            promised_id=promised_id, accepted_id=accepted_id, accepted_value=value
+        ),
+        snapshot=snapshot,
+        early_votes=tuple(map(early_vote_from_wire, votes.early)),
+    )
+
+
+def early_vote_to_wire(vote: links.EarlyVote) -> wire.WireEarlyVote:
+    """Convert *vote* to its wire form."""
+    value = link_to_raw(vote.value)
+    return wire.WireEarlyVote(
+        link=vote.link, after=vote.after, proposal=vote.proposal_id, value=value
+    )
+
+
+def early_vote_from_wire(vote: wire.WireEarlyVote) -> links.EarlyVote:
+    """Convert *vote* from its wire form."""
+    return links.EarlyVote(
+        link=vote.link,
+        after=vote.after,
+        proposal_id=ProposalID(*vote.proposal),
+        value=link_from_raw(vote.value),
+    )
+
+
+# -------------------------------------------------------------------------------------------- parts
+
+
+def identity(value: T) -> T:
+    """Return *value*, which needs no conversion."""
+    return value
+
+
+def result_from_wire(result: wire.Result) -> Result:
+    """Convert *result* from its wire form; raise MalformedDatagramError if it is invalid."""
+    try:
+        return result_from_json(result)
+    except ValueError as error:
+        raise MalformedDatagramError(str(error)) from None
+
+
+def _state_from_wire(value: Any) -> State:
+    """Make decoded JSON immutable; raise MalformedDatagramError if it is nested too deeply."""
+    try:
+        return freeze(value)
+    except RecursionError as error:
+        raise MalformedDatagramError(str(error)) from None
+
+
+def proposal_or_none_to_wire(proposal_id: ProposalID) -> wire.Proposal | None:
+    """Return None if *proposal_id* is LOWEST (no proposal); any other id needs no conversion."""
+    return None if proposal_id == LOWEST else proposal_id
+
+
+def proposal_id_from_wire(proposal: wire.Proposal | None) -> ProposalID:
+    """Convert *proposal* from its wire form. None becomes LOWEST, the id that means no proposal."""
+    return LOWEST if proposal is None else ProposalID(*proposal)
+
+
+def check_acceptance(accepted_id: ProposalID, value: object, promised_id: ProposalID) -> None:
+    """
+    Raise MalformedDatagramError if a Paxos acceptor's fields contradict each other.
+
+    *value* must be set if a proposal was accepted, and None otherwise. The accepted proposal must
+    not be higher than the promised one.
+    """
+    if (accepted_id == LOWEST) != (value is None):
+        raise MalformedDatagramError("an acceptance needs both a proposal and a value, or neither")
+    if accepted_id > promised_id:
+        raise MalformedDatagramError(f"{accepted_id} accepted above the promise {promised_id}")
+
+
+def founders_from_wire(founders: links.Founders) -> links.Founders:
+    """Return *founders*, the servers that began the cluster, after checking for duplicates."""
+    _check_unique("founder", (uid for uid, _ in founders))
+    return founders
+
+
+def _check_unique(noun: str, names: Iterable[str]) -> None:
+    for name, count in Counter(names).items():
+        if count > 1:
+            raise MalformedDatagramError(f"{noun} {name} is there twice")

@@ -1,0 +1,311 @@
+"""
+Decides whether a server is healthy: a majority answers it, and it is not stuck behind its peers.
+
+A server that is not healthy is called *cut off*. All code that reports health or acts on it asks
+:class:`ConnectivityMonitor`.
+
+Hearing from a peer does not prove contact, because a route may be cut in one direction only.
+Silence does not disprove it, because an idle cluster is silent too.
+
+So a server keeps probing its peers with ``WhereAreYou``, which every release understands, and
+counts only their answers (``IAmAt``). An answer's age is counted from when its probe was sent, so a
+replayed answer proves nothing new.
+
+A *poll* is the periodic check in which the probes are sent.
+"""
+
+from collections import Counter, deque
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from composable_paxos import PeerID
+from multipaxos.chain.messages import Envelope, IAmAt
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.front_end.requests.interface import NO_MAJORITY, NOT_A_MEMBER, STALLED
+from multipaxos.runtime.node.operator_log import OperatorLog
+
+PROBE_INTERVAL_POLLS = 2
+"""
+How many polls to wait before probing a peer again, if it has answered the last probe.
+
+A poll is the periodic check that runs every *retransmit_seconds*. Once the wait is over, the peer
+is probed at every poll until it answers. We count polls rather than seconds, because a server that
+was paused has sent no probes meanwhile, and must not blame its peers for their silence.
+"""
+UNANSWERED_PROBES_MAX = 3
+"""A peer counts as gone once it has left this many probes in a row unanswered."""
+TIMEOUT_POLLS = PROBE_INTERVAL_POLLS + UNANSWERED_PROBES_MAX
+"""
+The number of polls (periodic checks) for which a problem must last to make a server unhealthy.
+
+The problem is either that no majority answers, or that the server is stuck behind its peers.
+"""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProbeReply:
+    """A peer's answer to a probe."""
+
+    probed_at: float
+    """When the probe was sent."""
+    received_at: float
+    """When the answer arrived."""
+    incarnation_id: str
+    """Identifies the peer's incarnation. It changes if the peer loses its state."""
+    chain_id: str
+    instance: int
+    """The number of the log entry that the peer was working on."""
+
+
+class ConnectivityMonitor:
+    """
+    Probes the peers, and decides whether this server is cut off from the cluster.
+
+    Either of two things proves contact with a majority: answers to the probes, or a renewal of the
+    master's lease. A renewal is proof because the master needs a majority to renew its lease, and
+    sends the renewal only to servers that it has just heard from.
+    """
+
+    def __init__(
+        self,
+        replica: BaseReplicatedValue,
+        now: Callable[[], float],
+        *,
+        send_probe: Callable[[PeerID], None],
+        request_catch_up: Callable[[PeerID], None],
+        log: OperatorLog,
+        advice_for: Callable[[PeerID], str] = lambda _: "",
+    ) -> None:
+        """
+        Monitor *replica*. *now* returns the current time.
+
+        *send_probe* sends a probe to a peer. *request_catch_up* asks a peer for the links that we have missed.
+        *advice_for* returns what the log should append about a silent peer.
+        """
+        self.why_cut_off: str | None = None
+        """Why the server is unhealthy: NO_MAJORITY, STALLED or OUTSIDER. None if it is healthy."""
+        self._replica, self._now, self._send_probe, self._log = replica, now, send_probe, log
+        self._request_catch_up = request_catch_up
+        self._advice_for = advice_for
+        self._last_healthy_at = now()
+        """When the server last counted as healthy."""
+        self._replies: dict[PeerID, ProbeReply] = {}
+        """The newest answer of each peer."""
+        self._started_at = now()
+        self._polled_at: deque[float] = deque(maxlen=TIMEOUT_POLLS)
+        """The times of the last polls."""
+        self._logged_unresponsive: set[PeerID] = set()
+        """The peers that were last logged as gone."""
+        self._has_had_majority = False
+        """Whether a majority has answered at any time since the start."""
+        self._silent_polls: Counter[PeerID] = Counter()
+        """For each peer, the number of polls since the probe that it last answered."""
+        self._polls_since_renewal = 0
+        """The number of polls since the master's lease was last renewed."""
+        self._polls_since_master_link = 0
+        """
+        The number of polls since the last log entry that names a master.
+
+        Unlike ``_polls_since_renewal``, it is not reset by a renewal that needs no log entry.
+        """
+        self._stalled_polls = 0
+        """The number of polls in a row at which this server was behind and had not advanced."""
+        self._last_master_link = replica.snapshot.master
+        self._renewed_at, self._instance = replica.renewed_at, replica.instance
+
+    # -- events ------------------------------------------------------------------------------------
+
+    def record_reply(self, envelope: Envelope) -> None:
+        """If *envelope* holds a peer's answer to a probe, record it. Ignore outdated answers."""
+        message, previous = envelope.message, self._replies.get(envelope.sender)
+        if not isinstance(message, IAmAt) or (probed_at := message.asked_at) is None:
+            return
+        if probed_at > previous.probed_at if previous else probed_at >= self._started_at:
+            self._replies[envelope.sender] = ProbeReply(
+                probed_at=probed_at,
+                received_at=self._now(),
+                incarnation_id=message.birth,
+                chain_id=envelope.chain_id,
+                instance=envelope.instance,
+            )
+            self._silent_polls[envelope.sender] = sum(
+                polled_at > probed_at for polled_at in self._polled_at
+            )
+            self._update_health()
+
+    def membership_changed(self) -> None:
+        """
+        React to a change of the cluster's membership.
+
+        Restart the wait for a majority, so that new members have time to answer. A server that has
+        already found that it lacks a majority does not get this extra time.
+        """
+        if self.why_cut_off != NO_MAJORITY:
+            self._polls_since_renewal = 0
+        self._update_health()
+
+    def poll(self) -> None:
+        """
+        Decide anew whether this server is cut off, and probe the peers that are due.
+
+        A server that is stuck behind its peers also asks for the links that it has missed. The
+        server calls this every *retransmit_seconds*.
+        """
+        replica = self._replica
+        self._polled_at.append(self._now())
+        self._silent_polls = Counter({uid: self._silent_polls[uid] + 1 for uid in replica.peers})
+        is_renewed = replica.renewed_at != self._renewed_at
+        self._polls_since_renewal = 1 if is_renewed else self._polls_since_renewal + 1
+        self._has_had_majority |= is_renewed
+        previous_master_link, self._last_master_link = (
+            self._last_master_link,
+            replica.snapshot.master,
+        )
+        self._polls_since_master_link = (
+            self._polls_since_master_link + 1
+            if previous_master_link == self._last_master_link
+            else 0
+        )
+        self._stalled_polls = self._stalled_polls + 1 if self._is_stuck_behind() else 0
+        self._renewed_at, self._instance = replica.renewed_at, replica.instance
+        self._update_health()
+        if replica.chain_id:
+            self._log_peers()
+            self._catch_up()
+        for uid, polls in tuple(self._silent_polls.items()):
+            if polls >= PROBE_INTERVAL_POLLS or uid not in self._replies:
+                self._send_probe(uid)
+
+    # -- findings ----------------------------------------------------------------------------------
+
+    @property
+    def cut_off_seconds(self) -> float:
+        """For how long this server has known that it is cut off."""
+        return self._now() - self._last_healthy_at if self.why_cut_off else 0.0
+
+    def why_unhealthy(self) -> str | None:
+        """
+        Return the reason why this server is unhealthy, or None if it is healthy.
+
+        A server that has just started is reported as lacking a majority until one has answered.
+        """
+        replica, responsive = self._replica, self.responsive_voters()
+        has_seen_majority = self._has_had_majority or replica.quorums.can_decide(responsive)
+        reason = self.why_cut_off or (None if has_seen_majority else NO_MAJORITY)
+        if reason != NO_MAJORITY:
+            return reason
+        absent = ", ".join(uid for uid in replica.voters if uid not in responsive)
+        return f"{reason}: it needs {replica.quorums.size - len(responsive)} more of {absent}"
+
+    def responsive_voters(self) -> list[PeerID]:
+        """
+        Return the voting members that answer, including this server if it is one.
+
+        A peer that has lost its state since it became a voting member does not count.
+        """
+        replica, charter = self._replica, self._replica.snapshot.charter
+        responsive = [
+            uid
+            for uid, reply in self._current_replies().items()
+            if uid in replica.voters
+            and (charter is None or charter.has_voter(uid, reply.incarnation_id))
+        ]
+        return [*responsive, replica.uid] if replica.is_member else responsive
+
+    def voters_without_state(self) -> list[PeerID]:
+        """
+        Return the voters that have lost their state, if the other voters are no quorum.
+
+        Only a quorum can give them a new vote, so nothing will ever be decided again.
+        """
+        replica, charter = self._replica, self._replica.snapshot.charter
+        replies = self._current_replies()
+        # A peer that is ahead may know that these servers have their votes again.
+        if charter is None or any(
+            peer_reply.instance > replica.instance for peer_reply in replies.values()
+        ):
+            return []
+        incarnations = {uid: reply.incarnation_id for uid, reply in replies.items()}
+        incarnations[replica.uid] = replica.birth
+        lost = [
+            voter
+            for voter in replica.voters
+            if voter in incarnations and not charter.has_voter(voter, incarnations[voter])
+        ]
+        return [] if replica.quorums.can_decide({*replica.voters} - {*lost}) else lost
+
+    def unresponsive_peers(self) -> set[PeerID]:
+        """Return the peers that have left the last probes unanswered."""
+        return {uid for uid, polls in self._silent_polls.items() if polls >= TIMEOUT_POLLS}
+
+    def has_master_behind_partition(self) -> bool:
+        """Tell whether the master does not answer us, but peers still relay its lease renewals."""
+        is_unresponsive = self._silent_polls[self._replica.master or ""] >= TIMEOUT_POLLS
+        return is_unresponsive and self._polls_since_master_link < PROBE_INTERVAL_POLLS
+
+    def last_reply_times(self) -> dict[PeerID, float]:
+        """Return the time of each peer's newest answer."""
+        return {uid: reply.received_at for uid, reply in self._replies.items()}
+
+    # -- internals ---------------------------------------------------------------------------------
+
+    def _update_health(self) -> None:
+        if self.why_cut_off is None:
+            self._last_healthy_at = self._now()
+        has_majority = self._replica.quorums.can_decide(self.responsive_voters())
+        self._has_had_majority |= has_majority
+        if self._replica.is_outsider:
+            self.why_cut_off = NOT_A_MEMBER
+        elif not has_majority and self._polls_since_renewal >= TIMEOUT_POLLS:
+            self.why_cut_off = NO_MAJORITY
+        elif self._stalled_polls >= TIMEOUT_POLLS and self._is_stuck_behind():
+            self.why_cut_off = STALLED
+        else:
+            self.why_cut_off = None
+
+    def _catch_up(self) -> None:
+        """
+        If this server is stuck behind its peers, ask the most advanced one for the missing links.
+
+        Other messages would start that too, but an idle cluster sends few. This server could
+        count as unhealthy before the next one arrives.
+        """
+        if self._stalled_polls:
+            replies = self._current_replies()
+            self._request_catch_up(max(replies, key=lambda uid: replies[uid].instance))
+
+    def _is_stuck_behind(self) -> bool:
+        """Tell whether a peer is ahead, and this server has not advanced since the last poll."""
+        instance = self._replica.instance
+        is_behind = any(reply.instance > instance for reply in self._current_replies().values())
+        return is_behind and instance == self._instance and not self._replica.is_applying
+
+    def _current_replies(self) -> dict[PeerID, ProbeReply]:
+        """
+        Return the newest answer of each peer that still responds.
+
+        Omit any peer whose replicated log has a different id from this server's.
+        """
+        replica = self._replica
+        return {
+            uid: reply
+            for uid in replica.peers
+            if (reply := self._replies.get(uid)) is not None
+            and self._silent_polls[uid] < TIMEOUT_POLLS
+            and (reply.chain_id in ("", replica.chain_id) or not replica.chain_id)
+        }
+
+    def _log_peers(self) -> None:
+        unresponsive = self.unresponsive_peers()
+        for uid in sorted(unresponsive - self._logged_unresponsive):
+            reply = self._replies.get(uid)
+            last_seen = (
+                f"last did {self._now() - reply.received_at:.0f} s ago" if reply else "never has"
+            )
+            text = f"{uid} does not answer, and {last_seen}{self._advice_for(uid)}"
+            self._log.warning_event("peer gone", text, peer=uid)
+        for uid in sorted(
+            self._logged_unresponsive.intersection(self._silent_polls) - unresponsive
+        ):
+            self._log.info_event("peer back", f"{uid} answers again", peer=uid)
+        self._logged_unresponsive = unresponsive

@@ -1,0 +1,248 @@
+"""
+Long reads, which a server answers from its own state instead of forwarding them to the master.
+
+These are the reads that visit all keys, are costly, or fetch long values.
+"""
+
+from collections.abc import Callable, Collection
+from functools import partial
+from operator import itemgetter
+from threading import Lock
+from typing import Any
+
+from multipaxos.chain.links import Chosen, Outcome
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.front_end.requests.interface import OnOutcome
+from multipaxos.loop.reactor import Scheduler, Timeout
+from multipaxos.loop.time_slices import TimeSlicer
+from multipaxos.loop.worker_thread import in_thread
+from multipaxos.machines import pipelines
+from multipaxos.machines.chunking import CHUNK_ITEMS
+from multipaxos.machines.commands.stream_info import reports_idle_times
+from multipaxos.machines.declaring.declarations import run_to_completion
+from multipaxos.machines.execution.incremental_reads import read_incrementally
+from multipaxos.machines.execution.pipelined import for_quick_reads, unwrap_machine
+from multipaxos.machines.keyed_machine import EXPENSIVE_COMMANDS, SCANNING_COMMANDS, KeyedMachine
+from multipaxos.machines.keyspace.cost import READ_TOO_SLOW
+from multipaxos.machines.keyspace.databases import (
+    database_entries,
+    split_database,
+    split_qualified_key,
+)
+from multipaxos.machines.keyspace.incremental_scan import ScanIndex, Steps
+from multipaxos.machines.state_machine import Command, Result, apply_safely
+from multipaxos.machines.versions.conversions import downgrade_command, upgrade_output
+from multipaxos.runtime.node.change_log import ChangeLog
+from multipaxos.system.memory import READ_FRACTION, memory_limit_bytes
+
+MAY_BE_LOCAL = SCANNING_COMMANDS | {pipelines.READ_PIPELINE, pipelines.PRESENT}
+"""The names of the reads that a server may have to answer from its own state."""
+READ_BARRIER: Command = pipelines.pack((), reads=True)
+"""
+The read barrier: an empty read, which finds out how far the replicated log has advanced.
+
+Its answer gives the number of a log entry. The state after that entry includes every write that was
+acknowledged before the barrier was submitted.
+"""
+SCAN_ORDER_CACHE_SECONDS = 60.0
+"""How long the sorted keys of a database stay cached after the last SCAN."""
+
+
+class CostlyReads:
+    """
+    Answers long reads from this server's own state, even if the server is a follower.
+
+    First the server submits a *read barrier*: an empty read, whose answer says how far the
+    replicated log has advanced. The server waits until it has applied the log up to that point. Its
+    state then includes every write that was acknowledged before the long read arrived, so the read
+    is linearizable. Raft calls this a read index (Ongaro, Consensus, 2014, 6.4).
+
+    The read then runs in short time slices or in a thread. States are immutable, so the read keeps
+    using the same state while further log entries are applied.
+
+    A read is first given little work, so that none holds up the others for long. One that needs
+    more starts again without that limit. Such reads run one at a time, because each may take a
+    large part of the server's memory.
+    """
+
+    def __init__(
+        self,
+        replica: BaseReplicatedValue,
+        after_barrier: Callable[[OnOutcome], Callable[[], None]],
+        time_slicer: TimeSlicer,
+        clock: Scheduler,
+        change_log: ChangeLog,
+    ) -> None:
+        """
+        Prepare to read from the state of *replica*.
+
+        *after_barrier* is called before each read. It calls back once *replica* has applied every
+        write that was acknowledged so far.
+
+        *change_log* reports which keys are written, so that the sorted keys that are cached for
+        SCAN stay up to date.
+        """
+        self._replica = replica
+        self._after_barrier = after_barrier
+        self._time_slicer = time_slicer
+        self._unlimited_queue = TimeSlicer(clock, jobs_max=1)
+        """The queue of the reads that run without a limit on their work."""
+        self._unlimited_read_lock = Lock()
+        """Held by the thread of such a read, because stale reads come through other queues."""
+        self._bytes_max = int(READ_FRACTION * memory_limit_bytes())
+        self._clock = clock
+        self._change_log = change_log
+        self._scan_orders: dict[int, ScanIndex] = {}
+        """The order of the keys in each database that is being scanned."""
+        self._drop_timer = Timeout()
+        """The timer that drops the cache of sorted keys after ORDER_SECONDS without a SCAN."""
+
+    def must_run_locally(self, command: Command) -> bool:
+        """
+        Tell whether *command* must always be answered from this server's own state.
+
+        That is true of commands that visit all keys. It is also true of the read that starts a
+        WATCH, which must see the state between two entries of the replicated log. If that read went
+        through the log, it could see a state in which an entry is only partly applied.
+        """
+        if command[0] == pipelines.PRESENT:
+            return self._replica.newest_machine.is_built_in
+        return (
+            command[0] in MAY_BE_LOCAL
+            and isinstance(unwrap_machine(self._replica.newest_machine), KeyedMachine)
+            and not SCANNING_COMMANDS.isdisjoint(map(itemgetter(0), pipelines.commands_of(command)))
+            and not reports_idle_times(command)
+        )
+
+    def begin(
+        self, command: Command, on_outcome: OnOutcome, *, is_quick: bool
+    ) -> Callable[[], None]:
+        """
+        Run *command* once this server has applied every write that was acknowledged so far.
+
+        Return a function that cancels the command. If *is_quick* is true, the command runs in one
+        step instead of in time slices. If it takes long, its result is NOT_BRIEF.
+        """
+        if is_quick or command[0] == pipelines.PRESENT:
+            return self._run_after_barrier(
+                on_outcome, lambda: on_outcome(self.read_now(command, limits_cost=True))
+            )
+        steps = self._read_in_steps(command, None)
+        return self._run_after_barrier(
+            on_outcome, partial(self._time_slicer.begin, steps, on_outcome)
+        )
+
+    def begin_unlimited(self, command: Command, on_outcome: OnOutcome) -> Callable[[], None]:
+        """Do what :meth:`begin` does, for a *command* that has turned out not to be brief."""
+        steps = self._read_in_steps(command, self._bytes_max)
+        return self._run_after_barrier(
+            on_outcome, partial(self._unlimited_queue.begin, steps, on_outcome)
+        )
+
+    def _run_after_barrier(
+        self, on_failure: OnOutcome, read: Callable[[], Callable[[], None] | None]
+    ) -> Callable[[], None]:
+        """Call *read* after a barrier. It may return a function that cancels it, as this does."""
+        cancel: Callable[[], None]
+
+        def on_barrier(outcome: Outcome) -> None:
+            nonlocal cancel
+            if isinstance(outcome, Chosen):
+                cancel = read() or cancel
+            else:
+                on_failure(outcome)
+
+        cancel = self._after_barrier(on_barrier)
+        return lambda: cancel()  # noqa: PLW0108 - confirmed() may replace cancel
+
+    def read_now(self, command: Command, *, limits_cost: bool = False) -> Chosen:
+        """Read from the local state, however stale it is. If *limits_cost*, give up on a long read."""
+        replica, time = self._replica, self._replica.time_to_read_at()
+        machine = (
+            for_quick_reads(replica.machine, time) if limits_cost else replica.machine.at(time)
+        )
+        _, result = apply_safely(
+            machine, replica.snapshot.value, downgrade_command(machine, command)
+        )
+        return Chosen(link=replica.instance - 1, result=upgrade_output(machine, result))
+
+    def read_in_steps(self, command: Command) -> Steps[Chosen]:
+        """
+        Read from the local state, however stale it is, and yield between pieces of the work.
+
+        The state is the one at the time when the generator is first advanced.
+        """
+        outcome = yield from self._read_in_steps(command, None)
+        if outcome.result == READ_TOO_SLOW:
+            outcome = yield from self._read_in_steps(command, self._bytes_max)
+        return outcome
+
+    def _read_in_steps(self, command: Command, bytes_max: int | None) -> Steps[Chosen]:
+        """Read briefly; or if *bytes_max* is given, for any time and with that much memory."""
+        replica = self._replica
+        state, link = replica.snapshot.value, replica.instance - 1
+        outer_machine = for_quick_reads(replica.machine, replica.time_to_read_at())
+        machine, converted = (
+            unwrap_machine(outer_machine),
+            downgrade_command(outer_machine, command),
+        )
+        if not isinstance(machine, KeyedMachine):
+            # A state machine without keys cannot read in pieces, so apply the command in one step.
+            return Chosen(link=link, result=apply_safely(replica.machine, state, command)[1])
+        commands = pipelines.commands_of(command)
+        names = {subcommand[0] for subcommand in commands}
+        if bytes_max is not None:
+            steps = read_incrementally(machine, state, converted, {}, bytes_max)
+            result = (yield from in_thread(partial(self._finish_exclusively, steps)))()
+        elif SCANNING_COMMANDS.isdisjoint(names):
+            _, result = (
+                yield from in_thread(partial(apply_safely, outer_machine, state, converted))
+            )()
+        elif (EXPENSIVE_COMMANDS - SCANNING_COMMANDS).isdisjoint(names):
+            scanned_databases = {
+                split_database(subcommand)[1] for subcommand in commands if subcommand[0] == "SCAN"
+            }
+            orders = {
+                database: self._cached_scan_order(state, database) for database in scanned_databases
+            }
+            result = yield from read_incrementally(machine, state, converted, orders)
+        else:  # A costly command cannot be paused, so it needs a thread.
+            result = (
+                yield from in_thread(
+                    partial(run_to_completion, read_incrementally(machine, state, converted, {}))
+                )
+            )()
+        return Chosen(link=link, result=upgrade_output(machine, result))
+
+    def _finish_exclusively(self, steps: Steps[Result]) -> Result:
+        with self._unlimited_read_lock:
+            return run_to_completion(steps)
+
+    def close(self) -> None:
+        """Drop the cached order of the keys."""
+        self._drop_scan_orders()
+
+    def _cached_scan_order(self, state: Any, database: int) -> ScanIndex:
+        self._drop_timer.set(self._clock, SCAN_ORDER_CACHE_SECONDS, self._drop_scan_orders)
+        if not self._scan_orders:
+            self._change_log.key_listeners = (self._add_keys, *self._change_log.key_listeners)
+        if database not in self._scan_orders:
+            self._scan_orders[database] = ScanIndex(database_entries(state, database))
+        return self._scan_orders[database]
+
+    def _add_keys(self, _event: object, keys: Collection[str] | None) -> None:
+        if keys is None or len(keys) > CHUNK_ITEMS:
+            self._drop_scan_orders()  # The next scan orders the keys anew, a few at a time.
+            return
+        database_keys = [*map(split_qualified_key, keys)]
+        for scanned_database, order in self._scan_orders.items():
+            order.add([key for database, key in database_keys if database == scanned_database])
+        if any(order.needs_rebuild for order in self._scan_orders.values()):
+            self._drop_scan_orders()
+
+    def _drop_scan_orders(self) -> None:
+        log, self._scan_orders = self._change_log, {}
+        log.key_listeners = tuple(
+            listener for listener in log.key_listeners if listener != self._add_keys
+        )
+        self._drop_timer.cancel()

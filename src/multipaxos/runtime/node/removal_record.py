@@ -1,0 +1,102 @@
+"""
+Remembers that a server was removed from its cluster, or that its chain was replaced.
+
+A recovery or a restore replaces it by a new one.
+
+A server learns this news from a peer. It stores the news, because that peer may be unreachable at
+the server's next start. The news has a file of its own, so the state file stays unchanged, and
+deleting the extra file makes the server forget the news.
+"""
+
+from collections.abc import Callable
+from pathlib import Path
+
+import msgspec
+
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.chain.successor_chains import SuccessorChain
+from multipaxos.configuration.address import Address
+from multipaxos.runtime.node.operator_log import OperatorLog
+from multipaxos.runtime.ports import StorageError
+from multipaxos.runtime.storage.file_system import REAL_FILES
+from multipaxos.system.files import atomic_file
+
+
+class _RemovalRecord(msgspec.Struct, frozen=True):
+    """The content of the file."""
+
+    chain: str
+    """
+    The id of this server's replicated log at the time when the file was written.
+
+    If the server has a different log by now, the file is ignored.
+    """
+    superseded_by: SuccessorChain | None
+    """The replicated log that has replaced this server's log, if any."""
+    unlisted_at: int
+    """The number of a log entry at which this server is known to be no longer a member."""
+    told_by: str = "a server"
+    """The name or the address of the server that has told of *superseded_by*."""
+
+
+class RemovalRecordFile:
+    """Reads and writes the file ``UID.dismissed`` in the state *directory* of *replica*."""
+
+    def __init__(
+        self, replica: BaseReplicatedValue, directory: Path, warn: Callable[[str], None]
+    ) -> None:
+        """
+        Read the file, if there is one, and pass its news to *replica*, which has not started yet.
+
+        Raises StorageError if the file is unreadable. *warn* is used to report a failed write.
+        """
+        self._replica, self._warn = replica, warn
+        self._path = directory.absolute() / f"{replica.uid}.dismissed"
+        record = self._read() if replica.chain_id else None
+        if record is not None and record.chain == replica.chain_id:
+            if record.unlisted_at > replica.instance:
+                replica.learn_of_removal(record.unlisted_at)
+            if record.superseded_by is not None:
+                replica.hear_of_successor(record.superseded_by, told_by=record.told_by)
+        self._saved = replica.superseded_by, replica.unlisted_at
+
+    def save(self) -> None:
+        """Write the file if the server has heard something new."""
+        replica = self._replica
+        current = replica.superseded_by, replica.unlisted_at
+        if current == self._saved:
+            return
+        self._saved = current
+        try:
+            with atomic_file(self._path) as file:
+                file.write(
+                    msgspec.json.encode(_RemovalRecord(replica.chain_id, *current, replica.told_by))
+                )
+        except OSError as error:
+            self._warn(f"cannot write {self._path}: {error.strerror}. Do not start it again")
+
+    def log_if_superseded(
+        self, log: OperatorLog, address_of: Callable[[str], Address | None]
+    ) -> None:
+        """If the server has stopped for a successor, log who told it to, and how to undo that."""
+        successor, reporter = self._replica.superseded_by, self._replica.told_by
+        if successor is not None:
+            location = f" at {address}" if (address := address_of(reporter)) else ""
+            text = (
+                f"stops because {reporter}{location} said that chain {successor.chain_id} has replaced "
+                f"this one. To undo that, stop all servers of that chain, delete {self._path}, and "
+                "start this server again. Clients that have used that chain refuse this one, so "
+                "then back this one up, and restore the backup"
+            )
+            log.warning_event("given up", text, chain=successor.chain_id, peer=reporter)
+
+    def _read(self) -> _RemovalRecord | None:
+        try:
+            return msgspec.json.decode(REAL_FILES.read(self._path), type=_RemovalRecord)
+        except FileNotFoundError:
+            return None
+        except (OSError, ValueError, msgspec.DecodeError) as error:
+            raise StorageError(
+                f"cannot read {self._path}: {error}. It says that this server was removed, or that "
+                "its chain was given up. Start the server without state"
+            ) from error

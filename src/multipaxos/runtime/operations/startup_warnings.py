@@ -1,0 +1,120 @@
+"""Warnings about settings that may be unintended, for whoever starts a server."""
+
+from collections.abc import Iterator
+from ipaddress import ip_address
+
+from multipaxos.configuration.address import Address, address_or_none
+from multipaxos.configuration.advice import JOIN_CLUSTER_NAME
+from multipaxos.configuration.config import Config
+from multipaxos.machines.charter import Charter
+from multipaxos.runtime.options import ServerOptions
+from multipaxos.runtime.peers.resolver import look_up_listen_address
+
+
+def why_unreachable(config: Config, uid: str) -> str | None:
+    """
+    Say why servers on other machines cannot reach the server *uid*.
+
+    Return None if they can reach it, or if all servers run on this machine.
+
+    On Debian and its derivatives, /etc/hosts maps the machine's own name to 127.0.1.1. A server
+    that listens there starts normally, but no peer can reach it and no cluster forms.
+    """
+    local_address = config.server(uid).peer
+    peer_hosts = [
+        other.peer.host
+        for other in config.servers.values()
+        if other.peer.host != local_address.host
+    ]
+    if all(_is_loopback(host) for host in peer_hosts):
+        return None
+    _, (ip, _) = look_up_listen_address(local_address)
+    if not _is_loopback(ip):
+        return None
+    setting = f"servers.{uid}.peer in the configuration"
+    if config.cluster == JOIN_CLUSTER_NAME:
+        setting = "its entry in the list of replicas"
+    if ip == local_address.host:
+        return (
+            f"only this machine can reach {ip}: if other servers run elsewhere, set "
+            f"{setting} to an address that they can reach"
+        )
+    return (
+        f"{local_address.host} is {ip} here, which only this machine can reach: if other servers run "
+        f"elsewhere, change the address of {local_address.host} in /etc/hosts, or set {setting} to an "
+        "address that they can reach"
+    )
+
+
+def security_warning(options: ServerOptions) -> str | None:
+    """Describe what an attacker could do to a server with these *options*, or return None."""
+    config, remedies = options.config, {}
+    has_peers = len(config.servers) > 1
+    if config.cluster_key_file is None and has_peers and _is_reachable(options.peer_address):
+        remedies["pose as another server"] = "cluster_key_file"
+    if _is_reachable(options.client_address):
+        asks_for_certificates = config.tls is not None and config.tls.client_ca_file is not None
+        asks_for_passwords = config.client_password is not None or config.users_file is not None
+        if not (asks_for_passwords or asks_for_certificates):
+            remedies["read and change everything"] = "client_password_file"
+        if asks_for_passwords and config.tls is None:
+            remedies["read the password on its way"] = "[tls]"
+    if not remedies:
+        return None
+    attacks, settings = " and ".join(remedies), " and ".join(remedies.values())
+    return f"anybody in its network can {attacks}: set {settings} in the configuration"
+
+
+def configuration_drift(config: Config, charter: Charter | None) -> Iterator[str]:
+    """
+    Describe how *config* differs from *charter*, the replicated record of members and rules.
+
+    Where they differ, the charter applies.
+    """
+    if charter is None:
+        return
+    members = [member.uid for member in charter.members]
+    if sorted(members) != sorted(config.servers):
+        yield (
+            f"the configuration lists {', '.join(config.servers)}; the chain's members are "
+            f"{', '.join(members)}, and the chain's list counts ('multipaxos members' changes it)"
+        )
+    without_address = [
+        server.uid
+        for server in charter.members
+        if not server.peer and server.uid not in config.servers
+    ]
+    if without_address:
+        yield f"the addresses of {', '.join(without_address)} are unknown: list them in the configuration, too"
+    for member in charter.members:
+        configured_server = config.servers.get(member.uid)
+        replicated_addresses = (address_or_none(member.peer), address_or_none(member.client))
+        if (
+            member.peer
+            and configured_server is not None
+            and replicated_addresses != (configured_server.peer, configured_server.client)
+        ):
+            yield (
+                f"the configuration has {member.uid} at {configured_server.peer} and {configured_server.client}; the "
+                f"chain has it at {member.peer} and {member.client}, which counts unless it "
+                "answers only at the configured peer address"
+            )
+    configured, replicated = config.settings.sessions_max, charter.rules.sessions_max
+    if configured != replicated:
+        yield (
+            f"settings.sessions_max is {configured}; the chain remembers {replicated} clients, and the "
+            "chain's number counts ('multipaxos rules' changes it)"
+        )
+
+
+def _is_reachable(address: Address) -> bool:
+    """Return whether other machines can reach *address*."""
+    _, (ip, _) = look_up_listen_address(address)
+    return not _is_loopback(ip)
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"

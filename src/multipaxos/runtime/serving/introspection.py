@@ -1,0 +1,119 @@
+"""A server's replies to the questions about itself and its own copy of the data."""
+
+import json
+
+from multipaxos.chain.links import Chosen, Code
+from multipaxos.front_end.commands import resp
+from multipaxos.front_end.commands.actions import (
+    Action,
+    InvalidCommandError,
+    LocalCommand,
+    ReadStale,
+    StreamChanges,
+)
+from multipaxos.front_end.commands.command_table import parse_bounded_int, raise_if_refused
+from multipaxos.front_end.commands.script_sources import SourceCache
+from multipaxos.front_end.requests.interface import NOT_A_MEMBER
+from multipaxos.front_end.rights import EVERY_KEY, Rights
+from multipaxos.machines.keyspace.databases import DATABASE_PREFIXES
+from multipaxos.machines.state_machine import Command
+from multipaxos.runtime.node.node import Node
+from multipaxos.runtime.node.quorum_loss import RecoveryRefusedError, StillProbingError
+from multipaxos.runtime.ports import StorageError
+
+HISTORY_COUNT_MAX = 100_000
+NOT_A_MEMBER_ERROR = resp.error(f"CLUSTERDOWN not done: {NOT_A_MEMBER}")
+
+
+def reads_local_data(action: Action) -> bool:
+    """Tell whether *action* reads this server's own copy of the data, without asking its peers."""
+    is_export = isinstance(action, LocalCommand) and action.name in (
+        "MULTIPAXOS|HISTORY",
+        "MULTIPAXOS|BACKUP",
+    )
+    return is_export or isinstance(action, ReadStale | StreamChanges)
+
+
+def admin_reply(query: LocalCommand, server: Node, rights: Rights) -> resp.Reply:
+    """Return the reply to a MULTIPAXOS subcommand, or raise RefusedError."""
+    try:
+        match query.name:
+            case "MULTIPAXOS|STATUS":
+                return resp.bulk(_redact_status(rights, server.status()))
+            case "MULTIPAXOS|MEMBERS":
+                return resp.bulk(server.members(probes_peers=bool(query.arguments)))
+            case "MULTIPAXOS|RECOVER":
+                return resp.bulk(server.force_new_cluster(query.arguments[0]))
+            case "MULTIPAXOS|HANDOVER":
+                refusal = server.hand_over(query.arguments[0])
+                return resp.OK if refusal is None else resp.error(f"REFUSED {refusal}")
+            case _:
+                links = server.history(
+                    parse_bounded_int(query.arguments[0], "count", HISTORY_COUNT_MAX)
+                )
+                databases = (
+                    database
+                    for database, prefix in enumerate(DATABASE_PREFIXES)
+                    if json.dumps(prefix)[:-1] in links
+                )
+                raise_if_refused(rights.refusal_of_databases(databases))
+                return resp.bulk(links)
+    except RecoveryRefusedError as error:
+        # Clients up to release 0.8 send MULTIPAXOS CODES, but expect no code here.
+        has_code = isinstance(error, StillProbingError) and query.arguments[-1].upper() == "CODES"
+        code = f":{Code.BUSY}" if has_code else ""
+        raise InvalidCommandError(f"REFUSED{code} {error}") from error
+    except StorageError as error:
+        raise InvalidCommandError(f"ERR {error}") from error
+
+
+def script_cache_reply(query: LocalCommand, cache: SourceCache) -> resp.Reply:
+    """Return the reply to SCRIPT EXISTS or SCRIPT FLUSH, or raise RefusedError."""
+    arguments = [*map(str.lower, query.arguments)]
+    if query.name == "SCRIPT|EXISTS":
+        return resp.array([resp.integer(cache.get(digest) is not None) for digest in arguments])
+    if arguments not in ([], ["async"], ["sync"]):
+        raise InvalidCommandError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
+    cache.clear()
+    return resp.OK
+
+
+def _redact_status(rights: Rights, status: str) -> str:
+    """
+    Return the part of the server's status that a user with these *rights* may see.
+
+    *status* is the complete status, as JSON. Its field ``value`` summarizes the stored data, so that
+    field is hidden unless the user may read all keys of database 0.
+    """
+    if EVERY_KEY in rights.read and 0 in rights.databases:
+        return status
+    return json.dumps(json.loads(status) | {"value": "(hidden)", "has_keys": True})
+
+
+def stale_reply_chunks(command: Command, server: Node, *, uses_base64: bool) -> resp.Chunks:
+    """
+    Run the read *command* on this server's own, possibly stale data, and yield the reply in pieces.
+
+    This is used for a stale read that is part of a transaction.
+    """
+    steps = server.stale_read_steps(command)
+    try:
+        while steps is not None:
+            next(steps)
+            yield b""
+        read = server.read_stale(command)
+    except StopIteration as end:
+        read = end.value
+    reply = stale_reply(read, uses_base64=uses_base64)
+    yield from [reply] if isinstance(reply, bytes) else reply
+
+
+def stale_reply(read: Chosen | None, *, uses_base64: bool) -> resp.Reply | resp.Chunks:
+    """
+    Return the reply to a read of this server's own, possibly stale data.
+
+    *read* holds the result. It is None if the server has no data yet; the reply is then an error.
+    """
+    if read is None:
+        return resp.error("REFUSED this server has no memory yet")
+    return resp.link_and_chunked_result(read.link, read.result, accepts_base64=uses_base64)

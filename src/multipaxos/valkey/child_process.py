@@ -1,0 +1,237 @@
+"""One Valkey process, from its empty start until it is thrown away."""
+
+import asyncio
+import ctypes
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import ExitStack, asynccontextmanager, suppress
+from dataclasses import dataclass
+from functools import partial
+from os import killpg
+from pathlib import Path
+from typing import Any, NoReturn, TypeVar
+
+from multipaxos.configuration.address import ConfigError
+from multipaxos.valkey.control import UNRESPONSIVE_SECONDS_MAX, Valkey
+from multipaxos.valkey.errors import ValkeyError
+from multipaxos.valkey.replication import RdbFile
+from multipaxos.valkey.settings import SOCKET_NAME, ValkeySettings
+from multipaxos.valkey.tasks import until_one_ends
+
+A = TypeVar("A")
+
+PROGRAMS = ("valkey-server", "redis-server")
+MAJOR_VERSION_MIN = 7
+HOW_TO_INSTALL = (
+    "Install Valkey, or Redis 7.0 or newer, as with 'apt install valkey-server', 'dnf install "
+    "valkey' or 'brew install valkey'"
+)
+SUPPRESSED_LOG_LINES = (
+    "Reading config from stdin",
+    *("oO0OoO0OoO0Oo", "Redis version=", "Configuration loaded", "Server initialized"),
+    "WARNING: the new maxmemory value set via CONFIG SET (1) ",
+)
+"""Valkey's lines about what the keeper has done itself. They would only puzzle the operator."""
+CRASH_DUMP_MARKERS = ("------ STACK TRACE", "------ INFO OUTPUT")
+"""From here on, a crash report has hundreds of lines, with clients' data among them."""
+PR_SET_PDEATHSIG = 1
+
+
+@dataclass(frozen=True, kw_only=True)
+class ServerBinary:
+    """A server program at *path*, and the *version* that it reports."""
+
+    path: str
+    version: str
+    is_valkey: bool
+
+    @property
+    def known_bug(self) -> str | None:
+        """How this program is known to lose data when it replays its own writes."""
+        if not self.is_valkey and [*map(int, self.version.split(".")[:2])] >= [7, 4]:
+            return (
+                f"Redis {self.version} can lose a hash field whose expiry was removed by HPERSIST, "
+                "or extended, when the log is replayed after the field's former time. Do not let "
+                "hash fields expire, or use Valkey"
+            )
+        return None
+
+
+@dataclass(frozen=True, kw_only=True)
+class LaunchOptions:
+    """How a keeper starts its Valkey."""
+
+    program: ServerBinary
+    settings: ValkeySettings
+
+
+def find_program() -> ServerBinary:
+    """Return the server on the PATH, or raise ConfigError."""
+    path = next(filter(None, map(shutil.which, PROGRAMS)), None)
+    if path is None:
+        raise ConfigError(f"neither {' nor '.join(PROGRAMS)} is on the PATH. {HOW_TO_INSTALL}")
+    try:
+        output = subprocess.run([path, "--version"], capture_output=True, check=False).stdout  # noqa: S603
+    except OSError as error:
+        raise ConfigError(f"{path} cannot be run: {error.strerror}") from error
+    version = re.search(rb" v=((\d+)[\d.]*)", output)
+    if version is None or int(version[2]) < MAJOR_VERSION_MIN:
+        problem = f"has version {version[1].decode()}" if version else "does not tell its version"
+        raise ConfigError(f"{path} {problem}. {HOW_TO_INSTALL}")
+    return ServerBinary(
+        path=str(Path(path).absolute()),
+        version=version[1].decode(),
+        is_valkey=not output.startswith(b"Redis"),
+    )
+
+
+async def with_valkey(
+    launch: LaunchOptions,
+    work: Callable[[Valkey], Coroutine[Any, Any, A]],
+    on_output: Callable[[str], None],
+) -> A:
+    """
+    Start an empty Valkey, do the *work* with it, and kill it. *on_output* gets the lines that it prints.
+
+    Raises ValkeyError if Valkey ends or hangs first.
+    """
+    async with _running_valkey(launch, on_output) as (valkey, process):
+        watchers = _watch_for_exit(process), _watch_for_hang(valkey, process.pid), valkey.ping()
+        result: A = await until_one_ends(*watchers, work(valkey))
+        return result
+
+
+async def with_quiet_valkey(
+    launch: LaunchOptions, work: Callable[[Valkey], Coroutine[Any, Any, A]]
+) -> A:
+    """Do as :func:`with_valkey` does, and put what Valkey has printed into the error."""
+    output: list[str] = []
+
+    async def prepare_and_work(valkey: Valkey) -> A:
+        await valkey.prepare()
+        # If the host runs out of memory, Linux is to kill this Valkey, and not the one that serves.
+        with suppress(ValkeyError):
+            await valkey.configure(
+                {"oom-score-adj-values": "1000 1000 1000", "oom-score-adj": "yes"}
+            )
+        result: A = await until_one_ends(valkey.watch_feed(), work(valkey))
+        return result
+
+    try:
+        return await with_valkey(launch, prepare_and_work, output.append)
+    except ValkeyError as error:
+        causes = [line for line in output if not line.upper().startswith(("WARNING", "***"))]
+        raise ValkeyError(" / ".join(causes[:3]) or str(error)) from error
+
+
+async def check_file(launch: LaunchOptions, file: RdbFile) -> None:
+    """Raise ValkeyError unless a new Valkey can load *file*."""
+
+    async def load(valkey: Valkey) -> None:
+        await valkey.load(file.chunks(), size=file.size, offset=0)
+        await valkey.apply_up_to(0)
+
+    try:
+        await with_quiet_valkey(launch, load)
+    except ValkeyError as error:
+        raise ValkeyError(f"Valkey cannot load it: {error}") from error
+
+
+async def check_settings(launch: LaunchOptions) -> None:
+    """Raise ConfigError unless Valkey starts with the user's settings."""
+    try:
+        await with_quiet_valkey(launch, Valkey.is_protected)
+    except ValkeyError as error:
+        raise ConfigError(f"Valkey does not start: {error}") from error
+
+
+@asynccontextmanager
+async def _running_valkey(
+    launch: LaunchOptions, on_output: Callable[[str], None]
+) -> AsyncIterator[tuple[Valkey, asyncio.subprocess.Process]]:
+    """Start an empty Valkey in a directory of its own. At the end, kill it and remove that."""
+    settings = launch.settings
+    with ExitStack() as stack:
+        try:
+            Path(tempfile.gettempdir()).mkdir(0o700, parents=True, exist_ok=True)  # noqa: ASYNC240 - it is quick
+            directory = stack.enter_context(
+                tempfile.TemporaryDirectory(prefix="multipaxos-", ignore_cleanup_errors=True)
+            )
+            process = await asyncio.create_subprocess_exec(
+                *(launch.program.path, "-"),
+                cwd=directory,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                start_new_session=True,  # Ctrl+C is for the keeper, which hands over first.
+                preexec_fn=_die_with_parent if sys.platform == "linux" else None,
+            )
+        except OSError as error:
+            raise ValkeyError(f"{launch.program.path} cannot be run: {error}") from error
+        assert process.stdin is not None
+        check = partial(check_file, launch)
+        valkey = Valkey(
+            Path(directory, SOCKET_NAME), info_command=settings.info_command, check_rdb=check
+        )
+        forwarder = asyncio.create_task(_forward_output(process, settings, on_output))
+        try:
+            text = settings.text(socket=valkey.socket, password=valkey.password)
+            process.stdin.write(text.encode(errors="surrogateescape"))
+            process.stdin.close()
+            yield valkey, process
+        finally:
+            with suppress(ProcessLookupError, PermissionError):
+                killpg(process.pid, signal.SIGKILL)
+            valkey.close()
+            await process.wait()
+            await forwarder
+
+
+async def _watch_for_exit(process: asyncio.subprocess.Process) -> NoReturn:
+    code = await process.wait()
+    raise ValkeyError(f"Valkey has ended, with {f'signal {-code}' if code < 0 else f'code {code}'}")
+
+
+async def _watch_for_hang(valkey: Valkey, pid: int) -> NoReturn:
+    """Raise ValkeyError if *valkey* hangs. A long command or replay is silent too, but computes."""
+    hung_seconds, ticks = 0, None
+    while hung_seconds < UNRESPONSIVE_SECONDS_MAX:
+        valkey.unresponsive_seconds += 1
+        await asyncio.sleep(1)
+        previous_ticks, ticks = ticks, _processor_ticks(pid)
+        is_working = not valkey.is_primary if ticks is None else ticks != previous_ticks
+        hung_seconds = hung_seconds + 1 if valkey.unresponsive_seconds and not is_working else 0
+    raise ValkeyError(f"Valkey has not answered for {UNRESPONSIVE_SECONDS_MAX} s")
+
+
+def _processor_ticks(pid: int) -> int | None:
+    """Return the processor time of a process's main thread; None unless this is Linux."""
+    with suppress(OSError):
+        after_name = Path(f"/proc/{pid}/task/{pid}/stat").read_bytes().rpartition(b")")[2]
+        return sum(map(int, after_name.split()[11:13]))
+    return None
+
+
+async def _forward_output(
+    process: asyncio.subprocess.Process, settings: ValkeySettings, on_output: Callable[[str], None]
+) -> None:
+    """Pass on what Valkey prints, without its own timestamps."""
+    assert process.stdout is not None
+    is_muted = False
+    while not process.stdout.at_eof():
+        with suppress(ValueError):  # The line is too long.
+            line = (await process.stdout.readline()).decode(errors="surrogateescape").strip()
+            text = settings.rewrite_log_line(re.sub(r"^\d+:\w \d+ \w+ \d+ [\d:.]+ . ", "", line))
+            is_muted |= text.startswith(CRASH_DUMP_MARKERS)
+            if text and not (is_muted or text.startswith(SUPPRESSED_LOG_LINES)):
+                on_output(text)
+            is_muted &= "BUG REPORT END" not in text
+
+
+def _die_with_parent() -> None:
+    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)

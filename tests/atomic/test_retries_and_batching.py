@@ -1,0 +1,555 @@
+"""When a call reads, pauses, claims its keys and gives up, in virtual time."""
+
+import asyncio
+import threading
+from collections import deque
+from collections.abc import Callable
+from itertools import count, pairwise
+from typing import Any
+
+import pytest
+from tests.atomic.simulated_store import (
+    LATENCY_SECONDS,
+    Delivery,
+    SimulatedStore,
+    is_commit,
+    now,
+    run_in_virtual_time,
+)
+from tests.atomic.test_calls import atomic_incrementer
+from tests.client.fake_cluster import SocketCluster
+
+from multipaxos import (
+    CommandError,
+    NotReachableError,
+    RefusedError,
+    ReplicatedDict,
+    UnknownOutcomeError,
+    Value,
+)
+from multipaxos.client.atomic import requests
+from multipaxos.client.atomic.attempt import BufferedWrite
+from multipaxos.client.atomic.requests import reservation_key
+from multipaxos.machines.pipelines import split_request
+from multipaxos.machines.state_machine import Command, Failure
+
+
+def max_backoff_store(latency_seconds: float = LATENCY_SECONDS) -> SimulatedStore:
+    """Return a store whose pauses are as long as they may be."""
+    store = SimulatedStore()
+    store.latency_seconds = lambda: latency_seconds
+    store._atomic_runner._rng.uniform = lambda low, high: high - low  # noqa: SLF001 - its random source
+    return store
+
+
+def inject_conflicts(store: SimulatedStore, conflicts: int) -> Callable[[Command], Delivery]:
+    """Return fates under which a plain write to ``n`` precedes each of the first *conflicts* commits."""
+    numbers = count(1)
+
+    def delivery_for(command: Command) -> Delivery:
+        if is_commit(command) and (number := next(numbers)) <= conflicts:
+            store.cluster.run_as_other_client("SET", "n", str(100 * number))
+        return Delivery.ANSWERED
+
+    return delivery_for
+
+
+def request_letters(store: SimulatedStore) -> str:
+    """Return a letter for each request: read, write, claim, look at claims, or delete a claim."""
+
+    def letter(command: Command) -> str:
+        if command[0] == "TRANSACTION":
+            return "c" if "SADD" in command else "w"
+        return "d" if command[0] == "DEL" else "l" if "PTTL" in command[-1] else "r"
+
+    return "".join(letter(command) for _, command in store.requests)
+
+
+def reservation_ttls(store: SimulatedStore) -> list[dict[str, int]]:
+    """Return the milliseconds for which each request has claimed each key."""
+    transactions = [
+        split_request(command).commands for _, command in store.requests if "SADD" in command
+    ]
+    return [
+        {step[1]: int(step[2]) for step in steps if step[0] == "PEXPIRE"} for steps in transactions
+    ]
+
+
+@pytest.mark.parametrize("hop, pause", [(0.001, 0.032), (0.01, 0.1)])
+def test_backoff_after_a_conflict_is_proportional_to_the_attempt_and_capped(
+    hop: float, pause: float
+) -> None:
+    """The pause is at most eight times as long as the attempt, and at most 0.1 s."""
+
+    async def main() -> None:
+        store = max_backoff_store(hop)
+        store.delivery_for = inject_conflicts(store, conflicts=1)
+        await asyncio.sleep(7)
+
+        assert await atomic_incrementer(store)("n") == 101
+
+        assert request_letters(store) == "rwrw"
+        assert store.requests[2][0] - store.requests[1][0] == pytest.approx(2 * hop + pause)
+
+    run_in_virtual_time(main())
+
+
+def test_a_call_reserves_the_contended_key_after_3_conflicts_and_all_keys_after_6() -> None:
+    """It then pauses only briefly, and gives its claim back after each attempt."""
+
+    async def main() -> None:
+        store = max_backoff_store()
+        store.delivery_for, counts = (
+            inject_conflicts(store, conflicts=7),
+            ReplicatedDict(store, "", type=int),
+        )
+        store.cluster.run_as_other_client("SET", "quiet", "1")
+
+        await store.atomic(lambda: counts.update(n=len(counts.get_many("n", "quiet"))))()
+
+        assert request_letters(store) == "rwrwrw" + "crwd" * 2 + "l" + "crwd" * 2 + "crw"
+        few, every = {reservation_key("n")}, {reservation_key("n"), reservation_key("quiet")}
+        assert [{*ttls} for ttls in reservation_ttls(store)] == [few] * 3 + [every] * 2
+        assert reservation_ttls(store)[0][reservation_key("n")] in (108, 109)
+        assert store.requests[6][0] - store.requests[5][0] == pytest.approx(0.006)
+        assert await store.keys() == ["n", "quiet"]
+
+    run_in_virtual_time(main())
+
+
+@pytest.mark.parametrize(
+    "hop, timeout, sent, milliseconds",
+    [(0.03, 60, "rwrwcrw", 340), (0.02, 60, "rwrwrw", None), (0.1, 1.7, "rwrwcrw", 850)],
+)
+def test_a_slow_call_reserves_its_keys_sooner(
+    hop: float, timeout: float, sent: str, milliseconds: int | None
+) -> None:
+    """It does once it has lost 0.2 s. A claim lasts two attempts, or half of the timeout."""
+
+    async def main() -> None:
+        store = max_backoff_store(hop)
+        store.delivery_for, store.timeout_seconds = inject_conflicts(store, conflicts=2), 60
+
+        call = asyncio.create_task(atomic_incrementer(store)("n"))
+        await asyncio.sleep(hop)
+        store.timeout_seconds = timeout
+        await call
+
+        assert request_letters(store) == sent
+        reserved_ms = [ttls[reservation_key("n")] for ttls in reservation_ttls(store)]
+        assert reserved_ms == ([pytest.approx(milliseconds, abs=1)] if milliseconds else [])
+
+    run_in_virtual_time(main())
+
+
+def test_a_reservation_blocks_updates_until_it_is_gone() -> None:
+    """Its holder has died. Creating a key ignores its claim."""
+
+    async def main() -> None:
+        add = atomic_incrementer(store := SimulatedStore())
+        store.cluster.run_as_other_client(*requests.reserve_command([reservation_key("n")], 60))
+        assert await add("n") == 1
+
+        call = asyncio.create_task(add("n"))
+        await asyncio.sleep(1)
+        assert not call.done()
+        store.cluster.run_as_other_client("DEL", reservation_key("n"))
+
+        assert await call == 2
+
+    run_in_virtual_time(main())
+
+
+def test_no_commit_is_sent_in_the_last_tenth_of_the_time() -> None:
+    """Its outcome would probably be unknown. The error counts the runs."""
+
+    async def main() -> None:
+        await asyncio.sleep(7)
+        early, late = max_backoff_store(2.24), max_backoff_store(2.26)
+
+        with pytest.raises(UnknownOutcomeError):
+            await atomic_incrementer(early)("n")
+        with pytest.raises(RefusedError, match="after 1 runs, and wrote nothing: keep it short"):
+            await atomic_incrementer(late)("n")
+
+        assert (request_letters(early), request_letters(late)) == ("rw", "r")
+
+    run_in_virtual_time(main())
+
+
+def test_a_call_keeps_trying_through_an_outage() -> None:
+    """It asks twenty times a second, and then names the cause."""
+
+    async def main() -> None:
+        store = SimulatedStore()
+        store.delivery_for = lambda _: Delivery.UNREACHABLE
+
+        with pytest.raises(NotReachableError, match="nothing was written: nobody answers"):
+            await atomic_incrementer(store)("n")
+
+        gaps = [later - earlier for (earlier, _), (later, _) in pairwise(store.requests)]
+        assert gaps == pytest.approx([0.05 + LATENCY_SECONDS] * len(gaps))
+        assert now() == pytest.approx(4.5, abs=0.06)
+
+    run_in_virtual_time(main())
+
+
+def test_the_next_batch_reads_a_common_key_at_once() -> None:
+    """Each call needs its own key first. A call that is alone reads only what it has needed."""
+
+    async def main() -> None:
+        store = SimulatedStore()
+        counts = ReplicatedDict(store, "", type=int)
+        both = store.atomic(lambda key: (key in counts, "all" in counts))
+
+        for keys in ("ab", "cd", "e", "fg"):
+            await asyncio.gather(*map(both, keys))
+
+        assert request_letters(store) == "rr" + "r" + "rr" + "r"
+        assert ["all" in command[-1] for _, command in store.requests] == [0, 1, 1, 0, 1, 1]
+        assert '"e"' not in store.requests[-1][1][-1]
+
+    run_in_virtual_time(main())
+
+
+def test_a_commit_holds_at_most_128_calls() -> None:
+    """Their runs block the event loop."""
+
+    async def main() -> None:
+        add = atomic_incrementer(store := SimulatedStore())
+
+        await asyncio.gather(*(add(str(number)) for number in range(129)))
+
+        assert [len(split_request(commit).commands[0]) // 2 for commit in store.commits] == [128, 1]
+
+    run_in_virtual_time(main())
+
+
+def test_a_reader_does_not_wait_for_the_commit_of_a_known_writer() -> None:
+    """The writer has lost a race, and the reader comes during its pause."""
+
+    async def main() -> None:
+        store = max_backoff_store()
+        store.delivery_for = inject_conflicts(store, conflicts=1)
+        writer = asyncio.create_task(atomic_incrementer(store)("n"))
+        await asyncio.sleep(10 * LATENCY_SECONDS)
+
+        assert await store.atomic(ReplicatedDict(store, "", type=int).get)("n") == 100
+        assert not writer.done()
+        assert await writer == 101
+
+    run_in_virtual_time(main())
+
+
+def test_a_commit_request_is_compact() -> None:
+    """It compares long values by a hash, counts many missing keys, and merges its writes."""
+    short, long = "x" * 256, "x" * 257
+    few, many = (dict.fromkeys(map(str, range(number))) for number in (8, 9))
+    writes = [
+        BufferedWrite("a", "1"),
+        BufferedWrite("b", "2"),
+        BufferedWrite("c", None),
+        BufferedWrite("d", "4", "9"),
+    ]
+
+    def conditions(read_set: Any) -> list[str]:
+        return [
+            condition[0]
+            for condition in split_request(
+                requests.commit_command(read_set, [], ["claim"])
+            ).conditions
+        ]
+
+    assert conditions({"a": short, "b": long, "c": f"\t{long}"}) == ["WATCHED", "EXPECT", "WATCHED"]
+    assert (conditions(few), conditions(many)) == (["WATCHED"] * 8, ["EXPECT"])
+    assert split_request(requests.commit_command({}, writes, ())).commands == (
+        ("MSET", "a", "1", "b", "2"),
+        ("DEL", "c"),
+        ("SET", "d", "4", "PX", "9"),
+    )
+    assert reservation_key("k" * 1024) == reservation_key("k" * 1000) != reservation_key("k" * 999)
+
+
+def test_a_call_keeps_its_reservation_while_it_reads_further_keys() -> None:
+    """The contested key says which other key it needs."""
+
+    async def main() -> None:
+        store = max_backoff_store()
+        store.delivery_for, counts = (
+            inject_conflicts(store, conflicts=3),
+            ReplicatedDict(store, "", type=int),
+        )
+
+        await store.atomic(lambda: counts.update(copy=counts.get(str(counts.get("n")), 0)))()
+
+        assert request_letters(store).endswith("crrw")
+
+    run_in_virtual_time(main())
+
+
+def test_a_call_without_permission_to_read_reservations_still_commits() -> None:
+    """Its user has no right to their keys."""
+
+    async def main() -> None:
+        competing_write = inject_conflicts(store := max_backoff_store(), conflicts=5)
+        store.delivery_for = lambda command: (
+            Delivery.REFUSED if "PTTL" in str(command) else competing_write(command)
+        )
+
+        assert await atomic_incrementer(store)("n") == 501
+        assert "l" in request_letters(store)
+
+    run_in_virtual_time(main())
+
+
+def test_a_thread_queues_for_a_key_only_until_its_timeout(store: Value) -> None:
+    """Another thread has the turn. It leaves no queue behind."""
+    runner, add = store._atomic_runner, atomic_incrementer(store)  # noqa: SLF001 - its clock and its queues
+    ticks = iter([10_000, 10_000 + 0.9 * store.timeout_seconds])
+    runner._now = lambda: next(ticks)  # noqa: SLF001
+    runner._queues["n"] = deque([holder := threading.Event()])  # noqa: SLF001
+    waits = []
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(threading.Event, "wait", lambda _, seconds: waits.append(seconds))
+        with pytest.raises(RefusedError, match="other threads were using 'n'"):
+            add("n")
+
+    assert (waits, [*runner._queues["n"]], holder.is_set()) == ([0], [holder], True)  # noqa: SLF001
+
+
+def test_a_thread_queues_for_a_key_after_a_conflict_on_it(
+    store: Value, cluster: SocketCluster
+) -> None:
+    """It has seen the key change in its second run, and waits for its turn before the third."""
+    queues, competing_values = store._atomic_runner._queues, iter("12")  # noqa: SLF001 - its queues
+    seen = []
+
+    def competing_write() -> None:
+        seen.append([*queues])
+        if value := next(competing_values, None):
+            cluster.run_as_other_client("SET", "n", value)
+
+    assert atomic_incrementer(store)("n", competing_write) == 3
+    assert (seen, queues) == ([[], [], ["n"]], {})
+
+
+def test_a_read_mixes_keys_and_listings_and_names_what_is_no_json() -> None:
+    """Of many suspects, it names the last ten."""
+
+    async def main() -> None:
+        store = SimulatedStore()
+        await store.set_many({"a/1": "1", "b/1": "2", "c": "3"})
+        await store.call("RPUSH", "list", "x")
+
+        def send(command: Command) -> Any:
+            return store.call(*command)
+
+        async def fail(_: Command) -> Any:
+            return (Failure("ERR too costly"),)
+
+        snapshot = await requests.read_snapshot(send, ["c", "d"], ("a/", "b/"))
+        assert snapshot.json_by_key == {"a/1": "1", "b/1": "2", "c": "3", "d": None}
+        with pytest.raises(CommandError, match=r"see 'list'$"):
+            await requests.read_snapshot(send, ["c", "list"], ())
+        with pytest.raises(CommandError, match=r"see '3' or .* or 'list'$"):
+            await requests.read_snapshot(send, [*map(str, range(12)), "list"], ())
+        with pytest.raises(CommandError, match=r"^too costly"):
+            await requests.read_snapshot(fail, [], ("a/",))
+
+    run_in_virtual_time(main())
+
+
+def test_a_commit_that_reached_no_server_is_not_called_unknown() -> None:
+    """The caller may repeat such a call."""
+
+    async def main() -> None:
+        store = SimulatedStore()
+        store.delivery_for = lambda command: (
+            Delivery.UNREACHABLE if is_commit(command) else Delivery.ANSWERED
+        )
+
+        with pytest.raises((NotReachableError, RefusedError), match="nothing"):
+            await atomic_incrementer(store)("n")
+
+    run_in_virtual_time(main())
+
+
+@pytest.mark.parametrize(
+    "kind, value, sent", [(int, 1, "w"), (list[int], [1], "rw"), (dict[str, int], {}, "rw")]
+)
+def test_an_assignment_reads_only_what_may_have_unknown_fields(
+    kind: Any, value: Any, sent: str
+) -> None:
+    """A number has none."""
+
+    async def main() -> None:
+        values = ReplicatedDict(store := SimulatedStore(), "", type=kind)
+
+        await store.atomic(values.update)(k=value)
+
+        assert request_letters(store) == sent
+
+    run_in_virtual_time(main())
+
+
+def test_a_call_does_not_read_what_it_has_written() -> None:
+    """It knows that value."""
+
+    async def main() -> None:
+        counts = ReplicatedDict(store := SimulatedStore(), "", type=int)
+
+        assert await store.atomic(lambda: (counts.update(k=1), counts["k"]))() == (None, 1)
+
+        assert request_letters(store) == "w"
+
+    run_in_virtual_time(main())
+
+
+def test_a_key_that_is_overwritten_is_read_before_it_is_assumed_to_be_new() -> None:
+    """The call learns of that key only in its second run. Otherwise its first commit would fail."""
+
+    async def main() -> None:
+        lists = ReplicatedDict(store := SimulatedStore(), "", type=list[str])
+        store.cluster.run_as_other_client("MSET", "pointer", '["k"]', "k", "[]")
+
+        await store.atomic(lambda: lists.update({lists["pointer"][0]: ["new"]}))()
+
+        assert request_letters(store) == "rrw"
+
+    run_in_virtual_time(main())
+
+
+def test_an_unexpected_error_of_a_read_reaches_each_caller() -> None:
+    """Nothing was written."""
+
+    async def main() -> None:
+        add = atomic_incrementer(store := SimulatedStore())
+        store.delivery_for = lambda _: Delivery["no such fate"]
+
+        results = await asyncio.gather(add("a"), add("b"), return_exceptions=True)
+
+        assert [*map(type, results)] == [KeyError, KeyError]
+
+    run_in_virtual_time(main())
+
+
+def test_a_refusal_of_a_shared_commit_costs_few_requests() -> None:
+    """The calls are halved until the one that is refused is alone."""
+
+    async def main() -> None:
+        add = atomic_incrementer(store := SimulatedStore())
+        store.delivery_for = lambda command: (
+            Delivery.REFUSED if "a" in command[1:] else Delivery.ANSWERED
+        )
+
+        results = await asyncio.gather(*map(add, "abcdef"), return_exceptions=True)
+
+        assert (type(results[0]), results[1:]) == (RefusedError, [1] * 5)
+        assert [len(split_request(commit).commands[0]) // 2 for commit in store.commits] == [
+            6,
+            3,
+            2,
+            3,
+        ]
+
+    run_in_virtual_time(main())
+
+
+def test_a_call_that_needs_no_key_or_only_a_listing_is_not_batched() -> None:
+    """The first sends nothing, and the second sends only its own read."""
+
+    async def main() -> None:
+        counts = ReplicatedDict(store := SimulatedStore(), "", type=int)
+
+        assert await store.atomic(abs)(-1) == 1
+        assert await asyncio.gather(*(store.atomic(counts.copy)() for _ in "ab")) == [{}, {}]
+
+        assert (request_letters(store), store._atomic_runner._worker) == ("rr", None)  # noqa: SLF001 - its task
+
+    run_in_virtual_time(main())
+
+
+def test_the_thread_that_has_queued_longest_goes_next(store: Value, cluster: SocketCluster) -> None:
+    """Two threads begin to wait while this one has the turn."""
+    queues, competing_values = store._atomic_runner._queues, iter("12")  # noqa: SLF001 - its queues
+    waiting = [threading.Event(), threading.Event()]
+
+    def competing_write() -> None:
+        if value := next(competing_values, None):
+            cluster.run_as_other_client("SET", "n", value)
+        else:
+            queues["n"] += waiting
+
+    atomic_incrementer(store)("n", competing_write)
+
+    assert [event.is_set() for event in waiting] == [True, False]
+
+
+def test_a_batch_is_not_committed_if_one_of_its_calls_has_timed_out() -> None:
+    """The time of the first call ends during the run of the second, which has seen its write."""
+
+    async def main() -> None:
+        store = SimulatedStore()
+        numbers = ReplicatedDict(store, "", type=int)
+
+        @store.atomic
+        def add(amount: int, seconds: float) -> None:
+            numbers["n"] = numbers.get("n", 0) + amount
+            store._atomic_runner._now = lambda: now() + seconds  # noqa: SLF001 - the run takes time
+
+        async def call(amount: int, *, seconds: float, timeout_seconds: float) -> None:
+            store.timeout_seconds = timeout_seconds
+            await add(amount, seconds)
+
+        first, second = await asyncio.gather(
+            call(1, seconds=0, timeout_seconds=1),
+            call(10, seconds=2, timeout_seconds=5),
+            return_exceptions=True,
+        )
+
+        assert (type(first), second) == (RefusedError, None)
+        assert await store.get("n") == "10"
+
+    run_in_virtual_time(main())
+
+
+@pytest.mark.slow
+def test_many_processes_contending_for_one_key_waste_few_requests() -> None:
+    """No call runs out of time."""
+
+    async def keep_adding(store: SimulatedStore) -> None:
+        store.latency_seconds = lambda: 0.004
+        while now() < 8:
+            await atomic_incrementer(store)("n")
+
+    async def main() -> None:
+        cluster = SimulatedStore().cluster
+        stores = [SimulatedStore(cluster, seed) for seed in range(40)]
+
+        await asyncio.gather(*map(keep_adding, stores))
+
+        additions = int(await stores[0].get("n"))
+        assert sum(len(store.requests) for store in stores) < 15 * additions
+
+    run_in_virtual_time(main())
+
+
+def test_a_long_backoff_does_not_block_calls_with_other_keys() -> None:
+    """They share the store's worker."""
+
+    async def main() -> None:
+        add = atomic_incrementer(store := max_backoff_store(0.01))
+        store.cluster.run_as_other_client(*requests.reserve_command([reservation_key("n")], 60))
+        store.delivery_for = inject_conflicts(store, conflicts=3)
+        pausing = asyncio.create_task(add("n"))
+        while "c" not in request_letters(store):  # noqa: ASYNC110 - the time is virtual
+            await asyncio.sleep(0.01)
+        started_at = now()
+
+        await add("other")
+
+        assert now() - started_at < 0.2
+        assert not pausing.done()
+
+    run_in_virtual_time(main())

@@ -1,0 +1,43 @@
+"""A plain file server, as a site without a program of its own has it."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from threading import Thread
+from typing import Any
+
+from typing_extensions import override
+
+WORKER_CSP = "default-src 'none'; script-src 'self' 'wasm-unsafe-eval'; connect-src 'self'"
+
+
+class StaticFileHandler(SimpleHTTPRequestHandler):
+    """Hands out files. It holds the worker to the policy that the pages have themselves."""
+
+    @override
+    def handle(self) -> None:
+        with suppress(ConnectionError):  # A page was left while Python was loading.
+            super().handle()
+
+    @override
+    def end_headers(self) -> None:
+        if "/python/" in self.path:
+            self.send_header("Content-Security-Policy", WORKER_CSP)
+        super().end_headers()
+
+    @override
+    def log_message(self, format: str, *args: Any) -> None:
+        pass
+
+
+@contextmanager
+def serve_directory(directory: Path) -> Iterator[str]:
+    """Hand out what is in *directory*, and give its address."""
+    with ThreadingHTTPServer(
+        ("127.0.0.1", 0), partial(StaticFileHandler, directory=str(directory))
+    ) as server:
+        Thread(target=server.serve_forever, daemon=True).start()
+        yield f"http://127.0.0.1:{server.server_port}/"
+        server.shutdown()

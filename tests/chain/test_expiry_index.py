@@ -1,0 +1,33 @@
+"""The index of expiry times stays in order, however its keys come and go."""
+
+from random import Random
+
+import pytest
+from immutables import Map
+
+from multipaxos.chain import expiry_index
+from multipaxos.chain.expiry_index import ExpiryIndex
+from multipaxos.machines.dictionary import Dictionary
+
+
+def test_the_index_agrees_with_a_full_scan_of_the_state(monkeypatch: pytest.MonkeyPatch) -> None:
+    """No run grows long, and a copy leaves its original alone."""
+    monkeypatch.setattr(expiry_index, "BUCKET_SIZE_MAX", 4)
+    rng, machine, index, state, expired = Random(1), Dictionary(), ExpiryIndex(), Map(), []
+    for _ in range(300):
+        keys = [str(number) for number in rng.sample(range(40), 3)]
+        state = state.update({key: rng.choice(["v", ("v", rng.randint(1, 9))]) for key in keys})
+
+        original, index = index, index.copy()
+        index.update_keys(machine, state, keys)
+
+        assert original.expired_keys(7, 12) == expired
+        expiries = sorted(machine.ends(state))
+        expired = [key for expiry_time, key in expiries if expiry_time <= 7][:12]
+        assert (
+            index.expired_keys(7, 12)
+            == ExpiryIndex.from_state(machine, state).expired_keys(7, 12)
+            == expired
+        )
+        assert (index.earliest_time, index.earliest_key) == min(expiries, default=(None, ""))
+        assert all(len(bucket) <= 4 for bucket in index.databases[0].buckets)

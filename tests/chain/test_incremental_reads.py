@@ -1,0 +1,140 @@
+"""Reads in steps: they find what the same commands find in one go."""
+
+from collections.abc import Generator
+from typing import TypeVar
+
+import pytest
+from immutables import Map
+
+from multipaxos.machines import pipelines
+from multipaxos.machines.dictionary import Dictionary, FirstDictionary
+from multipaxos.machines.execution.incremental_reads import PATTERN_TOO_COMPLEX, read_incrementally
+from multipaxos.machines.execution.pipelined import PipelinedMachine
+from multipaxos.machines.keyspace.incremental_scan import (
+    KEYS_PER_STEP,
+    ScanIndex,
+    sort_incrementally,
+)
+from multipaxos.machines.state_machine import Command, Result
+from multipaxos.machines.texts.sizes import REPLY_TOO_LONG
+
+T = TypeVar("T")
+
+DICTIONARY = PipelinedMachine(Dictionary())
+KEYS = [f"key {number} é" for number in range(3 * KEYS_PER_STEP)]
+NOW = 10
+STATE = Map({key: ("text", NOW + index % 3 - 1) for index, key in enumerate(KEYS)} | {"a": "stays"})
+"""Of the keys that end, one in three is over, and one in three ends right now."""
+
+
+def run_to_completion(steps: Generator[None, None, T]) -> tuple[T, int]:
+    """Return what *steps* lead to, and how many they are."""
+    count = 0
+    while True:
+        try:
+            next(steps)
+        except StopIteration as stop:
+            result: T = stop.value
+            return result, count
+        count += 1
+
+
+def read(command: Command, scan_index: ScanIndex | None = None) -> Result:
+    """Read by steps, of which there are several."""
+    scan_index = scan_index or ScanIndex(STATE)
+    result, count = run_to_completion(
+        read_incrementally(Dictionary().at(NOW), STATE, command, {0: scan_index})
+    )
+    assert count > 1
+    return result
+
+
+@pytest.mark.uncounted
+@pytest.mark.parametrize(
+    "command",
+    [
+        ("KEYS", "*"),
+        ("KEYS", "key 1*"),
+        ("KEYS", "nothing"),
+        ("GETPREFIX", "key 1"),
+        ("GETPREFIX", "*"),
+        ("RANDOMKEY", "12345"),
+        ("RANDOMKEY", "1"),
+        ("SCAN", "0", "COUNT", "10000"),
+        ("SCAN", "0", "COUNT", "1000", "MATCH", "*7 é"),
+        ("SCAN", "4000000000", "COUNT", "50"),
+        pipelines.pack([("KEYS", "a"), ("GET", "a"), ("DBSIZE",)], reads=True),
+    ],
+    ids=str,
+)
+def test_an_incremental_read_equals_a_read_at_once(command: Command) -> None:
+    """Cursors, order, and keys whose time is over included."""
+    assert read(command) == DICTIONARY.at(NOW).apply(STATE, command)[1]
+
+
+def test_the_results_of_many_incremental_reads_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A transaction may ask for all keys thousands of times."""
+    monkeypatch.setattr(
+        "multipaxos.machines.execution.incremental_reads.REPLY_CHARACTERS_MAX", 1000
+    )
+
+    assert read(pipelines.pack([("KEYS", "*")] * 1000, reads=True)) == REPLY_TOO_LONG
+
+
+def test_a_scan_finds_every_key_that_existed_throughout() -> None:
+    """Keys come and go between its parts, and the order is made while that happens."""
+    first, *others = KEYS[:10]
+    scan_index = ScanIndex(STATE.delete(first))
+    build_steps = scan_index.build()
+    next(build_steps)
+    scan_index.add([first, "new", *others])
+    scan_index.add([first, "new"])
+
+    found_keys: list[object] = []
+    cursor = "0"
+    while not found_keys or cursor != "0":
+        result = read(("SCAN", cursor, "COUNT", "100"), scan_index)
+        assert isinstance(result, tuple)
+        assert isinstance(result[0], str)
+        assert isinstance(result[1], tuple)
+        cursor = result[0]
+        found_keys += result[1]
+
+    assert sorted(map(str, found_keys)) == list(
+        DICTIONARY.at(NOW).apply(STATE, ("KEYS", "*"))[1]  # type: ignore[arg-type]
+    )
+
+
+def test_a_scan_index_is_rebuilt_when_the_state_outgrows_it() -> None:
+    """It is not kept up for ever: what came and went would stay in it."""
+    scan_index = ScanIndex(Map())
+    scan_index.add(KEYS[:KEYS_PER_STEP])
+    assert not scan_index.needs_rebuild
+
+    scan_index.add(KEYS)
+
+    assert scan_index.needs_rebuild
+
+
+def test_an_invalid_incremental_read_returns_an_error() -> None:
+    """As it is in one go: a chain may keep an older version of the dictionary."""
+    steps = read_incrementally(FirstDictionary(), Map(), ("RANDOMKEY",), {})
+
+    assert "unknown command" in str(run_to_completion(steps)[0])
+
+
+def test_many_strings_are_sorted_in_steps() -> None:
+    """Each step has a few thousand, however many there are."""
+    strings = [str(number * 7919 % 20_011) for number in range(20_000)]
+
+    ordered, steps = run_to_completion(sort_incrementally([*strings, "", "x", "x"]))
+
+    assert ordered == sorted([*strings, "", "x", "x"])
+    assert steps > 10
+
+
+def test_a_pattern_that_takes_long_to_compile_is_refused() -> None:
+    """That cannot be done in steps."""
+    steps = read_incrementally(Dictionary(), Map(), ("KEYS", "[a-\uffff]" * 200), {})
+
+    assert run_to_completion(steps)[0] == PATTERN_TOO_COMPLEX

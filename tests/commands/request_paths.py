@@ -1,0 +1,196 @@
+"""The ways in which commands reach a server, on one server in virtual time."""
+
+import sys
+from collections.abc import Callable, Sequence
+from json import loads
+from types import SimpleNamespace
+from typing import Any
+
+import hiredis
+from tests.servers.cluster import Cluster
+from tests.servers.proxy import ProxyHarness
+from twisted.internet.defer import Deferred, ensureDeferred
+
+from multipaxos.chain.links import Chosen, Refused
+from multipaxos.chain.messages import RELEASE
+from multipaxos.embedding import ReplicatedValue
+from multipaxos.instruments.simulation.workloads.redis.command_generator import RawCommand
+from multipaxos.machines.json_values import result_from_json
+from multipaxos.machines.keyspace.entries import as_entries, value_at_time
+from multipaxos.machines.keyspace.flat_view import flatten_databases
+from multipaxos.machines.keyspace.pages import collection_header
+from multipaxos.machines.state_machine import Failure
+from multipaxos.machines.texts import bytes_of
+
+CALL_ALL_SCRIPT = b"""
+local replies, place = {}, 1
+while place <= #ARGV do
+  local last = place + ARGV[place]
+  replies[#replies + 1] = redis.pcall(unpack(ARGV, place + 1, last))
+  place = last + 1
+end
+return replies
+"""
+"""Runs commands, each of which follows its number of words."""
+
+
+def wrap_in_script(commands: Sequence[RawCommand]) -> RawCommand:
+    """Return the script that runs *commands*, and returns their replies."""
+    arguments = [argument for command in commands for argument in (b"%d" % len(command), *command)]
+    return (b"EVAL", CALL_ALL_SCRIPT, b"0", *arguments)
+
+
+def encode_commands(commands: Sequence[RawCommand]) -> bytes:
+    """Return *commands* in Redis' protocol."""
+    return b"".join(hiredis.pack_command(command) for command in commands)  # type: ignore[arg-type]
+
+
+def normalize_reply(reply: Any) -> Any:
+    """Return a reply or a result as bytes, numbers and lists; an error is a str."""
+    match reply:
+        case list() | tuple():
+            return list(map(normalize_reply, reply))
+        case Exception() | Failure():
+            return reply.text if isinstance(reply, Failure) else str(reply)
+        case bool():
+            return b"OK" if reply else None
+        case int() if abs(reply) > 2**53:
+            return b"more than Lua's numbers hold"
+        case _:
+            return bytes_of(reply) if isinstance(reply, str) else reply
+
+
+class SimulatedStore:
+    """A server with a small quota, a connection to it, and the *changes* that it reports."""
+
+    def __init__(
+        self,
+        *,
+        quota_mib: int = 1,
+        version: int = RELEASE,
+        has_master: bool = False,
+        **settings: Any,
+    ) -> None:
+        """
+        Start the server with these *settings*; as one of three, if it *has_master*.
+
+        A member that is cut off keeps its chain at an earlier *version*.
+        """
+        is_single_server = version == RELEASE and not has_master
+        self.cluster = Cluster(
+            has_master=has_master, uids="A" if is_single_server else "ABC", **settings
+        )
+        self.cluster.cut_off = set() if version == RELEASE else {"C"}
+        self.cluster.set_rules(quota_mib=quota_mib, machine_version=version)
+        self.server = server = self.cluster.server
+        self.changes: list[tuple[bytes, bytes | None]] = []
+        self.links: list[Any] = self.cluster.links["A"]
+        self.links.clear()
+        self.seconds_ago = 0
+        """Tests set the time of day back by this much."""
+        self.initial_checkpoint = server.replica.instance, server.replica.snapshot
+        server.change_log.set_listener(self, self._record_changes)
+        add = server.back_end.blocked_clients.add
+        # Nobody else would push, so a wait times out at once, and all ways take the same time.
+        server.back_end.blocked_clients.add = lambda waiter: add(_with_instant_timeout(waiter))  # type: ignore[method-assign]
+        self._value: Any = ReplicatedValue("A", server.config, directory=self.cluster.directory)
+        self.client, self._sequence = self.cluster.connect(), 0
+        self.client.decode = normalize_reply
+
+    @property
+    def values(self) -> dict[bytes, bytes]:
+        """What is stored for each key. As for watchers, a collection counts as missing."""
+        entries = flatten_databases(as_entries(self.server.replica.snapshot.value))
+        strings = {
+            key: value_at_time(0, entry)
+            for key, entry in entries.items()
+            if not collection_header(entry)
+        }
+        return {bytes_of(key): bytes_of(string or "") for key, string in strings.items()}
+
+    def use_proxy(self) -> None:
+        """Send through a proxy from now on."""
+        self.client = ProxyHarness(self.cluster).connect()
+        self.client.decode = normalize_reply
+
+    def send(self, commands: Sequence[RawCommand]) -> list[Any]:
+        """Send *commands* at once, and return their replies."""
+        return self.client.ask_all(*commands)
+
+    def propose(self, command: RawCommand) -> Any:
+        """Send *command* with an id, as the Python client does."""
+        self._sequence += 1
+        (reply,) = self.send(
+            [(b"MULTIPAXOS", b"PROPOSE", b"c", b"%d" % self._sequence, b"0", *command)]
+        )
+        return (
+            reply if isinstance(reply, str) else normalize_reply(result_from_json(loads(reply[1])))
+        )
+
+    def embedded(self, command: RawCommand) -> Any:
+        """Execute *command* as the program does in which the server runs."""
+        call_later, outcomes = self.cluster.reactor.callLater, list[Any]()
+        loop = SimpleNamespace(new_future=_Future, call_later=call_later, check_thread=lambda: None)
+        vars(self._value).update(server=self.server, _event_loop=loop)
+        ensureDeferred(self._value.execute(*command)).addBoth(outcomes.append)
+        self.cluster.run_until(lambda: bool(outcomes))
+        assert isinstance(outcomes[0], Chosen | Refused), outcomes
+        return (
+            outcomes[0].reason
+            if isinstance(outcomes[0], Refused)
+            else normalize_reply(outcomes[0].result)
+        )
+
+    def _record_changes(self, event: Any) -> None:
+        self.changes += [
+            (bytes_of(key or ""), normalize_reply(value)) for key, value in event.changes
+        ]
+
+
+def _with_instant_timeout(waiter: Any) -> Any:
+    waiter.wait = waiter.wait._replace(timeout_seconds=sys.float_info.min)
+    return waiter
+
+
+class _Future(Deferred[Any]):
+    def resolve(self, value: object) -> None:
+        self.callback(value)
+
+
+RequestPath = Callable[[Any, Sequence[RawCommand]], list[Any]]
+"""Sends some commands to anything that has ``send``, and returns their replies."""
+
+
+def _per_command_replies(reply: Any, commands: Sequence[RawCommand]) -> list[Any]:
+    """Return the replies of a unit; if it was refused as a whole, each has that error."""
+    return reply if isinstance(reply, list) else [reply] * len(commands)
+
+
+def _send_in_transaction(
+    store: Any, commands: Sequence[RawCommand], *first: RawCommand
+) -> list[Any]:
+    store.seconds_ago = 2
+    store.send([(b"MULTI",), *first, *commands])
+    store.seconds_ago = 0
+    (reply,) = store.send([(b"EXEC",)])
+    return _per_command_replies(reply, [*first, *commands])
+
+
+def _send_in_transaction_with_script(store: Any, commands: Sequence[RawCommand]) -> list[Any]:
+    first, *others = _send_in_transaction(store, commands[1:], wrap_in_script(commands[:1]))
+    return [*_per_command_replies(first, commands[:1]), *others]
+
+
+NON_ATOMIC_PATHS: dict[str, RequestPath] = {
+    "alone": lambda store, commands: [store.send([one])[0] for one in commands],
+    "pipeline": lambda store, commands: store.send(commands),
+    "with an id": lambda store, commands: [*map(store.propose, commands)],
+    "embedded": lambda store, commands: [*map(store.embedded, commands)],
+}
+ATOMIC_PATHS: dict[str, RequestPath] = {
+    "transaction": _send_in_transaction,
+    "script": lambda store, commands: _per_command_replies(
+        store.send([wrap_in_script(commands)])[0], commands
+    ),
+    "beside a script": _send_in_transaction_with_script,
+}

@@ -1,0 +1,274 @@
+"""Writes have one bound on their work, and reads have none. Memory is limited for both."""
+
+import tracemalloc
+from functools import cache
+from math import inf
+from typing import Any
+
+import pytest
+from tests.allocations import start_tracing
+from tests.commands import large_workloads
+from tests.commands.cost_search import MACHINE, prepare_command
+from tests.commands.large_workloads import expand_template, setup_commands_for_key
+from tests.servers.cluster import Cluster
+from tests.servers.proxy import ProxyHarness
+
+from multipaxos.machines import keyed_machine
+from multipaxos.machines.execution import incremental_reads, pipelined, running
+from multipaxos.machines.execution.applying import apply_within_quota
+from multipaxos.machines.execution.pipelined import PipelinedMachine
+from multipaxos.machines.keyed_machine import COMMANDS, FLUSH_COMMANDS
+from multipaxos.machines.keyspace import cost
+from multipaxos.machines.keyspace.cost import COMMAND_MEMORY_BYTES_MAX, REQUEST_COST_MAX, TOO_COSTLY
+from multipaxos.machines.keyspace.keyspace import Keyspace
+from multipaxos.machines.keyspace.quota import SizedState, measure_state
+from multipaxos.machines.pipelines import pack_conditional
+from multipaxos.machines.script_keyspace import WRITE_COST
+from multipaxos.machines.state_machine import Command, Failure
+from multipaxos.runtime.node import admission, costly_reads
+from multipaxos.system.memory import READ_FRACTION
+
+pytestmark = pytest.mark.uncounted
+
+COLLECTION_SIZE = 1000
+"""The collections have pages. Work and memory are scaled up from this size."""
+SERVER_MEMORY_BYTES = 2 * 2**30
+
+
+@cache
+def populated_state() -> SizedState:
+    """Return a state with all keys that the lines need."""
+    commands = [
+        raw_command
+        for key in large_workloads.SETUP_TEMPLATES
+        for raw_command in setup_commands_for_key(key, COLLECTION_SIZE)
+    ]
+    commands += (expand_template(line, COLLECTION_SIZE) for line in large_workloads.SMALL_KEY_SETUP)
+    return measure_state(MACHINE.apply_all(MACHINE.initial(), map(prepare_command, commands))[0])
+
+
+def command_from_template(line: str, number: int = 0) -> Command:
+    """Return the command in *line*."""
+    return prepare_command(expand_template(line, COLLECTION_SIZE, number))
+
+
+def run_commands(*commands: Command) -> Keyspace:
+    """Run *commands*, none of which may fail, and return the keyspace with their costs."""
+    keyspace = MACHINE.keyspace_of(populated_state().state, populated_state())
+    assert [
+        result for result in MACHINE.run_commands(keyspace, commands) if isinstance(result, Failure)
+    ] == []
+    return keyspace
+
+
+def test_every_declared_command_has_a_workload_template() -> None:
+    """So a new command cannot escape the other tests, nor the benchmark."""
+    lines = (
+        *large_workloads.MILLION_ELEMENT_COMMANDS,
+        *large_workloads.BULK_COMMANDS,
+        *large_workloads.SMALL_READS,
+        *large_workloads.SMALL_WRITES,
+    )
+
+    assert {
+        line.split()[0] for line in lines
+    } == COMMANDS.keys() - large_workloads.INTERNAL_COMMANDS
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "lines, size",
+    [
+        (large_workloads.MILLION_ELEMENT_COMMANDS, 1_000_000),
+        (large_workloads.BULK_COMMANDS, 200_000),
+    ],
+    ids=["million", "others"],
+)
+def test_a_command_on_a_large_collection_stays_within_the_limits(
+    lines: tuple[str, ...], size: int
+) -> None:
+    """Its work and its memory are within the limits of a server with 2 GiB."""
+    for line in lines:
+        keyspace, is_read = (
+            run_commands(command_from_template(line)),
+            COMMANDS[line.split()[0]].is_read,
+        )
+
+        assert keyspace.total_cost * size / COLLECTION_SIZE <= (
+            inf if is_read else REQUEST_COST_MAX
+        ), line
+        assert keyspace.memory_bytes * size / COLLECTION_SIZE <= (
+            READ_FRACTION * SERVER_MEMORY_BYTES if is_read else COMMAND_MEMORY_BYTES_MAX
+        ), line
+
+
+@pytest.mark.slow
+def test_100_000_small_writes_fit_the_cost_limit_of_a_request() -> None:
+    """That is so in a script too, whose writes count a little more."""
+    for line in large_workloads.SMALL_WRITES:
+        count = 2 if line.split()[0] in FLUSH_COMMANDS else 20
+        keyspace = run_commands(*(command_from_template(line, number) for number in range(count)))
+
+        write_count = 25_000 if line in large_workloads.COSTLIER_WRITES else 100_000
+        assert write_count * (keyspace.total_cost / count + WRITE_COST) <= REQUEST_COST_MAX, line
+
+
+@pytest.mark.slow
+def test_the_cost_limit_does_not_depend_on_the_size_of_a_transaction() -> None:
+    """Version 8 refused these, unless their key was long."""
+    commands = [("ZINCRBY", "z", str(number), f"{number * 7919 % 3001}") for number in range(3000)]
+
+    _, result = PipelinedMachine(MACHINE).apply(MACHINE.initial(), pack_conditional([], commands))
+
+    assert isinstance(result, tuple)
+    assert len(result) == len(commands)
+
+
+@pytest.mark.parametrize("is_alone", [True, False])
+def test_a_write_over_the_cost_limit_changes_nothing(
+    is_alone: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The bound is the same for a command and for a transaction."""
+    union_command = command_from_template("ZUNIONSTORE other 2 z s")
+    request = union_command if is_alone else pack_conditional([], [("INCR", "n"), union_command])
+    command_cost, outcomes = run_commands(union_command).total_cost, []
+    for cost_max in (command_cost, command_cost - 1):
+        monkeypatch.setattr(running, "QUICK_COST_MAX", command_cost // 2)
+        monkeypatch.setattr(running, "REQUEST_COST_MAX", cost_max)
+        monkeypatch.setattr(cost.CostMeter, "cost_max", cost_max)
+
+        state, result, _, _ = apply_within_quota(
+            0, PipelinedMachine(MACHINE), populated_state(), request, 0
+        )
+
+        outcomes.append((result == TOO_COSTLY, state is populated_state()))
+    assert outcomes == [(False, False), (True, True)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "line",
+    [
+        *("LRANGE l 0 -1", "LPOP l N", "HGETALL h", "SMEMBERS s", "ZRANGE z 0 -1 WITHSCORES"),
+        *("XRANGE x - +", "SORT l ALPHA STORE other", "SUNION s s1", "ZUNION 2 z s WITHSCORES"),
+        *("ZUNIONSTORE other 2 z s", "ZREMRANGEBYRANK z 0 N*7/10", "SRANDMEMBER s -N"),
+        *("GEORADIUS g 13.5 52.5 200 km WITHDIST WITHCOORD", "XREADGROUP GROUP new b STREAMS x >"),
+        *("XPENDING x old - + N", "XAUTOCLAIM x old bob 0 - COUNT N"),
+    ],
+)
+def test_tracked_memory_covers_the_real_peak_of_a_command(line: str) -> None:
+    """Otherwise the limit on it would not protect a server."""
+    command = command_from_template(line)
+    populated_state()
+    start_tracing()
+    try:
+        keyspace = run_commands(command)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+
+    assert peak <= 1.25 * keyspace.memory_bytes + 50_000
+
+
+@pytest.mark.parametrize("line", ["LPOS l none", "SINTERCARD 2 s s", "LTRIM l 1 N/2"])
+def test_a_search_or_a_trim_is_charged_no_memory(line: str) -> None:
+    """So only its work limits the size of its collection."""
+    assert run_commands(command_from_template(line)).memory_bytes == 0
+
+
+def test_srandmember_with_a_huge_count_is_refused_at_once() -> None:
+    """A read has no bound on its work, so its memory must be counted in advance."""
+    client = Cluster(uids="A").connect()
+    client.ask("SADD", "s", "a")
+
+    assert "too much of the server's memory" in client.ask("SRANDMEMBER", "s", -(2**62))
+
+
+# --------------------------------------------------------------------------------------- in servers
+
+FIELDS = [word for number in range(500) for word in (f"field{number:03}", str(number))]
+
+
+@pytest.fixture
+def hurried(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let a read of all FIELDS be too long to be brief, and too costly for a write."""
+    for module in (running, incremental_reads, keyed_machine):
+        monkeypatch.setattr(module, "QUICK_COST_MAX", 2 * cost.COST_BETWEEN_CHECKS)
+    for module in (running, pipelined):
+        monkeypatch.setattr(module, "REQUEST_COST_MAX", 3 * cost.COST_BETWEEN_CHECKS)
+
+
+def wait_for_replies(cluster: Cluster, client: Any, count: int) -> list[Any]:
+    """Return the *count* replies of *client*, for which threads may be needed."""
+    cluster.run_until(lambda: len(client.read()) == count, seconds_max=inf)
+    return client.replies
+
+
+@pytest.mark.usefixtures("hurried")
+@pytest.mark.parametrize("route", ["master", "follower", "proxy", "no master"])
+def test_a_read_has_no_bound_on_its_work(route: str) -> None:
+    """Not alone, in a pipeline, in a transaction, or as a stale read."""
+    cluster = Cluster(has_master=route != "no master")
+    uid = cluster.master if route == "master" else cluster.followers[0]
+    client = ProxyHarness(cluster).connect() if route == "proxy" else cluster.connect(uid)
+    client.ask("HSET", "h", *FIELDS)
+    read = "HGETALL", "h"
+
+    assert client.ask_all(read, ("HLEN", "h"), read) == [FIELDS, 500, FIELDS]
+    assert client.ask_all(["MULTI"], read, ["KEYS", "*"], read, ["EXEC"])[-1] == [
+        FIELDS,
+        ["h"],
+        FIELDS,
+    ]
+    if route != "proxy":
+        assert "field499" in str(client.ask("MULTIPAXOS", "STALE", *read))
+
+
+@pytest.mark.usefixtures("hurried")
+@pytest.mark.parametrize("is_at_master", [True, False])
+def test_a_read_whose_key_has_grown_since_its_estimate_is_answered(is_at_master: bool) -> None:
+    """The master does not finish it on its loop, where it could cost the lease."""
+    cluster = Cluster()
+    writer = cluster.connect(cluster.master)
+    reader = cluster.connect(cluster.master if is_at_master else cluster.followers[0])
+    server = cluster.servers[cluster.master if is_at_master else cluster.followers[0]]
+    reads, begin = [], server.requests.costly_reads.begin_unlimited
+    server.requests.costly_reads.begin_unlimited = lambda *arguments: (
+        reads.append(arguments),
+        begin(*arguments),
+    )[1]  # type: ignore[method-assign, func-returns-value]
+
+    writer.send(("HSET", "h", *FIELDS))
+    cluster.reactor.advance(0)
+    reader.send(("HGETALL", "h"))
+
+    assert wait_for_replies(cluster, reader, 1) == [FIELDS]
+    assert len(reads) == 1
+
+
+@pytest.mark.usefixtures("hurried")
+def test_a_read_without_a_bound_holds_up_no_shorter_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nor a costly write."""
+    cluster = Cluster(uids="A")
+    slow, other = cluster.connect(), cluster.connect()
+    other.ask_all(("HSET", "h", *FIELDS), ("RPUSH", "l", *range(250)))
+    monkeypatch.setattr(costly_reads.CostlyReads, "begin_unlimited", lambda *_: lambda: None)
+    slow.send(("HGETALL", "h"))
+    cluster.run()
+
+    assert len(other.ask("LRANGE", "l", 0, -1)) == len(other.ask("LPOP", "l", 250)) == 250
+    assert slow.read() == []
+
+
+def test_a_server_refuses_a_write_that_exceeds_its_memory(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Once that was in the chain, the server could never get past it."""
+    cluster = Cluster(uids="A")
+    client = cluster.connect()
+    client.ask("RPUSH", "l", *range(5000))
+    monkeypatch.setattr(cluster.server.requests.admission, "_dry_run_bytes_max", 100_000)
+    monkeypatch.setattr(admission, "COMMAND_MEMORY_BYTES_MAX", 2**50)
+
+    assert "more memory than this server has" in client.ask("SORT", "l", "STORE", "sorted")
+    assert client.ask("EXISTS", "sorted") == 0

@@ -1,0 +1,53 @@
+"""A rate limiter's write takes a short way through the keyspace, which no other write may take."""
+
+import pytest
+from immutables import Map
+
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.execution.applying import sized_state_after
+from multipaxos.machines.keyspace.entries import ATTACHED, Entry, Expiry
+from multipaxos.machines.keyspace.keyspace import Keyspace
+from multipaxos.machines.keyspace.lock_records import HELD_PREFIX
+from multipaxos.machines.keyspace.quota import SHORT_VALUE_CHARACTERS_MAX, measure_state
+
+NOW, EXPIRY_TIME = 8, 9
+
+
+@pytest.mark.parametrize(
+    "old, text, expiry, keeps_era",
+    [
+        pytest.param(("9", EXPIRY_TIME), "10", (EXPIRY_TIME,), True, id="longer"),
+        pytest.param(
+            ("10", EXPIRY_TIME, 5), "9", (EXPIRY_TIME, 5), True, id="shorter, until a date"
+        ),
+        pytest.param(("1", ATTACHED, "a"), "2", (ATTACHED, "a"), True, id="tied"),
+        pytest.param(("1", ATTACHED, "a"), "2", (ATTACHED, "b"), False, id="another anchor"),
+        pytest.param(("1", EXPIRY_TIME + 1), "2", (EXPIRY_TIME,), False, id="another end"),
+        pytest.param(("1", EXPIRY_TIME), "2", (), False, id="no more expiry"),
+        pytest.param("1", "2", (EXPIRY_TIME,), False, id="first expiry"),
+        pytest.param(("1", NOW), "2", (NOW,), False, id="just expired"),
+        pytest.param(
+            ("1" * (SHORT_VALUE_CHARACTERS_MAX + 1), EXPIRY_TIME),
+            "2",
+            (EXPIRY_TIME,),
+            False,
+            id="long",
+        ),
+        pytest.param(("²", EXPIRY_TIME), "2", (EXPIRY_TIME,), False, id="wide digit"),
+        pytest.param((HELD_PREFIX, EXPIRY_TIME), "2", (EXPIRY_TIME,), False, id="was a lock"),
+        pytest.param(("1", EXPIRY_TIME), HELD_PREFIX, (EXPIRY_TIME,), False, id="becomes a lock"),
+    ],
+)
+def test_only_a_counter_update_with_the_same_expiry_keeps_the_change_marker(
+    old: Entry, text: str, expiry: Expiry, keeps_era: bool
+) -> None:
+    """Either way, the size is what measuring the whole state finds."""
+    machine, before = Dictionary(), measure_state(Map(k=old))
+    keyspace = Keyspace(before.state, NOW, machine.encoding, before)
+
+    keyspace.put("k", text, expiry)
+
+    after = sized_state_after(machine, before, keyspace)
+    measured = measure_state(after.state)
+    assert (after.change_marker is before.change_marker) is keeps_era
+    assert (after.bytes, after.key_index) == (measured.bytes, measured.key_index)

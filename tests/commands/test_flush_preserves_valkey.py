@@ -1,0 +1,105 @@
+"""FLUSHDB and FLUSHALL clear an application's keys, and leave a stored Valkey whole."""
+
+from random import Random
+
+import pytest
+from immutables import Map
+from tests.commands.test_databases import (
+    HELD_LOCK_VALUE,
+    connect_to_database,
+    converged_state,
+    send_pipeline,
+)
+from tests.servers.cluster import Cluster
+
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.execution.applying import apply_within_quota
+from multipaxos.machines.execution.flushes import flush_changes
+from multipaxos.machines.execution.pipelined import PipelinedMachine
+from multipaxos.machines.keyspace.quota import measure_state
+from multipaxos.machines.pipelines import pack
+from multipaxos.valkey.stored_format import LogHead, encode_head
+
+LOG_HEAD = encode_head(LogHead()).decode()
+VALKEY_KEYS = {"valkey/v/head": LOG_HEAD, "valkey/v/log/0": "piece", "valkey/v/snapshot/0": "part"}
+OTHER_KEYS = {"cached": "1", "valkey/mine": "2", "valkey/w/head": "3", "valkey/w/log/0": "4"}
+FLUSHES = [
+    "FLUSHDB",
+    "FLUSHALL ASYNC",
+    "MULTI; FLUSHDB; EXEC",
+    "EVAL return(redis.call('flushall')) 0",
+]
+
+
+@pytest.mark.parametrize("database", [0, 3])
+@pytest.mark.parametrize("flush", FLUSHES)
+def test_flush_preserves_the_keys_of_a_stored_valkey(flush: str, database: int) -> None:
+    """Keys that only look like those of a Valkey are deleted."""
+    cluster = Cluster()
+    client = connect_to_database(cluster, database)
+    client.ask_all(*(["SET", *pair] for pair in (VALKEY_KEYS | OTHER_KEYS).items()))
+
+    send_pipeline(client, flush)
+
+    assert sorted(client.ask("KEYS", "*")) == [*VALKEY_KEYS]
+    assert client.ask("MGET", *VALKEY_KEYS) == [*VALKEY_KEYS.values()]
+    converged_state(cluster)
+
+
+@pytest.mark.parametrize("flush", FLUSHES)
+def test_flush_of_a_stored_valkey_is_refused_until_the_upgrade_is_finished(flush: str) -> None:
+    """The commands around it work, and so does a flush of another database."""
+    cluster = Cluster(version=9)
+    client = connect_to_database(cluster, 0)
+    client.ask_all(*(["SET", *pair] for pair in VALKEY_KEYS.items()))
+    cluster.run(1)
+
+    first, *_, refusal, last = send_pipeline(client, f"SET a FLUSHDB; {flush}; SET b 2")
+
+    assert "multipaxos upgrade finish" in refusal
+    assert first == last == connect_to_database(cluster, 1).ask("FLUSHDB") == "OK"
+    assert client.ask("MGET", *VALKEY_KEYS) == [*VALKEY_KEYS.values()]
+
+
+def test_flush_preserves_the_deletion_notice() -> None:
+    """Without it, the next keeper would found an empty store."""
+    state = Map({"valkey/v/erased": f"{7:020} advice"})
+
+    assert Dictionary().apply(state, ("FLUSHDB",))[0] == state
+
+
+def test_flush_in_version_9_still_deletes_a_stored_valkey() -> None:
+    """Version 9 has deleted a Valkey."""
+    assert Dictionary().of_version(9).apply(Map(VALKEY_KEYS), ("FLUSHDB",))[0] == Map()
+    assert not Dictionary().erases_valkey(measure_state(Map(VALKEY_KEYS)), [("FLUSHDB",)])
+
+
+def test_flush_cost_does_not_grow_with_the_valkey_log() -> None:
+    """Neither its work nor the keys that servers examine afterwards grow with the Valkey."""
+    state = Map(VALKEY_KEYS | {f"valkey/v/log/{number}": "x" for number in range(5000)})
+    machine, sized_state = Dictionary(), measure_state(state.set("cached", "1"))
+    keyspace = machine.keyspace_of(sized_state.state, sized_state)
+
+    keyspace.clear()
+
+    assert keyspace.finish() == state
+    assert keyspace.total_cost < 10_000
+    assert flush_changes(machine, [("FLUSHDB",)], measure_state(state)).qualified_keys == ()
+
+
+def test_incremental_key_index_equals_a_rebuilt_one_after_any_write() -> None:
+    """A server that has restarted, and built the index anew, flushes as the others do."""
+    rng, machine, sized_state = Random(1), PipelinedMachine(Dictionary()), measure_state(Map())
+    for time in range(0, 1_500_000, 1000):
+        key, other = rng.sample([*VALKEY_KEYS, *OTHER_KEYS], 2)
+        value = rng.choice([LOG_HEAD, LOG_HEAD, HELD_LOCK_VALUE, "1"])
+        commands = [
+            *(("SET", key, value), ("SET", key, value, "PX", "9"), ("INCR", key), ("DEL", key)),
+            *(("RPUSH", key, "a"), ("RENAME", key, other), ("MOVE", key, "1"), ("FLUSHDB",)),
+            *(("SUNIONSTORE", key, other), ("SADD", other, "a"), ("SORT", other, "STORE", key)),
+        ]
+        request = pack(rng.sample(commands, 2), reads=False)
+
+        sized_state = apply_within_quota(0, machine, sized_state, request, time)[0]
+
+        assert sized_state == measure_state(sized_state.state), request

@@ -1,0 +1,36 @@
+"""Two parts of large work, tried at a small size."""
+
+import pytest
+from immutables import Map
+
+from multipaxos.machines import chunking
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.execution.applying import apply_within_quota
+from multipaxos.machines.execution.pipelined import PipelinedMachine
+from multipaxos.machines.keyspace.cost import TOO_COSTLY, CostMeter
+from multipaxos.machines.keyspace.quota import measure_state
+
+
+def test_a_single_command_over_the_cost_limit_changes_nothing(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """It has written some of the members by then."""
+    monkeypatch.setattr(CostMeter, "cost_max", 100_000)
+    before, command = measure_state(Map()), ("SADD", "s", *map(str, range(500)))
+
+    after, result, *_ = apply_within_quota(0, PipelinedMachine(Dictionary()), before, command, 0)
+
+    assert (after, result) == (before, TOO_COSTLY)
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_sorted_in_chunks_with_a_key_is_stable(
+    reverse: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Equal ones keep their order."""
+    monkeypatch.setattr(chunking, "CHUNK_ITEMS", 2)
+    words = ["one", "two", "three", "four", "five", "six", "seven"]
+
+    assert chunking.sorted_in_chunks(words, len, reverse=reverse) == sorted(
+        words, key=len, reverse=reverse
+    )

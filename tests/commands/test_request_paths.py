@@ -1,0 +1,527 @@
+"""A command means one thing, by whatever way it comes. The declarations generate these tests."""
+
+import time
+from collections.abc import Iterator, Sequence
+from itertools import cycle
+from random import Random
+from typing import Any, NamedTuple
+
+import pytest
+from immutables import Map
+from tests.commands.request_paths import ATOMIC_PATHS, NON_ATOMIC_PATHS, RequestPath, SimulatedStore
+from tests.servers.cluster import Cluster
+from tests.servers.scripts import InlineScriptThreads
+
+from multipaxos.chain.ledger import apply_link
+from multipaxos.front_end.commands.interpreter import COMMAND_TABLE
+from multipaxos.instruments.simulation.workloads.redis.command_generator import (
+    FREE_LOCK_VALUE,
+    HELD_LOCK_VALUE,
+    KEYS,
+    SETUP_COMMANDS,
+    STREAM_COMMANDS,
+    RawCommand,
+    RedisCommandGenerator,
+    setup_commands_for,
+)
+from multipaxos.machines.commands import waits
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.execution import pipelined, running
+from multipaxos.machines.execution.arguments import bind_to_database
+from multipaxos.machines.keyed_machine import COMMANDS
+from multipaxos.machines.keyspace.databases import (
+    DATABASES,
+    qualify_key,
+    with_databases,
+)
+from multipaxos.machines.keyspace.entries import ATTACHED, SECOND, as_entries
+from multipaxos.machines.keyspace.flat_view import flatten_databases
+from multipaxos.machines.keyspace.pages import HIDDEN_EXPIRY, OTHER_DATABASES_KEY
+from multipaxos.machines.keyspace.quota import (
+    ENTRY_BYTES,
+    MIB,
+    SHORT_VALUE_CHARACTERS_MAX,
+    build_key_index,
+    measure_state,
+    size_of,
+)
+from multipaxos.machines.register import Register
+from multipaxos.machines.state_machine import Command, Failure
+from multipaxos.machines.texts import text_of
+from multipaxos.runtime.node import connectivity
+from multipaxos.runtime.scripting import effects
+
+MACHINE_COMMANDS = {name: one for name, one in COMMANDS.items() if name not in COMMAND_TABLE}
+REQUEST_PATHS = NON_ATOMIC_PATHS | ATOMIC_PATHS
+PROXIED_PATHS = ("pipeline", "transaction", "beside a script")
+FREE_BYTES = 1200
+"""The bytes that the quota leaves for the drawn keys."""
+FILL_QUOTA: RawCommand = (b"SET", b"~", b"x" * (MIB - FREE_BYTES - ENTRY_BYTES - 1))
+PAUSE_SECONDS = 0.7
+DATABASE_CYCLE = (b"0", b"1", b"0", b"1", b"15")
+"""The databases of the groups of commands."""
+LOCK_SETUPS: list[list[RawCommand]] = [
+    [(b"SET", b"a", FREE_LOCK_VALUE), (b"LOCK", b"a", b"q", b"q/x:1", HELD_LOCK_VALUE, b"9000")],
+    [
+        (b"SET", b"a", HELD_LOCK_VALUE, b"PX", b"5000"),
+        (b"LOCK", b"a", b"q", b"q/y:2", b"1", b"9000"),
+        (b"UNLOCK", b"a", b"q", b"q/x:1", HELD_LOCK_VALUE, FREE_LOCK_VALUE),
+    ],
+    [
+        (b"ACQUIRE", b"a", b"q", b"q/x:1", HELD_LOCK_VALUE, b"5000"),
+        (b"ACQUIRE", b"a", b"q", b"q/y:2", b"1", b"9000"),
+        (b"RELEASE", b"a", b"q", b"q/x:1", HELD_LOCK_VALUE),
+        (b"CLAIM", b"b", b"a", HELD_LOCK_VALUE, b"3000"),
+    ],
+    [
+        (b"SET", b"b", b"1", b"PX", b"3000"),
+        (b"SET", b"a#readers/r", HELD_LOCK_VALUE),
+        (b"TIE", b"a#readers/r", b"b", HELD_LOCK_VALUE),
+    ],
+]
+"""Locks and ties that random commands would seldom make."""
+
+
+class GroupOutcome(NamedTuple):
+    """What a group of commands led to."""
+
+    replies: list[Any]
+    entries: Any
+    size: int
+    changes: list[tuple[bytes, bytes | None]]
+    values_before: dict[bytes, bytes]
+
+
+@pytest.fixture(autouse=True)
+def _instant_workers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let a script take no time, so that all ways happen at the same times."""
+    monkeypatch.setattr(Cluster, "hop_seconds", 0)
+    # A link within a pause would round the chain's time differently.
+    monkeypatch.setattr("multipaxos.proxy.requests.FREE_RESULT_DELAY_SECONDS", 0)
+    monkeypatch.setattr(waits, "SEEN_TIME_INTERVAL_MS", 0)  # A consumer is seen even if it waits.
+
+
+def start_nearly_full_store(monkeypatch: pytest.MonkeyPatch, start_time_ms: int) -> SimulatedStore:
+    """Return a nearly full store, whose time of day begins at *start_time_ms* and follows its clock."""
+    store = SimulatedStore(value_bytes_max=2 * MIB)
+    started_at, seconds = store.cluster.reactor.seconds(), store.cluster.reactor.seconds
+
+    def time_ns() -> int:
+        return (
+            int(start_time_ms + round(1000 * (seconds() - started_at - store.seconds_ago))) * 10**6
+        )
+
+    monkeypatch.setattr(time, "time_ns", time_ns)
+    store.send([FILL_QUOTA])
+    return store
+
+
+def advance_and_refill(store: SimulatedStore) -> None:
+    """Let some time pass, and end that with a link, which puts back the ballast if it has room."""
+    store.cluster.run(PAUSE_SECONDS)
+    has_free_space = store.server.replica.snapshot.tally().bytes <= FREE_BYTES
+    store.send([(b"SELECT", b"0"), FILL_QUOTA if has_free_space else (b"DEL", b"~~")])
+
+
+def run_group(
+    store: SimulatedStore, send: RequestPath, commands: Sequence[RawCommand], database: bytes
+) -> GroupOutcome:
+    """Let some time pass, and send *commands* in this *send*."""
+    advance_and_refill(store)
+    store.send([(b"SELECT", database)])
+    if send is REQUEST_PATHS["embedded"] and database != b"0":
+        send = REQUEST_PATHS["alone"]  # An embedded server's program has only database 0.
+    before, store.changes = store.values, []
+    replies = send(store, commands)
+    value = store.server.replica.snapshot.value
+    assert store.server.replica.snapshot.tally() == measure_state(value)
+    return GroupOutcome(replies, value, size_of(value), store.changes[:], before)
+
+
+def generate_groups(seed: int, generator: RedisCommandGenerator) -> Iterator[list[RawCommand]]:
+    """Yield groups of commands. Over a few seeds, each command has its turn."""
+    rng, names = generator.rng, list(MACHINE_COMMANDS)
+    for name in names[seed % 4 :: 4] * 2:
+        generator.now += round(1000 * PAUSE_SECONDS)
+        group = [
+            *(setup_commands_for(name) or rng.choice([*LOCK_SETUPS, [], []])),
+            generator.command(name),
+        ]
+        group += [generator.command() for _ in range(rng.randrange(5))]
+        # As in Redis, a wrong number of arguments aborts a transaction.
+        yield [command for command in group if not has_wrong_arity(command)] or [(b"DBSIZE",)]
+
+
+def has_wrong_arity(command: RawCommand) -> bool:
+    """Tell whether *command* has too many arguments, or too few."""
+    refusal = Dictionary().refusal(tuple(map(text_of, command))) or ""
+    return refusal.startswith(("ERR wrong number", "ERR unknown"))
+
+
+def is_over_quota(reply: Any) -> bool:
+    """Tell whether *reply* is that error."""
+    return isinstance(reply, str) and reply.startswith("OOM")
+
+
+def truncate_at_quota(
+    store: SimulatedStore, groups: Iterator[list[RawCommand]]
+) -> Iterator[list[RawCommand]]:
+    """Yield *groups*, each cut before a command that exceeds the quota, or else after it."""
+    for group, database in zip(groups, cycle(DATABASE_CYCLE)):
+        advance_and_refill(store)
+        store.send([(b"SELECT", database)])
+        for index, command in enumerate(group):
+            if is_over_quota(store.send([command])[0]):
+                group = group[: index or 1]  # noqa: PLW2901
+                break
+        yield group
+
+
+@pytest.mark.slow
+@pytest.mark.uncounted
+@pytest.mark.parametrize("seed", range(4))
+def test_all_request_paths_give_the_same_replies_state_and_changes(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The same replies, entries, size and notifications; and so does a replay of the links."""
+    generator = RedisCommandGenerator(Random(seed), MACHINE_COMMANDS)
+    start_time_ms = generator.now
+    groups = [
+        *truncate_at_quota(
+            start_nearly_full_store(monkeypatch, start_time_ms), generate_groups(seed, generator)
+        )
+    ]
+    store = start_nearly_full_store(monkeypatch, start_time_ms)
+    expected = [
+        run_group(store, REQUEST_PATHS["alone"], *group_and_database)
+        for group_and_database in zip(groups, cycle(DATABASE_CYCLE))
+    ]
+    assert replay_links(store) == store.server.replica.snapshot
+
+    direct = [(name, False) for name in REQUEST_PATHS if name != "alone"]
+    for name, has_proxy in (*direct, *((name, True) for name in PROXIED_PATHS)):
+        store = start_nearly_full_store(monkeypatch, start_time_ms)
+        if has_proxy:
+            store.use_proxy()
+        for group, baseline, database in zip(groups, expected, cycle(DATABASE_CYCLE)):
+            # The reserve judges a request as a whole, so it may refuse what it grants in parts.
+            must_split = name in ATOMIC_PATHS and baseline.size > MIB and len(group) > 1
+            actual = run_group(
+                store, REQUEST_PATHS["alone" if must_split else name], group, database
+            )
+            assert actual[:3] == baseline[:3], (name, has_proxy, group)
+            if name in NON_ATOMIC_PATHS or must_split:
+                assert actual.changes == baseline.changes, (name, group)
+            else:
+                assert sorted(actual.changes, key=str) == expected_atomic_changes(baseline), (
+                    name,
+                    group,
+                )
+        assert replay_links(store) == store.server.replica.snapshot, name
+
+
+def expected_atomic_changes(outcome: GroupOutcome) -> list[tuple[bytes, bytes | None]]:
+    """Return what watchers get of commands that run as one: the last values, and every bell."""
+    wakeups = [change for change in outcome.changes if b"#bell/" in change[0]]
+    last_values = dict(change for change in outcome.changes if change not in wakeups).items()
+    return sorted(
+        [
+            *wakeups,
+            *(item for item in last_values if outcome.values_before.get(item[0]) != item[1]),
+        ],
+        key=str,
+    )
+
+
+def replay_links(store: SimulatedStore) -> Any:
+    """Return the snapshot that the links of *store* lead to, as after a restart."""
+    (first, snapshot), machine = store.initial_checkpoint, store.server.machine
+    for number, link in enumerate(store.links, first):
+        snapshot = apply_link(snapshot, number, link, machine=machine, sessions_max=1).snapshot
+    return snapshot
+
+
+# ---------------------------------------------------------------------------------- a refused unit
+
+OVER_LIMIT_COMMANDS: dict[str, list[RawCommand]] = {
+    "OOM": [(b"MSET", b"~", FILL_QUOTA[-1], b"new", b"x" * 2 * FREE_BYTES)],
+    "REFUSED too large": [(b"SET", b"new", b"x" * 3_000_000)],
+    "REFUSED too costly": [
+        (b"APPEND", b"~", b"x"),
+        (b"RENAME", b"~", b"z"),
+        (b"RENAME", b"z", b"~"),
+    ]
+    * 3,
+}
+
+
+@pytest.mark.parametrize("way", ATOMIC_PATHS)
+@pytest.mark.parametrize("cause", OVER_LIMIT_COMMANDS)
+def test_a_refused_transaction_or_script_changes_nothing(
+    way: str, cause: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Whatever its other commands did before the one that was too much."""
+    generator = RedisCommandGenerator(
+        Random(cause), {name: one for name, one in MACHINE_COMMANDS.items() if not one.flushes}
+    )
+    store = start_nearly_full_store(monkeypatch, generator.now)
+    for module in (running, pipelined, effects) if "costly" in cause else ():
+        monkeypatch.setattr(module, "REQUEST_COST_MAX", MIB)
+        monkeypatch.setattr(running, "QUICK_COST_MAX", MIB // 2)
+
+    for _ in range(3):
+        group = [
+            (b"INCR", b"n"),
+            *(generator.command() for _ in range(4)),
+            *OVER_LIMIT_COMMANDS[cause],
+        ]
+        store.send(LOCK_SETUPS[1])
+        before, store.changes = store.server.replica.snapshot.value, []
+
+        replies = REQUEST_PATHS[way](store, [one for one in group if not has_wrong_arity(one)])
+
+        assert replies[0].startswith((cause.split(maxsplit=1)[0], "EXECABORT")), group
+        assert (store.server.replica.snapshot.value, store.changes) == (before, [])
+
+
+def test_a_script_that_builds_an_oversized_value_changes_nothing(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Even if it catches the error."""
+    store = start_nearly_full_store(monkeypatch, 0)
+    script = b"redis.call('incr', 'n') return redis.pcall('set', 'new', ('x'):rep(3e6))"
+
+    reply, count = store.send([(b"EVAL", script, b"0"), (b"GET", b"n")])
+
+    assert (reply.split()[0], count) == ("REFUSED", None)
+
+
+# ------------------------------------------------------------------------- a script that takes time
+
+COMMANDS_WITHOUT_TTL = {
+    name: one for name, one in MACHINE_COMMANDS.items() if "seconds" not in one.usage
+}
+COPY_TTL_SCRIPT = b"""
+local left = redis.call('pttl', KEYS[1])
+if left > 0 then redis.call('set', KEYS[2], 'moved', 'px', left) end
+"""
+"""Gives a key the time to live of another, or its own."""
+
+
+@pytest.mark.slow
+@pytest.mark.uncounted
+def test_a_slow_script_extends_no_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Unless it asks for a new time to live, each end after it was an end before it."""
+    monkeypatch.setattr(Cluster, "hop_seconds", 0.05)
+    generator, store = RedisCommandGenerator(Random(1), COMMANDS_WITHOUT_TTL), SimulatedStore()
+
+    def expiry_times() -> set[int]:
+        entries = flatten_databases(as_entries(store.server.replica.snapshot.value)).values()
+        return {
+            entry[1]
+            for entry in entries
+            if isinstance(entry, tuple) and entry[1] not in (HIDDEN_EXPIRY, ATTACHED)
+        }
+
+    for name in [*COMMANDS_WITHOUT_TTL] * 3:
+        store.send([(b"SET", key, b"1", b"EX", b"900") for key in generator.rng.sample(KEYS, 4)])
+        before, commands = expiry_times(), [generator.command(name), generator.command()]
+
+        REQUEST_PATHS["script"](store, commands)
+        store.send([(b"EVAL", COPY_TTL_SCRIPT, b"2", *generator.rng.choices(KEYS, k=2))])
+
+        # A time to live is rounded to milliseconds.
+        assert all(any(abs(new - old) <= 500 for old in before) for new in expiry_times()), commands
+
+
+@pytest.mark.uncounted
+@pytest.mark.parametrize("uid", ["master", "follower"])
+@pytest.mark.parametrize("seconds", [0.004, 0.05, 0.5])
+def test_a_ttl_read_by_a_slow_script_is_linearizable(
+    uid: str, seconds: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """However many *seconds* it takes. Only its last milliseconds and its request's way remain."""
+    monkeypatch.setattr(Cluster, "hop_seconds", 0.001)
+    monkeypatch.setattr(InlineScriptThreads, "slow_seconds", seconds)
+    cluster = Cluster()
+    runner, observer = (
+        cluster.connect(cluster.master if uid == "master" else cluster.followers[0]),
+        cluster.connect(cluster.master),
+    )
+    observer.ask("SET", "lease", "me", "EX", 900)
+    script = "redis.call('set', KEYS[2], 1) return redis.call('pttl', KEYS[1]) -- slow"
+
+    runner.send(["EVAL", script, 2, "lease", "done"])
+    observations = []
+    while not runner.read():
+        cluster.run(0.005)
+        observations.append(
+            observer.ask_all(["MULTI"], ["PTTL", "lease"], ["GET", "done"], ["EXEC"])[-1]
+        )
+
+    (script_ttl_ms,) = runner.read()
+    assert all(script_ttl_ms <= ttl_ms + 15 for ttl_ms, done in observations if not done)
+    assert all(script_ttl_ms >= ttl_ms for ttl_ms, done in observations if done)
+
+
+@pytest.mark.slow
+@pytest.mark.uncounted
+@pytest.mark.parametrize(
+    "name",
+    [
+        name
+        for name, one in MACHINE_COMMANDS.items()
+        if one.depends_on_time and name not in STREAM_COMMANDS
+    ],
+)
+@pytest.mark.parametrize("also", ["", "redis.call('incr', 'n')"])
+def test_a_script_reads_no_stale_time(
+    name: str, also: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Not even at a follower whose own time stops at an expiry that it has missed."""
+    monkeypatch.setattr(
+        connectivity, "TIMEOUT_POLLS", 100
+    )  # It would refuse once it feels cut off.
+    monkeypatch.setattr(Cluster, "hop_seconds", 0.001)
+    cluster = Cluster()
+    monkeypatch.setattr(time, "time_ns", lambda: 10**18 + int(cluster.reactor.seconds() * 10**9))
+    lagging, master = cluster.connect(cluster.followers[0]), cluster.connect(cluster.master)
+    master.ask_all(["SET", "k", 1, "EX", 900], ["SET", "other", 1, "PX", 100])
+    lagging.ask("GET", "k")
+    cluster.cut_off = {cluster.followers[0]}
+    cluster.run(5)
+    earlier, cluster.cut_off = master.ask(name, "k"), set()
+
+    later = lagging.eval(f"{also} return redis.call('{name}', 'k')")
+
+    if isinstance(later, list):
+        (later,), (earlier,) = later, earlier
+    assert later <= earlier + (1000 if name.startswith(("P", "MP")) else 1)
+
+
+# ------------------------------------------------------------------------------ what is declared
+
+LONG_VALUE = "é" * 20_000
+STATES = [
+    Map({"a": "1", "b": ("1", 9 * SECOND), "c": ("1", ATTACHED, "b"), "q": ("gone", 1)}),
+    Map(
+        {
+            "a": (HELD_LOCK_VALUE.decode(), 9 * SECOND),
+            "q": "y:2 ",
+            "q/y:2": ("waiting1", 9 * SECOND),
+        }
+    ),
+    Map(
+        {
+            "a": FREE_LOCK_VALUE.decode(),
+            "b": ("text", ATTACHED, ("stamp",)),
+            "c": ("1", 9 * SECOND, 10**12),
+        }
+    ),
+    Map(
+        {"a": LONG_VALUE, "b": (LONG_VALUE, 9 * SECOND), "c": LONG_VALUE}
+        | {str(n): "" for n in range(500)}
+    ),
+    Dictionary().apply_all(Map(), [tuple(map(text_of, one)) for one in SETUP_COMMANDS])[0],
+]
+
+
+@pytest.mark.slow
+@pytest.mark.uncounted
+@pytest.mark.parametrize("name", MACHINE_COMMANDS)
+def test_a_command_does_what_is_declared(name: str) -> None:
+    """It changes only its keys, and none if it reads or fails. Its record and fields are true."""
+    declaration, generator = (
+        MACHINE_COMMANDS[name],
+        RedisCommandGenerator(Random(name), MACHINE_COMMANDS),
+    )
+    machine, later = Dictionary().at(SECOND), Dictionary().at(3 * SECOND)
+
+    for state, size, sized_state in [
+        (sample, size_of(sample), measure_state(sample)) for sample in STATES
+    ] * 16:
+        command = machine.dated(tuple(map(text_of, generator.command(name))), generator.now)
+        keyspace = machine.keyspace_of(state, sized_state)
+
+        result = running.run_request(machine, keyspace, command)
+
+        after = machine.state_after(state, keyspace)
+        new = flatten_databases(after)
+        changed = {
+            key for key in {*state, *new} - {OTHER_DATABASES_KEY} if state.get(key) != new.get(key)
+        }
+        assert declaration.flushes or changed <= {*machine.keys(command)}, command
+        assert not (changed and (declaration.is_read or isinstance(result, Failure))), command
+        assert keyspace.key_index == build_key_index(after), command
+        assert size + keyspace.growth_bytes == (size if after is state else size_of(after)), command
+        for key in changed if keyspace.new_change_marker is None else ():
+            old, entry = state.get(key, ""), new.get(key)
+            if isinstance(old, tuple) and isinstance(entry, tuple) and old[1:] == entry[1:]:
+                old, entry = old[0], entry[0]
+            assert type(old) is type(entry) is str, command
+            assert len(old) <= SHORT_VALUE_CHARACTERS_MAX, command
+        # A lock's line is copied, but only the library writes it: a few bytes for each waiter.
+        uses_wait_queue = "linekey" in declaration.syntax.required
+        assert (
+            keyspace.total_cost - keyspace.command_cost < len(LONG_VALUE)
+            or uses_wait_queue
+            or not declaration.is_cheap
+        ), command
+        assert (
+            declaration.depends_on_time
+            or not declaration.is_read
+            or result == later.apply(state, command)[1]
+        )
+
+
+@pytest.mark.slow
+@pytest.mark.uncounted
+@pytest.mark.parametrize(
+    "name", [name for name, one in MACHINE_COMMANDS.items() if not one.crosses_databases]
+)
+def test_a_command_does_the_same_in_every_database(name: str) -> None:
+    """It names the same keys there. Only FLUSHALL changes another database."""
+    generator, machine = (
+        RedisCommandGenerator(Random(name), MACHINE_COMMANDS),
+        Dictionary().at(SECOND),
+    )
+
+    for state in STATES * 3:
+        command = machine.dated(tuple(map(text_of, generator.command(name))), generator.now)
+        if machine.refusal(command) is not None:
+            continue
+        number, (expected, result) = (
+            generator.rng.choice(DATABASES[1:]),
+            machine.apply(state, command),
+        )
+        two_databases, bound_command = (
+            with_databases(state, {number: state}),
+            bind_to_database(machine, command, number),
+        )
+        other = expected if name == "FLUSHALL" else state
+
+        assert machine.apply(two_databases, bound_command) == (
+            with_databases(other, {number: expected}),
+            result,
+        )
+        assert machine.apply(two_databases, command) == (
+            with_databases(expected, {number: other}),
+            result,
+        )
+        names = tuple(qualify_key(number, key) for key in machine.keys(command))
+        assert machine.keys(bound_command) == (machine.keys_of_all([bound_command]) or ()) == names
+
+
+def test_a_read_that_outlasts_the_lease_is_answered(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A lone master has a new lease at once, but must not begin the read again under each."""
+    cluster, apply, reads = Cluster(uids="A"), Register.apply, []
+
+    def slow_apply(machine: Register, state: Any, command: Command) -> Any:
+        reads.append(command)
+        assert len(reads) <= 3, "it is computed again and again"
+        cluster.reactor.rightNow += 60
+        return apply(machine, state, command)
+
+    monkeypatch.setattr(Register, "apply", slow_apply)
+
+    assert cluster.connect().ask("STRLEN", "k") == 0

@@ -1,0 +1,179 @@
+"""Programs that use ``join``, as processes on loopback."""
+
+import os
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, suppress
+from http.client import HTTPConnection, HTTPException
+from pathlib import Path
+from typing import TypeVar
+
+import pytest
+from tests.docs.commands import environment
+
+from multipaxos.instruments.cli import processes
+from multipaxos.joining.directory import OWNER_FILE, ByteLocks, read_text_or_empty
+from multipaxos.joining.peer_list import PEER_PORT_OFFSET, PROXY_PORT_OFFSET, parse_entry
+
+T = TypeVar("T")
+
+WAIT_SECONDS_MAX = 120.0
+SECRET = "a secret that protects only these tests"
+
+
+class Program:
+    """A process in a session of its own, which prints into the file *path*."""
+
+    def __init__(self, process: subprocess.Popen[bytes], path: Path) -> None:
+        self.process, self._path = process, path
+
+    @property
+    def printed(self) -> str:
+        """All that it has printed."""
+        return self._path.read_text(errors="replace")
+
+    def wait_for(self, text: str, times: int = 1) -> None:
+        """Wait until it has printed *text* so many *times*."""
+        processes.wait_until(
+            lambda: self.process.poll() is not None or self.printed.count(text) >= times,
+            seconds=WAIT_SECONDS_MAX,
+        )
+        assert self.printed.count(text) >= times, self.printed
+
+    def finish(self) -> str:
+        """Wait until it has succeeded, and return what it has printed."""
+        assert self.process.wait(WAIT_SECONDS_MAX) == 0, self.printed
+        return self.printed
+
+    def interrupt(self) -> None:
+        """Press Ctrl+C in its terminal, and wait for its end."""
+        os.killpg(self.process.pid, signal.SIGINT)
+        self.process.wait(WAIT_SECONDS_MAX)
+
+    def kill(self) -> None:
+        """End all its processes, except for a server."""
+        with suppress(ProcessLookupError):
+            os.killpg(self.process.pid, signal.SIGKILL)
+        self.process.wait()
+
+
+class Host:
+    """Runs programs in *folder*, and ends them and their servers with the test."""
+
+    def __init__(self, folder: Path, stack: ExitStack) -> None:
+        self.folder, self._stack = folder, stack
+        self._taken_ports: set[int] = set()
+        self._started_count = 0
+        stack.callback(self._kill_servers)
+
+    def free_port(self) -> int:
+        """Return a free port, above which the ports for servers and for the proxy are free too."""
+        kinds = socket.SOCK_STREAM, socket.SOCK_DGRAM
+        free = set(processes.free_ports(len(processes.PORTS) // 2, *kinds)) - self._taken_ports
+        triples = ({port, port + PEER_PORT_OFFSET, port + PROXY_PORT_OFFSET} for port in free)
+        self._taken_ports |= (ports := next(filter(free.issuperset, triples)))
+        return min(ports)
+
+    def start(self, *arguments: str, **variables: str) -> Program:
+        """Start Python with these arguments. Variables in lower case are those of ``join``."""
+        self._started_count += 1
+        path = self.folder / f"program-{self._started_count}.log"
+        with path.open("w") as log:
+            process = subprocess.Popen(
+                [sys.executable, *arguments],
+                cwd=self.folder,
+                env=environment(self.folder)
+                | _to_environment(variables)
+                | {"PYTHONUNBUFFERED": "1"},
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+            )
+        self._stack.callback((program := Program(process, path)).kill)
+        return program
+
+    def server_pid(self, directory: str = ".multipaxos") -> int | None:
+        """Return the id of the server that runs in *directory*, once it has opened its ports."""
+        path = self.folder / directory
+        if not (owner := read_text_or_empty(path / OWNER_FILE)):
+            return None
+        (locks := ByteLocks(path)).open()
+        has_server = locks.has_server()
+        os.close(locks.descriptor)
+        lock_fields = read_text_or_empty(
+            path / f"{parse_entry(owner, OWNER_FILE).uid}.lock"
+        ).split()
+        return (
+            int(lock_fields[0])
+            if has_server and lock_fields and _process_exists(int(lock_fields[0]))
+            else None
+        )
+
+    def kill_server(self, directory: str = ".multipaxos") -> int:
+        """Kill the server of *directory*, once there is one, and return its id."""
+        os.kill(pid := poll_until(lambda: self.server_pid(directory)), signal.SIGKILL)
+        poll_until(lambda: self.server_pid(directory) != pid)
+        return pid
+
+    def proxy_pids(self) -> list[int]:
+        """Return the ids of the proxies whose directories are in this machine's folder."""
+        pids = []
+        for path in Path("/proc").glob("[0-9]*/cmdline"):
+            with suppress(OSError):
+                command_line = os.fsdecode(path.read_bytes())
+                if f"background\0{self.folder}/" in command_line and command_line.endswith(
+                    "\0proxy\0"
+                ):
+                    pids.append(int(path.parent.name))
+        return pids
+
+    def _kill_servers(self) -> None:
+        for proxy in self.proxy_pids():
+            with suppress(ProcessLookupError):
+                os.kill(proxy, signal.SIGKILL)
+        for owner in self.folder.rglob(OWNER_FILE):
+            if pid := self.server_pid(str(owner.parent)):
+                os.kill(pid, signal.SIGKILL)
+
+
+@pytest.fixture
+def machine(tmp_path: Path) -> Iterator[Host]:
+    """Yield a machine on which nothing runs."""
+    with ExitStack() as stack:
+        yield Host(tmp_path, stack)
+
+
+def poll_until(condition: Callable[[], T | None]) -> T:
+    """Return the first true result of *condition*."""
+    result = processes.wait_until(condition, seconds=WAIT_SECONDS_MAX)
+    assert result, "waited in vain"
+    return result
+
+
+def http_post(port: int, path: str, body: str = "{}") -> str | None:
+    """Return the answer of the web server at *port*; None unless it is a success."""
+    connection = HTTPConnection("127.0.0.1", port, timeout=WAIT_SECONDS_MAX)
+    try:
+        connection.request("POST", path, body, {"Content-Type": "application/json"})
+        response = connection.getresponse()
+        return response.read().decode() if response.status == 200 else None
+    except (OSError, HTTPException):
+        return None
+    finally:
+        connection.close()
+
+
+def _to_environment(variables: Mapping[str, str]) -> dict[str, str]:
+    return {f"MULTIPAXOS_{k.upper()}" if k.islower() else k: v for k, v in variables.items()}
+
+
+def _process_exists(pid: int) -> bool:
+    try:
+        os.kill(pid, 0)
+    except ProcessLookupError:
+        return False
+    return True

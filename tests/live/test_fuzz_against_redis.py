@@ -1,0 +1,67 @@
+"""The fuzzer tells the differences from Redis that the manual states from all others."""
+
+import shutil
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import closing
+from typing import Any
+
+import pytest
+from tools.fuzz import real_redis
+from tools.fuzz.servers import Servers
+from tools.fuzz.session_runner import run_session
+from tools.fuzz.sessions import Session, Step
+
+from multipaxos.instruments.simulation.workloads.redis.command_generator import SETUP_COMMANDS
+from multipaxos.machines.keyed_machine import COMMANDS
+
+pytestmark = [
+    pytest.mark.live,
+    pytest.mark.skipif(
+        not (shutil.which("redis-server") and shutil.which("cc")),
+        reason="redis-server or a C compiler is missing: apt-get install redis-server gcc",
+    ),
+]
+
+COMMAND_LINES = "SET a 1 EX 9;PTTL a;HGETALL ah;INCR a;APPEND a x;BLPOP q 0"
+"""The second needs a clock that stands still, and the third has another order in Redis."""
+
+
+@pytest.fixture(scope="module")
+def redis() -> Iterator[real_redis.Redis]:
+    """Start the installed Redis."""
+    with real_redis.running("redis-server") as redis:
+        yield redis
+
+
+def fuzz_against_redis(mode: str, redis: real_redis.Redis) -> tuple[str, Counter[str]]:
+    """Return the kind of the finding, if any, in a session that sends LINES in that *mode*."""
+    steps = [Step("alone", command) for command in SETUP_COMMANDS if command[0] == b"HSET"]
+    steps += (
+        Step(mode, tuple(line.encode().split()))
+        for line in COMMAND_LINES.split(";")[: -1 if mode == "script" else None]
+    )
+    steps += [Step("other client", (b"RPUSH", b"q", b"x"))]
+    counts = Counter[str]()
+    with closing(Servers()) as servers:
+        finding = run_session(Session("proxy", "default", tuple(steps)), servers, redis, counts)
+    return "" if finding is None else finding.kind, counts
+
+
+@pytest.mark.parametrize("way", ["alone", "transaction", "script"])
+def test_the_fuzzer_reports_only_undocumented_differences_from_redis(
+    way: str, redis: real_redis.Redis, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Whether it is in a reply, or only in the data."""
+
+    def append_without_writing(*_: Any) -> int:
+        return 2
+
+    kind, counts = fuzz_against_redis(way, redis)
+    assert (kind, counts["stated: Redis returns them in the order of insertion"]) == ("", 2)
+
+    monkeypatch.setattr(COMMANDS["APPEND"], "function", append_without_writing)
+    assert fuzz_against_redis(way, redis)[0].startswith("GET differs from Redis")
+
+    monkeypatch.setattr(COMMANDS["PTTL"], "function", lambda *_: 8999)
+    assert fuzz_against_redis(way, redis)[0].startswith("PTTL differs from Redis")

@@ -1,0 +1,127 @@
+"""By every way in, only threads look at all the words of a long request."""
+
+from collections.abc import Callable, Iterator
+from threading import current_thread, main_thread
+from traceback import format_stack
+from typing import Any
+
+import pytest
+from tests.servers.clients import Client
+from tests.servers.cluster import Cluster
+from tests.servers.proxy import ProxyHarness
+
+from multipaxos.chain.links import updates_in
+from multipaxos.machines.pipelines import LargeRequest
+from multipaxos.system.memory import Headroom
+
+LARGE_VALUE = '",é' * 200_000
+
+
+@pytest.fixture(params=["master", "follower", "proxy"])
+def client(request: pytest.FixtureRequest, cluster: Cluster, front: ProxyHarness) -> Client:
+    """Return a client that comes by one of the ways."""
+    uids = {"master": cluster.master, "follower": cluster.followers[0]}
+    return cluster.connect(uids[request.param]) if request.param in uids else front.connect()
+
+
+@pytest.fixture
+def only_in_threads(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Require a long request, through which no server's loop goes word by word."""
+    iteration_sites = set()
+
+    def call_site() -> str:
+        return "".join(format_stack(limit=7)) if current_thread() is main_thread() else "thread"
+
+    def recording(method: Callable[..., Any]) -> Callable[..., Any]:
+        return lambda *arguments: iteration_sites.add(call_site()) or method(*arguments)
+
+    for name in ("__iter__", "__contains__"):
+        monkeypatch.setattr(LargeRequest, name, recording(getattr(LargeRequest, name)))
+    yield
+    assert iteration_sites == {"thread"}, "\n".join(iteration_sites)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("only_in_threads")
+def test_a_long_transaction_reaches_waiters_and_watches(cluster: Cluster, client: Client) -> None:
+    """And subscribers. Each looks for its own keys or commands in it."""
+    first = "BLPOP list 0", "SUBSCRIBE news", "WATCH undone"
+    waiter, subscriber, watcher = (cluster.connect(cluster.master, one) for one in first)
+    cluster.run()
+    watcher.read()
+    commands = [("RPUSH", "list", "x"), ("PUBLISH", "news", "y"), ("SET", "undone", "1")]
+    commands += [("SET", f"k{index}", LARGE_VALUE, "EX", "99") for index in range(8)]
+
+    replies = client.ask_all(("MULTI",), *commands, ("EXEC",))
+    cluster.ask("DEL undone")
+    cluster.run()
+
+    assert replies[-1] == [1, 1, *["OK"] * 9]
+    assert (waiter.read(), subscriber.read()[-1]) == ([["list", "x"]], ["message", "news", "y"])
+    assert watcher.ask_all(("MULTI",), ("INCR", "n"), ("EXEC",))[-1] is None
+    assert {one.replica.snapshot.value["k7"][0] for one in cluster.servers.values()} == {
+        LARGE_VALUE
+    }
+
+
+@pytest.mark.usefixtures("only_in_threads")
+def test_the_scripts_of_a_long_transaction_keep_their_order(client: Client) -> None:
+    """Their request has a few of them in each word."""
+    script = "EVAL", "return {redis.call('INCR', 'n'), #ARGV[1]}", "0", LARGE_VALUE
+
+    replies = client.ask_all(("MULTI",), *[script] * 6, ("INCR", "n"), ("EXEC",))
+
+    assert replies[-1] == [*([n, len(LARGE_VALUE.encode())] for n in range(1, 7)), 7]
+
+
+def test_replies_to_a_proxy_do_not_interleave_with_a_chunked_reply(
+    cluster: Cluster, front: ProxyHarness
+) -> None:
+    """That one is written in pieces, between which nothing else may come."""
+    front.connect().ask("SET", "k", LARGE_VALUE)
+    large_read = "MGET missing" + " k" * 8
+
+    writer = front.connect("INCR n")
+    nested, flat = front.connect("MULTI", large_read, "LLEN k", "EXEC"), front.connect(large_read)
+    cluster.run(2)
+
+    values, error = nested.read()[-1]
+    assert [values] == flat.read() == [[None, *[LARGE_VALUE] * 8]]
+    assert (error.split()[0], writer.read()) == ("-WRONGTYPE", [1])
+
+
+def test_a_scripts_large_effects_share_their_link_with_no_later_write(cluster: Cluster) -> None:
+    """The master's reads then need no new look at their keys."""
+    script = "for at = 1, 4 do redis.call('SET', at, ('x'):rep(1000000)) end"
+    cluster.connect(cluster.master).ask("SCRIPT", "LOAD", script)
+    cluster.connect(cluster.master, "INCR first")
+    cluster.run(cluster.hop_seconds / 2)
+
+    cluster.connect(cluster.master).send(("EVAL", script, "0"))
+    writer = cluster.connect(cluster.master, "INCR n")
+    cluster.run()
+
+    kinds = [[type(update.command) for update in updates_in(link)] for link in cluster.links["A"]]
+    assert (kinds[-2:], writer.read()) == ([[LargeRequest], [tuple]], [1])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("used_mib, takes_another", [(100, True), (1200, False)])
+def test_a_server_admits_another_large_request_only_if_it_has_free_memory(
+    cluster: Cluster, used_mib: int, takes_another: bool
+) -> None:
+    """A server queues one of its own clients', and forwarded ones while it has memory to spare."""
+    uid = cluster.master
+    master = cluster.servers[uid]
+    master.requests.admission.headroom = Headroom(2**31, lambda _: used_mib * 2**20)
+    assert master.messenger.accepts_large_request(2**26)
+    cluster.cannot_receive.add(uid)
+
+    for _ in range(2):
+        cluster.connect(uid).send(("MULTI",), *[("SET", "k", LARGE_VALUE)] * 6, ("EXEC",))
+    cluster.run()
+
+    assert (len(master.replica.queue), master.messenger.accepts_large_request(2**26)) == (
+        1,
+        takes_another,
+    )

@@ -1,0 +1,227 @@
+"""A job on the leader: ``start`` and ``stop`` of an election."""
+# ruff: noqa: SLF001 - the simulator has neither threads nor asyncio, so it gets the shared coroutine
+
+import asyncio
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from queue import SimpleQueue
+from typing import Any
+
+import pytest
+from tests.client.fake_cluster import SocketCluster
+from tests.client.forked import FORK_MARKS, run_in_child
+from tests.recipes.simulation import RecipeSimulation
+from tests.recipes.test_threads import LONG_SECONDS, join_recipe_threads, store
+
+from multipaxos import ClosedError, Value, connect_async
+from multipaxos.recipes import AsyncElection, Election, Session, election
+
+__all__ = ["store"]
+
+pytestmark = FORK_MARKS
+
+
+class Candidate:
+    """A simulated program whose job notes its terms, and takes *seconds* to stop."""
+
+    def __init__(self, stage: RecipeSimulation, seconds: float = 0) -> None:
+        self.terms: list[tuple[int, float, float]] = []
+        """Each term, with the times at which its job began and returned."""
+        self.is_working = False
+        program = stage.program()
+        self.election = AsyncElection(program, key="job", lease_seconds=4)
+
+        async def job(term: int, stopping: Any) -> None:
+            started_at, self.is_working = stage.now, True
+            await program.wait_for(stopping, LONG_SECONDS)
+            await program.wait_for(program.new_event(), seconds)
+            self.terms.append((term, started_at, stage.now))
+            self.is_working = False
+
+        self.election._start_campaign_loop(job, lambda work: stage.start(program, lambda: work))
+
+
+def test_a_job_is_told_to_stop_before_its_lease_ends_and_runs_again_later(
+    stage: RecipeSimulation,
+) -> None:
+    """The campaign outlasts an outage that is far longer than any timeout."""
+    candidate = Candidate(stage)
+    stage.wait(10)
+    assert (candidate.is_working, candidate.terms) == (True, [])
+
+    started_at = stage.now
+    with stage.outage():
+        stage.wait(60)
+    stage.wait(10)
+
+    ((term, _, ended_at),) = candidate.terms
+    assert ended_at < started_at + 4 * 3 / 4
+    assert candidate.is_working
+    assert (candidate.election.term or 0) > term
+
+
+def test_stop_resigns_only_after_the_job_has_returned(stage: RecipeSimulation) -> None:
+    """The lease is renewed meanwhile, and the next leader then need not wait for it to end."""
+    first = Candidate(stage, seconds=20)
+    stage.wait(1)
+    second = Candidate(stage)
+    stage.wait(1)
+
+    call = first.election._stop_campaign_loop()
+    stage.wait(19)
+    assert (first.is_working, second.is_working) == (True, False)
+
+    stage.wait(1.5)
+    assert (first.is_working, second.is_working) == (False, True)
+    assert call.returned_at is not None
+
+
+def test_a_process_that_lost_its_term_waits_for_its_own_job(stage: RecipeSimulation) -> None:
+    """It never runs two jobs at once."""
+    slow = Candidate(stage, seconds=30)
+    stage.wait(1)
+
+    stage.call("DEL", "job/leader")
+    stage.wait(25)
+    assert stage.call("GET", "job/leader") is None
+
+    stage.wait(10)
+    assert (len(slow.terms), slow.is_working) == (1, True)
+
+
+@pytest.fixture
+def leader(store: Value, monkeypatch: pytest.MonkeyPatch) -> Iterator[Election]:
+    """Yield an election that does not pause between its terms."""
+    monkeypatch.setattr(election, "CAMPAIGN_PAUSE_SECONDS", 0)
+    before = set(threading.enumerate())
+    yield (candidate := Election(store, key="job", name="ann", lease_seconds=LONG_SECONDS))
+    candidate.stop()
+    candidate.resign()
+    join_recipe_threads(before)
+
+
+@pytest.mark.parametrize("error", [None, ValueError, SystemExit])
+def test_a_job_that_ends_runs_again_in_a_new_term(
+    leader: Election, caplog: pytest.LogCaptureFixture, error: type[BaseException] | None
+) -> None:
+    """Its exception is logged."""
+    terms: SimpleQueue[int] = SimpleQueue()
+
+    def job(term: int, _stopping: threading.Event) -> None:
+        terms.put(term)
+        if error:
+            raise error("it has failed")
+
+    leader.start(job)
+
+    assert terms.get() < terms.get()
+    assert ("it has failed" in caplog.text) == bool(error)
+
+
+def test_an_election_has_one_job_and_a_forked_child_has_none(leader: Election) -> None:
+    """After ``stop``, which the job itself may call, the election can be started again."""
+    events: SimpleQueue[threading.Event] = SimpleQueue()
+    leader.start(lambda _, stopping: (events.put(stopping), stopping.wait()))
+    stopping = events.get()
+
+    with pytest.raises(RuntimeError, match="has a job already"):
+        leader.start(print)
+    run_in_child(leader.stop)
+    assert (stopping.is_set(), leader.leader()) == (False, "ann")
+    leader.stop()
+    assert (stopping.is_set(), leader.leader(), leader.candidates()) == (True, None, [])
+
+    leader.start(lambda _, stopping: (leader.stop(), events.put(stopping)))
+    assert events.get().is_set()
+
+
+@pytest.mark.usefixtures("leader")
+def test_a_job_stops_when_its_session_closes(store: Value) -> None:
+    """That releases the term at once."""
+    events: SimpleQueue[threading.Event] = SimpleQueue()
+    with Session(store, lease_seconds=LONG_SECONDS) as session:
+        leader = Election(session, key="job")
+        leader.start(lambda _, stopping: (events.put(stopping), stopping.wait()))
+        stopping = events.get()
+
+    assert stopping.is_set()
+    leader.stop()
+
+
+@pytest.mark.parametrize("withdraw", [Election.stop, Election.resign])
+@pytest.mark.parametrize("wait", [Election.campaign, Election.__enter__])
+def test_another_thread_withdraws_a_waiting_candidate(
+    store: Value, leader: Election, wait: Any, withdraw: Any
+) -> None:
+    """It leaves neither its candidacy nor its place in the line behind."""
+    leader.campaign()
+    waiter = Election(store, key="job", name="bob", lease_seconds=LONG_SECONDS)
+
+    with store.watch("job#line") as queue_watch, ThreadPoolExecutor() as threads:
+        waiting = threads.submit(wait, waiter)
+        next(queue_watch)
+        withdraw(waiter)
+
+    if wait is Election.campaign:
+        assert waiting.result() is None
+    else:
+        assert isinstance(waiting.exception(), ClosedError)
+    assert leader.candidates() == ["ann"]
+    assert store.call("KEYS", "job#line/*") == ()
+
+
+def test_a_blocking_election_refuses_a_coroutine_function(leader: Election) -> None:
+    """Its coroutine would never run."""
+    with pytest.raises(TypeError, match="not async"):
+        leader.start(asyncio.sleep)
+
+
+def test_under_asyncio_the_job_is_cancelled_and_may_clean_up(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """
+    The term lasts until it has done so. A candidate that only waits is withdrawn.
+
+    A job that is not async gets an error that says so.
+    """
+    cluster = SocketCluster(endpoint := ("10.0.0.1", 7001))
+    cluster.set_members(endpoint)
+
+    async def main() -> None:
+        def open_streams(server: Any) -> Any:
+            return asyncio.open_connection(sock=cluster.connect(server))
+
+        async with connect_async(
+            "10.0.0.1:7001", open_streams=open_streams, timeout_seconds=600
+        ) as store:
+            ann, bob = (
+                AsyncElection(store, key="job", name=n, lease_seconds=LONG_SECONDS) for n in "ab"
+            )
+            seen: asyncio.Queue[Any] = asyncio.Queue()
+
+            async def job(term: int) -> None:
+                try:
+                    seen.put_nowait(term)
+                    await asyncio.Event().wait()
+                finally:
+                    seen.put_nowait(await ann.leader())
+
+            ann.start(job)
+            assert await seen.get() == ann.term
+            bob.start(job)
+            while await ann.candidates() != ["a", "b"]:
+                pass
+            await bob.stop()
+            await ann.stop()
+
+            assert (seen.get_nowait(), seen.empty()) == ("a", True)
+            assert (await ann.leader(), await ann.candidates()) == (None, [])
+
+            ann.start(seen.put_nowait)  # type: ignore[arg-type]
+            await seen.get()
+            await ann.stop()
+            assert "define it with async def" in caplog.text
+
+    asyncio.run(main())
+    cluster.close()

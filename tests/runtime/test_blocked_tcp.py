@@ -1,0 +1,80 @@
+"""A route on which only datagrams pass is treated as cut, so that the cut is noticed."""
+
+import pytest
+from tests.runtime.fake_sockets import MessengerHarness, from_a, to_a
+from tests.runtime.test_peer_tcp import catch_up, read_frames
+from twisted.internet.error import ConnectError, ConnectionDone
+from twisted.python.failure import Failure
+
+from multipaxos.runtime.codec import encode_envelope
+from multipaxos.runtime.peers.blocked_tcp import FORGET_SECONDS
+from multipaxos.runtime.peers.stream_sender import RETRY_SECONDS_MAX
+
+
+def fail_to_connect(server: MessengerHarness, times: int, *, udp_works: bool) -> None:
+    """Lose one long message to B each second."""
+    for _ in range(times):
+        if udp_works:
+            server.receive(to_a())
+        server.messenger.send(catch_up(100_000))
+        server.last_attempt.fail()
+        server.reactor.advance(RETRY_SECONDS_MAX)
+
+
+def sends_datagrams(server: MessengerHarness) -> bool:
+    """Send a short message to B, and tell how it left."""
+    server.reactor.sent_datagrams.clear()
+    server.messenger.send(from_a())
+    return bool(server.reactor.sent_datagrams)
+
+
+@pytest.mark.parametrize("stays_heard", [True, False])
+def test_a_peer_with_blocked_tcp_gets_no_datagrams_until_it_accepts_a_connection(
+    stays_heard: bool,
+) -> None:
+    """A master would otherwise keep its lease, though its long link reaches nobody."""
+    server, reports = MessengerHarness(), []
+    server.messenger.blocked_tcp.on_change = lambda uid, why: reports.append((uid, bool(why)))
+
+    fail_to_connect(server, 6, udp_works=True)
+    fail_to_connect(server, 10, udp_works=stays_heard)
+
+    assert not sends_datagrams(server)
+    assert read_frames(server.last_attempt.succeed().drain()) == [encode_envelope(from_a())]
+    assert sends_datagrams(server)
+    assert reports == [("B", True), ("B", False)]
+
+
+def test_a_connect_error_is_reported_without_a_traceback() -> None:
+    """Twisted nests two failures if the socket is hung up while it connects."""
+    server, reports = MessengerHarness(), []
+    server.messenger.blocked_tcp.on_change = lambda _, why: reports.append(why)
+    fail_to_connect(server, 5, udp_works=True)
+    server.messenger.send(catch_up(100_000))
+
+    nested = Failure(ConnectError(string=Failure(ConnectionDone())))
+    server.last_attempt.factory.clientConnectionFailed(server.last_attempt, nested)
+
+    assert reports == ["An error occurred while connecting"]
+
+
+def test_a_peer_that_was_down_gets_datagrams_at_once() -> None:
+    """An attempt from that time may still fail after its first message."""
+    server = MessengerHarness()
+
+    fail_to_connect(server, 1, udp_works=True)
+    fail_to_connect(server, 20, udp_works=False)
+    fail_to_connect(server, 1, udp_works=True)
+
+    assert sends_datagrams(server)
+
+
+def test_failures_far_apart_are_not_added_up() -> None:
+    """The peer may have been restarted twice."""
+    server = MessengerHarness()
+
+    for _ in range(3):
+        fail_to_connect(server, 2, udp_works=True)
+        server.reactor.advance(FORGET_SECONDS)
+
+    assert sends_datagrams(server)

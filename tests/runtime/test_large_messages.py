@@ -1,0 +1,235 @@
+"""A long message makes servers wait, instead of repeating it or electing another master."""
+
+import sys
+from dataclasses import replace
+
+import pytest
+from tests.runtime.fake_sockets import B_ADDRESS, MessengerHarness, from_a, to_a
+from tests.runtime.test_driver import DriverHarness
+from tests.runtime.test_encryption import NEW_KEY
+from tests.runtime.test_peer_tcp import accept_message, framed, incoming_connection
+from twisted.internet.task import Clock
+
+from multipaxos.chain.effects import Timer
+from multipaxos.chain.messages import Forward, WhereAreYou
+from multipaxos.runtime.codec import decode_envelope, encode_envelope
+from multipaxos.runtime.codec.notices import NOTICES_RELEASE, LongMessageComing
+from multipaxos.runtime.driver import FAILURE_DETECTION_TIMERS, TIMER_DELAY_SECONDS_MAX
+from multipaxos.runtime.peers.encryption import PeerEncryption
+from multipaxos.runtime.peers.large_messages import (
+    ANNOUNCE_INTERVAL_SECONDS,
+    BYTES_PER_SECOND,
+    GRACE_SECONDS,
+    LargeMessageAnnouncer,
+    LargeMessages,
+    processing_cost,
+)
+from multipaxos.thresholds import LARGE_MESSAGE_BYTES
+
+
+def fired_at(timer: Timer, *, busy_until: float) -> int:
+    """Return the second at which a *timer* of one second fires while the peers are busy."""
+    harness = DriverHarness()
+    harness.driver.host = replace(
+        harness.driver.host, peers_busy_seconds=lambda: busy_until - harness.time.now
+    )
+    harness.on_next_event(lambda: harness.replica.set_timer(timer, 1.0))
+    harness.driver.start()
+    second = 0
+    while f"timeout {timer}" not in harness.replica.handled_events:
+        second += 1
+        harness.time.run_until(second + 0.5)
+    return second
+
+
+@pytest.mark.parametrize("timer", sorted(FAILURE_DETECTION_TIMERS))
+def test_a_failure_detection_timer_waits_for_busy_peers(timer: Timer) -> None:
+    """But not for ever."""
+    assert fired_at(timer, busy_until=0) == 1
+    assert fired_at(timer, busy_until=9) == 9
+    assert fired_at(timer, busy_until=1000) == 1 + TIMER_DELAY_SECONDS_MAX
+
+
+@pytest.mark.parametrize("timer", [Timer.LEASE_LEFT, Timer.LEASE_RIGHT, Timer.RENEWAL])
+def test_a_masters_own_lease_is_never_extended(timer: Timer) -> None:
+    """The others may stop respecting it on time."""
+    assert fired_at(timer, busy_until=9) == 1
+
+
+def server_and_tracker() -> tuple[MessengerHarness, LargeMessages]:
+    """Return a server, and what it knows of long messages."""
+    server = MessengerHarness()
+    return server, server.messenger.large_messages
+
+
+@pytest.mark.parametrize("size, seconds", [(LARGE_MESSAGE_BYTES // 2, 0), (BYTES_PER_SECOND, 1)])
+def test_the_sender_extends_its_timeouts_by_the_message_size(size: int, seconds: float) -> None:
+    """A value of the default limit changes nothing."""
+    server, large_messages = server_and_tracker()
+
+    server.messenger.send(from_a(accept_message(size)))
+    server.reactor.advance(0)
+
+    assert large_messages.busy_seconds() == pytest.approx(seconds, abs=0.01)
+
+
+@pytest.mark.parametrize("host, seconds", [("127.0.0.1", 1), ("192.0.2.1", 0)])
+def test_the_receiver_extends_its_timeouts_while_a_peers_bytes_arrive(
+    host: str, seconds: float
+) -> None:
+    """So it waits on a slow network too, but not for a peer that froze, or for a stranger."""
+    server, large_messages = server_and_tracker()
+    frame = framed(encode_envelope(to_a(accept_message(BYTES_PER_SECOND, proposer="B"))))
+    connection = server.port.connect(host)
+    assert connection is not None
+
+    connection.receive(frame[:1000])
+    assert large_messages.busy_seconds() == pytest.approx(seconds, abs=0.01)
+    server.reactor.advance(5)
+    assert large_messages.busy_seconds() < 0
+    connection.receive(frame[1000:2000])
+
+    assert max(0, large_messages.busy_seconds()) == pytest.approx(seconds, abs=0.01)
+
+
+def test_many_short_arguments_cost_more_than_their_bytes() -> None:
+    """A transaction of 100,000 increments takes a second to apply."""
+    assert processing_cost(b'"2","INCR","a key",' * 100_000) > 2 * BYTES_PER_SECOND
+
+
+def test_a_large_message_is_encoded_in_the_background() -> None:
+    """Short messages pass it, and the save of its event is known to be long."""
+    server, saves, envelope = (
+        MessengerHarness(),
+        list[None](),
+        from_a(accept_message(LARGE_MESSAGE_BYTES)),
+    )
+    server.messenger.on_large_message = lambda: saves.append(None)
+    copy = replace(envelope, receiver="C")
+
+    for item in (envelope, copy, from_a(accept_message(1))):
+        server.messenger.send(item)
+
+    assert (len(saves), len(server.reactor.sent_datagrams), server.reactor.attempts) == (2, 1, [])
+    assert server.messenger.large_messages.busy_seconds() > 0
+    server.reactor.advance(0)
+    sent = [attempt.succeed().drain() for attempt in server.reactor.attempts]
+    assert sent == [framed(encode_envelope(item)) for item in (envelope, copy)]
+
+
+def test_a_large_message_is_decoded_in_the_background() -> None:
+    """Its copies share one link in memory. A server that stops drops them."""
+    server, envelope = MessengerHarness(), to_a(accept_message(LARGE_MESSAGE_BYTES, proposer="B"))
+    frame = framed(encode_envelope(envelope))
+    encode_envelope(
+        to_a(accept_message(2 * LARGE_MESSAGE_BYTES))
+    )  # The cache now holds only this link.
+
+    incoming_connection(server).receive(frame * 2)
+    assert not server.received
+    server.reactor.advance(0)
+    incoming_connection(server).receive(frame)
+    server.messenger.close()
+    server.reactor.advance(0)
+
+    assert server.received == [envelope] * 2
+    assert len({id(item.message.value) for item in server.received}) == 1
+
+
+@pytest.mark.parametrize("release, notices", [(NOTICES_RELEASE, 1), (NOTICES_RELEASE - 1, 0)])
+def test_a_large_message_is_announced_only_to_peers_that_support_announcements(
+    release: int, notices: int
+) -> None:
+    """A retransmission meanwhile adds nothing."""
+    server, envelope = MessengerHarness(), from_a(accept_message(LARGE_MESSAGE_BYTES))
+    probe = encode_envelope(to_a(WhereAreYou(birth="b", release=release)))
+    server.messenger.receive([(probe, B_ADDRESS)])
+
+    server.messenger.send(envelope)
+    server.messenger.send(envelope)
+
+    sent = [decode_envelope(text) for text, _ in server.reactor.sent_datagrams]
+    assert sent == [from_a(LongMessageComing())] * notices
+
+
+def test_announcements_repeat_until_the_message_is_sent() -> None:
+    """To encode and seal it for eight peers takes longer than any one of them lasts."""
+    clock, sent = Clock(), list[object]()
+    announcer = LargeMessageAnnouncer(clock, sent.append)
+
+    announcer.add(from_a())
+    clock.pump([ANNOUNCE_INTERVAL_SECONDS] * 9)
+    announcer.pending.remove(from_a())
+    clock.advance(ANNOUNCE_INTERVAL_SECONDS)
+
+    assert (len(sent), clock.calls) == (10, [])
+
+
+def test_an_announcement_makes_a_server_wait_briefly() -> None:
+    """So a master that crashes while it encodes is soon replaced. The protocol sees nothing."""
+    server, large_messages = server_and_tracker()
+
+    server.messenger.receive([(encode_envelope(to_a(LongMessageComing())), B_ADDRESS)])
+
+    assert (large_messages.busy_seconds(), server.received) == (GRACE_SECONDS, [])
+
+
+def test_a_large_message_is_encrypted_and_checked_like_any_other() -> None:
+    """Nothing is delivered without a seal, with a broken one, or in another server's name."""
+    server, encryption = MessengerHarness(keys=(NEW_KEY,)), PeerEncryption("main", "B", (NEW_KEY,))
+    envelope, reply = (
+        to_a(accept_message(LARGE_MESSAGE_BYTES, proposer="B")),
+        from_a(accept_message(LARGE_MESSAGE_BYTES)),
+    )
+    text, forged = encode_envelope(envelope), encode_envelope(to_a(reply.message))
+    good, *bad = (encryption.encrypt(item, "A")[0] for item in (text, text[:-1], forged))
+
+    incoming_connection(server).receive(b"".join(map(framed, (text, good[:-1], *bad, good))))
+    server.messenger.send(reply)
+    server.reactor.advance(0)
+
+    assert server.received == [envelope]
+    assert [*server.messenger.refused] == ["unsealed", "broken seal", "malformed", "wrong speaker"]
+    assert (
+        decode_envelope(encryption.decrypt(server.last_attempt.succeed().drain()[4:])[0]) == reply
+    )
+
+
+def test_the_large_messages_that_wait_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    """They may arrive faster than they are decoded."""
+    monkeypatch.setattr(
+        "multipaxos.runtime.peers.large_messages.PENDING_BYTES_MAX", 2 * LARGE_MESSAGE_BYTES
+    )
+    server, frame = (
+        MessengerHarness(),
+        framed(encode_envelope(to_a(accept_message(LARGE_MESSAGE_BYTES, proposer="B")))),
+    )
+
+    for _ in range(2):
+        incoming_connection(server).receive(frame * 2)
+        server.reactor.advance(0)
+
+    assert (len(server.received), server.messenger.refused) == (2, {"displaced": 2})
+
+
+def test_a_server_short_of_memory_drops_a_large_request_but_no_link() -> None:
+    """The request is forwarded again, whereas the link may be what makes room."""
+    server, link = MessengerHarness(), accept_message(LARGE_MESSAGE_BYTES, proposer="B")
+    server.messenger.accepts_large_request = lambda _: False
+
+    for message in (Forward(updates=link.value.updates), link):
+        incoming_connection(server).receive(framed(encode_envelope(to_a(message))))
+    server.reactor.advance(0)
+
+    assert (server.received, server.messenger.refused) == ([to_a(link)], {"displaced": 1})
+
+
+def test_a_large_message_that_is_refused_is_freed_at_once() -> None:
+    """Its error forms no cycle, which would keep it until the next full collection."""
+    server, message = MessengerHarness(), b"x" * (LARGE_MESSAGE_BYTES + 1)
+    references = sys.getrefcount(message)
+
+    server.messenger.receive([(message, B_ADDRESS)], via_tcp=True)
+    server.reactor.advance(0)
+
+    assert (sys.getrefcount(message), server.messenger.refused) == (references, {"malformed": 1})

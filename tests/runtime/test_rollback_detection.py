@@ -1,0 +1,340 @@
+"""The alarm for an old copy of a disk: never false, and raised whenever a live peer knows."""
+
+from dataclasses import replace
+from random import Random
+from typing import Any
+
+import pytest
+from tests.runtime.fake_sockets import MessengerHarness, from_a, to_a
+from tests.runtime.test_probes import probe_reply
+from tests.strategies.support import WITH_MASTER, WITHOUT_MASTER
+from typing_extensions import override
+
+from composable_paxos import Accept, Accepted, Prepare, ProposalID
+from multipaxos.chain.links import Chosen, DurableState, Nothing, Snapshot
+from multipaxos.chain.messages import RELEASE, Envelope, IAmAt, WhereAreYou
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.chain.settings import Settings
+from multipaxos.chain.strategy import Strategy
+from multipaxos.composition import SHORTCUTS, STRATEGIES, compose, strategy_names
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.disks.disk import CrashPoint, DiskImage
+from multipaxos.instruments.simulation.network import NONE
+from multipaxos.instruments.simulation.servers.server import ReplicaSpec
+from multipaxos.instruments.simulation.stage import Stage
+from multipaxos.runtime.codec import envelopes
+from multipaxos.runtime.driver import Driver
+from multipaxos.runtime.rollback_detection import PROCESS_RUNS_MAX, SaveCount
+
+FOR_EACH_STRATEGY_SET = pytest.mark.parametrize(
+    "strategies",
+    [WITHOUT_MASTER, WITH_MASTER, strategy_names(master=True, without=[SHORTCUTS])],
+    ids=["no master", "master", "plain"],
+)
+SAVE_COUNT = "4f1c", "a3e0", 812
+
+
+def running_cluster(strategies: tuple[str, ...], seed: int = 0, **options: Any) -> SimulatedCluster:
+    """Return a cluster that has had the time to elect a master."""
+    cluster = SimulatedCluster(founded=True, seed=seed, strategies=strategies, **options)
+    cluster.start()
+    cluster.run_for(1.0)
+    return cluster
+
+
+def write(cluster: SimulatedCluster, uid: str = "A") -> None:
+    """Write through *uid*, and wait for the answer."""
+    call = cluster.submit(uid, ("SET", f"v{len(cluster.calls)}"))
+    assert cluster.run_until(lambda: isinstance(call.outcome, Chosen), limit_seconds=20)
+    cluster.run_for(0.2)
+
+
+def roll_back_disk(cluster: SimulatedCluster, uid: str = "B") -> DiskImage:
+    """Let *uid* vote, kill it, and give it its disk from before that."""
+    disk_image = cluster.servers[uid].disk.recent_images[-1]
+    write(cluster, uid)
+    cluster.crash(uid)
+    cluster.put_back(uid, *disk_image)
+    return disk_image
+
+
+def incarnation_id(cluster: SimulatedCluster, uid: str = "B") -> str:
+    """Return the life on the disk of *uid*."""
+    return cluster.servers[uid].disk.recent_images[-1].state.birth
+
+
+class SaveObserver:
+    """Knows, without any count, the newest save of B before a message that has arrived."""
+
+    cluster: SimulatedCluster
+
+    def __init__(self) -> None:
+        self.saves_known_to_peers = 0
+        self._sent: dict[int, tuple[Envelope, int]] = {}
+
+    def sent(self, envelope: Envelope) -> None:
+        """Note the saves before a message of B."""
+        if envelope.sender == "B":
+            self._sent[id(envelope)] = envelope, self.cluster.servers["B"].disk.file_saves
+
+    def delivered(self, envelope: Envelope) -> None:
+        """Note that they are known now."""
+        self.saves_known_to_peers = max(
+            self.saves_known_to_peers, self._sent.get(id(envelope), (None, 0))[1]
+        )
+
+
+@pytest.mark.slow
+@pytest.mark.uncounted
+@FOR_EACH_STRATEGY_SET
+def test_a_rollback_is_detected_exactly_if_a_live_peer_knows_of_a_later_save(
+    strategies: tuple[str, ...],
+) -> None:
+    """B dies at any point of a few writes, and gets back any of its last states."""
+    verdicts = set()
+    for seed in range(25):
+        rng, observer = Random(seed), SaveObserver()
+        cluster = observer.cluster = SimulatedCluster(
+            founded=True, seed=seed, strategies=strategies, observers=[observer], traced=False
+        )
+        cluster.start()
+        cluster.run_for(0.5)
+        for number in range(3):
+            cluster.submit(rng.choice("ABC"), ("SET", f"v{number}"))
+            cluster.run_for(rng.uniform(0, 0.004))
+        cluster.crash("B")
+        cluster.run_for(0.1)
+        disk_image = rng.choice(list(cluster.servers["B"].disk.recent_images)[-2:])
+        is_known = observer.saves_known_to_peers > disk_image.saves
+        cluster.put_back("B", *disk_image)
+
+        cluster.start("B")
+        driver = cluster.servers["B"].driver
+        assert driver is not None
+        cluster.invariants.votes.on_violation = lambda _: None  # It may vote, if nobody knows.
+        assert cluster.run_until(lambda: not driver.is_starting, limit_seconds=1)  # noqa: B023
+
+        assert (incarnation_id(cluster) != disk_image.state.birth) is is_known
+        verdicts.add(is_known)
+    assert verdicts == {False, True}
+
+
+@pytest.mark.slow
+@pytest.mark.uncounted
+@FOR_EACH_STRATEGY_SET
+@pytest.mark.parametrize("cut", CrashPoint)
+def test_no_crash_is_mistaken_for_a_rollback(strategies: tuple[str, ...], cut: CrashPoint) -> None:
+    """Neither a torn save does, nor what the peers have heard from the new run."""
+    cluster = running_cluster(strategies)
+    for uid in "ABC":
+        cluster.cut_at_save(uid, cut, power=True)
+        cluster.submit(uid, ("SET", "x"))
+        cluster.run_for(1.5)
+        cluster.start(uid)
+        write(cluster, uid)
+        cluster.servers[uid].ask_where("B" if uid == "A" else "A")
+        cluster.run_for(0.1)
+
+    assert [incarnation_id(cluster, uid) for uid in "ABC"] == [f"birth-of-{uid}" for uid in "ABC"]
+
+
+@FOR_EACH_STRATEGY_SET
+def test_a_detected_rollback_sends_nothing_as_the_old_incarnation(
+    strategies: tuple[str, ...],
+) -> None:
+    """Requests wait for the peers' answers. Then it is admitted anew, and its vote counts."""
+    cluster = running_cluster(strategies)
+    roll_back_disk(cluster)
+
+    cluster.start("B")
+    write(cluster, "B")
+
+    rollback = cluster.servers["B"].disk.rollback
+    assert rollback is not None
+    assert (rollback.is_detected, rollback.has_run_undetected) == (True, False)
+    assert cluster.run_until(lambda: cluster.servers["B"].replica.is_member, limit_seconds=5)
+    cluster.crash("A")
+    write(cluster, "C")
+
+
+def test_a_rollback_that_loses_only_an_acceptance_is_detected() -> None:
+    """The copy has the link and the number of the vote that A has heard, but not the vote."""
+    stage = Stage()
+    for command in (
+        *("propose A x", "deliver A->B Prepare", "backup B"),
+        "deliver B->A Promise, A->B Accept, B->A Accepted",
+        *("crash B", "restore B", "restart B", "deliver B->A WhereAreYou, A->B IAmAt"),
+    ):
+        stage.perform(command)
+
+    assert not stage.cluster.servers["B"].replica.is_member
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_a_rollback_to_before_the_first_vote_is_detected(is_late: bool) -> None:
+    """It is blank, but has the name of a life that has voted since."""
+    cluster = running_cluster(WITHOUT_MASTER)
+    write(cluster)
+    cluster.crash("B")
+    cluster.put_back("B", DurableState(birth="birth-of-B", snapshot=Snapshot()))
+    if is_late:
+        cluster.partition("B", "AC")
+    cluster.start("B")
+    cluster.run_for(1.0)
+    cluster.heal()
+
+    assert cluster.run_until(lambda: cluster.servers["B"].replica.instance > 0, limit_seconds=5)
+
+    assert any(event.kind == "forgot" for event in cluster.trace.events)
+    cluster.run_for(2.0)
+    cluster.crash("A")
+    write(cluster, "C")
+
+
+def test_startup_waits_only_for_an_unresponsive_peer_and_only_briefly() -> None:
+    """A restart succeeds while another server is down."""
+    cluster = running_cluster(WITHOUT_MASTER, weather=NONE)
+    waits = []
+    for down in ("B", "BC"):
+        for uid in down:
+            cluster.crash(uid)
+        started_at = cluster.time.now
+        cluster.start("B")
+        driver = cluster.servers["B"].driver
+        cluster.run_until(lambda: not (driver and driver.is_starting), limit_seconds=5)  # noqa: B023
+        waits.append(cluster.time.now - started_at)
+
+    assert waits == pytest.approx([0.002, cluster.settings.rejoin_seconds], abs=0.001)
+    write(cluster, "B")
+
+
+def test_the_members_are_known_before_the_peers_are_probed() -> None:
+    """Only the chain may have their present addresses."""
+    configs: list[object] = []
+
+    class Telling(Driver):
+        def __init__(self, *arguments: Any, **ports: Any) -> None:
+            super().__init__(*arguments, **ports)
+            self.host = replace(self.host, on_cluster_config=configs.append)
+
+    cluster = running_cluster(WITHOUT_MASTER, driver_class=Telling)
+    cluster.crash("A")
+    configs.clear()
+
+    cluster.start("A")
+
+    assert configs == [cluster.charter]
+
+
+def test_a_lost_probe_is_repeated_in_time() -> None:
+    """The protocol still waits when the wires are back."""
+    cluster = running_cluster(WITHOUT_MASTER)
+    roll_back_disk(cluster)
+    cluster.partition("B", "AC")
+    cluster.start("B")
+    cluster.heal()
+
+    cluster.run_for(cluster.settings.rejoin_seconds / 2)
+
+    assert incarnation_id(cluster) != "birth-of-B"
+
+
+def test_a_rollback_detected_late_ends_a_masters_incarnation_and_lease() -> None:
+    """The only witness was cut off at the start. It is asked again once it is heard."""
+    cluster = running_cluster(
+        WITHOUT_MASTER, equipment={"B": ReplicaSpec(compose(WITH_MASTER), Settings())}
+    )
+    disk_image = roll_back_disk(cluster)
+    cluster.crash("C")
+    cluster.start("C")
+    cluster.run_for(1.0)
+    cluster.partition("A", "BC")
+    cluster.start("B")
+    server = cluster.servers["B"]
+    assert cluster.run_until(lambda: server.trusts_lease, limit_seconds=10)
+
+    cluster.heal()
+
+    assert cluster.run_until(
+        lambda: incarnation_id(cluster) != disk_image.state.birth, limit_seconds=5
+    )
+    assert not server.trusts_lease
+    write(cluster, "B")
+    assert cluster.run_until(lambda: server.trusts_lease, limit_seconds=10)
+
+
+def test_a_peer_remembers_only_the_last_process_runs() -> None:
+    """So its answer stays short."""
+    cluster = running_cluster(WITHOUT_MASTER)
+    for _ in range(PROCESS_RUNS_MAX + 3):
+        cluster.crash("B")
+        cluster.start("B")
+        cluster.run_for(0.1)
+
+    sent = (e.fields["message"] for e in cluster.trace.events if e.kind == "sent")
+    assert max(len(m["stamps"]) for m in sent if m["type"] == "IAmAt") == PROCESS_RUNS_MAX
+
+
+@pytest.mark.parametrize("count", [None, SAVE_COUNT, (*SAVE_COUNT[:2], 2**53 - 1)])
+@pytest.mark.parametrize("decided_by", [None, ProposalID(1, "B_1")])
+@pytest.mark.parametrize(
+    "message",
+    [
+        Accept(proposal_id=ProposalID(1, "B"), value=Nothing()),
+        Accepted(acceptor="B", proposal_id=ProposalID(1, "A"), value=None),
+        replace(probe_reply("07be"), stamps=(SAVE_COUNT,)),
+    ],
+    ids=type,
+)
+def test_save_counts_survive_the_codec(
+    message: Accept | Accepted | IAmAt, decided_by: ProposalID | None, count: SaveCount | None
+) -> None:
+    """Envelopes are equal whatever their counts, so these are compared apart."""
+    envelope = replace(to_a(message), save_count=count, decided_by=decided_by)
+
+    decoded = envelopes.decode_envelope(envelopes.Encoder().encode(envelope))
+
+    assert (decoded, decoded.save_count) == (envelope, count)
+
+
+def test_save_counts_go_only_to_a_peer_that_supports_them() -> None:
+    """An older one would refuse the message. A question has none: the peer may be downgraded."""
+    server = MessengerHarness()
+    messages = (
+        Prepare(proposal_id=ProposalID(2, "A")),
+        replace(probe_reply("07be"), stamps=(SAVE_COUNT,)),
+        WhereAreYou(birth="4f1c", release=RELEASE),
+    )
+
+    def sends_save_counts() -> list[bool]:
+        for message in messages:
+            server.messenger.send(replace(from_a(message), save_count=SAVE_COUNT))
+        return [b"stamp" in text for text, _ in server.reactor.sent_datagrams[-3:]]
+
+    results = [sends_save_counts()]
+    for release in (RELEASE, 3):
+        server.receive(to_a(WhereAreYou(birth="07be", release=release)))
+        results.append(sends_save_counts())
+
+    assert results == [[False] * 3, [True, True, False], [False] * 3]
+
+
+class LegacyStrategy(BaseReplicatedValue):
+    """Was written for a release that had the strategy ``vouching``."""
+
+    strategy = Strategy(needs=("vouching",), inside="vouching")
+
+    @override
+    def newest_vote_of(self, uid: str) -> tuple[int, ProposalID] | None:
+        return super().newest_vote_of(uid)
+
+
+def test_the_removed_strategy_vouching_is_still_accepted() -> None:
+    """In options, in a strategy's declaration, and in scripts. It has no effect."""
+    assert "vouching" not in STRATEGIES
+    assert strategy_names(master=True, without=["vouching"]) == WITH_MASTER
+    assert strategy_names(master=True, extra=["vouching"]) == WITH_MASTER
+    compose([*strategy_names(master=True, extra=[f"{__name__}:LegacyStrategy"]), "vouching"])
+    stage = Stage()
+    for command in ("with vouching", "crash B", "restart B", "fire B vouch"):
+        stage.perform(command)

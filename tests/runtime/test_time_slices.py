@@ -1,0 +1,111 @@
+"""Long work in slices, by turns."""
+
+from collections.abc import Callable, Generator
+from typing import Any
+
+from multipaxos.loop.time_slices import JOBS_MAX, SLICE_SECONDS, TimeSlicer
+
+
+class ManualReactor:
+    """A reactor that a test turns. Time passes when somebody works."""
+
+    def __init__(self) -> None:
+        """Begin with nothing planned."""
+        self.now = 0.0
+        self.scheduled: list[Callable[[], object]] = []
+
+    def seconds(self) -> float:
+        """Return the time."""
+        return self.now
+
+    def callLater(self, delay: float, action: Callable[[], object]) -> Any:  # noqa: N802
+        """Call *action* in the next turn."""
+        assert delay == 0
+        self.scheduled.append(action)
+
+    def iterate(self, times: int = 1) -> None:
+        """Do what is planned, so many times."""
+        for _ in range(times):
+            scheduled, self.scheduled = self.scheduled, []
+            for action in scheduled:
+                action()
+
+
+def work(
+    name: str, steps: int, reactor: ManualReactor, log: list[str]
+) -> Generator[None, None, str]:
+    """Take a whole slice for each of *steps*, and return *name*."""
+    for _ in range(steps):
+        log.append(name)
+        reactor.now += SLICE_SECONDS
+        yield
+    return f"{name} is done"
+
+
+def test_tasks_run_round_robin() -> None:
+    """Each reactor turn runs one slice, and finished tasks report their result."""
+    reactor = ManualReactor()
+    slicer = TimeSlicer(reactor)
+    log: list[str] = []
+    for name, steps in (("a", 2), ("b", 1)):
+        slicer.begin(work(name, steps, reactor, log), log.append)
+
+    assert log == []
+    reactor.iterate()
+    assert log == ["a"]
+    reactor.iterate(4)
+
+    assert log == ["a", "b", "a", "b is done", "a is done"]
+    assert reactor.scheduled == []
+
+
+def test_short_steps_share_a_slice() -> None:
+    """To go back to the reactor after each would cost more than they do."""
+    reactor = ManualReactor()
+    done: list[int] = []
+
+    def count() -> Generator[None, None, int]:
+        for _ in range(100):
+            yield
+        return 100
+
+    TimeSlicer(reactor).begin(count(), done.append)
+    reactor.iterate()
+
+    assert done == [100]
+
+
+def test_few_tasks_run_at_a_time() -> None:
+    """The others wait for their first step: they hold no memory."""
+    reactor = ManualReactor()
+    slicer = TimeSlicer(reactor)
+    log: list[str] = []
+    cancel_first, *_, cancel_last = [
+        slicer.begin(work(str(number), 3, reactor, log), log.append)
+        for number in range(JOBS_MAX + 2)
+    ]
+
+    reactor.iterate(2 * JOBS_MAX)
+    assert log == 2 * [str(number) for number in range(JOBS_MAX)]
+    cancel_first()
+    cancel_last()
+    reactor.iterate(100)
+
+    cancelled, never_started = "0", str(JOBS_MAX + 1)
+    assert log.count(cancelled) == 2
+    assert never_started not in log
+    assert [line for line in log if "done" in line] == [
+        f"{number} is done" for number in range(1, JOBS_MAX + 1)
+    ]
+
+
+def test_cancelling_the_last_task_leaves_nothing_scheduled() -> None:
+    """The turn that was planned finds nothing to do."""
+    reactor = ManualReactor()
+    log: list[str] = []
+
+    TimeSlicer(reactor).begin(work("a", 1, reactor, log), log.append)()
+    reactor.iterate()
+
+    assert log == []
+    assert reactor.scheduled == []

@@ -1,0 +1,42 @@
+"""A sandbox without a server."""
+
+from collections.abc import Callable
+from math import inf
+
+from multipaxos.front_end.commands.script_protocol import AbortReason
+from multipaxos.machines.declaring.reply_shapes import PLAIN, ReplyShape
+from multipaxos.machines.state_machine import Result
+from multipaxos.runtime.scripting.sandbox import Sandbox
+
+
+class FakeSandboxHost:
+    """Answers each command with *result*. A script's time is up once it has asked *stop_checks_max* times."""
+
+    def __init__(
+        self, result: Callable[[], Result] = lambda: None, stop_checks_max: float = inf
+    ) -> None:
+        """Start a sandbox."""
+        self.abort_reason: AbortReason | None = None
+        self._result, self.stop_checks_left = result, stop_checks_max
+        self.shape = PLAIN
+        self.sandbox = Sandbox(self)
+
+    def run(self, script: str, version: int = 2) -> bytes:
+        """Return the reply of *script* in that *version* of RESP."""
+        assert self.sandbox.compile(script, script.encode()) is None
+        return self.sandbox.run(script, [], [], version)
+
+    def run_command(self, arguments: list[bytes]) -> tuple[Result, ReplyShape]:  # noqa: ARG002
+        """Return the result."""
+        return self._result(), self.shape
+
+    def stop(self, reason: AbortReason) -> None:
+        """Keep the first *reason*."""
+        self.abort_reason = self.abort_reason or reason
+
+    def must_stop(self) -> bool:
+        """Count the question."""
+        self.stop_checks_left -= 1
+        if self.stop_checks_left < 0:
+            self.stop(AbortReason.TIME)
+        return self.abort_reason is not None

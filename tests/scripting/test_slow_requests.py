@@ -1,0 +1,136 @@
+"""What a long script or transaction costs in all, and what it does to the writes behind it."""
+
+from random import Random
+from typing import Any
+
+import pytest
+from immutables import Map
+from tests.scripting.test_blocked_requests import ROUTES, SLOW_INCR, connector
+from tests.servers.cluster import Cluster
+from tests.servers.scripts import InlineScriptThreads
+
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.execution.arguments import decode_command
+from multipaxos.machines.execution.pipelined import PipelinedMachine
+from multipaxos.machines.keyspace.databases import append_database
+from multipaxos.machines.pipelines import pack_script_effects, pack_transaction, split_request
+from multipaxos.runtime.node import slow_link_thread
+from multipaxos.runtime.scripting import runner
+
+ACQUIRES = [f"ACQUIRE a/l a/q a/q/b:{name} {name} 9000" for name in "xyz"]
+RELEASES = [f"RELEASE a/l a/q a/q/b:{name} {name}" for name in "xyz"]
+INTERFERING_WRITES = (
+    "DEL a/q/b:y",
+    "SET a/l#token 1",
+    "SET t x",
+    "RENAME t a/l",
+    "FLUSHDB",
+    "SET other 1",
+)
+
+
+def test_notifying_of_a_lock_release_does_not_replay_a_scripts_other_writes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The lock's heir is told all the same."""
+    machine, applied, run = PipelinedMachine(Dictionary()), [], Dictionary.run_command
+    lines = [*ACQUIRES, *["INCR a/n"] * 9, RELEASES[0], "INCR a/n"]
+    script = pack_script_effects(("",), [tuple(line.split()) for line in lines])
+    after, _ = machine.apply(Map(), script)
+    monkeypatch.setattr(Dictionary, "run_command", lambda *a: (applied.append(a[2][0]), run(*a))[1])
+
+    changes = machine.changes(Map(), after, script)
+
+    assert changes[-2][1] == "b:y"
+    assert "INCR" not in applied
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("database", [0, 3])
+def test_a_scripts_notifications_equal_those_of_a_full_replay(database: int) -> None:
+    """The script may also change a lock's tickets, its counter and its key."""
+    rng, machine, notification_count = Random(1), Dictionary(), 0
+    for _ in range(150):
+        lines = ACQUIRES + rng.choices([*ACQUIRES, *RELEASES * 2, *INTERFERING_WRITES], k=8)
+        writes = [append_database(tuple(line.split()), database) for line in lines]
+        state, expected = Map(), []
+        for write in writes:
+            before, (state, _) = state, machine.apply(state, write)
+            expected += machine.notifications(before, state, write)
+
+        # Between equal states, only the notifications are left.
+        assert [
+            *PipelinedMachine(machine).changes(Map(), Map(), pack_script_effects(("",), writes))
+        ] == expected
+        notification_count += len(expected)
+    assert notification_count > 100
+
+
+@pytest.mark.parametrize("value", ["x", "é", "x" * 40_000], ids=["plain", "accent", "long"])
+def test_short_and_long_transactions_are_parsed_alike(value: str) -> None:
+    """A server remembers the parts of short ones, and never confuses two of them."""
+    for key in map(str, range(100)):
+        name, *arguments = pack_transaction({key: None}, [("SET", key, value)])
+
+        request = decode_command(Dictionary(), name, map(str.encode, arguments))
+
+        assert (
+            split_request(request)
+            == split_request(request)
+            == ((("WATCHED", key),), (("SET", key, value),))
+        )
+
+
+@pytest.mark.uncounted
+def test_a_script_that_outlasts_each_master_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A server that leads again goes on counting its runs."""
+    monkeypatch.setattr(runner, "ATTEMPTS_MAX", 2)
+    monkeypatch.setattr(InlineScriptThreads, "slow_seconds", 4)
+    monkeypatch.setattr(InlineScriptThreads, "are_busy", lambda _: False)
+    cluster = Cluster()
+    client = cluster.connect()
+    client.send(["EVAL", SLOW_INCR, 1, "k"])
+
+    for _ in range(12):
+        cluster.run(0.3)
+        cluster.cut_off = {cluster.master}
+        cluster.run_until(lambda: cluster.master)
+        cluster.cut_off = set()
+        if client.read():
+            break
+
+    assert "master kept changing" in str(client.read())
+    assert cluster.ask("GET k") is None
+
+
+@pytest.mark.slow
+@pytest.mark.uncounted
+@pytest.mark.parametrize("route", ROUTES)
+@pytest.mark.parametrize("way", ["alone", "on its key", "on its connection", "in a transaction"])
+def test_waiting_behind_a_slow_transaction_does_not_shift_an_absolute_expiry(
+    route: str, way: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The write's key expires at its date, however long the write has waited."""
+    cluster, expiry_ms = Cluster(), 1_900_000_000_000
+    connect = connector(cluster, route)
+    wall_clock_ms = lambda: int(expiry_ms - 100_000 + 1000 * cluster.reactor.seconds())  # noqa: E731
+    monkeypatch.setattr("time.time_ns", lambda: wall_clock_ms() * 10**6)
+    monkeypatch.setattr(slow_link_thread, "is_large_request", lambda words, **_: words > 100)
+    monkeypatch.setattr(slow_link_thread, "in_thread", lambda work: work)
+
+    def begin_delayed(work: Any, then: Any) -> Any:
+        cluster.reactor.callLater(2, then, work)
+        return lambda: None
+
+    for server in cluster.servers.values():
+        monkeypatch.setattr(server.replica.background._time_slicer, "begin", begin_delayed)  # noqa: SLF001
+    transaction_client, key = connect(), "n" if way == "on its key" else "k"
+    transaction_client.send(["MULTI"], *[["APPEND", "n", "x"]] * 50, ["EXEC"])
+    cluster.run(0.1)
+
+    write = ["SET", key, 1, "PXAT", expiry_ms]
+    writes = [["MULTI"], write, ["EXEC"]] if way == "in a transaction" else [write]
+    (transaction_client if way == "on its connection" else connect()).send(*writes)
+    cluster.run(4.5)
+
+    assert cluster.ask(f"PTTL {key}") + wall_clock_ms() == pytest.approx(expiry_ms, abs=200)

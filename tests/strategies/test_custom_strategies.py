@@ -1,0 +1,80 @@
+"""What a strategy of somebody's own may do."""
+
+import copy
+import pickle
+
+import pytest
+from tests.chain.support import FIRST_PROPOSAL_OF_B, ManualReplica, sent, timers
+from tests.strategies.own import LATER, Unhurried
+
+from composable_paxos import Accept, Prepare, Promise, ProposalID
+from multipaxos.chain.effects import Timer
+from multipaxos.chain.links import Nothing
+from multipaxos.chain.strategy import StrategyError
+from multipaxos.composition import SHORTCUTS, compose, strategy_names
+
+
+def test_a_strategy_may_have_its_own_timers() -> None:
+    """Under any name that is not taken."""
+    server = ManualReplica(compose(("tests.strategies.own:Unhurried", "resolution")))
+    server.start()
+
+    outbox = server.write("x")
+    assert (timers(outbox), sent(outbox)) == ({LATER: 0.5}, [])
+
+    assert sent(server.timeout(LATER), Prepare)
+
+
+def test_a_custom_timer_can_be_cancelled() -> None:
+    """As any other."""
+    server = ManualReplica(Unhurried)
+
+    server.replica.cancel_timer(LATER)
+
+    assert timers(server.replica.take_outbox()) == {LATER: None}
+
+
+def test_a_timer_is_known_by_its_name() -> None:
+    """Also after it was copied; and ours are no others than before."""
+    assert Timer("later") is LATER
+    assert LATER == "later"
+    assert copy.deepcopy(LATER) == pickle.loads(pickle.dumps(LATER)) == LATER  # noqa: S301 - our own
+    assert LATER not in tuple(Timer)
+    assert Timer("sync") is Timer.SYNC
+
+
+def test_take_later_delivers_a_message_in_the_same_event() -> None:
+    """As if this server had sent it to itself; a plain server can, too."""
+    replica = ManualReplica(compose(strategy_names(master=False, without=[SHORTCUTS]))).replica
+
+    replica.take_later(Prepare(proposal_id=FIRST_PROPOSAL_OF_B))
+
+    (reply,) = sent(replica.take_outbox(), Promise)
+    assert reply[0] == "B"
+
+
+def test_a_server_that_may_not_propose_refuses_to_start_a_round() -> None:
+    """Nothing is sent, because its own promise would not be saved."""
+    server = ManualReplica(compose(()))
+    server.replica.become_stranger()
+
+    with pytest.raises(StrategyError, match=r"start_round\(\) was called while may_propose"):
+        server.replica.start_round()
+
+    assert sent(server.replica.take_outbox()) == []
+
+
+def test_a_server_refuses_to_send_an_accept_under_another_servers_proposal_id() -> None:
+    """That number may already stand for another value."""
+    accept = Accept(proposal_id=ProposalID(2, "B"), value=Nothing())
+
+    with pytest.raises(StrategyError, match=r"a foreign proposal, 2\.B"):
+        ManualReplica(compose(())).replica.send_accept(accept)
+
+
+def test_a_timer_without_a_method_is_refused_when_it_fires() -> None:
+    """A misspelt name would otherwise go unnoticed."""
+    server = ManualReplica(compose(strategy_names(master=True)))
+
+    with pytest.raises(StrategyError, match="the timer 'pre-vote' has no method timeout_pre_vote"):
+        server.timeout(Timer("pre-vote"))

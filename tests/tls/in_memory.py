@@ -1,0 +1,117 @@
+"""A TLS connection between a port and a client, both in memory."""
+
+import ssl
+from typing import Any
+
+from tests.servers.clients import FakeTransport
+from tests.servers.manual_server import ManualServer
+from tests.tls.certificates import CertificateAuthority
+from twisted.internet.task import Clock
+
+from multipaxos.configuration.tls_files import TlsFiles
+from multipaxos.runtime.tls.certificate import ServerCertificate
+from multipaxos.runtime.tls.connections import TlsConnections
+
+
+class TlsClient:
+    """A client whose every byte is carried at once; Twisted's next turn comes with it."""
+
+    def __init__(
+        self,
+        port: TlsConnections,
+        clock: Clock,
+        context: ssl.SSLContext,
+        *,
+        host: str = "localhost",
+        session: ssl.SSLSession | None = None,
+    ) -> None:
+        """Connect to *port*, as in an earlier *session*; the handshake begins with :meth:`exchange`."""
+        self.transport = FakeTransport()
+        self._clock, self._has_received_eof = clock, False
+        self._server: Any = port.buildProtocol(None)
+        self._server.makeConnection(self.transport)
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._tls = context.wrap_bio(
+            self._incoming, self._outgoing, server_hostname=host, session=session
+        )
+
+    def exchange(self, request: bytes = b"") -> bytes:
+        """Send *request*, and return what comes back; ssl.SSLError if an end refuses the other."""
+        self._retry_until_done(self._tls.do_handshake)
+        if request:
+            self._tls.write(request)
+        received = b""
+        self._pump()
+        while True:
+            try:
+                read = self._tls.read(2**20)
+            except ssl.SSLWantReadError:
+                read = b""
+            else:
+                self._has_received_eof = not read
+            received += read
+            if not (read or self._pump()):
+                return received
+
+    def disconnect(self) -> None:
+        """Close the socket, as the server would notice it."""
+        self._server.connectionLost()
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the server has neither closed the socket nor said that it will."""
+        return self.transport.is_open() and not self._has_received_eof
+
+    @property
+    def session(self) -> ssl.SSLSession | None:
+        """What the client would show to go on as the same one."""
+        return self._tls.session
+
+    @property
+    def certificate(self) -> dict[str, Any]:
+        """What the server has shown."""
+        return self._tls.getpeercert() or {}
+
+    def _retry_until_done(self, step: Any) -> None:
+        while True:
+            try:
+                step()
+            except ssl.SSLWantReadError:
+                assert self._pump(), "an end says nothing more"
+            else:
+                return
+
+    def _pump(self) -> int:
+        """Return how many bytes moved."""
+        sent = self._outgoing.read()
+        if sent:
+            self._server.dataReceived(sent)
+        self._clock.advance(0)
+        return len(sent) + self._incoming.write(self.transport.take())
+
+
+PLAINTEXT_REPLY = b"-ERR with TLS only\r\n"
+
+
+class TlsPort:
+    """A server's client port behind TLS, and what it *told* people."""
+
+    def __init__(self, files: TlsFiles, *, connections_max: int = 1000) -> None:
+        """Listen with the certificate in *files*."""
+        self.warnings: list[str] = []
+        self.service = ManualServer(value_bytes_max=10_000_000, connections_max=connections_max)
+        self.clock = self.service.clock
+        self.certificate = ServerCertificate(files, warn=self.warnings.append)
+        self.tls = TlsConnections(
+            self.service.port, self.certificate, clock=self.clock, plaintext_reply=PLAINTEXT_REPLY
+        )
+
+    def connect(self, context: ssl.SSLContext, host: str = "localhost") -> TlsClient:
+        """Return a client."""
+        return TlsClient(self.tls, self.clock, context, host=host)
+
+
+def tls_files_for(authority: CertificateAuthority, name: str = "server", **more: Any) -> TlsFiles:
+    """Return the files of a server with the certificate *name*."""
+    certificate, key = (authority.directory / f"{name}.{kind}" for kind in ("crt", "key"))
+    return TlsFiles(certificate_file=certificate, key_file=key, **more)

@@ -1,0 +1,141 @@
+"""The ways in which a command reaches a server. Some send a read of the key OWN with it."""
+
+import json
+import select
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import count
+from typing import Any
+
+from tests.commands.request_paths import wrap_in_script
+from tests.servers.clients import Client, request
+from tests.servers.proxy import send_as_proxy
+
+from multipaxos.front_end.commands.proxy_protocol import Submit
+from multipaxos.front_end.commands.script_sources import script_digest
+from multipaxos.front_end.port.io_worker import IoWorker
+from multipaxos.instruments.simulation.workloads.redis.command_generator import RawCommand
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.keyspace.databases import append_database
+from multipaxos.machines.texts import text_of
+
+ALLOWED_KEY = b"ann/key"
+MACHINE = Dictionary()
+NOW_MS = 1_800_000_000_000
+SEQUENCE = count(1)
+
+RequestPath = Callable[[Client, RawCommand], Any]
+ALLOWED_READ = (b"GET", ALLOWED_KEY)
+
+
+def send_with_request_id(client: Client, raw_command: RawCommand) -> Any:
+    """Send a command as our own client does."""
+    link = str(client.cluster.server.instance)
+    return client.ask("MULTIPAXOS", "PROPOSE", "c", str(next(SEQUENCE)), link, *raw_command)
+
+
+def send_coalesced(client: Client, raw_command: RawCommand) -> Any:
+    """Send it with another caller's command, which is served; then alone, if it was left out."""
+    commands = json.dumps([[*map(text_of, command)] for command in (ALLOWED_READ, raw_command)])
+    reply = send_with_request_id(client, (b"MULTIPAXOS", b"TOGETHER", commands.encode()))
+    assert isinstance(reply, list), "the other caller is served"
+    return [reply, send_with_request_id(client, raw_command)] if "ALONE" in reply[1] else reply
+
+
+def transaction_command(*commands: RawCommand) -> RawCommand:
+    """Return *commands* as a TRANSACTION."""
+    return (
+        b"TRANSACTION",
+        *(argument for command in commands for argument in (b"%d" % len(command), *command)),
+    )
+
+
+def send_as_condition(client: Client, raw_command: RawCommand) -> Any:
+    """Guess a read's result. The time or a draw must be there, which a server adds elsewhere."""
+    complete = MACHINE.dated(tuple(map(text_of, raw_command)), NOW_MS)
+    return send_with_request_id(
+        client, transaction_command((b"EXPECT", b"0", *map(str.encode, complete)), ALLOWED_READ)
+    )
+
+
+def send_via_io_worker(client: Client, raw_command: RawCommand) -> Any:
+    """Send it when the I/O worker has the connection."""
+    port, (client_socket, server_socket) = client.cluster.server.port, socket.socketpair()
+    worker = port.io_worker = IoWorker(port)
+    client.transport.getHandle = lambda: server_socket  # type: ignore[attr-defined]
+
+    def is_answered() -> bool:
+        with suppress(BlockingIOError):
+            client.transport.write(client_socket.recv(2**16, socket.MSG_DONTWAIT))
+        return bool(client.read())
+
+    with client_socket, server_socket:
+        assert worker.take_over(client.connection)
+        client.replies = []
+        client_socket.sendall(request(*raw_command))
+        worker.doRead()
+        client.cluster.run_until(is_answered)
+        worker.close()
+    port.io_worker = None
+    return client.replies
+
+
+def send_script_via_io_worker(client: Client, raw_command: RawCommand) -> Any:
+    """Call a script by its digest when the I/O worker has the connection."""
+    _, source, *arguments = wrap_in_script([raw_command])
+    client.ask("SCRIPT", "LOAD", source)
+    return send_via_io_worker(client, (b"EVALSHA", script_digest(source).encode(), *arguments))
+
+
+def send_via_proxy_protocol(client: Client, raw_command: RawCommand) -> Any:
+    """Send it as a proxy would that checks no rights itself."""
+    command = append_database(
+        tuple(map(text_of, raw_command)), client.connection.request_input.client_state.database
+    )
+    return send_as_proxy(client, Submit(1, "c", next(SEQUENCE), 0, command, is_divisible=False))
+
+
+def wrap_in_multi(*commands: RawCommand) -> tuple[RawCommand, ...]:
+    """Return *commands* between MULTI and EXEC."""
+    return ((b"MULTI",), *commands, (b"EXEC",))
+
+
+REQUEST_PATHS: dict[str, RequestPath] = {
+    "alone": lambda client, raw_command: client.ask(*raw_command),
+    "in lower case": lambda client, raw_command: client.ask(
+        raw_command[0].lower(), *raw_command[1:]
+    ),
+    "pipeline": lambda client, raw_command: client.ask_all(ALLOWED_READ, raw_command, ALLOWED_READ),
+    "transaction": lambda client, raw_command: client.ask_all(
+        *wrap_in_multi(ALLOWED_READ, raw_command)
+    ),
+    "beside a watch": lambda client, raw_command: client.ask_all(
+        ("WATCH", ALLOWED_KEY), raw_command, ("UNWATCH",)
+    ),
+    "script": lambda client, raw_command: client.ask(*wrap_in_script([raw_command])),
+    "script in a transaction": lambda client, raw_command: client.ask_all(
+        *wrap_in_multi(wrap_in_script([raw_command]))
+    ),
+    "beside a script": lambda client, raw_command: client.ask_all(
+        *wrap_in_multi(wrap_in_script([ALLOWED_READ]), raw_command)
+    ),
+    "with an id": send_with_request_id,
+    "together": send_coalesced,
+    "as a proxy": send_via_proxy_protocol,
+    "packed transaction": lambda client, raw_command: send_with_request_id(
+        client, transaction_command(ALLOWED_READ, raw_command)
+    ),
+    **(
+        {"I/O worker": send_via_io_worker, "script by the I/O worker": send_script_via_io_worker}
+        if hasattr(select, "epoll")
+        else {}
+    ),
+}
+READ_ONLY_PATHS: dict[str, RequestPath] = {
+    "stale": lambda client, raw_command: client.ask("MULTIPAXOS", "STALE", *raw_command),
+    "stale in a transaction": lambda client, raw_command: client.ask_all(
+        *wrap_in_multi((b"MULTIPAXOS", b"STALE", *raw_command))
+    ),
+    "condition": send_as_condition,
+}

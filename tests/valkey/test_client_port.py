@@ -1,0 +1,181 @@
+"""Who may connect, and what may skip the gate."""
+
+from typing import Any
+
+import pytest
+from tests.valkey.simulation import KeeperHost, KeeperSimulation
+
+from multipaxos.valkey.client_port import (
+    DENIED,
+    HELD_BYTES_MAX,
+    ClientConnection,
+    KeeperPort,
+    PipedConnection,
+    ValkeyConnection,
+)
+
+
+class FakeTransport:
+    """A connection with a client at *host*, which keeps what is written."""
+
+    def __init__(self, host: str = "127.0.0.1") -> None:
+        self.host, self.written, self.is_read, self.is_closed = host, b"", True, False
+
+    # ruff: disable[D102] - asyncio describes them
+    def get_extra_info(self, name: str) -> Any:
+        return (self.host, 50_000) if name == "peername" else None
+
+    def write(self, output: bytes) -> None:
+        self.written += output
+
+    def pause_reading(self) -> None:
+        self.is_read = False
+
+    def resume_reading(self) -> None:
+        self.is_read = True
+
+    def is_closing(self) -> bool:
+        return self.is_closed
+
+    def close(self) -> None:
+        self.is_closed = True
+
+    abort = close
+    # ruff: enable[D102]
+
+
+@pytest.fixture(autouse=True)
+def _no_sockets(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def dial(
+        _port: KeeperPort, client: ClientConnection, _primary: object, gate: Any
+    ) -> PipedConnection:
+        upstream = ValkeyConnection(client, gate) if gate else PipedConnection()
+        upstream.connection_made(FakeTransport())
+        return upstream
+
+    monkeypatch.setattr(KeeperPort, "_dial", dial)
+
+
+def connect(world: KeeperSimulation, host: KeeperHost, address: str = "127.0.0.1") -> Any:
+    """Return the connection of a client at *address*."""
+    client = ClientConnection(host.port)
+    world.loop.call_soon(client.connection_made, FakeTransport(address))
+    world.run(0.1)
+    return client
+
+
+@pytest.mark.parametrize(
+    "address, is_denied",
+    [("127.0.0.1", False), ("::ffff:127.0.0.1", False), ("::1", False), ("10.0.0.5", True)],
+)
+def test_protected_mode_sees_the_real_address(
+    world: KeeperSimulation, address: str, is_denied: bool
+) -> None:
+    """The primary's mode counts, also at a standby whose own Valkey has a password."""
+    primary, standby = world.start_host(), world.start_host()
+    assert connect(world, standby, address).counterpart is not None
+
+    primary.valkey.is_open_to_all = False
+    world.run(1)
+
+    for host in (primary, standby):
+        client = connect(world, host, address)
+        assert (client.transport.written, client.counterpart is None) == (
+            DENIED * is_denied,
+            is_denied,
+        )
+
+
+def test_connection_ends_with_its_term(world: KeeperSimulation) -> None:
+    """A client that comes between two terms waits, and loses none of its requests."""
+    primary, standby = world.start_host(), world.start_host()
+    before = connect(world, standby)
+    standby.valkey.is_busy = True
+    primary.task.cancel()
+    world.hosts.remove(primary)
+    world.run(1)
+
+    between = connect(world, standby)
+    between.data_received(b"PING\r\n")
+    standby.valkey.is_busy = False
+    world.run(1)
+
+    assert before.transport.is_closed
+    assert between.counterpart.transport.written == b"PING\r\n"
+    assert between.transport.is_read
+
+
+def test_invalidation_is_held_back_even_during_the_handshake(world: KeeperSimulation) -> None:
+    """Another connection can redirect its invalidations to this one."""
+    primary = world.start_host()
+    client = connect(world, primary)
+    primary.cluster_client.is_partitioned = True
+
+    client.data_received(b"HELLO 3\r\n")
+    client.counterpart.data_received(b"+hello\r\n")
+    client.counterpart.data_received(b">2\r\n$10\r\ninvalidate\r\n")
+    world.run(1)
+
+    assert client.transport.written == b"+hello\r\n"
+
+
+def test_busy_error_is_sent_at_once_unless_an_earlier_reply_is_held_back(
+    world: KeeperSimulation,
+) -> None:
+    """A client learns of a long script, unless an earlier reply waits for its end."""
+    busy = b"-BUSY Valkey is busy running a script. You can only call SCRIPT KILL.\r\n"
+    primary = world.start_host()
+    client = connect(world, primary)
+    primary.valkey.is_busy = True
+    client.data_received(b"GET a\r\n")
+
+    for output in (busy, b"+OK\r\n", busy):
+        client.counterpart.data_received(output)
+    world.run(1)
+
+    assert client.transport.written == busy
+
+
+def test_valkey_is_not_read_faster_than_its_client(world: KeeperSimulation) -> None:
+    """Neither the gate nor a slow client makes the keeper hold much."""
+    client = connect(world, world.start_host())
+    upstream = client.counterpart
+    client.data_received(b"GET a\r\n")
+
+    upstream.data_received(bytes(HELD_BYTES_MAX + 1))
+    assert not upstream.transport.is_read
+    client.pause_writing()
+    world.run(1)
+    assert not upstream.transport.is_read
+    client.resume_writing()
+
+    assert upstream.transport.is_read
+    assert len(client.transport.written) == HELD_BYTES_MAX + 1
+
+
+def test_new_client_is_not_forwarded_to_an_unresponsive_primary(world: KeeperSimulation) -> None:
+    """A frozen primary still accepts connections, and they would close at the takeover."""
+    primary, standby = world.start_host(), world.start_host()
+    world.kill(primary)
+    world.run(1.3)
+
+    client = connect(world, standby)
+    client.data_received(b"PING\r\n")
+    world.run(3)
+
+    assert not client.transport.is_closed
+    assert client.counterpart.transport.written == b"PING\r\n"
+
+
+def test_refusal_says_oom_even_if_space_has_just_been_freed(world: KeeperSimulation) -> None:
+    """Valkey's own error would speak of replicas."""
+    primary = world.start_host()
+    client, quota_guard = connect(world, primary), primary.port.gate.quota
+
+    quota_guard.is_full = True
+    client.data_received(b"DEL a\r\n")
+    quota_guard.is_full = False
+    client.counterpart.data_received(b"-NOREPLICAS Not enough good replicas to write.\r\n")
+    world.run(1)
+
+    assert client.transport.written.startswith(b"-OOM the cluster has no room")

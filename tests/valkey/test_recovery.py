@@ -1,0 +1,484 @@
+"""What is stored can be loaded, and the last good copy is never thrown away."""
+
+from io import BytesIO
+from pathlib import Path
+
+import pytest
+from tests.valkey.simulation import (
+    KEYS,
+    FakeClusterClient,
+    KeeperHost,
+    KeeperSimulation,
+    quota_bytes,
+)
+
+from multipaxos.valkey.deletion_recovery import advice_from_notice, is_other_file
+from multipaxos.valkey.replication import RdbFile
+from multipaxos.valkey.snapshots import REPLAY_SECONDS_MIN
+from multipaxos.valkey.stored_format import EMPTY_RDB, FAILOVER_SECONDS
+from multipaxos.valkey.stored_log import StoredLog
+from multipaxos.valkey.term import LEASE_SECONDS, Term
+
+MIB = 2**20
+
+
+def has_logged(host: KeeperHost, phrase: str) -> bool:
+    """Tell whether the log of *host* has these *phrase*."""
+    return any(phrase in line for line in host.log_lines)
+
+
+def add_host(world: KeeperSimulation) -> KeeperHost:
+    """Return a new host at once."""
+    world.hosts.append(KeeperHost(world))
+    return world.hosts[-1]
+
+
+# ------------------------------------------------------------------------------------ a late replay
+
+
+def test_snapshot_that_cannot_be_loaded_replaces_nothing(world: KeeperSimulation) -> None:
+    """The log stays, and the failure is counted for the alarm."""
+    primary = world.start_host()
+    keys = world.write(primary, unloadable=1)
+
+    primary.valkey.seconds_of_writes = 2 * REPLAY_SECONDS_MIN
+    world.run_until(lambda: primary.keeper.counts["failed_snapshots"] > 2)
+
+    assert world.log_head.snapshot.offset == 0
+    assert world.reload_on_new_host() == keys
+
+
+def test_costly_writes_make_one_snapshot_due(world: KeeperSimulation) -> None:
+    """However short they are."""
+    primary = world.start_host()
+    world.write(primary, a=1)
+
+    primary.valkey.seconds_of_writes = 2 * REPLAY_SECONDS_MIN
+    world.run(5)
+    world.write(primary, a=2)
+    world.run(5)
+
+    assert primary.keeper.counts["snapshots"] == 1
+
+
+def test_standby_that_cannot_apply_the_log_gets_a_snapshot(world: KeeperSimulation) -> None:
+    """It can then take over."""
+    primary, standby = world.start_host(), world.start_host()
+
+    keys = world.write(primary, poison=1)
+    world.run(10)
+
+    assert standby.keeper.why_not_ready() is None
+    assert primary.keeper.counts["snapshots"] == 1
+    assert world.reload_on_new_host() == keys
+
+
+def test_standby_that_always_fails_gets_ever_fewer_snapshots(world: KeeperSimulation) -> None:
+    """As when it lacks a module."""
+    primary, _ = world.start_host(), world.start_host()
+
+    for number in range(100):
+        world.write(primary, poison=number)
+        world.run(1)
+
+    assert 2 <= primary.keeper.counts["snapshots"] <= 4
+
+
+@pytest.mark.parametrize("has_standby", [False, True])
+def test_planned_stop_stores_a_snapshot_unless_it_hands_over(
+    world: KeeperSimulation, has_standby: bool
+) -> None:
+    """No standby has tried the log of a lone keeper."""
+    primary, *_ = (world.start_host() for _ in range(1 + has_standby))
+    keys = world.write(primary, a=1)
+
+    world.loop.run_until_complete(primary.keeper.stop())
+
+    assert (world.log_head.snapshot.offset == world.log_head.offset) != has_standby
+    assert world.reload_on_new_host() == keys
+
+
+def test_log_that_nobody_can_apply_leads_to_advice_to_repair(world: KeeperSimulation) -> None:
+    """Both in the log and as the reason for not being ready."""
+    world.write(primary := world.start_host(), poison=1)
+    world.kill(primary)
+
+    host = add_host(world)
+    world.run(5)
+
+    assert has_logged(host, "keeper --repair")
+    assert "keeper --repair" in host.keeper.why_not_ready()
+
+
+def test_keeper_of_a_frozen_valkey_is_not_ready(world: KeeperSimulation) -> None:
+    """In either role."""
+    for host in (world.start_host(), world.start_host()):
+        host.valkey.unresponsive_seconds = 5
+
+        assert host.keeper.why_not_ready() == "its Valkey does not answer"
+
+
+# ------------------------------------------------------------------------------------- deleted keys
+
+
+@pytest.mark.parametrize("key", [KEYS.snapshot_chunk(0), KEYS.log_chunk(2)])
+def test_primary_stores_the_data_again_if_some_keys_are_gone(
+    world: KeeperSimulation, key: bytes
+) -> None:
+    """Its head still proves that it has every write."""
+    primary = world.start_host()
+    keys = world.write(primary, a=1)
+
+    del world.keys[key]
+    world.run(5)
+
+    assert primary.keeper.counts["deletions"] == 1
+    assert world.reload_on_new_host() == keys
+
+
+def test_keepers_save_their_data_if_all_keys_are_gone(
+    world: KeeperSimulation, tmp_path: Path
+) -> None:
+    """Nobody serves an empty store, and all name the newest file. Its import ends that."""
+    primary, standby = world.start_host(), world.start_host()
+    standby.cluster_client.is_partitioned = True
+    keys = world.write(primary, a=1)
+
+    world.keys, standby.cluster_client.is_partitioned = {}, False
+    world.run(10)
+    add_host(world)
+    world.run(10)
+
+    assert KEYS.head not in world.keys
+    assert len([*tmp_path.rglob("*.rdb")]) == 2
+    (path,) = {Path(host.keeper.why_not_ready().split()[-1]) for host in world.hosts}
+    with path.open("rb") as file:
+        term = world.loop.run_until_complete(Term.begin(primary.keeper.stored_log, None, None))
+        world.loop.run_until_complete(term.replace_all(RdbFile(file, path.stat().st_size)))
+    world.run(5)
+    assert [host.valkey.keys for host in world.hosts] == [keys] * 3
+    assert KEYS.deletion_notice not in world.keys
+
+
+def recommended_file_contents(host: KeeperHost) -> str:
+    """Return the data in the file that *host* says to import."""
+    return Path(host.keeper.why_not_ready().split()[-1]).read_text()
+
+
+@pytest.mark.parametrize("later", [{"b": 2}, {}])
+def test_file_of_a_deposed_primary_is_not_recommended_for_import(
+    world: KeeperSimulation, later: dict[str, int]
+) -> None:
+    """Its Valkey has the highest offset, by writes that were never acknowledged."""
+    deposed, successor = world.start_host(), world.start_host()
+    world.write(deposed, a=1)
+    deposed.cluster_client.is_partitioned = True
+    deposed.send_request(unanswered="x" * 100)
+    world.run_until(lambda: successor.is_primary)
+    keys = world.write(successor, **later)
+
+    world.keys = {}
+    world.run(5)
+    deposed.cluster_client.is_partitioned = False
+    world.run(30)
+
+    assert has_logged(deposed, "has saved its data")
+    for host in (deposed, successor):
+        assert recommended_file_contents(host).split() == [
+            f"{key}={value}" for key, value in keys.items()
+        ]
+
+
+@pytest.mark.parametrize("chain", ["first", "begun again"])
+def test_restarted_keeper_knows_that_it_has_the_last_copy(
+    world: KeeperSimulation, tmp_path: Path, chain: str
+) -> None:
+    """The note in the cluster is gone too. Only the deletion of its file lets it begin empty."""
+    world.write(primary := world.start_host(), a=1)
+    world.keys = {}
+    world.run(5)
+    world.kill(primary)
+    world.keys, world.chain = {}, chain
+
+    host = add_host(world)
+    world.run(10)
+
+    assert (recommended_file_contents(host), KEYS.head in world.keys) == ("a=1\n", False)
+    assert b"--import" in world.keys[KEYS.deletion_notice]
+    world.kill(host)
+    next(tmp_path.rglob("*.rdb")).unlink()
+    world.keys = {}
+    assert world.reload_on_new_host() == {}
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_keeper_that_stops_while_partitioned_saves_its_data(
+    world: KeeperSimulation, tmp_path: Path, is_deleted: bool
+) -> None:
+    """Silence does not prove that the keys are there. If they are, the file is deleted later."""
+    keys = world.write(primary := world.start_host(), a=1)
+    primary.cluster_client.is_partitioned = True
+    world.keys = {} if is_deleted else world.keys
+
+    world.loop.run_until_complete(primary.keeper.stop())
+    world.kill(primary)
+    assert len([*tmp_path.rglob("*.rdb")]) == 1
+    host = add_host(world)
+    world.run(10)
+
+    if is_deleted:
+        assert recommended_file_contents(host) == "a=1\n"
+    else:
+        assert (world.write(host), [*tmp_path.glob("*/*")]) == (keys, [])
+
+
+def test_standby_that_stops_saves_its_data_only_if_a_key_is_gone(
+    world: KeeperSimulation, tmp_path: Path
+) -> None:
+    """The head is still there."""
+    primary, first, second = (world.start_host() for _ in range(3))
+    world.write(primary, a=1)
+    world.run(1)
+
+    world.loop.run_until_complete(first.keeper.stop())
+    assert not [*tmp_path.rglob("*.rdb")]
+    world.kill(primary)
+    del world.keys[KEYS.snapshot_chunk(0)]
+    world.loop.run_until_complete(second.keeper.stop())
+
+    assert [path.read_text() for path in tmp_path.rglob("*.rdb")] == ["a=1\n"]
+
+
+def test_deletion_notice_and_files_of_release_0_9_0_are_understood() -> None:
+    """Its note has only an offset."""
+    notice = b"00000000000000000042 to store the data again, run on a: keeper --import x"
+
+    assert advice_from_notice(notice) == "to store the data again, run on a: keeper --import x"
+    assert not is_other_file("default-20261231T120000Z-42.rdb", notice)
+    assert is_other_file("default-20261231T120000Z-41.rdb", notice)
+
+
+def test_planned_stop_waits_for_a_long_command(world: KeeperSimulation) -> None:
+    """Valkey is silent meanwhile."""
+    primary, _ = world.start_host(), world.start_host()
+    primary.valkey.is_busy = True
+
+    stopping = world.loop.create_task(primary.keeper.stop())
+    world.run(10)
+    primary.valkey.is_busy = False
+    replies = primary.send_request(a=1)
+    world.run_until(stopping.done)
+
+    assert replies == [{"a": "1"}]
+
+
+def test_keys_without_a_log_head_are_not_overwritten(world: KeeperSimulation) -> None:
+    """No keeper was running when the head was deleted."""
+    world.kill(world.start_host())
+    del world.keys[KEYS.head]
+
+    host = add_host(world)
+    world.run(10)
+
+    assert KEYS.head not in world.keys
+    assert "restore a backup" in host.keeper.why_not_ready()
+
+
+def test_keeper_that_cannot_save_keeps_its_valkey(world: KeeperSimulation, tmp_path: Path) -> None:
+    """It tries again, and does not stop before it has succeeded."""
+    primary, obstacle = world.start_host(), tmp_path / "multipaxos-valkey"
+    keys = world.write(primary, a=1)
+    obstacle.touch()
+
+    world.keys = {}
+    world.run(30)
+
+    assert primary.valkey.keys == keys
+    assert b"cannot save" in world.keys[KEYS.deletion_notice]
+    stopping = world.loop.create_task(primary.keeper.stop())
+    world.run(60)
+    assert not stopping.done()
+    world.hosts.remove(primary)
+    obstacle.unlink()
+    world.run_until(stopping.done)
+    assert b"--import" in world.keys[KEYS.deletion_notice]
+
+
+@pytest.mark.parametrize("has_log", [False, True])
+def test_keeper_that_stops_right_after_a_deletion_saves_first(
+    world: KeeperSimulation, has_log: bool
+) -> None:
+    """Its next life would otherwise found an empty store."""
+    primary = world.start_host()
+    world.write(primary, **{"a": 1} if has_log else {})
+
+    world.keys = {}
+    world.loop.run_until_complete(primary.keeper.stop())
+
+    assert b"--import" in world.keys[KEYS.deletion_notice]
+    world.kill(primary)
+
+
+def test_overwritten_log_head_counts_as_deleted(world: KeeperSimulation, tmp_path: Path) -> None:
+    """The keepers do not end, with the last copies."""
+    primary, _ = world.start_host(), world.start_host()
+    world.write(primary, a=1)
+    world.run(1)
+
+    world.keys[KEYS.head] = b""
+    world.run(10)
+
+    assert all("--import" in host.keeper.why_not_ready() for host in world.hosts)
+    assert [path.read_text() for path in tmp_path.rglob("*.rdb")][:1] == ["a=1\n"]
+
+
+@pytest.mark.parametrize("part, is_import", [(b"a=1", True), (EMPTY_RDB, False)])
+def test_interrupted_import_is_not_replaced_by_an_empty_store(
+    world: KeeperSimulation, part: bytes, is_import: bool
+) -> None:
+    """An interrupted founding is finished."""
+    stored_log = StoredLog(FakeClusterClient(world).connect, "test", None)
+    term = world.loop.run_until_complete(Term.begin(stored_log, None, None))
+    world.loop.run_until_complete(term.add_snapshot_chunk(part))
+
+    host = add_host(world)
+    world.run(10)
+
+    assert (host.is_primary, has_logged(host, "repeat the import")) == (not is_import, is_import)
+    if is_import:
+        term = world.loop.run_until_complete(Term.begin(stored_log, world.log_head, None))
+        world.run(10)
+        world.loop.run_until_complete(term.replace_all(RdbFile(BytesIO(b"a=1\n"), 4)))
+        world.run_until(lambda: host.is_primary)
+        assert world.write(host) == {"a": "1"}
+
+
+def test_restoring_a_backup_without_valkey_data_starts_an_empty_store(
+    world: KeeperSimulation,
+) -> None:
+    """The keeper goes back with the cluster, but saves what would otherwise be gone."""
+    primary = world.start_host()
+    world.write(primary, a=1)
+
+    world.keys, world.chain = {}, "restored"
+    world.run(10)
+
+    assert world.write(primary) == {}
+    assert has_logged(primary, "has saved its data")
+
+
+# ------------------------------------------------------------------------------- copies, and leases
+
+
+def test_keeper_of_a_cloned_cluster_never_follows_the_primary_in_the_backup(
+    world: KeeperSimulation,
+) -> None:
+    """Not at its start, and not when a later backup is restored."""
+    primary = world.start_host()
+    first = dict(world.keys)
+    world.run(5)
+    second = dict(world.keys)
+    world.kill(primary)
+    host = add_host(world)
+
+    for number, backup in enumerate([first, second]):
+        world.keys, world.chain = backup, f"copy-{number}"
+        for _ in range(30):
+            world.run(0.02)
+            assert host.port.other_primary is None
+
+
+def test_read_under_a_lease_needs_no_cluster(world: KeeperSimulation) -> None:
+    """It expects silence once the lease is over."""
+    world.uses_lease = True
+    primary = world.start_host()
+    world.write(primary, a=1)
+    primary.cluster_client.is_partitioned = True
+
+    early = primary.send_request()
+    world.run(LEASE_SECONDS)
+    late = primary.send_request()
+    world.run(5)
+
+    assert (early, late) == ([{"a": "1"}], [])
+
+
+def test_first_term_after_a_restore_waits_out_the_lease(world: KeeperSimulation) -> None:
+    """The backup's head says that the primary has resigned, but a later one has a lease."""
+    world.loop.run_until_complete(world.start_host().keeper.stop())
+    world.kill(world.hosts[0])
+    backup = dict(world.keys)
+    old, new = world.start_host(), world.start_host()
+
+    old.cluster_client.is_partitioned, world.keys, world.chain = True, backup, "restored"
+
+    assert world.run_until(lambda: new.is_primary) >= FAILOVER_SECONDS
+
+
+# --------------------------------------------------------------------------------------- being full
+
+
+def test_reads_and_failovers_work_in_a_full_cluster(world: KeeperSimulation) -> None:
+    """Others have used up the reserve. Some deletions work, and then all writes are refused."""
+    world.quota_mib = 1
+    primary, standby = world.start_host(), world.start_host()
+    world.write(primary, a=1, expiring=1)
+    world.keys[b"other"] = bytes(2 * MIB)
+
+    while primary.valkey.values["min-replicas-to-write"] == "0":
+        world.write(primary, **{"x" * 1000: ""})
+        world.run(0.1)
+    assert primary.keeper.counts["terms"] == 1
+    world.kill(primary)
+    world.run_until(lambda: standby.is_primary)
+    standby.valkey.write(expiring="", **{"x" * 50_000: ""})
+
+    assert world.write(standby) == {"a": "1"}
+    del world.keys[b"other"]
+    world.run(5)
+    assert standby.port.gate.quota.refusal is None
+    assert world.reload_on_new_host() == {"a": "1"}
+
+
+def test_emptied_valkey_gets_rid_of_a_log_beyond_the_quota(world: KeeperSimulation) -> None:
+    """Any snapshot is tried that makes the total smaller."""
+    world.quota_mib = 4
+    primary = world.start_host()
+
+    world.write(primary, long="x" * int(4.25 * MIB))
+    world.run(5)
+    world.write(primary, long="")
+    world.run(5)
+
+    assert not primary.valkey.is_full
+    assert quota_bytes(world.keys) < MIB
+
+
+def test_evictions_caused_by_the_quota_guard_are_never_replicated(world: KeeperSimulation) -> None:
+    """A CONFIG SET can slip through in a transaction. No client is evicted either."""
+    world.quota_mib = 1
+    primary = world.start_host()
+    keys = world.write(primary, long="x" * (MIB // 2))
+    world.run(5)
+    assert primary.valkey.values["maxmemory-clients"] == "0"
+
+    primary.valkey.values["maxmemory-policy"] = "allkeys-lru"
+    primary.send_request(long="")
+    world.run(5)
+
+    assert world.reload_on_new_host() == keys
+
+
+def test_write_in_flight_at_the_quota_may_use_the_reserve(world: KeeperSimulation) -> None:
+    """The keeper learns from a server's status that it is full, before the write is refused."""
+    primary = world.start_host()
+    world.quota_mib, world.keys[b"other"] = 4, bytes(3 * MIB)
+    apply = world.apply
+
+    def apply_after_status(*arguments: object) -> object:
+        primary.keeper.stored_log.is_at_quota = True
+        return apply(*arguments)
+
+    world.apply = apply_after_status
+
+    assert world.write(primary, long="x" * (MIB // 2))

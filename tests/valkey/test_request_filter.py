@@ -1,0 +1,184 @@
+"""Which requests pass to Valkey as they are, and which are refused."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from tests.servers.clients import request
+
+from multipaxos.valkey.deterministic_writes import SCRIPTS
+from multipaxos.valkey.request_filter import LOOKAHEAD_BYTES, RequestFilter
+
+REPLICAOF = request("replicaof", "no", "one")
+REFUSED = request("REPLICAOF is refused: multipaxos does the replication", "no", "one")
+ARGUMENT_LISTS = st.lists(
+    st.sampled_from([b"", b"\r\n", b"*1", REPLICAOF]) | st.binary(), max_size=4
+)
+
+
+@given(ARGUMENT_LISTS, st.lists(st.integers(0, 200), max_size=6))
+def test_filter_rewrites_only_the_name_of_a_refused_command(
+    words: list[bytes], cuts: list[int]
+) -> None:
+    """However the bytes arrive, and whatever the arguments look like."""
+    allowed = request("SET", *words) + b"PING\r\n*0\r\n" + request("CLIENT", "SETNAME", *words)
+    sent, request_filter, offsets = allowed + REPLICAOF + allowed, RequestFilter(), sorted(cuts)
+
+    chunks = [sent[begin:end] for begin, end in zip([0, *offsets], [*offsets, None], strict=True)]
+
+    assert b"".join(map(request_filter.filter, chunks)) == allowed + REFUSED + allowed
+
+
+@pytest.mark.parametrize(
+    "sent, reason",
+    [
+        (b"shutdown nosave\r\n", b"stop multipaxos valkey"),
+        (b' "\\x53LAVEOF" no one\n', b"does the replication"),
+        (request("config", "set", "maxmemory", 1, "PORT", 1), b"port is fixed"),
+        (request("config", "set", "a", "b" * LOOKAHEAD_BYTES, "port", 1), b"too long"),
+        (request("config", "set", "client-output-buffer-limit", "slave 1 1 1"), b"replicas"),
+        (request("client", "kill", "type", "REPLICA"), b"needs that connection"),
+        (request("acl", "deluser", "ann", "multipaxos-keeper"), b"needs that user"),
+        (request("client", "kill", "maxage", 1), b"name an ID"),
+        (request("client", "kill", "/a/valkey.sock:0"), b"name an ID"),
+        (request("client", "pause", 60_000), b"pause with WRITE"),
+        (request("config", "set", "tls-auth-clients", "yes"), b"--certificate"),
+        (request("migrate", "host", 1, "key", 0, 1), b"before that is safe"),
+    ],
+)
+def test_refusal_has_its_reason(sent: bytes, reason: bytes) -> None:
+    """Also for an inline command, and for a setting among others."""
+    assert reason in RequestFilter().filter(sent)
+
+
+def test_eviction_cannot_be_chosen_while_full() -> None:
+    """The keeper has borrowed maxmemory then."""
+    sent = request("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+
+    assert RequestFilter().filter(sent) == sent
+    assert b"while the cluster is full" in RequestFilter().filter(sent, is_full=True)
+
+
+def test_fixed_setting_may_be_set_to_its_value() -> None:
+    """Tools that switch persistence off do that."""
+    sent = request("CONFIG", "SET", "save", "", "appendonly", "NO")
+
+    assert RequestFilter().filter(sent) == sent
+
+
+@pytest.mark.parametrize("begin", [("SET", "key"), ("SCRIPT", "LOAD"), ()])
+def test_large_request_is_streamed(begin: tuple[str, ...]) -> None:
+    """Its first bytes pass before its last have arrived."""
+    first = request(*begin, "x" * 10 * LOOKAHEAD_BYTES)[:1000]
+
+    assert RequestFilter().filter(first) == first
+
+
+@pytest.mark.parametrize("sent", [b"*x\r\n", b"*2\r\n$3\r\nGET\r\n:1\r\n", b"a" * 2**17])
+def test_malformed_request_is_left_to_valkey(sent: bytes) -> None:
+    """Valkey names the error. Nothing passes unchecked after it."""
+    request_filter = RequestFilter()
+
+    assert request_filter.filter(sent) == sent
+    assert request_filter.filter(REPLICAOF) == b""
+
+
+def test_nothing_is_forwarded_after_a_malformed_line() -> None:
+    """A Valkey that took the line would otherwise get unchecked commands."""
+    assert RequestFilter().filter(b"*1\rx\n" + REPLICAOF) == b"*1\rx\n"
+
+
+def test_handshake_ends_with_the_first_ordinary_command() -> None:
+    """Only their replies may skip the gate."""
+    request_filter = RequestFilter()
+
+    request_filter.filter(request("HELLO", 3) + request("script", "kill"))
+    assert request_filter.is_in_handshake
+    request_filter.filter(request("GET", "a") + request("HELLO", 3))
+    assert not request_filter.is_in_handshake
+
+
+# ------------------------------------------------------------------- writes that need their results
+
+ALL_SCRIPTS_ALLOWED = dict.fromkeys(SCRIPTS, True)
+
+
+def filter_bytewise(sent: bytes, **permissions: dict[bytes, bool]) -> bytes:
+    """Return what Valkey gets of the bytes *sent*, one by one, if its users have these *rights*."""
+    request_filter, forwarded = RequestFilter(), b""
+    for byte in sent:
+        forwarded += request_filter.filter(bytes([byte]))
+        if name := request_filter.waiting_command:
+            request_filter.login.on_output(b"+OK\r\n")
+            user = request_filter.login.user
+            request_filter.script_permissions[user, name] = permissions[user.decode()].get(name)
+            forwarded += request_filter.filter(b"")
+    return forwarded
+
+
+@pytest.mark.parametrize(
+    "line, needs_script",
+    [
+        ("sort s by w* alpha store d", True),
+        ("SORT s STORE d GET h*->f", True),
+        ("SORT s BY w* ALPHA", False),
+        ("SORT s BY w* STORE alpha", False),
+        ("SORT s BY nosort ALPHA STORE d", False),
+        ("SORT store BY w* ALPHA GET store", False),
+        ("COPY a b", True),
+        ("HDEL h a b", True),
+        ("HDEL h a", False),
+        ("hpersist h FIELDS 2 a b", True),
+        ("HEXPIRE h 9 FIELDS 2 a b", True),
+        ("HEXPIRE h 9 FIELDS 1 a", False),
+    ],
+)
+def test_only_a_nondeterministic_write_is_wrapped_in_a_script(
+    line: str, needs_script: bool
+) -> None:
+    """Its arguments stay as they are, also in an inline command."""
+    name, *arguments = line.split()
+    script = SCRIPTS[name.upper().encode()]
+    sent = request(name, *arguments) + f" {line}\r\n".encode()
+    keys, escaped = 2 if name == "COPY" else 1, script.replace(b"\n", rb"\n")
+    inline = b'EVAL "%b" %d %b\r\n' % (escaped, keys, " ".join(arguments).encode())
+
+    forwarded = filter_bytewise(sent, default=ALL_SCRIPTS_ALLOWED)
+
+    assert forwarded == (
+        request("EVAL", script, keys, *arguments) + inline if needs_script else sent
+    )
+
+
+@pytest.mark.parametrize("login", ["AUTH ann pw", "HELLO 3 auth ann pw SETNAME x"])
+def test_user_without_eval_is_refused_only_a_nondeterministic_sort(login: str) -> None:
+    """The error names the ways out. Another user on the same connection is not affected."""
+    permissions = {"default": ALL_SCRIPTS_ALLOWED, "ann": dict.fromkeys(SCRIPTS, False)}
+    login_request, sort_with_ties = request(*login.split()), b"SORT s BY w* ALPHA STORE d\r\n"
+    others = (
+        login_request
+        + request("HDEL", "h", "a", "b")
+        + request("SORT", "s", "BY", "*", "STORE", "d")
+    )
+
+    assert filter_bytewise(others, **permissions) == others
+    assert b"Sort by numbers, or allow this user EVAL" in filter_bytewise(
+        login_request + sort_with_ties, **permissions
+    )
+    assert b"EVAL" in filter_bytewise(
+        login_request + request("RESET") + sort_with_ties, **permissions
+    )
+
+
+def test_only_a_command_that_needs_a_script_waits_for_the_permission_check():
+    """The commands behind it keep their order."""
+    request_filter, harmless = (
+        RequestFilter(),
+        b"AUTH ann pw\r\nHDEL h a\r\nSORT s BY w* STORE d\r\n",
+    )
+    rest = request("HDEL", "h", "a", "b") + request("GET", "k")
+
+    assert request_filter.filter(harmless + rest) == harmless
+    request_filter.script_permissions = {(b"ann", b"HDEL"): True, (b"default", b"HDEL"): False}
+    assert request_filter.filter(b"") == b""
+    request_filter.login.on_output(b"-WRONGPASS invalid username-password pair\r\n")
+    assert request_filter.filter(b"") == rest

@@ -1,0 +1,380 @@
+"""A subscriber gets each message once and in the chain's order, or is disconnected."""
+
+from typing import Any
+
+import pytest
+from tests.servers.clients import Client
+from tests.servers.cluster import Cluster
+
+from multipaxos.chain.messages import Envelope, Forward
+from multipaxos.front_end.port import channels, connection
+from multipaxos.loop import time_slices
+from multipaxos.machines.pipelines import pack
+
+MEGABYTE = "x" * 2**20
+SET_AND_PUBLISH_SCRIPT = (
+    "redis.call('SET', 'k', ARGV[1]); return redis.call('PUBLISH', 'news', ARGV[1])"
+)
+
+
+def received_messages(client: Client) -> list[Any]:
+    """Return the texts of all messages that *client* has got."""
+    pushes = (push for push in client.read() if isinstance(push, list))
+    return [push[-1] for push in pushes if push[0] in ("message", "pmessage")]
+
+
+def publish_at(cluster: Cluster, uid: str, *messages: tuple[str, str]) -> None:
+    """Hand *messages* to the channels of the server *uid*, as a link would."""
+    server, commands = cluster.servers[uid], [("PUBLISH", *message) for message in messages]
+    server.port.channels.publish(server.replica.machine, [pack(commands, reads=False)])
+
+
+def test_all_servers_deliver_in_one_order(cluster: Cluster) -> None:
+    """Whichever servers the publishers use, and whether a channel or a pattern was named."""
+    subscribers = [cluster.connect(uid, "SUBSCRIBE A B", "PSUBSCRIBE [C]") for uid in "ABC"]
+
+    for uid in "ABC":
+        cluster.connect(uid, *(f"PUBLISH {uid} {uid}{number}" for number in range(200)))
+    cluster.run()
+
+    first, *others = map(received_messages, subscribers)
+    assert others == [first, first]
+    assert sorted(first, key=lambda text: text[0]) == [f"{u}{n}" for u in "ABC" for n in range(200)]
+
+
+def test_a_message_is_delivered_only_if_its_transaction_or_script_commits(cluster: Cluster) -> None:
+    """It is not delivered if a watched key has changed, or if the quota refuses the writes."""
+    subscriber, client = cluster.connect("B", "SUBSCRIBE news"), cluster.connect("A")
+    cluster.ask("MULTIPAXOS RULES SET 0 quota_mib 1")
+
+    def transact(text: str, value: str) -> Any:
+        commands = ("PUBLISH", "news", text), ("SET", "k", value)
+        return client.ask_all(("MULTI",), *commands, ("EXEC",))[-1]
+
+    client.ask("WATCH", "k")
+    cluster.ask("SET k changed")
+    assert transact("watched", "v") is None
+    assert transact("too large", MEGABYTE).startswith("-OOM")
+    assert client.ask("EVAL", SET_AND_PUBLISH_SCRIPT, "0", MEGABYTE).startswith("-OOM")
+    assert transact("kept", "v") == [1, "OK"]
+    assert client.ask_all(("SET", "k", MEGABYTE), ("PUBLISH", "news", "pipelined"))[1] == 1
+    cluster.run()
+
+    assert received_messages(subscriber) == ["kept", "pipelined"]
+
+
+def test_a_script_that_runs_again_publishes_once(cluster: Cluster) -> None:
+    """Scripts of different servers conflict on a key, and all but one start over."""
+    script = "local n = redis.call('INCR', 'n'); redis.call('PUBLISH', 'news', n)"
+    subscriber = cluster.connect("C", "SUBSCRIBE news")
+
+    for uid in "ABC" * 5:
+        cluster.connect(uid).send(("EVAL", script, "0"))
+    cluster.run(1)
+
+    assert received_messages(subscriber) == [str(number) for number in range(1, 16)]
+
+
+def test_a_retry_is_not_delivered_again(cluster: Cluster) -> None:
+    """Not even if it reaches two servers at once."""
+    subscriber = cluster.connect("C", "SUBSCRIBE news")
+
+    for uids in ("AB", "C"):
+        for uid in uids:
+            cluster.connect(uid, "MULTIPAXOS PROPOSE c 1 0 PUBLISH news once")
+        cluster.run()
+
+    assert received_messages(subscriber) == ["once"]
+
+
+def test_a_subscription_survives_a_failover(cluster: Cluster) -> None:
+    """A message that the old master never saw is delivered too."""
+    follower, other = cluster.followers
+    subscriber = cluster.connect(follower, "SUBSCRIBE news")
+    cluster.ask("PUBLISH news before")
+
+    cluster.cut_off.add(cluster.master)
+    cluster.ask("PUBLISH news during", other)
+    cluster.run(20)
+
+    assert received_messages(subscriber) == ["before", "during"]
+    assert subscriber.transport.is_open()
+
+
+@pytest.mark.parametrize("jumps", [False, True])
+def test_a_server_that_lags_delivers_late_or_disconnects(cluster: Cluster, jumps: bool) -> None:
+    """A snapshot has no messages. Sentinel's subscribers have missed nothing."""
+    lagging = cluster.followers[0]
+    subscriber = cluster.connect(lagging, "SUBSCRIBE news")
+    sentinel_subscriber = cluster.connect(lagging, "SUBSCRIBE +switch-master")
+    cluster.cut_off.add(lagging)
+    for text in "123":
+        cluster.ask(f"PUBLISH news {text}")
+    if jumps:
+        cluster.forget_links()
+
+    cluster.cut_off.clear()
+    cluster.ask("PUBLISH news 4")
+    cluster.run(3)
+
+    assert received_messages(subscriber) == ([] if jumps else [*"1234"])
+    assert subscriber.transport.is_open() is not jumps
+    assert sentinel_subscriber.transport.is_open()
+
+
+def test_a_server_that_stays_cut_off_disconnects_its_subscribers(cluster: Cluster) -> None:
+    """Otherwise its subscribers would hear nothing for ever."""
+    subscribers = [cluster.connect(uid, "SUBSCRIBE news") for uid in "ABC"]
+
+    cluster.cut_off.add("B")
+    cluster.run(15)
+
+    assert [subscriber.transport.is_open() for subscriber in subscribers] == [True, False, True]
+
+
+@pytest.mark.slow
+def test_subscribing_costs_no_link_and_no_request(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Celery does it for each task, with thousands of results outstanding."""
+    sent: list[Envelope] = []
+    monkeypatch.setattr(cluster, "send", sent.append)
+    names = [f"celery-task-meta-{number}" for number in range(3000)]
+    client = cluster.connect(cluster.followers[0], *(f"SUBSCRIBE {name}" for name in names))
+
+    client.send(*(("UNSUBSCRIBE", name) for name in names))
+    cluster.run()
+
+    assert [count for _, _, count in client.read()] == [*range(1, 3000), *range(3000, -1, -1)]
+    assert not any(isinstance(envelope.message, Forward) for envelope in sent)
+    assert not client.cluster.server.port.channels
+
+
+def test_no_message_follows_the_end_of_its_subscription(cluster: Cluster) -> None:
+    """In RESP2, the client would take it for the reply to its next command."""
+    client = cluster.connect("A", "SUBSCRIBE news")
+    cluster.connect("A", "PUBLISH news last")
+    cluster.run_until(lambda: client.connection.subscriber.backlog_bytes)
+
+    client.send(("UNSUBSCRIBE",), ("PING",))
+    cluster.ask("PUBLISH news late", "A")
+    cluster.run()
+
+    assert client.read()[1:] == [["message", "news", "last"], ["unsubscribe", "news", 0], "PONG"]
+
+
+def test_in_resp3_a_message_waits_for_the_end_of_a_long_reply(cluster: Cluster) -> None:
+    """The client stops reading in the middle of that reply."""
+    client = cluster.connect("A", "HELLO 3", "SUBSCRIBE news")
+    client.read()
+    client.ask("SET", "k", MEGABYTE)
+    client.replies = []
+    client.send(("MGET", "k", "k", "k"))
+    cluster.run_until(lambda: client.transport.written)
+    client.connection.pauseProducing()
+
+    cluster.ask("PUBLISH news x")
+    cluster.run()
+    client.connection.resumeProducing()
+    cluster.run()
+
+    assert client.transport.written.endswith(b">3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$1\r\nx\r\n")
+    assert client.read()[0] == [MEGABYTE] * 3
+
+
+def test_in_resp3_a_reply_precedes_the_message_that_it_causes(cluster: Cluster) -> None:
+    """As in Redis."""
+    client = cluster.connect("B", "HELLO 3", "SUBSCRIBE news")
+    client.transport.take()
+
+    client.send(("EVAL", SET_AND_PUBLISH_SCRIPT, "0", "x"))
+    cluster.run()
+
+    assert client.transport.take().startswith(b":1\r\n>3\r\n$7\r\nmessage")
+
+
+@pytest.mark.parametrize("limit", ["backlog", "budget"])
+def test_a_slow_subscriber_gets_every_message_or_is_disconnected(
+    cluster: Cluster, limit: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """It gets all that it missed while it did not read, until that is too much to keep."""
+    port = cluster.servers["A"].port
+    slow, quick = (cluster.connect("A", "SUBSCRIBE news") for _ in range(2))
+    if limit == "budget":
+        port.memory_budget.bytes_max = 4 * 2**20
+    else:
+        monkeypatch.setattr(connection, "BACKLOG_BYTES_MAX", 4 * 2**20)
+
+    def publish(count: int) -> None:
+        for _ in range(count):
+            publish_at(cluster, "A", ("news", MEGABYTE))
+            cluster.run(0)
+
+    slow.connection.pauseProducing()
+    publish(3)
+    assert received_messages(slow) == []
+    slow.connection.resumeProducing()
+    slow.connection.pauseProducing()
+    publish(4)
+    cluster.run()
+
+    assert (len(received_messages(slow)), slow.transport.is_open()) == (3, False)
+    assert (len(received_messages(quick)), quick.transport.is_open()) == (7, True)
+    assert (port.memory_budget.evicted_count, port.memory_budget.used_bytes) == (1, 0)
+    assert caplog.text.count("disconnects a subscriber of user default at 10.0.0.5:") == 1
+    assert ("MiB behind" in caplog.text) == (limit == "backlog")
+
+
+def test_the_log_counts_what_a_dropped_subscriber_left_in_its_buffer(
+    cluster: Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    """A long message leaves the backlog at once. The subscriber itself is within its limit."""
+    port, slow = cluster.servers["A"].port, cluster.connect("A", "SUBSCRIBE news")
+    publish_at(cluster, "A", ("news", MEGABYTE))
+    cluster.run(0)
+    port.memory_budget.bytes_max = 2**19
+
+    slow.connection.pauseProducing()
+
+    assert "the clients are short of memory, and it holds the most: 1.0 MiB" in caplog.text
+
+
+def test_a_burst_is_delivered_in_time_slices(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Nothing is delivered inside the link, and a new subscriber gets only what comes after it."""
+    monkeypatch.setattr(time_slices, "SLICE_SECONDS", 0)  # Each slice is a single step.
+    early = [cluster.connect("A", "SUBSCRIBE a", "PSUBSCRIBE [ab]") for _ in range(20)]
+    burst = [("ab"[number // 150 % 2], str(number)) for number in range(600)]
+
+    publish_at(cluster, "A", *burst)
+    late, leaving = cluster.connect("A", "SUBSCRIBE a"), early.pop()
+    leaving.send(("UNSUBSCRIBE",), ("PUNSUBSCRIBE",))
+    assert not any(
+        subscriber.connection.subscriber.backlog_bytes or received_messages(subscriber)
+        for subscriber in early
+    )
+    assert cluster.connect("A").ask("PING") == "PONG"
+    cluster.run_until(lambda: received_messages(early[0]))
+    assert not received_messages(early[-1])
+    cluster.run()
+    cluster.ask("PUBLISH a last")
+    cluster.run()
+
+    expected = [text for channel, text in burst for _ in range(2 if channel == "a" else 1)]
+    assert [received_messages(subscriber) for subscriber in early] == [
+        [*expected, "last", "last"]
+    ] * len(early)
+    assert (received_messages(leaving), received_messages(late)) == (expected, ["last"])
+
+
+def test_a_server_that_cannot_keep_up_disconnects_its_subscribers(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Its queue stays bounded, and nobody gets a message after one that was left out."""
+    monkeypatch.setattr(channels, "UNDELIVERED_BYTES_MAX", 3 * 2**20)
+    subscriber, queue = (
+        cluster.connect("A", "SUBSCRIBE a"),
+        cluster.servers["A"].port.channels.queue,
+    )
+    former = cluster.connect("A", "SUBSCRIBE a")
+
+    for number in range(20):
+        publish_at(cluster, "A", ("a", str(number)), ("unheard", MEGABYTE))
+        assert queue.memory_bytes < 5 * 2**20
+    former.send(("RESET",))
+    cluster.run()
+
+    assert (received_messages(subscriber), subscriber.transport.is_open()) == (["0"], False)
+    assert former.transport.is_open()
+    assert "a subscriber of user default at 10.0.0.5:50000: messages come faster" in caplog.text
+
+
+def test_a_subscriber_whose_patterns_make_too_many_copies_is_disconnected(cluster: Cluster) -> None:
+    """A subscriber would get a copy for each of its patterns."""
+    greedy = cluster.connect("A", *(f"PSUBSCRIBE a{'*' * count}" for count in range(40)))
+    modest = cluster.connect("A", "PSUBSCRIBE a* a**")
+
+    publish_at(cluster, "A", ("a", MEGABYTE))
+    cluster.run()
+
+    assert (received_messages(greedy), greedy.transport.is_open()) == ([], False)
+    assert received_messages(modest) == [MEGABYTE] * 2
+
+
+def test_many_subscriptions_are_changed_and_counted_in_steps(cluster: Cluster) -> None:
+    """The results are the same as at once."""
+    names = [f"c{number}" for number in range(2500)]
+    patterns = [f"c*{number}" for number in range(1000)]
+    client = cluster.connect(
+        "A", f"SUBSCRIBE {' '.join(names)}", f"PSUBSCRIBE {' '.join(patterns)}"
+    )
+    cluster.run()
+    published = ("c999", "c" * 4000 + "999", "none")
+
+    counts = cluster.connect("A").ask_all(*(("PUBLISH", name, "x") for name in published))
+    client.connection.connectionLost()
+    cluster.run()
+
+    assert counts == [4, 3, 0]
+    assert not cluster.servers["A"].port.channels
+
+
+def test_no_client_can_announce_a_master(cluster: Cluster) -> None:
+    """Sentinel's clients would follow it to any address."""
+    subscriber, client = cluster.connect("A", "PSUBSCRIBE *"), cluster.connect("A")
+    forged = ("PUBLISH", "+switch-master", "x")
+
+    replies = [
+        client.ask(*forged),
+        client.ask_all(("MULTI",), forged, ("SET", "k", "v"), ("EXEC",))[-1][0],
+        client.ask("EVAL", "return redis.call('PUBLISH', '+slave', 'x')", "0"),
+        client.ask("MULTIPAXOS", "PROPOSE", "c", "1", "0", "TRANSACTION", "3", *forged),
+    ]
+    cluster.run()
+
+    assert all(reply.startswith("-ERR only servers publish on +") for reply in replies)
+    assert received_messages(subscriber) == []
+
+
+def test_publish_does_not_count_as_a_key_change(cluster: Cluster) -> None:
+    """Watchers are not told of it, and a key with the channel's name is not touched."""
+    watcher = cluster.connect("B", f"MULTIPAXOS WATCH {cluster.servers['B'].instance} 0")
+    client = cluster.connect("A", "SET news old", "WATCH news")
+    cluster.run()
+    watcher.read().clear()
+    client.read()
+
+    cluster.ask("PUBLISH news new")
+    cluster.run()
+
+    assert client.ask_all(("MULTI",), ("GET", "news"), ("EXEC",))[-1] == ["old"]
+    assert watcher.read() == []
+
+
+def test_binary_channels_and_messages_arrive_as_they_were_sent(cluster: Cluster) -> None:
+    """Patterns match bytes. A script sends the same bytes as a client."""
+    channel, text = b"\xc3\xa9\xff", b"\0mpx64:\xff\x00"
+    subscriber, client = cluster.connect("B"), cluster.connect("A")
+    subscriber.ask_all(("SUBSCRIBE", channel), ("PSUBSCRIBE", b"??\xff"))
+
+    client.ask("PUBLISH", channel, text)
+    client.ask("EVAL", "redis.call('PUBLISH', ARGV[1], ARGV[2])", "0", channel, text)
+    cluster.run()
+
+    assert subscriber.transport.take().count(b"$3\r\n%b\r\n$9\r\n%b\r\n" % (channel, text)) == 4
+
+
+def test_pubsub_and_info_describe_this_server(cluster: Cluster) -> None:
+    """Subscriptions end with their connection."""
+    cluster.connect("A", "SUBSCRIBE one two", "PSUBSCRIBE t*")
+    cluster.connect("A", "SUBSCRIBE two", "PSUBSCRIBE t*")
+    cluster.connect("A", "SUBSCRIBE gone", "PSUBSCRIBE g*").connection.connectionLost()
+    cluster.connect("B", "SUBSCRIBE elsewhere")
+
+    assert cluster.ask("PUBSUB CHANNELS", "A") == ["one", "two"]
+    assert cluster.ask("PUBSUB CHANNELS t*", "A") == ["two"]
+    assert cluster.ask("PUBSUB NUMSUB two gone", "A") == ["two", 2, "gone", 0]
+    assert cluster.ask("PUBSUB NUMPAT", "A") == 1
+    assert cluster.ask("CLIENT LIST TYPE pubsub", "A").count("flags=P") == 2
+    assert {"pubsub_clients:2", "pubsub_channels:2"} < {*cluster.ask("INFO", "A").split()}

@@ -1,0 +1,96 @@
+"""The parts of the play. Each has an engine of its own, so they can run side by side."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Generic, TypeVar
+
+from tools.containers import faults, procedures
+from tools.containers.compose import Compose
+from tools.containers.crawl import crawl
+from tools.containers.deployment import Deployment
+from tools.containers.django_project import DjangoProject
+from tools.containers.kubernetes import Kubernetes
+from tools.containers.scenarios import FAULT, NO_FAILED_CALL, OUTAGE, ROLLOUT, Scenario
+from tools.containers.standalone import ComposeServers, KubernetesServers
+
+D = TypeVar("D", bound=Deployment)
+
+
+@dataclass(frozen=True)
+class Suite(Generic[D]):
+    """A new deployment, and the acts that are played on it."""
+
+    name: str
+    deployment: type[D]
+    scenarios: Iterable[Scenario[D]]
+
+
+PAGES = Scenario("pages", procedures.serve_pages, NO_FAILED_CALL)
+SECRET = Scenario("secret", procedures.change_secret, ROLLOUT)
+NIGHTLY = Scenario("nightly", procedures.restore_nightly_backup, OUTAGE)
+FAULTS = [
+    Scenario("kill", faults.kill, FAULT),
+    Scenario("pause", faults.pause, FAULT),
+    Scenario("volume", faults.lose_volume, FAULT),
+]
+PROCEDURES = [
+    Scenario("voters", procedures.grow_and_shrink, FAULT),
+    Scenario("release", procedures.change_release, ROLLOUT),
+    Scenario("restore", procedures.restore, OUTAGE),
+    Scenario("recover", procedures.recover, OUTAGE),
+    Scenario("staging", procedures.copy_to_staging, OUTAGE),
+    Scenario("crashes", procedures.restore_after_crashes, OUTAGE),
+]
+
+# The longest parts come first.
+SUITES: list[Suite[Any]] = [
+    Suite(
+        "rollouts",
+        Kubernetes,
+        [Scenario("ten-rollouts", partial(faults.roll_out, times=10), ROLLOUT)],
+    ),
+    Suite("procedures", Kubernetes, [NIGHTLY, *PROCEDURES]),
+    Suite(
+        "faults",
+        Kubernetes,
+        [
+            PAGES,
+            Scenario("scale", faults.scale, FAULT),
+            Scenario("undo", faults.undo_rollouts, FAULT),
+            Scenario("evict", faults.evict, FAULT),
+            *FAULTS,
+            Scenario("dns", faults.stop_dns, NO_FAILED_CALL),
+            SECRET,
+        ],
+    ),
+    Suite("compose", Compose, [PAGES, *FAULTS, SECRET, *PROCEDURES]),
+    Suite(
+        "django",
+        DjangoProject,
+        [
+            Scenario("use", DjangoProject.smoke_test, NO_FAILED_CALL),
+            Scenario("release", procedures.change_release, NO_FAILED_CALL),
+            Scenario("kill-each", DjangoProject.kill_each, NO_FAILED_CALL),
+            Scenario("cache", crawl, NO_FAILED_CALL),
+        ],
+    ),
+    Suite(
+        "servers-kubernetes",
+        KubernetesServers,
+        [
+            Scenario("clients", KubernetesServers.use_clients, NO_FAILED_CALL),
+            Scenario("change", KubernetesServers.change, NO_FAILED_CALL),
+            Scenario("release", KubernetesServers.change_release, NO_FAILED_CALL),
+            Scenario("restore", KubernetesServers.restore, OUTAGE),
+        ],
+    ),
+    Suite(
+        "servers-compose",
+        ComposeServers,
+        [
+            Scenario("replace-each", ComposeServers.replace_each, NO_FAILED_CALL),
+            Scenario("replace-all", ComposeServers.replace_all, OUTAGE),
+        ],
+    ),
+]

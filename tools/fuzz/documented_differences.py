@@ -1,0 +1,523 @@
+"""
+The differences from Redis 7.2 that the manual states. Any other is a finding.
+
+Each quotes the manual, and a test checks that the manual still says so.
+"""
+
+import re
+from collections.abc import Callable, Sequence
+from decimal import Decimal
+from itertools import pairwise
+from typing import Any, NamedTuple
+
+from tests.commands.request_paths import encode_commands
+from tools.fuzz.command_generator import USER, equalize_scores_command
+from tools.fuzz.servers import ClientObservation
+
+from multipaxos.front_end.commands.interpreter import COMMAND_TABLE
+from multipaxos.front_end.commands.unsupported import unsupported_reason
+from multipaxos.instruments.simulation.redis.replies import TypedReply
+from multipaxos.instruments.simulation.workloads.redis.command_generator import (
+    NOW_MILLISECONDS,
+    RawCommand,
+)
+from multipaxos.machines.declaring.command_parser import (
+    NOW_KEYWORD,
+    SEED_KEYWORD,
+    SYNTAX_ERROR,
+    try_parse_int,
+)
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.keyed_machine import COMMANDS
+from multipaxos.machines.keyspace.entries import SECOND, TTL_MICROSECONDS_MAX
+from multipaxos.machines.texts import text_of
+
+QUEUED = TypedReply(b"+", b"QUEUED")
+NO_REPLY = "no reply"
+ABOUT_THE_SERVER = ("HELLO", "INFO", "ROLE", "COMMAND", "CLIENT", "CONFIG", "MEMORY")
+PARAMETERS = {
+    *(b"appendonly", b"databases", b"maxclients", b"maxmemory", b"maxmemory-policy", b"save"),
+    *(b"notify-keyspace-events", b"proto-max-bulk-len", b"replica-read-only"),
+}
+_LIMITED = re.compile(
+    rf"REFUSED|OOM|NOPERM user {USER}|ERR .* (at most \d|more than \d|too large|maximum allowed)"
+)
+_NO_NUMBER = "float|double|need numeric|Invalid stream ID|string range item"
+
+
+class Difference(NamedTuple):
+    """A *command* to which the replies were *ours* and *theirs*."""
+
+    command: RawCommand
+    ours: Any
+    theirs: Any
+    sent: bytes
+    """All that the session has sent so far."""
+    raw: bytes
+    """The same, from the first bytes on that may be no request."""
+
+    @property
+    def name(self) -> str:
+        """The command's name in capitals."""
+        return self.command[0].upper().decode("latin-1")
+
+    @property
+    def arguments(self) -> RawCommand:
+        """Its arguments in capitals."""
+        return tuple(map(bytes.upper, self.command[1:]))
+
+    @property
+    def error(self) -> str:
+        """Our error, if any."""
+        return str(self.ours) if isinstance(self.ours, Exception) else ""
+
+    @property
+    def their_error(self) -> str:
+        """Redis' error, if any."""
+        return str(self.theirs) if isinstance(self.theirs, Exception) else ""
+
+    @property
+    def errors(self) -> str:
+        """Both errors."""
+        return self.error + self.their_error
+
+    @property
+    def is_on_keys(self) -> bool:
+        """Whether it is a command of the state machine."""
+        return self.name in COMMANDS and self.name not in COMMAND_TABLE
+
+    @property
+    def validation_error(self) -> str:
+        """Why the state machine refuses it whatever the keys hold, if it does."""
+        machine, command = Dictionary(), (self.name, *map(text_of, self.command[1:]))
+        return machine.refusal(machine.dated(command, NOW_MILLISECONDS)) or ""
+
+    @property
+    def is_harmless(self) -> bool:
+        """Whether both sides are still in the same state. An error may spoil a transaction."""
+        if NO_REPLY in (self.ours, self.theirs) or re.search("Protocol error|^OTHER", self.errors):
+            return False
+        if self.errors and b"MULTI\r" in self.sent.upper():
+            return False
+        if (self.error and self.their_error) or (self.is_on_keys and COMMANDS[self.name].is_read):
+            return not self.name.startswith("EVAL")
+        return self.name in ABOUT_THE_SERVER and not self.errors and b"KILL" not in self.arguments
+
+
+DOCUMENTED: dict[str, Callable[[Difference], object]] = {}
+"""Each quotation, and the function that tells whether it explains a case."""
+
+
+def explanation_of(case: Difference) -> str | None:
+    """Return the words of the manual that explain *case*, if any do."""
+    return next((quotation for quotation, explains in DOCUMENTED.items() if explains(case)), None)
+
+
+def cannot_be_compared(ours: Sequence[ClientObservation]) -> bool:
+    """
+    Tell whether Redis must not get the bytes after which our clients have heard *ours*.
+
+    The manual gives the three reasons. Beyond our limits and rights, Redis would go on and might
+    fill the memory. In a pipeline, it leaves out the reply to a wrong password, and serves a waiter
+    before the next command.
+    """
+    is_piped = any(
+        len(client.requests) > 1 and client.requests[0] != (b"MULTI",) for client in ours
+    )
+    has_woken = any(client.has_waited and client.replies and not client.requests for client in ours)
+    return (is_piped and has_woken) or any(
+        _is_limited(client.replies) or "Exception('WRONGPASS" in repr(client.replies[1:])
+        for client in ours
+    )
+
+
+def _is_limited(reply: Any) -> bool:
+    if isinstance(reply, Exception):
+        return bool(_LIMITED.match(str(reply)))
+    return isinstance(reply, list) and any(map(_is_limited, reply))
+
+
+def _documented(quotation: str) -> Callable[[Callable[[Difference], object]], None]:
+    return lambda explains: DOCUMENTED.update({quotation: explains})
+
+
+def _items(reply: Any) -> Any:
+    return reply.content if isinstance(reply, TypedReply) else reply
+
+
+def _sorted(reply: Any, group_size: int = 1) -> Any:
+    """Return the type of a list and its items in order, taken *group_size*."""
+    if not isinstance(items := _items(reply), list):
+        return repr(reply)
+    rows = (repr(items[at : at + group_size]) for at in range(0, len(items), group_size))
+    return _type_of(reply), sorted(rows)
+
+
+def _type_of(reply: Any) -> Any:
+    return reply.type_byte if isinstance(reply, TypedReply) else type(reply)
+
+
+def _types_in(reply: Any) -> Any:
+    items = _items(reply)
+    return _type_of(reply), [*map(_types_in, items if isinstance(items, list) else ())]
+
+
+def _scores_in(reply: Any) -> Any:
+    """Return *reply* with a number in place of each text that is one."""
+    if isinstance(items := _items(reply), list):
+        return _type_of(reply), [*map(_scores_in, items)]
+    is_number = isinstance(items, bytes) and re.fullmatch(rb"[-\d][-+.e\d]*", items)
+    return _type_of(reply), _number_in(items) if is_number else repr(items)
+
+
+def _truncate_at_zero_byte(reply: Any) -> Any:
+    """Return *reply* with each error and each status cut at its first zero byte."""
+    match reply:
+        case Exception():
+            return Exception, str(reply).partition("\0")[0]
+        case TypedReply(b"+", status):
+            return TypedReply, status.partition(b"\0")[0]
+    return [*map(_truncate_at_zero_byte, reply)] if isinstance(reply, list) else repr(reply)
+
+
+def _number_in(argument: bytes) -> float:
+    try:
+        return float(argument)
+    except ValueError:
+        return 0
+
+
+# -------------------------------------------------------------------------------- what only one has
+
+
+@_documented("except for these extensions")
+def _extension(case: Difference) -> bool:
+    is_ours = case.is_on_keys or case.name in ("MULTIPAXOS", "SENTINEL", "TRANSACTION")
+    return is_ours and case.their_error.startswith(("ERR unknown command", "ERR Unknown Redis"))
+
+
+@_documented("`SET value`, `GET` and `CAS [expected] new` work without a key")
+def _without_a_key(case: Difference) -> bool:
+    return (case.name, len(case.arguments)) in (("SET", 1), ("GET", 0))
+
+
+@_documented("They also accept these arguments from a client, whereas Redis would refuse them")
+def _injected_argument(case: Difference) -> bool:
+    if not (case.is_on_keys and case.their_error):
+        return False
+    syntax = COMMANDS[case.name].syntax
+    takes = {SEED_KEYWORD: syntax.needs_seed, NOW_KEYWORD: syntax.takes_unix_time}
+    has_word = any(argument.encode() in case.arguments for argument in takes if takes[argument])
+    return has_word or bool(syntax.injected and len(case.arguments) > len(syntax.required))
+
+
+@_documented("Only `XGROUP`, `XINFO`, `OBJECT` and `SLOWLOG` have `HELP`, which lists their usage")
+def _help(case: Difference) -> bool:
+    return case.arguments == (b"HELP",) and (isinstance(case.theirs, list) or case.theirs == QUEUED)
+
+
+@_documented("the error names the feature")
+def _unsupported(case: Difference) -> bool:
+    names = case.name, b"|".join(case.command[:2]).decode("latin-1")
+    return bool(case.error) and any(map(unsupported_reason, names))
+
+
+@_documented("it can call `PING`, `ECHO`, `TIME` and `SELECT`")
+def _not_in_scripts(case: Difference) -> bool:
+    return case.error.startswith("ERR This Redis command is not allowed from script")
+
+
+@_documented("Redis refuses `BLOCK` in a script")
+def _block_in_script(case: Difference) -> bool:
+    return "not allowed with BLOCK option from scripts" in case.their_error
+
+
+@_documented("a login, a subscription, and a script beside a `HELLO` that switches the protocol")
+def _not_in_transactions(case: Difference) -> bool:
+    return case.error.endswith(("not allowed in a transaction", "switches the protocol."))
+
+
+# --------------------------------------------------------------------------------- invalid requests
+
+
+@_documented("An invalid request may get another error than from Redis")
+def _error_wording(case: Difference) -> bool:
+    is_refused = case.validation_error or case.error.startswith(("ERR Can't execute", "NOAUTH"))
+    is_of_script = "@user_script" in case.errors
+    return bool(case.error and case.their_error and is_refused) and not is_of_script
+
+
+@_documented("`struct`, `bit` and `redis` are worded differently")
+def _lua_error_wording(case: Difference) -> bool:
+    return case.name.startswith("EVAL") and case.error[:4] == case.their_error[:4] != ""
+
+
+@_documented("so do surplus words, an incomplete pair")
+def _surplus_arguments(case: Difference) -> bool:
+    return case.error.startswith("ERR wrong number") and case.theirs == QUEUED
+
+
+@_documented("only `MEMORY USAGE` exists")
+def _other_subcommand(case: Difference) -> bool:
+    return case.name == "MEMORY" and case.arguments[:1] != (b"USAGE",)
+
+
+@_documented("each option comes once")
+def _repeated_option(case: Difference) -> bool:
+    if not (case.is_on_keys and case.error.lower().startswith(("err syntax", "err wrong number"))):
+        return False
+    options = re.findall(r"[A-Z]+", COMMANDS[case.name].usage.partition(" ")[2])
+    return any(case.arguments.count(option.encode()) > 1 for option in options)
+
+
+@_documented("arguments are checked before any key is looked at")
+def _missing_key(case: Difference) -> bool:
+    is_nothing = case.theirs in (None, 0, -1, [], [b"0", []], TypedReply(b"_", b""))
+    names = "GETEX", "HSCAN", "SSCAN", "ZSCAN", "XDEL", "XACK", "BITCOUNT", "BITPOS", "GEORADIUSBY"
+    return case.name.startswith(names) and bool(case.validation_error) and is_nothing
+
+
+@_documented("A zero byte does not end an option, a name or a number")
+def _zero_byte(case: Difference) -> bool:
+    cut = case._replace(command=tuple(argument.partition(b"\0")[0] for argument in case.command))
+    is_about_it = case.validation_error != cut.validation_error or re.search(_NO_NUMBER, case.error)
+    is_of_connection = case.name in COMMAND_TABLE and not case.name.startswith(("EVAL", "WATCH"))
+    is_affected = (case.error and (is_about_it or is_of_connection)) or case.name == "CONFIG"
+    return bool(is_affected) and cut.command != case.command
+
+
+@_documented("nor a script's error or status")
+def _zero_from_script(case: Difference) -> bool:
+    return case.name.startswith("EVAL") and _truncate_at_zero_byte(
+        case.ours
+    ) == _truncate_at_zero_byte(case.theirs)
+
+
+@_documented("numbers are decimal, without spaces, and with an exponent of at most 4932")
+def _number(case: Difference) -> bool:
+    odd = re.compile(rb"[(\[]?([-+]?0X.*|\s.*|.*\s|[-+.\d]+E[-+]?\d{4,})", re.DOTALL)
+    return bool(re.search(_NO_NUMBER, case.errors)) and any(map(odd.fullmatch, case.arguments))
+
+
+@_documented("an id has no sign and no space")
+def _id(case: Difference) -> bool:
+    odd = re.compile(rb"\(?(\d+-)?[-+\s]+\d.*", re.DOTALL)
+    return case.error.startswith("ERR Invalid stream ID") and any(
+        map(odd.fullmatch, case.arguments)
+    )
+
+
+@_documented("Redis ignores surplus words of `XPENDING`")
+def _ignored(case: Difference) -> bool:
+    return case.name == "XPENDING" and case.error == SYNTAX_ERROR and not case.their_error
+
+
+@_documented("Only servers publish on `+switch-master` and `+slave`")
+def _sentinel_channel(case: Difference) -> bool:
+    return case.error.startswith("ERR only servers publish on")
+
+
+@_documented("a cursor is 0, or one that a scan has returned")
+def _cursor(case: Difference) -> bool:
+    return case.name.endswith("SCAN") and case.arguments[case.name != "SCAN" :][:1] != (b"0",)
+
+
+@_documented("no duration exceeds 73,000 years")
+def _duration(case: Difference) -> bool:
+    is_long = any(
+        abs(_number_in(argument)) > TTL_MICROSECONDS_MAX // SECOND for argument in case.arguments
+    )
+    return is_long and bool(re.search("invalid expire time|timeout is out of", case.errors))
+
+
+@_documented("a timeout is rounded up to milliseconds, exactly")
+def _almost_zero(case: Difference) -> bool:
+    return case.error == "ERR timeout is negative" and -1 / 1000 in map(_number_in, case.arguments)
+
+
+@_documented("A request whose framing is broken closes the connection")
+def _malformed(case: Difference) -> bool:
+    is_sooner = "Protocol error" in case.error and case.theirs == NO_REPLY
+    is_silent = NO_REPLY in (case.ours, case.theirs) or case.name == "(PUSHES)"
+    is_of_framing = "Protocol error" in case.errors or is_silent
+    return is_sooner or (is_of_framing and bool(re.search(rb"\0|\r(?!\n)", case.raw)))
+
+
+@_documented("An inline request (a command sent as a plain line of text): 64 KiB")
+def _long_line(case: Difference) -> bool:
+    return case.error == "ERR Protocol error: too big inline request"
+
+
+@_documented("or close the connection of a client that has not logged in")
+def _before_login(case: Difference) -> bool:
+    has_logged_in = b"AUTH\r" in case.sent.upper()
+    return case.theirs == NO_REPLY and (case.error.startswith("NOAUTH") or not has_logged_in)
+
+
+# ------------------------------------------------------------------------------------------ results
+
+
+def _are_integers(reply: Any) -> bool:
+    items = _items(reply)
+    return isinstance(items, list) and all(
+        try_parse_int(text_of(item)) is not None for item in items
+    )
+
+
+@_documented("Redis returns them in the order of insertion")
+def _order(case: Difference) -> bool:
+    names = "SMEMBERS", "HKEYS", "HVALS", "KEYS", "SUNION", "SINTER", "SDIFF"
+    if case.name == "SMEMBERS" and _are_integers(case.ours):
+        numbers = [*map(int, _items(case.ours))]
+        if numbers != sorted(numbers):
+            return False
+    group_size = 2 if case.name == "HGETALL" else case.name in names
+    return bool(group_size) and _sorted(case.ours, group_size) == _sorted(case.theirs, group_size)
+
+
+@_documented("`PUBSUB` lists channels in another order than Redis")
+def _channels(case: Difference) -> bool:
+    is_listing = case.name == "PUBSUB" and b"".join(case.arguments[:1]).endswith(b"CHANNELS")
+    return is_listing and _sorted(case.ours) == _sorted(case.theirs)
+
+
+@_documented("A scan returns each element that exists throughout, exactly once")
+def _scan(case: Difference) -> bool:
+    if not (case.name.endswith("SCAN") and type(case.ours) is type(case.theirs) is list):
+        return False
+    group_size = 2 if case.name in ("HSCAN", "ZSCAN") else 1
+    is_complete = case.ours[0] == case.theirs[0] == b"0"
+    if case.name == "ZSCAN" and is_complete and max(map(len, case.ours[1]), default=0) <= 64:
+        return _scores_in(case.ours) == _scores_in(case.theirs)  # It is in the order of scores.
+    return not is_complete or _sorted(case.ours[1], group_size) == _sorted(
+        case.theirs[1], group_size
+    )
+
+
+@_documented("Redis leaves the order open among equal texts, and in a set that is not sorted")
+def _sort_ties(case: Difference) -> bool:
+    has_by = any(argument == b"BY" and b"*" not in by for argument, by in pairwise(case.arguments))
+    if case.name.startswith("SORT") and (has_by or b"ALPHA" in case.arguments):
+        same = _types_in if b"LIMIT" in case.arguments else _sorted
+        return not case.errors and same(case.ours) == same(case.theirs)
+    is_stored = case.name == "LRANGE" and re.search(rb"(?s)SORT\r.*STORE\r", case.sent.upper())
+    return bool(is_stored) and b"ALPHA" in case.sent.upper() and len(case.ours) == len(case.theirs)
+
+
+@_documented("`OBJECT` has only `ENCODING`")
+def _encoding(case: Difference) -> bool:
+    """Its answer does not depend on what the key held before, as the manual goes on to say."""
+    if case.name != "OBJECT" or case.arguments[:1] != (b"ENCODING",):
+        return case.name == "OBJECT"
+    return case.theirs in (b"raw", b"embstr", b"listpack", b"quicklist", b"hashtable", b"skiplist")
+
+
+@_documented("`PFCOUNT` only reads, so it leaves no cached count in the string")
+def _cached_count(case: Difference) -> bool:
+    is_read = case.name in ("GET", "MGET", "GETDEL", "GETEX", "GETSET", "SET") or re.search(
+        "BIT|RANGE|SORT", case.name
+    )
+    return b"PFCOUNT" in case.sent.upper() and bool(is_read) and not case.errors
+
+
+@_documented("`PFADD` checks all of a sparse string")
+def _corrupt(case: Difference) -> bool:
+    return case.name == "PFADD" and case.error.startswith("INVALIDOBJ")
+
+
+@_documented("may differ from Redis' in its last digits")
+def _stored_distance(case: Difference) -> bool:
+    def rounded(reply: Any) -> str:
+        return re.sub(r"\d+\.\d+", lambda number: f"{float(number[0]):.11g}", repr(reply))
+
+    return b"STOREDIST" in case.sent.upper() and rounded(case.ours) == rounded(case.theirs)
+
+
+@_documented("Members at the same distance may come in another order")
+def _same_distance(case: Difference) -> bool:
+    is_search = case.name.startswith(("GEORADIUS", "GEOSEARCH")) and not case.errors
+    is_cut = b"COUNT" in case.arguments and _types_in(case.ours) == _types_in(case.theirs)
+    has_ties = re.search(rb"ZADD|ZINCRBY", case.sent.upper()) or case.sent.count(b"GEOADD") > 1
+    return is_search and is_cut and bool(has_ties)
+
+
+@_documented("only estimates the sizes of a radix tree")
+def _radix(case: Difference) -> bool:
+    ours, theirs = (re.sub(r"(radix-tree-\w+'), \d+", r"\1", repr(reply)) for reply in case[1:3])
+    return case.name == "XINFO" and ours == theirs
+
+
+@_documented("**`~` trims** in steps of 100 entries")
+def _approximate(case: Difference) -> bool:
+    return case.name == "XTRIM" and b"~" in case.arguments and not case.errors
+
+
+@_documented("adds `DRAW` and a random number")
+def _random(case: Difference) -> bool:
+    is_random = case.is_on_keys and COMMANDS[case.name].syntax.needs_seed
+    return is_random and not case.error and _types_in(case.ours) == _types_in(case.theirs)
+
+
+@_documented("`INCRBYFLOAT` and `HINCRBYFLOAT` add exactly")
+def _float_sum(case: Difference) -> bool:
+    if not (case.name.endswith("BYFLOAT") and type(case.ours) is type(case.theirs) is bytes):
+        return False
+    ours, theirs, added = (Decimal(number.decode()) for number in (*case[1:3], case.command[-1]))
+    return abs(ours - theirs) <= max(abs(ours), abs(added), 1) * Decimal("2e-17")
+
+
+@_documented("A `[` that is never closed matches itself")
+def _character_class(case: Difference) -> bool:
+    """Or a range has a byte above 127, which the manual mentions beside that."""
+    odd = re.compile(rb"\[(\\.|[^\]\\])*(\\?\Z|[\x80-\xff]-|-[\x80-\xff\]\\])", re.DOTALL)
+    has_pattern = case.name in ("KEYS", "CONFIG", "PUBSUB") or b"MATCH" in case.arguments
+    return has_pattern and not case.errors and any(map(odd.search, case.arguments))
+
+
+@_documented("Redis 7.2 may write the same number with other digits. A score of `-0` becomes `0`")
+def _digits(case: Difference) -> bool:
+    return case.name.startswith(("Z", "BZ")) and _scores_in(case.ours) == _scores_in(case.theirs)
+
+
+@_documented("Redis cuts the index of `LSET` to 32 bits, and has other bounds for the counts of")
+def _long_number(case: Difference) -> bool:
+    is_long = any(abs(_number_in(argument)) >= 2**31 for argument in case.arguments[1:])
+    return case.name in ("LSET", "LREM", "XAUTOCLAIM") and bool(case.errors) and is_long
+
+
+@_documented("only on a sorted set whose members all have the same score")
+def _unequal_scores(case: Difference) -> bool:
+    if not ("LEX" in case.name or b"BYLEX" in case.arguments) or case.errors:
+        return False
+    _, equalized, since = case.sent.rpartition(
+        encode_commands([equalize_scores_command(case.command)])
+    )
+    return not equalized or bool(re.search(b"ZADD|ZINCRBY|STORE|SELECT|RENAME", since.upper()))
+
+
+# --------------------------------------------------------------------------------------- the server
+
+
+@_documented("`CONFIG GET` knows")
+def _parameters(case: Difference) -> bool:
+    if case.name != "CONFIG" or case.errors:
+        return False
+    ours, theirs = ({*map(bytes.lower, _items(reply)[::2])} for reply in (case.ours, case.theirs))
+    return ours == theirs & PARAMETERS
+
+
+@_documented("`COMMAND GETKEYS` names each key once, checks no options")
+def _keys_of_command(case: Difference) -> bool:
+    return (case.name, case.arguments[:1]) == ("COMMAND", (b"GETKEYS",))
+
+
+@_documented("an unknown user has none")
+def _unknown_user(case: Difference) -> bool:
+    return case.their_error.startswith("ERR No such user") and case.ours == 0
+
+
+@_documented("describe this server, with fewer details than Redis gives")
+def _description(case: Difference) -> bool:
+    is_alike = _type_of(case.ours) == _type_of(case.theirs) and not case.error
+    is_about_it = case.name in ABOUT_THE_SERVER and case.name != "CONFIG"
+    return is_alike and is_about_it and b"GETNAME" not in case.arguments
