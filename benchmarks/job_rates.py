@@ -25,9 +25,9 @@ from benchmarks.rivals.system import (
     require,
     scratch_directory,
 )
+from harness.live.programs import Multipaxos, Processes, try_command, wait_for
 from tools.applications.catalog import PROGRAMS, NotInstalledError
 from tools.applications.deployment import Deployment
-from tools.celery.servers import Multipaxos, Processes, try_command, wait_for
 
 from multipaxos.instruments.cli.processes import PROGRAM, free_ports, loopback_servers
 from multipaxos.valkey.child_process import find_program

@@ -22,7 +22,7 @@ from benchmarks.rivals.ours import MultipaxosSystem
 from benchmarks.rivals.redis_benchmark import median_rates
 from benchmarks.rivals.system import LOOPBACK, START_SECONDS_MAX, scratch_directory
 from benchmarks.valkey_costs import megabytes_of, succeeds
-from tools.celery.servers import Processes, wait_for
+from harness.live.programs import Processes, wait_for
 
 from multipaxos import join, redis_url
 from multipaxos.instruments.cli.processes import free_ports

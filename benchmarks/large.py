@@ -1,7 +1,7 @@
 """
 Large work on three servers with 2 GiB each, on Linux: ``python -m benchmarks.large``.
 
-It sends the lines of ``tests/commands/large_workloads.py``, which name every declared command: on collections
+It sends the lines of ``harness/workloads/large_workloads.py``, which name every declared command: on collections
 of a million, on collections of 200,000, and 100,000 times in a transaction and in a script. The
 requests go to the master, a follower and the proxy in turn. The exit code is 1 if one is refused,
 if the master changes, or if a server stalls for so long that it could lose a lease.
@@ -17,8 +17,8 @@ from itertools import cycle, groupby
 from typing import NamedTuple
 
 from benchmarks.stalls import STALL_SECONDS_MAX, Probe, Request, capped_servers, in_transaction
-from tests.commands import large_workloads
-from tests.commands.large_workloads import expand_template, required_keys, setup_commands_for_key
+from harness.workloads import large_workloads
+from harness.workloads.large_workloads import expand_template, required_keys, setup_commands_for_key
 
 from multipaxos.instruments.simulation.workloads.redis.command_generator import RawCommand
 from multipaxos.machines.keyed_machine import COMMANDS

@@ -39,7 +39,7 @@ from cosmic_ray.plugins import get_operator, operator_names
 from rich.console import Console
 
 CHECKOUT = Path(__file__).resolve().parent.parent
-COPIED = ("src", "spec", "example", "tests", "benchmarks", "docs", "tools")
+COPIED = ("src", "spec", "example", "tests", "harness", "benchmarks", "docs", "tools")
 SPARE_SECONDS = 5
 """A mutant hangs if a test takes this much more processor time than it took under coverage."""
 IDLE_SECONDS = 15

@@ -2,7 +2,7 @@
 How long a request can hold up a real server: ``python -m benchmarks.stalls``. It needs Linux.
 
 The server has 2 GiB. Its state has a million keys, half of which expire, values and elements of
-2 MB, and large collections. The requests are the costliest that ``tests/commands/cost_search.py`` finds
+2 MB, and large collections. The requests are the costliest that ``harness/workloads/cost_search.py`` finds
 for each declaration, and some for the port's own commands. Each is sent with the most arguments,
 also through the proxy to another database, and repeated in a pipeline, a transaction and a script.
 Then come crowds of clients, and scripts that pass the largest values to and from Lua. Last, three
@@ -29,8 +29,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import hiredis
-from redis import Redis, RedisError
-from tests.commands.cost_search import (
+from harness.workloads.cost_search import (
     KEYS,
     SMALL_SCALE,
     Scale,
@@ -38,6 +37,7 @@ from tests.commands.cost_search import (
     sample_costs,
     setup_commands,
 )
+from redis import Redis, RedisError
 
 from multipaxos import connect
 from multipaxos.configuration.cluster_key import format_key_file, make_key

@@ -21,7 +21,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from benchmarks.rivals import report
 from benchmarks.rivals.ours import MultipaxosSystem
 from benchmarks.rivals.system import BenchmarkError, scratch_directory
-from tools.celery.servers import Multipaxos, Processes, wait_for
+from harness.live.programs import Multipaxos, Processes, wait_for
 
 from multipaxos.instruments.cli.processes import loopback_servers
 from multipaxos.valkey.child_process import find_program
@@ -72,13 +72,13 @@ def million(keys: int, *, rewrites: bool) -> None:
         baseline = [timed(client.incr, "count") for _ in range(BASELINE_WRITES)]
         snapshot = head_of(servers).snapshot
         assert snapshot is not None
-        sizes = (megabytes_of(servers.processes.pid_of(name)) for name in ("first", "A"))
+        sizes = map(megabytes_of, (servers.programs.pid_of("first"), servers.processes["A"].pid))
         valkey = megabytes_of(client.info("server")["process_id"])
         began = time.monotonic()
         standby: Any = redis.Redis.from_url(servers.start_valkey("second"), socket_timeout=None)
         start_seconds = time.monotonic() - began
         memory = "{:.0f}, {:.0f}, {:.0f} MB".format(valkey, *sizes)
-        servers.kill("first")
+        servers.programs.kill("first")
         failover_seconds = timed(wait_for, "a write", lambda: succeeds(standby.incr, "count"))
     rows = [
         ("memory of Valkey, of its keeper, and of a server", memory),
@@ -105,8 +105,8 @@ def size(*, rewrites: bool) -> None:
                 client.mset({keys + n: os.urandom(VALUE_BYTES) for n in range(VALUES_PER_WRITE)})
                 keys += VALUES_PER_WRITE
         megabytes, seconds = keys * VALUE_BYTES / 1e6, time.monotonic() - began
-        peak = max(megabytes_of(servers.processes.pid_of(uid), "VmHWM") for uid in "ABC")
-        servers.kill("first")
+        peak = max(megabytes_of(servers.processes[uid].pid, "VmHWM") for uid in "ABC")
+        servers.programs.kill("first")
         failover_seconds = timed(wait_for, "a reply", lambda: succeeds(standby.dbsize))
         if standby.dbsize() != keys:
             raise BenchmarkError(f"{standby.dbsize():,} of {keys:,} keys are left.")
@@ -142,7 +142,7 @@ def failover_with(count: int) -> float:
         *_, url = (servers.start_valkey(name, "--valkey-config", str(path)) for name in "PQRS")
         client: Any = redis.Redis.from_url(url, username="u0", password="p0", socket_timeout=None)  # noqa: S106
         client.hset("u0:cart", mapping={"a": 1, "b": 2})
-        servers.kill("P")
+        servers.programs.kill("P")
         return timed(wait_for, "a write", lambda: succeeds(client.hdel, "u0:cart", "a", "b"))
 
 

@@ -19,7 +19,7 @@ from hypothesis import HealthCheck, settings
 
 from multipaxos.machines.internal_errors import observers
 
-pytest_plugins = ["tests.servers.cleanup", "tests.time_limit"]
+pytest_plugins = ["harness.virtual.cleanup", "tests.time_limit"]
 
 # How busy the machine is must not matter, and everybody who runs a property test tries the same
 # examples. A fixture that all examples of a test share is no accident here.
@@ -60,7 +60,8 @@ def pytest_configure(config: pytest.Config) -> None:
         os.environ.pop(f"MULTIPAXOS_{name}", None)  # They may name a cluster with real data.
     os.environ["XDG_STATE_HOME"] = tempfile.mkdtemp()  # Clients write down recoveries there.
     atexit.register(shutil.rmtree, os.environ["XDG_STATE_HOME"], ignore_errors=True)
-    os.environ.pop("GLIBC_TUNABLES", None)  # The Makefile sets it for this process only.
+    for name in ("WORKER", "WORKER_COUNT", "TESTRUNUID"):
+        os.environ.pop(f"PYTEST_XDIST_{name}", None)  # Some tests start a pytest of their own.
     sys.dont_write_bytecode = False
     gc.set_threshold(OBJECTS_PER_COLLECTION)
     atexit.register(gc.freeze)  # pytest has just looked for garbage.
@@ -135,7 +136,8 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, object, o
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:
     """Note why a test was skipped, one line each, where `make test` gathers that."""
     skip_log = os.environ.get("SKIPPED_TESTS")
-    if skip_log and report.skipped and isinstance(report.longrepr, tuple):
+    is_copy = hasattr(report, "node")  # xdist repeats the reports of its workers.
+    if not is_copy and skip_log and report.skipped and isinstance(report.longrepr, tuple):
         with Path(skip_log).open("a", encoding="utf-8") as file:
             file.write(" ".join(report.longrepr[2].split()) + "\n")
 

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 import click
-from tests.browser.launchers import running_browser, running_lab
-from tests.browser.page import Page
+from harness.browser.launchers import running_browser, running_lab
+from harness.browser.page import Page
 
 PICTURES = Path(__file__).resolve().parents[1] / "docs/pictures"
 SCHEMES = ("light", "dark")

@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from harness.browser.launchers import CHROMIUM, DRIVER, SKIP_REASON, running_browser, running_lab
+from harness.browser.page import Page
 from selenium import webdriver
-from tests.browser.launchers import CHROMIUM, DRIVER, SKIP_REASON, running_browser, running_lab
-from tests.browser.page import Page
 
 LOW_CPU_OPTIONS = (
     # No tabs to redraw while a page loads, and no history or cache to write.

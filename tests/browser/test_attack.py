@@ -3,11 +3,11 @@
 from pathlib import Path
 
 import pytest
+from harness.browser.launchers import running_attack
+from harness.browser.page import Page
 from selenium import webdriver
 from selenium.webdriver.common.keys import Keys
 from tests.attack.support import NO_QUORUM_METHODS, write_server
-from tests.browser.launchers import running_attack
-from tests.browser.page import Page
 
 
 def test_a_failure_is_stepped_through_and_forked(

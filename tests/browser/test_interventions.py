@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.browser.page import Page
+from harness.browser.page import Page
 
 from multipaxos.instruments.lab import Simulation
 

@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from tests.browser.page import Page
+from harness.browser.page import Page
 
 CORRECT_SOLUTION = (Path(__file__).parents[1] / "practice/solutions/promise.py").read_text()
 WRONG_SOLUTION = CORRECT_SOLUTION.replace(

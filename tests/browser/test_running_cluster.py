@@ -4,9 +4,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from harness.browser.launchers import running_cluster
+from harness.browser.page import Page
 from selenium import webdriver
-from tests.browser.launchers import running_cluster
-from tests.browser.page import Page
 
 from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import loopback_servers, write_config

@@ -9,9 +9,9 @@ from urllib.parse import parse_qs, urlsplit
 from urllib.request import Request, urlopen
 
 import pytest
+from harness.browser.page import Page
 from selenium import webdriver
 from selenium.webdriver.support.ui import WebDriverWait
-from tests.browser.page import Page
 from tests.browser.static_server import serve_directory
 
 from multipaxos.instruments.lab.in_browser.pyodide import PyodideError

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from tests.browser.page import Page
+from harness.browser.page import Page
 
 from multipaxos.instruments.lab.story import chapter_parser
 from multipaxos.instruments.lab.story.chapter_json import load_chapter_json

@@ -6,9 +6,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from harness.browser.launchers import running_lab
+from harness.browser.page import Page
 from selenium import webdriver
-from tests.browser.launchers import running_lab
-from tests.browser.page import Page
 from tests.lab.traces import write_per_server_traces
 
 from multipaxos.instruments.simulation.cluster import SimulatedCluster

@@ -5,7 +5,7 @@ from itertools import combinations
 from urllib.parse import quote
 
 import pytest
-from tests.browser.page import Page
+from harness.browser.page import Page
 
 from multipaxos.instruments.lab.gallery import find_scenario, scenarios
 from multipaxos.instruments.lab.run_json import script_run_to_json

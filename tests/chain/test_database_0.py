@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from tests.servers.cluster import Cluster
+from harness.virtual.cluster import Cluster
 
 from multipaxos.cli.status import format_statuses
 from multipaxos.system.memory import Headroom

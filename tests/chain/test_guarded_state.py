@@ -5,7 +5,7 @@ import re
 from pathlib import Path
 
 import pytest
-from tests.servers.cluster import Cluster
+from harness.virtual.cluster import Cluster
 
 import multipaxos
 from composable_paxos import Prepare, ProposalID

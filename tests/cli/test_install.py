@@ -181,7 +181,9 @@ def test_the_machine_version_of_this_release_is_known() -> None:
     """Each new release needs its entry, or the next one could not refuse to go back to it."""
     major, minor, *_ = map(int, release().split(".")[:2])
 
-    assert checks.MACHINE_VERSIONS[major, minor] == NEWEST_VERSION
+    assert checks.MACHINE_VERSIONS.get((major, minor)) == NEWEST_VERSION, (
+        f"Put ({major}, {minor}): {NEWEST_VERSION} into MACHINE_VERSIONS in {checks.__file__}."
+    )
 
 
 @pytest.mark.parametrize("codes, order", [({}, "abcABCP"), ({"B": 2}, "abcABp")])

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from tests.commands.cost_search import prepare_command
-from tests.commands.request_paths import normalize_reply
+from harness.virtual.request_paths import normalize_reply
+from harness.workloads.cost_search import prepare_command
 
 from multipaxos.instruments.simulation.workloads.redis.command_generator import RawCommand
 from multipaxos.machines.dictionary import Dictionary

@@ -4,8 +4,8 @@ from json import loads
 from typing import Any
 
 import pytest
+from harness.virtual.request_paths import SimulatedStore
 from immutables import Map
-from tests.commands.request_paths import SimulatedStore
 from tests.commands.test_request_paths import REQUEST_PATHS
 
 from multipaxos.chain.ledger import apply_link

@@ -3,8 +3,8 @@
 from typing import Any
 
 import pytest
+from harness.virtual.request_paths import SimulatedStore
 from tests.commands.command_lines import replies_to
-from tests.commands.request_paths import SimulatedStore
 
 SETUP = "SET a \xff\xf0\x00; SET b \x0f; RPUSH list x"
 

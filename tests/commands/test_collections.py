@@ -7,8 +7,8 @@ from typing import Any, ClassVar
 
 import hiredis
 import pytest
+from harness.virtual.request_paths import SimulatedStore
 from immutables import Map
-from tests.commands.request_paths import SimulatedStore
 
 from multipaxos.front_end.commands import resp
 from multipaxos.front_end.commands.actions import CommandConfig, ConnectionState, Propose

@@ -6,12 +6,12 @@ from math import inf
 from typing import Any
 
 import pytest
-from tests.allocations import start_tracing
-from tests.commands import large_workloads
-from tests.commands.cost_search import MACHINE, prepare_command
-from tests.commands.large_workloads import expand_template, setup_commands_for_key
-from tests.servers.cluster import Cluster
-from tests.servers.proxy import ProxyHarness
+from harness.allocations import start_tracing
+from harness.virtual.cluster import Cluster
+from harness.virtual.proxy import ProxyHarness
+from harness.workloads import large_workloads
+from harness.workloads.cost_search import MACHINE, prepare_command
+from harness.workloads.large_workloads import expand_template, setup_commands_for_key
 
 from multipaxos.machines import keyed_machine
 from multipaxos.machines.execution import incremental_reads, pipelined, running

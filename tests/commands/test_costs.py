@@ -5,8 +5,8 @@ from collections.abc import Sized
 from functools import partial
 
 import pytest
-from tests.allocations import start_tracing
-from tests.commands.cost_search import (
+from harness.allocations import start_tracing
+from harness.workloads.cost_search import (
     COPIED_BYTES_PER_COST_UNIT,
     MACHINE,
     REPEATS,

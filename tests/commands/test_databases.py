@@ -4,9 +4,9 @@ from random import Random
 from typing import Any
 
 import pytest
+from harness.virtual.clients import Client
+from harness.virtual.cluster import Cluster
 from immutables import Map
-from tests.servers.clients import Client
-from tests.servers.cluster import Cluster
 
 from multipaxos.chain.links import Snapshot
 from multipaxos.machines import script_keyspace

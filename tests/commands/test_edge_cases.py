@@ -3,8 +3,8 @@
 from typing import Any
 
 import pytest
+from harness.virtual.request_paths import SimulatedStore
 from immutables import Map
-from tests.commands.request_paths import SimulatedStore
 from typing_extensions import override
 
 from multipaxos.machines.declaring.command_parser import SYNTAX_ERROR

@@ -3,6 +3,7 @@
 from random import Random
 
 import pytest
+from harness.virtual.cluster import Cluster
 from immutables import Map
 from tests.commands.test_databases import (
     HELD_LOCK_VALUE,
@@ -10,7 +11,6 @@ from tests.commands.test_databases import (
     converged_state,
     send_pipeline,
 )
-from tests.servers.cluster import Cluster
 
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution.applying import apply_within_quota

@@ -5,8 +5,8 @@ from random import Random
 from typing import Any
 
 import pytest
+from harness.virtual.request_paths import SimulatedStore
 from tests.commands.command_lines import parse_commands, replies_to
-from tests.commands.request_paths import SimulatedStore
 
 from multipaxos.machines.collections import geohash
 from multipaxos.machines.collections.geohash import Point, SearchArea, cell_of, distance, point_of

@@ -10,10 +10,10 @@ from sqlite3 import connect
 from typing import Any
 
 import pytest
+from harness.virtual.cluster import Cluster
 from immutables import Map
 from tests.commands.test_pages import apply_change, assert_no_page_is_leaked
 from tests.runtime import saves
-from tests.servers.cluster import Cluster
 
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import Snapshot

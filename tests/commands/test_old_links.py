@@ -4,9 +4,9 @@ from pathlib import Path
 from typing import ClassVar
 
 import pytest
+from harness.virtual.cluster import Cluster
 from immutables import Map
 from tests.commands.replay import replay
-from tests.servers.cluster import Cluster
 
 from multipaxos.chain.messages import RELEASE
 from multipaxos.machines.dictionary import Dictionary, SecondDictionary, ThirdDictionary

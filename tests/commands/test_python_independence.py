@@ -10,9 +10,9 @@ from typing import Any
 from zlib import crc32
 
 import pytest
+from harness.virtual.request_paths import SimulatedStore
 from immutables import Map
 from tests.chain.test_quota_reserve import Store as FullStore
-from tests.commands.request_paths import SimulatedStore
 
 from multipaxos.machines.charter import MULTIPAXOS, Charter, Rules, apply_charter_command
 from multipaxos.machines.dictionary import Dictionary

@@ -30,7 +30,9 @@ A server of that release would apply the same link differently, and lose acknowl
        VERSION_{version} = _add_older_version({names}, CURRENT_ENCODING)
    The machines, the protocol's release and the switch of old chains follow from that line.
 2. If you have changed a command, put its old declaration into that table.
-3. When the new version is released, add its new declarations to tests/releases/commands.
+3. Give this release the new version in MACHINE_VERSIONS,
+   in src/multipaxos/cli/deployment/checks.py.
+4. When the new version is released, add its new declarations to tests/releases/commands.
 """
 
 

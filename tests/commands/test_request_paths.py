@@ -7,10 +7,16 @@ from random import Random
 from typing import Any, NamedTuple
 
 import pytest
+from harness.virtual.cluster import Cluster
+from harness.virtual.request_paths import (
+    ATOMIC_PATHS,
+    NON_ATOMIC_PATHS,
+    RequestPath,
+    SimulatedStore,
+)
+from harness.virtual.scripts import InlineScriptThreads
+from harness.workloads.locks import LOCK_SETUPS
 from immutables import Map
-from tests.commands.request_paths import ATOMIC_PATHS, NON_ATOMIC_PATHS, RequestPath, SimulatedStore
-from tests.servers.cluster import Cluster
-from tests.servers.scripts import InlineScriptThreads
 
 from multipaxos.chain.ledger import apply_link
 from multipaxos.front_end.commands.interpreter import COMMAND_TABLE
@@ -60,26 +66,6 @@ FILL_QUOTA: RawCommand = (b"SET", b"~", b"x" * (MIB - FREE_BYTES - ENTRY_BYTES -
 PAUSE_SECONDS = 0.7
 DATABASE_CYCLE = (b"0", b"1", b"0", b"1", b"15")
 """The databases of the groups of commands."""
-LOCK_SETUPS: list[list[RawCommand]] = [
-    [(b"SET", b"a", FREE_LOCK_VALUE), (b"LOCK", b"a", b"q", b"q/x:1", HELD_LOCK_VALUE, b"9000")],
-    [
-        (b"SET", b"a", HELD_LOCK_VALUE, b"PX", b"5000"),
-        (b"LOCK", b"a", b"q", b"q/y:2", b"1", b"9000"),
-        (b"UNLOCK", b"a", b"q", b"q/x:1", HELD_LOCK_VALUE, FREE_LOCK_VALUE),
-    ],
-    [
-        (b"ACQUIRE", b"a", b"q", b"q/x:1", HELD_LOCK_VALUE, b"5000"),
-        (b"ACQUIRE", b"a", b"q", b"q/y:2", b"1", b"9000"),
-        (b"RELEASE", b"a", b"q", b"q/x:1", HELD_LOCK_VALUE),
-        (b"CLAIM", b"b", b"a", HELD_LOCK_VALUE, b"3000"),
-    ],
-    [
-        (b"SET", b"b", b"1", b"PX", b"3000"),
-        (b"SET", b"a#readers/r", HELD_LOCK_VALUE),
-        (b"TIE", b"a#readers/r", b"b", HELD_LOCK_VALUE),
-    ],
-]
-"""Locks and ties that random commands would seldom make."""
 
 
 class GroupOutcome(NamedTuple):

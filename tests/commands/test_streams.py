@@ -8,8 +8,8 @@ from sys import maxsize
 from typing import Any
 
 import pytest
+from harness.virtual.request_paths import SimulatedStore
 from immutables import Map
-from tests.commands.request_paths import SimulatedStore
 from tests.commands.test_pages import assert_no_page_is_leaked
 
 from multipaxos.instruments.simulation.workloads.redis.command_generator import (

@@ -4,8 +4,8 @@ from random import Random
 from typing import Any
 
 import pytest
+from harness.virtual.request_paths import NON_ATOMIC_PATHS, SimulatedStore, wrap_in_script
 from immutables import Map
-from tests.commands.request_paths import NON_ATOMIC_PATHS, SimulatedStore, wrap_in_script
 
 from multipaxos.instruments.simulation.workloads.redis.command_generator import (
     RedisCommandGenerator,

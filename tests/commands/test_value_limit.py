@@ -3,8 +3,8 @@
 from typing import Any
 
 import pytest
+from harness.virtual.request_paths import SimulatedStore
 from immutables import Map
-from tests.commands.request_paths import SimulatedStore
 from tests.commands.test_request_paths import REQUEST_PATHS
 
 from multipaxos.machines.declaring.declarations import DeclarationTable

@@ -4,9 +4,9 @@ from random import Random
 from typing import Any
 
 import pytest
+from harness.virtual.cluster import Cluster
 from immutables import Map
 from tests.commands.test_pages import assert_no_page_is_leaked, small_pages
-from tests.servers.cluster import Cluster
 
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution.pipelined import PipelinedMachine

@@ -3,7 +3,7 @@
 import sys
 from types import CodeType, FrameType, FunctionType
 
-from tests.servers.cluster import Cluster
+from harness.virtual.cluster import Cluster
 
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import ORDER

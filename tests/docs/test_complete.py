@@ -9,12 +9,12 @@ from pathlib import Path
 from random import Random
 
 import pytest
+from harness.virtual.users import running
 from tests.docs.commands import SUBCOMMANDS, WRAPPER_SCRIPTS, check_command
 from tests.docs.documents import LOCAL_LAB_URL, ROOT, documents, prose_lines, read, section
 from tests.docs.tables import table_rows
 from tests.docs.traces import TRACE_PAGE, documented_kinds, documented_reasons
 from tests.docs.wire import link_examples, message_examples
-from tests.users.server import running
 
 from composable_paxos import LOWEST
 from multipaxos.chain.events import Reason

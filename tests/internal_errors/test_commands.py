@@ -6,7 +6,12 @@ from random import Random
 from typing import Any
 
 import pytest
-from tests.commands.request_paths import ATOMIC_PATHS, NON_ATOMIC_PATHS, RequestPath, SimulatedStore
+from harness.virtual.request_paths import (
+    ATOMIC_PATHS,
+    NON_ATOMIC_PATHS,
+    RequestPath,
+    SimulatedStore,
+)
 
 from multipaxos.chain.ledger import apply_link
 from multipaxos.chain.links import Chosen, RequestID, Snapshot, Update, Updates

@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 import pytest
-from tests.servers.clients import Client
-from tests.servers.cluster import Cluster
-from tests.servers.proxy import ProxyHarness
+from harness.virtual.clients import Client
+from harness.virtual.cluster import Cluster
+from harness.virtual.proxy import ProxyHarness
 
 from multipaxos.front_end.commands import resp
 from multipaxos.front_end.commands.interpreter import COMMAND_TABLE

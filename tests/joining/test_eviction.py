@@ -3,7 +3,7 @@
 import re
 
 import pytest
-from tests.servers.cluster import Cluster
+from harness.virtual.cluster import Cluster
 
 from multipaxos.configuration.address import ConfigError
 from multipaxos.joining.eviction import evict_some

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.servers.cluster import Cluster
+from harness.virtual.cluster import Cluster
 
 from multipaxos.joining import log_forwarding
 from multipaxos.joining.directory import LOG_FILE, ByteLocks, ServerStatus, read_status

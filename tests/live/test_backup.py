@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
-from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_quiet_cluster
+from harness.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_quiet_cluster
 
 from multipaxos import Chosen, connect
 from multipaxos.cli import main

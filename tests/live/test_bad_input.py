@@ -5,7 +5,7 @@ import socket
 from collections.abc import Iterator
 
 import pytest
-from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_cluster
+from harness.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_cluster
 
 from composable_paxos import Prepare, ProposalID
 from multipaxos.chain.messages import Envelope

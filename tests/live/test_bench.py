@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import pytest
 from click.testing import CliRunner
-from tests.live.cluster import running_quiet_cluster
+from harness.live.cluster import running_quiet_cluster
 from tests.live.fake_redis import running_fake_servers
 
 from multipaxos.cli import main

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 import redis
-from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, stop_and_check_servers
-from tests.tls.certificates import CertificateAuthority
+from harness.certificates import CertificateAuthority
+from harness.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, stop_and_check_servers
 
 from multipaxos.front_end.port.connection import UNPIPELINED_BEFORE_HAND_OFF
 from multipaxos.instruments.cli.processes import wait_until

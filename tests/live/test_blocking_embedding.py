@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 import pytest
+from harness.live.cluster import FAST_SETTINGS, WAIT_SECONDS_MAX
 from tests.chain.test_versions import Counter, CounterByTen, OnlyTheNewest
-from tests.live.cluster import FAST_SETTINGS, WAIT_SECONDS_MAX
 from tests.live.test_embedding import make_config
 from typing_extensions import override
 

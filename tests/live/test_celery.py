@@ -10,10 +10,10 @@ import kombu
 import pytest
 import redis
 from celery import Celery
+from harness.live.programs import CLUSTER, Multipaxos, Processes, wait_for
 from tests.docs.documents import ROOT
 from tests.live.fork_server import PYTHON_PRELOADING_MULTIPAXOS
 from tools.celery import celery_multipaxos
-from tools.celery.servers import CLUSTER, Multipaxos, Processes, wait_for
 
 import multipaxos
 from multipaxos.instruments.cli import processes

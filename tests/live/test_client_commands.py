@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Self
 
 import pytest
-from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster, running_quiet_cluster
+from harness.live.cluster import WAIT_SECONDS_MAX, LiveCluster, running_quiet_cluster
 
 from multipaxos import connect
 from multipaxos.instruments.cli.processes import wait_until

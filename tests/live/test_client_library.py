@@ -5,7 +5,7 @@ import threading
 from pathlib import Path
 
 import pytest
-from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_quiet_cluster
+from harness.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_quiet_cluster
 
 from multipaxos import AsyncValue, Value, connect, connect_async
 from multipaxos.client import Chosen, StaleValue

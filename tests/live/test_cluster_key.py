@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, stop_and_check_servers
+from harness.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, stop_and_check_servers
 
 from multipaxos import connect
 from multipaxos.cli import main

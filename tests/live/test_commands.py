@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_cluster
+from harness.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_cluster
 from tests.live.fork_server import sighup_disposition
 
 from multipaxos.instruments.cli.processes import wait_until, write_config

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster
-from tests.servers.clients import request
+from harness.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster
+from harness.virtual.clients import request
 from typing_extensions import override
 
 from multipaxos.client import Chosen, Client

@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster
+from harness.live.cluster import WAIT_SECONDS_MAX, LiveCluster
 
 from multipaxos.instruments.cli.processes import ServerProcess, wait_until
 

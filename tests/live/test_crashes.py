@@ -4,7 +4,7 @@ import threading
 from pathlib import Path
 
 import pytest
-from tests.live.cluster import UIDS, LiveCluster, running_cluster
+from harness.live.cluster import UIDS, LiveCluster, running_cluster
 
 from multipaxos.client import Chosen, Refused
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.live.cluster import WAIT_SECONDS_MAX
+from harness.live.cluster import WAIT_SECONDS_MAX
 from tests.runtime.test_custom_machine import Seats, WithoutChanges
 
 from multipaxos import (

@@ -9,7 +9,7 @@ from queue import SimpleQueue
 from typing import Any
 
 import pytest
-from tests.live.cluster import WAIT_SECONDS_MAX
+from harness.live.cluster import WAIT_SECONDS_MAX
 from tests.live.test_blocking_embedding import make_server
 from tests.live.test_embedding import make_config
 

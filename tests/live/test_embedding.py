@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, cast
 
 import pytest
-from tests.live.cluster import FAST_SETTINGS, WAIT_SECONDS_MAX
+from harness.live.cluster import FAST_SETTINGS, WAIT_SECONDS_MAX
 from twisted.logger import ILogObserver, LogEvent, globalLogPublisher
 
 from multipaxos import (

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.live.cluster import FAST_SETTINGS, LiveCluster, running_quiet_cluster
+from harness.live.cluster import FAST_SETTINGS, LiveCluster, running_quiet_cluster
 
 from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import loopback_servers, write_config

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 import redis
 from click.testing import CliRunner
-from tests.live.cluster import FAST_SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster
-from tests.live.growing import BackgroundWriter
+from harness.live.cluster import FAST_SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster
+from harness.live.resizable_cluster import BackgroundWriter
 from tests.live.test_upgrade import RELEASE_0_2_COMMIT, program_at_commit
 
 from multipaxos import connect

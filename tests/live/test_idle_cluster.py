@@ -4,7 +4,7 @@ from itertools import pairwise
 from pathlib import Path
 
 import pytest
-from tests.live.cluster import WAIT_SECONDS_MAX, running_cluster
+from harness.live.cluster import WAIT_SECONDS_MAX, running_cluster
 
 from multipaxos.instruments.cli.processes import wait_until
 

@@ -9,7 +9,7 @@ from urllib.request import urlopen
 
 import pytest
 import redis
-from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster
+from harness.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster
 from tests.live.fork_server import PYTHON_PRELOADING_LIBRARIES
 from tests.live.test_proxy import NO_RETRY_OPTIONS, wait_for_log_event
 from tests.live.test_upgrade import RELEASE_0_6_COMMIT, program_at_commit

@@ -7,8 +7,8 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
-from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster
-from tests.servers.clients import request
+from harness.live.cluster import WAIT_SECONDS_MAX, LiveCluster
+from harness.virtual.clients import request
 
 from multipaxos.front_end.commands.resp import bulk
 from multipaxos.front_end.port.connection import UNPIPELINED_BEFORE_HAND_OFF

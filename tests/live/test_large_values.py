@@ -6,7 +6,7 @@ from typing import Any
 
 import hiredis
 import pytest
-from tests.live.cluster import FAST_SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster, running_cluster
+from harness.live.cluster import FAST_SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster, running_cluster
 
 from multipaxos.client import Chosen, Refused
 from multipaxos.instruments.cli.processes import wait_until

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from tests.live.cluster import WAIT_SECONDS_MAX
+from harness.live.cluster import WAIT_SECONDS_MAX
 from tests.live.test_lock_command import config_path, store
 
 __all__ = ["config_path", "store"]

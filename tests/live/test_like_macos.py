@@ -6,7 +6,7 @@ import sys
 from contextlib import ExitStack, contextmanager, suppress
 
 import pytest
-from tests.live.cluster import WAIT_SECONDS_MAX
+from harness.live.cluster import WAIT_SECONDS_MAX
 
 from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import loopback_servers, wait_until, write_config

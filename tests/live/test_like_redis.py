@@ -21,13 +21,13 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 import pytest
-from tests.commands.cost_search import prepare_command
-from tests.commands.request_paths import (
+from harness.virtual.request_paths import (
     SimulatedStore,
     encode_commands,
     normalize_reply,
     wrap_in_script,
 )
+from harness.workloads.cost_search import prepare_command
 from tests.commands.test_request_paths import MACHINE_COMMANDS, REQUEST_PATHS, has_wrong_arity
 
 from multipaxos.front_end.commands.interpreter import COMMAND_TABLE

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 from click.testing import CliRunner
-from tests.live.cluster import FAST_SETTINGS, WAIT_SECONDS_MAX
+from harness.live.cluster import FAST_SETTINGS, WAIT_SECONDS_MAX
 from tests.live.fork_server import sighup_disposition
 from tests.live.test_embedding import make_config
 

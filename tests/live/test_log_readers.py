@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
-from tests.live.cluster import FAST_SETTINGS, UIDS, WAIT_SECONDS_MAX
+from harness.live.cluster import FAST_SETTINGS, UIDS, WAIT_SECONDS_MAX
 
 from multipaxos.client import Chosen, Client, ClientError
 from multipaxos.configuration.config import Config

@@ -3,7 +3,7 @@
 import shutil
 from pathlib import Path
 
-from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster
+from harness.live.cluster import WAIT_SECONDS_MAX, LiveCluster
 
 from multipaxos.instruments.cli.processes import ServerProcess, wait_until
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from tests.live.cluster import FAST_SETTINGS, WAIT_SECONDS_MAX
-from tests.live.growing import BackgroundWriter, ResizableCluster
+from harness.live.cluster import FAST_SETTINGS, WAIT_SECONDS_MAX
+from harness.live.resizable_cluster import BackgroundWriter, ResizableCluster
 
 from multipaxos import cli, connect
 from multipaxos.chain.links import Code

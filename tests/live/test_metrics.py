@@ -8,8 +8,8 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
+from harness.live.cluster import FAST_SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster
 from prometheus_client.parser import text_string_to_metric_families as parse
-from tests.live.cluster import FAST_SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster
 
 from multipaxos.configuration.address import Address
 from multipaxos.configuration.config import Config

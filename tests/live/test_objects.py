@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from harness.live.cluster import WAIT_SECONDS_MAX
 from tests.docs.commands import ConsoleCommand, environment, parse_console_block
 from tests.docs.documents import blocks_in, files_defined_before
-from tests.live.cluster import WAIT_SECONDS_MAX
 
 from multipaxos import (
     BlockingReplicatedValue,

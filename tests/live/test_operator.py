@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
-from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster, running_cluster
+from harness.live.cluster import WAIT_SECONDS_MAX, LiveCluster, running_cluster
 from tests.live.test_upgrade import program_at_commit
 
 from multipaxos.chain.messages import RELEASE

@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster
+from harness.live.cluster import WAIT_SECONDS_MAX, LiveCluster
 
 from multipaxos import connect
 from multipaxos.instruments.cli.processes import wait_until

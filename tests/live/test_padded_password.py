@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 import redis
-from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster, stop_and_check_servers
+from harness.live.cluster import WAIT_SECONDS_MAX, LiveCluster, stop_and_check_servers
 from tests.live.test_upgrade import program_at_commit
 
 from multipaxos.client import AuthenticationError, Client

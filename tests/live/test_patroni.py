@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import yaml
 from click.testing import CliRunner
-from tests.tls.certificates import CertificateAuthority
+from harness.certificates import CertificateAuthority
 
 from multipaxos import BlockingReplicatedValue
 from multipaxos.cli import main

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.live.cluster import UIDS, WAIT_SECONDS_MAX
+from harness.live.cluster import UIDS, WAIT_SECONDS_MAX
 from tests.live.test_upgrade import RELEASE_0_2_COMMIT, program_at_commit
 from tools.storm import faults
 from tools.storm.cluster import StormCluster

@@ -14,10 +14,10 @@ from urllib.request import urlopen
 
 import pytest
 import redis
+from harness.certificates import CertificateAuthority
+from harness.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, stop_and_check_servers
 from redis.backoff import NoBackoff
 from redis.retry import Retry
-from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, stop_and_check_servers
-from tests.tls.certificates import CertificateAuthority
 
 from multipaxos.instruments.cli.processes import loopback_servers, wait_until
 

@@ -10,8 +10,8 @@ from queue import SimpleQueue
 
 import pytest
 import redis
+from harness.live.cluster import WAIT_SECONDS_MAX, LiveCluster, running_quiet_cluster
 from tests.client.forked import FORK_MARKS, run_in_child
-from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster, running_quiet_cluster
 from tests.live.test_embedding import make_config
 from tests.live.test_upgrade import RELEASE_0_2_COMMIT, source_at_commit
 

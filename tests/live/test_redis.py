@@ -18,16 +18,16 @@ from typing import Any
 import hiredis
 import pytest
 import redis
-from redis.backoff import NoBackoff
-from redis.retry import Retry
-from redis.sentinel import Sentinel
-from tests.live.cluster import (
+from harness.live.cluster import (
     UIDS,
     WAIT_SECONDS_MAX,
     LiveCluster,
     running_cluster,
     running_quiet_cluster,
 )
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+from redis.sentinel import Sentinel
 
 from multipaxos import connect as connect_to
 from multipaxos.client.value import Value

@@ -7,9 +7,9 @@ from contextlib import suppress
 
 import pytest
 import redis
+from harness.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_cluster
 from redis.backoff import NoBackoff
 from redis.retry import Retry
-from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_cluster
 
 from multipaxos.instruments.cli.processes import wait_until
 

@@ -6,7 +6,7 @@ import socket
 from pathlib import Path
 
 import pytest
-from tests.live.cluster import FAST_SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster, running_cluster
+from harness.live.cluster import FAST_SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster, running_cluster
 from tests.live.fork_server import PYTHON_PRELOADING_MULTIPAXOS
 
 from multipaxos.configuration.config import Config

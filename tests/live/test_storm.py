@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.live.cluster import UIDS
+from harness.live.cluster import UIDS
 from tools.storm import faults
 from tools.storm.cluster import StormCluster, ViolationError
 from tools.storm.load import LIST, Load

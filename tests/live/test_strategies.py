@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster
+from harness.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster
 
 from multipaxos.client import RefusedError
 from multipaxos.instruments.cli.processes import wait_until

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 import redis
 import redis.asyncio
+from harness.certificates import CertificateAuthority
+from harness.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, stop_and_check_servers
 from redis.sentinel import Sentinel
-from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, stop_and_check_servers
-from tests.tls.certificates import CertificateAuthority
 
 from multipaxos import NotReachableError, connect, connect_async
 

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from tests.live.cluster import UIDS, running_cluster
+from harness.live.cluster import UIDS, running_cluster
 from tests.live.test_large_values import LONG_TIMEOUTS, mebibyte_value
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]

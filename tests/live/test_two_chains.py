@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from tests.live.cluster import WAIT_SECONDS_MAX
-from tests.live.growing import ResizableCluster
+from harness.live.cluster import WAIT_SECONDS_MAX
+from harness.live.resizable_cluster import ResizableCluster
 
 from multipaxos import cli
 from multipaxos.cli.cluster_access import liveness_probes

@@ -15,9 +15,9 @@ from typing import Any
 
 import pytest
 import redis
-from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster, running_cluster
+from harness.live.cluster import WAIT_SECONDS_MAX, LiveCluster, running_cluster
+from harness.live.resizable_cluster import BackgroundWriter
 from tests.live.fork_server import PYTHON_PRELOADING_LIBRARIES
-from tests.live.growing import BackgroundWriter
 from tests.live.test_proxy import NO_RETRY_OPTIONS
 
 from multipaxos import connect

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 import redis
 from click.testing import CliRunner
-from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster, stop_and_check_servers
-from tests.users.server import make_user
+from harness.live.cluster import WAIT_SECONDS_MAX, LiveCluster, stop_and_check_servers
+from harness.virtual.users import make_user
 
 from multipaxos import ReplicatedDict, connect, connect_async
 from multipaxos.cli import main

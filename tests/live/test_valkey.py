@@ -15,9 +15,9 @@ from pathlib import Path
 
 import pytest
 import redis
-from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_quiet_cluster
-from tests.live.keepers import KeeperProcess, wait_for_primary
-from tests.tls.certificates import CertificateAuthority
+from harness.certificates import CertificateAuthority
+from harness.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_quiet_cluster
+from harness.live.keepers import KeeperProcess, wait_for_primary
 
 from multipaxos import connect
 from multipaxos.instruments.cli.processes import PROGRAM

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 import redis
+from harness.live.cluster import WAIT_SECONDS_MAX, LiveCluster
+from harness.live.keepers import KeeperProcess
 from msgspec.structs import replace
 from tests.live import test_valkey
-from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster
-from tests.live.keepers import KeeperProcess
 from tests.live.test_valkey import (  # noqa: F401
     StartKeeper,
     cluster,

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 import redis
+from harness.live.cluster import WAIT_SECONDS_MAX, LiveCluster
+from harness.live.keepers import KeeperProcess
 from tests.live import test_valkey
-from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster
-from tests.live.keepers import KeeperProcess
 from tests.live.test_valkey import StartKeeper, cluster, name, start, valkey_config_option  # noqa: F401
 from tools.valkey_replay.rounds import dump_keys
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from harness.live.cluster import WAIT_SECONDS_MAX, stop_and_check_servers
+from harness.live.keepers import KeeperProcess
 from tests.live import test_valkey
-from tests.live.cluster import WAIT_SECONDS_MAX, stop_and_check_servers
-from tests.live.keepers import KeeperProcess
 
 from multipaxos import connect
 from multipaxos.cli import main

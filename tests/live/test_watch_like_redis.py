@@ -4,7 +4,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from tests.commands.request_paths import SimulatedStore
+from harness.virtual.request_paths import SimulatedStore
 from tests.commands.test_request_paths import MACHINE_COMMANDS
 from tests.live import test_like_redis
 from tests.live.test_like_redis import ROUNDS, RedisConnection, comparable_commands

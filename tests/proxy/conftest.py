@@ -3,8 +3,8 @@
 from pathlib import Path
 
 import pytest
-from tests.servers.cluster import Cluster
-from tests.servers.proxy import ProxyHarness
+from harness.virtual.cluster import Cluster
+from harness.virtual.proxy import ProxyHarness
 
 
 @pytest.fixture

@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 
 import pytest
-from tests.servers.clients import Client, request
-from tests.servers.cluster import UIDS, Cluster
-from tests.servers.proxy import TIMEOUT_SECONDS, ProxyHarness
+from harness.virtual.clients import Client, request
+from harness.virtual.cluster import UIDS, Cluster
+from harness.virtual.proxy import TIMEOUT_SECONDS, ProxyHarness
 
 from multipaxos.front_end.port.io_worker import IoWorker
 

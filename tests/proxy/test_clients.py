@@ -5,10 +5,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.servers.clients import Client
-from tests.servers.cluster import Cluster
-from tests.servers.proxy import TIMEOUT_SECONDS, ProxyHarness, send_as_proxy
-from tests.users.server import ServerWithUsers, make_user
+from harness.virtual.clients import Client
+from harness.virtual.cluster import Cluster
+from harness.virtual.proxy import TIMEOUT_SECONDS, ProxyHarness, send_as_proxy
+from harness.virtual.users import ServerWithUsers, make_user
 
 from multipaxos.front_end.commands import proxy_protocol
 from multipaxos.front_end.commands.actions import SubscriptionKind

@@ -3,9 +3,9 @@
 import json
 from pathlib import Path
 
-from tests.servers.cluster import Cluster
-from tests.servers.proxy import ProxyHarness
-from tests.users.server import ServerWithUsers, make_user
+from harness.virtual.cluster import Cluster
+from harness.virtual.proxy import ProxyHarness
+from harness.virtual.users import ServerWithUsers, make_user
 
 from multipaxos.front_end.commands.interpreter import COMMAND_TABLE
 

@@ -3,8 +3,8 @@
 from typing import Any
 
 import pytest
-from tests.servers.cluster import Cluster
-from tests.servers.proxy import TIMEOUT_SECONDS, ProxyHarness
+from harness.virtual.cluster import Cluster
+from harness.virtual.proxy import TIMEOUT_SECONDS, ProxyHarness
 
 from multipaxos.front_end.commands.actions import InvalidCommandError
 from multipaxos.front_end.requests.interface import NO_MAJORITY

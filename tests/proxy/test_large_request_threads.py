@@ -6,9 +6,9 @@ from traceback import format_stack
 from typing import Any
 
 import pytest
-from tests.servers.clients import Client
-from tests.servers.cluster import Cluster
-from tests.servers.proxy import ProxyHarness
+from harness.virtual.clients import Client
+from harness.virtual.cluster import Cluster
+from harness.virtual.proxy import ProxyHarness
 
 from multipaxos.chain.links import updates_in
 from multipaxos.machines.pipelines import LargeRequest

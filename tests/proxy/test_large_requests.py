@@ -3,9 +3,9 @@
 from random import Random
 
 import pytest
-from tests.servers.clients import Client
-from tests.servers.cluster import Cluster
-from tests.servers.proxy import ProxyHarness
+from harness.virtual.clients import Client
+from harness.virtual.cluster import Cluster
+from harness.virtual.proxy import ProxyHarness
 
 from multipaxos.front_end.commands import actions
 from multipaxos.machines.pipelines import LargeRequest

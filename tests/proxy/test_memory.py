@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.servers.cluster import Cluster
-from tests.servers.proxy import ProxyHarness
+from harness.virtual.cluster import Cluster
+from harness.virtual.proxy import ProxyHarness
 
 from multipaxos.chain import proxy_sessions
 from multipaxos.chain.proxy_sessions import NO_SESSIONS, TOO_LONG_TO_KEEP, ProxySessions

@@ -3,10 +3,10 @@
 from collections.abc import Callable
 
 import pytest
+from harness.virtual.clients import Client
+from harness.virtual.cluster import Cluster
+from harness.virtual.proxy import ProxyHarness
 from redis._parsers.helpers import parse_client_info
-from tests.servers.clients import Client
-from tests.servers.cluster import Cluster
-from tests.servers.proxy import ProxyHarness
 
 
 @pytest.fixture(params=["proxy", "server"])

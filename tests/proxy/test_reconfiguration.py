@@ -5,8 +5,8 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from tests.servers.cluster import Cluster
-from tests.servers.proxy import ProxyHarness
+from harness.virtual.cluster import Cluster
+from harness.virtual.proxy import ProxyHarness
 
 from multipaxos.chain.successor_chains import SuccessorChain
 from multipaxos.client.discovery.chain_record import ChainRecord, chain_file_path, encode_successor

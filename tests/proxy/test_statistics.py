@@ -4,9 +4,9 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 import pytest
-from tests.servers.clients import Client
-from tests.servers.cluster import Cluster
-from tests.servers.proxy import ProxyHarness, RecordingLog
+from harness.virtual.clients import Client
+from harness.virtual.cluster import Cluster
+from harness.virtual.proxy import ProxyHarness, RecordingLog
 
 from multipaxos.front_end.commands.actions import ConnectionState, LocalCommand
 from multipaxos.front_end.commands.slow_log import SlowLog

@@ -10,8 +10,8 @@ from inspect import isfunction
 from pathlib import Path
 
 import pytest
+from harness.live.cluster import WAIT_SECONDS_MAX, running_quiet_cluster
 from tests.client.forked import FORK_MARKS
-from tests.live.cluster import WAIT_SECONDS_MAX, running_quiet_cluster
 
 from multipaxos import Value, connect
 

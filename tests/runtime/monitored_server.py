@@ -3,8 +3,8 @@
 from pathlib import Path
 from typing import Any
 
+from harness.virtual.cluster import UIDS, Cluster
 from prometheus_client.parser import text_string_to_metric_families as parse
-from tests.servers.cluster import UIDS, Cluster
 
 from multipaxos.chain.settings import Settings
 from multipaxos.configuration.address import Address

@@ -6,8 +6,8 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from harness.virtual.cluster import Cluster
 from tests.runtime.monitored_server import MonitoredServer
-from tests.servers.cluster import Cluster
 
 from multipaxos.chain.links import RequestID
 from multipaxos.chain.messages import Envelope, Sync

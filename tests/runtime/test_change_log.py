@@ -3,10 +3,10 @@
 from dataclasses import replace
 
 import pytest
+from harness.virtual import clients
+from harness.virtual.manual_server import ManualServer
 from immutables import Map
 from tests.chain.support import CLUSTER_CONFIG, link_of, request
-from tests.servers import clients
-from tests.servers.manual_server import ManualServer
 from typing_extensions import override
 
 from multipaxos.chain.effects import AppliedCommands, Changes

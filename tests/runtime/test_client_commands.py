@@ -6,9 +6,9 @@ from typing import ClassVar
 
 import hiredis
 import pytest
+from harness.virtual.cluster import Cluster
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.servers.cluster import Cluster
 from typing_extensions import override
 
 from multipaxos.chain.links import RequestID

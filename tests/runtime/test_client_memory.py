@@ -7,9 +7,9 @@ from unittest.mock import patch
 
 import hiredis
 import pytest
-from tests.allocations import start_tracing
-from tests.servers.clients import FakeTransport, request
-from tests.servers.manual_server import ManualServer
+from harness.allocations import start_tracing
+from harness.virtual.clients import FakeTransport, request
+from harness.virtual.manual_server import ManualServer
 
 from multipaxos.chain.links import Chosen
 from multipaxos.front_end.commands import resp, transactions

@@ -3,11 +3,11 @@
 import json
 
 import pytest
+from harness.virtual.clients import FakeTransport, request
+from harness.virtual.cluster import Cluster
+from harness.virtual.manual_server import ManualServer
 from immutables import Map
 from tests.chain.support import ManualReplica, link_of, stored_state
-from tests.servers.clients import FakeTransport, request
-from tests.servers.cluster import Cluster
-from tests.servers.manual_server import ManualServer
 
 from multipaxos.chain.effects import Changes
 from multipaxos.chain.links import (

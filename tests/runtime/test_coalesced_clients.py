@@ -4,8 +4,8 @@ import json
 from dataclasses import replace
 
 import pytest
-from tests.servers.clients import request
-from tests.servers.manual_server import ManualServer
+from harness.virtual.clients import request
+from harness.virtual.manual_server import ManualServer
 from typing_extensions import override
 
 from multipaxos.chain.links import Chosen, RequestID

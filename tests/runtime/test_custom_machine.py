@@ -7,8 +7,8 @@ from typing import Any, ClassVar
 
 import pytest
 from click.testing import CliRunner
+from harness.virtual.cluster import Cluster
 from immutables import Map
-from tests.servers.cluster import Cluster
 from typing_extensions import override
 
 from multipaxos import CommandForm, Failure, StateMachine

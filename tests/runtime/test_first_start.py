@@ -4,7 +4,7 @@ from itertools import product
 from pathlib import Path
 
 import pytest
-from tests.servers.cluster import Cluster
+from harness.virtual.cluster import Cluster
 
 from multipaxos.runtime.operations import first_start
 

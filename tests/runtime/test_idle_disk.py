@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from tests.servers.cluster import Cluster
+from harness.virtual.cluster import Cluster
 
 from multipaxos.runtime.node.node import DISK_PROBE_SECONDS
 

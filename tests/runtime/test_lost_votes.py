@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from tests.servers.cluster import Cluster
+from harness.virtual.cluster import Cluster
 
 from multipaxos.cli.cluster_access.alarms import LOST_MAJORITY_ADVICE, lost_majority_advice
 from multipaxos.cli.recover import choose_survivor

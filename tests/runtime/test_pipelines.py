@@ -1,8 +1,8 @@
 """Pipelines at the client port: what was sent together goes through the chain as one."""
 
 import pytest
-from tests.servers.clients import request
-from tests.servers.manual_server import ManualServer
+from harness.virtual.clients import request
+from harness.virtual.manual_server import ManualServer
 
 from multipaxos.chain.links import Chosen, Code, Outcome, Refused, Unknown
 from multipaxos.front_end.commands.resp import RESULT_LOST_ERROR

@@ -14,7 +14,7 @@ from functools import cache
 from pathlib import Path
 
 import hiredis
-from tests.servers.cluster import Cluster
+from harness.virtual.cluster import Cluster
 
 from multipaxos.client.wire import encode_resp
 from multipaxos.front_end.commands.request_reader import split_quoted

@@ -3,7 +3,7 @@
 import gc
 
 import pytest
-from tests.servers.cluster import Cluster
+from harness.virtual.cluster import Cluster
 
 from multipaxos.runtime.node import slow_link_thread
 from multipaxos.system.gc_suspension import no_garbage_collection

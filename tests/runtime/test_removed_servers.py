@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 from click.testing import CliRunner
-from tests.servers.cluster import Cluster
+from harness.virtual.cluster import Cluster
 from typing_extensions import override
 
 from multipaxos.cli import main

@@ -5,10 +5,10 @@ from contextlib import suppress
 from math import inf
 
 import pytest
+from harness.allocations import start_tracing
+from harness.virtual.clients import request
 from hypothesis import example, given
 from hypothesis import strategies as st
-from tests.allocations import start_tracing
-from tests.servers.clients import request
 
 from multipaxos.front_end.commands import request_reader
 from multipaxos.front_end.commands.request_reader import (

@@ -7,7 +7,7 @@ from threading import Thread
 from typing import Any, cast
 
 import pytest
-from tests.servers.cluster import Cluster
+from harness.virtual.cluster import Cluster
 from twisted.internet.task import Clock
 
 from multipaxos.chain.links import Chosen, DurableState, Outcome, RequestID

@@ -5,8 +5,8 @@ from typing import Any
 
 import hiredis
 import pytest
-from tests.servers.clients import request
-from tests.servers.manual_server import ManualServer
+from harness.virtual.clients import request
+from harness.virtual.manual_server import ManualServer
 
 from multipaxos.configuration.address import Address
 from multipaxos.front_end.port.channels import PATTERNS_MAX

@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 
 import pytest
-from tests.servers.clients import Client
-from tests.servers.cluster import Cluster
+from harness.virtual.clients import Client
+from harness.virtual.cluster import Cluster
 
 
 @pytest.fixture

@@ -3,8 +3,8 @@
 from collections.abc import Callable
 
 import pytest
+from harness.virtual.cluster import Cluster
 from immutables import Map
-from tests.servers.cluster import Cluster
 
 from multipaxos.configuration.limits import VALUE_BYTES_MAX
 from multipaxos.machines.dictionary import Dictionary

@@ -4,10 +4,10 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from tests.servers.clients import Client
-from tests.servers.cluster import Cluster
-from tests.servers.proxy import ProxyHarness
-from tests.servers.scripts import InlineScriptThreads
+from harness.virtual.clients import Client
+from harness.virtual.cluster import Cluster
+from harness.virtual.proxy import ProxyHarness
+from harness.virtual.scripts import InlineScriptThreads
 
 from multipaxos.chain import request_queue
 from multipaxos.chain.settings import Settings

@@ -7,10 +7,10 @@ from contextlib import ExitStack, suppress
 from typing import Any
 
 import pytest
+from harness.virtual.clients import request
+from harness.virtual.cluster import Cluster
+from harness.virtual.scripts import SLOW_MARKER
 from tests.scripting.test_lost_replies import RESULT_LOST_REPLY
-from tests.servers.clients import request
-from tests.servers.cluster import Cluster
-from tests.servers.scripts import SLOW_MARKER
 
 from multipaxos.front_end.port.io_worker import IoWorker
 

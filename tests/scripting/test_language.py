@@ -4,8 +4,8 @@ from hashlib import sha1
 from typing import Any
 
 import pytest
+from harness.virtual.clients import Client
 from tests.scripting.sandbox_host import FakeSandboxHost
-from tests.servers.clients import Client
 
 from multipaxos.front_end.commands import script_sources as sources
 from multipaxos.front_end.commands.script_sources import SourceCache

@@ -5,9 +5,9 @@ import tracemalloc
 from random import Random
 
 import pytest
-from tests.allocations import start_tracing
+from harness.allocations import start_tracing
+from harness.virtual.clients import Client
 from tests.scripting.sandbox_host import FakeSandboxHost
-from tests.servers.clients import Client
 
 from multipaxos.front_end.commands.resp import RESULT_LOST_ERROR
 from multipaxos.front_end.commands.script_protocol import AbortReason, ScriptResult

@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from tests.commands.request_paths import SimulatedStore
+from harness.virtual.request_paths import SimulatedStore
 
 
 def reply_to(script: str) -> Any:

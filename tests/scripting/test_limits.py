@@ -7,8 +7,8 @@ from random import Random
 from threading import Event
 
 import pytest
+from harness.virtual.clients import Client
 from tests.scripting.sandbox_host import FakeSandboxHost
-from tests.servers.clients import Client
 
 from multipaxos.front_end.commands.script_protocol import AbortReason, ScriptCall, ScriptRequest
 from multipaxos.machines.dictionary import Dictionary

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.servers.cluster import Cluster
+from harness.virtual.cluster import Cluster
 
 from multipaxos.machines.requests import PIPELINED_RESULTS_MAX, POPPED_RESULT_BYTES_MAX
 from multipaxos.machines.texts.sizes import RESULT_LOST

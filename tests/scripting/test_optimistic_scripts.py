@@ -3,8 +3,8 @@
 from random import Random
 
 import pytest
+from harness.virtual.cluster import UIDS, Cluster
 from tests.scripting.test_replication import GET_SCRIPT, INCREMENT_SCRIPT, drain_clients
-from tests.servers.cluster import UIDS, Cluster
 
 from multipaxos.machines.commands import expiry
 from multipaxos.runtime.scripting.optimistic_scripts import QUEUE_HEAD_SECONDS_MAX

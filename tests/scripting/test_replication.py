@@ -4,10 +4,10 @@ from collections import Counter
 from typing import Any
 
 import pytest
-from tests.servers.clients import Client
-from tests.servers.cluster import UIDS, Cluster
-from tests.servers.proxy import ProxyHarness
-from tests.servers.scripts import InlineScriptThreads
+from harness.virtual.clients import Client
+from harness.virtual.cluster import UIDS, Cluster
+from harness.virtual.proxy import ProxyHarness
+from harness.virtual.scripts import InlineScriptThreads
 
 from multipaxos.chain.links import RequestID, updates_in
 from multipaxos.front_end.commands.script_protocol import (

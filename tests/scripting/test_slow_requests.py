@@ -4,10 +4,10 @@ from random import Random
 from typing import Any
 
 import pytest
+from harness.virtual.cluster import Cluster
+from harness.virtual.scripts import InlineScriptThreads
 from immutables import Map
 from tests.scripting.test_blocked_requests import ROUTES, SLOW_INCR, connector
-from tests.servers.cluster import Cluster
-from tests.servers.scripts import InlineScriptThreads
 
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution.arguments import decode_command

@@ -4,10 +4,10 @@ from random import Random
 from typing import Any
 
 import pytest
+from harness.virtual.clients import Client
+from harness.virtual.cluster import UIDS, Cluster
+from harness.virtual.scripts import InlineScriptThreads
 from tests.scripting.test_replication import INCREMENT_SCRIPT, drain_clients
-from tests.servers.clients import Client
-from tests.servers.cluster import UIDS, Cluster
-from tests.servers.scripts import InlineScriptThreads
 
 from multipaxos.chain.links import updates_in
 from multipaxos.machines import script_keyspace

@@ -1,7 +1,7 @@
 """The certificates of all tests in this directory: made once."""
 
 import pytest
-from tests.tls.certificates import CertificateAuthority
+from harness.certificates import CertificateAuthority
 
 
 @pytest.fixture(scope="session")

@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from harness.certificates import CertificateAuthority
+from harness.virtual.clients import FakeTransport, request
+from harness.virtual.tls import PLAINTEXT_REPLY, TlsClient, TlsPort, tls_files_for
 from tests.runtime.test_http_port import FakeMonitor
-from tests.servers.clients import FakeTransport, request
-from tests.tls.certificates import CertificateAuthority
-from tests.tls.in_memory import PLAINTEXT_REPLY, TlsClient, TlsPort, tls_files_for
 from twisted.internet.task import Clock
 
 from multipaxos.chain.links import Chosen

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from harness.virtual.clients import request
+from harness.virtual.tls import TlsPort
 from tests.docs.documents import blocks_in
-from tests.servers.clients import request
-from tests.tls.in_memory import TlsPort
 
 from multipaxos.cli import main
 from multipaxos.client.transport.tls import load_ssl_context

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from tests.tls.certificates import CertificateAuthority
+from harness.certificates import CertificateAuthority
 
 from multipaxos.client import BadArgumentError, connect
 from multipaxos.configuration.address import ConfigError

@@ -3,8 +3,8 @@
 import ssl
 
 import pytest
-from tests.servers.clients import FakeTransport, request
-from tests.tls.in_memory import TlsPort, tls_files_for
+from harness.virtual.clients import FakeTransport, request
+from harness.virtual.tls import TlsPort, tls_files_for
 
 from multipaxos.client.transport.tls import load_ssl_context
 from multipaxos.configuration.tls_files import TlsFiles

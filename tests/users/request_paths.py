@@ -8,9 +8,9 @@ from contextlib import suppress
 from itertools import count
 from typing import Any
 
-from tests.commands.request_paths import wrap_in_script
-from tests.servers.clients import Client, request
-from tests.servers.proxy import send_as_proxy
+from harness.virtual.clients import Client, request
+from harness.virtual.proxy import send_as_proxy
+from harness.virtual.request_paths import wrap_in_script
 
 from multipaxos.front_end.commands.proxy_protocol import Submit
 from multipaxos.front_end.commands.script_sources import script_digest

@@ -7,10 +7,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.commands.request_paths import wrap_in_script
-from tests.servers.proxy import ProxyHarness
+from harness.virtual.proxy import ProxyHarness
+from harness.virtual.request_paths import wrap_in_script
+from harness.virtual.users import ServerWithUsers, make_user
 from tests.users.request_paths import REQUEST_PATHS
-from tests.users.server import ServerWithUsers, make_user
 
 from multipaxos.chain.links import Chosen
 from multipaxos.configuration.address import ConfigError

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from harness.virtual.users import ServerWithUsers, make_user
 from tests.users.request_paths import REQUEST_PATHS, send_with_request_id, transaction_command
-from tests.users.server import ServerWithUsers, make_user
 
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.users import User, format_users_file, parse_users

@@ -4,10 +4,10 @@ import ssl
 from pathlib import Path
 
 import pytest
-from tests.servers.clients import request
-from tests.tls.certificates import CertificateAuthority
-from tests.tls.in_memory import TlsClient, tls_files_for
-from tests.users.server import SERVER_TOML, ServerWithUsers, make_user
+from harness.certificates import CertificateAuthority
+from harness.virtual.clients import request
+from harness.virtual.tls import TlsClient, tls_files_for
+from harness.virtual.users import SERVER_TOML, ServerWithUsers, make_user
 
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.password_hash import verify_password

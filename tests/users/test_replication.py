@@ -8,8 +8,8 @@ from random import Random
 from typing import Any
 
 import pytest
-from tests.servers.cluster import Cluster
-from tests.users.server import RELOAD_SECONDS, cheap_hash, make_user
+from harness.virtual.cluster import Cluster
+from harness.virtual.users import RELOAD_SECONDS, cheap_hash, make_user
 from typing_extensions import override
 
 from multipaxos.configuration.user_editions import edition_of, with_new_stamp

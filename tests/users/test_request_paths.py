@@ -10,6 +10,7 @@ from random import Random
 from typing import Any
 
 import pytest
+from harness.virtual.users import ServerWithUsers, make_user
 from immutables import Map
 from tests.users.request_paths import (
     ALLOWED_KEY,
@@ -19,7 +20,6 @@ from tests.users.request_paths import (
     REQUEST_PATHS,
     RequestPath,
 )
-from tests.users.server import ServerWithUsers, make_user
 from typing_extensions import override
 
 from multipaxos.front_end.commands.interpreter import COMMAND_TABLE

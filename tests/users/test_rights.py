@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 import pytest
-from tests.users.server import ServerWithUsers, make_user
+from harness.virtual.users import ServerWithUsers, make_user
 from typing_extensions import override
 
 from multipaxos.front_end.commands.command_table import CommandTable, local_command

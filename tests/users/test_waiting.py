@@ -4,8 +4,8 @@ import json
 from pathlib import Path
 
 import pytest
+from harness.virtual.users import ServerWithUsers, make_user
 from tests.users.request_paths import REQUEST_PATHS
-from tests.users.server import ServerWithUsers, make_user
 
 from multipaxos.front_end.commands.interpreter import COMMAND_TABLE
 from multipaxos.front_end.port.channels import PATTERNS_MAX, SEARCHED_CHARACTERS_MAX

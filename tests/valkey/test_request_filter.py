@@ -1,9 +1,9 @@
 """Which requests pass to Valkey as they are, and which are refused."""
 
 import pytest
+from harness.virtual.clients import request
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.servers.clients import request
 
 from multipaxos.valkey.deterministic_writes import SCRIPTS
 from multipaxos.valkey.request_filter import LOOKAHEAD_BYTES, RequestFilter

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from tests.servers.cluster import Cluster
+from harness.virtual.cluster import Cluster
 
 
 @pytest.fixture

@@ -1,7 +1,7 @@
 """CLIENT KILL ends connections, and loses nothing."""
 
 import pytest
-from tests.servers.cluster import Cluster
+from harness.virtual.cluster import Cluster
 
 
 @pytest.mark.parametrize(

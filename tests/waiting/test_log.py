@@ -5,7 +5,7 @@ import shutil
 from pathlib import Path
 
 import pytest
-from tests.servers.cluster import Cluster
+from harness.virtual.cluster import Cluster
 
 
 def logged_events(caplog: pytest.LogCaptureFixture, event: str) -> list[tuple[str, str]]:

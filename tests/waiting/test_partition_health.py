@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from tests.servers.cluster import UIDS, Cluster
+from harness.virtual.cluster import UIDS, Cluster
 
 from multipaxos.chain.messages import Envelope, IAmAt, WhereAreYou
 from multipaxos.chain.settings import Settings

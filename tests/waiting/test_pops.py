@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 from click.testing import CliRunner
-from tests.commands.request_paths import SimulatedStore
-from tests.servers.clients import Client
-from tests.servers.cluster import Cluster
+from harness.virtual.clients import Client
+from harness.virtual.cluster import Cluster
+from harness.virtual.request_paths import SimulatedStore
 
 from multipaxos.chain.links import updates_in
 from multipaxos.cli import main

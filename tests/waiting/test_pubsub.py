@@ -3,8 +3,8 @@
 from typing import Any
 
 import pytest
-from tests.servers.clients import Client
-from tests.servers.cluster import Cluster
+from harness.virtual.clients import Client
+from harness.virtual.cluster import Cluster
 
 from multipaxos.chain.messages import Envelope, Forward
 from multipaxos.front_end.port import channels, connection

@@ -4,8 +4,8 @@ import time
 from typing import Any
 
 import pytest
-from tests.commands.request_paths import SimulatedStore
-from tests.servers.cluster import Cluster
+from harness.virtual.cluster import Cluster
+from harness.virtual.request_paths import SimulatedStore
 from tests.waiting.test_pops import connect_blocked_client
 
 from multipaxos.machines.commands.waits import SEEN_TIME_INTERVAL_MS

@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from tests.servers.cluster import Cluster
+from harness.virtual.cluster import Cluster
 
 from multipaxos.chain.messages import RELEASE, Envelope
 from multipaxos.runtime.codec.notices import Subscribers

@@ -5,10 +5,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.servers.clients import Client
-from tests.servers.cluster import Cluster
-from tests.servers.proxy import ProxyHarness
-from tests.servers.scripts import SLOW_MARKER
+from harness.virtual.clients import Client
+from harness.virtual.cluster import Cluster
+from harness.virtual.proxy import ProxyHarness
+from harness.virtual.scripts import SLOW_MARKER
 
 from multipaxos.chain import watches
 from multipaxos.chain.links import updates_in

@@ -8,9 +8,9 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+from harness.live.programs import Processes
 from tools.applications.catalog import PROGRAMS, NotInstalledError, Program
 from tools.applications.scenarios import QUEUES, FailedError, drain, fail_over, fail_over_valkey
-from tools.celery.servers import Processes
 
 from multipaxos.instruments.cli.processes import interrupt_on_first_signal
 

@@ -5,8 +5,8 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from typing import NamedTuple
 
+from harness.live.programs import Processes
 from tools.applications.catalog import Program
-from tools.celery.servers import Processes
 
 from multipaxos.instruments.cli.processes import loopback_servers
 

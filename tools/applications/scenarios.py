@@ -8,11 +8,11 @@ from typing import Any
 from uuid import uuid4
 
 import redis
+from harness.live.programs import Multipaxos, Processes
 from tools.applications.catalog import Program
 from tools.applications.deployment import SENDER, Deployment
-from tools.celery.servers import Multipaxos, Processes, holds_within
 
-from multipaxos.instruments.cli.processes import PROGRAM, loopback_servers
+from multipaxos.instruments.cli.processes import PROGRAM, loopback_servers, wait_until
 
 JOBS = 50
 """At least so many run before the kill, and so many are sent after it."""
@@ -78,7 +78,7 @@ def fail_over_valkey(program: Program, processes: Processes) -> str:
         "a job at each instance", lambda: {run.instance for run in deployment.runs()} == {*urls}
     )
     wait_for("the first jobs", lambda: len(deployment.runs()) >= JOBS)
-    servers.kill("primary")
+    servers.programs.kill("primary")
     time.sleep(RECONNECT_SECONDS)
     deployment.kill(SENDER)
     if exited := deployment.failed():
@@ -86,7 +86,7 @@ def fail_over_valkey(program: Program, processes: Processes) -> str:
         time.sleep(RECONNECT_SECONDS)
     deployment.send(urls["two"], JOBS, pause_seconds=PAUSE_SECONDS)
     wait_for("the results", deployment.is_checked)
-    if not holds_within(lambda: not deployment.lost(), seconds=WAIT_SECONDS):
+    if not wait_until(lambda: not deployment.lost(), seconds=WAIT_SECONDS):
         raise FailedError(
             f"{deployment.lost()} jobs never ran; a worker may have lost a pop's reply"
         )
@@ -142,7 +142,7 @@ def _send_until_refused(deployment: Deployment, url: str, processes: Processes) 
     """Return how many jobs were sent in all."""
     (processes.directory / f"{SENDER}.log").unlink(missing_ok=True)
     deployment.send(url, MIB)
-    holds_within(lambda: processes.has_ended(SENDER), seconds=5 * WAIT_SECONDS)
+    wait_until(lambda: processes.has_ended(SENDER), seconds=5 * WAIT_SECONDS)
     if not _was_refused(SENDER, processes):
         raise FailedError("the quota has not refused the sender")
     deployment.kill(SENDER)
@@ -154,7 +154,7 @@ def _was_refused(name: str, processes: Processes) -> bool:
 
 
 def _wait_for(deployment: Deployment, what: str, condition: Callable[[], bool]) -> None:
-    if not holds_within(lambda: bool(deployment.failed()) or condition(), seconds=WAIT_SECONDS):
+    if not wait_until(lambda: bool(deployment.failed()) or condition(), seconds=WAIT_SECONDS):
         raise FailedError(f"waited {WAIT_SECONDS} s for {what}")
     if deployment.failed():
         raise FailedError(f"{deployment.failed()[0]} has exited")

@@ -5,10 +5,14 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tools.celery.servers import Multipaxos, Processes, holds_within, wait_for
+from harness.live.programs import Multipaxos, Processes, wait_for
 from tools.celery.workload import Workload, default_settings, settings_for
 
-from multipaxos.instruments.cli.processes import interrupt_on_first_signal, loopback_servers
+from multipaxos.instruments.cli.processes import (
+    interrupt_on_first_signal,
+    loopback_servers,
+    wait_until,
+)
 
 LAST_TASKS_SECONDS = 60
 
@@ -35,7 +39,7 @@ def fail_over(
         print(f"All {tasks} are sent. Waiting for the workers ...", flush=True)
         wait_for("the workers to finish", workload.is_idle)
         # By default, Celery acknowledges a task before it runs.
-        holds_within(lambda: not workload.without_result(), seconds=LAST_TASKS_SECONDS)
+        wait_until(lambda: not workload.without_result(), seconds=LAST_TASKS_SECONDS)
         lost, without_result = workload.lost(), workload.without_result()
         print(
             f"{lost} are lost, {workload.repeated()} ran twice, and {without_result} lack a result."

@@ -13,8 +13,8 @@ from collections import Counter
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from harness.live.programs import CLUSTER, Multipaxos, wait_for
 from tools.celery import counting
-from tools.celery.servers import CLUSTER, Multipaxos, wait_for
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
@@ -67,15 +67,15 @@ class Workload:
         self.acknowledged: list[int] = []
         self._app = counting.application(settings)
         self._numbers = itertools.count()
-        self._runs = servers.processes.directory / counting.RUNS
+        self._runs = servers.programs.directory / counting.RUNS
         self._runs.touch()
-        (servers.processes.directory / counting.SETTINGS).write_text(json.dumps(settings))
+        (servers.programs.directory / counting.SETTINGS).write_text(json.dumps(settings))
 
     def start(self) -> None:
         """Start the workers, and wait until each has joined the others."""
         program = [sys.executable, "-m", counting.__name__]
         for name in self.workers:
-            self.servers.processes.start(name, program, WORKER=name, PYTHONPATH=str(ROOT))
+            self.servers.programs.start(name, program, WORKER=name, PYTHONPATH=str(ROOT))
         wait_for("the workers", lambda: not self.silent_workers(seconds=1))
 
     def silent_workers(self, *, seconds: float) -> set[str]:
@@ -133,7 +133,7 @@ class Workload:
         try:
             self._app.tasks["note"].apply_async((number,), task_id=f"task{number}")
         except Exception:  # noqa: BLE001 - during a fault, Celery raises errors of many kinds
-            with (self.servers.processes.directory / "senders.log").open("a") as log:
+            with (self.servers.programs.directory / "senders.log").open("a") as log:
                 traceback.print_exc(file=log)
             return False
         return True

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from itertools import zip_longest
 from typing import Any
 
-from tests.commands.request_paths import CALL_ALL_SCRIPT
+from harness.virtual.request_paths import CALL_ALL_SCRIPT
 from tools.fuzz.documented_differences import (
     NO_REPLY,
     QUEUED,

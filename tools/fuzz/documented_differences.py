@@ -10,7 +10,7 @@ from decimal import Decimal
 from itertools import pairwise
 from typing import Any, NamedTuple
 
-from tests.commands.request_paths import encode_commands
+from harness.virtual.request_paths import encode_commands
 from tools.fuzz.command_generator import USER, equalize_scores_command
 from tools.fuzz.servers import ClientObservation
 

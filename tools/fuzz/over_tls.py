@@ -3,9 +3,9 @@
 from pathlib import Path
 from typing import Any
 
-from tests.servers.cluster import Cluster
-from tests.tls.certificates import CertificateAuthority
-from tests.tls.in_memory import PLAINTEXT_REPLY, TlsClient, tls_files_for
+from harness.certificates import CertificateAuthority
+from harness.virtual.cluster import Cluster
+from harness.virtual.tls import PLAINTEXT_REPLY, TlsClient, tls_files_for
 
 from multipaxos.client.transport.tls import load_ssl_context
 from multipaxos.configuration.tls_files import TlsFiles

@@ -11,7 +11,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from tests.commands.request_paths import encode_commands
+from harness.virtual.request_paths import encode_commands
 from tools.fuzz.command_generator import PASSWORD, USER
 from tools.fuzz.servers import ClientObservation
 from tools.fuzz.sessions import Transmission

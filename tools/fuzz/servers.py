@@ -11,10 +11,10 @@ from traceback import extract_tb, format_exception
 from typing import Any, NamedTuple
 
 import pytest
-from tests.servers.clients import Client
-from tests.servers.cluster import Cluster
-from tests.servers.proxy import ProxyHarness
-from tests.users.server import make_user
+from harness.virtual.clients import Client
+from harness.virtual.cluster import Cluster
+from harness.virtual.proxy import ProxyHarness
+from harness.virtual.users import make_user
 from tools.fuzz.command_generator import PASSWORD, USER
 from tools.fuzz.over_tls import Certificates, EncryptedClient
 from tools.fuzz.sessions import Session, Transmission

@@ -12,9 +12,9 @@ from operator import attrgetter
 from random import Random
 from typing import NamedTuple, Self
 
+from harness.virtual.request_paths import CALL_ALL_SCRIPT, encode_commands, wrap_in_script
+from harness.workloads.locks import LOCK_SETUPS
 from msgspec import msgpack
-from tests.commands.request_paths import CALL_ALL_SCRIPT, encode_commands, wrap_in_script
-from tests.commands.test_request_paths import LOCK_SETUPS
 from tools.fuzz.command_generator import (
     PASSWORD,
     SCRIPTS,

@@ -19,6 +19,7 @@ from typing import Any
 import yaml
 
 import multipaxos
+from multipaxos.instruments.cli.processes import ServerHarness
 
 UIDS = "ABC"
 PORT = int(os.environ["SUITE_PORT"])
@@ -28,7 +29,7 @@ SUSPENDS_ALL = "dcs_failsafe_mode"
 """This feature suspends the store while the Patronis run on, so it cannot embed it."""
 
 
-class Servers:
+class Servers(ServerHarness):
     """
     Three servers, whose master is killed at intervals.
 
@@ -36,6 +37,7 @@ class Servers:
     """
 
     def __init__(self, directory: Path, log: Any) -> None:
+        super().__init__()
         self.directory, self.log = directory, log
         self.config = directory / "cluster.toml"
         self.config.write_text(
@@ -45,7 +47,8 @@ class Servers:
                 for place, (uid, address) in enumerate(ADDRESSES.items())
             )
         )
-        self.processes = {uid: self._start(uid) for uid in UIDS}
+        for uid in UIDS:
+            self._start(uid)
         self.hosts: dict[str, subprocess.Popen[bytes]] = {}
         self.kills = {"external": 0, "embedded": 0}
         self.is_suspended = False
@@ -61,7 +64,6 @@ class Servers:
         with self.lock:
             if (process := self.processes.pop(uid, None)) is not None:
                 process.terminate()
-                process.wait()
             self.hosts[uid] = start_patroni()
             return self.hosts[uid]
 
@@ -70,28 +72,32 @@ class Servers:
         with self.lock:
             self.is_suspended = is_suspended
             for process in self.processes.values():
-                process.send_signal(signal.SIGSTOP if is_suspended else signal.SIGCONT)
+                if is_suspended:
+                    process.pause()
+                else:
+                    process.resume()
 
     def end(self) -> None:
         """End all processes, and say how often a master was killed."""
         self._ended.set()
         with self.lock:
-            for process in self.processes.values():
-                process.kill()
-                process.wait()
+            self.kill(*self.processes)
         print(f"Masters killed: {self.kills}", file=sys.__stdout__)
 
-    def _start(self, uid: str) -> subprocess.Popen[bytes]:
-        command = [sys.executable, "-m", "multipaxos", "server", uid, "--config", self.config]
-        command += ["--state-dir", self.directory, "--elect-master", "--quiet", "--end-with-stdin"]
-        return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=self.log, stderr=self.log)  # noqa: S603
+    def _start(self, uid: str) -> None:
+        files = ["--config", str(self.config), "--state-dir", str(self.directory)]
+        self.spawn(
+            uid,
+            [*files, "--elect-master", "--quiet"],
+            on_line=lambda line: print(line, file=self.log, flush=True),
+        )
 
     def _replace_exited_hosts(self) -> None:
         while not self._ended.wait(0.1):
             with self.lock:
                 for uid in [uid for uid, host in self.hosts.items() if host.poll() is not None]:
                     del self.hosts[uid]
-                    self.processes[uid] = self._start(uid)
+                    self._start(uid)
 
     def _kill_masters(self) -> None:
         interval = float(os.environ["SUITE_KILL_SECONDS"])
@@ -121,10 +127,9 @@ class Servers:
         if uid in self.hosts:
             self.hosts[uid].send_signal(signal.SIGUSR2)
         else:
-            self.processes[uid].kill()
-            self.processes[uid].wait()
+            self.kill(uid)
             time.sleep(DOWN_SECONDS)
-            self.processes[uid] = self._start(uid)
+            self._start(uid)
 
 
 def add_to(store_controller: type, patroni_controller: Any) -> type:

@@ -10,13 +10,13 @@ from pathlib import Path
 from random import Random, randrange
 
 import click
-from tests.live.cluster import UIDS, NotReadyError
+from harness.live.cluster import UIDS
 from tools.storm import faults
 from tools.storm.cluster import StormCluster, ViolationError
 from tools.storm.load import Load
 from tools.storm.resource_usage import ResourceUsage, has_grown, measure_usage, peak_usage
 
-from multipaxos.instruments.cli.processes import interrupt_on_termination
+from multipaxos.instruments.cli.processes import ServerStartError, interrupt_on_termination
 
 SETTLING_SECONDS = 600
 """What the servers take in so long a time at first, they may take in so long a time at the end."""
@@ -74,7 +74,7 @@ def main(  # noqa: PLR0913 - one for each option
             plan = _random_faults(kinds, fault_seconds, Random(seed))
             failures = _inject_faults(cluster, load, plan, seconds=seconds, gap=gap)
             load.finish()
-        except (ViolationError, NotReadyError) as error:
+        except (ViolationError, ServerStartError) as error:
             sys.exit(f"FAILED: {error}")
         finally:
             cluster.close()
@@ -88,7 +88,7 @@ def _bootstrap(cluster: StormCluster) -> None:
     """Start the servers. Wrong options must not give the exit code of a lost write."""
     try:
         cluster.launch(*UIDS)
-    except NotReadyError as error:
+    except ServerStartError as error:
         raise click.UsageError(str(error)) from None
     cluster.wait_until_healthy()
 

@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Any
 
 from click.testing import CliRunner
-from tests.live.cluster import FAST_SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster
-from tests.tls.certificates import CertificateAuthority
+from harness.certificates import CertificateAuthority
+from harness.live.cluster import FAST_SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster
 from typing_extensions import override
 
 from multipaxos import Value, connect

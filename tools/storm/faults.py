@@ -12,7 +12,7 @@ from pathlib import Path
 from threading import Event
 
 from click.testing import CliRunner
-from tests.live.cluster import UIDS, WAIT_SECONDS_MAX
+from harness.live.cluster import UIDS, WAIT_SECONDS_MAX
 from tools.storm.cluster import StormCluster
 from tools.storm.odd_machine import JUMPING_CLOCK, SLOW_DISK
 

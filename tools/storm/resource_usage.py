@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.live.cluster import UIDS
+from harness.live.cluster import UIDS
 from tools.storm.cluster import StormCluster
 from typing_extensions import override
 

@@ -10,8 +10,8 @@ from tempfile import mkdtemp
 
 import click
 import redis
-from tests.live.cluster import LiveCluster, running_quiet_cluster
-from tests.live.keepers import KeeperProcess
+from harness.live.cluster import LiveCluster, running_quiet_cluster
+from harness.live.keepers import KeeperProcess
 from tools.valkey_replay.rounds import Round
 
 from multipaxos import connect

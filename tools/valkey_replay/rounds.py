@@ -7,7 +7,7 @@ from random import Random
 from typing import Any
 
 import redis
-from tests.live.keepers import KeeperProcess
+from harness.live.keepers import KeeperProcess
 from tools.valkey_replay.writes import SHORT_SECONDS, WriteGenerator
 
 DATABASES = range(3)

@@ -7,8 +7,8 @@ from itertools import count
 from typing import Any
 
 import redis
-from tests.live.cluster import UIDS, WAIT_SECONDS_MAX
-from tests.live.keepers import wait_for_primary
+from harness.live.cluster import UIDS, WAIT_SECONDS_MAX
+from harness.live.keepers import wait_for_primary
 
 from multipaxos import CommandError, RefusedError, connect
 from multipaxos.instruments.cli.processes import PROGRAM

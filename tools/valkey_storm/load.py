@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from random import Random
 
 import redis
-from tests.live.keepers import KeeperProcess
+from harness.live.keepers import KeeperProcess
 
 WRITERS = 6
 LARGE_BYTES = 3 * 2**20

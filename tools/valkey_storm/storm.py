@@ -8,8 +8,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from random import Random
 
-from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_quiet_cluster
-from tests.live.keepers import KeeperProcess, wait_for_primary
+from harness.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_quiet_cluster
+from harness.live.keepers import KeeperProcess, wait_for_primary
 from tools.valkey_storm import exhaustion, network
 from tools.valkey_storm.exhaustion import SERVER_OPTIONS
 from tools.valkey_storm.load import Load

@@ -22,7 +22,6 @@ import click
 from rich.console import Console
 from rich.text import Text
 
-from multipaxos.cli.framework.entry_point import CommandFailedError
 from multipaxos.configuration.config import Address, Config, ServerConfig, format_server_tables
 from multipaxos.system.platforms import HANGUP_SIGNALS, IS_WINDOWS
 
@@ -185,20 +184,73 @@ class ServerProcess:
         self._recent_lines.append(line)
 
 
-class LocalCluster:
-    """The servers of *config* as child processes, which end with a ``with`` block."""
+class ServerStartError(FailedError):
+    """A server exited, or hung, before it was ready."""
+
+
+class ServerHarness:
+    """
+    Starts, awaits and kills real servers: for the demo, the benchmarks, the tools and the tests.
+
+    A subclass decides on the servers' configuration and options. Leaving a ``with`` block stops them.
+    """
 
     wait_seconds_max = 30.0
+
+    def __init__(self) -> None:
+        self.processes: dict[str, ServerProcess] = {}
+        """The newest process of each server."""
+        self.all_processes: list[ServerProcess] = []
+        """Also the processes that a restart has replaced."""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def spawn(self, uid: str, arguments: Sequence[str], **process_options: Any) -> ServerProcess:
+        """Start the server *uid* without waiting for it. See :class:`ServerProcess` for options."""
+        process = ServerProcess(uid, arguments, **process_options)
+        self.processes[uid] = process
+        self.all_processes.append(process)
+        return process
+
+    def wait_until_ready(self, *uids: str) -> None:
+        """Wait until these servers have reported that they are ready, or raise ServerStartError."""
+        processes = [self.processes[uid] for uid in uids]
+        wait_until(
+            lambda: all(process.is_ready or process.exit_code is not None for process in processes),
+            seconds=self.wait_seconds_max,
+        )
+        for process in processes:
+            if process.exit_code is not None:
+                process.kill()  # This waits for its last lines.
+            if not process.is_ready:
+                output = " ".join(process.lines[-3:]) or "it printed nothing"
+                raise ServerStartError(f"Server {process.uid} did not start: {output}")
+
+    def kill(self, *uids: str) -> None:
+        """Kill these servers with SIGKILL."""
+        for uid in uids:
+            self.processes[uid].kill()
+
+    def close(self) -> None:
+        """Stop all servers that still run."""
+        terminate_all(self.all_processes)
+
+
+class LocalCluster(ServerHarness):
+    """The servers of *config*, which share one configuration file."""
 
     def __init__(
         self, directory: Path, config: Config, settings: Mapping[str, str] | None = None
     ) -> None:
         """Keep the configuration and the states in *directory*; start nothing yet."""
+        super().__init__()
         self.config = config
         self.config_path = directory / "cluster.toml"
         self.endpoints = {uid: server.client.endpoint for uid, server in config.servers.items()}
-        self.processes: dict[str, ServerProcess] = {}
-        """The newest process of each server."""
         self._path_options = [
             "--config",
             str(self.config_path),
@@ -207,27 +259,11 @@ class LocalCluster:
         ]
         write_config(self.config_path, config, settings)
 
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        terminate_all(self.processes.values())
-
     def launch(self, uids: Collection[str], options: Sequence[str], **process_options: Any) -> None:
-        """Start servers with *options*, and wait until they are ready; or raise FailedError."""
+        """Start servers with *options*, and wait until they are ready; or raise ServerStartError."""
         for uid in uids:
-            self.processes[uid] = ServerProcess(
-                uid, [*self._path_options, *options], **process_options
-            )
-        started = [self.processes[uid] for uid in uids]
-        wait_until(
-            lambda: all(child.is_ready or child.exit_code is not None for child in started),
-            seconds=self.wait_seconds_max,
-        )
-        for process in started:
-            if process.exit_code is not None or not process.is_ready:
-                last_output = " ".join(process.lines[-3:]) or "it printed nothing"
-                raise CommandFailedError(f"Server {process.uid} did not start: {last_output}")
+            self.spawn(uid, [*self._path_options, *options], **process_options)
+        self.wait_until_ready(*uids)
 
 
 def interrupt_on_termination() -> None:

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 from typing import Any
 
 import hiredis
-from tests.servers.cluster import Cluster
-from tests.servers.proxy import ProxyHarness
+from harness.virtual.cluster import Cluster
+from harness.virtual.proxy import ProxyHarness
 from twisted.internet.defer import Deferred, ensureDeferred
 
 from multipaxos.chain.links import Chosen, Refused

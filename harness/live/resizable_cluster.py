@@ -6,12 +6,14 @@ import threading
 import time
 from pathlib import Path
 
-from tests.live.cluster import FAST_SETTINGS, WAIT_SECONDS_MAX, stop_and_check_servers
+from harness.live.cluster import FAST_SETTINGS, WAIT_SECONDS_MAX, stop_and_check_servers
+from typing_extensions import override
 
 from multipaxos import connect
 from multipaxos.client import Client, ClientError
 from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import (
+    ServerHarness,
     ServerProcess,
     loopback_servers,
     wait_until,
@@ -19,17 +21,18 @@ from multipaxos.instruments.cli.processes import (
 )
 
 
-class ResizableCluster:
-    """Servers that can be started one by one; whoever makes one must call :meth:`end`."""
+class ResizableCluster(ServerHarness):
+    """Servers that can be started one by one; whoever makes one must call :meth:`close`."""
+
+    wait_seconds_max = WAIT_SECONDS_MAX
 
     def __init__(self, directory: Path, uids: str, *options: str) -> None:
         """Choose ports for *uids*; nothing runs yet."""
+        super().__init__()
         self.directory = directory
         self.servers = loopback_servers(uids)
         self.options = options
         self.settings = dict(FAST_SETTINGS)
-        self.processes: dict[str, ServerProcess] = {}
-        self.all_processes: list[ServerProcess] = []
 
     def config_listing(self, uids: str) -> Path:
         """Return the path of a configuration that lists *uids*."""
@@ -48,14 +51,12 @@ class ResizableCluster:
             str(state_directory),
             *self.options,
         ]
-        process = self.processes[uid] = ServerProcess(uid, options)
-        self.all_processes.append(process)
-        return process
+        return self.spawn(uid, options)
 
     def start(self, uid: str, *, config_uids: str) -> None:
         """Do the same, and wait until it is ready."""
-        process = self.launch(uid, config_uids=config_uids)
-        assert wait_until(lambda: process.is_ready, seconds=WAIT_SECONDS_MAX), process.lines
+        self.launch(uid, config_uids=config_uids)
+        self.wait_until_ready(uid)
 
     def run_cli(self, name: str, *arguments: str, config_uids: str) -> tuple[int, str]:
         """Run a command with a configuration that *config_uids* these servers; return what it says."""
@@ -104,6 +105,7 @@ class ResizableCluster:
         server = self.servers[uid]
         return ("--peer", str(server.peer), "--client", str(server.client))
 
+    @override
     def close(self) -> None:
         """End all servers that were ever started, and look for what none may ever print."""
         stop_and_check_servers(self.all_processes)

@@ -7,13 +7,15 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
+from typing_extensions import override
+
 from multipaxos.client import Chosen, Client, ClientError, HistoryLink
 from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import (
     STOP_SECONDS_MAX,
+    ServerHarness,
     ServerProcess,
     loopback_servers,
-    terminate_all,
     wait_until,
     write_config,
 )
@@ -36,18 +38,6 @@ FAST_SETTINGS = {
 }
 
 
-class NotReadyError(Exception):
-    """A server has ended or hangs before it was ready."""
-
-
-def _wait_until_ready(process: ServerProcess) -> None:
-    wait_until(lambda: process.is_ready or process.exit_code is not None, seconds=WAIT_SECONDS_MAX)
-    if process.exit_code is not None:
-        process.kill()  # This waits for its last lines.
-    if not process.is_ready:
-        raise NotReadyError("\n".join([f"Server {process.uid} did not start:", *process.lines]))
-
-
 def stop_and_check_servers(processes: Sequence[ServerProcess]) -> None:
     """
     End servers, and look for what none may ever print.
@@ -68,8 +58,10 @@ def stop_and_check_servers(processes: Sequence[ServerProcess]) -> None:
         assert not any("Traceback" in line for line in process.lines), process.lines
 
 
-class LiveCluster:
+class LiveCluster(ServerHarness):
     """Three servers in *directory*; whoever makes one must call :meth:`close`."""
+
+    wait_seconds_max = WAIT_SECONDS_MAX
 
     def __init__(
         self,
@@ -80,32 +72,25 @@ class LiveCluster:
         settings: Mapping[str, float] = FAST_SETTINGS,
     ) -> None:
         """Choose ports; nothing runs yet."""
+        super().__init__()
         self.directory = directory
         self.config = Config(cluster="live", servers=loopback_servers(UIDS))
         self.config_path = directory / "cluster.toml"
         self.state_directory = directory / "state"
         self.options = ["--config", str(self.config_path), "--data", str(self.state_directory)]
         self.options += [*(["--storage", storage] if storage else []), *(["--master"] * master)]
-        self.processes: dict[str, ServerProcess] = {}
-        self.all_processes: list[ServerProcess] = []
         write_config(self.config_path, self.config, settings)
 
     def start(self, *uids: str, options: Sequence[str] = (), **process_options: Any) -> None:
         """Start servers, as :class:`ServerProcess` is told *how*, and wait until they are ready."""
         for uid in uids:
-            self.processes[uid] = ServerProcess(uid, [*self.options, *options], **process_options)
-            self.all_processes.append(self.processes[uid])
-        for uid in uids:
-            _wait_until_ready(self.processes[uid])
+            self.spawn(uid, [*self.options, *options], **process_options)
+        self.wait_until_ready(*uids)
 
-    def kill(self, *uids: str) -> None:
-        """Kill servers with kill -9."""
-        for uid in uids:
-            self.processes[uid].kill()
-
+    @override
     def close(self) -> None:
-        """End all servers that were ever started, each in order, however long that takes."""
-        terminate_all(self.all_processes)
+        """Stop all servers cleanly, and check that none printed a traceback."""
+        super().close()
         stop_and_check_servers(self.all_processes)
 
     @property

@@ -13,9 +13,9 @@ from urllib.error import HTTPError
 from urllib.request import ProxyHandler, build_opener
 
 import redis
+from harness.live.cluster import WAIT_SECONDS_MAX
 from redis.backoff import NoBackoff
 from redis.retry import Retry
-from tests.live.cluster import WAIT_SECONDS_MAX
 
 from multipaxos.instruments.cli.processes import PROGRAM, loopback_servers, wait_until
 

@@ -3,9 +3,9 @@
 import ssl
 from typing import Any
 
-from tests.servers.clients import FakeTransport
-from tests.servers.manual_server import ManualServer
-from tests.tls.certificates import CertificateAuthority
+from harness.certificates import CertificateAuthority
+from harness.virtual.clients import FakeTransport
+from harness.virtual.manual_server import ManualServer
 from twisted.internet.task import Clock
 
 from multipaxos.configuration.tls_files import TlsFiles

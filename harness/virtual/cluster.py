@@ -11,10 +11,10 @@ from tempfile import mkdtemp
 from typing import Any, Self
 
 import pytest
-from tests.servers.cleanup import closers
-from tests.servers.clients import CLIENT_HOST, Client
-from tests.servers.reactor import VirtualReactor
-from tests.servers.scripts import InlineScriptThreads
+from harness.virtual.cleanup import closers
+from harness.virtual.clients import CLIENT_HOST, Client
+from harness.virtual.reactor import VirtualReactor
+from harness.virtual.scripts import InlineScriptThreads
 
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DurableState, Link, updates_in

@@ -4,8 +4,8 @@ from collections.abc import Callable, Collection
 from dataclasses import replace
 from typing import Any, TypeAlias
 
-from tests.servers.clients import FakeTransport
-from tests.servers.cluster import Cluster
+from harness.virtual.clients import FakeTransport
+from harness.virtual.cluster import Cluster
 
 from multipaxos.chain.links import Outcome, RequestID
 from multipaxos.front_end.port.connection import ClientConnection

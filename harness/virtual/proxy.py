@@ -3,9 +3,9 @@
 from itertools import count
 from typing import Any
 
+from harness.virtual.clients import Client, FakeTransport
+from harness.virtual.cluster import UIDS, Cluster
 from msgspec import msgpack
-from tests.servers.clients import Client, FakeTransport
-from tests.servers.cluster import UIDS, Cluster
 from typing_extensions import override
 
 from multipaxos.client.servers import Servers

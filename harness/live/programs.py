@@ -5,38 +5,29 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, closing, suppress
+from functools import partial
 from http import HTTPStatus
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
 import redis
+from rich.text import Text
 from typing_extensions import override
 
 from multipaxos.configuration.config import Config, ServerConfig
-from multipaxos.instruments.cli.processes import PROGRAM, free_ports, write_config
+from multipaxos.instruments.cli.processes import PROGRAM, LocalCluster, free_ports, wait_until
 
 CLUSTER = "main"
 WAIT_SECONDS_MAX = 240
 """The longest wait for anything."""
 
 
-def holds_within(condition: Callable[[], bool], *, seconds: float) -> bool:
-    """Return whether *condition* holds within *seconds*. It is checked ten times a second."""
-    deadline = time.monotonic() + seconds
-    while not condition():
-        if time.monotonic() > deadline:
-            return False
-        time.sleep(0.1)
-    return True
-
-
 def wait_for(what: str, condition: Callable[[], bool]) -> None:
     """Wait until *condition* holds; exit if *what* never happens."""
-    if not holds_within(condition, seconds=WAIT_SECONDS_MAX):
+    if not wait_until(condition, seconds=WAIT_SECONDS_MAX):
         sys.exit(f"Waited {WAIT_SECONDS_MAX} s in vain for {what}.")
 
 
@@ -66,11 +57,13 @@ class Processes(AbstractContextManager["Processes"]):
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
+        self.cleanup = ExitStack()
+        """Further callbacks to run on leaving the context."""
         self._started: dict[str, subprocess.Popen[bytes]] = {}
 
     @override
     def __exit__(self, *_: object) -> None:
-        with ExitStack() as stack:  # It goes on if Ctrl+C interrupts one of them.
+        with self.cleanup as stack:  # It goes on if Ctrl+C interrupts one of them.
             for name in self._started:
                 stack.callback(self.kill, name)
 
@@ -104,27 +97,35 @@ class Processes(AbstractContextManager["Processes"]):
         process.wait()
 
 
-class Multipaxos:
-    """Our servers at *addresses*, with their default settings, which run among *processes*."""
+def _append_line(path: Path, line: Text) -> None:
+    with path.open("a", encoding="utf-8") as log:
+        log.write(f"{line.plain}\n")
+
+
+class Multipaxos(LocalCluster):
+    """Our servers at *addresses*, with their default settings, which end with *programs*."""
+
+    wait_seconds_max = WAIT_SECONDS_MAX
 
     def __init__(
         self,
-        processes: Processes,
+        programs: Processes,
         addresses: Mapping[str, ServerConfig],
         program: Sequence[str] = PROGRAM,
     ) -> None:
         """*program* is the command ``multipaxos``, for the servers and the proxy."""
-        self.processes = processes
+        super().__init__(programs.directory, Config(cluster=CLUSTER, servers=addresses))
+        programs.cleanup.callback(lambda: self.kill(*self.processes))
+        self.programs = programs
         self.addresses = addresses
         self._program = program
 
     def start_all(self) -> None:
         """Start all servers, and wait until they can bear a fault."""
-        config = self.processes.directory / "cluster.toml"
-        write_config(config, Config(cluster=CLUSTER, servers=self.addresses))
-        options = ["--config", config.name, "--state-dir", "state", "--elect-master", "--quiet"]
-        for name in self.addresses:
-            self.processes.start(name, [*self._program, "server", name, *options])
+        options = ["--elect-master", "--quiet"]
+        for uid in self.addresses:
+            log = partial(_append_line, self.programs.directory / f"{uid}.log")
+            self.launch([uid], options, on_line=log, program=self._program)
         wait_for("a master that both others follow", self._is_healthy)
 
     def try_command(self, name: str, *command: str) -> Any:
@@ -151,7 +152,7 @@ class Multipaxos:
         """Start a proxy beside the clients, and return its URL."""
         (port,) = free_ports(1, socket.SOCK_STREAM)
         options = ["--config", "cluster.toml", "--listen", f"127.0.0.1:{port}"]
-        self.processes.start("proxy", [*self._program, "proxy", *options])
+        self.programs.start("proxy", [*self._program, "proxy", *options])
         wait_for("the proxy", lambda: bool(try_command("127.0.0.1", port, "SET", "probe", "proxy")))
         return f"redis://127.0.0.1:{port}"
 
@@ -160,17 +161,13 @@ class Multipaxos:
         port, metrics = free_ports(2, socket.SOCK_STREAM)
         addresses = ["--listen", f"127.0.0.1:{port}", "--metrics", f"127.0.0.1:{metrics}"]
         command = [*self._program, "valkey", "--config", "cluster.toml", *addresses, *options]
-        self.processes.start(name, command, TMPDIR=str(self.processes.directory))
+        self.programs.start(name, command, TMPDIR=str(self.programs.directory))
         wait_for(name, lambda: _is_ready(metrics))
         return f"redis://127.0.0.1:{port}"
 
     def sentinels(self) -> list[tuple[str, int]]:
         """Return the addresses at which clients ask for the master."""
         return [(server.client.host, server.client.port) for server in self.addresses.values()]
-
-    def kill(self, name: str) -> None:
-        """Kill this server."""
-        self.processes.kill(name)
 
     def _is_healthy(self) -> bool:
         serves = all(self.try_command(name, "SET", "probe", name) for name in self.addresses)

@@ -4,8 +4,8 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from tests.servers.clients import Client
-from tests.servers.cluster import Cluster
+from harness.virtual.clients import Client
+from harness.virtual.cluster import Cluster
 
 from multipaxos.configuration.config import load_config
 from multipaxos.configuration.password_hash import hash_password

@@ -12,7 +12,7 @@ from functools import cache
 from random import Random
 from typing import NamedTuple
 
-from tests.allocations import start_tracing
+from harness.allocations import start_tracing
 from typing_extensions import override
 
 from multipaxos.instruments.simulation.workloads.redis.command_generator import (

@@ -7,7 +7,7 @@ import hiredis
 from twisted.internet.address import IPv4Address
 
 if TYPE_CHECKING:
-    from tests.servers.cluster import Cluster
+    from harness.virtual.cluster import Cluster
 
 CLIENT_HOST = "10.0.0.5"
 """Where clients are, unless a test names another host."""
