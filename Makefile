@@ -17,23 +17,18 @@ ATTACKS := tests/exploration tests/simulation
 # The tools that record and check runs.
 SIMULATED := tests/invariants tests/trace
 # What learners run: the course, the lab and the exercises; the example and the proof.
-TEACHING_1 := tests/attack tests/lab tests/practice
-TEACHING_2 := tests/example tests/spec
+TEACHING := tests/attack tests/example tests/lab tests/practice tests/spec
 # The search for costly requests.
 COSTS := tests/commands/test_costs.py::test_a_command_pays_for_its_work_as_it_goes
 # Campaigns of the recipes and of the fuzzer, and what builds and installs wheels.
 SLOW := tests/fuzz tests/recipes/test_campaign.py tests/cli/test_install.py tests/packaging
 # All other tests are unit tests, which "make test" runs unless they are marked slow.
-NOT_UNITS := $(ATTACKS) $(SIMULATED) $(TEACHING_1) $(TEACHING_2) $(SLOW) tests/live tests/browser
-# About half their time.
-UNITS_1 := tests/chain tests/cli tests/commands tests/docs tests/runtime
+NOT_UNITS := $(ATTACKS) $(SIMULATED) $(TEACHING) $(SLOW) tests/live tests/browser
+# Runs pytest in $(1) processes. The tests of a file stay together, because they may share servers.
+pytest_in_workers = $(BIN)/pytest --numprocesses=$(1) --dist=loadfile
 ignoring = $(patsubst %,--ignore=%,$(1))
 # A first look at real processes and sockets.
-LIVE_0 := tests/live/test_redis.py tests/live/test_proxy.py
-# About half the time of tests/live.
-LIVE_1 := $(wildcard tests/live/test_[a-h]*.py)
-# The programs that use join, and its storm.
-LIVE_3 := $(wildcard tests/live/test_join*.py)
+LIVE_SMOKE := tests/live/test_redis.py tests/live/test_proxy.py
 WINDOWS := tests/live/test_windows.py
 # Half a minute of tests: the algorithm and its strategies, following the paper clause by clause.
 QUICK := tests/composable_paxos tests/paper tests/strategies tests/test_composition.py
@@ -45,15 +40,22 @@ SYNC := $(if $(filter output-sync,$(.FEATURES)),--output-sync=target)
 together = mkdir -p $(dir $(SKIPPED)) && : >$(SKIPPED) && \
 	SKIPPED_TESTS=$(abspath $(SKIPPED)) $(MAKE) --no-print-directory --jobs=$(1) $(SYNC) $(2) && \
 	$(BIN)/python tools/tell-skipped.py $(SKIPPED)
-.PHONY: help demo bench quick quick-tests test test-slow slow live-0 check bytecode format format-check lint types layers tests coverage units units-1 units-2 others simulated teaching teaching-1 teaching-2 attacks live live-1 live-2 live-3 failover celery applications containers wheels portable windows browser proof one-value docs site screenshots lock newest oldest pythons clean runtime-venv docs-venv test-venv
+.PHONY: help demo bench quick quick-tests test test-slow slow live-smoke check bytecode format format-check lint types layers tests coverage units others simulated teaching attacks live failover celery applications containers wheels portable windows browser proof one-value docs site screenshots lock newest oldest pythons clean runtime-venv docs-venv test-venv
 
-help:  ## list the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
+# Prints each target whose comment begins with $(1).
+list_targets = awk -F ':.* $(1) ' '/^[a-z-]+:.* $(1) / { printf "  make %-14s %s\n", $$1, $$2 }' Makefile
 
-demo: runtime-venv  ## install into .venv and show three servers agreeing, failing and recovering
+help:
+	@echo "Everyday targets:"
+	@$(call list_targets,###)
+	@echo
+	@echo "Other targets:"
+	@$(call list_targets,##)
+
+demo: runtime-venv  ### install into .venv and show three servers agreeing, failing and recovering
 	@$(BIN)/multipaxos demo
 
-bench: runtime-venv  ## run a short benchmark of three servers; ARGS="--failover" measures more
+bench: runtime-venv  ### run a short benchmark of three servers; ARGS="--failover" measures more
 	@$(BIN)/multipaxos bench --seconds 2 --warm-up 0.5 $(ARGS)
 
 failover: test-venv  ## start three PostgreSQL servers under Patroni, kill the primary, and count the rows
@@ -73,31 +75,30 @@ wheels: runtime-venv  ## build multipaxos, multipaxos-client and composable-paxo
 		(cd $$project && "$(CURDIR)/$(BIN)/python" -m hatchling build --target wheel --directory "$(CURDIR)/dist") || exit; \
 	done
 
-quick: test-venv  ## run a one-minute sanity check
+quick: test-venv  ### run a one-minute sanity check
 	@$(MAKE) --no-print-directory --jobs=2 $(SYNC) types quick-tests format-check lint layers
 
 quick-tests: test-venv
 	$(BIN)/pytest --quiet $(QUICK)
 
-test: test-venv  ## install into .venv and run the quick checks; the first failures show within seconds
+test: test-venv  ### install into .venv and run the quick checks; the first failures show within seconds
 	@$(MAKE) --no-print-directory --jobs=2 $(SYNC) bytecode format-check lint layers
-	+@$(call together,3,units-1 units-2 types live-0)
+	+@$(call together,2,units types live-smoke)
 
-test-slow: test-venv  ## run the rest: coverage, real servers, the lab, random runs, explorations, the proof and the course
+test-slow: test-venv  ### run the rest: coverage, real servers, the lab, random runs, explorations, the proof and the course
 	@$(MAKE) --no-print-directory bytecode
-	@# The tests of real servers often wait, so they run beside a job for each core.
-	+@$(call together,4,live-2 live-1 live-3 coverage attacks browser slow others teaching-2 teaching-1 simulated)
+	+@$(call together,2,live coverage attacks teaching others browser slow simulated)
 	@# Wine is too slow beside other jobs.
 	@$(MAKE) --no-print-directory windows
 
-check: test  ## run everything that CI runs: test, and then test-slow
+check: test  ### run everything that CI runs: test, and then test-slow
 	@$(MAKE) --no-print-directory test-slow
 
 # Otherwise the jobs that start together would each compile the project, Twisted and pytest.
 bytecode: test-venv
 	@$(BIN)/pytest --collect-only --quiet tests/live/test_redis.py tests/simulation/test_plan.py >/dev/null || :
 
-format: test-venv  ## format the code and apply the linter's fixes
+format: test-venv  ### format the code and apply the linter's fixes
 	$(BIN)/ruff check --fix-only --quiet .
 	$(BIN)/ruff format .
 
@@ -115,24 +116,15 @@ types: test-venv  ## check the types
 layers: test-venv  ## check who imports whom
 	$(BIN)/lint-imports --no-cache --no-logo
 
-tests: test-venv  ## run the tests only; ARGS="-k lease" selects some
+tests: test-venv  ### run the tests only; ARGS="-k lease" selects some
 	$(BIN)/pytest $(ARGS)
-
-# With huge pages, and a heap that keeps what was freed, the tests that only compute take 3 % less time.
-coverage simulated teaching-1 teaching-2 attacks: export GLIBC_TUNABLES := \
-	glibc.malloc.hugetlb=1:glibc.malloc.top_pad=67108864:glibc.malloc.mmap_threshold=33554432
 
 coverage: test-venv  ## run the tests of the algorithm; require full branch coverage
 	$(BIN)/coverage run -m pytest $(ALGORITHM) --deselect=$(COSTS)
 	$(BIN)/coverage report
 
-units: units-1 units-2  ## run the unit tests that are not marked slow; --jobs=2 halves the time
-
-units-1: test-venv
-	$(BIN)/pytest -m "not slow" $(UNITS_1) $(call ignoring,$(NOT_UNITS))
-
-units-2: test-venv
-	$(BIN)/pytest -m "not slow" $(call ignoring,$(UNITS_1) $(NOT_UNITS))
+units: test-venv  ## run the unit tests that are not marked slow
+	$(call pytest_in_workers,2) -m "not slow" $(call ignoring,$(NOT_UNITS))
 
 others: test-venv  ## run the slow tests that no other target runs
 	$(BIN)/pytest -m slow $(call ignoring,$(ALGORITHM) $(NOT_UNITS))
@@ -143,30 +135,18 @@ slow: test-venv
 simulated: test-venv  ## run the tests of the invariants and of traces
 	$(BIN)/pytest $(SIMULATED)
 
-teaching: teaching-1 teaching-2  ## run the tests of the example, the lab, the exercises, the course and the proof
-
-teaching-1: test-venv
-	$(BIN)/pytest $(TEACHING_1)
-
-teaching-2: test-venv
-	$(BIN)/pytest $(TEACHING_2)
+teaching: test-venv  ## run the tests of the example, the lab, the exercises, the course and the proof
+	$(BIN)/pytest $(TEACHING)
 
 attacks: test-venv  ## explore exhaustively, test the random simulator, and find every planted bug
 	$(BIN)/pytest $(ATTACKS)
 
-live: live-0 live-1 live-2 live-3  ## run the tests with real processes and sockets; --jobs=2 halves the time
+live: test-venv  ## run the tests with real processes and sockets
+	@# They often wait, so there are more workers than cores.
+	$(call pytest_in_workers,3) tests/live --ignore=$(WINDOWS)
 
-live-0: test-venv
-	$(BIN)/pytest $(LIVE_0)
-
-live-1: test-venv
-	$(BIN)/pytest $(LIVE_1)
-
-live-2: test-venv
-	$(BIN)/pytest tests/live $(call ignoring,$(LIVE_0) $(LIVE_1) $(LIVE_3) $(WINDOWS))
-
-live-3: test-venv
-	$(BIN)/pytest $(LIVE_3)
+live-smoke: test-venv
+	$(BIN)/pytest $(LIVE_SMOKE)
 
 windows: test-venv  ## run the example, the demo and join with Python for Windows, if there is Wine
 	@# The demo takes minutes under Wine, and may need several attempts.
@@ -183,7 +163,7 @@ one-value: test-venv  ## prove that one instance of Paxos is safe; WITHOUT=RULE 
 
 site: docs
 
-docs: docs-venv  ## put the manual, the story and the lab into build/site, for any web host
+docs: docs-venv  ### put the manual, the story and the lab into build/site, for any web host
 	@$(BIN)/python tools/site/make.py
 	@$(BIN)/multipaxos lab --export build/site
 	@$(BIN)/python tools/site/join.py
@@ -211,7 +191,7 @@ build/uv:
 	@$@.new/bin/python -m pip install --quiet --disable-pip-version-check uv
 	@mv $@.new $@
 
-clean:  ## remove .venv and all that the tools left behind
+clean:  ### remove .venv and all that the tools left behind
 	rm -rf .venv build dist htmlcov .coverage .coverage.* .hypothesis .import_linter_cache .mypy_cache .pytest_cache .ruff_cache
 	find src tests -name __pycache__ -type d -prune -exec rm -rf {} +
 
