@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from rich.text import Text
+from typing_extensions import override
 
 from multipaxos.chain.links import Chosen
 from multipaxos.cli.framework.entry_point import CommandFailedError
@@ -41,10 +42,12 @@ class DemoCluster(LocalCluster):
         codes = {uid: process.terminate() for uid, process in self.processes.items()}
         verify(set(codes.values()) == {0}, f"not all servers ended cleanly: exit codes {codes}")
 
-    def kill(self, uid: str) -> None:
-        """Kill *uid* as a power cut would."""
-        self.processes[uid].kill()
-        verify(self.status(uid) is None, f"server {uid} outlived kill -9")
+    @override
+    def kill(self, *uids: str) -> None:
+        """Kill these servers, and verify that they no longer answer."""
+        super().kill(*uids)
+        for uid in uids:
+            verify(self.status(uid) is None, f"server {uid} outlived kill -9")
 
     # -- questions ---------------------------------------------------------------------------------
 

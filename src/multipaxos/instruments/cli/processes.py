@@ -22,6 +22,7 @@ import click
 from rich.console import Console
 from rich.text import Text
 
+from multipaxos.cli.framework.entry_point import CommandFailedError
 from multipaxos.configuration.config import Address, Config, ServerConfig, format_server_tables
 from multipaxos.system.platforms import HANGUP_SIGNALS, IS_WINDOWS
 
@@ -184,7 +185,7 @@ class ServerProcess:
         self._recent_lines.append(line)
 
 
-class ServerStartError(FailedError):
+class ServerStartError(CommandFailedError):
     """A server exited, or hung, before it was ready."""
 
 
