@@ -37,7 +37,7 @@ YOUNG_INTERVAL_SECONDS = 0.1
 """How often the young objects of a large state are collected."""
 BUSY_INTERVAL_SECONDS = 0.01
 """
-The interval between collections of young objects while a thread works on a long request.
+The interval between collections of young objects while a thread works on a large request.
 
 It is short, because such a thread creates objects faster than a collection scans them.
 """
@@ -54,7 +54,7 @@ other code time to drop its references to that copy.
 
 def free_gradually(clock: Scheduler, state: object) -> None:
     """
-    Free *state*, a large ``immutables.Map``, a few branches in each turn of the loop.
+    Free *state*, a large ``immutables.Map``, a few branches in each event loop iteration.
 
     Freeing a million keys at once would stall the server for half a second.
     """
@@ -84,11 +84,12 @@ class GcScheduler:
         """
         Manage collection for this process.
 
-        *keys* returns the number of keys in the state. *is_working* tells whether a thread is
-        working on a long request, which may create as many objects as a large state has.
+        *keys* returns the number of keys in the state. *is_working* returns whether a thread is
+        working on a large request, which may create as many objects as a large state has.
         """
         self._clock = clock
-        self._count_keys, self._is_working = keys, is_working
+        self._count_keys = keys
+        self._is_working = is_working
         self._fewest_blocks_per_key = inf
         """The lowest number of memory blocks per key since the last full collection."""
         self._most_keys = 0
@@ -120,7 +121,8 @@ class GcScheduler:
             self._poll()
 
     def _collect(self) -> None:
-        keys, is_working = self._count_keys(), self._is_working()
+        keys = self._count_keys()
+        is_working = self._is_working()
         if keys < LARGE_STATE_KEYS and not is_working:
             gc.set_threshold(*THRESHOLDS)
             return
@@ -132,12 +134,11 @@ class GcScheduler:
 
     def _collect_fully_if_grown(self, blocks: int, keys: int) -> None:
         """Run a full collection if memory use has grown much faster than the number of keys."""
-        self._fewest_blocks_per_key, self._most_keys = (
-            min(self._fewest_blocks_per_key, blocks / keys),
-            max(self._most_keys, keys),
-        )
+        self._fewest_blocks_per_key = min(self._fewest_blocks_per_key, blocks / keys)
+        self._most_keys = max(self._most_keys, keys)
         # Compare with the highest number of keys, not the current one. Deleting keys raises the
         # memory per key too, but is no sign of garbage.
         if blocks > FULL_COLLECTION_GROWTH * self._fewest_blocks_per_key * self._most_keys:
             gc.collect(2)
-            self._fewest_blocks_per_key, self._most_keys = inf, 0
+            self._fewest_blocks_per_key = inf
+            self._most_keys = 0

@@ -67,8 +67,9 @@ class Keepalive:
     """
 
     def __init__(self, clock: Scheduler, alert: Callable[..., None]) -> None:
-        """Start with nothing to watch. The function *alert* logs the connections that we close."""
-        self._clock, self._alert = clock, alert
+        """Use *alert* to log the connections that we close."""
+        self._clock = clock
+        self._alert = alert
         self._sockets: dict[int, socket.socket] = {}
         """The watched sockets, by file descriptor."""
         self._poll_timer = Timeout()
@@ -119,10 +120,9 @@ class Keepalive:
                     handle.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
                     handle.shutdown(socket.SHUT_RDWR)
         if closed_peers:
-            count, address = (
-                len(closed_peers),
-                str(Address(host=closed_peers[0][0], port=closed_peers[0][1])),
-            )
+            count = len(closed_peers)
+            host, port, *_ = closed_peers[0]
+            address = str(Address(host=host, port=port))
             subject = f"{count} connections, the first" if count > 1 else "a connection"
             text = f"ends {subject} from {address}: its host no longer answers"
             self._alert("host vanished", text, count=count, address=address)

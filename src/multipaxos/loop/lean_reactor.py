@@ -1,4 +1,4 @@
-"""The reactor of a process that runs nothing but a server."""
+"""A Twisted reactor with less overhead per event, for a process that runs only a server."""
 
 import select
 import sys
@@ -26,7 +26,7 @@ def import_reactor() -> Any:
     Return the Twisted reactor of this process.
 
     On Linux, if no reactor is installed yet, first install our own, which saves about 7 % of the
-    processor time of a lone write (``benchmarks/pairs.py``).
+    processor time of an unbatched write (``benchmarks/pairs.py``).
 
     Twisted's TLS support is left out, because importing it takes as long as importing the rest of
     the server. A server that has a certificate imports the TLS support separately, before or after
@@ -67,8 +67,11 @@ def _install_lean_reactor() -> None:
         @override
         def doIteration(self, timeout: float | None) -> None:
             """Serve sockets for *timeout* seconds, or until something else is to be done."""
-            sockets, calls = self._selectables, self._pendingTimedCalls
-            poll, seconds, readable = self._poller.poll, self.seconds, select.EPOLLIN
+            sockets = self._selectables
+            calls = self._pendingTimedCalls
+            poll = self._poller.poll
+            seconds = self.seconds
+            readable = select.EPOLLIN
             has_near_timer = calls and (timeout or 0) < WAIT_SECONDS_MAX
             while True:
                 for descriptor, event in poll(timeout):

@@ -36,7 +36,6 @@ class Timeout:
     """A timer with at most one pending call. Setting it again replaces that call."""
 
     def __init__(self) -> None:
-        """Begin without a call."""
         self._call: DelayedCall | None = None
 
     def set(self, clock: Scheduler, seconds: float, action: Callable[[], object]) -> None:
@@ -122,7 +121,7 @@ class TcpTransport(Protocol):
 
 
 def is_drained(transport: TcpTransport) -> bool:
-    """Tell whether *transport* has no buffered bytes, so that its socket may be used directly."""
+    """Return whether *transport* has no buffered bytes, so that its socket may be used directly."""
     twisted: Any = transport
     # The result must be False for a TLS transport. So look for writeSomeData on the class: a TLS
     # transport instance would forward the lookup to the plain TCP transport that it wraps.
@@ -133,7 +132,7 @@ def is_drained(transport: TcpTransport) -> bool:
 
 def has_unacknowledged_bytes(transport: TcpTransport) -> bool:
     """
-    Tell whether the other end of a plain TCP connection has yet to acknowledge some bytes.
+    Return whether the other end of a plain TCP connection has yet to acknowledge some bytes.
 
     Only Linux can tell, so the result is False elsewhere. It is also False for a TLS connection.
     TLS needs no such check, because it already waits for the other end before closing.
@@ -152,8 +151,10 @@ def has_unacknowledged_bytes(transport: TcpTransport) -> bool:
 def discard_unsent(transport: TcpTransport) -> None:
     """Free the write buffer of *transport*, which is closed or about to be aborted."""
     twisted: Any = getattr(transport, "transport", transport)  # Unwrap a TLS transport.
-    twisted.dataBuffer, twisted.offset = b"", 0
-    twisted._tempDataBuffer, twisted._tempDataLen = [], 0  # noqa: SLF001 - they have no public names
+    twisted.dataBuffer = b""
+    twisted.offset = 0
+    twisted._tempDataBuffer = []  # noqa: SLF001 - they have no public names
+    twisted._tempDataLen = 0  # noqa: SLF001 - they have no public names
 
 
 def send(transport: TcpTransport, data: bytes) -> None:
@@ -167,6 +168,7 @@ def send(transport: TcpTransport, data: bytes) -> None:
     sent = twisted.writeSomeData(data) if is_drained(transport) else 0
     # After an error, treat all of the data as unsent. The transport will meet the error again when
     # it writes the data, and report it.
-    sent = sent if isinstance(sent, int) and sent >= 0 else 0
+    if not isinstance(sent, int) or sent < 0:
+        sent = 0
     if sent < len(data):
         transport.write(data[sent:])

@@ -12,7 +12,7 @@ class SaveThread:
     """
 
     def __init__(self, call_from_thread: Callable[[Callable[[], None]], None]) -> None:
-        """Keep *call_from_thread*, with which the thread tells the reactor that a save is done."""
+        """Use *call_from_thread* to notify the reactor when a save is done."""
         self._call_from_thread = call_from_thread
         self._executor = ThreadPoolExecutor(1, "save")
         self._running: Future[float]

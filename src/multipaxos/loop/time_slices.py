@@ -1,5 +1,5 @@
 """
-Runs long jobs in short time slices, between which the reactor serves everybody else.
+Runs long jobs in short time slices, between which the reactor handles other events.
 
 A job is a generator that yields wherever it may be interrupted.
 """
@@ -22,22 +22,21 @@ The maximum number of jobs that take turns. Others wait without starting, so the
 
 
 class TimeSlicer:
-    """Runs jobs in turns, each for a few milliseconds per reactor iteration."""
+    """Runs jobs round-robin, each for a few milliseconds per reactor iteration."""
 
     def __init__(
         self, clock: Scheduler, jobs_max: int | None = None, iteration_seconds: float = 0
     ) -> None:
         """
-        Start with no jobs. At most *jobs_max* jobs (by default JOBS_MAX) will take turns.
+        Run at most *jobs_max* jobs (by default JOBS_MAX) concurrently.
 
         Normally, only one job runs in each reactor iteration. But if that job ends, the next job
-        may run in the same iteration, provided that less time than *iteration_seconds* has been used.
+        may run in the same iteration, provided that less time than *iteration_seconds* has been
+        used.
         """
-        self._clock, self._jobs_max, self._iteration_seconds = (
-            clock,
-            jobs_max or JOBS_MAX,
-            iteration_seconds,
-        )
+        self._clock = clock
+        self._jobs_max = jobs_max or JOBS_MAX
+        self._iteration_seconds = iteration_seconds
         self._jobs: deque[tuple[Steps[Any], Callable[[Any], None]]] = deque()
         """The jobs with their callbacks, in running order. Only the first *jobs_max* take turns."""
         self._is_scheduled = False
@@ -63,7 +62,8 @@ class TimeSlicer:
     def cancel_all(self) -> None:
         """Cancel all jobs."""
         while self._jobs:
-            self._jobs.pop()[0].close()
+            steps, _ = self._jobs.pop()
+            steps.close()
 
     def _schedule(self) -> None:
         if self._jobs and not self._is_scheduled:
@@ -71,12 +71,13 @@ class TimeSlicer:
             self._clock.callLater(0, self._run_iteration)
 
     def _run_iteration(self) -> None:
-        self._is_scheduled, deadline = False, self._clock.seconds() + self._iteration_seconds
+        self._is_scheduled = False
+        deadline = self._clock.seconds() + self._iteration_seconds
         while self._jobs and self._run_slice() and self._clock.seconds() < deadline:
             pass
 
     def _run_slice(self) -> bool:
-        """Run the first job for a slice; tell whether it has ended."""
+        """Run the first job for a slice; return whether it has ended."""
         job = steps, on_done = self._jobs.popleft()
         deadline = self._clock.seconds() + SLICE_SECONDS
         try:

@@ -54,13 +54,16 @@ class BootTimeClock:
             self._alarm.set(self._reactor, max(0.0, deadline - self.seconds()), self._wake)
 
     def _wake(self) -> None:
-        now, pending = self.seconds(), self._pending
+        now = self.seconds()
+        pending = self._pending
+        # Each call is a pair of deadline and action. The earliest deadline runs first.
         due = [(key, call) for key, call in pending.items() if call[0] <= now]
         try:
             for key, call in sorted(due, key=lambda item: item[1][0]):
                 # Skip a call that an earlier action in this loop has cancelled or replaced.
                 if pending.get(key) is call:
-                    pending.pop(key)[1](key)
+                    _, action = pending.pop(key)
+                    action(key)
         finally:
             self._set_alarm(min((deadline for deadline, _ in pending.values()), default=inf))
 

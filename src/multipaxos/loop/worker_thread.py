@@ -28,7 +28,7 @@ _THREAD_NAME = "multipaxos-work"
 
 
 def is_worker_running() -> bool:
-    """Tell whether any work is being done in a thread."""
+    """Return whether any work is being done in a thread."""
     return any(thread.name == _THREAD_NAME for thread in all_threads())
 
 
@@ -43,7 +43,9 @@ def in_thread(work: Callable[[], T]) -> Steps[Callable[[], T]]:
     raises the exception that *work* raised. If no thread can be started, the generator's result is
     *work* itself, so the work is done when the caller calls it.
     """
-    results, errors, is_cancelled = list[T](), list[Exception](), False
+    results = list[T]()
+    errors = list[Exception]()
+    is_cancelled = False
 
     def run() -> None:
         try:

@@ -68,7 +68,7 @@ class Server(Node):
         """
         Create the server. No socket is opened until :meth:`listen` is called.
 
-        *parts* are further keyword arguments for :class:`Node`.
+        *node_arguments* are passed on to :class:`Node`.
         """
         traces = [observer] if observer.sinks else []
         driver_observer = Observers(*traces, metrics) if metrics else None
@@ -117,10 +117,10 @@ class Server(Node):
         for name in REQUIRED_STRATEGIES:
             if name in options.without:
                 yield f"{name} stays on: without it, this server would fall behind the others"
-        yield from configuration_drift(options.config, self.replica.snapshot.charter)
-        if (
-            allowed := self.port.command_config.connections_max
-        ) < CONNECTIONS_MAX and not IS_WINDOWS:
+        cluster_configuration = self.replica.snapshot.charter
+        yield from configuration_drift(options.config, cluster_configuration)
+        allowed = self.port.command_config.connections_max
+        if allowed < CONNECTIONS_MAX and not IS_WINDOWS:
             limit = f"{allowed} clients at a time, not {CONNECTIONS_MAX}"
             yield f"the limit of open files allows only {limit}"
 
@@ -135,7 +135,7 @@ class Server(Node):
 
     def when_accepting_clients(self, callback: Callable[[], object]) -> None:
         """
-        Call the function *callback* as soon as the server accepts clients.
+        Call *callback* as soon as the server accepts clients.
 
         Usually that is at once. But the only server of a new cluster first writes the first entry
         of its replicated log, because a client's request could fail before that.
@@ -149,8 +149,7 @@ class Server(Node):
         """
         Stop accepting clients, and finish the pending requests.
 
-        The callback *callback* is called when all requests are answered, or after
-        FINISHING_SECONDS_MAX at the latest.
+        Call *callback* when all requests are answered, or after DRAIN_SECONDS_MAX at the latest.
         """
         if self._client_listener is not None:
             self._client_listener.stopListening()
@@ -160,7 +159,7 @@ class Server(Node):
         self.driver.run(self.replica.prepare_to_stop)
         self._await_clients(DRAIN_POLLS, callback)
 
-    # -- what the node reports ---------------------------------------------------------------------
+    # -- called by the node ------------------------------------------------------------------------
 
     @override
     def transaction_learned(self, update: Update) -> None:
@@ -198,29 +197,28 @@ class Server(Node):
         Nothing is sent while the cluster may still have servers of an older release, which would
         reject that message.
         """
-        replica, unresponsive = self.replica, self.connectivity.unresponsive_peers()
+        replica = self.replica
+        unresponsive = self.connectivity.unresponsive_peers()
         if version_of_machine(replica.snapshot.charter) < NOTICES_RELEASE:
             return
         for peer in sorted({*replica.peers} - unresponsive):
             self._send_notice(peer, subscribers)
 
     def _serve_metrics(self, metrics: "Metrics") -> None:
-        from multipaxos.runtime.monitoring import (
-            http_port,  # noqa: PLC0415 - slow import
-            metrics_and_health,  # noqa: PLC0415 - slow import
+        from multipaxos.runtime.monitoring import (  # noqa: PLC0415 - slow import
+            http_port,
+            metrics_and_health,
         )
 
-        port = http_port.HttpPort(
-            metrics_and_health.ServerMonitor(self, self.back_end, metrics), reactor=self.reactor
-        )
+        monitor = metrics_and_health.ServerMonitor(self, self.back_end, metrics)
+        port = http_port.HttpPort(monitor, reactor=self.reactor)
         self._http_cleanup.callback(port.close)
         if self.options.is_https:
             # Do not require a client certificate, because few health checkers can present one.
             port = self._wrap_in_tls(port, http_port.TLS_REQUIRED_RESPONSE, skips_client_auth=True)
         assert self.options.metrics_address is not None, "otherwise nothing is measured"
-        self._http_cleanup.callback(
-            self._listen_tcp(self.options.metrics_address, port).stopListening
-        )
+        listener = self._listen_tcp(self.options.metrics_address, port)
+        self._http_cleanup.callback(listener.stopListening)
 
     def _wrap_in_tls(
         self, port: Any, plaintext_reply: bytes, *, skips_client_auth: bool = False
@@ -249,7 +247,9 @@ class Server(Node):
             callback()
 
     def _is_bootstrapping_alone(self) -> bool:
-        """Tell whether this is the only server of a new cluster, and has no replicated log yet."""
+        """Return whether this is the only server of a new cluster, and has no chain yet."""
         replica = self.replica
-        is_alone = not (replica.peers or replica.whereabouts)
-        return replica.memoryless and is_alone and not self.driver.halted
+        peer_positions = replica.whereabouts
+        is_alone = not (replica.peers or peer_positions)
+        has_no_state = replica.memoryless
+        return has_no_state and is_alone and not self.driver.halted

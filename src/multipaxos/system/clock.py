@@ -1,8 +1,8 @@
 """
-The real clock: boot time from the operating system.
+The operating system's clocks: the time since boot, and the wall clock.
 
-Boot time cannot be set, and keeps running while the machine is suspended, or while a user's test
-has frozen the clocks of ``time``. So every timeout counts boot time.
+The time since boot cannot be set, and keeps running while the machine is suspended, or while a
+user's test has frozen the clocks of ``time``. So every timeout uses it.
 """
 
 import secrets
@@ -27,13 +27,13 @@ def choose_clock(platform: str) -> int:
     return clock
 
 
-boot_seconds: Callable[[], float] = (
-    partial(time.clock_gettime, choose_clock(sys.platform))
-    if hasattr(time, "clock_gettime")
-    # On Windows, this clock counts suspended time, and time.monotonic may tick only every 16 ms.
-    else partial(time.perf_counter)
-)
+boot_seconds: Callable[[], float]
 """Return the seconds since boot, or since some other fixed moment."""
+if hasattr(time, "clock_gettime"):
+    boot_seconds = partial(time.clock_gettime, choose_clock(sys.platform))
+else:
+    # On Windows, this clock counts suspended time, and time.monotonic may tick only every 16 ms.
+    boot_seconds = partial(time.perf_counter)
 
 
 def wall_milliseconds() -> int:
@@ -42,7 +42,7 @@ def wall_milliseconds() -> int:
 
 
 def wall_microseconds() -> int:
-    """Return the same time more exactly."""
+    """Return the wall-clock time since 1970, in microseconds."""
     return time.time_ns() // 1000
 
 

@@ -1,5 +1,5 @@
 """
-Tells whether the ``atexit`` handlers of this process have begun.
+Detects whether the ``atexit`` handlers of this process have begun.
 
 Python has no such function, and it calls the newest handler first. So our handler is registered as
 late as possible: when the main thread has returned, and Python is about to join the other threads.
@@ -13,7 +13,7 @@ _handlers_have_begun = threading.Event()
 
 
 def is_exiting() -> bool:
-    """Tell whether the process is exiting. It is not while it lives on in other threads."""
+    """Return whether the process is exiting. That is false while non-daemon threads still run."""
     if _handlers_have_begun.is_set():
         return True
     if not _main_has_returned.is_set():

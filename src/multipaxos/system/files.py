@@ -13,7 +13,9 @@ from multipaxos.system.platforms import IS_WINDOWS
 
 T = TypeVar("T")
 
-SCANNER_POLLS, SCANNER_POLL_SECONDS = 100, 0.05
+SCANNER_POLLS = 100
+"""The number of retries on Windows while a virus scanner has a file open."""
+SCANNER_POLL_SECONDS = 0.05
 NOT_SUPPORTED = {errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY}
 FULL_SYNC: int | None = None
 """The fcntl command that flushes the drive's cache on macOS, where fsync does not."""
@@ -24,11 +26,12 @@ with suppress(ImportError):
 
 
 def retry_while_locked(call: Callable[..., T], *arguments: object) -> T:
-    """Make the *call*. On Windows, wait a while for a virus scanner that has its file open."""
-    for _ in range(SCANNER_POLLS if IS_WINDOWS else 0):
-        with suppress(PermissionError):
-            return call(*arguments)
-        time.sleep(SCANNER_POLL_SECONDS)
+    """Return ``call(*arguments)``. On Windows, retry while a virus scanner has the file open."""
+    if IS_WINDOWS:
+        for _ in range(SCANNER_POLLS):
+            with suppress(PermissionError):
+                return call(*arguments)
+            time.sleep(SCANNER_POLL_SECONDS)
     return call(*arguments)
 
 
@@ -49,7 +52,8 @@ def atomic_file(
             if is_durable:
                 file.flush()
                 sync_file(file.fileno())
-        retry_while_locked(os.replace if replaces else _rename_without_replacing, temporary, path)
+        rename: Callable[[Path, Path], None] = os.replace if replaces else _rename_without_replacing
+        retry_while_locked(rename, temporary, path)
     finally:
         with suppress(OSError):
             temporary.unlink()

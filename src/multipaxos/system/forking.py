@@ -36,8 +36,9 @@ _reset_locks: dict[int, threading.RLock] = {}
 
 
 def reset_after_fork(resource: ForkAware) -> None:
-    """Call ``one.after_fork()`` in each child process, for as long as *resource* exists."""
-    check_for_fork()  # An object that the child has made must not be reset with the inherited objects.
+    """Call ``resource.after_fork()`` in each child process, for as long as *resource* exists."""
+    # An object that the child has created must not be reset with the inherited objects.
+    check_for_fork()
     _registered.add(resource)
 
 
@@ -70,19 +71,20 @@ def release_descriptor(descriptor: int) -> None:
 
 class ForkedChildren:
     """
-    Tells whether all processes that were forked since its creation have let go of their sockets.
+    Detects when all children forked since its creation have released their inherited sockets.
 
-    A child holds them until it first runs, which may be long after the fork. It also inherits one
-    end of a pipe, and closes that last.
+    A child holds the sockets until it first runs, which may be long after the fork. It also
+    inherits the write end of a pipe, which it closes last.
     """
 
     def __init__(self) -> None:
         read_end, write_end = os.pipe()
         os.set_blocking(read_end, False)
-        self._read_end, self._write_end = FileIO(read_end), FileIO(write_end, "w")
+        self._read_end = FileIO(read_end)
+        self._write_end = FileIO(write_end, "w")
 
     def have_released_sockets(self) -> bool:
-        """Tell whether no child holds the pipe. Those forked from now on are ignored."""
+        """Return whether no child holds the pipe. Children forked from now on are ignored."""
         self._write_end.close()
         return self._read_end.read(1) is not None
 

@@ -1,4 +1,4 @@
-"""Keeps the garbage collector out of the way of work that creates many objects and frees few."""
+"""Suspends the garbage collector during work that creates many objects and frees few."""
 
 import gc
 from collections.abc import Iterator

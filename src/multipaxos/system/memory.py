@@ -1,4 +1,9 @@
-"""How much memory a server may use, and how it divides that."""
+"""
+Finds a server's memory limit, and divides it between the state (the stored data) and other uses.
+
+A full state refuses to grow, but the workers of job queues must write in order to drain them. Their
+writes may therefore use a reserve beyond the state's limit.
+"""
 
 import errno
 import os
@@ -19,25 +24,25 @@ with suppress(ImportError):  # Windows lacks it, so memory is not measured there
 ASSUMED_BYTES = 4 * 2**30
 """The memory that is assumed if the system does not report its own."""
 STATE_FRACTION = 1 / 4
-"""The part of the memory that the state may take. Saving and sending it need memory too."""
+"""The fraction of memory that the state may use. Saving and sending it need memory too."""
 RESTORED_FRACTION = 3 / 4
-"""The part that a backup may take. The server can then at least be read, and trimmed."""
+"""The fraction that a restored backup may use. Clients can then at least read and delete keys."""
 CLIENTS_FRACTION = 1 / 4
-"""The part that all clients' requests, transactions and unread replies may take together."""
+"""The fraction that all clients' requests, transactions and unread replies may use together."""
 READ_FRACTION = 1 / 3
-"""The part of a server's memory that one read may hold while it runs."""
+"""The fraction of a server's memory that one read may use while it runs."""
 HIGH_WATER_FRACTION = 2 / 3
-"""While the process uses more than this part, the state does not grow."""
+"""The high-water mark: while the process uses more than this fraction, the state does not grow."""
 REDUCED_RESERVE_FRACTION = 1 / 8
-"""While the process uses too much, the reserve is only this part of what the state may take."""
+"""Above the high-water mark, the reserve is only this fraction of the state's budget."""
 BYTES_PER_CHARACTER_MAX = 5
-"""A text with one emoji takes four bytes for each character, and one for its copy in UTF-8."""
+"""A string with one emoji takes four bytes for each character, and one for its copy in UTF-8."""
 MEASURE_EVERY_BYTES = 2**20
 """The process is measured whenever the size of the state has changed by this much."""
 DECODE_RESERVE_BYTES = 32 * 2**20
-"""What must remain free beside a text that is decoded: enough for short ones, and to stop."""
+"""The memory that must stay free while JSON is decoded: enough for small inputs and a shutdown."""
 STRING_OVERHEAD_BYTES = 64
-"""What a decoded text takes beside its characters."""
+"""The memory that a decoded string uses in addition to its characters."""
 
 OUT_OF_MEMORY = (
     "it has run out of memory. Nothing that was acknowledged is lost: give it more memory, and "
@@ -45,11 +50,11 @@ OUT_OF_MEMORY = (
 )
 """The reason that a server gives when an allocation fails."""
 
-_M_ARENA_MAX = -8
+_M_ARENA_MAX = -8  # The parameter of glibc's mallopt().
 
 
 def is_out_of_memory(error: BaseException | None) -> bool:
-    """Tell whether *error* reports a failed allocation, in whichever way its library has."""
+    """Return whether *error* reports a failed allocation. Libraries do so in different ways."""
     return (
         isinstance(error, MemoryError)
         or getattr(error, "errno", None) == errno.ENOMEM
@@ -60,7 +65,7 @@ def is_out_of_memory(error: BaseException | None) -> bool:
 def check_memory_to_decode(text: bytes) -> None:
     """Raise MemoryError unless there is memory to decode the JSON *text*: msgspec would crash."""
     string_count = count_strings(text) if len(text) >= MEASURE_EVERY_BYTES else 0
-    # This takes addresses only: the pages are never touched.
+    # This only reserves address space: the pages are never touched.
     bytes(DECODE_RESERVE_BYTES + len(text) + STRING_OVERHEAD_BYTES * string_count)
 
 
@@ -70,7 +75,7 @@ def count_strings(text: bytes) -> int:
     for chunk in chunks_with_quotes(text):
         count += chunk.count(b'",')
         if b"\\" in chunk:
-            # Without the escaped backslashes, one before a quote always escapes it.
+            # Once escaped backslashes are removed, a backslash before a quote always escapes it.
             count -= chunk.replace(b"\\\\", b"").count(b'\\",')
     return count
 
@@ -92,7 +97,7 @@ def memory_limit_bytes(root: Path = Path("/")) -> int:
 
 
 class StateLimit(NamedTuple):
-    """The *bytes* of a state that is full, and the *reserve* beyond them for workers of queues."""
+    """The state's size limit in *bytes*, and the *reserve* beyond it for workers of job queues."""
 
     bytes: int
     reserve: int
@@ -100,21 +105,22 @@ class StateLimit(NamedTuple):
 
 class Headroom:
     """
-    Tells how much further the state may grow in this server's memory.
+    Computes how much further the state may grow in this server's memory.
 
-    The state may take its share. But texts that are not ASCII take up to five times their size, so
-    the process is measured too. While it uses too much, the state may not grow beyond the size that
-    it had when that began. Deleting keys then frees space, even if Python keeps the freed memory.
+    The state's budget is STATE_FRACTION of the memory. But non-ASCII strings take up to five times
+    their size, so the process is measured too. Above the high-water mark, the state may not grow
+    beyond the size that it had when the mark was crossed. Deleting keys then frees space, even if
+    Python keeps the freed memory.
 
-    The workers of job queues may take the share a second time, and the same measurement stops them.
+    The reserve for workers of job queues is as large as the budget. It shrinks above the mark too.
     """
 
     def __init__(self, limit_bytes: int, used_bytes: Callable[[int], int] | None = None) -> None:
-        """Divide *limit_bytes*; *used_bytes* tells how much of such a limit the process uses."""
+        """Divide *limit_bytes*. ``used_bytes(limit)`` returns the usage that counts against it."""
         self.state_bytes_max = self._state_budget = int(STATE_FRACTION * limit_bytes)
-        """The present limit on the size of the state."""
+        """The current limit on the size of the state."""
         self._bytes_max_with_reserve = 2 * self._state_budget
-        """The present limit for the writes of workers, which may use the reserve."""
+        """The current limit for the writes of workers, which may use the reserve."""
         self._limit_bytes = limit_bytes
         self._used_bytes = used_bytes or _usage_against_limit
         self._measured_sizes = range(min(MEASURE_EVERY_BYTES, self._state_budget))
@@ -128,33 +134,26 @@ class Headroom:
         """Return by how many bytes a state of *state_bytes* may grow; 0 or less if it may not."""
         if state_bytes not in self._measured_sizes:
             if self._used_bytes(self._limit_bytes) < HIGH_WATER_FRACTION * self._limit_bytes:
-                self.state_bytes_max, self._bytes_max_with_reserve = (
-                    self._state_budget,
-                    2 * self._state_budget,
-                )
+                self.state_bytes_max = self._state_budget
+                self._bytes_max_with_reserve = 2 * self._state_budget
             elif self._bytes_max_with_reserve == 2 * self._state_budget:
                 # A state that is smaller than this is not what fills the memory.
-                self.state_bytes_max = min(
-                    self._state_budget,
-                    max(state_bytes, self._state_budget // BYTES_PER_CHARACTER_MAX),
-                )
-                with_reserve = max(state_bytes, self.state_bytes_max) + int(
-                    REDUCED_RESERVE_FRACTION * self._state_budget
-                )
+                floor_bytes = self._state_budget // BYTES_PER_CHARACTER_MAX
+                self.state_bytes_max = min(self._state_budget, max(state_bytes, floor_bytes))
+                reserve_bytes = int(REDUCED_RESERVE_FRACTION * self._state_budget)
+                with_reserve = max(state_bytes, self.state_bytes_max) + reserve_bytes
                 self._bytes_max_with_reserve = min(with_reserve, self._bytes_max_with_reserve)
             range_end = min(state_bytes + MEASURE_EVERY_BYTES, self.state_bytes_max)
             self._measured_sizes = range(state_bytes - MEASURE_EVERY_BYTES + 1, range_end)
         return self.state_bytes_max - state_bytes
 
     def can_hold(self, size: int) -> bool:
-        """Tell whether texts of *size* bytes fit beside all that the process uses now."""
-        return (
-            self._used_bytes(self._limit_bytes) + BYTES_PER_CHARACTER_MAX * size
-            < HIGH_WATER_FRACTION * self._limit_bytes
-        )
+        """Return whether further strings of *size* bytes fit below the high-water mark."""
+        needed_bytes = self._used_bytes(self._limit_bytes) + BYTES_PER_CHARACTER_MAX * size
+        return needed_bytes < HIGH_WATER_FRACTION * self._limit_bytes
 
     def limit(self, state_bytes: int) -> StateLimit:
-        """Return the present limit for a state of *state_bytes*."""
+        """Return the current limit for a state of *state_bytes*."""
         bytes_max = state_bytes + self.free_bytes(state_bytes)
         return StateLimit(bytes_max, self._bytes_max_with_reserve - bytes_max)
 
@@ -194,13 +193,15 @@ def _usage_against_limit(limit_bytes: int) -> int:
 @cache  # A simulation starts thousands of servers.
 def _cgroup_limits(root: Path) -> list[int]:
     """Return the limits of this process's control group and its parents, as Linux reports them."""
-    lines, limits = [], []
+    lines = []
+    limits = []
     with suppress(OSError, ValueError):
         lines = (root / "proc/self/cgroup").read_text(encoding="utf-8").splitlines()
     for line in lines:
         _, controllers, name = line.split(":", 2)
         # Version 2 of control groups has one tree, and version 1 has one for each controller.
-        tree, file = ("memory", "memory.limit_in_bytes") if controllers else ("", "memory.max")
+        tree = "memory" if controllers else ""
+        file = "memory.limit_in_bytes" if controllers else "memory.max"
         if tree in controllers.split(","):
             group = Path(name.lstrip("/"))
             for cgroup in (group, *group.parents):

@@ -1,4 +1,4 @@
-"""Chooses this system's files, locks and background processes: ``posix`` or ``windows``."""
+"""Selects the platform's module for files, locks and processes: ``posix`` or ``windows``."""
 
 import sys
 

@@ -1,4 +1,4 @@
-"""What this system can do."""
+"""Detects the platform's features: whether it is Windows, has SIGHUP, and can load Lua."""
 
 import signal
 import sys

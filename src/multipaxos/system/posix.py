@@ -1,4 +1,8 @@
-"""Files, locks and background processes on Linux and macOS. ``windows`` has the same names."""
+"""
+Files, locks and background processes on Linux and macOS. ``windows`` has the same interface.
+
+A background process is a server or proxy that a user's program starts, and that may outlive it.
+"""
 
 import errno
 import fcntl
@@ -23,12 +27,15 @@ SELECT_SOCKETS_MAX = 1024
 # -------------------------------------------------------------------------------------------- files
 
 file_calls = os
-"""Has ``pread``, ``pwrite``, ``write`` and ``fdatasync``."""
+"""The namespace that provides ``pread``, ``pwrite``, ``write`` and ``fdatasync``."""
 
 
 def open_private(path: Path, *, is_new: bool = False) -> int:
-    """Open *path* to read and write; create it if it is missing, or must be because it *is_new*."""
-    return os.open(path, os.O_RDWR | os.O_CREAT | (os.O_EXCL if is_new else 0), 0o600)
+    """Open or create *path*, for its owner only. If *is_new*, the file must not exist yet."""
+    flags = os.O_RDWR | os.O_CREAT
+    if is_new:
+        flags |= os.O_EXCL
+    return os.open(path, flags, 0o600)
 
 
 def allow_open_files(wanted: int) -> int:
@@ -71,7 +78,7 @@ def locked_directory(directory: Path) -> Iterator[None]:
 
 
 def lock_bytes(descriptor: int, start: int, count: int = 1, *, is_shared: bool = False) -> bool:
-    """Lock *count* bytes unless another process is in the way; return whether they are locked."""
+    """Try to lock *count* bytes without blocking; return whether they are locked."""
     kind = fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX
     try:
         fcntl.lockf(descriptor, kind | fcntl.LOCK_NB, count, start)
@@ -88,7 +95,7 @@ def unlock_bytes(descriptor: int, start: int, count: int = 1) -> None:
 
 
 def is_first_byte_locked(descriptor: int) -> bool:
-    """Tell whether another process has locked byte 0."""
+    """Return whether another process has locked byte 0."""
     try:
         os.lockf(descriptor, os.F_TEST, 1)  # It tests the file's position, which stays 0.
     except (BlockingIOError, PermissionError):
@@ -111,7 +118,7 @@ def spawn(arguments: Sequence[str], environment: Mapping[str, str], log: Path) -
 
 
 def has_ended(child: int) -> bool:
-    """Tell whether the process *child* has ended. If so, it is reaped."""
+    """Return whether the process *child* has ended. If so, it is reaped."""
     try:
         return waitpid(child, os.WNOHANG)[0] != 0
     except ChildProcessError:
@@ -122,8 +129,10 @@ def as_orphan(claim: Callable[[], T]) -> T | None:
     """
     Fork, and return the result of *claim* in the child. The parent gets None, and then exits.
 
-    A program that waits for all its children would otherwise wait for the server, and the server
-    for the program.
+    *claim* tries to become the only process that runs the server; its result is true on success.
+
+    Without the fork, a program that waits for all its children would wait for the server, and the
+    server for the program.
     """
     if os.getppid() == 1:
         return claim()  # A program that is process 1 would adopt an orphan, and never reap it.
@@ -133,7 +142,7 @@ def as_orphan(claim: Callable[[], T]) -> T | None:
             to_parent.close()
             if not from_child.read():
                 with suppress(ChildProcessError):  # The program may have passed on SIG_IGN.
-                    os.wait()  # The child has lost, and a container may have no init to reap it.
+                    os.wait()  # claim() failed, and a container may have no init to reap the child.
             return None
         if claimed := claim():
             os.setsid()
@@ -142,7 +151,7 @@ def as_orphan(claim: Callable[[], T]) -> T | None:
 
 
 def detach_from_parent() -> None:
-    """Leave the program's terminal, and close the sockets and pipes that it has passed on."""
+    """Detach from the parent's terminal, and close the inherited sockets and pipes."""
     with suppress(PermissionError):  # It already leads a session.
         os.setsid()
     for name in os.listdir("/proc/self/fd" if sys.platform == "linux" else "/dev/fd"):  # noqa: PTH208

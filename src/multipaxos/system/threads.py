@@ -1,5 +1,5 @@
 """
-Helps daemon threads, which may still run while Python exits or gevent patches the process.
+Starts daemon threads safely, even if Python exits or gevent patches the process meanwhile.
 
 Early releases of Python 3.11, such as Debian's, crash if a thread first runs during that exit.
 """
@@ -12,7 +12,8 @@ import threading
 import time
 from collections.abc import Callable
 
-POLLS, POLL_SECONDS = 200, 0.005
+POLLS = 200
+POLL_SECONDS = 0.005
 
 _starting_thread_pids: list[int] = []
 """The id of the process for each thread that has yet to run."""
@@ -26,7 +27,8 @@ def start_daemon(work: Callable[[], object]) -> None:
         _starting_thread_pids.remove(pid)
         work()
 
-    _starting_thread_pids.append(pid := os.getpid())
+    pid = os.getpid()
+    _starting_thread_pids.append(pid)
     try:
         if _exiting.is_set():
             raise RuntimeError("no thread can start while Python exits")  # noqa: TRY301
@@ -49,7 +51,7 @@ def sleep_for_new_thread() -> Callable[[float], object]:
 
 
 def may_gevent_patch() -> bool:
-    """Tell whether gevent's patches are imported but not applied, as in gunicorn's new worker."""
+    """Return whether gevent's patches are imported but not applied, as in gunicorn's new worker."""
     monkey = sys.modules.get("gevent.monkey")
     return monkey is not None and not monkey.is_module_patched("socket")
 

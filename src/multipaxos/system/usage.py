@@ -12,7 +12,7 @@ with suppress(ImportError):  # Windows lacks it.
 
 
 class ProcessUsage(NamedTuple):
-    """The figures that INFO reports."""
+    """The resource usage that the INFO command reports."""
 
     resident_bytes: int
     peak_bytes: int
@@ -21,8 +21,9 @@ class ProcessUsage(NamedTuple):
 
 
 def process_usage() -> ProcessUsage:
-    """Return the figures for this process."""
+    """Return the resource usage of this process. Memory is reported as 0 on Windows."""
     if IS_WINDOWS:
         return ProcessUsage(0, 0, *os.times()[:2])
-    used, resident = resource.getrusage(resource.RUSAGE_SELF), resident_bytes()
+    used = resource.getrusage(resource.RUSAGE_SELF)
+    resident = resident_bytes()
     return ProcessUsage(resident, max(resident, peak_bytes()), used.ru_utime, used.ru_stime)

@@ -1,4 +1,4 @@
-"""The names of ``posix``, which says what each does, for Windows."""
+"""Files, locks and background processes on Windows. ``posix`` has the same interface."""
 # ruff: noqa: E402 - mypy skips this file on other systems only if the assertion comes first
 
 import sys
@@ -35,10 +35,11 @@ READ_AND_WRITE = 0xC000_0000
 APPEND = 0x0010_0084
 """FILE_APPEND_DATA, FILE_READ_ATTRIBUTES and SYNCHRONIZE. A child would not inherit O_APPEND."""
 SHARE_ALL = 7
-"""Unlike a file from ``os.open``, such a file can be renamed or deleted while it is open."""
-CREATE_NEW, OPEN_ALWAYS = 1, 4
+"""Shares reading, writing and deleting. Unlike ``os.open``, this lets an open file be renamed."""
+CREATE_NEW = 1
+OPEN_ALWAYS = 4
 SELECT_SOCKETS_MAX = 512
-"""Python's ``select`` takes no more sockets."""
+"""The maximum number of sockets that Python's ``select`` accepts."""
 
 
 def _open(path: Path, access: int, creation: int) -> int:
@@ -72,7 +73,8 @@ file_calls = SimpleNamespace(write=_write, pread=_pread, pwrite=_pwrite, fdatasy
 
 def open_private(path: Path, *, is_new: bool = False) -> int:
     """Open *path*. The permissions of its folder apply."""
-    return retry_while_locked(_open, path, READ_AND_WRITE, CREATE_NEW if is_new else OPEN_ALWAYS)
+    creation = CREATE_NEW if is_new else OPEN_ALWAYS
+    return retry_while_locked(_open, path, READ_AND_WRITE, creation)
 
 
 def allow_open_files(wanted: int) -> int:
@@ -82,10 +84,11 @@ def allow_open_files(wanted: int) -> int:
 
 # -------------------------------------------------------------------------------------------- locks
 
-FAIL_IMMEDIATELY, EXCLUSIVE = 1, 2
+FAIL_IMMEDIATELY = 1
+EXCLUSIVE = 2
 ERROR_LOCK_VIOLATION = 33
 LOCK_OFFSET = 2**32
-"""A lock also keeps others from reading its bytes, so all locks lie this much further on."""
+"""Is added to each lock's position, because a lock also keeps other processes from reading."""
 POLL_SECONDS = 0.02
 
 _held_locks: set[tuple[int, int, int]] = set()
@@ -100,7 +103,8 @@ def _lock_range_arguments(start: int, count: int) -> tuple[object, ...]:
 
 def lock_bytes(descriptor: int, start: int, count: int = 1, *, is_shared: bool = False) -> bool:
     """Try to lock *count* bytes."""
-    handle, lock = HANDLE(msvcrt.get_osfhandle(descriptor)), (descriptor, start, count)
+    handle = HANDLE(msvcrt.get_osfhandle(descriptor))
+    lock = (descriptor, start, count)
     flags = FAIL_IMMEDIATELY if is_shared else FAIL_IMMEDIATELY | EXCLUSIVE
     with _thread_lock:
         if lock in _held_locks or _kernel.LockFileEx(
@@ -117,13 +121,16 @@ def unlock_bytes(descriptor: int, start: int, count: int = 1) -> None:
     with _thread_lock:
         if (descriptor, start, count) in _held_locks:
             _held_locks.remove((descriptor, start, count))
-            _kernel.UnlockFileEx(
-                HANDLE(msvcrt.get_osfhandle(descriptor)), *_lock_range_arguments(start, count)
-            )
+            handle = HANDLE(msvcrt.get_osfhandle(descriptor))
+            _kernel.UnlockFileEx(handle, *_lock_range_arguments(start, count))
 
 
 def is_first_byte_locked(descriptor: int) -> bool:
-    """Find that out by sharing the byte for a moment. So whoever wants it must try repeatedly."""
+    """
+    Return whether another process has locked byte 0.
+
+    The test briefly takes a shared lock, so a process that wants an exclusive lock must retry.
+    """
     with _thread_lock:
         if (descriptor, 0, 1) in _held_locks:
             return False
@@ -162,7 +169,7 @@ _children: dict[int, subprocess.Popen[bytes]] = {}
 
 
 def spawn(arguments: Sequence[str], environment: Mapping[str, str], log: Path) -> int:
-    """Start a process with a hidden console of its own, which the program's Ctrl+C misses."""
+    """Start a process with its own hidden console, which the parent's Ctrl+C does not reach."""
     output = retry_while_locked(_open, log, APPEND, OPEN_ALWAYS)
     try:
         child = subprocess.Popen(  # noqa: S603 - our own server or proxy
@@ -180,19 +187,20 @@ def spawn(arguments: Sequence[str], environment: Mapping[str, str], log: Path) -
 
 
 def has_ended(child: int) -> bool:
-    """Tell whether the process *child* has ended."""
-    if (process := _children.get(child)) and process.poll() is not None:
+    """Return whether the process *child* has ended."""
+    process = _children.get(child)
+    if process and process.poll() is not None:
         _children.pop(child, None)
     return child not in _children
 
 
 def as_orphan(claim: Callable[[], T]) -> T | None:
-    """Return the result of *claim*. No program can wait for a child that it does not know."""
+    """Return ``claim()``. POSIX daemonizes first, but Windows has no way to await all children."""
     return claim()
 
 
 def detach_from_parent() -> None:
-    """Do nothing, because :func:`spawn` has passed on nothing."""
+    """Do nothing, because a process from :func:`spawn` inherits no terminal or sockets."""
 
 
 def terminate_self() -> None:

@@ -1,23 +1,18 @@
 """
-Runs *jobs* (clients' requests to run scripts) while the state machine is older than version 7.
+Runs Lua scripts with optimistic concurrency control, for state machines older than version 7.
 
-The state machine is the code that applies commands to the data. Its version rises when the cluster
-is upgraded.
-
-In newer clusters, a script is run by the server that proposes it for the replicated log. In an
+From version 7 on, a script is run by the server that proposes it for the replicated log. In an
 older cluster, that server may be too old to run scripts.
 
-So in an older cluster, the server that receives a job runs it on its own copy of the data. It then
-submits the writes as a transaction, which takes effect only if the data that the job read is still
-unchanged. If that data has changed, the job has had a *conflict* and runs again.
+So there, the server that receives a script runs it on its own copy of the data. It then submits the
+writes as a transaction, which takes effect only if the script's read set is unchanged. After a
+conflict, the script runs again.
 
-With retries alone, a follower's script might have a conflict every time. So a server that has had a
-conflict writes a *ticket* into the replicated log, as release 0.5.0 does. The tickets form a queue,
-and while it is not empty, only the owner of the first ticket runs scripts. Tickets merely avoid
-wasted work: the transaction's conditions alone ensure correctness.
-
-A *note* is a request that changes nothing, and only passes a text to all servers through the
-replicated log.
+With retries alone, a follower's script might conflict every time. So a server that has had a
+conflict joins a queue of servers, as release 0.5.0 does. It joins and leaves by broadcasts, which
+are requests in the replicated log that change no data. While the queue is not empty, only the
+server at its head runs scripts. The queue merely avoids wasted work: the transaction's conditions
+alone ensure correctness.
 """
 
 from collections import deque
@@ -57,37 +52,34 @@ from multipaxos.runtime.scripting.threads import ScriptThreads
 
 BATCHED_CONFLICTS_MAX = 8
 """
-The number of conflicts after which a job is run alone, and no longer in a batch with other jobs.
+The number of conflicts after which a script is run alone.
 
-A conflict means that data which the batch read was changed before the batch's writes took effect.
-Running the job alone may help, because another job in the batch may have caused the conflicts.
+That may help, because another script in the batch may have caused the conflicts.
 """
 CONFLICTS_MAX = 32
 QUEUE_HEAD_SECONDS_MAX = 0.25
 """
-The longest turn that a server gets when the servers queue up to run scripts one at a time.
+How long a server may stay at the head of the queue.
 
-After this time the server loses its place at the front of the queue, because it may have crashed.
+After this time it is removed, because it may have crashed.
 """
 
 _QUEUE_TOPIC = "multipaxos:turn"
-_JOIN_QUEUE, _LEAVE_QUEUE = (
-    broadcast_request(_QUEUE_TOPIC, "*"),
-    broadcast_request(_QUEUE_TOPIC, ""),
-)
+_JOIN_QUEUE = broadcast_request(_QUEUE_TOPIC, "*")
+_LEAVE_QUEUE = broadcast_request(_QUEUE_TOPIC, "")
 _REFRESH_CLOCK = broadcast_request("multipaxos:time", "")
 
 
 @dataclass(slots=True, eq=False)
 class _QueuedScript:
-    """A job that waits to run, and what has happened in its earlier attempts."""
+    """A script that waits to run, and what has happened in its earlier attempts."""
 
     pending: PendingScript
     conflicts: int = 0
-    """How often the job's writes were refused because data that the job had read had changed."""
+    """How often the script's writes were refused because its read set had changed."""
     has_fresh_clock: bool = False
     """
-    Whether we have refreshed the replicated log's clock since the job arrived.
+    Whether we have refreshed the replicated log's clock since the script arrived.
 
     Scripts take the current time from that clock, which advances only when something is written to
     the log. A script that reads a key's TTL needs a recent time, so a dummy write is made for it.
@@ -95,7 +87,7 @@ class _QueuedScript:
 
 
 class OptimisticScripts:
-    """Runs the waiting jobs as one batch, and submits their writes as one transaction."""
+    """Runs the waiting scripts as one batch, and submits their writes as one transaction."""
 
     def __init__(
         self, server: Node, threads: ScriptThreads, answer: Callable[[PendingScript, Outcome], None]
@@ -103,36 +95,35 @@ class OptimisticScripts:
         """
         Prepare to run scripts for *server*.
 
-        *answer* is called with each finished job and its outcome. If the job has run, the outcome
-        contains the script's ``Report``, encoded as strings.
+        *answer* is called with each finished script and its outcome. If the script has run, the
+        outcome contains its ``ScriptResult``, encoded as strings.
         """
-        self._server, self._threads, self._answer = server, threads, answer
+        self._server = server
+        self._threads = threads
+        self._answer = answer
         self._write_client = InternalClient("script", server.requests, server.reactor)
         self._queue_client = InternalClient("script", server.requests, server.reactor)
         self._waiting: deque[_QueuedScript] = deque()
-        """The jobs that wait to run, in order."""
         self._server_queue: list[str] = []
         """
-        The servers that are queuing for a turn to run scripts. It is the first one's turn now.
+        The servers that want to run scripts. Only the first may do so now.
 
         Each server is listed by the client id that it used for its request to join the queue.
         """
         self._is_busy = False
-        """Whether a batch of jobs, or a request to join or leave the queue, is in progress."""
+        """Whether a batch of scripts, or a request to join or leave the queue, is in progress."""
         self._must_join_queue = False
         """
-        Whether this server must queue for a turn before it runs its next batch of scripts.
+        Whether this server must join the queue before it runs its next batch of scripts.
 
         It is set when a batch fails because another write has changed data that the batch read.
         """
-        self._advance_timer, self._poll_timer, self._queue_head_timer = (
-            Timeout(),
-            Timeout(),
-            Timeout(),
-        )
+        self._advance_timer = Timeout()
+        self._poll_timer = Timeout()
+        self._queue_head_timer = Timeout()
 
     def add(self, pending: PendingScript) -> None:
-        """Queue *pending*. It is batched with others that arrive in the same turn of the event loop."""
+        """Queue *pending*. Scripts that arrive in one event loop iteration form a batch."""
         self._waiting.append(_QueuedScript(pending))
         self._advance_timer.set(self._server.reactor, 0, self._advance)
 
@@ -154,9 +145,9 @@ class OptimisticScripts:
 
     def _update_server_queue(self, owner: str, *, is_joining: bool) -> None:
         old_head = self._server_queue[:1]
-        self._server_queue = [
-            client_id for client_id in self._server_queue if client_id != owner
-        ] + [owner] * is_joining
+        self._server_queue = [client_id for client_id in self._server_queue if client_id != owner]
+        if is_joining:
+            self._server_queue.append(owner)
         if self._server_queue and (self._server_queue[:1] != old_head or old_head == [owner]):
             drop = partial(self._update_server_queue, self._server_queue[0], is_joining=False)
             self._queue_head_timer.set(self._server.reactor, QUEUE_HEAD_SECONDS_MAX, drop)
@@ -177,7 +168,8 @@ class OptimisticScripts:
             and local_id not in self._server_queue
             and (self._server_queue or self._must_join_queue)
         ):
-            self._is_busy, self._must_join_queue = True, False
+            self._is_busy = True
+            self._must_join_queue = False
             self._queue_client.submit(_JOIN_QUEUE, self._on_queue_updated)
         elif self._waiting:
             self._run_batch()
@@ -195,17 +187,17 @@ class OptimisticScripts:
         replica = self._server.replica
         count = 1 if self._waiting[0].conflicts >= BATCHED_CONFLICTS_MAX else BATCH_STEPS_MAX
         scripts = [self._waiting.popleft() for _ in range(min(count, len(self._waiting)))]
-        # Update the current time in *replica*, the object that runs Paxos for this server. That
-        # time was last set when the object handled an event, which may have been long ago.
+        # The replica's time was last set when it handled an event, which may have been long ago.
         replica.now = self._server.driver.clock.seconds()
-        machine = cast(
-            "KeyedMachine", unwrap_machine(replica.machine).at(replica.time_to_read_at())
-        )
+        machine_now = unwrap_machine(replica.machine).at(replica.time_to_read_at())
+        machine = cast("KeyedMachine", machine_now)
         executions = [
             ScriptExecution(script.pending.request, script.pending.sources) for script in scripts
         ]
-        batch = ScriptBatch(executions, machine, replica.snapshot.tally(), _state_after)
-        self._is_busy, self._must_join_queue = True, False
+        sized_state = replica.snapshot.tally()
+        batch = ScriptBatch(executions, machine, sized_state, _state_after)
+        self._is_busy = True
+        self._must_join_queue = False
         self._threads.run(batch)
         self._waiting.extendleft(reversed(scripts[len(batch.started) :]))
         self._propose(dict(zip(scripts, batch.started, strict=False)))
@@ -216,7 +208,7 @@ class OptimisticScripts:
                 self._server.reactor, POLL_SECONDS, partial(self._propose, executions)
             )
             return
-        workspaces = [
+        keyspaces = [
             execution.workspace
             for execution in executions.values()
             if execution.stop_reason is None
@@ -230,8 +222,8 @@ class OptimisticScripts:
                 _REFRESH_CLOCK, partial(self._on_clock_refreshed, list(executions), awaiting_clock)
             )
             return
-        conditions = _read_set_conditions(workspaces)
-        writes = [write for workspace in workspaces for write in workspace.writes]
+        conditions = _read_set_conditions(keyspaces)
+        writes = [write for keyspace in keyspaces for write in keyspace.writes]
         transaction = pack_conditional(conditions or (), writes)
         if conditions is None or not fits_message(transaction, DATA_BYTES_MAX):
             self._on_decided(executions, Refused(reason=AbortReason.DATA.refusal))
@@ -239,41 +231,39 @@ class OptimisticScripts:
         self._write_client.submit(transaction, partial(self._on_decided, executions))
         if self._queue_client.client_id in self._server_queue:
             # End our turn to run scripts, but rejoin the queue at the back if other servers are
-            # waiting. Also rejoin if one of these jobs has failed before: writes that were
+            # waiting. Also rejoin if one of these scripts has failed before: writes that were
             # submitted before our turn began may make this attempt fail too.
             rejoins_queue = self._server_queue[1:] or any(script.conflicts for script in executions)
-            self._queue_client.submit(
-                _JOIN_QUEUE if rejoins_queue else _LEAVE_QUEUE, lambda _: None
-            )
+            request = _JOIN_QUEUE if rejoins_queue else _LEAVE_QUEUE
+            self._queue_client.submit(request, lambda _: None)
 
     def _on_clock_refreshed(
         self, to_retry: list[_QueuedScript], awaiting_clock: list[_QueuedScript], outcome: Outcome
     ) -> None:
-        for script in awaiting_clock:
-            script.has_fresh_clock |= isinstance(outcome, Chosen)
-        for script in () if isinstance(outcome, Chosen) else to_retry:
-            script.pending.finish(outcome)
+        if isinstance(outcome, Chosen):
+            for script in awaiting_clock:
+                script.has_fresh_clock = True
+        else:
+            for script in to_retry:
+                script.pending.finish(outcome)
         self._resume(to_retry)
 
     def _on_decided(
         self, executions: dict[_QueuedScript, ScriptExecution], outcome: Outcome
     ) -> None:
         result = outcome.result if isinstance(outcome, Chosen) else outcome
+        is_committed = isinstance(result, tuple) or result == RESULT_TOO_LARGE
         for script, execution in executions.items():
-            if isinstance(outcome, Chosen) and (
-                isinstance(result, tuple) or result == RESULT_TOO_LARGE
-            ):
-                self._answer(
-                    script.pending,
-                    Chosen(link=outcome.link, result=execution.result().to_strings()),
-                )
-            elif result is None:
-                self._must_join_queue, script.conflicts = True, script.conflicts + 1
+            if isinstance(outcome, Chosen) and is_committed:
+                script_result = execution.result().to_strings()
+                self._answer(script.pending, Chosen(link=outcome.link, result=script_result))
+            elif result is None:  # A condition of the transaction has failed.
+                self._must_join_queue = True
+                script.conflicts += 1
                 if script.conflicts >= CONFLICTS_MAX:
                     script.pending.finish(Refused(reason=AbortReason.CONTESTED.refusal))
             elif len(executions) > 1 and not PendingScript.may_have_run(outcome):
-                # The whole batch was refused, possibly because of one job. Retry the jobs one by
-                # one.
+                # The batch was refused, possibly because of one script. Retry them one by one.
                 script.conflicts = max(script.conflicts, BATCHED_CONFLICTS_MAX)
             else:
                 self._answer(script.pending, outcome)
@@ -281,33 +271,30 @@ class OptimisticScripts:
 
 
 def _state_after(execution: ScriptExecution) -> SizedState:
-    workspace = execution.workspace
-    return (
-        workspace.before
-        if execution.stop_reason
-        else sized_state_after(workspace.machine, workspace.before, workspace)
-    )
+    keyspace = execution.workspace
+    if execution.stop_reason:
+        return keyspace.before
+    return sized_state_after(keyspace.machine, keyspace.before, keyspace)
 
 
-def _read_set_conditions(workspaces: Sequence[ScriptKeyspace]) -> list[Command] | None:
+def _read_set_conditions(keyspaces: Sequence[ScriptKeyspace]) -> list[Command] | None:
     """
     Return conditions that check that the data which the scripts have read is still unchanged.
 
-    *workspaces* records what the scripts read and wrote, in the order in which they ran. Returns
+    *keyspaces* record what the scripts read and wrote, in the order in which they ran. Returns
     None if they read too much data to check.
     """
-    if not workspaces:
+    if not keyspaces:
         return []
-    first, machine = workspaces[0], workspaces[0].machine
-    used_keys = sorted({*chain.from_iterable(workspace.keys_used() for workspace in workspaces)})
+    first = keyspaces[0]
+    machine = first.machine
+    used_keys = sorted({*chain.from_iterable(keyspace.keys_used() for keyspace in keyspaces)})
     if supports_fingerprints(machine):
-        reads = sorted(
-            {*chain.from_iterable(workspace.predicate_reads for workspace in workspaces)}
-        )
-        results = {
-            read: first.read_original_state(read)
-            for read in reads + [("FINGERPRINT", *used_keys)] * bool(used_keys)
-        }
+        reads = sorted({*chain.from_iterable(keyspace.predicate_reads for keyspace in keyspaces)})
+        if used_keys:
+            # This internal command returns a hash of the keys' contents.
+            reads.append(("FINGERPRINT", *used_keys))
+        results = {read: first.read_original_state(read) for read in reads}
         if Failure in map(type, results.values()):
             return None
         conditions = [expect(read, result) for read, result in results.items()]
@@ -317,7 +304,7 @@ def _read_set_conditions(workspaces: Sequence[ScriptKeyspace]) -> list[Command] 
             expect_value(key, value_at_time(first.time, entries.get(key))) for key in used_keys
         ]
     if has_cost_limit(machine) and any(
-        workspace.reads_time and workspace.sets_expiry for workspace in workspaces
+        keyspace.reads_time and keyspace.sets_expiry for keyspace in keyspaces
     ):
         # Apply the writes with the time at which the script ran. Otherwise a time to live that a
         # script reads and writes back would count from a later time, and so grow with each call.

@@ -1,8 +1,8 @@
 """
 Runs the Lua scripts whose writes this server will propose for the replicated log.
 
-A *task* is what a client has sent: one script, or a transaction that contains scripts. A *run* is
-one execution of a task. See also :mod:`multipaxos.chain.evaluation`.
+A script request holds one script, or a transaction that contains scripts. An execution's
+``workspace`` records its reads and writes. See also :mod:`multipaxos.chain.evaluation`.
 
 A script runs on the state that the next link will be applied to, and sees that link's timestamp as
 the current time. The script's writes and reply are called its *effects*. The link holds these
@@ -11,20 +11,20 @@ effects, not the script.
 While a slow script runs, the server goes on serving reads and other servers. Later writes to the
 script's keys must wait.
 
-Short writes to other keys do not wait, because clients could otherwise not renew their locks during
-a long script. Such a write *passes* the script: it goes into an earlier link.
+Small writes to other keys do not wait, because clients could otherwise not renew their locks during
+a slow script. Such a write overtakes the script: it goes into an earlier link.
 
-The requests that wait are *held*. They give up their share of each limit on the requests under way,
-at this server, at its peers and at proxies, because the others could not pass otherwise.
+Blocked requests ("held", in the protocol's hooks) do not count against the limits on requests in
+flight, at this server, at its peers and at proxies. Otherwise no write could overtake them.
 
-Passing does not break linearizability, because a slow script is checked when it ends. Its effects
-are proposed only if it would do the same on the newer state. That requires two things:
+Overtaking does not break linearizability, because a slow script is validated when it ends. Its
+effects are proposed only if it would do the same on the newer state. That requires two things:
 
 - None of the keys that the script has used has changed or expired.
 - The script has read nothing that depends on the clock or on the whole keyspace.
 
 If the check fails, the effects are dropped, and the script runs again. So letting the wrong write
-pass can delay a script, but cannot make its result wrong.
+overtake can delay a script, but cannot make its result wrong.
 """
 
 from collections.abc import Callable, Sequence
@@ -65,11 +65,7 @@ from multipaxos.thresholds import INLINE_SECONDS_MAX, SMALL_REQUEST_CHARACTERS
 POLL_SECONDS = 0.005
 """The interval at which the server checks whether a slow script has ended."""
 PAUSE_ITERATIONS = 2
-"""
-The length of the pause after scripts have held up the event loop, in turns of that loop.
-
-No script starts during the pause.
-"""
+"""The number of event loop iterations in which no script starts, after scripts have blocked it."""
 ATTEMPTS_MAX = 4
 """
 The maximum number of times that a server runs one slow script, however often the master changes.
@@ -81,7 +77,7 @@ This server holds back all writes during the last run, so only a log entry from 
 change the data then.
 """
 TRACKED_SCRIPTS_MAX = 256
-"""For how many slow scripts a server remembers its runs."""
+"""The maximum number of slow scripts whose attempts a server keeps count of."""
 
 
 @dataclass(slots=True, eq=False)
@@ -96,7 +92,7 @@ class SlowScript:
     began_at: float
     """When this run began, by the server's clock."""
     deadline: float
-    """When this server gives up on the script, in whichever run."""
+    """When this server gives up on the script. All attempts share this deadline."""
     attempts: int
     """How many times the script has been run, including this run."""
     earlier_keys: set[str] | None
@@ -114,7 +110,7 @@ class SlowScript:
     blocked: set[RequestID] = field(default_factory=set)
     """The ids of the requests that must wait for this script."""
     newly_blocked: list[RequestID] = field(default_factory=list)
-    """Those of which the protocol has not been told yet, oldest first."""
+    """The blocked requests that have not been reported to the protocol yet, oldest first."""
 
     def block(self, request_id: RequestID) -> None:
         """Make a request wait for this script."""
@@ -123,7 +119,7 @@ class SlowScript:
             self.newly_blocked.append(request_id)
 
     def has_used(self, key: str) -> bool:
-        """Tell whether this run or an earlier one has used the key *key*."""
+        """Return whether this attempt or an earlier attempt has used *key*."""
         return self.execution.workspace.has_read(key) or key in (self.earlier_keys or ())
 
 
@@ -135,8 +131,9 @@ class ScriptRunner:
     """
 
     def __init__(self, server: Node, cache: SourceCache, threads: ScriptThreads) -> None:
-        """Run scripts for *server* in *threads*, and take their sources from *cache*."""
-        self._server, self._cache, self._threads = server, cache, threads
+        self._server = server
+        self._cache = cache
+        self._threads = threads
         self.on_ignored_error: Callable[[Rights, str], None] = lambda _rights, _error: None
         """
         Called if a script has used an unknown command, and has ignored the resulting error.
@@ -145,7 +142,7 @@ class ScriptRunner:
         """
         self._slow_script: SlowScript | None = None
         self._attempts: dict[RequestID, tuple[int, float]] = {}
-        """The runs and the deadline of recent slow scripts, which return if it leads again."""
+        """The attempt count and deadline of recent slow scripts, kept across changes of master."""
         self._poll_timer = Timeout()
         self._waited_seconds = 0.0
         """
@@ -155,7 +152,7 @@ class ScriptRunner:
         """
         self._pause_iterations = 0
         """
-        The number of turns of the event loop that must pass before another script may start.
+        The number of event loop iterations that must pass before another script may start.
 
         This pause lets the server attend to its clients, to other servers and to ordinary writes.
         """
@@ -165,7 +162,7 @@ class ScriptRunner:
         self._poll_timer.cancel()
         self._drop_slow_script()
 
-    # -- what the protocol asks --------------------------------------------------------------------
+    # -- called by the protocol --------------------------------------------------------------------
 
     @property
     def is_busy(self) -> bool:
@@ -173,17 +170,18 @@ class ScriptRunner:
         return self._slow_script is not None
 
     def prepare(self, request: Command) -> None:
-        """Parse *request*, which holds a long script, in advance. The request caches the result."""
+        """Parse the large script *request* in advance. The request caches the result."""
         decode_script_request(request)
 
     def is_held(self, update: Update) -> bool:
         """
-        Tell whether *update* must wait before it is proposed.
+        Return whether *update* must wait before it is proposed.
 
         Any update may have to wait for a slow script. In addition, after scripts have held up the
         event loop, further scripts must wait for a moment.
         """
-        slow, request_id = self._slow_script, update.request_id
+        slow = self._slow_script
+        request_id = update.request_id
         if slow is not None and (slow.has_ended or request_id == slow.update.request_id):
             return not (slow.has_ended and request_id == slow.update.request_id)
         if slow is not None and (
@@ -194,7 +192,7 @@ class ScriptRunner:
         return self._pause_iterations > 0 and update.command[0] == SCRIPT
 
     def note_held(self, request_ids: Sequence[RequestID]) -> None:
-        """Have the server free the budgets that these requests use, once this event is over."""
+        """Exempt these blocked requests from the in-flight limits, after the current event."""
         self._server.reactor.callLater(
             0, partial(self._server.requests.mark_blocked_by_script, request_ids)
         )
@@ -211,19 +209,21 @@ class ScriptRunner:
         timestamp, which the scripts see as the current time. *is_unwritten* tells whether the keys
         of a WATCH are unchanged.
         """
-        scripts, slow = [*filterfalse(self.is_held, requests)], self._slow_script
+        scripts = [*filterfalse(self.is_held, requests)]
+        slow = self._slow_script
         if not scripts:
             return []
         script_requests = _truncate_at_next_watch(
             [decode_script_request(script.command) for script in scripts]
         )
-        if (watch := script_requests[0].watch()) and not is_unwritten(*watch):
+        watch = script_requests[0].watch()
+        if watch and not is_unwritten(*watch):
             return [effects_without_writes(scripts[0], ScriptResult(None, []))]
         if slow is None or not slow.has_ended:
-            if self._attempts and (
-                exhausted := next(filter(self._is_out_of_attempts, scripts), None)
-            ):
-                return [effects_without_writes(exhausted, AbortReason.INTERRUPTED.to_result())]
+            if self._attempts:
+                exhausted = next(filter(self._is_out_of_attempts, scripts), None)
+                if exhausted:
+                    return [effects_without_writes(exhausted, AbortReason.INTERRUPTED.to_result())]
             return self._run_batch(scripts, script_requests, before, time, previous_attempt=None)
         if evaluated := self._finish_slow_script(slow, before, time):
             return [evaluated]
@@ -250,20 +250,21 @@ class ScriptRunner:
         previous_attempt: SlowScript | None,
     ) -> list[EvaluatedRequest]:
         """
-        Run *script_requests* in order, and return the writes and replies of those that end quickly.
+        Run *script_requests* in order, and return the effects of those that end quickly.
 
-        *scripts* are the requests that the tasks were parsed from. The server waits only briefly.
-        If a script is still running after that, and ``_slow_script`` is None, it is kept in ``_slow_script``.
+        *scripts* are the updates that they were parsed from. A script that does not end quickly
+        becomes ``_slow_script``, unless there is already a slow script.
 
-        *previous_attempt* is normally None. If the first script is being run again because its data has
-        changed, *previous_attempt* is that script's previous run.
+        *previous_attempt* is None, unless the first script runs again because its data has changed.
         """
-        server, sized_state = self._server, before.tally()
-        machine, began_at = server.replica.machine, server.driver.clock.seconds()
+        server = self._server
+        sized_state = before.tally()
+        machine = server.replica.machine
+        began_at = server.driver.clock.seconds()
         admission = server.requests.admission
         effects_builder = EffectsBuilder(
             machine,
-            quota_mib=quota_mib_of(before.charter),
+            quota_mib=quota_mib_of(before.charter),  # The charter is the cluster's configuration.
             memory_limit=admission.headroom.limit(sized_state.bytes),
             protected_bytes=admission.protected_bytes(),
         )
@@ -283,7 +284,11 @@ class ScriptRunner:
             slow = self._slow_script
             if slow is None and not execution.is_done:
                 attempts, deadline = self._count_attempt(script.request_id, began_at)
-                blocked_keys = _keys_to_block(previous_attempt) if previous_attempt else set[str]()
+                blocked_keys: set[str] | None = set()
+                if previous_attempt:
+                    blocked_keys = _keys_to_block(previous_attempt)
+                if attempts >= ATTEMPTS_MAX:
+                    blocked_keys = None  # The last attempt blocks all writes.
                 self._slow_script = SlowScript(
                     script,
                     execution,
@@ -291,7 +296,7 @@ class ScriptRunner:
                     began_at,
                     deadline,
                     attempts,
-                    blocked_keys if attempts < ATTEMPTS_MAX else None,
+                    blocked_keys,
                 )
                 self._slow_script.newly_blocked.append(script.request_id)
             elif slow is None or (
@@ -307,7 +312,8 @@ class ScriptRunner:
                 slow.block(script.request_id)
                 break
         if self._waited_seconds > INLINE_SECONDS_MAX / 2 or self._threads.are_busy():
-            self._waited_seconds, self._pause_iterations = 0.0, PAUSE_ITERATIONS
+            self._waited_seconds = 0.0
+            self._pause_iterations = PAUSE_ITERATIONS
         if self._slow_script or self._pause_iterations:
             self._poll_timer.set(server.reactor, 0, self._poll_slow_script)
         return evaluated
@@ -315,10 +321,11 @@ class ScriptRunner:
     # -- slow scripts ------------------------------------------------------------------------------
 
     def _count_attempt(self, request_id: RequestID, now: float) -> tuple[int, float]:
-        """Count another slow run of a script; return their number, and the script's deadline."""
+        """Count another attempt of a slow script; return the count and the script's deadline."""
         attempts, deadline = self._attempts.pop(request_id, (0, now + WAIT_SECONDS_MAX))
         if len(self._attempts) >= TRACKED_SCRIPTS_MAX:
-            del self._attempts[next(iter(self._attempts))]
+            oldest_id = next(iter(self._attempts))
+            del self._attempts[oldest_id]
         return self._attempts.setdefault(request_id, (attempts + 1, deadline))
 
     def _is_out_of_attempts(self, script: Update) -> bool:
@@ -326,28 +333,31 @@ class ScriptRunner:
         return attempts >= ATTEMPTS_MAX
 
     def _may_overtake(self, slow: SlowScript, update: Update) -> bool:
-        """Tell whether *update* may be proposed while the script *slow* is still running."""
-        workspace, command = slow.execution.workspace, update.command
+        """Return whether *update* may be proposed while the script *slow* is still running."""
+        workspace = slow.execution.workspace
+        command = update.command
         # A write that is proposed ahead of the script advances the log's clock. A key that the
         # script has read may then expire, which forces the script to run again.
         #
         # During the first run we take that risk, so that clients can renew their locks. During
         # later runs, writes must wait as soon as such a key is due to expire. Otherwise the script
         # might never succeed.
-        seconds = self._server.driver.clock.seconds() - slow.began_at if slow.attempts > 1 else 0
-        time = workspace.time + int(seconds * SECOND)
+        time = workspace.time
+        if slow.attempts > 1:
+            elapsed_seconds = self._server.driver.clock.seconds() - slow.began_at
+            time += int(elapsed_seconds * SECOND)
         if slow.earlier_keys is None or not workspace.is_valid_at(time):
             return False
         if self._server.replica.machine.is_read(command):
             return True
         if update.characters > SMALL_REQUEST_CHARACTERS or command[0] == MULTIPAXOS:
-            return False  # A long write or a change of the cluster's configuration must wait.
+            return False  # A large write or a change of the cluster's configuration must wait.
         if command[0] == SCRIPT:
             return not any(map(slow.has_used, decode_script_request(command).keys()))
         return self._avoids_script_keys(slow, [command])
 
     def _avoids_script_keys(self, slow: SlowScript, writes: Sequence[Command]) -> bool:
-        """Tell whether *writes* leave alone all keys that the script *slow* has used so far."""
+        """Return whether *writes* leave alone all keys that the script *slow* has used so far."""
         keys = self._server.replica.machine.keys_of_all(writes)
         return keys is not None and not any(map(slow.has_used, keys))
 
@@ -360,7 +370,8 @@ class ScriptRunner:
         *before* is the state that this entry will be applied to. Return None if the script must
         run again, because the data that it has read has changed.
         """
-        execution, workspace = slow.execution, slow.execution.workspace
+        execution = slow.execution
+        workspace = slow.execution.workspace
         # Give the script's link the timestamp that the script has seen. But timestamps never go
         # back, so if the previous link has a later one, use that.
         time = min(time, max(workspace.time, before.time))
@@ -374,10 +385,11 @@ class ScriptRunner:
             return effects_without_writes(slow.update, execution.stop_reason.to_result())
         self._record_completion(execution)
         effects, result, application = slow.effects_builder.effects[execution]
-        is_current = before.tally() is workspace.before and time == workspace.time
-        return EvaluatedRequest(
-            slow.update, effects, result, application if is_current else None, time
-        )
+        sized_state = before.tally()
+        is_current = sized_state is workspace.before and time == workspace.time
+        # The precomputed result of applying the effects holds only for the same state and time.
+        valid_application = application if is_current else None
+        return EvaluatedRequest(slow.update, effects, result, valid_application, time)
 
     def _poll_slow_script(self) -> None:
         """
@@ -385,7 +397,9 @@ class ScriptRunner:
 
         Then propose the queued requests that no longer have to wait.
         """
-        replica, driver, slow = self._server.replica, self._server.driver, self._slow_script
+        replica = self._server.replica
+        driver = self._server.driver
+        slow = self._slow_script
         if driver.halted:
             return
         # Ask may_propose() even if another server is the master (the leader): if that master has
@@ -416,13 +430,14 @@ class ScriptRunner:
 
     def _report_blocked(self, slow: SlowScript) -> None:
         """
-        Tell the protocol of the requests that have begun to wait, including the script's own.
+        Report the newly blocked requests to the protocol, including the script's own request.
 
-        A request that several clients may share is replaced by one that fails. Its commands then
-        come again one by one, so that only those on the script's keys wait. Its id keeps any other
-        copy of the request from being applied as well.
+        A request that may combine several clients' commands is replaced by a placeholder that
+        fails. The commands are then resubmitted one by one, so that only commands on the script's
+        keys wait. The placeholder keeps the request's id, so no duplicate can be applied as well.
         """
-        replica, waiting = self._server.replica, []
+        replica = self._server.replica
+        waiting = []
         for update in filter(None, map(replica.queue.get, slow.newly_blocked)):
             if update.request_id in slow.blocked and _may_be_coalesced(update):
                 replica.queue[update.request_id] = replace(update, command=PLACEHOLDER_COMMAND)
@@ -440,14 +455,13 @@ class ScriptRunner:
 
 
 def _may_be_coalesced(update: Update) -> bool:
-    """Tell whether a server or a proxy may have formed *update* from many clients' commands."""
+    """Return whether a server or a proxy may have formed *update* from many clients' commands."""
     if update.characters > SMALL_REQUEST_CHARACTERS:
         return False
     if update.command[0] == SCRIPT:
         return decode_script_request(update.command).is_coalesced
-    return update.command[0] == PIPELINE and update.client.startswith(
-        (COALESCED_ID_PREFIX, PROXY_CLIENT_PREFIX)
-    )
+    coalescing_prefixes = (COALESCED_ID_PREFIX, PROXY_CLIENT_PREFIX)
+    return update.command[0] == PIPELINE and update.client.startswith(coalescing_prefixes)
 
 
 def _keys_to_block(outdated: SlowScript) -> set[str] | None:
@@ -460,12 +474,10 @@ def _keys_to_block(outdated: SlowScript) -> set[str] | None:
 
 def _truncate_at_next_watch(script_requests: Sequence[ScriptRequest]) -> list[ScriptRequest]:
     """
-    Return *script_requests*, cut off before the first task that has a WATCH, not counting ``tasks[0]``.
+    Return the first request, and the following requests up to the next that has a WATCH.
 
-    Watched keys are checked only against earlier log entries, so a task with a WATCH must come
-    first in its entry.
+    Watched keys are checked only against earlier links, so a request with a WATCH must come first
+    in its link.
     """
-    return [
-        script_requests[0],
-        *takewhile(lambda script_request: script_request.watch() is None, script_requests[1:]),
-    ]
+    without_watch = takewhile(lambda request: request.watch() is None, script_requests[1:])
+    return [script_requests[0], *without_watch]

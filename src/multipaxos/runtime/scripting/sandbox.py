@@ -47,7 +47,7 @@ ARRAY_CHUNK_ITEMS = 1000
 """
 The maximum number of an array's strings that are copied to Lua at once.
 
-A longer array stays in Python, or is passed in parts of this length: see ``arrays.lua``.
+A longer array stays in Python, or is passed in chunks of this length: see ``arrays.lua``.
 """
 ITEM_BYTES = 64
 """The estimated bytes of memory that an item of an array takes, apart from its characters."""
@@ -71,7 +71,6 @@ class StoppedError(Exception):
     """Stops a script for a *reason*. The script cannot catch this."""
 
     def __init__(self, reason: AbortReason) -> None:
-        """Store the *reason* why the script must stop."""
         self.reason = reason
 
 
@@ -97,7 +96,7 @@ class SandboxHost(Protocol):
 
     def must_stop(self) -> bool:
         """
-        Tell whether the script must stop.
+        Return whether the script must stop.
 
         The sandbox asks after each call into Python, and at least once a second.
         """
@@ -113,7 +112,7 @@ class Sandbox:
         """
         The name and arguments of the script's next Redis command, if it has very many arguments.
 
-        Lua then sends them to Python in several parts, which are collected here.
+        Lua then sends them to Python in several chunks, which are collected here.
         """
         self._compiled: dict[str, Any] = {}
         """The compiled scripts, by the SHA-1 of their sources."""
@@ -131,13 +130,14 @@ class Sandbox:
         )
         self._null = lua.eval(b"newproxy()")
         self._collect_garbage = lua.eval(b"collectgarbage")
+        # The keys are the names by which our Lua files call these functions.
         functions: dict[bytes, Callable[..., object]] = {
             b"call": self._redis_call,
             b"gather": lambda *arguments: self._buffered_arguments.extend(arguments),
-            b"lift": lambda: None,
+            b"lift": lambda: None,  # Only lifts the memory limit, as every wrapped function does.
             b"lacks_memory": partial(host.stop, AbortReason.MEMORY),
             b"exceeds_data": partial(host.stop, AbortReason.DATA),
-            b"fault_of": lambda dump: (
+            b"fault_of": lambda dump: (  # Returns the error for unsafe bytecode.
                 None if bytecode.is_safe(dump) else bytecode.UNSAFE_FUNCTION_ERROR
             ),
             b"get_item": lambda array, index: bytes_of(array.items[int(index)]),
@@ -162,7 +162,8 @@ class Sandbox:
             b"version_number": int.from_bytes(map(int, REDIS_VERSION.split("."))),
         }
         chunks = {name: lua.compile(code, name=f"={name}") for name, code in _LUA_SOURCES.items()}
-        host_table, encode_reply = lua.table_from(exports), chunks["replies"]()
+        host_table = lua.table_from(exports)
+        encode_reply = chunks["replies"]()
         limits = chunks["limits"](host_table, chunks["patterns"]())
         module_loaders = lua.table_from({name.encode(): chunk for name, chunk in chunks.items()})
         self._compile, self._run = chunks["sandbox"](
@@ -174,9 +175,11 @@ class Sandbox:
         if digest in self._compiled:
             return None
         if self._compiled_bytes > COMPILED_BYTES_MAX:
-            self._compiled, self._compiled_bytes = {}, 0
+            self._compiled = {}
+            self._compiled_bytes = 0
         # A first line that begins with "#!" becomes a comment, which keeps the line numbers.
-        source = b"--" + source if source.startswith(b"#!") else source
+        if source.startswith(b"#!"):
+            source = b"--" + source
         script, error = self._call_lua(self._compile, source) or (None, None)
         if script is None:
             message = (error or b"").decode(errors="backslashreplace")
@@ -191,16 +194,19 @@ class Sandbox:
         """
         Run the script whose SHA-1 is *digest*, and return its encoded reply.
 
-        *resp_version* is the RESP version of the reply. :meth:`compile` must have been called for the
-        script just before.
+        *resp_version* is the RESP version of the reply. :meth:`compile` must have been called for
+        the script just before.
         """
-        script, to_list, self._buffered_arguments = self._compiled[digest], self._to_lua_list, []
-        has_many_arguments, self._array_bytes = len(arguments) > ARRAY_CHUNK_ITEMS, 0
-        argv = (
-            (_Array(arguments), len(arguments))
-            if has_many_arguments
-            else (to_list(arguments), None)
-        )
+        script = self._compiled[digest]
+        to_list = self._to_lua_list
+        self._buffered_arguments = []
+        has_many_arguments = len(arguments) > ARRAY_CHUNK_ITEMS
+        self._array_bytes = 0
+        argv: tuple[object, int | None]
+        if has_many_arguments:
+            argv = (_Array(arguments), len(arguments))
+        else:
+            argv = (to_list(arguments), None)
         reply = self._call_lua(
             self._run, digest.encode(), script, to_list(keys), *argv, resp_version
         )
@@ -259,11 +265,12 @@ class Sandbox:
         """
         Run the command that a script has passed to ``redis.call``.
 
-        *resp_version* is the RESP version that the script uses. The returned tuple holds the command's
-        result; ``sandbox.lua`` passes the tuple's items to its function ``as_reply``.
+        *resp_version* is the RESP version that the script uses. The returned tuple holds the
+        command's result; ``sandbox.lua`` passes the tuple's items to its function ``as_reply``.
         """
         if self._buffered_arguments:
-            arguments, self._buffered_arguments = arguments or tuple(self._buffered_arguments), []
+            arguments = arguments or tuple(self._buffered_arguments)
+            self._buffered_arguments = []
         command = [*arguments]
         if not _ONLY_BYTES.issuperset(map(type, command)):
             command = [
@@ -274,15 +281,16 @@ class Sandbox:
         if type(result) is int:
             return float(result), False
         is_resp2 = resp_version < resp.RESP3
-        shape = PLAIN if is_resp2 and shape is not STATUS else shape
+        if is_resp2 and shape is not STATUS:
+            shape = PLAIN
         if shape is PLAIN and type(result) is tuple and _is_large_string_array(result):
             # Lua's limit on memory does not cover arrays that stay in Python. So their size is
             # counted here, and once it is too large, further arrays are copied to Lua.
             self._array_bytes += result_characters(result) + ITEM_BYTES * len(result)
-            return _Array(result), False, len(result), self._array_bytes > 2 * DATA_BYTES_MAX
-        return self._to_lua_value(result, shape, null=False if is_resp2 else None), type(
-            result
-        ) is Failure
+            must_copy = self._array_bytes > 2 * DATA_BYTES_MAX
+            return _Array(result), False, len(result), must_copy
+        null = False if is_resp2 else None
+        return self._to_lua_value(result, shape, null=null), type(result) is Failure
 
     def _get_chunk(self, array: _Array, begin: int) -> Any:
         chunk = array.items[int(begin) : int(begin) + ARRAY_CHUNK_ITEMS]
@@ -309,7 +317,8 @@ class Sandbox:
                 )
 
     def _to_lua_table(self, items: list[Any], shape: ReplyShape) -> Any:
-        table, pairs = self._lua.table_from, zip(items[::2], items[1::2], strict=False)
+        table = self._lua.table_from
+        pairs = zip(items[::2], items[1::2], strict=False)
         match shape.type:
             case ReplyType.MAP:
                 return table({b"map": self._to_lua_map(pairs)})
@@ -321,9 +330,9 @@ class Sandbox:
                 return self._to_lua_list(items)
 
     def _to_lua_list(self, items: Sequence[Any]) -> Any:
-        return self._lua.table_from(
-            items if len(items) <= UNINTERRUPTED_ITEMS_MAX else self._iterate_interruptibly(items)
-        )
+        if len(items) <= UNINTERRUPTED_ITEMS_MAX:
+            return self._lua.table_from(items)
+        return self._lua.table_from(self._iterate_interruptibly(items))
 
     def _to_lua_map(self, pairs: Iterable[tuple[Any, Any]]) -> Any:
         table = self._lua.table()
@@ -341,7 +350,7 @@ class Sandbox:
         """
         for item in items:
             if self._host.must_stop():
-                # The host already knows why the script must stop, so it will ignore Stop.TIME.
+                # The host already knows why the script must stop, so it will ignore this reason.
                 raise StoppedError(AbortReason.TIME)
             yield item
 
@@ -373,8 +382,10 @@ class Sandbox:
 
 def stop_reason_for(error: Exception) -> AbortReason:
     """Map *error* to a reason for stopping the script, and report errors that are our own bugs."""
-    if isinstance(error, StoppedError | MemoryError | TooCostlyError):
-        return error.reason if isinstance(error, StoppedError) else AbortReason.MEMORY
+    if isinstance(error, StoppedError):
+        return error.reason
+    if isinstance(error, MemoryError | TooCostlyError):
+        return AbortReason.MEMORY
     if not isinstance(error, AbandonedError):
         # Report the error as a bug. An AbandonedError is exempt, because it only means that the
         # script had already been stopped.
@@ -395,19 +406,22 @@ def _format_double(number: float) -> bytes:
 
 
 def _single_field_table(
-    result: bool | str | Failure, shape: ReplyShape
-) -> dict[bytes, bytes | float]:  # noqa: FBT001
+    result: bool | str | Failure,  # noqa: FBT001
+    shape: ReplyShape,
+) -> dict[bytes, bytes | float]:
     """Return the contents of the one-field Lua table for an error, status or double reply."""
     if isinstance(result, Failure):
         return {b"err": result.text.encode(errors="backslashreplace")}
     if shape is DOUBLE:
         return {b"double": float(result)}
-    return {b"ok": result.encode() if isinstance(result, str) else b"OK"}
+    status = result.encode() if isinstance(result, str) else b"OK"
+    return {b"ok": status}
 
 
 def _number_to_argument(number: float) -> bytes:
-    """Return *number* as a command's argument."""
-    return b"%d" % number if type(number) is int else repr(number).replace("e-0", "e-").encode()
+    if type(number) is int:
+        return b"%d" % number
+    return repr(number).replace("e-0", "e-").encode()
 
 
 def _refuse_attribute(*_: object) -> NoReturn:

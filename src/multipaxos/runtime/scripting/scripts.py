@@ -1,8 +1,4 @@
-"""
-Submits the scripts of a server's clients, and prepares the server to run scripts.
-
-A *task* is what a client has sent: one script, or a transaction that contains scripts.
-"""
+"""Submits the Lua scripts of a server's clients, and prepares the server to run scripts."""
 
 from collections.abc import Callable
 from functools import partial
@@ -46,11 +42,13 @@ class ServerScripts(ScriptSubmitter):
         """
         Set up scripting for *server*. The scripts will run in *threads*.
 
-        *count_subscribers* is called with each task before the task is submitted. It stores the
-        current subscriber counts in the task, so that a PUBLISH in a script can return them.
+        *count_subscribers* is called with each request before it is submitted. It stores the
+        current subscriber counts in the request, so that a PUBLISH in a script can return them.
         """
         super().__init__(server.requests, server.reactor, SourceCache())
-        self._server, self._threads, self._count_subscribers = server, threads, count_subscribers
+        self._server = server
+        self._threads = threads
+        self._count_subscribers = count_subscribers
         self.runner = server.replica.evaluator = ScriptRunner(server, self.cache, threads)
         self._optimistic = OptimisticScripts(server, threads, self.complete)
 
@@ -76,9 +74,8 @@ class ServerScripts(ScriptSubmitter):
 
     @override
     def fetch_sources_and_queue(self, pending_script: PendingScript) -> None:
-        if pending_script.request.has_missing_source(
-            pending_script.sources
-        ) or not supports_transactions(self._server.replica.machine):
+        lacks_source = pending_script.request.has_missing_source(pending_script.sources)
+        if lacks_source or not supports_transactions(self._server.replica.machine):
             # This server may lag behind the replicated log, and so not yet know of the script's
             # source, or of an upgrade of the cluster. Catch up first.
             self._server.requests.after_barrier(partial(self._on_caught_up, pending_script))

@@ -19,10 +19,10 @@ from multipaxos.thresholds import INLINE_SECONDS_MAX
 
 WAITS_MAX = 3
 """
-The maximum number of times that the server waits PATIENCE_SECONDS for one batch.
+The maximum number of times that the server waits INLINE_SECONDS_MAX for one batch.
 
 It waits more than once only if the operating system gave this process little processor time during
-the wait. The script may then be quick, and merely not have had its turn.
+the wait. The script may then be quick, and merely not have been scheduled.
 """
 BATCH_SECONDS = 0.03
 """
@@ -51,7 +51,7 @@ class ScriptThreads:
         """The queues of the threads that have no batch."""
 
     def are_busy(self) -> bool:
-        """Tell whether all threads are in use, and no further one may be started."""
+        """Return whether all threads are in use, and no further one may be started."""
         return not self._idle_inboxes and len(self._inboxes) >= THREADS_MAX
 
     def run(self, batch: ScriptBatch) -> None:
@@ -61,10 +61,8 @@ class ScriptThreads:
         When this returns, no further script of the batch will begin. All that have begun have
         ended, except perhaps the last one.
         """
-        inbox, finished = (
-            self._idle_inboxes.pop() if self._idle_inboxes else self._start_thread(),
-            Lock(),
-        )
+        inbox = self._idle_inboxes.pop() if self._idle_inboxes else self._start_thread()
+        finished = Lock()
         if isinstance(inbox, AbortReason):
             batch.execute_all(partial(_refuse, inbox))
             return
@@ -122,7 +120,10 @@ class ScriptThreads:
 def why_no_lua() -> str | None:
     """Return why this process cannot run scripts; None if it can."""
     advice = "install the package lupa again, from a wheel or with a C compiler"
-    return (reason := why_lua_fails()) and f"{reason}, so scripts are refused: {advice}"
+    reason = why_lua_fails()
+    if reason is None:
+        return None
+    return f"{reason}, so scripts are refused: {advice}"
 
 
 def _refuse(reason: AbortReason, execution: ScriptExecution) -> bool:

@@ -1,5 +1,5 @@
 """
 Connects a server to the Redis front end, the code that talks to Redis clients.
 
-Start at ``back_end`` and ``session``. The ``proxy_connection`` modules serve the connections of proxies.
+Start at ``back_end`` and ``session``. The ``proxy_*`` modules serve the connections of proxies.
 """

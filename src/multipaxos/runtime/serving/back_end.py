@@ -2,10 +2,7 @@
 What a server offers to the Redis front end, which serves its clients.
 
 A server is *cut off* if it gets no answers from a majority of the cluster, or if it lags behind
-that log and fails to catch up.
-
-The *state machine* is the code that applies commands to the data. Its version rises when the
-cluster is upgraded.
+the replicated log and fails to catch up.
 """
 
 from collections.abc import Callable, Collection, Generator, Mapping
@@ -120,7 +117,7 @@ class ServerBackEnd:
         self._failover_announcer = FailoverAnnouncer(node, port.channels)
         port.channels.on_change = self._on_subscribers_changed
 
-    # -- what the front end asks -------------------------------------------------------------------
+    # -- called by the front end -------------------------------------------------------------------
 
     @property
     def machine(self) -> StateMachine:
@@ -140,20 +137,22 @@ class ServerBackEnd:
         """Return why this server is cut off; None if it is not."""
         return self.node.connectivity.why_cut_off
 
-    def answer_locally(  # noqa: PLR0911 - a case for each question
+    def answer_locally(  # noqa: PLR0911 - a case for each command
         self, query: LocalCommand | ReadStale, client_state: ConnectionState
     ) -> resp.Reply | resp.Chunks:
         """
         Answer a *query*, such as INFO, that this server can answer without asking the others.
 
-        Raise RefusedError if the request must be refused.
+        Raise InvalidCommandError if the request must be refused.
         """
-        node, rights = self.node, client_state.login.rights
+        node = self.node
+        rights = client_state.login.rights
         if reads_local_data(query) and is_out_of_cluster(node.replica):
             return NOT_A_MEMBER_ERROR
         if isinstance(query, ReadStale):
             return stale_reply_chunks(query.command, node, uses_base64=client_state.accepts_base64)
-        match query.name.partition("|")[0]:
+        command_name, _, _ = query.name.partition("|")
+        match command_name:
             case "MULTIPAXOS":
                 return admin_reply(query, node, rights)
             case "INFO":
@@ -186,7 +185,7 @@ class ServerBackEnd:
             return fill_receiver_counts(self.port, self.cluster_subscribers, request, outcome)
         return None
 
-    # -- what its sessions and its server ask ------------------------------------------------------
+    # -- called by the sessions and the server -----------------------------------------------------
 
     @cached_property
     def message_log(self) -> PubSubBacklog:
@@ -202,7 +201,7 @@ class ServerBackEnd:
         self, watched: Mapping[str, int], on_outcome: OnOutcome
     ) -> Callable[[], None] | None:
         """
-        Tell *on_outcome* whether any key in *watched* was written since its WATCH.
+        Report to *on_outcome* whether any key in *watched* was written since its WATCH.
 
         *watched* maps each key to the number of the newest link at the time of its WATCH. If the
         answer has to wait, return a function that cancels the check.
@@ -221,7 +220,7 @@ class ServerBackEnd:
         elif supports_watches(self.machine):
             check()
         else:
-            # This server may lag behind the log and so miss a write. Normally the cluster's leader
+            # This server may lag behind the log and so miss a write. Normally the master
             # checks the watched keys again, but this cluster's state machine is too old for that.
             # So catch up with all acknowledged writes before checking.
             return node.requests.after_barrier(check)
@@ -269,9 +268,9 @@ class ServerBackEnd:
         """
         Pass *event* on to blocked clients and subscribers.
 
-        An ``AppliedCommands`` means that this server has applied a log entry. A ``Changes`` means that it
-        has caught up by copying a peer's state, and so has skipped some entries. *keys* are the
-        keys that may have changed; None means any key.
+        An ``AppliedCommands`` means that this server has applied a log entry. A ``Changes`` means
+        that it has caught up by copying a peer's state, and so has skipped some entries. *keys* are
+        the keys that may have changed; None means any key.
         """
         channels = self.port.channels
         self.blocked_clients.serve_soon(keys)

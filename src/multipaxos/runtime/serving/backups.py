@@ -1,9 +1,4 @@
-"""
-Streams a backup to a client in parts, while the cluster goes on taking writes.
-
-A backup holds the state after one link. A *replica* is the object that holds a server's copy of
-that state.
-"""
+"""Streams a backup to a client in chunks, while the cluster continues to accept writes."""
 
 from collections.abc import Iterable, Iterator
 from dataclasses import asdict
@@ -43,9 +38,9 @@ from multipaxos.system.clock import wall_milliseconds
 BACKUPS_MAX = 4
 """The limit on concurrent backups per server: each holds a state in memory."""
 CHUNK_CHARACTERS = 2**17
-"""The approximate size of a part. Building one blocks other clients for a few milliseconds."""
+"""The approximate size of a chunk. Building a chunk blocks other clients for a few milliseconds."""
 BACKUP_IDLE_SECONDS_MAX = 300.0
-"""How long the server waits for a client to ask for the next part before it drops the backup."""
+"""How long the server waits for a client to request the next chunk before it drops the backup."""
 
 TOO_MANY_BACKUPS = resp.error(f"REFUSED busy: {BACKUPS_MAX} backups are being taken")
 
@@ -59,21 +54,21 @@ class BackupSender:
     """
 
     def __init__(self, back_end: ServerBackEnd, connection: ClientConnection) -> None:
-        """Begin without a backup."""
-        self._back_end, self._port = back_end, back_end.port
-        self._connection, self._input = connection, connection.request_input
+        self._back_end = back_end
+        self._port = back_end.port
+        self._connection = connection
+        self._input = connection.request_input
         self._chunks: Iterator[bytes | None] | None = None
-        """The remaining parts of the backup in progress, if any."""
+        """The remaining chunks of the backup in progress, if any."""
         self._idle_timer = Timeout()
-        """The timer that drops the backup if its client stops asking for parts."""
+        """The timer that drops the backup if its client stops requesting chunks."""
 
     def serve(self, arguments: tuple[str, ...]) -> None:
         """
-        Serve a BACKUP command, whose arguments are in *arguments*.
+        Serve a BACKUP command.
 
-        ``BACKUP`` and ``BACKUP STALE`` begin a backup. Their reply is the number of a log entry,
-        and the backup will include all writes up to that entry. ``BACKUP NEXT`` replies with the
-        next part of the backup in progress.
+        ``BACKUP`` and ``BACKUP STALE`` begin a backup. Their reply is the number of a link, and the
+        backup will include all writes up to that link. ``BACKUP NEXT`` replies with the next chunk.
         """
         option = ascii_upper(arguments[0]) if arguments else None
         if option == "NEXT":
@@ -140,7 +135,9 @@ class BackupSender:
         self._idle_timer.set(self._port.clock, BACKUP_IDLE_SECONDS_MAX, self.drop)
         if chunk == b"":
             self.drop()
-        return self._input.client_state.encoding.null if chunk is None else resp.bulk(chunk)
+        if chunk is None:
+            return self._input.client_state.encoding.null
+        return resp.bulk(chunk)
 
 
 def _chunks_after_link(
@@ -156,12 +153,14 @@ def _chunks_after_link(
 def backup_chunks(
     replica: BaseReplicatedValue, chunk_characters: int, *, is_stale: bool = False
 ) -> Iterator[bytes]:
-    """Yield a backup of *replica*'s current state in parts, without the final checksum line."""
-    snapshot, charter = replica.snapshot, replica.snapshot.charter
+    """Yield a backup of *replica*'s current state in chunks, without the final checksum line."""
+    snapshot = replica.snapshot
+    charter = snapshot.charter  # The cluster's members and shared settings.
     state = snapshot.value
     entries = iter(backup_entries(state))
     taken_at = datetime.fromtimestamp(wall_milliseconds() // 1000, UTC)
     settings = Rules(sessions_max=replica.sessions_max) if charter is None else charter.rules
+    # Large collections are split into pages, which are entries but do not count as keys.
     pages = entry_count(state) - sum(key_counts(state).values())
     optional_fields = {POSSIBLY_BEHIND: int(is_stale), PAGES: pages}
     if charter is not None and charter.users is not None:
@@ -169,6 +168,8 @@ def backup_chunks(
             USERS_NUMBER: charter.users.number,
             USERS_DIGEST: int(charter.users.digest, 16),
         }
+    nonzero_fields = {name: value for name, value in optional_fields.items() if value}
+    entries_total = entry_count(state) if isinstance(state, Map) else 1
     yield header_line(
         BackupHeader(
             multipaxos_backup=FORMAT,
@@ -178,10 +179,9 @@ def backup_chunks(
             link=replica.instance - 1,
             machine=replica.machine.kind,
             version=replica.machine.version,
-            rules=asdict(settings)
-            | {name: value for name, value in optional_fields.items() if value},
+            rules=asdict(settings) | nonzero_fields,
             time=replica.time_to_read_at(),
-            entries=entry_count(state) if isinstance(state, Map) else 1,
+            entries=entries_total,
         )
     )
     while chunk := _take_chunk(entries, chunk_characters):
@@ -190,7 +190,9 @@ def backup_chunks(
 
 def backup_entries(state: State) -> Iterable[tuple[str | None, State]]:
     """Return the keys and values that a backup of *state* has, in no particular order."""
-    return flatten_databases(state).items() if isinstance(state, Map) else [(None, state)]
+    if isinstance(state, Map):
+        return flatten_databases(state).items()
+    return [(None, state)]
 
 
 def _take_chunk(

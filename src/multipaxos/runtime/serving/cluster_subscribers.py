@@ -25,7 +25,7 @@ REPORT_GAP_SECONDS_MIN = 0.05
 """
 The minimum time between two of this server's reports.
 
-After a large report, the server waits longer than this, but at most REPEAT_SECONDS.
+After a large report, the server waits longer than this, but at most REPORT_INTERVAL_SECONDS.
 """
 NAMES_MAX = 10_000
 """
@@ -62,13 +62,14 @@ class ClusterSubscribers:
         self, local: Mapping[SubscriptionKind, Mapping[str, Sized]], clock: Scheduler
     ) -> None:
         """
-        Start without reports from peers. No report is sent until the owner sets ``self.tell``.
+        Start without reports from peers. No report is sent until the owner sets ``broadcast``.
 
         *local* holds this server's subscribers, for each channel and pattern.
         """
         self.broadcast: Callable[[Subscribers], None] | None = None
         """Sends a report to all peers."""
-        self._local, self._clock = local, clock
+        self._local = local
+        self._clock = clock
         self._reports: dict[str, _Report] = {}
         self._report_timer = Timeout()
         """The timer for this server's next report."""
@@ -78,7 +79,7 @@ class ClusterSubscribers:
         """The earliest time for the next report."""
 
     def __bool__(self) -> bool:
-        """Tell whether any server may have a subscriber."""
+        """Return whether any server may have a subscriber."""
         return bool(self._reports) or any(self._local.values())
 
     def count(self, kind: SubscriptionKind, name: str) -> int:
@@ -100,18 +101,24 @@ class ClusterSubscribers:
         Yield partial counts, which the caller adds up. Each takes little time to compute, so that
         the caller can do other work in between.
         """
-        name, receivers, cost = as_latin1(channel), self._remote_count(kind, channel), 0
-        for report in [*self._reports.values()] if kind is SubscriptionKind.CHANNEL else ():
+        name = as_latin1(channel)
+        receivers = self._remote_count(kind, channel)
+        cost = 0
+        # Patterns do not apply to shard channels.
+        reports = [*self._reports.values()] if kind is SubscriptionKind.CHANNEL else []
+        for report in reports:
             for pattern, count in report.counts[SubscriptionKind.PATTERN].items():
                 if cost > TIME_SLICE_NS:
                     yield receivers
                     receivers = cost = 0
                 if pattern not in report.matchers:
-                    cost += cost_to_compile(glob := as_latin1(pattern))
+                    glob = as_latin1(pattern)
+                    cost += cost_to_compile(glob)
                     report.matchers[pattern] = matcher(glob), cost_to_match(glob)[1]
                 matches, cost_per_character = report.matchers[pattern]
                 cost += SUBSCRIPTION_COST_NS + cost_per_character * len(name)
-                receivers += count if matches(name) else 0
+                if matches(name):
+                    receivers += count
         yield receivers
 
     def schedule_report(self) -> None:
@@ -156,10 +163,10 @@ class ClusterSubscribers:
             Subscribers(sent_at=now, channels=channels, patterns=patterns, shard_channels=shards)
         )
         names = [name for name, _ in chain(channels, patterns, shards)]
-        fullness = min(1, max(len(names) / NAMES_MAX, sum(map(len, names)) / CHARACTERS_MAX))
-        self._earliest_report_at = now + max(
-            REPORT_GAP_SECONDS_MIN, fullness * REPORT_INTERVAL_SECONDS
-        )
+        characters = sum(map(len, names))
+        fullness = min(1, max(len(names) / NAMES_MAX, characters / CHARACTERS_MAX))
+        gap_seconds = max(REPORT_GAP_SECONDS_MIN, fullness * REPORT_INTERVAL_SECONDS)
+        self._earliest_report_at = now + gap_seconds
         self._has_changed = False
         if names:
             self._report_timer.set(self._clock, REPORT_INTERVAL_SECONDS, self._send_report)

@@ -26,11 +26,14 @@ from multipaxos.system.usage import process_usage
 
 def build_info(server: Node, port: PortContext, waiters: ServerWaiters, role: Role) -> Info:
     """Return all sections of INFO for *server*. *role* says if it appears as master or replica."""
-    replica, usage = server.replica, process_usage()
+    replica = server.replica
+    usage = process_usage()
     keys = key_counts(replica.snapshot.value)
     expires = replica.expiring_keys if isinstance(replica, Expiring) else Counter[int]()
-    state_bytes = replica.snapshot.tally().bytes
-    quota_bytes = MIB * quota_mib_of(replica.snapshot.charter)
+    sized_state = replica.snapshot.tally()
+    state_bytes = sized_state.bytes
+    cluster_configuration = replica.snapshot.charter
+    quota_bytes = MIB * quota_mib_of(cluster_configuration)
     blocking_keys, consumer_group_keys = waiters.count_keys()
     sections: Info = {
         "Server": {
@@ -123,6 +126,7 @@ def _replication_section(role: Role, chain_id: str) -> dict[str, object]:
 
 
 def _lease_status(replica: BaseReplicatedValue, role: Role) -> str:
+    """Return "held" if this server has the master's lease, or "respected" if a peer has it."""
     if replica.lease is not None:
         return "held"
     return "respected" if role.master_has_lease else "none"

@@ -1,4 +1,4 @@
-"""A server's replies to the questions about itself and its own copy of the data."""
+"""Replies to the commands that inspect or administer a server, or read its local data."""
 
 import json
 
@@ -26,16 +26,14 @@ NOT_A_MEMBER_ERROR = resp.error(f"CLUSTERDOWN not done: {NOT_A_MEMBER}")
 
 
 def reads_local_data(action: Action) -> bool:
-    """Tell whether *action* reads this server's own copy of the data, without asking its peers."""
-    is_export = isinstance(action, LocalCommand) and action.name in (
-        "MULTIPAXOS|HISTORY",
-        "MULTIPAXOS|BACKUP",
-    )
+    """Return whether *action* reads this server's local data, without asking its peers."""
+    export_commands = ("MULTIPAXOS|HISTORY", "MULTIPAXOS|BACKUP")
+    is_export = isinstance(action, LocalCommand) and action.name in export_commands
     return is_export or isinstance(action, ReadStale | StreamChanges)
 
 
 def admin_reply(query: LocalCommand, server: Node, rights: Rights) -> resp.Reply:
-    """Return the reply to a MULTIPAXOS subcommand, or raise RefusedError."""
+    """Return the reply to a MULTIPAXOS subcommand, or raise InvalidCommandError."""
     try:
         match query.name:
             case "MULTIPAXOS|STATUS":
@@ -47,10 +45,10 @@ def admin_reply(query: LocalCommand, server: Node, rights: Rights) -> resp.Reply
             case "MULTIPAXOS|HANDOVER":
                 refusal = server.hand_over(query.arguments[0])
                 return resp.OK if refusal is None else resp.error(f"REFUSED {refusal}")
-            case _:
-                links = server.history(
-                    parse_bounded_int(query.arguments[0], "count", HISTORY_COUNT_MAX)
-                )
+            case _:  # MULTIPAXOS HISTORY
+                count = parse_bounded_int(query.arguments[0], "count", HISTORY_COUNT_MAX)
+                links = server.history(count)
+                # Search the JSON for strings that begin with a database's key prefix.
                 databases = (
                     database
                     for database, prefix in enumerate(DATABASE_PREFIXES)
@@ -59,7 +57,7 @@ def admin_reply(query: LocalCommand, server: Node, rights: Rights) -> resp.Reply
                 raise_if_refused(rights.refusal_of_databases(databases))
                 return resp.bulk(links)
     except RecoveryRefusedError as error:
-        # Clients up to release 0.8 send MULTIPAXOS CODES, but expect no code here.
+        # Clients up to release 0.8 enable error codes with MULTIPAXOS CODES, but expect none here.
         has_code = isinstance(error, StillProbingError) and query.arguments[-1].upper() == "CODES"
         code = f":{Code.BUSY}" if has_code else ""
         raise InvalidCommandError(f"REFUSED{code} {error}") from error
@@ -68,7 +66,7 @@ def admin_reply(query: LocalCommand, server: Node, rights: Rights) -> resp.Reply
 
 
 def script_cache_reply(query: LocalCommand, cache: SourceCache) -> resp.Reply:
-    """Return the reply to SCRIPT EXISTS or SCRIPT FLUSH, or raise RefusedError."""
+    """Return the reply to SCRIPT EXISTS or SCRIPT FLUSH, or raise InvalidCommandError."""
     arguments = [*map(str.lower, query.arguments)]
     if query.name == "SCRIPT|EXISTS":
         return resp.array([resp.integer(cache.get(digest) is not None) for digest in arguments])
@@ -82,8 +80,8 @@ def _redact_status(rights: Rights, status: str) -> str:
     """
     Return the part of the server's status that a user with these *rights* may see.
 
-    *status* is the complete status, as JSON. Its field ``value`` summarizes the stored data, so that
-    field is hidden unless the user may read all keys of database 0.
+    *status* is the complete status, as JSON. Its field ``value`` summarizes the stored data, so
+    that field is hidden unless the user may read all keys of database 0.
     """
     if EVERY_KEY in rights.read and 0 in rights.databases:
         return status
@@ -92,7 +90,7 @@ def _redact_status(rights: Rights, status: str) -> str:
 
 def stale_reply_chunks(command: Command, server: Node, *, uses_base64: bool) -> resp.Chunks:
     """
-    Run the read *command* on this server's own, possibly stale data, and yield the reply in pieces.
+    Run the read *command* on this server's own, possibly stale data, and yield the reply in chunks.
 
     This is used for a stale read that is part of a transaction.
     """
@@ -105,7 +103,10 @@ def stale_reply_chunks(command: Command, server: Node, *, uses_base64: bool) -> 
     except StopIteration as end:
         read = end.value
     reply = stale_reply(read, uses_base64=uses_base64)
-    yield from [reply] if isinstance(reply, bytes) else reply
+    if isinstance(reply, bytes):
+        yield reply
+    else:
+        yield from reply
 
 
 def stale_reply(read: Chosen | None, *, uses_base64: bool) -> resp.Reply | resp.Chunks:

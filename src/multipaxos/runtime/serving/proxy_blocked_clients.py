@@ -1,9 +1,9 @@
 """
 Queues a proxy's clients that are blocked in BLPOP or the like, together with the server's own.
 
-Each such client has a *place* in the server's queues, but the server does not pop for it. When it
-is the client's turn, the server tells the proxy, which then submits the pop itself. A *ticket* is
-the number by which the proxy identifies a blocked client's wait.
+Each such client has an entry in the server's wait queues, but the server does not pop for it. When
+it is the client's turn, the server notifies the proxy, which then submits the pop itself. The proxy
+identifies each wait by an id, which its messages call ``ticket``.
 """
 
 from collections.abc import Callable
@@ -23,17 +23,17 @@ POP_TIMEOUT_SECONDS = 1.0
 """
 The time within which a proxy must try a client's pop and report the result.
 
-After that time the client loses its place, so that it does not hold up the clients behind it.
+After that time the client leaves the queues, so that it does not delay the clients behind it.
 """
 
 
 @dataclass(slots=True)
 class _BlockedClient:
-    """The place that one of the proxy's blocked clients has in the server's queues."""
+    """The entry of one of the proxy's blocked clients in the server's wait queues."""
 
     waiter: BlockedClient
     memory_bytes: int
-    """The estimated memory that this place takes, in bytes."""
+    """The estimated memory use of this entry."""
     call_id: int
     """The id of the proxy's request that is answered when the client's turn comes."""
     on_pop_outcome: OnOutcome | None = None
@@ -45,31 +45,31 @@ class ProxyBlockedClients:
     """Serves a proxy's :class:`Await` requests: "tell me when it is this blocked client's turn"."""
 
     def __init__(self, back_end: ServerBackEnd, answer: Callable[[int, Outcome], None]) -> None:
-        """Queue the proxy's clients together with the blocked clients of *back_end*."""
         self.memory_bytes = 0
-        """About how much memory all places take."""
-        self._back_end, self._answer = back_end, answer
+        """The estimated memory use of all queue entries."""
+        self._back_end = back_end
+        self._answer = answer
         self._clients: dict[int, _BlockedClient] = {}
-        """Maps each blocked client's ticket to its place in the server's queues."""
+        """The queue entries, by wait id."""
 
     def wait(self, call: Await) -> None:
         """
-        Queue a blocked client, or let it go on waiting if it has had a turn but popped nothing.
+        Queue a blocked client, or let it continue to wait if its pop has found nothing.
 
         The caller must have checked the command in *call*, and the user's right to run it.
         """
-        wait_id, command = call.ticket, call.command
+        wait_id = call.ticket
+        command = call.command
         if client := self._clients.get(wait_id):
-            on_pop_outcome, client.on_pop_outcome, client.call_id = (
-                client.on_pop_outcome,
-                None,
-                call.number,
-            )
+            on_pop_outcome = client.on_pop_outcome
+            client.on_pop_outcome = None
+            client.call_id = call.number
             client.timeout.cancel()
             if on_pop_outcome is not None:
                 on_pop_outcome(Chosen(link=0, result=None))
             return
-        if command[0] not in BLOCKING_COMMANDS or (wait := parse_wait(command)) is None:
+        wait = parse_wait(command) if command[0] in BLOCKING_COMMANDS else None
+        if wait is None:
             raise InvalidCommandError("ERR this command does not wait")
         waiter = BlockedClient(
             command,

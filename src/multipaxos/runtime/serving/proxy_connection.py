@@ -1,8 +1,8 @@
 """
 A server's side of a proxy's connection. ``front_end.commands.proxy_protocol`` defines the messages.
 
-A *call* is a message of the proxy that expects an answer. A *task* is what a client has sent: one
-script, or a transaction that contains scripts.
+The proxy forwards its clients' requests, which this module validates and proposes. As in RPC, a
+call is a message that expects an answer. Its ``number`` is the id that the answer repeats.
 """
 
 import re
@@ -131,19 +131,22 @@ class ProxyConnection:
     """Serves the calls of one proxy, many at a time, with the rights of the connection's user."""
 
     def __init__(self, back_end: ServerBackEnd, connection: ClientConnection) -> None:
-        """Serve the proxy at the other end of *connection*."""
-        port, request_input = back_end.port, connection.request_input
-        self._back_end, self._node, self._port = back_end, back_end.node, port
-        self._input, self._output = request_input, connection.output
+        port = back_end.port
+        request_input = connection.request_input
+        self._back_end = back_end
+        self._node = back_end.node
+        self._port = port
+        self._input = request_input
+        self._output = connection.output
         self._count_memory = connection.update_memory_usage
         """
         Updates the count of the memory that this connection holds. It is called whenever an answer
         cannot be sent at once.
         """
         self._submitted: dict[_ForwardedRequest, Callable[[], None]] = {}
-        """The requests under way, each with a function that stops waiting for it."""
+        """The requests in flight, each with a function that stops waiting for it."""
         self._script_blocked_count = 0
-        """How many of them wait for a slow script, as far as the proxy has been told."""
+        """How many requests in flight wait for a slow script, as last reported to the proxy."""
         self._caller = request_input.client_state
         """
         The connection's state (user, protocol version, etc.) when the proxy sent its first message.
@@ -155,16 +158,16 @@ class ProxyConnection:
         self._named_clients = port.named_proxy_clients[self] = dict[int, ConnectionState]()
         """Those clients of the proxy that have set a name. CLIENT LIST shows them."""
         self._large_reply_bytes = 0
-        """About the size of the long answer that is being encoded; 0 if there is none."""
+        """The estimated size of the large answer that is being encoded; 0 if there is none."""
         self._cancel_encoding: Callable[[], None] = lambda: None
         self._unsent = deque[bytes]()
-        """The rest of a long answer that is being sent in pieces, and the output behind it."""
+        """The rest of a large answer that is being sent in chunks, and the output behind it."""
         self._has_stopped = False
         request_input.limits = _LIMITS
 
     @property
     def memory_bytes(self) -> int:
-        """About how much memory this proxy's connection holds."""
+        """The estimated memory use of this proxy's connection."""
         total = (
             self._blocked_clients.memory_bytes
             + self._pubsub.memory_bytes
@@ -181,9 +184,11 @@ class ProxyConnection:
         A proxy sends RESP commands that each carry a list of messages. This shortcut works only if
         *received* consists entirely of such commands, and the last one is complete.
         """
-        request_input, batches, end = self._input, [], 0
+        request_input = self._input
+        batches = []
+        end = 0
         while header := _HEADER.match(received, end):
-            end = header.end() + int(header[1]) + 2
+            end = header.end() + int(header[1]) + 2  # The payload's length, and a CRLF.
             batches.append(received[header.end() : end - 2])
         if (
             end != len(received)
@@ -197,10 +202,10 @@ class ProxyConnection:
 
     def receive(self, *batches: bytes, is_input_drained: bool = False) -> None:
         """
-        Decode and serve the proxy's messages. Each item of *lists* is an encoded list of messages.
+        Decode and serve the proxy's messages. Each of the *batches* is an encoded list of messages.
 
-        Pass *is_input_drained* if no more input is waiting. The requests are then proposed for the replicated
-        log at once.
+        Pass *is_input_drained* if no more input is waiting. The requests are then proposed for the
+        replicated log at once.
         """
         messages: list[proxy_protocol.MessageToServer] = []
         try:
@@ -224,7 +229,7 @@ class ProxyConnection:
         """
         Stop sending answers to the proxy.
 
-        Requests that are under way are not cancelled. The proxy will resend them to get their
+        Requests that are in flight are not cancelled. The proxy will resend them to get their
         results.
         """
         if not self._has_stopped:
@@ -234,8 +239,8 @@ class ProxyConnection:
             self._pubsub.stop()
             self._cancel_encoding()
             while self._submitted:
-                request, forget = self._submitted.popitem()
-                forget()
+                request, stop_waiting = self._submitted.popitem()
+                stop_waiting()
                 if request.record_outcome is not None:
                     request.record_outcome(
                         Unknown(reason="the connection closed before the answer came")
@@ -246,29 +251,23 @@ class ProxyConnection:
             case proxy_protocol.Ping():
                 self._send(self._status())
             case proxy_protocol.Await(command=command):
-                message.command = self._validate_command(
-                    command, self._input.client_state.login.rights
-                )
+                rights = self._input.client_state.login.rights
+                message.command = self._validate_command(command, rights)
                 self._blocked_clients.wait(message)
             case proxy_protocol.Leave(wait_id):
                 self._blocked_clients.leave(wait_id)
             case proxy_protocol.Listen():
                 self._pubsub.listen(message)
-            case proxy_protocol.Audiences():
+            case proxy_protocol.Audiences():  # The proxy's subscriber counts.
                 self._pubsub.update_counts(message)
             case proxy_protocol.Question(call_id):
-                self._answer(
-                    call_id,
-                    Chosen(link=0, result=value_from_bytes(self._introspection_reply(message))),
-                )
+                reply = self._introspection_reply(message)
+                self._answer(call_id, Chosen(link=0, result=value_from_bytes(reply)))
             case proxy_protocol.Sources(call_id, digests):
                 self._send_sources(call_id, digests)
             case proxy_protocol.Changed(call_id, watched_at):
-                raise_if_refused(
-                    self._input.client_state.login.rights.refusal_of_stored_keys(
-                        watched_at, reads=True
-                    )
-                )
+                rights = self._input.client_state.login.rights
+                raise_if_refused(rights.refusal_of_stored_keys(watched_at, reads=True))
                 self._back_end.check_watched(watched_at, partial(self._answer, call_id))
             case proxy_protocol.Named():
                 self._set_client_name(message)
@@ -277,11 +276,9 @@ class ProxyConnection:
         """Return the outcome of a call that has raised *error* before anything was proposed."""
         if self._back_end.is_halted:
             raise error
-        return Refused(
-            reason=str(error)
-            if type(error) is InvalidCommandError
-            else report_unexpected_error(error).text
-        )
+        if type(error) is InvalidCommandError:
+            return Refused(reason=str(error))
+        return Refused(reason=report_unexpected_error(error).text)
 
     def _answer(self, call_id: int, outcome: Outcome) -> None:
         self._send(proxy_protocol.Answer.from_outcome(call_id, outcome))
@@ -300,10 +297,10 @@ class ProxyConnection:
 
     def _send_large(self, answer: proxy_protocol.Answer) -> Steps[None]:
         """
-        Encode a *answer* answer step by step, and only then begin to send it.
+        Encode a large *answer* step by step, and only then begin to send it.
 
-        Nothing can pass an answer that is being sent. If the encoding held up pings for seconds,
-        the proxy would take this server for dead.
+        Nothing can overtake an answer that is being sent. If the encoding delayed pings for
+        seconds, the proxy would consider this server dead.
         """
         chunks = list[bytes]()
         try:
@@ -334,12 +331,10 @@ class ProxyConnection:
         )
         if not supports_script_effects(node.replica.machine):
             raise InvalidCommandError(f"REFUSED {proxy_protocol.NOT_UPGRADED}")
-        if node.replica.founding is None:
+        in_flight_max = proxy_protocol.SUBMITS_IN_FLIGHT_MAX + self._script_blocked_count
+        if node.replica.founding is None:  # This server has no state yet.
             self._answer(call.number, busy_refusal("this server has no memory yet"))
-        elif (
-            len(self._submitted)
-            >= proxy_protocol.SUBMITS_IN_FLIGHT_MAX + self._script_blocked_count
-        ):
+        elif len(self._submitted) >= in_flight_max:
             self._answer(call.number, busy_refusal("too many requests of this proxy wait already"))
         elif call.rest or is_large_request(arguments=len(call.command), characters=size):
             steps = in_thread(partial(self._check, request))
@@ -352,15 +347,17 @@ class ProxyConnection:
 
     def _check(self, request: _ForwardedRequest) -> None:
         """
-        Decode *request* and check it, or raise RefusedError.
+        Decode *request* and check it, or raise InvalidCommandError.
 
-        For a long request, this runs in a thread.
+        For a large request, this runs in a thread.
         """
-        call, rights = request.call, request.caller.login.rights
+        call = request.call
+        rights = request.caller.login.rights
         try:
             if call.rest:
                 chunks = (_COMMAND_DECODER.decode(chunk) for chunk in call.rest)
-                call.command, call.rest = (*call.command, *chain.from_iterable(chunks)), ()
+                call.command = (*call.command, *chain.from_iterable(chunks))
+                call.rest = ()
             is_script = call.command[0] == SCRIPT and len(call.command) > 1
             script_request = decode_script_request(call.command) if is_script else None
         except _DECODE_ERRORS as error:
@@ -376,7 +373,7 @@ class ProxyConnection:
     def _resume_after_check(
         self, request: _ForwardedRequest, check_result: Callable[[], None]
     ) -> None:
-        """Perform or refuse a long *request*, now that its thread has checked it."""
+        """Perform or refuse a large *request*, now that its thread has checked it."""
         try:
             check_result()
         except Exception as error:  # noqa: BLE001 - a bug must fail only this call
@@ -385,7 +382,8 @@ class ProxyConnection:
             self._perform(request, will_flush=False)
 
     def _perform(self, request: _ForwardedRequest, *, will_flush: bool) -> None:
-        port, script_request = self._port, request.script_request
+        port = self._port
+        script_request = request.script_request
         if script_request is None:
             self._propose(request, request.call.command, will_flush=will_flush)
             return
@@ -400,8 +398,11 @@ class ProxyConnection:
             )
 
     def _propose(self, request: _ForwardedRequest, command: Command, *, will_flush: bool) -> None:
-        port, caller, call = self._port, request.caller, request.call
-        call.command, requests = command, self._node.requests
+        port = self._port
+        caller = request.caller
+        call = request.call
+        call.command = command
+        requests = self._node.requests
         if command[0] in WATCH_COMMANDS:
             requests.write_history.watch(port.command_config.machine.keys(command))
         elif command[0] in MAY_HOLD_ADMIN_COMMANDS and not ADMIN_COMMANDS.isdisjoint(
@@ -411,7 +412,8 @@ class ProxyConnection:
         if port.on_served is not None or port.audit_log.is_auditing:
             request.record_outcome = port.track_request(caller, command)
         request_id = RequestID(_session_id(caller.login.user, call.client), call.sequence)
-        request.request_id, answer = request_id, partial(self._finish, request)
+        request.request_id = request_id
+        answer = partial(self._finish, request)
         self._submitted[request] = partial(requests.remove_callback, request_id, answer)
         # Leave out the argument is_divisible. With it, this server could refuse a costly pipeline,
         # so that its commands are sent again in smaller parts. But the pipeline may be a retry of
@@ -427,7 +429,9 @@ class ProxyConnection:
             self._answer(request.call.number, _INTERNAL_ERROR)
 
     def _report_outcome(self, request: _ForwardedRequest, outcome: Outcome) -> None:
-        port, call, command = self._port, request.call, request.call.command
+        port = self._port
+        call = request.call
+        command = request.call.command
         if request.record_outcome is not None:
             request.record_outcome(outcome)
         seconds = port.clock.seconds() - request.received_at
@@ -447,9 +451,10 @@ class ProxyConnection:
 
     def _answer_write(self, call_id: int, outcome: Outcome) -> None:
         """Send *outcome*, but not before the audit log has this connection's earlier writes."""
-        recorder, caller = self._port.audit_log, self._input.client_state
-        if caller.connection_id in recorder.backlog:
-            recorder.write_in_order(caller, self._answer_later(call_id, outcome))
+        audit_log = self._port.audit_log
+        client_state = self._input.client_state
+        if client_state.connection_id in audit_log.backlog:
+            audit_log.write_in_order(client_state, self._answer_later(call_id, outcome))
         else:
             self._answer(call_id, outcome)
 
@@ -463,7 +468,8 @@ class ProxyConnection:
 
         If that would take too much memory, have the proxy ask again.
         """
-        length, output = resp.estimated_length(read.result), self._output
+        length = resp.estimated_length(read.result)
+        output = self._output
         if call.is_divisible and call.command[0] == READ_PIPELINE and length > LARGE_CHARACTERS:
             read = Chosen(link=0, result=proxy_protocol.SPLIT_PIPELINE)
         elif length > resp.CHUNK_CHARACTERS and (
@@ -471,20 +477,19 @@ class ProxyConnection:
         ):
             read = Chosen(link=0, result=Failure(f"{proxy_protocol.REPLY_DEFERRED_PREFIX}{length}"))
         elif length > max(LARGE_CHARACTERS, resp.CHUNK_CHARACTERS) and not self._has_stopped:
-            self._large_reply_bytes, steps = (
-                length,
-                self._send_large(proxy_protocol.Answer.from_outcome(call.number, read)),
-            )
+            steps = self._send_large(proxy_protocol.Answer.from_outcome(call.number, read))
+            self._large_reply_bytes = length
             self._cancel_encoding = self._node.time_slicer.begin(steps, lambda _: None)
             self._count_memory()
             return
         self._answer(call.number, read)
 
     def _validate_command(self, command: Command, rights: Rights) -> Command:
-        rules, source = self._port.command_config, broadcast_payload(SCRIPT_SOURCE_TOPIC, command)
-        if command == NOOP_REQUEST or (source and len(bytes_of(source)) <= rules.value_bytes_max):
+        config = self._port.command_config
+        source = broadcast_payload(SCRIPT_SOURCE_TOPIC, command)
+        if command == NOOP_REQUEST or (source and len(bytes_of(source)) <= config.value_bytes_max):
             return command
-        return validate_request(command, rules, rights)
+        return validate_request(command, config, rights)
 
     def _answer_after_counting(
         self, counting: Generator[bytes, None, Chosen], call: proxy_protocol.Submit
@@ -500,40 +505,39 @@ class ProxyConnection:
     def _record_script(
         self, script_request: ScriptRequest, outcome: Chosen, seconds: float
     ) -> None:
-        """Record a finished *script_request* in the script cache, the audit log and the statistics."""
+        """Record a finished script in the script cache, the audit log and the statistics."""
         if isinstance(outcome.result, tuple):
             result = ScriptResult.parse(outcome.result)
             self._back_end.scripts.cache.add_compiled(script_request, result.replies)
             self._port.audit_log.record_script_writes(
                 self._input.client_state, result.audited_writes or (), outcome
             )
-            actions = [
-                Propose(None, step.command, None)
-                if isinstance(step, Apply)
-                else RunScript(step, None)
-                for step in script_request.steps
-            ]
+            actions: list[Propose | RunScript] = []
+            for step in script_request.steps:
+                if isinstance(step, Apply):  # An ordinary command in a transaction with scripts.
+                    actions.append(Propose(None, step.command, None))
+                else:
+                    actions.append(RunScript(step, None))
             replies = result.replies or ()
             self._port.statistics.add_scripts(self._input.client_state, actions, replies, seconds)
 
-    # -- what this server answers alone ------------------------------------------------------------
+    # -- local replies -----------------------------------------------------------------------------
 
     def _status(self) -> proxy_protocol.Status:
-        server, login = self._node, self._input.client_state.login
-        is_upgraded, is_blocked = (
-            supports_script_effects(server.replica.machine),
-            server.requests.is_blocked_by_script,
-        )
+        server = self._node
+        login = self._input.client_state.login
+        is_upgraded = supports_script_effects(server.replica.machine)
+        is_blocked = server.requests.is_blocked_by_script
         blocked = [
             request
             for request in self._submitted
             if request.request_id and is_blocked(request.request_id)
         ]
         self._script_blocked_count = len(blocked)
+        upgrade_problem = None if is_upgraded else proxy_protocol.NOT_UPGRADED
         return proxy_protocol.Status(
             members=server.members(probes_peers=False),
-            why_not=server.why_not_ready()
-            or (None if is_upgraded else proxy_protocol.NOT_UPGRADED),
+            why_not=server.why_not_ready() or upgrade_problem,
             is_master=server.replica.lease is not None,
             has_master=server.role().master_has_lease,
             machine=server.machine.kind,

@@ -30,11 +30,11 @@ which still tells the proxy how far the replicated log has advanced.
 class _DummySubscriber:
     """A placeholder that is counted as a subscriber for a proxy's client, but gets no messages."""
 
-    intake: RequestInput
+    request_input: RequestInput
     is_subscribed = False
 
     def may_read(self, channel: str) -> bool:
-        return channel.startswith(self.intake.client_state.login.rights.read)
+        return channel.startswith(self.request_input.client_state.login.rights.read)
 
     def queue_messages(self, *_: object) -> None:
         pass
@@ -55,11 +55,14 @@ class ProxyPubSub:
         request_input: RequestInput,
         answer: Callable[[int, Outcome], None],
     ) -> None:
-        """Serve one proxy. *request_input* is the input side of its connection; *answer* sends replies."""
+        """Serve the proxy whose connection has *request_input*. *answer* sends the replies."""
         self.memory_bytes = 0
         """About how much memory the proxy's subscriptions take."""
-        self._port, self._input, self._answer = back_end.port, request_input, answer
-        self._backlog, self._user = back_end.message_log, request_input.client_state.login.user
+        self._port = back_end.port
+        self._input = request_input
+        self._answer = answer
+        self._backlog = back_end.message_log
+        self._user = request_input.client_state.login.user
         self._dummies: list[Any] = [_DummySubscriber(request_input)]
         """
         Dummy subscribers, through which the proxy's clients are included in subscriber counts.
@@ -84,12 +87,13 @@ class ProxyPubSub:
         Raise ValueError if the name of a channel or pattern is too long.
         """
         for kind, name, _ in notice.counts:
-            if len(name) > (PATTERN_CHARACTERS_MAX if kind is PATTERN else KEY_CHARACTERS_MAX):
+            characters_max = PATTERN_CHARACTERS_MAX if kind is PATTERN else KEY_CHARACTERS_MAX
+            if len(name) > characters_max:
                 raise ValueError("a name is too long")
         self._port.channels.queue.add(self._apply_counts(notice))
 
     def listen(self, long_poll: Listen) -> None:
-        """Answer the proxy's request *long_poll* once there are new messages, or after WAIT_SECONDS."""
+        """Answer *long_poll* once there are new messages, or after LONG_POLL_SECONDS."""
 
         def on_timeout() -> None:
             long_poll.waits = False
@@ -111,14 +115,14 @@ class ProxyPubSub:
     def _apply_counts(self, notice: Audiences) -> Steps[None]:
         channels = self._port.channels
         user_patterns = channels.patterns_by_user[self._user]
-        new_patterns = {
-            name for kind, name, count in notice.counts if count and kind is PATTERN
-        } - {*user_patterns}
-        limit_error = (
-            pattern_limit_error(user_patterns.keys() | new_patterns) if new_patterns else None
-        )
+        patterns = {name for kind, name, count in notice.counts if count and kind is PATTERN}
+        new_patterns = patterns - {*user_patterns}
+        limit_error = None
+        if new_patterns:
+            limit_error = pattern_limit_error(user_patterns.keys() | new_patterns)
         for index, (kind, name, count) in enumerate(notice.counts):
-            yield from (None,) if index else ()
+            if index:
+                yield
             self._refused.pop((kind, name), None)
             if limit_error and kind is PATTERN and name in new_patterns:
                 self._refused[kind, name] = limit_error
@@ -128,7 +132,8 @@ class ProxyPubSub:
                 self._set_count(kind, name, min(count, 2 * CONNECTIONS_MAX))
 
     def _set_count(self, kind: SubscriptionKind, name: str, count: int) -> None:
-        channels, old_count = self._port.channels, self._counts.pop((kind, name), 0)
+        channels = self._port.channels
+        old_count = self._counts.pop((kind, name), 0)
         self._dummies += (_DummySubscriber(self._input) for _ in range(count - len(self._dummies)))
         for dummy in self._dummies[old_count:count]:
             channels.add(dummy, kind, name, self._user)
@@ -143,7 +148,7 @@ class ProxyPubSub:
         self._port.channels.queue.add(self._answer_if_ready(self._long_poll))
 
     def _answer_if_ready(self, long_poll: Listen | None) -> Steps[None]:
-        """Answer *long_poll* if there are messages or an error for it, or if its waiting time is up."""
+        """Answer *long_poll* if there are messages or an error for it, or if it has timed out."""
         # Pause first. The Paxos code may be in the middle of an event, and the log of published
         # messages is not up to date until that event has been handled.
         yield
@@ -164,14 +169,15 @@ class ProxyPubSub:
 
     def _subscribed_messages(self, requests: list[Command]) -> Steps[list[Command]]:
         """Return the messages that *requests* published and that the proxy's subscribers want."""
-        messages, is_wanted, first_dummy = [], dict[Command, bool](), self._dummies[0]
+        messages = []
+        is_wanted = dict[Command, bool]()
+        first_dummy = self._dummies[0]
         for message in publish_commands(self._port.command_config.machine, requests):
             destination = command_name, channel = message[:2]
             if destination not in is_wanted:
                 is_wanted[destination] = False
-                for subscriptions in self._port.channels.matching_subscriptions(
-                    KIND_BY_COMMAND[command_name], channel
-                ):
+                kind = KIND_BY_COMMAND[command_name]
+                for subscriptions in self._port.channels.matching_subscriptions(kind, channel):
                     is_wanted[destination] |= any(
                         subscriber is first_dummy for subscriber, _ in subscriptions
                     )

@@ -4,8 +4,6 @@ Validates the commands that a proxy forwards, because a proxy is trusted no more
 The proxy has already translated its clients' commands into the state machine's internal form. So
 each command is turned back into what the client would have sent, and is parsed and checked again.
 As a result, it is this server's clock and this server's size limit for values that apply.
-
-A *task* is what a client has sent: one script, or a transaction that contains scripts.
 """
 
 import re
@@ -50,33 +48,32 @@ database.
 _LINK_NUMBER = re.compile("[0-9]{1,18}")
 
 
-def validate_request(command: Command, rules: CommandConfig, rights: Rights) -> Command:
+def validate_request(command: Command, config: CommandConfig, rights: Rights) -> Command:
     """
     Check *command*, and return it in the form that is to go into the replicated log.
 
-    *command* may also be a whole pipeline or transaction. Raise RefusedError if it is invalid, or
-    if *rights* do not allow it.
+    *command* may also be a whole pipeline or transaction. Raise InvalidCommandError if it is
+    invalid, or if *rights* do not allow it.
     """
     if command[0] not in PIPELINE_NAMES:
-        return _validate_command(command, rules, rights)
+        return _validate_command(command, config, rights)
     conditions, forwarded = split_request(command)
-    commands = [_validate_command(item, rules, rights) for item in forwarded]
+    commands = [_validate_command(item, config, rights) for item in forwarded]
     if command[0] != TRANSACTION:
-        return pack(commands, reads=all(map(rules.machine.is_read, commands)))
+        return pack(commands, reads=all(map(config.machine.is_read, commands)))
     now = wall_milliseconds()
-    return pack_conditional(
-        [_validate_condition(item, rules, rights) for item in conditions],
-        [rules.machine.dated(item, now) for item in commands],
-    )
+    valid_conditions = [_validate_condition(item, config, rights) for item in conditions]
+    timestamped_commands = [config.machine.dated(item, now) for item in commands]
+    return pack_conditional(valid_conditions, timestamped_commands)
 
 
 def validate_script_request(
-    request: ScriptRequest, rules: CommandConfig, rights: Rights
+    request: ScriptRequest, config: CommandConfig, rights: Rights
 ) -> ScriptRequest:
-    """Check *request*, and return a copy that runs with the user's *rights*; or raise RefusedError."""
+    """Return a copy of *request* that runs with *rights*, or raise InvalidCommandError."""
     for step in request.steps:
         if isinstance(step, Apply):
-            step.command = _validate_command(step.command, rules, rights)
+            step.command = _validate_command(step.command, config, rights)
         elif isinstance(step, ScriptCall):
             _require_well_formed(
                 step.database in DATABASES and 0 <= step.key_count <= len(step.arguments)
@@ -84,13 +81,13 @@ def validate_script_request(
             raise_if_refused(rights.refusal_of_stored_keys(step.stored_keys(), reads=True))
     for digest, source in request.sources.items():
         _require_well_formed(
-            len(source) <= rules.value_bytes_max and digest == script_digest(source)
+            len(source) <= config.value_bytes_max and digest == script_digest(source)
         )
         parse_shebang_flags(source)
     _require_well_formed(request.resp in resp.VERSIONS)
     return ScriptRequest(
         request.steps,
-        [_validate_condition(condition, rules, rights) for condition in request.conditions],
+        [_validate_condition(condition, config, rights) for condition in request.conditions],
         request.resp,
         None if rights is ALL_RIGHTS else rights,
         sources=request.sources,
@@ -98,28 +95,27 @@ def validate_script_request(
     )
 
 
-def _validate_command(command: Command, rules: CommandConfig, rights: Rights) -> Command:
+def _validate_command(command: Command, config: CommandConfig, rights: Rights) -> Command:
     joined = "".join(command)
     # Most commands arrive exactly as the client has sent them, and can be parsed as they are. This
     # shortcut does not work for a command with a binary value. Nor does it work if the proxy has
     # added an argument to specify the database or a size limit.
-    if (
-        command
-        and joined.isascii()
-        and "\0" not in joined
-        and (parsed := fast_path_command([*map(str.encode, command)], rules, rights, 0))
-    ):
-        return parsed
-    _require_well_formed(command and command[0] in rules.machine.forms)
+    if command and joined.isascii() and "\0" not in joined:
+        parsed = fast_path_command([*map(str.encode, command)], config, rights, 0)
+        if parsed:
+            return parsed
+    is_known_command = command and command[0] in config.machine.forms
+    _require_well_formed(is_known_command)
     command, database = split_database(command)
     if command[0] in WATCH_COMMANDS and not database:
         return command[0], *_validate_keys(command[1:], rights)
-    arguments = [*map(bytes_of, split_size_limit(command)[0])]
-    if parsed := fast_path_command(arguments, rules, rights, database):
+    without_size_limit = split_size_limit(command)[0]
+    arguments = [*map(bytes_of, without_size_limit)]
+    if parsed := fast_path_command(arguments, config, rights, database):
         return parsed
-    command = parse_data_command(arguments[0], arguments[1:], rules, database)
-    command = rights.restrict_flushall(command, rules.machine)
-    raise_if_refused(rights.refusal(command, rules.machine))
+    command = parse_data_command(arguments[0], arguments[1:], config, database)
+    command = rights.restrict_flushall(command, config.machine)
+    raise_if_refused(rights.refusal(command, config.machine))
     return command
 
 
@@ -132,13 +128,18 @@ def _validate_keys(keys: Command, rights: Rights) -> list[str]:
     return names
 
 
-def _validate_condition(condition: Command, rules: CommandConfig, rights: Rights) -> Command:
+def _validate_condition(condition: Command, config: CommandConfig, rights: Rights) -> Command:
+    """
+    Validate a transaction's precondition.
+
+    UNWRITTEN requires that keys were not written after a link. EXPECT requires a read's result.
+    """
     _require_well_formed(condition[2:] and condition[0] in (EXPECT, UNWRITTEN))
     if condition[0] == UNWRITTEN:
         _require_well_formed(_LINK_NUMBER.fullmatch(condition[1]))
         return *condition[:2], *_validate_keys(condition[2:], rights)
-    _require_well_formed(rules.machine.is_read(read_for_condition(condition)))
-    return *condition[:2], *_validate_command(read_for_condition(condition), rules, rights)
+    _require_well_formed(config.machine.is_read(read_for_condition(condition)))
+    return *condition[:2], *_validate_command(read_for_condition(condition), config, rights)
 
 
 def _require_well_formed(is_valid: object) -> None:

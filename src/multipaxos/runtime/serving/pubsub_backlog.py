@@ -24,7 +24,7 @@ class PubSubBacklog:
     """
     Keeps the requests that may have published something.
 
-    The server creates this log when a proxy first connects.
+    The server creates this backlog when a proxy first connects.
     """
 
     def __init__(self, server: Node) -> None:
@@ -41,22 +41,22 @@ class PubSubBacklog:
 
     def requests_after(self, link: int | None) -> tuple[int, list[Command]]:
         """
-        Return the number of the newest log entry, and the requests kept since entry number *link*.
+        Return the number of the newest link, and the requests of the links after *link*.
 
-        Only requests of later entries are returned, and none at all if *link* is None.
+        No requests are returned if *link* is None.
 
         Do not call this while the Paxos code is handling an event. At that moment, the server may
-        have applied an entry that this object has not been told of yet.
+        have applied a link that has not been reported to this object yet.
         """
         newest = self._server.instance - 1
-        link = newest if link is None else link
+        if link is None:
+            link = newest
         later = [*takewhile(lambda entry: entry[0] > link, reversed(self._links))]
-        return max(link, newest), [
-            request for *_, requests in reversed(later) for request in requests
-        ]
+        later_requests = [request for *_, requests in reversed(later) for request in requests]
+        return max(link, newest), later_requests
 
     def _on_link_applied(self, event: Changes | AppliedCommands, _: object) -> None:
-        if isinstance(event, Changes):
+        if isinstance(event, Changes):  # A snapshot has skipped links, whose messages are unknown.
             self.complete_after = max(self.complete_after, event.link)
         elif requests := [*filter(may_publish, event.commands)]:
             self._append(event.link, requests)
@@ -66,10 +66,15 @@ class PubSubBacklog:
             listener()
 
     def _append(self, link: int, requests: list[Command]) -> None:
-        links, now = self._links, self._server.reactor.seconds()
-        while links and (self._bytes > BYTES_MAX or now - links[0][1] > AGE_SECONDS_MAX):
-            oldest, _, size, _ = links.popleft()
+        links = self._links
+        now = self._server.reactor.seconds()
+        while links:
+            oldest, added_at, size, _ = links[0]
+            if self._bytes <= BYTES_MAX and now - added_at <= AGE_SECONDS_MAX:
+                break
+            links.popleft()
             self.complete_after = max(self.complete_after, oldest)
             self._bytes -= size
-        links.append((link, now, size := size_of_requests(requests), requests))
+        size = size_of_requests(requests)
+        links.append((link, now, size, requests))
         self._bytes += size

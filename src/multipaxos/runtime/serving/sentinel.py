@@ -29,8 +29,8 @@ class FailoverAnnouncer:
     """Publishes Sentinel's messages to the subscribers of one server when the master changes."""
 
     def __init__(self, server: Node, channels: Channels) -> None:
-        """Prepare to announce new masters through *channels*. :meth:`start` begins the checks."""
-        self._server, self._channels = server, channels
+        self._server = server
+        self._channels = channels
         self._is_polling = False
         self._master: Address | None = None
         """The address of the master that was last announced; None if that was this server."""
@@ -38,11 +38,13 @@ class FailoverAnnouncer:
     def start(self) -> None:
         """Start checking periodically who is master. The checks end when no subscriber is left."""
         if not self._is_polling:
-            self._is_polling, self._master = True, remote_master(self._server)
+            self._is_polling = True
+            self._master = remote_master(self._server)
             self._server.reactor.callLater(POLL_SECONDS, self._poll)
 
     def _poll(self) -> None:
-        old_master, self._master = self._master, master_to_announce(self._server, self._master)
+        old_master = self._master
+        self._master = master_to_announce(self._server, self._master)
         if old_master != self._master:
             self._channels.queue.add(self._announce(old_master, self._master))
         self._is_polling = bool(self._channels)
@@ -56,17 +58,16 @@ class FailoverAnnouncer:
             )
             for subscriber, patterns in subscribers.items():
                 local = local_address(subscriber.request_input.client_state)
-                text = _announcements(
-                    self._server.cluster, old_master or local, new_master or local
-                )[channel]
-                subscriber.queue_messages(
-                    MessageBatch(SubscriptionKind.CHANNEL, channel, [text]), patterns
-                )
+                cluster = self._server.cluster
+                messages = _announcements(cluster, old_master or local, new_master or local)
+                batch = MessageBatch(SubscriptionKind.CHANNEL, channel, [messages[channel]])
+                subscriber.queue_messages(batch, patterns)
                 yield
 
 
 def _announcements(cluster: str, old: Address, new: Address) -> dict[str, str]:
-    old_address, new_address = f"{old.host} {old.port}", f"{new.host} {new.port}"
+    old_address = f"{old.host} {old.port}"
+    new_address = f"{new.host} {new.port}"
     return {
         SWITCH_MASTER_CHANNEL: f"{cluster} {old_address} {new_address}",
         REPLICA_CHANNEL: f"slave {old.host}:{old.port} {old_address} @ {cluster} {new_address}",
@@ -77,7 +78,8 @@ def sentinel_reply(query: LocalCommand, server: Node, caller: ConnectionState) -
     """Return the reply to a SENTINEL subcommand."""
     local = local_address(caller)
     master = remote_master(server) or local
-    encoding, subcommand = caller.encoding, query.name.removeprefix("SENTINEL|")
+    encoding = caller.encoding
+    subcommand = query.name.removeprefix("SENTINEL|")
     if query.arguments not in ((), (server.cluster,)):
         is_address = subcommand == "GET-MASTER-ADDR-BY-NAME"
         return encoding.null if is_address else resp.error("ERR No such master with that name")
@@ -89,18 +91,16 @@ def sentinel_reply(query: LocalCommand, server: Node, caller: ConnectionState) -
     # next server, which may know a working master.
     is_cut_off = server.role().lacks_quorum
     flags = "s_down,master" if is_cut_off else "master"
-    down = [
-        *map(addresses.get, server.connectivity.unresponsive_peers()),
-        local if is_cut_off else None,
-    ]
+    down = [*map(addresses.get, server.connectivity.unresponsive_peers())]
+    if is_cut_off:
+        down.append(local)
 
     def describe_all(instances: list[Address], role: str) -> resp.Reply:
-        return resp.array(
-            [
-                describe(instance, flags="s_down," * (instance in down) + role)
-                for instance in instances
-            ]
-        )
+        descriptions = []
+        for instance in instances:
+            instance_flags = f"s_down,{role}" if instance in down else role
+            descriptions.append(describe(instance, flags=instance_flags))
+        return resp.array(descriptions)
 
     match subcommand:
         case "GET-MASTER-ADDR-BY-NAME":
@@ -126,30 +126,34 @@ def master_to_announce(server: Node, last_announced: Address | None) -> Address 
     """
     Return the address of the master to announce, or None if *server* should announce itself.
 
-    *last_announced* is the master that was announced last. It is returned again if that master's lease (its
-    time-limited right to lead) seems to have expired, and no new master is known.
+    Return *last_announced* again if that master's lease seems to have expired, and no new master is
+    known.
 
     The reason is that *server* may merely have missed the master's messages. If *server* then
     announced itself, clients would switch to it and never be told to go back.
     """
     role = server.role()
-    return last_announced if role.master and not role.master_has_lease else remote_master(server)
+    if role.master and not role.master_has_lease:
+        return last_announced
+    return remote_master(server)
 
 
 def _describe_instance(
     address: Address, *, flags: str, encoding: resp.Encoding, server: Node, others: int
 ) -> resp.Reply:
+    host_and_port = f"{address.host}:{address.port}"
+    name = server.cluster if flags.endswith("master") else host_and_port
     fields = {
-        "name": server.cluster if flags.endswith("master") else f"{address.host}:{address.port}",
+        "name": name,
         "ip": address.host,
         "port": address.port,
-        "runid": f"{address.host}:{address.port}",
+        "runid": host_and_port,
         "flags": flags,
         "num-slaves": others,
         "num-other-sentinels": others,
         "quorum": (others + 1) // 2 + 1,
     }
-    return encoding.mapping({name: resp.bulk(str(value)) for name, value in fields.items()})
+    return encoding.mapping({field: resp.bulk(str(value)) for field, value in fields.items()})
 
 
 def local_address(caller: ConnectionState) -> Address:

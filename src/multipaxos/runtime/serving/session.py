@@ -54,12 +54,13 @@ class ServerSession(BackEndSession):
     The server-specific part of one connection.
 
     For an ordinary client, it serves logins, backups, reads of possibly stale data, and streams of
-    changes (MULTIPAXOS WATCH). If the client is a proxy, it serves the requests that are relayed.
+    changes (MULTIPAXOS WATCH). If the client is a proxy, it serves the forwarded requests.
     """
 
     def __init__(self, back_end: ServerBackEnd, connection: ClientConnection) -> None:
-        """Serve *connection*."""
-        self._back_end, self._node, self._connection = back_end, back_end.node, connection
+        self._back_end = back_end
+        self._node = back_end.node
+        self._connection = connection
         self._input = connection.request_input
         self._backups = BackupSender(back_end, connection)
         self._watch_feed: WatchFeed | None = None
@@ -102,8 +103,8 @@ class ServerSession(BackEndSession):
             case ServeProxyMessages(batch):
                 self._proxy = self._proxy or ProxyConnection(self._back_end, connection)
                 self._proxy.receive(batch)
-            case SetClientState(client_state=caller) if (
-                caller.state_after_exec or caller
+            case SetClientState(client_state=state) if (
+                state.state_after_exec or state
             ).database and not self._has_databases():
                 # This is a SELECT of a database other than 0. Catch up before refusing it: this
                 # server may not have joined the cluster yet, or may not know that the cluster was
@@ -136,8 +137,12 @@ class ServerSession(BackEndSession):
 
     @override
     def apply_backpressure(self, *, is_output_full: bool) -> None:
-        if self._watch_feed is not None:
-            (self._watch_feed.pause if is_output_full else self._watch_feed.resume)()
+        if self._watch_feed is None:
+            return
+        if is_output_full:
+            self._watch_feed.pause()
+        else:
+            self._watch_feed.resume()
 
     @override
     def close(self) -> None:
@@ -168,18 +173,17 @@ class ServerSession(BackEndSession):
         return failure_reply(outcome)
 
     def _log_in(self, request: LogIn) -> None:
-        connection, logins = self._connection, self._node.logins
+        connection = self._connection
+        logins = self._node.logins
 
         def on_checked(login: Login | None) -> None:
             connection.dispatcher.cancel_wait = None
-            if login is not None:
-                self.perform(
-                    replace(
-                        request.on_success,
-                        client_state=request.on_success.client_state._replace(login=login),
-                    )
-                )
-            connection.dispatcher.reply(WRONG_PASSWORD if login is None else b"")
+            if login is None:
+                connection.dispatcher.reply(WRONG_PASSWORD)
+                return
+            client_state = request.on_success.client_state._replace(login=login)
+            self.perform(replace(request.on_success, client_state=client_state))
+            connection.dispatcher.reply(b"")
 
         on_verdict = connection.submitter.catch_errors(on_checked)
         attempt = LoginAttempt(
@@ -189,11 +193,13 @@ class ServerSession(BackEndSession):
         logins.check(attempt)
 
     def _read_stale(self, command: Command) -> None:
-        connection, node = self._connection, self._node
+        connection = self._connection
+        node = self._node
 
         def on_read(read: Chosen | None) -> None:
             reply = stale_reply(read, uses_base64=self._input.client_state.accepts_base64)
-            connection.dispatcher.reply(reply, None if read is None else read.result)
+            result = None if read is None else read.result
+            connection.dispatcher.reply(reply, result)
 
         if steps := node.stale_read_steps(command):
             cancel = node.time_slicer.begin(steps, connection.submitter.catch_errors(on_read))
@@ -205,10 +211,11 @@ class ServerSession(BackEndSession):
         """
         Answer MULTIPAXOS HELLO with this server's position in the replicated log.
 
-        *arguments* may name the cluster and the server that the client expects. If they name another
-        server, send an error and close the connection.
+        *arguments* may name the cluster and the server that the client expects. If they name
+        another server, send an error and close the connection.
         """
-        node, output = self._node, self._connection.output
+        node = self._node
+        output = self._connection.output
         if arguments in ((), (node.cluster, node.uid)):
             output.send(resp.integer(node.instance))
         elif len(arguments) == 1:
@@ -219,7 +226,8 @@ class ServerSession(BackEndSession):
             self._connection.close()
 
     def _watch(self, watch: StreamChanges) -> None:
-        connection, node = self._connection, self._node
+        connection = self._connection
+        node = self._node
 
         def on_computed(_: None) -> None:
             connection.dispatcher.cancel_wait = None
@@ -235,7 +243,9 @@ class ServerSession(BackEndSession):
             )
 
     def _start_feed(self, watch: StreamChanges) -> None:
-        node, port, output = self._node, self._back_end.port, self._connection.output
+        node = self._node
+        port = self._back_end.port
+        output = self._connection.output
         try:
             feed = WatchFeed(
                 node.change_log,

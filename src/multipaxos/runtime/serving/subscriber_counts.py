@@ -1,8 +1,4 @@
-"""
-The replies that count the subscribers of the whole cluster: PUBLISH and PUBSUB.
-
-A *task* is what a client has sent: one script, or a transaction that contains scripts.
-"""
+"""The replies that count the subscribers of the whole cluster: PUBLISH and PUBSUB."""
 
 from collections import Counter
 from collections.abc import Generator, Iterator
@@ -34,10 +30,10 @@ from multipaxos.runtime.serving.cluster_subscribers import ClusterSubscribers
 
 SUBSCRIPTIONS_MAX = 100
 """
-The maximum number of subscriber counts that are sent with a task, so that PUBLISH can return them.
+The maximum number of subscriber counts that are sent with a script, for its PUBLISH to return.
 
 The limit applies separately to channels, patterns and shard channels. If a channel's name occurs
-among the task's arguments, its count is sent even beyond this limit.
+among the script's arguments, its count is sent even beyond this limit.
 """
 
 
@@ -47,7 +43,7 @@ def fill_receiver_counts(
     """
     Return *outcome* with the number of subscribers as the result of each PUBLISH.
 
-    Yield empty bytes whenever other work should have a turn.
+    Yield empty bytes whenever other work should run.
     """
     receivers: Counter[Command] = Counter()
 
@@ -56,22 +52,22 @@ def fill_receiver_counts(
             results: list[Result] = []
             for pair in zip(pipelines.commands_of(command), result, strict=False):
                 results.append((yield from fill_count(*pair)))
-                yield from () if len(results) % resp.CHUNK_ITEMS_MAX else (b"",)
+                if len(results) % resp.CHUNK_ITEMS_MAX == 0:
+                    yield b""
             return tuple(results)
         if result != 0 or not is_publish(port.command_config.machine, command):
             return result
-        destination = command[:2]
-        for count in (
-            ()
-            if destination in receivers
-            else _count_receivers(port.channels, subscribers, *destination)
-        ):
-            # Let other work run between the partial counts, but not before the very first one.
-            yield from (b"",) if receivers else ()
-            receivers[destination] += count
+        destination = command[:2]  # The command's name and the channel.
+        if destination not in receivers:
+            for count in _count_receivers(port.channels, subscribers, *destination):
+                # Let other work run between the partial counts, but not before the very first one.
+                if receivers:
+                    yield b""
+                receivers[destination] += count
         return receivers[destination]
 
-    return Chosen(link=outcome.link, result=(yield from fill_count(request, outcome.result)))
+    result_with_counts = yield from fill_count(request, outcome.result)
+    return Chosen(link=outcome.link, result=result_with_counts)
 
 
 def _count_receivers(
@@ -86,7 +82,7 @@ def _count_receivers(
 def attach_subscriber_counts(
     subscribers: ClusterSubscribers, script_request: ScriptRequest
 ) -> None:
-    """Give *script_request* the numbers of subscribers that a PUBLISH in its scripts will return."""
+    """Give *script_request* the subscriber counts that a PUBLISH in its scripts will return."""
     if subscribers:
         counts = (
             _counts_for_script(script_request, subscribers, kind) for kind in SubscriptionKind
@@ -100,19 +96,20 @@ def _counts_for_script(
     """
     Return the subscriber counts that *script_request* may need.
 
-    They travel with the task, because the server that runs it may not have our newest counts.
+    They are sent with the request, because the server that runs it may lack our newest counts.
     """
     names = [*islice(subscribers.names(kind), SUBSCRIPTIONS_MAX)]
     has_more = len(names) == SUBSCRIPTIONS_MAX and kind is not SubscriptionKind.PATTERN
-    for step in script_request.steps if has_more else ():
-        if isinstance(step, Apply):
-            names += step.command
-        elif isinstance(step, ScriptCall):
-            names += (
-                text_of(argument)
-                for argument in step.arguments
-                if len(argument) <= KEY_CHARACTERS_MAX
-            )
+    if has_more:
+        for step in script_request.steps:
+            if isinstance(step, Apply):  # An ordinary command in a transaction with scripts.
+                names += step.command
+            elif isinstance(step, ScriptCall):
+                names += (
+                    text_of(argument)
+                    for argument in step.arguments
+                    if len(argument) <= KEY_CHARACTERS_MAX
+                )
     return {name: count for name in names if (count := subscribers.count(kind, name))}
 
 
@@ -125,9 +122,8 @@ def pubsub_reply(
         patterns = {*subscribers.names(PATTERN)}
         return resp.integer(sum(name.startswith(rights.read) for name in patterns))
     if query.name.endswith("CHANNELS"):
-        return _list_channels(
-            subscribers, kind, as_latin1(query.arguments[0] if query.arguments else "*"), rights
-        )
+        pattern = query.arguments[0] if query.arguments else "*"
+        return _list_channels(subscribers, kind, as_latin1(pattern), rights)
     counts = ((name, subscribers.count(kind, name)) for name in query.arguments)
     pairs = ((resp.bulk(name), resp.integer(count)) for name, count in counts)
     return resp.array([reply for pair in pairs for reply in pair])
@@ -136,11 +132,14 @@ def pubsub_reply(
 def _list_channels(
     subscribers: ClusterSubscribers, kind: SubscriptionKind, pattern: str, rights: Rights
 ) -> resp.Reply:
-    matches, cost_per_character = matcher(pattern), cost_to_match(pattern)[1]
-    replies, cost = {}, 0
+    matches = matcher(pattern)
+    cost_per_character = cost_to_match(pattern)[1]
+    replies = {}
+    cost = 0
     for channel in subscribers.names(kind):
         name = as_latin1(channel)
-        cost += SUBSCRIPTION_COST_NS + (1 if name is channel else ESCAPE_COST) * len(name)
+        conversion_cost = 1 if name is channel else ESCAPE_COST
+        cost += SUBSCRIPTION_COST_NS + conversion_cost * len(name)
         cost += cost_per_character * len(name)
         if cost > QUICK_COST_MAX:
             return resp.error("REFUSED there are too many channels to list: use PUBSUB NUMSUB")

@@ -5,12 +5,12 @@ A client of a command such as BLPOP or XREAD waits at this server. When data arr
 server submits the client's command as an ordinary request that does not block. That request is
 called a pop even if it only reads a stream.
 
-Waiters are not replicated. When a link (an entry of the replicated log) leaves n elements at a key,
-this server submits pops for the first n waiters in that key's queue. If another server was quicker,
-a waiter gets nothing and keeps its place.
+Waiters are not replicated. When a link leaves n elements at a key, this server submits pops for the
+first n waiters in that key's queue. If another server was quicker, a waiter gets nothing and keeps
+its queue position.
 
-To keep the commands linearizable (invariant I11), a waiter gets nil only if its keys were empty at
-some moment of its wait. There are two ways to know that:
+To keep the commands linearizable (I11 in the project's list of invariants), a waiter gets nil only
+if its keys were empty at some moment of its wait. There are two ways to know that:
 
 - The waiter's own pop has found the keys empty.
 - This server has found the keys empty after a *read barrier* that began during the wait. A read
@@ -45,13 +45,13 @@ from multipaxos.runtime.node.node import Node
 
 POPS_IN_FLIGHT_MAX = 128
 """
-The maximum number of pops that a server may have under way at the same time.
+The maximum number of pops that a server may have in flight at the same time.
 
 Without this limit, pops could fill the server's queue of requests that wait to be replicated.
 """
 KEYS_IN_FLIGHT_MAX = 4096
 """
-The limit on the total number of keys in the pops under way. At the limit, further pops wait.
+The limit on the total number of keys in the pops in flight. At the limit, further pops wait.
 
 Every server must check all keys of the pops in an entry of the replicated log, so this limit bounds
 the work of applying one entry.
@@ -62,9 +62,9 @@ class ServerWaiters:
     """The clients that wait in a blocking command at one server."""
 
     def __init__(self, server: Node, clock: Scheduler) -> None:
-        """Serve the waiters of *server*."""
         self._pops = PopSubmitter(server.requests, clock, server.log, lambda: server.instance)
-        self._server, self._clock = server, clock
+        self._server = server
+        self._clock = clock
         self._waiters: dict[BlockedClient, None] = {}
         self._queues: dict[str, dict[WakeCondition, OrderedDict[BlockedClient, None]]] = {}
         """
@@ -76,23 +76,20 @@ class ServerWaiters:
         self._ready_to_pop: OrderedDict[BlockedClient, None] = OrderedDict()
         """The waiters whose pops are to be submitted next."""
         self._pops_in_flight: dict[BlockedClient, int] = {}
-        """The waiters whose pops are under way, each with its number of keys."""
+        """The waiters whose pops are in flight, each with its number of keys."""
         self._needing_barrier: dict[BlockedClient, None] = {}
         """
         The waiters that need a read barrier: an empty read that makes sure that this server has
         applied all writes from before their waits began.
         """
         self._checks: list[tuple[BlockedClient, Callable[[BlockedClient], None]]] = []
-        """The waiters to check in the next pass of ``_serve_loop``, each with the method to call."""
+        """The waiters to check in the next pass of ``_serve_loop``, each with its check."""
         self._time_slicer = TimeSlicer(clock)
         self._has_work = False
-        """
-        Whether a further *round* is needed: one pass over the keys and waiters that need attention.
-        """
+        """Whether ``_serve_loop`` must make another pass."""
         self._is_running = False
         """Whether ``_serve_loop``, the loop that serves the waiters, is scheduled or running."""
         self._is_barrier_in_flight = False
-        """Whether a read barrier (an empty read that updates this server's state) is under way."""
 
     def __len__(self) -> int:
         """Return the number of waiters."""
@@ -101,9 +98,10 @@ class ServerWaiters:
     def count_keys(self) -> tuple[int, int]:
         """Return how many keys have waiters, and how many have a waiter from a consumer group."""
         queues_by_key = self._queues.values()
-        return len(queues_by_key), sum(
+        consumer_group_keys = sum(
             any(condition.group is not None for condition in queues) for queues in queues_by_key
         )
+        return len(queues_by_key), consumer_group_keys
 
     def add(self, waiter: BlockedClient) -> None:
         """Put *waiter* at the end of the queue at each of its keys."""
@@ -116,7 +114,10 @@ class ServerWaiters:
         if last_id_queries(waiter.command):
             # This is an XREAD with ``$``. Read the stream's last id at once if possible, so that an
             # entry that is added right after this command counts as new.
-            (self._pop if self._may_begin_pop() else self._schedule_pop)(waiter)
+            if self._may_begin_pop():
+                self._pop(waiter)
+            else:
+                self._schedule_pop(waiter)
 
     def _enqueue(self, waiter: BlockedClient) -> None:
         if not waiter.is_up_to_date:
@@ -170,14 +171,13 @@ class ServerWaiters:
         self._end_waits(self._pops_in_flight, Unknown(reason=reason))
         self._end_waits(self._waiters, Refused(reason=reason))
 
-    # -- whose turn it is --------------------------------------------------------------------------
+    # -- scheduling pops ---------------------------------------------------------------------------
 
     def _schedule_serving(self) -> None:
         """
-        Schedule a *round*: one pass over the keys and waiters that need attention.
+        Schedule a pass of ``_serve_loop``.
 
-        The round cannot run at once, because the Paxos protocol may be in the middle of handling an
-        event.
+        It cannot run at once, because the Paxos protocol may be in the middle of handling an event.
         """
         if not self._is_running:
             self._time_slicer.begin(self._serve_loop(), lambda _: None)
@@ -185,18 +185,21 @@ class ServerWaiters:
 
     def _serve_loop(self) -> Steps[None]:
         while self._has_work:
-            self._has_work, keys_to_serve, self._keys_to_serve = False, self._keys_to_serve, {}
+            self._has_work = False
+            keys_to_serve = self._keys_to_serve
+            self._keys_to_serve = {}
             for key in keys_to_serve:
                 for condition in tuple(self._queues.get(key, ())):
                     with self._fail_on_error(self._queues.get(key, {}).get(condition, ())):
                         self._schedule_first_pops(key, condition)
                     yield
             while self._ready_to_pop and self._may_begin_pop():
-                self._pop(self._ready_to_pop.popitem(last=False)[0])
+                next_waiter, _ = self._ready_to_pop.popitem(last=False)
+                self._pop(next_waiter)
                 yield
             checks, self._checks = self._checks, []
             for waiter, check in checks:
-                # Skip a waiter whose pop is under way: the pop's outcome decides what happens.
+                # Skip a waiter whose pop is in flight: the pop's outcome decides what happens.
                 if waiter in self._waiters and waiter.pop is None:
                     with self._fail_on_error([waiter]):
                         check(waiter)
@@ -206,7 +209,7 @@ class ServerWaiters:
 
     @contextmanager
     def _fail_on_error(self, waiters: Iterable[BlockedClient]) -> Iterator[None]:
-        """If the ``with`` block raises, fail those *waiters* that have no pop under way."""
+        """If the ``with`` block raises, fail those *waiters* that have no pop in flight."""
         try:
             yield
         except Exception as error:  # noqa: BLE001 - a bug must fail only these waiters
@@ -225,16 +228,16 @@ class ServerWaiters:
 
     def _schedule_first_pops(self, key: str, condition: WakeCondition) -> None:
         """Schedule pops for the first waiters at *key*: as many as the data there can satisfy."""
-        for waiter in islice(
-            self._queues.get(key, {}).get(condition, ()),
-            condition.satisfiable_clients(*self._locate_key(key)),
-        ):
+        queue = self._queues.get(key, {}).get(condition, ())
+        count = condition.satisfiable_clients(*self._locate_key(key))
+        for waiter in islice(queue, count):
             if waiter.pop is None:
                 self._ready_to_pop[waiter] = None
 
     def _locate_key(self, key: str) -> tuple[Keyspace, str]:
         """Split *key* into database and plain key; return that database's keyspace and the key."""
-        replica, (database, key) = self._server.replica, split_qualified_key(key)
+        replica = self._server.replica
+        database, key = split_qualified_key(key)
         entries = database_entries(replica.snapshot.value, database)
         return Keyspace(entries, replica.time_to_read_at(), CURRENT_ENCODING), key
 
@@ -254,6 +257,7 @@ class ServerWaiters:
             on_popped = partial(self._on_popped, waiter)
             waiter.pop = self._pops.submit(waiter.command, waiter.track_request(), on_popped)
         else:
+            # The proxy submits this pop itself. A placeholder marks it as in flight.
             waiter.pop = Pop(RequestID("", 0), waiter.command, 0, None, is_answered=True)
             waiter.wake_proxy(partial(self._on_popped, waiter))
         self._pops_in_flight[waiter] = len(waiter.wait.keys)
@@ -263,9 +267,12 @@ class ServerWaiters:
         """Queue *waiter* again, with each ``$`` in its command replaced by the id that was read."""
         waiter.pop = None
         del self._pops_in_flight[waiter]
-        if not (isinstance(outcome, Chosen) and isinstance(last_ids := outcome.result, tuple)):
+        if not (isinstance(outcome, Chosen) and isinstance(outcome.result, tuple)):
             self._end_wait(waiter, outcome)
-        elif failure := next((result for result in last_ids if isinstance(result, Failure)), None):
+            return
+        last_ids = outcome.result
+        failure = next((result for result in last_ids if isinstance(result, Failure)), None)
+        if failure:
             self._end_wait(waiter, Chosen(link=outcome.link, result=failure))
         elif waiter.is_timed_out and len(last_ids) == len(waiter.wait.keys):
             self._end_wait(waiter, None)
@@ -277,7 +284,8 @@ class ServerWaiters:
             self._enqueue(waiter)
 
     def _on_popped(self, waiter: BlockedClient, outcome: Outcome) -> None:
-        waiter.pop, waiter.is_up_to_date = None, True
+        waiter.pop = None
+        waiter.is_up_to_date = True
         del self._pops_in_flight[waiter]
         if not isinstance(outcome, Chosen) or outcome.result is not None:
             self._end_wait(waiter, outcome)
@@ -286,29 +294,22 @@ class ServerWaiters:
         else:
             self.serve_soon(waiter.wait.keys)
 
-    # -- finding nothing ---------------------------------------------------------------------------
+    # -- read barriers and timeouts ----------------------------------------------------------------
 
     def _start_barrier(self) -> None:
-        """
-        Begin a single read barrier for all new waiters, unless a barrier is already under way.
-
-        A read barrier is an empty read that brings this server's state up to date.
-        """
+        """Begin a single read barrier for all new waiters, unless a barrier is in flight."""
         if self._server.replica.master is None:
-            # Without an elected leader, bringing this server up to date is costly: the read barrier
+            # Without a master, bringing this server up to date is costly: the read barrier
             # that does so needs its own entry in the replicated log. So put the barrier off until a
             # waiter has timed out and is about to get nil.
-            for waiter in [
-                candidate for candidate in self._needing_barrier if not candidate.is_timed_out
-            ]:
+            postponed = [waiter for waiter in self._needing_barrier if not waiter.is_timed_out]
+            for waiter in postponed:
                 del self._needing_barrier[waiter]
                 self._check_soon(waiter, self._check_keys)
         if self._needing_barrier and not self._is_barrier_in_flight:
-            self._is_barrier_in_flight, waiters, self._needing_barrier = (
-                True,
-                self._needing_barrier,
-                {},
-            )
+            self._is_barrier_in_flight = True
+            waiters = self._needing_barrier
+            self._needing_barrier = {}
             self._server.requests.after_barrier(partial(self._on_barrier, waiters))
 
     def _on_barrier(self, waiters: Iterable[BlockedClient], outcome: Outcome) -> None:

@@ -27,7 +27,7 @@ A single change is never split between writes.
 TIME_SLICE_COST = 20_000_000
 """The most work spent on one watcher before the others are served, in estimated nanoseconds."""
 CHANGE_COST = 1500
-"""The work of sending a short change, in estimated nanoseconds."""
+"""The cost of sending a small change, in estimated nanoseconds."""
 INLINE_WATCHERS_MAX = 4
 """
 The maximum number of watchers that are sent a write's changes before the writer gets its reply.
@@ -67,14 +67,12 @@ class WatchFeed:
     on_gap: Callable[[], None]
     """Is called after the client has been told that it has missed some changes (a *gap*)."""
     call_soon: Callable[[Callable[[], None]], None]
-    """Schedules a call for a later turn of the loop, unless it is scheduled already."""
+    """Schedules a call for a later event loop iteration, unless it is scheduled already."""
 
     def __post_init__(self) -> None:
         """Find the first change to send; raise ChangesMissingError if it is no longer kept."""
         self._next_number = self.log.number_after(ChangePosition(*self.watch.position))
-        """
-        The number of the next change to send. It is up to date only while *_has_all* is false.
-        """
+        """The number of the next change to send. It is not updated while ``_is_caught_up``."""
         self._is_paused = self._is_stopped = False
         self._is_caught_up = False
         """
@@ -112,8 +110,8 @@ class WatchFeed:
         """
         Send the new changes, the first of which has the number *first_number*.
 
-        *watcher_count* is the number of watchers being notified. If it exceeds AT_ONCE_MAX, only
-        schedule the sending.
+        *watcher_count* is the number of watchers being notified. If it exceeds INLINE_WATCHERS_MAX,
+        only schedule the sending.
         """
         self._mark_behind(first_number)
         if watcher_count <= INLINE_WATCHERS_MAX:
@@ -124,7 +122,8 @@ class WatchFeed:
     def _mark_behind(self, number: int) -> None:
         """If the client was up to date, record *number* as the first change that it lacks."""
         if self._is_caught_up:
-            self._next_number, self._is_caught_up = number, False
+            self._next_number = number
+            self._is_caught_up = False
             # Turn off notifications of new changes: this feed needs none until it has caught up.
             self.log.set_wake_callback(self, None, self._stored_key)
 
@@ -147,9 +146,11 @@ class WatchFeed:
                 self.call_soon(self._send_pending)
 
     def _write_changes(self, *, is_applying_link: bool) -> None:
-        key, prefix = self.watch.key, self.watch.prefix
+        key = self.watch.key
+        prefix = self.watch.prefix
         cache_key = self.encoding.version, self.watch.accepts_base64
-        pushes, cost = bytearray(), 0
+        pushes = bytearray()
+        cost = 0
         for change in self.log.changes_since(self._next_number):
             # Skip changes up to the position where the watch begins. A lagging server may apply
             # such changes after the watch has begun.
@@ -158,11 +159,9 @@ class WatchFeed:
                 and change.position > self.watch.position
                 and not (change.key is None and self.watch.hides_keyless_changes)
             )
-            change_cost = (
-                CHANGE_COST
-                + _encoding_cost(change.key)
-                + (is_wanted and _encoding_cost(change.value))
-            )
+            change_cost = CHANGE_COST + _encoding_cost(change.key)
+            if is_wanted:
+                change_cost += _encoding_cost(change.value)
             if cost + change_cost > TIME_SLICE_COST and (cost or is_applying_link):
                 break
             cost += change_cost
@@ -205,9 +204,9 @@ class WatchFeed:
         value = resp.as_json(thaw(change.value), accepts_base64=self.watch.accepts_base64)
         position = map(resp.integer, change.position)
         unprefixed_key = change.key and split_qualified_key(change.key)[1]
-        key = self.encoding.bulk(
-            unprefixed_key or None if self.watch.uses_register_machine else unprefixed_key
-        )
+        if self.watch.uses_register_machine and not unprefixed_key:
+            unprefixed_key = None  # The register's unnamed value is reported without a key.
+        key = self.encoding.bulk(unprefixed_key)
         push = resp.array([resp.bulk("change"), *position, key, resp.bulk(value)])
         if len(push) < WRITE_BATCH_BYTES:
             change.encoded_pushes[self.encoding.version, self.watch.accepts_base64] = push
@@ -216,6 +215,7 @@ class WatchFeed:
 
 def _encoding_cost(value: object) -> int:
     """Estimate how many nanoseconds it takes to encode *value*, a key or a value."""
-    return (
-        len(value) * (2 if is_plain_ascii(value) else ESCAPE_COST) if isinstance(value, str) else 0
-    )
+    if not isinstance(value, str):
+        return 0
+    cost_per_character = 2 if is_plain_ascii(value) else ESCAPE_COST
+    return len(value) * cost_per_character

@@ -1,5 +1,5 @@
 """
-Storage on disk: a server's Paxos votes, its data, and its history of decided links (log entries).
+Storage on disk: a server's Paxos votes, its data, and its history of decided links.
 
 Three formats give the same guarantees: a log (:class:`LogStorage`), SQLite (:class:`SqliteStorage`)
 and one JSON object (:class:`JsonStorage`). A save returns only once it would survive a power cut.

@@ -1,8 +1,7 @@
 """
 The backup file format: JSON lines with a header, the *entries* (key-value pairs) and a checksum.
 
-A backup holds the state at one point of the replicated log. That log is also called the *chain*,
-and a record in it is called a *link*.
+A backup holds the state after one link.
 
 The first line is the header, the last is a checksum of all the others, and each line between holds
 one entry. A backup contains no Paxos votes and no client sessions.
@@ -81,7 +80,7 @@ class BackupHeader(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
     ``{"multipaxos_backup":1,"taken_at":"2026-12-21T02:00:00Z","cluster":"main","chain":"…",
     "link":5123,"machine":"dictionary","version":2,"rules":{…},"time":7200000000,"entries":3}``
 
-    *link* is the number of the last log record that the backup includes. *version* is the state
+    *link* is the number of the last link that the backup includes. *version* is the state
     machine's version. *rules* holds the settings that all servers must share. *time* is the reading
     of the cluster's clock, in microseconds; expiry times are measured on that clock. *entries* is
     the number of lines between the header and the checksum.
@@ -178,13 +177,15 @@ class BackupReader:
 
     def entries(self) -> Iterator[list[Entry]]:
         """Yield the entries in batches; damage raises BackupError, possibly only at the end."""
-        count, last_line = 0, b""
+        count = 0
+        last_line = b""
         for lines in self._whole_lines():
             # Hold back the last line that is not blank, since it may be the one with the checksum.
             # An editor may have added blank lines after it.
             text = last_line + lines
             last_line_start = text.rstrip(b"\n").rfind(b"\n") + 1
-            block, last_line = text[:last_line_start], text[last_line_start:]
+            block = text[:last_line_start]
+            last_line = text[last_line_start:]
             self.bytes_read += len(block)
             self._hash.update(block)
             check_memory_to_decode(block)

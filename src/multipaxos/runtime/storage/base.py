@@ -1,10 +1,8 @@
 """
 What all storage formats share: opening, identity checks, conversion and error reporting.
 
-A server's *votes* are its Paxos promise and the proposal that it has accepted.
-
-The *state machine* is the code that applies commands to the data. Its version rises when the
-cluster is upgraded.
+A storage holds a server's Paxos acceptor state, its data, and its recently decided links. An "old
+copy" is a state file that was rolled back, for example by restoring the disk from a backup.
 """
 
 import os
@@ -32,7 +30,7 @@ from multipaxos.runtime.storage.file_system import REAL_FILES, FileSystem, OpenF
 
 REPLAY_BYTES_PER_SECOND = 32 * 2**20
 """
-What a second of applying counts for, when a checkpoint is due by the size of the links after it.
+Converts the time spent applying links to bytes, so that slow links bring a checkpoint forward.
 
 A short command, such as SORT with STORE, can take seconds. A restart must not replay thousands.
 """
@@ -118,7 +116,7 @@ class StateFileContents:
 def build_acceptor_state(
     promised: ProposalID, accepted: ProposalID, value: Link | None
 ) -> AcceptorState:
-    """Build the Paxos acceptor's state from stored values; raise DamagedError if they conflict."""
+    """Build the acceptor's state from stored values; raise CorruptStateError if they conflict."""
     if accepted > promised:
         raise CorruptStateError("it accepted a higher proposal than it promised")
     return AcceptorState(promised_id=promised, accepted_id=accepted, accepted_value=value)
@@ -127,10 +125,10 @@ def build_acceptor_state(
 def detect_storage_kind(directory: Path, uid: str) -> str:
     """Return the kind of storage that holds *uid*'s state in *directory*, or the default kind."""
     # Unlike Path.exists, lexists raises no error. Opening the storage will report any problem.
-    existing_kinds = (
-        kind for kind, suffix in SUFFIXES.items() if os.path.lexists(directory / f"{uid}{suffix}")
-    )
-    return next(existing_kinds, next(iter(SUFFIXES)))
+    for kind, suffix in SUFFIXES.items():
+        if os.path.lexists(directory / f"{uid}{suffix}"):
+            return kind
+    return next(iter(SUFFIXES))
 
 
 def is_replayable(save: Save, before: DurableState) -> bool:
@@ -152,7 +150,8 @@ def switches_version(save: Save, before: DurableState) -> bool:
     A *charter* is the replicated record of the cluster's members and settings. Clusters that were
     created by old releases start without one.
     """
-    old, new = before.snapshot.charter, save.state.snapshot.charter
+    old = before.snapshot.charter
+    new = save.state.snapshot.charter
     return (old is None) != (new is None) or version_of_machine(old) != version_of_machine(new)
 
 
@@ -196,7 +195,7 @@ class FileStorage(ABC):
     If this is false, a file that turns out to be an old copy is refused.
     """
     rescues_state: Callable[[], bool] = lambda: True
-    """Tells whether anybody still wants the state, once its file has been deleted."""
+    """Returns whether to write the state to a rescue directory if its file has been deleted."""
 
     saves = 0
     """The number of times that the state has been saved; 0 until it is loaded."""
@@ -242,17 +241,19 @@ class FileStorage(ABC):
         self.check()
         if self.identity.format < FORMAT:
             self._upgrade_format(_required_format(save.state))
-        self._has_failed, saves = True, self.saves + 1
+        self._has_failed = True
+        saves = self.saves + 1
         try:
             self._write(save, self._state, saves)
         except (OSError, sqlite3.Error, MalformedDatagramError) as error:
             raise self._save_error(error) from error
         self._has_failed = False
-        self._state, self.saves = save.state, saves
+        self._state = save.state
+        self.saves = saves
         directory_lock.record_saves(self.identity.file, saves)
 
     def note_slow_link(self, seconds: float) -> None:
-        """Count a link that took *seconds* to apply as if it were as large as it was slow."""
+        """Bring the next checkpoint forward, because a link took *seconds* to apply."""
         self._replay_penalty_bytes += int(seconds * REPLAY_BYTES_PER_SECOND)
 
     def check(self) -> None:
@@ -262,7 +263,8 @@ class FileStorage(ABC):
         Every later save then fails. If the state file is lost, the only copy of the state may be in
         memory, so the state is written to a new directory before the error is raised.
         """
-        directory_lock, state = self._directory_lock, self._state
+        directory_lock = self._directory_lock
+        state = self._state
         if directory_lock is None or state is None or self._has_failed:
             return
         try:
@@ -308,7 +310,7 @@ class FileStorage(ABC):
 
     @abstractmethod
     def _read(self) -> StateFileContents | None:
-        """Return the file's contents, or None if it does not exist. Raises DamagedError."""
+        """Return the file's contents, or None if it does not exist. Raises CorruptStateError."""
 
     @abstractmethod
     def _write(self, save: Save, before: DurableState | None, saves: int) -> None:
@@ -336,7 +338,6 @@ class FileStorage(ABC):
         """
 
     def _suffixed_path(self, suffix: str) -> Path:
-        """Return the state file's path with the suffix *suffix* appended."""
         return self.path.with_name(self.path.name + suffix)
 
     def _create_temporary(self) -> OpenFile:
@@ -411,7 +412,8 @@ class FileStorage(ABC):
             if self.files.exists(directory):
                 self.files.rename(directory, Path(f"{directory}-{os.urandom(4).hex()}"))
             with closing(self._make_similar_storage(type(self), directory)) as copy:
-                copy.identity, copy.saves = self.identity, self.saves - 1
+                copy.identity = self.identity
+                copy.saves = self.saves - 1
                 copy.save(Save(state=state))
         except (OSError, StorageError) as error:
             return f"Its state could not be rescued: {describe_error(error)}"
@@ -463,10 +465,12 @@ class FileStorage(ABC):
             self._prepare_to_resume(state, saves, history)
         except (OSError, MalformedDatagramError) as error:
             raise StorageError(
-                f"cannot write {self.path} anew: {describe_error(error)}. A start needs room for a second "
-                "copy of the state and its history. Nothing is lost: fix the cause and start again"
+                f"cannot write {self.path} anew: {describe_error(error)}. A start needs room for a "
+                "second copy of the state and its history. Nothing is lost: fix the cause and "
+                "start again"
             ) from error
-        self._state, self.saves = state, saves
+        self._state = state
+        self.saves = saves
 
     def _lost_file_error(self, directory_lock: DirectoryLock, state: DurableState) -> StorageError:
         """
@@ -474,17 +478,18 @@ class FileStorage(ABC):
 
         If the state file is lost, first write *state* to a new directory to rescue it.
         """
+        lock_file = directory_lock.file
         if self._is_in_place():
-            lost, advice = directory_lock.path, "The state is intact: restart the server"
-        elif not (
-            directory_lock.file.is_at(directory_lock.path_string)
-            or directory_lock.file.is_deleted()
-        ):
+            lost = directory_lock.path
+            advice = "The state is intact: restart the server"
+        elif not (lock_file.is_at(directory_lock.path_string) or lock_file.is_deleted()):
+            # The lock file still exists elsewhere, so the directory was moved.
             lost = self.directory
             setting = directory_setting(self.identity.cluster)
             advice = f"Put it back, or name its new place with {setting}"
         else:
-            lost, advice = self.named_path, self._rescue(state)
+            lost = self.named_path
+            advice = self._rescue(state)
         return StorageError(
             f"{lost} was deleted, moved or changed by another program, so the server must stop. "
             f"{advice}"
@@ -492,8 +497,8 @@ class FileStorage(ABC):
 
     def _save_error(self, error: Exception) -> StorageError:
         return StorageError(
-            f"cannot save to {self.path}: {describe_error(error)}. The server must stop, so that it "
-            "sends nothing that it may forget: fix the cause and restart it"
+            f"cannot save to {self.path}: {describe_error(error)}. The server must stop, so that "
+            "it sends nothing that it may forget: fix the cause and restart it"
         )
 
     def _read_or_refuse(self) -> StateFileContents | None:
@@ -507,8 +512,8 @@ class FileStorage(ABC):
             ) from error
         except (OSError, sqlite3.Error) as error:
             raise StorageError(
-                f"cannot read {self.path}: {describe_error(error)}. The file may be intact: fix the cause "
-                "and start again"
+                f"cannot read {self.path}: {describe_error(error)}. The file may be intact: fix "
+                "the cause and start again"
             ) from error
 
     def _check_and_resume(
@@ -531,16 +536,19 @@ class FileStorage(ABC):
         if is_rolled_back:
             uid = self.uid
             advice = _move_away_advice(uid)
+            # Servers that a program starts with multipaxos.join() have no command-line options.
             if self.identity.cluster != JOIN_CLUSTER_NAME:
                 advice += ". With --restored it does the same, but begins with this copy"
             raise StorageError(
                 f"{self.path} is an old copy: it was saved {contents.saves} times, but the latest "
-                f"state of {uid} {recorded_saves} times ({self.why_old}). {self._restore_advice()}. {advice}"
+                f"state of {uid} {recorded_saves} times ({self.why_old}). "
+                f"{self._restore_advice()}. {advice}"
             )
         if directory_lock.recorded_saves and not recorded_saves and not self.is_restored:
             self.tell(
                 f"{self.path} is not the state that {self.uid} used last, according to "
-                f"{directory_lock.path.name}: if it is an old copy, stop the server and move it away"
+                f"{directory_lock.path.name}: if it is an old copy, stop the server and move it "
+                "away"
             )
         self.identity = contents.identity
         self._resume_from(contents.state, contents.saves, None)
@@ -550,8 +558,8 @@ class FileStorage(ABC):
         missing = f"{self.path} is missing, although {uid} has saved its state there before"
         if self.is_only_copy:
             raise StorageError(
-                f"{missing}, and no other server has a copy. {self._restore_advice()}. To begin anew "
-                f"without any data, move {directory_lock.path.with_suffix('.*')} away"
+                f"{missing}, and no other server has a copy. {self._restore_advice()}. To begin "
+                f"anew without any data, move {directory_lock.path.with_suffix('.*')} away"
             )
         self.tell(f"{missing}: {uid} starts without state, and learns it from the others")
 
@@ -578,21 +586,18 @@ class FileStorage(ABC):
 
     def _check_identity(self, stored: FileIdentity) -> None:
         expected = self.identity
-        matches = (stored.cluster, stored.uid, stored.machine) == (
-            expected.cluster,
-            expected.uid,
-            expected.machine,
-        )
+        is_same_server = (stored.cluster, stored.uid) == (expected.cluster, expected.uid)
+        matches = is_same_server and stored.machine == expected.machine
         if expected.cluster == JOIN_CLUSTER_NAME and not matches:
             raise StorageOptionError(
-                f"{self.path} is the state of server {stored.uid} of cluster {stored.cluster}, with "
-                f"the machine {stored.machine}: give this replica a directory of its own"
+                f"{self.path} is the state of server {stored.uid} of cluster {stored.cluster}, "
+                f"with the machine {stored.machine}: give this replica a directory of its own"
             )
-        if (stored.cluster, stored.uid) != (expected.cluster, expected.uid):
+        if not is_same_server:
             raise StorageOptionError(
                 f"{self.path} is the state of server {stored.uid} of cluster {stored.cluster}, not "
-                f"of {expected.uid} of {expected.cluster}. If the cluster was given a new name, give it "
-                "the old one back; another cluster needs a separate directory: set it with "
+                f"of {expected.uid} of {expected.cluster}. If the cluster was given a new name, "
+                "give it the old one back; another cluster needs a separate directory: set it with "
                 "--state-dir"
             )
         if stored.machine != expected.machine:
@@ -611,14 +616,15 @@ def _required_format(state: DurableState) -> int:
 
     A log entry that the server has accepted counts too, even if that entry is not decided yet.
     """
-    accepted, charter = state.acceptor.accepted_value, state.snapshot.charter
+    accepted = state.acceptor.accepted_value
+    charter = state.snapshot.charter
     updates = accepted.updates if isinstance(accepted, Updates) else ()
     reconfigurations = [update.command for update in updates if update.command[0] == MULTIPAXOS]
     if quota_mib_of(charter) or any(command[1:2] == ("QUOTA",) for command in reconfigurations):
         return FORMAT
-    return (
-        FORMAT_WITHOUT_CHARTER if charter is None and not reconfigurations else FORMAT_WITHOUT_QUOTA
-    )
+    if charter is None and not reconfigurations:
+        return FORMAT_WITHOUT_CHARTER
+    return FORMAT_WITHOUT_QUOTA
 
 
 def _move_away_advice(uid: str) -> str:
@@ -648,4 +654,6 @@ def check_format_version(version: int, path: Path) -> None:
 
 def describe_error(error: Exception) -> str:
     """Describe *error*, in the operating system's words for an OSError."""
-    return (error.strerror if isinstance(error, OSError) else None) or str(error)
+    if isinstance(error, OSError) and error.strerror:
+        return error.strerror
+    return str(error)

@@ -70,7 +70,6 @@ class BlockLog:
     """The log of blocks in the database, and the keys and values that result from reading it."""
 
     def __init__(self) -> None:
-        """Start with an empty log."""
         self.entries: Map[str, State] = Map()
         """The entries as of the newest checkpoint."""
         self.first_live = 0
@@ -93,17 +92,17 @@ class BlockLog:
         """How many bytes of changes the last checkpoint wrote; None if it has not finished."""
 
     def load(self, database: sqlite3.Connection, first_live: int, next_number: int) -> None:
-        """Read the blocks in ``range(since, until)``. Raises DamagedError."""
-        self.first_live, self.next_number = first_live, next_number
+        """Read the blocks in ``range(first_live, next_number)``. Raises CorruptStateError."""
+        self.first_live = first_live
+        self.next_number = next_number
         (oldest,) = database.execute("SELECT min(number) FROM blocks").fetchone()
         self._oldest = first_live if oldest is None else oldest
         entries = StateBuilder()
         count = 0
         error_if_missing = "entries of the state are missing"
+        numbers = range(first_live, next_number)
         with no_garbage_collection():
-            for encoded in read_rows(
-                database, "block", range(first_live, next_number), error_if_missing
-            ):
+            for encoded in read_rows(database, "block", numbers, error_if_missing):
                 self._total_bytes += len(encoded)
                 count += read_block(encoded, entries)
             self.entries = entries.finish()
@@ -115,8 +114,8 @@ class BlockLog:
         """
         Write a checkpoint: append blocks until the log matches *new*, which is the new state.
 
-        This generator yields wherever the work may pause. Do not call :meth:`delete_garbage` before it has
-        ended.
+        This generator yields wherever the work may pause. Do not call :meth:`delete_garbage` before
+        it has ended.
 
         *keys* lists the keys whose values may have changed since the last checkpoint. If *keys* is
         None, all entries are compared.
@@ -125,22 +124,26 @@ class BlockLog:
         if self.changed_bytes is None or is_mostly_deleted(old, new):
             # Write all entries afresh. Either the last checkpoint was abandoned halfway, or so few
             # entries remain that this is quicker than recording the deletions.
-            old, keys, self._keys_to_compact = Map(), None, None
-            self.first_live, self._total_bytes, self._current_bytes = self.next_number, 0, 0
+            old = Map()
+            keys = None
+            self._keys_to_compact = None
+            self.first_live = self.next_number
+            self._total_bytes = 0
+            self._current_bytes = 0
         self.changed_bytes = None
         items = yield from _diff(flatten_databases(old), flatten_databases(new), keys)
         appended = count = 0
         while True:
             size, item_count = self._append(database, items, STEP_BYTES)
-            appended, count = appended + size, count + item_count
+            appended += size
+            count += item_count
             if size < STEP_BYTES:
                 break
             yield
         # Estimate how much the state has grown, from the fraction of the written keys that are new.
         # The other keys only replace older values.
-        self._current_bytes += (
-            appended * max(0, entry_count(new) - entry_count(old)) // max(1, count)
-        )
+        new_keys = max(0, entry_count(new) - entry_count(old))
+        self._current_bytes += appended * new_keys // max(1, count)
         yield from self._compact(database, 2 * appended + BLOCK_BYTES)
         self.changed_bytes = appended
 
@@ -150,10 +153,8 @@ class BlockLog:
             if self._total_bytes <= 2 * self._current_bytes + GARBAGE_BYTES_MIN:
                 return
             self._keys_to_compact = iter(flatten_databases(self.entries))
-            self._compaction_first_block, self._bytes_before_compaction = (
-                self.next_number,
-                self._total_bytes,
-            )
+            self._compaction_first_block = self.next_number
+            self._bytes_before_compaction = self._total_bytes
         new = flatten_databases(self.entries)
         remaining = (
             (key, value)
@@ -212,19 +213,18 @@ def keyed_entries(machine: StateMachine, state: State) -> Map[str, State] | None
 
 def is_mostly_deleted(old: State, new: State) -> bool:
     """
-    Tell whether a large state has lost most of its entries, for example through FLUSHDB.
+    Return whether a large state has lost most of its entries, for example through FLUSHDB.
 
-    *old* is the old state, and *new* is the new one. If the answer is yes, a storage must drop its
-    reference to the old state at once, so that the server can free the entries a few at a time. If
-    the storage held the last reference, dropping it would free them all in one long pause.
+    If so, a storage must drop its reference to the *old* state at once, so that the server can free
+    the entries a few at a time. If the storage held the last reference, dropping it would free them
+    all in one long pause.
     """
-    return (count := entry_count(old)) > ENTRIES_PER_STEP and count > 2 * entry_count(
-        new
-    ) + ENTRIES_PER_STEP
+    old_count = entry_count(old)
+    return old_count > ENTRIES_PER_STEP and old_count > 2 * entry_count(new) + ENTRIES_PER_STEP
 
 
 def encode_blocks(entries: Map[str, State]) -> Iterator[bytes]:
-    """Yield the texts of blocks that hold all *entries*."""
+    """Yield encoded blocks that together hold all *entries*."""
     items = iter(flatten_databases(entries).items())
     while (block := _build_block(items)).set:
         yield to_json(block)
@@ -242,7 +242,7 @@ def keys_used_by_links(
     links: Sequence[Link], machine: StateMachine, *, requests_max: int
 ) -> tuple[str, ...] | None:
     """
-    Return the distinct keys used by the requests in *links* (entries of the replicated log).
+    Return the distinct keys used by the requests in *links*.
 
     Return None if the state machine cannot tell the keys. Also return None if there are more than
     *requests_max* requests, because it is then cheaper for the caller to compare the whole state.
@@ -278,17 +278,19 @@ def _diff(
     old: Mapping[str, State], new: Mapping[str, State], keys: Iterable[str] | None
 ) -> Steps[Iterator[_Item]]:
     """
-    Return the entries that differ between two states: *old* is the old one, *new* the new one.
+    Return the entries that differ between the states *old* and *new*.
 
     If *keys* is given, only those keys are compared, unless the sizes of the two states show that
     other keys changed too. This generator yields periodically, so that other work can run.
     """
     if keys is not None:
-        changed, net_added = [], 0
+        changed = []
+        net_added = 0
         for count, key in enumerate(keys, 1):
             if count % ENTRIES_PER_STEP == 0:
                 yield
-            before, after = old.get(key, ABSENT), new.get(key, ABSENT)
+            before = old.get(key, ABSENT)
+            after = new.get(key, ABSENT)
             if before is not after:
                 changed.append((key, after))
                 net_added += (before is ABSENT) - (after is ABSENT)

@@ -1,4 +1,4 @@
-"""A server's state directory: its lock file, and what that file says about the state."""
+"""Locks a server's state directory. The lock file also reveals crashes and disk rollbacks."""
 
 import os
 import re
@@ -15,17 +15,16 @@ _LOCK_FILE_LINE = re.compile(rb"\s*(?P<pid>\d+) (?P<file>[0-9a-f]+) +(?P<saves>\
 
 class DirectoryLock:
     """
-    A state directory, locked for one server from construction until *lock* is closed.
+    A state directory, locked for one server from construction until ``file`` is closed.
 
-    *lock* is the open lock file. It contains a *note*: the server's process id, the state file's
+    ``file`` is the open lock file. It contains one line: the server's process id, the state file's
     id, and the number of saves so far.
 
-    The note is updated after each save, without a sync. It survives a crash of the process, and it
-    is never ahead of the state. So if a state file has fewer saves than the note says, that file is
-    an old copy.
+    The line is updated after each save, without a sync. It survives a crash of the process, and it
+    is never ahead of the state. So a state file with fewer saves has been rolled back.
 
-    While a server is running, the note begins with a tab. If a starting server finds that tab, its
-    previous run has crashed. Earlier releases ignore the tab.
+    While a server is running, the line begins with a tab. If a starting server finds that tab, its
+    previous process has crashed. Earlier releases ignore the tab.
     """
 
     def __init__(self, directory: Path, uid: str, files: FileSystem) -> None:
@@ -57,9 +56,8 @@ class DirectoryLock:
         a running server writes its state if its state file disappears.
         """
         with suppress(OSError):
-            file_id, saves = _parse_lock_file(
-                files.read(rescue_directory(directory, uid) / f"{uid}.lock")
-            )
+            rescued_lock_path = rescue_directory(directory, uid) / f"{uid}.lock"
+            file_id, saves = _parse_lock_file(files.read(rescued_lock_path))
             if saves > self.recorded_saves.get(file_id, 0):
                 self.recorded_saves[file_id] = saves
 
@@ -90,7 +88,9 @@ def rescue_directory(directory: Path, uid: str) -> Path:
 
 def _parse_lock_file(content: bytes) -> tuple[str, int]:
     parsed = _LOCK_FILE_LINE.fullmatch(content)
-    return ("0", 0) if parsed is None else (parsed["file"].decode(), int(parsed["saves"]))
+    if parsed is None:
+        return "0", 0
+    return parsed["file"].decode(), int(parsed["saves"])
 
 
 def _take_lock(path: Path, files: FileSystem) -> OpenFile:
@@ -100,6 +100,7 @@ def _take_lock(path: Path, files: FileSystem) -> OpenFile:
         holder = _LOCK_FILE_LINE.fullmatch(files.read(path))
         holder_name = "another process" if holder is None else f"process {int(holder['pid'])}"
         is_ours = holder is not None and int(holder["pid"]) == os.getpid()
-        raise (StorageError if is_ours else LockedByOtherProcessError)(
+        error_type = StorageError if is_ours else LockedByOtherProcessError
+        raise error_type(
             f"{path} is held by {holder_name}: the same server is already running. Stop it first"
         ) from None

@@ -293,15 +293,15 @@ def _refuse_broken_symlink(path: Path) -> None:
 
 def _check_owner(directory: Path) -> None:
     status = directory.stat()
-    if IS_WINDOWS or _is_deliberately_group_writable(
-        status
-    ):  # Windows has no such owners and modes.
+    # Windows has no such owners and modes.
+    if IS_WINDOWS or _is_deliberately_group_writable(status):
         return
     if status.st_mode & WRITABLE_BY_OTHERS:
         raise StorageError(
             f"other users can write to {directory}, and so change what a server promised: run "
-            f"chmod go-w {shell_quote(directory)}. If that has no effect, as on a Windows drive, name "
-            "a directory on another disk with --state-dir, or for join with MULTIPAXOS_STATE_DIR"
+            f"chmod go-w {shell_quote(directory)}. If that has no effect, as on a Windows drive, "
+            "name a directory on another disk with --state-dir, or for join with "
+            "MULTIPAXOS_STATE_DIR"
         )
     if status.st_uid not in {os.geteuid(), 0}:
         raise StorageError(
@@ -321,7 +321,8 @@ def _is_deliberately_group_writable(status: os.stat_result) -> bool:
 
     The result is always False for a world-writable directory.
     """
-    is_on_purpose = bool(status.st_mode & stat.S_ISGID) or status.st_uid == 0 != os.geteuid()
+    has_setgid = bool(status.st_mode & stat.S_ISGID)
+    is_on_purpose = has_setgid or (status.st_uid == 0 and os.geteuid() != 0)
     return (
         is_on_purpose
         and status.st_mode & WRITABLE_BY_OTHERS == stat.S_IWGRP

@@ -4,8 +4,8 @@ Compacts, caches and replays the history of decided links.
 The master renews its lease on leadership by adding a link to the log. To save space, a lease and
 its consecutive renewals are merged into one link in the older part of the history.
 
-The *state machine* is the code that applies commands to the data. Its version rises when the
-cluster is upgraded.
+The field ``bid`` of such a link normally identifies the master's request for the lease. In a merged
+link, it holds the number of renewals instead.
 """
 
 from collections import deque
@@ -47,7 +47,8 @@ def unmerged_max(history_max: int) -> int:
 
 def merge_renewal(before: DecidedLink, after: DecidedLink) -> DecidedLink | None:
     """Merge two adjacent links if *after* only renews the lease in *before*; else return None."""
-    lease, renewal = before.link, after.link
+    lease = before.link
+    renewal = after.link
     if not isinstance(lease, NewMaster) or not isinstance(renewal, NewMaster):
         return None
     renewals = merged_renewal_count(renewal.bid)
@@ -78,7 +79,6 @@ class RecentLinks:
     """
 
     def __init__(self, links_max: int, bytes_max: float = inf) -> None:
-        """Begin without links."""
         self.size = 0
         """The total size of the links, in bytes."""
         self._links_max = links_max
@@ -95,7 +95,8 @@ class RecentLinks:
 
     def add(self, *links: EncodedLink) -> None:
         """Keep *links*, which are newer than all others."""
-        older, recent = self._older, self._recent
+        older = self._older
+        recent = self._recent
         recent += links
         self.size += sum(map(len, map(itemgetter(1), links)))
         while recent and recent[0][0] <= links[-1][0] - self._unmerged_max:
@@ -123,12 +124,15 @@ class RecentLinks:
             merged = merge_renewal(_decode(older[-2]), _decode(older[-1]))
             if merged is not None:
                 encoded = encode_link(merged.link)
-                self.size += len(encoded) - len(older.pop()[1]) - len(older.pop()[1])
+                _, renewal = older.pop()
+                _, lease = older.pop()
+                self.size += len(encoded) - len(renewal) - len(lease)
                 older.append((merged.number, encoded))
 
 
 def _decode(encoded: EncodedLink) -> DecidedLink:
-    return DecidedLink(number=encoded[0], link=decode_link(encoded[1]))
+    number, payload = encoded
+    return DecidedLink(number=number, link=decode_link(payload))
 
 
 def replay(
@@ -139,7 +143,8 @@ def replay(
         # Skip the reads. To tell reads from writes, ask the version of the state machine that
         # originally applied this link. A command that is a read today may have been a write in that
         # version. Such a command must be replayed, because it updated its client's session record.
-        versioned_machine = machine.of_version(version_of_machine(snapshot.charter))
+        cluster_configuration = snapshot.charter
+        versioned_machine = machine.of_version(version_of_machine(cluster_configuration))
         snapshot = apply_link(
             snapshot,
             decided.number,
@@ -154,7 +159,5 @@ def _without_reads(link: Link, machine: StateMachine) -> Link:
     # A replay can skip reads: they change nothing, and nobody waits for their results any more.
     if not isinstance(link, Updates):
         return link
-    return replace(
-        link,
-        updates=tuple(update for update in link.updates if not machine.is_read(update.command)),
-    )
+    writes = tuple(update for update in link.updates if not machine.is_read(update.command))
+    return replace(link, updates=writes)

@@ -1,11 +1,10 @@
 """
 Stores links in SQLite, and tracks when a state checkpoint is due.
 
-Each link is written once: when this server *accepts* it (votes for it in Paxos), or when it is
-*decided* (becomes final). The state that results from the links is written only occasionally, as a
-*checkpoint*.
+Each link is written once: when this server accepts it in Paxos, or when it is decided. The state
+that results from the links is written only occasionally, as a checkpoint.
 
-Some links only grant or renew its *lease*: its time-limited right to lead.
+Some links only grant or renew the master's lease. Old renewals are merged to save space.
 """
 
 import sqlite3
@@ -61,10 +60,10 @@ An SQL condition for rows that hold a master's lease. It tests the length first,
 
 def row_checksum(columns: tuple[object, ...], encoded: bytes = b"") -> bytes:
     """
-    Return the checksum of a row, from its *encoded* and its other columns (*columns*).
+    Return the checksum of a row, from its *encoded* payload and its other *columns*.
 
-    The facts identify the row, so a misplaced row is detected too. The checksum is SHA-256. CRC-32
-    would be three times as fast, but would miss one corruption in four billion.
+    The columns identify the row, so a misplaced row is detected too. The checksum is SHA-256.
+    CRC-32 would be three times as fast, but would miss one corruption in four billion.
     """
     checksum = sha256(repr(columns).encode())
     checksum.update(encoded)
@@ -72,7 +71,7 @@ def row_checksum(columns: tuple[object, ...], encoded: bytes = b"") -> bytes:
 
 
 def verify_row(columns: tuple[object, ...], encoded: object, checksum: object) -> bytes:
-    """Return a row's *encoded* if *checksum* matches, or raise DamagedError."""
+    """Return a row's *encoded* payload if *checksum* matches, or raise CorruptStateError."""
     if not isinstance(encoded, bytes) or row_checksum(columns, encoded) != checksum:
         raise CorruptStateError("its checksum is wrong")
     return encoded
@@ -85,9 +84,8 @@ class CheckpointTracker:
         """Start without a checkpoint. The server's id *uid* seeds the timing of its checkpoints."""
         # Each server multiplies the threshold for a checkpoint by a factor of its own. Otherwise
         # all servers would write their checkpoints at the same link, and clients would stall.
-        self._jitter_factor = 1 + crc32(uid.encode()) % CHECKPOINT_BYTES_MIN / (
-            2 * CHECKPOINT_BYTES_MIN
-        )
+        jitter_bytes = crc32(uid.encode()) % CHECKPOINT_BYTES_MIN
+        self._jitter_factor = 1 + jitter_bytes / (2 * CHECKPOINT_BYTES_MIN)
         self._is_keyed = is_keyed
         self.instance = 0
         """The checkpoint holds the state after all links below this number."""
@@ -105,10 +103,8 @@ class CheckpointTracker:
         """Return whether the checkpoint is outdated, or the links after it have grown too large."""
         are_large = self._links_bytes > LARGE_ARGUMENT_BYTES * self._argument_count
         bytes_min = LARGE_VALUES_CHECKPOINT_BYTES if are_large else CHECKPOINT_BYTES_MIN
-        return (
-            self.is_outdated
-            or self._links_bytes > max(self._interval_bytes, bytes_min) * self._jitter_factor
-        )
+        threshold_bytes = max(self._interval_bytes, bytes_min) * self._jitter_factor
+        return self.is_outdated or self._links_bytes > threshold_bytes
 
     def record_link(self, link: Link, size: int) -> None:
         """Record another *link* of *size* bytes after the checkpoint."""
@@ -152,7 +148,7 @@ class LinkRows:
     """
 
     def __init__(self, *, history_max: int) -> None:
-        """Start without rows. Keep *history_max* decided links, plus any needed for replay."""
+        """Keep *history_max* decided links, plus any needed for replay."""
         self.history_max = history_max
         self._unmerged_max = unmerged_max(history_max)
         self.accepted: AcceptedRow | None = None
@@ -194,12 +190,11 @@ class LinkRows:
         self._last_decided = leases[-1] if leases and leases[-1].number == newest else None
 
     def load_accepted(self, database: sqlite3.Connection, number: int) -> AcceptedRow:
-        """Return the row of the value that was accepted for link *number*. Raises DamagedError."""
+        """Return the row of the value accepted for link *number*. Raises CorruptStateError."""
         error_if_missing = "the value that it accepted is missing"
         (encoded,) = read_rows(database, "link", range(number, number + 1), error_if_missing)
-        self.accepted = AcceptedRow(
-            number, decode_link(encoded), encoded, row_checksum(("link", number), encoded)
-        )
+        checksum = row_checksum(("link", number), encoded)
+        self.accepted = AcceptedRow(number, decode_link(encoded), encoded, checksum)
         return self.accepted
 
     def history(self, database: sqlite3.Connection, count: int) -> list[DecidedLink]:
@@ -231,7 +226,8 @@ class LinkRows:
 
         Return all decided links in *save*, each paired with its size in bytes.
         """
-        undecided, links = self.accepted, []
+        undecided = self.accepted
+        links = []
         for decided in save.decided:
             encoded = encode_link(decided.link)
             links.append((decided.link, len(encoded)))
@@ -245,9 +241,8 @@ class LinkRows:
                 if row.encoded == encoded:
                     continue
                 self._drop(database, row.number, row.encoded)
-            self._put(
-                database, decided.number, encoded, row_checksum(("link", decided.number), encoded)
-            )
+            checksum = row_checksum(("link", decided.number), encoded)
+            self._put(database, decided.number, encoded, checksum)
         accepted = _accepted_row(save.state, undecided)
         if accepted is not undecided:
             if undecided is not None:
@@ -295,9 +290,11 @@ class LinkRows:
             "SELECT number, length(text) FROM links WHERE number < ? ORDER BY number LIMIT ?",
             (self._merged_until, DELETE_BATCH_SIZE),
         ).fetchall()
-        self._oldest_number = (
-            deleted[-1][0] + 1 if len(deleted) == DELETE_BATCH_SIZE else self._merged_until
-        )
+        if len(deleted) == DELETE_BATCH_SIZE:
+            last_deleted_number, _ = deleted[-1]
+            self._oldest_number = last_deleted_number + 1
+        else:
+            self._oldest_number = self._merged_until
         self._bytes -= sum(size for _, size in deleted)
         self._count -= len(deleted)
         database.execute("DELETE FROM links WHERE number < ?", (self._oldest_number,))
@@ -319,7 +316,8 @@ def _accepted_row(state: DurableState, row: AcceptedRow | None) -> AcceptedRow |
     """Return the row for the accepted value of *state*, reusing *row* if it matches."""
     if state.acceptor.accepted_id == LOWEST:
         return None
-    number, link = state.instance, state.acceptor.accepted_value
+    number = state.instance
+    link = state.acceptor.accepted_value
     if row is not None and row.number == number and row.link is link:
         return row
     encoded = encode_link(link)
@@ -332,12 +330,13 @@ def read_rows(
     database: sqlite3.Connection, kind: str, numbers: range, error_if_missing: str
 ) -> Iterator[bytes]:
     """
-    Yield the text of each row whose number is in *numbers*.
+    Yield the payload of each row whose number is in *numbers*.
 
-    *kind* selects the table: "link" for log entries, or "block" for the parts of a checkpoint. If
-    any row is absent, raise a DamagedError, using *error_if_missing* as its message.
+    *kind* selects the table: "link", or "block" for the chunks of a checkpoint. If any row is
+    absent, raise CorruptStateError with the message *error_if_missing*.
     """
-    clause, count = "WHERE number >= ? AND number < ? ORDER BY number", 0
+    clause = "WHERE number >= ? AND number < ? ORDER BY number"
+    count = 0
     with closing(_select(database, kind, clause, (numbers.start, numbers.stop))) as rows:
         for number, encoded, checksum in rows:
             count += 1
@@ -350,7 +349,7 @@ def _select_intact_links(
     database: sqlite3.Connection, clause: str, parameters: tuple[int, ...]
 ) -> list[DecidedLink]:
     """
-    Return the links that match the SQL clause *clause*.
+    Return the links that match the SQL *clause*.
 
     Damaged rows are skipped here. They cause an error only when they are needed elsewhere.
     """

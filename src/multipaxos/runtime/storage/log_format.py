@@ -10,7 +10,7 @@ The file begins with a *checkpoint*, a copy of the whole state. A checkpoint con
 - one ``snapshot`` record (the rest of the replicated state);
 - one ``save`` record with all votes.
 
-Each later ``save`` record tells what is new since the save before it.
+Each later ``save`` record holds what has changed since the previous save.
 
 The module :mod:`.records` adds a length and a checksum to each record.
 """
@@ -70,7 +70,11 @@ from multipaxos.runtime.storage.history import EncodedLink, RecentLinks, replay
 from multipaxos.runtime.storage.records import Record
 from multipaxos.system.gc_suspension import no_garbage_collection
 
-HEADER, HISTORY, ENTRIES, SNAPSHOT, SAVE = b"header", b"history", b"entries", b"snapshot", b"save"
+HEADER = b"header"
+HISTORY = b"history"
+ENTRIES = b"entries"
+SNAPSHOT = b"snapshot"
+SAVE = b"save"
 
 _SAME_AS_ACCEPTED = Raw(b"null")
 """
@@ -108,12 +112,12 @@ class _SaveRecord(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True
     """The accepted link, if there is one."""
     life: Raw = _ABSENT
     """
-    The state's rarely changing fields, such as how the cluster began (see ``incarnation_fields``). They are
-    present only if they have changed since the previous save.
+    The state's rarely changing fields, such as its ``birth`` (the server's incarnation id); see
+    ``incarnation_fields``. They are present only if they have changed since the previous save.
     """
     early: tuple[wire.WireEarlyVote, ...] = ()
     """
-    Acceptances of links beyond the first undecided one. They occur when the elected leader proposes
+    Acceptances of links beyond the first undecided one. They occur when the master proposes
     several links at a time.
 
     A record normally lists only the new acceptances. If it has the field *life*, it lists them all.
@@ -134,22 +138,20 @@ def encode_save(state: DurableState, before: DurableState, decided: Iterable[Dec
 
     *decided* holds the links that were decided in between.
     """
-    acceptor, last_accepted, early_votes = (
-        state.acceptor,
-        before.acceptor.accepted_value,
-        before.early_votes,
-    )
+    acceptor = state.acceptor
+    last_accepted = before.acceptor.accepted_value
+    early_votes = before.early_votes
     record = _SaveRecord(acceptor.promised_id, acceptor.accepted_id, [])
     for decided_link in decided:
         record.decided.append(_link_or_reference(decided_link.link, last_accepted, early_votes))
-        last_accepted = (
-            None  # The value accepted in *before* can match only the first decided link.
-        )
+        # The value accepted in *before* can match only the first decided link.
+        last_accepted = None
     if acceptor.accepted_id != LOWEST:
         record.value = _link_or_reference(acceptor.accepted_value, last_accepted, early_votes)
     if incarnation_fields(before) != incarnation_fields(state):
         incarnation = replace(state, instance=0, acceptor=AcceptorState(), early_votes=())
-        record.life, early_votes = Raw(encode_votes(incarnation)), ()
+        record.life = Raw(encode_votes(incarnation))
+        early_votes = ()
     if state.early_votes:
         record.early = tuple(map(early_vote_to_wire, new_votes(early_votes, state.early_votes)))
     return to_json(record)
@@ -180,7 +182,8 @@ def checkpoint_records(
 
     The other records are encoded during later saves, which may run in the event loop.
     """
-    state, snapshot = contents.state, contents.state.snapshot
+    state = contents.state
+    snapshot = contents.state.snapshot
     entries = keyed_entries(machine, snapshot.value)
     header = LogHeader(
         **msgspec.structs.asdict(contents.identity),
@@ -190,16 +193,19 @@ def checkpoint_records(
         has_entries=entries is not None,
     )
     links = ((HISTORY, to_json(history_block)) for history_block in _split_into_blocks(history))
-    first_block, votes = [*islice(links, 1)], encode_save(state, DurableState(birth=""), ())
+    first_block = [*islice(links, 1)]
+    votes = encode_save(state, DurableState(birth=""), ())
 
     def records() -> Iterator[Record]:
         yield HEADER, to_json(header)
         while first_block:
             yield first_block.pop()
         yield from links
-        for block in () if entries is None else encode_blocks(entries):
-            yield ENTRIES, block
-        remaining_state = snapshot if entries is None else replace(snapshot, value=None)
+        remaining_state = snapshot
+        if entries is not None:
+            for block in encode_blocks(entries):
+                yield ENTRIES, block
+            remaining_state = replace(snapshot, value=None)
         yield SNAPSHOT, encode_snapshot(remaining_state)
         yield SAVE, votes
 
@@ -207,13 +213,15 @@ def checkpoint_records(
 
 
 def _split_into_blocks(history: Sequence[EncodedLink]) -> Iterator[list[tuple[int, Raw]]]:
-    block, size = [], 0
+    block = []
+    size = 0
     for number, payload in history:
         block.append((number, raw_json(payload)))
         size += len(payload)
         if size >= BLOCK_BYTES:
             yield block
-            block, size = [], 0
+            block = []
+            size = 0
     if block:
         yield block
 
@@ -222,7 +230,7 @@ def _split_into_blocks(history: Sequence[EncodedLink]) -> Iterator[list[tuple[in
 
 
 def read_header(records: Iterator[Record], path: Path) -> LogHeader:
-    """Read the first record. Raises DamagedError, or StorageError for an unsupported format."""
+    """Read the first record. Raises CorruptStateError, or StorageError for an unknown format."""
     kind, payload = next(records, (b"", b""))
     if kind != HEADER:
         raise CorruptStateError("it does not say which server's state it is")
@@ -236,7 +244,9 @@ def read_log(
     header = read_header(records, path)
     with no_garbage_collection():
         snapshot = _read_checkpoint(records, header, history)
-    link_number, saves, last_save = header.link, header.saves, None
+    link_number = header.link
+    saves = header.saves
+    last_save = None
     incarnation = last_accepted = b""
     early_votes: list[EarlyVote] = []
     for kind, payload in records:
@@ -255,9 +265,10 @@ def read_log(
                 )
             link_number += 1
         last_accepted = _resolve_link(last_save.value, last_accepted, early_votes)
-        early_votes = (
-            [] if last_save.life else [vote for vote in early_votes if vote.link > link_number]
-        )
+        if last_save.life:
+            early_votes = []  # Such a record lists all early votes again.
+        else:
+            early_votes = [vote for vote in early_votes if vote.link > link_number]
         early_votes += map(early_vote_from_wire, last_save.early)
         incarnation = bytes(last_save.life) or incarnation
         saves += 1
@@ -309,7 +320,7 @@ def _read_checkpoint(
 
 
 def _acceptor_state(save: _SaveRecord, value: bytes) -> AcceptorState:
-    promised, accepted = ProposalID(*save.promised), ProposalID(*save.accepted)
-    return build_acceptor_state(
-        promised, accepted, None if accepted == LOWEST else decode_link(value)
-    )
+    promised = ProposalID(*save.promised)
+    accepted = ProposalID(*save.accepted)
+    accepted_link = None if accepted == LOWEST else decode_link(value)
+    return build_acceptor_state(promised, accepted, accepted_link)

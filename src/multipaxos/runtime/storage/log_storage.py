@@ -1,8 +1,4 @@
-"""
-Stores a server's state in a log file: a *checkpoint* (a full copy), then one record per save.
-
-A *link* is an entry of the replicated log, which is not the same as this file.
-"""
+"""Stores a server's state in an append-only file: a checkpoint, then one record per save."""
 
 from binascii import crc32
 from collections import deque
@@ -41,8 +37,7 @@ memory and in every checkpoint.
 """
 SAVE_OVERHEAD_ARGUMENTS = 40
 """
-The fixed cost of replaying one save, expressed as the number of words that take as long to replay.
-A word is a command's name or one argument.
+The fixed cost of replaying one save, as the number of command arguments that take as long.
 
 The estimate is high on purpose, to cover the slowest case: a state machine whose state is not
 divided into keys computes a checksum of the whole state after every entry of the replicated log.
@@ -58,7 +53,7 @@ checkpoint is due. Doing that in every save would delay each Paxos reply.
 
 @dataclass(slots=True)
 class _NextFile:
-    """The file that will replace the log file. Each save writes a further piece of it."""
+    """The file that will replace the log file. Each save writes another chunk of it."""
 
     writer: RecordWriter
     checkpoint: Iterator[Record]
@@ -95,7 +90,7 @@ class LogStorage(FileStorage):
     Each entry of the replicated log is written once, when it is accepted or decided. Loading reads
     the checkpoint at the start of the file, and replays the later entries.
 
-    Once replaying would take too long, a new checkpoint is written to ``<uid>.state.new``, a piece
+    Once replaying would take too long, a new checkpoint is written to ``<uid>.state.new``, a chunk
     with each save. The saves made in the meantime are appended to the new file, which is then
     synced and renamed. So ``<uid>.state`` always holds the whole state.
     """
@@ -169,7 +164,8 @@ class LogStorage(FileStorage):
 
     @override
     def _read(self) -> StateFileContents | None:
-        self._history, self._pending_history = RecentLinks(self.history_max, HISTORY_BYTES_MAX), []
+        self._history = RecentLinks(self.history_max, HISTORY_BYTES_MAX)
+        self._pending_history = []
         try:
             with self.files.open_to_read(self.path) as file:
                 records = read_records(file, self._record_torn_write)
@@ -219,9 +215,8 @@ class LogStorage(FileStorage):
         if self._next_file is None:
             interval = min(self.replay_words, self.replay_bytes) // BOOKKEEPINGS_MIN
             self._bookkeeping_at = writer.size + interval
-            if self._is_checkpoint_due(
-                writer.size + self._replay_penalty_bytes - self._checkpoint_size
-            ):
+            saves_size = writer.size + self._replay_penalty_bytes - self._checkpoint_size
+            if self._is_checkpoint_due(saves_size):
                 self._begin_next_file(save.state, saves)
         elif is_mostly_deleted(self._next_file.value, save.state.snapshot.value):
             self._begin_next_file(save.state, saves)
@@ -259,10 +254,8 @@ class LogStorage(FileStorage):
 
     def _is_checkpoint_due(self, saves_size: int) -> bool:
         """Return whether the saves are slow to replay and exceed half the checkpoint's size."""
-        size, arguments = (
-            saves_size / self._jitter_factor,
-            self._arguments_to_replay / self._jitter_factor,
-        )
+        size = saves_size / self._jitter_factor
+        arguments = self._arguments_to_replay / self._jitter_factor
         is_slow_to_replay = arguments > self.replay_words or size > self.replay_bytes
         return is_slow_to_replay and 2 * size > self._checkpoint_size
 
@@ -279,31 +272,31 @@ class LogStorage(FileStorage):
             self.machine,
             self.sessions_max,
         )
-        self._next_file = _NextFile(
-            RecordWriter(self._create_temporary()), checkpoint, state.snapshot.value
-        )
+        writer = RecordWriter(self._create_temporary())
+        self._next_file = _NextFile(writer, checkpoint, state.snapshot.value)
         self._arguments_to_replay = self._replay_penalty_bytes = self._bookkeeping_at = 0
         return self._next_file
 
     def _write_step(self, next_file: _NextFile, size: float) -> None:
-        """Write about *size* more bytes to the *next_file* file; switch to it if it is complete."""
+        """Write about *size* more bytes to *next_file*; switch to it if it is complete."""
         is_complete = next_file.fill(next_file.writer.size + size)
         if is_complete or next_file.writer.size - next_file.synced_size >= self.unsynced_bytes:
             next_file.writer.file.sync()
             next_file.synced_size = next_file.writer.size
         if is_complete:
-            if IS_WINDOWS and self._writer:  # It replaces no file that is open.
+            if IS_WINDOWS and self._writer:  # Windows cannot replace an open file.
                 self._writer.file.close()
             self._commit_temporary()
             self._next_file = None
             self._close_file()
-            self._writer, self._checkpoint_size = next_file.writer, next_file.checkpoint_size
+            self._writer = next_file.writer
+            self._checkpoint_size = next_file.checkpoint_size
             self._bookkeeping_at = 0
 
     def _drop_next_file(self) -> None:
         next_file, self._next_file = self._next_file, None
         if next_file is not None:
-            # Close the generator to break its reference cycle with *new*, which would keep the
+            # Close the generator to break its reference cycle with next_file, which would keep the
             # checkpoint's state in memory.
             next_file.steps.close()
             next_file.writer.file.close()

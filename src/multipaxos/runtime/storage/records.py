@@ -1,13 +1,13 @@
 """
-A file of records that is only appended to, and what a power cut may leave of it.
+Writes and reads an append-only file of records, and distinguishes torn writes from corruption.
 
-A record is one line: the ASCII record separator, a checksum, the length of the text, the kind of
-record, and the text, which is JSON and so contains neither that separator nor a zero byte::
+A record is one line: the ASCII record separator, a checksum, the payload's length, the kind of
+record, and the payload, which is JSON and so contains neither that separator nor a zero byte::
 
     <RS>5d1c09e2 0000003b save     {"link":5,"promised":[1,"A"],...}
 
 The checksum is a CRC-32 that starts from the previous record's checksum, so a record is valid only
-in its place.
+at its original position.
 """
 
 import os
@@ -21,7 +21,7 @@ from multipaxos.runtime.storage.file_system import OpenFile
 from multipaxos.thresholds import LARGE_MESSAGE_BYTES
 
 Record: TypeAlias = tuple[bytes, bytes]
-"""A record's kind, in up to eight letters, and its text."""
+"""A record's kind, in up to eight letters, and its payload."""
 
 SEPARATOR = b"\x1e"
 HEADER_BYTES = 28
@@ -43,7 +43,6 @@ class RecordWriter:
     """Appends records to a new *file*."""
 
     def __init__(self, file: OpenFile) -> None:
-        """Begin at the start of *file*."""
         self.file = file
         self.size = 0
         """The size of the records so far, without the preallocated zeros."""
@@ -66,7 +65,8 @@ class RecordWriter:
         header = _HEADER_FORMAT % (self._checksum, len(payload), kind)
         # Use join() rather than % formatting, because join() releases the GIL for long bytes.
         record = b"".join((header, payload, b"\n"))
-        self._last_offset, self._last_header = self.size, header
+        self._last_offset = self.size
+        self._last_header = header
         self.size += len(record)
         if (
             self.size > self._preallocated_until
@@ -79,29 +79,31 @@ class RecordWriter:
 
     def append_in_steps(self, kind: bytes, payload: bytes) -> Iterator[None]:
         """
-        Write a record, and yield after each piece of a long one.
+        Write a record. If it is large, yield after each chunk.
 
-        A long record is invalid until the end, because its checksum and length are written last.
+        A large record is invalid until the end, because its checksum and length are written last.
         So use this method only for a new file that has not yet replaced the server's state file.
         """
         if len(payload) <= LARGE_MESSAGE_BYTES:
             self.append(kind, payload)
             return
-        offset, checksum = self.size, crc32(kind, self._checksum)
+        offset = self.size
+        checksum = crc32(kind, self._checksum)
         # Write zeros in place of the record's header, because the checksum is not known yet.
         self.file.write(offset, bytes(HEADER_BYTES))
         self.size += HEADER_BYTES
         for start in range(0, len(payload), LARGE_MESSAGE_BYTES):
-            self.file.write(self.size, chunk := payload[start : start + LARGE_MESSAGE_BYTES])
-            self.size, checksum = self.size + len(chunk), crc32(chunk, checksum)
+            chunk = payload[start : start + LARGE_MESSAGE_BYTES]
+            self.file.write(self.size, chunk)
+            self.size += len(chunk)
+            checksum = crc32(chunk, checksum)
             yield
-        self._last_offset, self._last_header = (
-            offset,
-            _HEADER_FORMAT % (checksum, len(payload), kind),
-        )
+        self._last_offset = offset
+        self._last_header = _HEADER_FORMAT % (checksum, len(payload), kind)
         self.file.write(offset, self._last_header)
         self.file.write(self.size, b"\n")
-        self.size, self._checksum = self.size + 1, checksum
+        self.size += 1
+        self._checksum = checksum
 
     def is_at(self, path: str) -> bool:
         """Return whether this file is still at *path*, and still contains our latest record."""
@@ -115,17 +117,19 @@ def read_records(
     file: BinaryIO, on_torn: Callable[[int], None] = lambda _: None
 ) -> Iterator[Record]:
     """
-    Yield the records of *file*, or raise DamagedError.
+    Yield the records of *file*, or raise CorruptStateError.
 
     A last record that is *torn* (only partly written) is left out, and *on_torn* receives its size.
     """
     size = file.seek(0, os.SEEK_END)
     offset = checksum = file.seek(0)
     while header := _HEADER_PATTERN.fullmatch(file.read(HEADER_BYTES)):
-        kind, length = header[3].rstrip(), int(header[2], 16)
+        checksum_hex, length_hex, padded_kind = header.groups()
+        kind = padded_kind.rstrip()
+        length = int(length_hex, 16)
         payload = file.read(min(length, size))
         checksum = crc32(payload, crc32(kind, checksum))
-        if checksum != int(header[1], 16) or len(payload) != length or file.read(1) != b"\n":
+        if checksum != int(checksum_hex, 16) or len(payload) != length or file.read(1) != b"\n":
             break
         yield kind, payload
         offset = file.tell()
@@ -150,7 +154,9 @@ def _is_torn(tail: bytes) -> bool:
     if b"\0" in tail:
         return True
     header = _HEADER_PATTERN.match(tail)
-    is_short = (
-        len(tail) <= HEADER_BYTES + int(header[2], 16) if header else len(tail) < HEADER_BYTES
-    )
+    if header:
+        payload_length = int(header[2], 16)
+        is_short = len(tail) <= HEADER_BYTES + payload_length
+    else:
+        is_short = len(tail) < HEADER_BYTES
     return is_short and not tail.endswith(b"\n")

@@ -81,7 +81,11 @@ SCHEMA = """
         number INTEGER PRIMARY KEY, text BLOB NOT NULL, checksum BLOB NOT NULL
     );
 """
-"""The tables identity, life, votes and snapshot have one row each; links and blocks have many."""
+"""
+The tables identity, life, votes and snapshot have one row each; links and blocks have many.
+
+``life`` describes the server's incarnation, and ``blocks`` holds batches of keys and values.
+"""
 JOURNAL_SUFFIXES = ("-wal", "-journal")
 """Suffixes of the files that SQLite keeps beside a database; they hold part of the state."""
 CORRUPTION_CODES = {sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
@@ -93,7 +97,7 @@ PAGE_BYTES_PER_LINK_BYTE = 8
 The most bytes of changed data that checkpoints should write per byte of the replicated log.
 
 This limit applies only if the state has large collections, such as lists and hashes. These are
-stored in pieces, called pages, and a short command can change many pages. So after a checkpoint has
+stored in chunks, called pages, and a short command can change many pages. So after a checkpoint has
 written n bytes of changes, the next one waits until the log has grown by n divided by this number.
 """
 LOG_BYTES_MAX = 16 * 1024 * 1024
@@ -102,7 +106,7 @@ LOG_BYTES_MAX = 16 * 1024 * 1024
 
 class SqliteStorage(FileStorage):
     """
-    Stores each link (log entry) in a row, and from time to time a checkpoint of the state.
+    Stores each link in a row, and from time to time a checkpoint of the state.
 
     A link is written once, when its value is accepted. It counts as decided once the server has
     moved on to a later link. The state that results from a link is not saved each time. Loading
@@ -176,7 +180,8 @@ class SqliteStorage(FileStorage):
             contents = self._read_contents(self._database)
             self._set_pragmas(self._database)
         except sqlite3.Error as error:
-            if error.sqlite_errorcode & 0xFF in CORRUPTION_CODES:
+            primary_code = error.sqlite_errorcode & 0xFF
+            if primary_code in CORRUPTION_CODES:
                 raise CorruptStateError(str(error)) from error
             raise
         self._file_signatures = self._read_file_signatures()
@@ -222,7 +227,8 @@ class SqliteStorage(FileStorage):
             "checksum FROM votes",
         )
         saves, instance, *ids = votes
-        promised_id, accepted_id = ProposalID(*ids[:2]), ProposalID(*ids[2:])
+        promised_id = ProposalID(*ids[:2])
+        accepted_id = ProposalID(*ids[2:])
         value = None
         if accepted_id != LOWEST:
             value = self._links.load_accepted(database, instance).link
@@ -244,7 +250,8 @@ class SqliteStorage(FileStorage):
         snapshot = decode_snapshot(verify_row(("snapshot", *columns), encoded, checksum))
         since, sessions_max, blocks_from, blocks_until = columns
         self._has_entries = is_keyed = blocks_from is not None
-        self._blocks.load(database, blocks_from if is_keyed else blocks_until, blocks_until)
+        first_block = blocks_from if is_keyed else blocks_until
+        self._blocks.load(database, first_block, blocks_until)
         if is_keyed:
             snapshot = replace(snapshot, value=self._blocks.entries)
         self._checkpoint.record_checkpoint(since, len(encoded))
@@ -276,12 +283,11 @@ class SqliteStorage(FileStorage):
             self._write_changes(self._database, save, before, saves)
             # Note the files' new sizes and times. But if another program has replaced a file during
             # the commit, keep the old values, so that _is_in_place() notices it.
-            self._file_signatures = [
-                new if old is None or (new is not None and new.file_id == old.file_id) else old
-                for old, new in zip(
-                    self._file_signatures, self._read_file_signatures(), strict=True
-                )
-            ]
+            signatures = []
+            for old, new in zip(self._file_signatures, self._read_file_signatures(), strict=True):
+                is_same_file = old is None or (new is not None and new.file_id == old.file_id)
+                signatures.append(new if is_same_file else old)
+            self._file_signatures = signatures
 
     @override
     def _is_in_place(self) -> bool:
@@ -318,7 +324,8 @@ class SqliteStorage(FileStorage):
     def _write_changes(
         self, database: sqlite3.Connection, save: Save, before: DurableState | None, saves: int
     ) -> None:
-        state, acceptor = save.state, save.state.acceptor
+        state = save.state
+        acceptor = save.state.acceptor
         database.execute("BEGIN IMMEDIATE")
         with database:  # This commits at the end, or rolls back after an exception.
             for link, size in self._links.put(database, save):
@@ -360,18 +367,21 @@ class SqliteStorage(FileStorage):
         either row is detected, even though its own checksum is valid.
         """
         accepted = self._links.accepted
-        return self._incarnation_checksum + (b"" if accepted is None else accepted.checksum)
+        if accepted is None:
+            return self._incarnation_checksum
+        return self._incarnation_checksum + accepted.checksum
 
     def _advance_checkpoint(
         self, database: sqlite3.Connection, state: DurableState, *, can_replay: bool
     ) -> None:
-        """Begin a checkpoint if one is due, and write all of it or its next piece."""
-        value, steps = state.snapshot.value, self._checkpoint_steps
+        """Begin a checkpoint if one is due, and write all of it or its next chunk."""
+        value = state.snapshot.value
+        steps = self._checkpoint_steps
         is_needed = not can_replay or self._checkpoint.is_outdated
         is_due = steps is None and self._checkpoint.is_due()
         if is_needed or is_due or is_mostly_deleted(self._blocks.entries, value):
             steps = self._put_checkpoint(database, state, can_replay=can_replay)
-        # Large collections are stored in pieces (pages), of which a short command may change many.
+        # Large collections are stored in chunks (pages), of which a short command may change many.
         # So a checkpoint of such a state may be spread over several saves. Any other checkpoint is
         # written whole, as earlier releases expect.
         has_pages = steps is not None and _may_have_pages(value)
@@ -393,18 +403,17 @@ class SqliteStorage(FileStorage):
         """
         snapshot = state.snapshot
         entries = keyed_entries(self.machine, snapshot.value)
-        blocks_from, links = None, self._checkpoint.links
+        blocks_from = None
+        links = self._checkpoint.links
         # Decide whether the changed keys can be found by looking only at the keys in the commands
         # since the last checkpoint. That requires, among other things, that the last checkpoint
         # stored its keys in the table ``blocks``.
         knows_changed_keys = can_replay and self._has_entries and not self._checkpoint.is_outdated
         self._checkpoint.begin_next()
         if entries is not None:
-            keys = (
-                keys_used_by_links(links, self.machine, requests_max=entry_count(entries))
-                if knows_changed_keys
-                else None
-            )
+            keys = None
+            if knows_changed_keys:
+                keys = keys_used_by_links(links, self.machine, requests_max=entry_count(entries))
             pages = changed_pages(self._blocks.entries, entries, keys or ())
             changed_keys = None if keys is None else chain(keys, pages)
             yield from self._blocks.write_checkpoint(database, entries, changed_keys)
@@ -421,10 +430,11 @@ class SqliteStorage(FileStorage):
             "INSERT OR REPLACE INTO snapshot VALUES (1, ?, ?, ?, ?, ?, ?)",
             (*columns, encoded, row_checksum(("snapshot", *columns), encoded)),
         )
-        changed = (self._blocks.changed_bytes or 0) if _may_have_pages(entries) else 0
-        self._checkpoint.record_checkpoint(
-            state.instance, max(len(encoded), changed // PAGE_BYTES_PER_LINK_BYTE)
-        )
+        interval_bytes = len(encoded)
+        if _may_have_pages(entries):
+            changed_bytes = self._blocks.changed_bytes or 0
+            interval_bytes = max(interval_bytes, changed_bytes // PAGE_BYTES_PER_LINK_BYTE)
+        self._checkpoint.record_checkpoint(state.instance, interval_bytes)
 
     def _set_pragmas(self, database: sqlite3.Connection) -> None:
         database.execute("PRAGMA journal_mode = WAL")
@@ -470,7 +480,7 @@ def _connect(path: Path) -> sqlite3.Connection:
 
 
 def _read_identity(database: sqlite3.Connection, path: Path) -> FileIdentity:
-    """Read the identity row. Raises DamagedError, or StorageError for an unsupported format."""
+    """Read the identity row. Raises CorruptStateError, or StorageError for an unknown format."""
     rows = database.execute("SELECT format FROM identity").fetchall()
     if len(rows) != 1 or not isinstance(rows[0][0], int):
         raise CorruptStateError("it does not say which server's state it is")
@@ -484,7 +494,7 @@ def _read_identity(database: sqlite3.Connection, path: Path) -> FileIdentity:
 
 
 def _only_row(database: sqlite3.Connection, query: str) -> tuple[Any, ...]:
-    """Return the only row of *query*; raise DamagedError unless there is exactly one."""
+    """Return the only row of *query*; raise CorruptStateError unless there is exactly one."""
     rows: list[tuple[Any, ...]] = database.execute(query).fetchall()
     if len(rows) != 1:
         raise CorruptStateError("a part of the state is missing")

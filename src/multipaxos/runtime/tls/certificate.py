@@ -53,10 +53,7 @@ class ServerCertificate:
         self._files_version = files.file_signatures()
         """Identifies the version of the files that was last read."""
         self._context, self.expires_at = _load(files)
-        """
-        ``_context`` is the OpenSSL context with the newest usable certificate. ``ends`` is the time
-        at which that certificate expires.
-        """
+        """The OpenSSL context with the newest usable certificate, and that certificate's expiry."""
         self.reload_error = ""
         """Why the newest files are not in use; empty if they are."""
         self._warned_days_left: int | None = None
@@ -84,7 +81,7 @@ class ServerCertificate:
         """
         Reload the files if they changed; keep the current certificate if they are unusable.
 
-        Report the reload or its failure through *tell*, and warn once a day if the certificate
+        Report the reload or its failure through *warn*, and warn once a day if the certificate
         expires soon.
         """
         files_version = self._files.file_signatures()
@@ -113,11 +110,10 @@ class ServerCertificate:
 
 
 def _describe_expiry(expires_at: datetime, now: datetime) -> str:
+    date = _format_date(expires_at)
     if expires_at <= now:
-        return (
-            f"the certificate for clients ended on {_format_date(expires_at)}, and they refuse it"
-        )
-    return f"the certificate for clients ends on {_format_date(expires_at)}"
+        return f"the certificate for clients ended on {date}, and they refuse it"
+    return f"the certificate for clients ends on {date}"
 
 
 def _format_date(moment: datetime) -> str:

@@ -36,7 +36,6 @@ class TlsConnections(TLSMemoryBIOFactory):
         plaintext_reply: bytes,
         skips_client_auth: bool = False,
     ) -> None:
-        """Encrypt the connections of *port* with the *certificate*."""
         creator: Any = certificate
         super().__init__(
             creator, isClient=False, wrappedFactory=port, clock=cast("IReactorTime", clock)
@@ -88,7 +87,7 @@ class _TlsConnection(BufferingTLSTransport):
                 tcp.write(cast("TlsConnections", self.factory).plaintext_reply)
                 tcp.loseConnection()
         elif self._speaks_tls:
-            # A hello that arrives in parts waits no longer, so that no client can fill a buffer.
+            # A fragmented ClientHello skips the queue, so that no client can fill our buffer.
             self._decrypt(self._take_hello() + data)
 
     def _begin_handshake(self) -> None:
@@ -120,7 +119,7 @@ class _TlsConnection(BufferingTLSTransport):
         super()._tlsShutdownFinished(reason)  # type: ignore[no-untyped-call]
 
     # Unlike a TCP transport, Twisted's TLS transport raises an exception if it is shut down after
-    # its connection was lost. That happens if a client leaves just before it would be sent away.
+    # its connection was lost. That happens if a client disconnects just before we disconnect it.
 
     @override
     def abortConnection(self) -> None:

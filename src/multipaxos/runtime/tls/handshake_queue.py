@@ -2,7 +2,7 @@
 Keeps TLS handshakes from taking all of a server's time.
 
 A handshake costs more than a write, and a client whose request has timed out connects again.
-Between handshakes, a slow server must serve its open connections, and notice who has left.
+Between handshakes, a slow server must serve its open connections, and notice disconnections.
 """
 
 from collections.abc import Callable
@@ -10,11 +10,11 @@ from collections.abc import Callable
 from multipaxos.loop.reactor import Scheduler
 
 TIME_SLICE_SECONDS = 0.05
-"""After handshakes have taken this long, further ones wait for the event loop's next turn."""
+"""After handshakes have taken this long, the rest wait for the next event loop iteration."""
 
 
 class HandshakeQueue:
-    """Begins a few handshakes in each turn of the event loop, in the order of arrival."""
+    """Begins a few handshakes in each event loop iteration, in the order of arrival."""
 
     def __init__(self, clock: Scheduler) -> None:
         self._clock = clock
@@ -23,12 +23,12 @@ class HandshakeQueue:
         self._spent_seconds = 0.0
 
     def add(self, start_handshake: Callable[[], None]) -> None:
-        """Call *start_handshake* now, or in a later turn."""
+        """Call *start_handshake* now, or in a later event loop iteration."""
         self._waiting[start_handshake] = None
         self._run()
 
     def discard(self, start_handshake: Callable[[], None]) -> None:
-        """Do not call *start_handshake*."""
+        """Remove *start_handshake* from the queue, if it is there."""
         self._waiting.pop(start_handshake, None)
 
     def _run(self) -> None:
