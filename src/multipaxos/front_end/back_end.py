@@ -1,11 +1,8 @@
 """
-The interface between the front end and its back end, which is a server or a proxy.
+The interface between the Redis front end and its back end, which is a server or a proxy.
 
-The back end takes requests to the chain. A request's *outcome* is its result and its link, or the
-reason why it has none.
-
-The *state machine* is the code that applies commands to the data. It has numbered versions, and all
-servers of a cluster use the same version.
+The back end submits requests to the chain. A request's outcome is either ``Chosen``, which has its
+result and its link, or the reason why it has no result.
 """
 
 from abc import ABC, abstractmethod
@@ -71,7 +68,7 @@ class BackEnd(Protocol):
     def answer_locally(
         self, query: LocalCommand | ReadStale, client_state: ConnectionState
     ) -> resp.Reply | resp.Chunks:
-        """Return the reply to a *query* that needs no other server, or raise RefusedError."""
+        """Answer a *query* that needs no other server, or raise InvalidCommandError."""
 
     def count_receivers(
         self, request: Command, outcome: Chosen
@@ -91,8 +88,8 @@ class BackEndSession(ABC):
     """
     The back end's handler for one connection.
 
-    Each request of the client is parsed into an *action*, which goes to the session first. The
-    session serves some actions itself, and passes the rest on to the connection's dispatcher.
+    The client's parsed requests (actions) go to the session first. The session serves some actions
+    itself, and passes the rest on to the connection's dispatcher.
     """
 
     @property

@@ -7,11 +7,11 @@ from typing import Protocol
 from multipaxos.loop.reactor import Scheduler, Timeout
 
 PERIOD_SECONDS = 60
-"""How often a throttled log sums up the repeats of an alert."""
+"""How often a throttled log reports the number of repeated warnings."""
 SUBJECTS_MAX = 20
 """
 The maximum number of distinct subjects that a ThrottledLog reports separately in one period. A
-subject is what an alert is about, such as a user. Alerts on any further subjects share one line.
+subject is what a warning is about, such as a user. Warnings on any further subjects share one line.
 """
 
 
@@ -27,7 +27,7 @@ class Log(Protocol):
 
 @dataclass(slots=True)
 class _Repeats:
-    """How often an alert was repeated without being logged, and its latest text and fields."""
+    """How often a warning was repeated without being logged, and its latest text and fields."""
 
     count: int
     text: str
@@ -36,20 +36,21 @@ class _Repeats:
 
 class ThrottledLog:
     """
-    Logs one kind of alert at a bounded rate, however often clients cause it.
+    Logs one kind of warning at a bounded rate, however often clients cause it.
 
-    Each alert has a *subject*, which says what it is about, such as a user and a command. The first
-    alert on a subject is logged at once. Repeats are counted, and reported once every
+    Each warning has a subject, which says what it is about, such as a user and a command. The first
+    warning on a subject is logged at once. Repeats are counted, and reported once every
     PERIOD_SECONDS. Each subject has its own count, so a frequent one cannot hide a rare one.
     """
 
     def __init__(self, event: str, log: Log, clock: Scheduler) -> None:
-        """Prepare to write alerts to *log*. *event* is the event name that they all get."""
-        self._event, self._log, self._clock = event, log, clock
+        self._event = event
+        self._log = log
+        self._clock = clock
         self._repeats: dict[Hashable, _Repeats] = {}
         """
-        Maps each subject (what an alert is about) to its repeats in the current period. Once there
-        are SUBJECTS_MAX subjects, the alerts on any new ones are counted under the key None.
+        The repeats in the current period, by subject. Once there are SUBJECTS_MAX subjects,
+        warnings on new subjects are counted under the key None.
         """
         self._period_timer = Timeout()
 
@@ -65,7 +66,8 @@ class ThrottledLog:
             self._repeats[subject] = _Repeats(0, text, fields)
             self._log.warning_event(self._event, text, count=1, **fields)
             return
-        subject = subject if subject in self._repeats else None
+        if subject not in self._repeats:
+            subject = None
         count = self._repeats[subject].count if subject in self._repeats else 0
         self._repeats[subject] = _Repeats(count + 1, text, fields)
 
@@ -78,9 +80,9 @@ class ThrottledLog:
             subject: repeats for subject, repeats in self._repeats.items() if repeats.count
         }
         for subject, repeats in self._repeats.items():
-            description = (
-                "times" if subject is not None else "of various kinds, the last of which is shown,"
-            )
+            description = "times"
+            if subject is None:
+                description = "of various kinds, the last of which is shown,"
             text = f"{repeats.text} ({repeats.count} more {description} in {PERIOD_SECONDS} s)"
             self._log.warning_event(self._event, text, count=repeats.count, **repeats.fields)
             repeats.count = 0

@@ -26,25 +26,22 @@ UNDELAYED_FAILURES_MAX = 5
 """The number of wrong passwords from one host that are refused without a delay."""
 DELAY_SECONDS = 0.5
 """
-How long the reply to a login attempt is delayed once the client's host has sent FREE_MISTAKES wrong
-passwords. The delay is short, so that even a client with a short timeout can still log in.
+How long the reply to a login attempt is delayed after UNDELAYED_FAILURES_MAX wrong passwords from
+its host. The delay is short, so that even a client with a short timeout can still log in.
 """
 FAILURE_EXPIRY_SECONDS = 60.0
 """A host's wrong passwords are forgotten this long after the last one."""
 LOG_INTERVAL_SECONDS = 10.0
 """The minimum time between two lines of the log about wrong passwords."""
 HOSTS_MAX = 4096
-"""
-The maximum number of entries in each of two tables: that of the hosts that sent wrong passwords,
-and that of the successful logins.
-"""
+"""The maximum number of entries in the table of failed logins, and in that of successful logins."""
 
 
 class LoginThrottle:
     """Decides which login attempts get a delayed reply."""
 
     def __init__(self, seconds: Callable[[], float]) -> None:
-        """Begin without history. *seconds* is a function that returns the current time."""
+        """*seconds* returns the current time."""
         self._now = seconds
         self._failures: OrderedDict[str, tuple[int, float]] = OrderedDict()
         """For each host, the number of its wrong passwords and the time of the last one."""
@@ -52,22 +49,22 @@ class LoginThrottle:
         """The pairs of a host and a user who has logged in from there, oldest first."""
 
     def should_delay(self, host: str, user: str, *, is_correct: bool) -> bool:
-        """Tell whether to delay the reply to a login attempt, and count the attempt if it fails."""
+        """Return whether to delay the reply to a login attempt. Count the attempt if it fails."""
         count, last_at = self._failures.get(host, (0, 0.0))
         if self._now() - last_at >= FAILURE_EXPIRY_SECONDS:
             count = 0
         if not is_correct:
             _lru_put(self._failures, host, (count + 1, self._now()))
-        return count >= UNDELAYED_FAILURES_MAX and not (
-            is_correct and self.has_logged_in(host, user)
-        )
+        if count < UNDELAYED_FAILURES_MAX:
+            return False
+        return not (is_correct and self.has_logged_in(host, user))
 
     def has_logged_in(self, host: str, user: str) -> bool:
-        """Tell whether *user* has logged in from *host*."""
+        """Return whether *user* has logged in from *host*."""
         return (host, user) in self._past_logins
 
     def record_login(self, host: str, user: str) -> None:
-        """Note that a client at *host* was told that its password for *user* is right."""
+        """Record that a client at *host* has logged in as *user*."""
         _lru_put(self._past_logins, (host, user), None)
 
 
@@ -75,10 +72,12 @@ class FailedLoginLog:
     """Logs wrong passwords at a bounded rate."""
 
     def __init__(self, clock: Scheduler, alert: Callable[..., None]) -> None:
-        """Begin with nothing to report. *alert* is the function that writes a line to the log."""
+        """*alert* writes a warning to the log."""
         self.is_throttled = False
         """Whether a line was logged so recently that the next one must wait."""
-        self._clock, self._alert, self._throttle_timer = clock, alert, Timeout()
+        self._clock = clock
+        self._alert = alert
+        self._throttle_timer = Timeout()
         self._unreported_count = 0
         """The number of wrong passwords that have not been reported in the log yet."""
         self._last_failure: tuple[str | None, str] = None, ""
@@ -93,7 +92,8 @@ class FailedLoginLog:
         Pass *user* only if a user of that name exists: any other name may be a password that was
         typed into the wrong field.
         """
-        self._unreported_count, self._last_failure = self._unreported_count + 1, (user, address)
+        self._unreported_count += 1
+        self._last_failure = (user, address)
         if not self.is_throttled:
             self._log()
 
@@ -102,11 +102,9 @@ class FailedLoginLog:
         self._throttle_timer.cancel()
 
     def _log(self) -> None:
-        count, self._unreported_count, self.is_throttled = (
-            self._unreported_count,
-            0,
-            self._unreported_count > 0,
-        )
+        count = self._unreported_count
+        self._unreported_count = 0
+        self.is_throttled = count > 0
         if count:
             user, address = self._last_failure
             description = "a wrong password" if count == 1 else f"{count} wrong passwords, the last"

@@ -1,4 +1,4 @@
-"""Who a client is, and its attempts to log in."""
+"""The identity and access rights of a Redis client, and its attempts to log in."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -13,7 +13,7 @@ A pair that says how a user has logged in. The first item is the method, such as
 second is the password hash or the certificate name that matched.
 """
 NO_AUTH_REQUIRED: AuthMethod = "none", ""
-"""The value of ``Login.proof`` when a client need not authenticate: the server has no password."""
+"""The authentication method of all clients of a server that has no password."""
 
 
 @dataclass(slots=True, eq=False)

@@ -13,8 +13,10 @@ from multipaxos.front_end.log import Log, ThrottledLog
 from multipaxos.loop.reactor import Scheduler
 from multipaxos.machines.internal_errors import INTERNAL_ERROR_TEXT
 
-OVER_LIMIT, UNKNOWN_COMMAND = "limit", "unknown"
-"""The two categories in which refused commands are counted: over a limit, and unknown."""
+# The categories in which refused commands are counted.
+OVER_LIMIT = "limit"
+UNKNOWN_COMMAND = "unknown"
+
 UNKNOWN_IN_SCRIPT = "ERR Unknown Redis command called from script"
 """The beginning of the error that a script gets for an unknown command."""
 REDIS_PY_PROBE = "CLIENT|MAINT_NOTIFICATIONS"
@@ -23,7 +25,10 @@ An unknown command that is neither counted nor logged. redis-py sends it on each
 expects most servers not to know it.
 """
 NEVER_OVER_LIMIT = ("MULTIPAXOS|RECOVER", "MULTIPAXOS|HANDOVER")
-"""These are never refused for a limit. A recovery is refused until the server has asked around."""
+"""
+The commands whose REFUSED errors never mean an exceeded limit. For example, RECOVER is refused
+until the server has probed its peers.
+"""
 NAME_CHARACTERS = 40
 REASON_CHARACTERS = 300
 """The log shows at most this many characters of an error."""
@@ -50,7 +55,6 @@ class RefusalTracker:
     """Counts and logs the commands that one server or one proxy has refused."""
 
     def __init__(self, log: Log, clock: Scheduler) -> None:
-        """Log to *log*, at a bounded rate."""
         self.counts = {OVER_LIMIT: 0, UNKNOWN_COMMAND: 0}
         self._log = ThrottledLog("refused", log, clock)
 
@@ -68,20 +72,15 @@ class RefusalTracker:
             if name == REDIS_PY_PROBE:
                 return
             where = " in a script" if unknown["script"] else ""
-            self._record(
-                UNKNOWN_COMMAND,
-                client_state,
-                name,
-                f"unknown command{where} {unsupported_reason(name)}".rstrip(),
-            )
+            reason = f"unknown command{where} {unsupported_reason(name)}".rstrip()
+            self._record(UNKNOWN_COMMAND, client_state, name, reason)
         elif (
             _LIMIT_ERROR.match(error)
             and INTERNAL_ERROR_TEXT not in error
             and name not in NEVER_OVER_LIMIT
         ):
-            self._record(
-                OVER_LIMIT, client_state, name, error.removeprefix("REFUSED ")[:REASON_CHARACTERS]
-            )
+            reason = error.removeprefix("REFUSED ")[:REASON_CHARACTERS]
+            self._record(OVER_LIMIT, client_state, name, reason)
 
     def record_keyspace_subscription(
         self, client_state: ConnectionState, names: Iterable[str]
@@ -102,9 +101,11 @@ class RefusalTracker:
 
     def _record(self, category: str, client_state: ConnectionState, name: str, why: str) -> None:
         self.counts[category] += 1
-        command, user = name.replace("|", " ") or "a request", client_state.login.user
+        command = name.replace("|", " ") or "a request"
+        user = client_state.login.user
         address = f" at {client_state.peer_address}" if client_state.peer_address else ""
         text = f"refused {command} of user {user or '(none)'}{address}: {why}"
+        # Errors that differ only in their numbers are throttled together.
         subject = user, command, _NUMBER.sub("", why)
         self._log.warning_event(
             subject,

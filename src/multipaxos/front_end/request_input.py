@@ -1,8 +1,8 @@
 """
 Reads a connection's requests, and turns each into an *action*: an object that says what to do.
 
-The actions are defined in :mod:`~multipaxos.front_end.commands.actions`. The name ``caller`` stands
-for the state of the client's connection.
+The actions are defined in :mod:`~multipaxos.front_end.commands.actions`. ``Propose`` submits a
+command to the cluster; its encoding is None for the MULTIPAXOS commands, which reply in JSON.
 """
 
 from collections import deque
@@ -55,7 +55,6 @@ class RequestInput(RequestReader):
     def __init__(
         self, config: CommandConfig, client_state: ConnectionState, statistics: Statistics
     ) -> None:
-        """Start with an empty buffer. *client_state* is the initial state of the client's connection."""
         super().__init__()
         self.read_ahead: deque[Action] = deque()
         """The actions that were read already, but have yet to be performed."""
@@ -74,12 +73,13 @@ class RequestInput(RequestReader):
         """
         Make *client_state* the new state of the connection.
 
-        Call this only while ``self.ahead``, the queue of actions that were read ahead, is empty.
+        Call this only while ``read_ahead`` is empty: its actions were built from the old state.
         """
         self.client_state = client_state
-        self.limits = (
-            self.config.limits if client_state.is_authenticated else UNAUTHENTICATED_LIMITS
-        )
+        if client_state.is_authenticated:
+            self.limits = self.config.limits
+        else:
+            self.limits = UNAUTHENTICATED_LIMITS
 
     def next_action(self) -> Action | None:
         """
@@ -96,7 +96,8 @@ class RequestInput(RequestReader):
             self.last_command_name = self._full_command_name([error.name])
             action = _error_action(f"REFUSED {error}", self.client_state)
         except RequestError as error:
-            self.last_command_name, action = "", Quit(reply=resp.error(f"ERR {error}"))
+            self.last_command_name = ""
+            action = Quit(reply=resp.error(f"ERR {error}"))
         else:
             if not request:
                 # None means that more input is needed. An empty list means that the reader has
@@ -133,7 +134,8 @@ class RequestInput(RequestReader):
                 or action.encoding is None
                 or action.command[0] in SCANNING_COMMANDS
             ):
-                self.put_back([] if action is None else [action])
+                if action is not None:
+                    self.put_back([action])
                 break
             gathered.append(action)
             characters_left -= sum(map(len, action.command))
@@ -143,16 +145,18 @@ class RequestInput(RequestReader):
         """
         Return *first* and the script calls that directly follow it, to be submitted as a group.
 
-        If ``self.ahead`` holds actions, return only *first*. As a result, when a failed group is
-        put back into ``self.ahead``, its scripts are retried one at a time.
+        If ``read_ahead`` holds actions, return only *first*. As a result, when a failed group is
+        put back into ``read_ahead``, its scripts are retried one at a time.
         """
-        gathered, bytes_left = [first], PIPELINE_CHARACTERS_MAX - first.size_bytes
+        gathered = [first]
+        bytes_left = PIPELINE_CHARACTERS_MAX - first.size_bytes
         if self.read_ahead or not isinstance(first.step, ScriptCall):
             return gathered
         while len(self) and len(gathered) < PIPELINE_COMMANDS_MAX and bytes_left > 0:
             action = self.next_action()
             if not (isinstance(action, RunScript) and isinstance(action.step, ScriptCall)):
-                self.put_back([] if action is None else [action])
+                if action is not None:
+                    self.put_back([action])
                 break
             gathered.append(action)
             bytes_left -= action.size_bytes
@@ -171,13 +175,16 @@ class RequestInput(RequestReader):
         If the action is an error reply, count that error too. Valid commands that are passed on for
         execution, such as GET, SET or EVAL, are not counted here but when their result arrives.
         """
-        name, reply = self.last_command_name, action
+        name = self.last_command_name
+        reply = action
         if isinstance(action, SetClientState):
             # If the command has just queued something in a transaction, examine the queued item. It
             # may be an error that the client will get in the reply to EXEC.
             queued = action.client_state.queued
-            is_new = bool(queued) and queued is not self.client_state.queued
-            reply = queued[1] if queued and is_new else action.reply
+            if queued and queued is not self.client_state.queued:
+                _older, reply = queued
+            else:
+                reply = action.reply
         elif isinstance(action, Quit):
             reply = action.reply
         if isinstance(reply, bytes) and reply.startswith(b"-"):
@@ -194,11 +201,12 @@ class RequestInput(RequestReader):
 
     def _full_command_name(self, request: Sequence[bytes]) -> str:
         """Return the name of the command in *request*, with its subcommand; empty if unknown."""
-        name, subcommand = command_name(request[0]), command_name(b"".join(request[1:2]))
+        name = command_name(request[0])
+        subcommand = command_name(b"".join(request[1:2]))
         if name in COMMAND_TABLE:
-            return (
-                f"{name}|{subcommand}" if subcommand and subcommand in COMMAND_TABLE[name] else name
-            )
+            if subcommand and subcommand in COMMAND_TABLE[name]:
+                return f"{name}|{subcommand}"
+            return name
         return statistics_name((name, subcommand)) if name in self.config.machine.forms else ""
 
 
@@ -209,7 +217,7 @@ def interpret_large_request(
     machine: StateMachine,
 ) -> Action:
     """
-    Return the action for a long *request*. This may run in any thread.
+    Return the action for a large *request*. This may run in any thread.
 
     If the request is a command that the state *machine* will execute, also compute the command's
     size and find its keys, so that the event loop does not have to.
@@ -225,14 +233,12 @@ def _interpret_safely(
 ) -> Action:
     try:
         return interpret(request, client_state=client_state, config=config)
-    except Exception as error:  # noqa: BLE001 - it is contained
+    except Exception as error:  # noqa: BLE001 - a bug must not stop the process
         return _error_action(report_unexpected_error(error).text, client_state)
 
 
 def _error_action(text: str, client_state: ConnectionState) -> Action:
     """Return the action that replies with the error *text*, and aborts any transaction."""
-    return (
-        resp.error(text)
-        if client_state.queued is None
-        else queue_in_transaction(resp.error(text), client_state)
-    )
+    if client_state.queued is None:
+        return resp.error(text)
+    return queue_in_transaction(resp.error(text), client_state)

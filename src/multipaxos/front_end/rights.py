@@ -1,5 +1,5 @@
 """
-What a user may do. The rights that a command needs follow from the keys that it names.
+Access control for Redis clients. The rights that a command needs follow from its keys.
 
 A read needs the right to read each key that it names, and a write needs the right to write them.
 Each right is a key prefix. So if a command derives further keys by adding a suffix to a named key,
@@ -44,20 +44,26 @@ state machine (an alternative to the Redis-like one), which uses it when a comma
 SHOWN_CHARACTERS_MAX = 128
 
 _SIMPLE_FORMS = frozenset(
-    (name, one.fast_path_length) for name, one in COMMANDS.items() if one.fast_path_length
+    (name, declaration.fast_path_length)
+    for name, declaration in COMMANDS.items()
+    if declaration.fast_path_length
 )
 """
-The simplest command forms, as pairs of a name and a word count, such as ``("GET", 2)``. In these
+The simplest command forms, as pairs of a name and an arity, such as ``("GET", 2)``. In these
 forms, the only key directly follows the command's name.
 """
-_SIMPLE_READ_FORMS = frozenset(shape for shape in _SIMPLE_FORMS if COMMANDS[shape[0]].is_read)
-_name, _first_argument = itemgetter(0), itemgetter(1)
+_SIMPLE_READ_FORMS = frozenset(
+    (name, arity) for name, arity in _SIMPLE_FORMS if COMMANDS[name].is_read
+)
+_name = itemgetter(0)
+_first_argument = itemgetter(1)
 _LITERAL = re.compile(r"(?:\\.|[^*?\[\\])*", re.DOTALL)
 
 
 def _before_wildcards(pattern: str) -> str:
-    literal = _LITERAL.match(pattern)
-    return re.sub(r"\\(.)", r"\1", literal[0] if literal else "", flags=re.DOTALL)
+    match = _LITERAL.match(pattern)
+    escaped_prefix = match[0] if match else ""
+    return re.sub(r"\\(.)", r"\1", escaped_prefix, flags=re.DOTALL)
 
 
 PREFIX_EXTRACTORS: Mapping[str, Callable[[str], str]] = {
@@ -98,10 +104,11 @@ class Rights:
         The right to write a key includes the right to read it, because many writes reveal a value.
         """
         write = tuple(map(from_python_string, user.write))
-        write += (f"{SESSION_KEY_PREFIX}{name}/",) if write else ()
-        return cls(
-            name, (*write, *map(from_python_string, user.read)), write, user.admin, user.databases
-        )
+        if write:
+            # The client library keeps a user's session leases under this prefix.
+            write += (f"{SESSION_KEY_PREFIX}{name}/",)
+        read = (*write, *map(from_python_string, user.read))
+        return cls(name, read, write, user.admin, user.databases)
 
     def refusal(self, command: Command, machine: StateMachine) -> str | None:
         """
@@ -115,11 +122,13 @@ class Rights:
             # A shortcut for the usual case: each command has one key, right after its name.
             prefixes = self.read if forms <= _SIMPLE_READ_FORMS else self.write
             keys = [*map(_first_argument, commands)]
-            if all(map(str.startswith, keys, repeat(prefixes))) and DATABASE_MARKER not in "".join(
-                keys
-            ):
+            are_allowed = all(map(str.startswith, keys, repeat(prefixes)))
+            if are_allowed and DATABASE_MARKER not in "".join(keys):
                 return None
-        return next(filter(None, map(self._refusal_of_command, commands, repeat(machine))), None)
+        for inner_command in commands:
+            if refusal := self._refusal_of_command(inner_command, machine):
+                return refusal
+        return None
 
     def restrict_flushall(self, command: Command, machine: StateMachine) -> Command:
         """
@@ -133,27 +142,30 @@ class Rights:
             return pipelines.map_commands(
                 command, lambda inner_command: self.restrict_flushall(inner_command, machine)
             )
-        is_in_own_database = command[0] == FLUSHALL and split_database(command)[1] in self.databases
-        return ("FLUSHDB", *command[1:]) if is_in_own_database else command
+        if command[0] == FLUSHALL:
+            _, database = split_database(command)
+            if database in self.databases:
+                return ("FLUSHDB", *command[1:])
+        return command
 
     def refusal_of_databases(self, databases: Iterable[int]) -> str | None:
         """Return a NOPERM error unless the user may use all of *databases*."""
-        forbidden = (database for database in databases if database not in self.databases)
-        return next(
-            (self._noperm_error(f"use database {database}") for database in forbidden), None
-        )
+        for database in databases:
+            if database not in self.databases:
+                return self._noperm_error(f"use database {database}")
+        return None
 
     def refusal_of_stored_keys(self, stored_keys: Iterable[str], *, reads: bool) -> str | None:
         """
         Return a NOPERM error unless the user may access all keys in *stored_keys*.
 
-        Each name identifies both a database and a key in it. If *reads* is true, the right to read
-        is checked; otherwise the right to write.
+        A stored key identifies both a database and a key in it. If *reads* is true, the right to
+        read is checked; otherwise the right to write.
         """
         for database, key in map(split_qualified_key, stored_keys):
-            if refusal := self.refusal_of_databases([database]) or self.refusal_of_keys(
-                [key], reads=reads
-            ):
+            if refusal := self.refusal_of_databases([database]):
+                return refusal
+            if refusal := self.refusal_of_keys([key], reads=reads):
                 return refusal
         return None
 
@@ -164,18 +176,22 @@ class Rights:
         If *reads* is true, the right to read is checked; otherwise the right to write. The right to
         use a database is not checked here.
         """
+        allowed_prefixes = self.read if reads else self.write
         for key in keys:
-            if not key.startswith(self.read if reads else self.write):
-                what = f"the key {_quote(key)}" if key else "all keys"
-                return self._noperm_error(f"{'read' if reads else 'write'} {what}")
+            if not key.startswith(allowed_prefixes):
+                verb = "read" if reads else "write"
+                target = f"the key {_quote(key)}" if key else "all keys"
+                return self._noperm_error(f"{verb} {target}")
         return None
 
     def refusal_of_prefix(self, prefix: str, *, reads: bool) -> str | None:
         """Check a read or a write of all keys that begin with *prefix*."""
-        if prefix.startswith(self.read if reads else self.write):
+        allowed_prefixes = self.read if reads else self.write
+        if prefix.startswith(allowed_prefixes):
             return None
-        which = f" that begin with {_quote(prefix)}" if prefix else ""
-        return self._noperm_error(f"{'read' if reads else 'write'} all keys{which}")
+        verb = "read" if reads else "write"
+        qualifier = f" that begin with {_quote(prefix)}" if prefix else ""
+        return self._noperm_error(f"{verb} all keys{qualifier}")
 
     def refusal_to_administer(self) -> str | None:
         """Check that the user is an administrator."""
@@ -186,28 +202,31 @@ class Rights:
         refusals = [self.refusal_to_administer()] if other.admin else []
         refusals += [self.refusal_of_prefix(prefix, reads=False) for prefix in other.write]
         refusals += [self.refusal_of_prefix(prefix, reads=True) for prefix in other.read]
-        refusals += [self.refusal_of_databases(other.databases)] if other.read else []
+        if other.read:
+            refusals.append(self.refusal_of_databases(other.databases))
         return next(filter(None, refusals), None)
 
     def _refusal_of_command(self, command: Command, machine: StateMachine) -> str | None:
         if command == pipelines.PLACEHOLDER_COMMAND and command[0] not in machine.forms:
+            # It replaces an invalid command in a batch, and always fails.
             return None
         if command[0] == MULTIPAXOS:
             return self.refusal_to_administer()
         declaration = COMMANDS.get(command[0]) if machine.is_built_in else None
-        keys, reads = machine.keys(command), machine.is_read(command)
+        keys = machine.keys(command)
+        reads = machine.is_read(command)
         if keys and not (declaration and declaration.scans_keys):
             prefixes = declaration.prefixes_read_by(command) if declaration else ()
             refusals = (self.refusal_of_prefix(prefix, reads=True) for prefix in prefixes)
-            return self.refusal_of_stored_keys(keys, reads=reads) or next(
-                filter(None, refusals), None
-            )
+            key_refusal = self.refusal_of_stored_keys(keys, reads=reads)
+            return key_refusal or next(filter(None, refusals), None)
         command, database = split_database(command)
         used_databases = DATABASES if declaration and command[0] == FLUSHALL else [database]
         prefix = _key_prefix(command, declaration) if declaration and not keys else EVERY_KEY
-        return self.refusal_of_prefix(prefix, reads=reads) or self.refusal_of_databases(
-            () if declaration and declaration.publishes else used_databases
-        )
+        if declaration and declaration.publishes:
+            used_databases = []  # Channels belong to no database.
+        prefix_refusal = self.refusal_of_prefix(prefix, reads=reads)
+        return prefix_refusal or self.refusal_of_databases(used_databases)
 
     def _noperm_error(self, right: str) -> str:
         return f"NOPERM user {self.user} lacks the right to {right}"
@@ -250,13 +269,16 @@ def _key_prefix(command: Command, declaration: Declaration) -> str:
     If no argument restricts the command, return the empty prefix, EVERY_KEY.
     """
     syntax = declaration.syntax
+    if syntax.repeated:
+        return EVERY_KEY
+    # The parser returns the required arguments, and then a value for each bracketed option group.
     names = dict(enumerate(syntax.required))
     names |= {
         len(syntax.required) + option.bracket_index: "".join(option.names)
         for option in syntax.options.values()
     }
     with suppress(CommandFailedError):
-        for index, argument in enumerate(() if syntax.repeated else syntax.parse(command)):
+        for index, argument in enumerate(syntax.parse(command)):
             if names.get(index) in PREFIX_EXTRACTORS and argument is not None:
                 return PREFIX_EXTRACTORS[names[index]](argument)
     return EVERY_KEY

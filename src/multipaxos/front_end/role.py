@@ -14,17 +14,11 @@ class Role:
     """A server's role: it either leads the cluster itself, or forwards requests to a master."""
 
     link: int
-    """
-    The number of the newest entry (link) of the replicated log that the server knows. It is
-    reported as the replication offset.
-    """
+    """The number of the newest link that the server knows, reported as the replication offset."""
     master: Address | None = None
     """The address at which the master accepts clients, or None if no other server is master."""
     master_has_lease: bool = False
-    """
-    Whether the server at ``master`` still holds its lease (its time-limited right to lead), as far
-    as this server or its peers know.
-    """
+    """Whether the master still holds its lease, as far as this server or its peers know."""
     lacks_quorum: bool = False
     """
     Whether the server cannot work with a majority of the servers. In that case it is not a master,
@@ -38,5 +32,5 @@ class Role:
 
     @property
     def is_connected(self) -> bool:
-        """Whether this server is a replica that is in touch with its master."""
+        """Whether this server is a replica that is connected to its master."""
         return self.master_has_lease and not self.lacks_quorum

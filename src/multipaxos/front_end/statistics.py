@@ -63,7 +63,7 @@ _name_of = itemgetter(0)
 
 @dataclass(slots=True)
 class CommandCounts:
-    """What INFO commandstats says of one command."""
+    """One command's counters for INFO commandstats."""
 
     calls: int = 0
     seconds: float = 0.0
@@ -77,7 +77,7 @@ class Statistics:
     """The counts of one server or one proxy since its start."""
 
     def __init__(self, log: Log, clock: Scheduler) -> None:
-        """Begin with all counts at zero. Refused commands are logged to *log*."""
+        """Refused commands are logged to *log*."""
         self.commands: defaultdict[str, CommandCounts] = defaultdict(CommandCounts)
         """The counts of each command by its name, such as ``GET`` or ``CLIENT|LIST``."""
         self.errors: Counter[str] = Counter()
@@ -102,8 +102,9 @@ class Statistics:
         names = sorted(map(_name_of, commands))
         if not _WITH_SUBCOMMANDS.isdisjoint(names):
             names = sorted(map(statistics_name, commands))
-        for name, (*same,) in groupby(names):
-            counts, calls = self.commands[name], len(same)
+        for name, (*occurrences,) in groupby(names):
+            counts = self.commands[name]
+            calls = len(occurrences)
             counts.calls += calls
             counts.seconds += calls * seconds
 
@@ -118,38 +119,29 @@ class Statistics:
             and must_split_pipeline(outcome)
         ):
             return  # Its commands are sent again in smaller groups, and counted then.
-        result = (
-            outcome.result
-            if isinstance(outcome, Chosen)
-            else _parse_error_reply(failure_reply(outcome))
-        )
-        results = (
-            result
-            if request[0] in PIPELINE_NAMES and type(result) is tuple
-            else (result,) * len(commands)
-        )
+        if isinstance(outcome, Chosen):
+            result = outcome.result
+        else:
+            result = _parse_error_reply(failure_reply(outcome))
+        if request[0] in PIPELINE_NAMES and type(result) is tuple:
+            results = result
+        else:
+            results = (result,) * len(commands)
         if Failure in map(type, results):
             # Skip the commands that could not run as part of a batch. Our client library sends each
             # of them again by itself, and they are counted then.
-            pairs = [*zip(commands, results, strict=False)]
-            commands = tuple(
-                candidate
-                for candidate, command_result in pairs
-                if candidate != PLACEHOLDER_COMMAND and command_result != RESEND_ALONE
-            )
-            for command, command_result in pairs:
-                if (
-                    type(command_result) is Failure
-                    and command != PLACEHOLDER_COMMAND
-                    and command_result != RESEND_ALONE
-                ):
+            executed = []
+            for command, command_result in zip(commands, results, strict=False):
+                if command == PLACEHOLDER_COMMAND or command_result == RESEND_ALONE:
+                    continue
+                executed.append(command)
+                if type(command_result) is Failure:
                     self.add_error(client_state, statistics_name(command), command_result.text)
+            commands = tuple(executed)
         self.add_calls(commands, seconds)
         if seconds > SLOW_SECONDS and commands:
-            likely_slowest = next(
-                (candidate for candidate in commands if candidate[0] in EXPENSIVE_COMMANDS),
-                commands[0],
-            )
+            expensive = (command for command in commands if command[0] in EXPENSIVE_COMMANDS)
+            likely_slowest = next(expensive, commands[0])
             self.slow_log.add(client_state, slow_log_arguments(likely_slowest), seconds)
 
     def add_scripts(
@@ -171,12 +163,10 @@ class Statistics:
             counts.seconds += seconds
             if reply.startswith(b"-"):
                 self.add_error_reply(client_state, name, reply)
-        if seconds > SLOW_SECONDS and (
-            script := next(
-                (candidate for candidate in actions if isinstance(candidate, RunScript)), None
-            )
-        ):
-            self.slow_log.add(client_state, _script_arguments(script), seconds)
+        if seconds > SLOW_SECONDS:
+            scripts = (action for action in actions if isinstance(action, RunScript))
+            if first_script := next(scripts, None):
+                self.slow_log.add(client_state, _script_arguments(first_script), seconds)
 
     def add_invalid(self, client_state: ConnectionState, name: str, reply: resp.Reply) -> None:
         """Count a command that gets the error *reply* as soon as it is read."""
@@ -190,12 +180,7 @@ class Statistics:
         self.add_error(client_state, name, error)
 
     def add_error_reply(self, client_state: ConnectionState, name: str, reply: resp.Reply) -> None:
-        """
-        Count the error in *reply*, which is encoded in RESP.
-
-        *name* is the command's name, or empty if it is unknown. :meth:`add_error` does the
-        counting.
-        """
+        """Count the RESP-encoded error *reply* to the command *name*, which is empty if unknown."""
         self.add_error(client_state, name, _parse_error_reply(reply).text)
 
     def add_error(self, client_state: ConnectionState, name: str, error: str) -> None:
@@ -206,8 +191,10 @@ class Statistics:
 
     def _add_code(self, client_state: ConnectionState, name: str, error: str) -> None:
         match = _CODE.match(error)
-        is_counted = match and (match[0] in self.errors or len(self.errors) < ERROR_CODES_MAX)
-        self.errors[match[0] if match and is_counted else "ERR"] += 1
+        code = match[0] if match else "ERR"
+        if code not in self.errors and len(self.errors) >= ERROR_CODES_MAX:
+            code = "ERR"
+        self.errors[code] += 1
         self.refusals.record_error(client_state, name, error)
 
 
@@ -219,8 +206,10 @@ def statistics_name(command: Command) -> str:
     ('GET', 'XINFO|STREAM')
     """
     name = command[0]
-    if name in _SUBCOMMANDS and (subcommand := "".join(command[1:2]).upper()) in _SUBCOMMANDS[name]:
-        return f"{name}|{subcommand}"
+    if name in _SUBCOMMANDS:
+        subcommand = "".join(command[1:2]).upper()
+        if subcommand in _SUBCOMMANDS[name]:
+            return f"{name}|{subcommand}"
     return name
 
 
@@ -230,12 +219,8 @@ def _parse_error_reply(reply: resp.Reply) -> Failure:
 
 def _script_arguments(script: RunScript) -> list[bytes]:
     step, source = script
-    arguments = [
-        *script.name.encode().split(b"|"),
-        step.digest.encode() if source is None else source,
-    ]
-    return (
-        [*arguments, b"%d" % step.key_count, *step.arguments]
-        if isinstance(step, ScriptCall)
-        else arguments
-    )
+    digest_or_source = step.digest.encode() if source is None else source
+    arguments = [*script.name.encode().split(b"|"), digest_or_source]
+    if isinstance(step, ScriptCall):
+        arguments += [b"%d" % step.key_count, *step.arguments]
+    return arguments

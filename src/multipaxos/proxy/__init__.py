@@ -13,8 +13,8 @@ The proxy gives a command a new id only if an answer proves that the earlier att
 effect. Requests are the only messages from the proxy that can change the data.
 
 Read the modules in this order: ``server_connection`` (the connection to one server), ``upstream``
-(choosing a server, and retries), ``requests`` (ids), ``costly_reads``, ``blocking_commands``, ``pubsub_feed``
-(subscriptions), ``login_context`` (combines the preceding modules for one login), ``passwords``,
-``session``, ``proxy``. They reach the outside world only through a clock and a function that opens
-connections. The module ``process`` supplies the real clock and the real connections.
+(choosing a server, and retries), ``requests`` (ids), ``deferred_reads``, ``blocking_commands``,
+``pubsub_feed`` (subscriptions), ``login_context`` (combines the preceding modules for one login),
+``passwords``, ``session``, ``proxy``. They reach the outside world only through a clock and a
+function that opens connections. The module ``process`` supplies the real clock and connections.
 """

@@ -25,7 +25,7 @@ WAIT_SECONDS_MIN = 0.001
 
 @dataclass(slots=True)
 class _QueueEntry:
-    """A blocked client's place in the server's queue."""
+    """A blocked client's entry in the server's wait queue."""
 
     waiter_id: int
     """The number by which the server knows this client."""
@@ -47,7 +47,8 @@ class ProxyBlockedClients:
         """Send the waits to a server through *upstream*, and the pops through *requests*."""
         self.unsent_leaves: list[Leave] = []
         """The messages, not sent yet, that tell the server which clients have stopped waiting."""
-        self._upstream, self._clock = upstream, environment.clock
+        self._upstream = upstream
+        self._clock = environment.clock
         self._pops = PopSubmitter(
             requests, environment.clock, environment.log, lambda: environment.servers.progress.link
         )
@@ -78,6 +79,7 @@ class ProxyBlockedClients:
             self._pops.withdraw(waiter.pop)
         if entry.call is not None:
             self._upstream.cancel(entry.call)
+            # An attempt that was not refused may have put the client into the server's wait queue.
             if entry.call.unresolved_attempts:
                 self.unsent_leaves.append(Leave(entry.waiter_id))
                 self._upstream.flush_soon()
@@ -96,6 +98,7 @@ class ProxyBlockedClients:
 
         def build_message(number: int) -> Await:
             seconds_left = max(WAIT_SECONDS_MIN, entry.deadline - self._clock.seconds())
+            # A timeout of 0 means no timeout, and must stay 0.
             seconds = waiter.wait.timeout_seconds and seconds_left
             return Await(number, entry.waiter_id, waiter.command, seconds, waiter.is_up_to_date)
 

@@ -20,7 +20,7 @@ REREAD_SECONDS = 1.0
 
 @dataclass(frozen=True, kw_only=True)
 class ConnectionSettings:
-    """What the proxy's configuration and its files say."""
+    """The settings from the proxy's configuration and the files that it names."""
 
     servers: Servers
     tls: TlsFiles | TlsConnector | None
@@ -40,9 +40,11 @@ class SettingsReloader:
         """
         Begin with the settings in *initial*; raise ConfigError if its TLS files are unusable.
 
-        *reread* returns what the files say now, or raises ConfigError.
+        *reread* returns the settings that are in the files now, or raises ConfigError.
         """
-        self._settings, self._reread, self._log = initial, reread, log
+        self._settings = initial
+        self._reread = reread
+        self._log = log
         self._servers = initial.servers
         self.tls = _tls_context(initial)
         """The TLS context for new connections; None if they are not encrypted."""
@@ -54,6 +56,7 @@ class SettingsReloader:
     def reload(self, proxy: Proxy) -> None:
         """Read the files, and let *proxy* use what has changed."""
         if self._servers.chain_record is not None:
+            # This file records which chain is current, for example after a disaster recovery.
             self._servers.chain_record.reload()
         try:
             self._apply(self._reread(), proxy)
@@ -61,7 +64,7 @@ class SettingsReloader:
         except ConfigError as refusal:
             error = str(refusal)
         # A file may be read while it is being copied, so report only an error that occurs twice.
-        if error == self._last_error != self.reload_error:
+        if error == self._last_error and error != self.reload_error:
             self.reload_error = error
             if error:
                 self._log.warning_event(
@@ -85,6 +88,6 @@ class SettingsReloader:
 
 
 def _tls_context(settings: ConnectionSettings) -> TlsConnector | None:
-    return (
-        ReloadingTlsConnector(settings.tls) if isinstance(settings.tls, TlsFiles) else settings.tls
-    )
+    if isinstance(settings.tls, TlsFiles):
+        return ReloadingTlsConnector(settings.tls)
+    return settings.tls

@@ -1,4 +1,4 @@
-"""Sends reads with long replies one at a time, so that they do not hold up other replies."""
+"""Makes a proxy send reads with long replies one at a time, so that they delay no other replies."""
 
 from collections.abc import Callable
 from heapq import heappop, heappush
@@ -35,11 +35,12 @@ class DeferredReads:
 
     def __init__(self, submit: Callable[[Command, OnOutcome], object], upstream: Upstream) -> None:
         """
-        Start with no waiting reads. *submit* is the function that sends a read to the server.
+        *submit* sends a read to the server.
 
         If the server holds back the reply once more, *submit* must pass the read to :meth:`add`.
         """
-        self._submit, self._upstream = submit, upstream
+        self._submit = submit
+        self._upstream = upstream
         self._arrival_order = count()
         self._virtual_time = 0.0
         """
@@ -52,7 +53,7 @@ class DeferredReads:
         shared the connection equally.
         """
         self._current_callback: OnOutcome | None = None
-        """The callback of the read that is under way."""
+        """The callback of the read that is in flight."""
 
     def add(self, read: Command, length: int, on_outcome: OnOutcome) -> None:
         """
@@ -61,12 +62,11 @@ class DeferredReads:
         *length* is the number of characters in the reply that the server has held back.
         """
         if on_outcome == self._on_outcome:
+            # The read that is in flight was deferred again. It does not lose its turn.
             self._submit(read, self._on_outcome)
             return
-        heappush(
-            self._reads,
-            (self._virtual_time + length, next(self._arrival_order), length, read, on_outcome),
-        )
+        finish_time = self._virtual_time + length
+        heappush(self._reads, (finish_time, next(self._arrival_order), length, read, on_outcome))
         self._submit_next()
 
     def _submit_next(self) -> None:
@@ -76,11 +76,13 @@ class DeferredReads:
             self._submit(read, self._on_outcome)
 
     def _on_outcome(self, outcome: Outcome) -> None:
-        on_outcome, self._current_callback = self._current_callback, None
+        on_outcome = self._current_callback
+        self._current_callback = None
         assert on_outcome is not None, "a read was under way"
         on_outcome(outcome)
         while self._reads and self._upstream.why_unavailable and type(outcome) is Refused:
             # No server can be used, and the waiting reads have waited as long as the read that was
             # just refused. So they are refused too.
-            heappop(self._reads)[-1](outcome)
+            _, _, _, _, on_refused = heappop(self._reads)
+            on_refused(outcome)
         self._submit_next()

@@ -23,12 +23,12 @@ from multipaxos.proxy.upstream import ServerCall
 
 
 def is_forwarded(action: Action) -> bool:
-    """Tell whether *action* is a command, such as INFO, that the proxy forwards to a server."""
+    """Return whether *action* is a command, such as INFO, that the proxy forwards to a server."""
     if not isinstance(action, LocalCommand):
         return False
-    return action.name.startswith(FORWARDED_COMMANDS) and not (
-        action.name == "CLIENT|LIST" and action.arguments
-    )
+    if action.name == "CLIENT|LIST" and action.arguments:
+        return False
+    return action.name.startswith(FORWARDED_COMMANDS)
 
 
 def forward(
@@ -38,34 +38,33 @@ def forward(
     on_reply: Callable[[resp.Reply], None],
 ) -> Callable[[], object]:
     """
-    Forward the command in *command* to a server. Return a function that cancels the forwarding.
+    Send *command* to a server, in a ``Question`` message. Return a function that cancels it.
 
     When the server replies, the proxy adds its own information to the reply, and passes the result
     to *on_reply*.
     """
 
     def on_outcome(outcome: Outcome) -> None:
-        reply = (
-            bytes_of(str(outcome.result)) if isinstance(outcome, Chosen) else failure_reply(outcome)
-        )
-        on_reply(
-            reply
-            if reply.startswith(b"-")
-            else _add_proxy_details(reply, command, login_context, client_state)
-        )
+        if isinstance(outcome, Chosen):
+            reply = bytes_of(str(outcome.result))
+        else:
+            reply = failure_reply(outcome)
+        if not reply.startswith(b"-"):
+            reply = _add_proxy_details(reply, command, login_context, client_state)
+        on_reply(reply)
 
     request = [*map(bytes_of, (*command.name.split("|"), *command.arguments))]
-    call = ServerCall(
-        partial(Question, request=request, resp=client_state.encoding.version), on_outcome
-    )
-    return partial(login_context.upstream.cancel, login_context.upstream.add(call))
+    build_message = partial(Question, request=request, resp=client_state.encoding.version)
+    call = login_context.upstream.add(ServerCall(build_message, on_outcome))
+    return partial(login_context.upstream.cancel, call)
 
 
 def _add_proxy_details(
     reply: bytes, command: LocalCommand, login_context: LoginContext, client_state: ConnectionState
 ) -> resp.Reply:
     """Add what the proxy knows to the *reply* of a server."""
-    cache, reader = login_context.scripts.cache, hiredis.Reader()
+    cache = login_context.scripts.cache
+    reader = hiredis.Reader()
     reader.feed(reply)
     match command.name:
         case "INFO":
@@ -84,14 +83,12 @@ def _add_proxy_details(
             ]
             return resp.array([*map(resp.integer, exists)])
         case "CLIENT|LIST":
-            lines, own_marker = (
-                reader.gets().decode().splitlines(),
-                f" laddr={login_context.environment.name} ",
+            # List this proxy's clients, and then the named clients that are connected elsewhere.
+            lines = reader.gets().decode().splitlines()
+            this_proxy = f" laddr={login_context.environment.name} "
+            other_clients = "".join(
+                f"{line}\n" for line in lines if " name= " not in line and this_proxy not in line
             )
-            others = (
-                f"{line}\n" for line in lines if " name= " not in line and own_marker not in line
-            )
-            return client_state.encoding.verbatim(
-                list_clients(login_context.port, ()) + "".join(others)
-            )
+            local_clients = list_clients(login_context.port, ())
+            return client_state.encoding.verbatim(local_clients + other_clients)
     return reply

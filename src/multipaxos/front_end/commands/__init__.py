@@ -1,1 +1,1 @@
-"""Turns the bytes of a request into an action, and results into replies."""
+"""Parses Redis requests into actions, which say what to do, and encodes results as replies."""

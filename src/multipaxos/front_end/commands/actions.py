@@ -1,10 +1,7 @@
 """
-A connection's state, and the actions that a connection can perform.
+The state of a Redis client's connection, and the actions that the connection can perform.
 
-Each request of a client is turned into an *action*: an object that says what the connection must
-do.
-
-The *state machine* (or *machine*) is the code with which every server applies commands to the data.
+The module ``interpreter`` turns each request into an action: an object that says what to do.
 """
 
 from collections.abc import Mapping
@@ -32,7 +29,7 @@ from multipaxos.system.memory import memory_limit_bytes
 
 
 class ConnectionState(NamedTuple):
-    """The immutable state of a client's connection. Variables of this type are named *caller*."""
+    """The immutable state of a client's connection."""
 
     connection_id: int = 0
     """The client's id. Connections are counted from 1 since the process started."""
@@ -71,10 +68,7 @@ class ConnectionState(NamedTuple):
     *transaction_bytes*, but does not count towards the size limit of a transaction.
     """
     channel_count: int = 0
-    """
-    The number of channels that the client subscribes to. The next two fields count its patterns and
-    its shard channels.
-    """
+    """The number of channels that the client subscribes to."""
     pattern_count: int = 0
     shard_channel_count: int = 0
     name: str = ""
@@ -132,14 +126,14 @@ class CommandConfig:
     """The error for each command of the state machine that no client may send."""
     fast_path_table: Mapping[bytes, tuple[str, int, bool, bool]] = field(init=False, repr=False)
     """
-    The table in which the fast path, :func:`fast_path_command`, looks up a command's name. Each name is
-    listed in upper case and in lower case.
+    The lookup table of :func:`.interpreter.fast_path_command`, which skips the general parser. Each
+    command name is listed in upper case and in lower case.
 
     Each value has four items:
 
     - The name in upper case.
-    - The number of words in the command's simplest form, such as 3 for ``SET key value``. A request
-      of that length needs no parsing. The number is 0 if the command always needs parsing.
+    - The arity of the command's simplest form, such as 3 for ``SET key value``. A request of that
+      length needs no parsing. The arity is 0 if the command always needs parsing.
     - Whether a value follows the key.
     - Whether the command only reads.
     """
@@ -152,36 +146,29 @@ class CommandConfig:
 
     def __post_init__(self) -> None:
         """Build the lookup tables from the commands of the state machine."""
-        object.__setattr__(
-            self, "limits", request_limits(self.value_bytes_max, memory_limit_bytes())
-        )
+        limits = request_limits(self.value_bytes_max, memory_limit_bytes())
+        object.__setattr__(self, "limits", limits)
         built_in_commands = COMMANDS if self.machine.is_built_in else {}
-        simple_forms = {
-            name: (
-                declaration.fast_path_length,
-                declaration.syntax.required[-1] in VALUE_ARGUMENTS and has_cost_limit(self.machine),
-            )
-            for name, declaration in built_in_commands.items()
-            if declaration.fast_path_length and not declaration.syntax.injected
-        }
+        simple_forms = {}
+        for name, declaration in built_in_commands.items():
+            # Injected arguments, such as the time, must be added by the server.
+            if declaration.fast_path_length and not declaration.syntax.injected:
+                ends_with_value = declaration.syntax.required[-1] in VALUE_ARGUMENTS
+                has_value = ends_with_value and has_cost_limit(self.machine)
+                simple_forms[name] = (declaration.fast_path_length, has_value)
         declarations = built_in_declarations(self.machine)
         randomized = {
             name for name, declaration in declarations.items() if declaration.syntax.needs_seed
         }
         blocking = frozenset(declarations.keys() & BLOCKING_COMMANDS)
         object.__setattr__(self, "blocking_commands", blocking)
-        fast_path_table = {
-            spelling.encode(): (
-                name,
-                *simple_forms.get(name, (0, False)),
-                self.machine.is_read((name,)),
-            )
-            for name in self.machine.forms.keys()
-            - randomized
-            - blocking
-            - self.forbidden_commands.keys()
-            for spelling in (name, name.lower())
-        }
+        fast_path_table = {}
+        all_names = self.machine.forms.keys()
+        for name in all_names - randomized - blocking - self.forbidden_commands.keys():
+            arity, has_value = simple_forms.get(name, (0, False))
+            for spelling in (name, name.lower()):
+                is_read = self.machine.is_read((name,))
+                fast_path_table[spelling.encode()] = (name, arity, has_value, is_read)
         object.__setattr__(self, "fast_path_table", fast_path_table)
         typed_replies = {
             name: declaration
@@ -199,18 +186,16 @@ class CommandConfig:
         """
         Return the encoding for the reply to *command*, which must be valid.
 
-        That is the client's *client_encoding* encoding, plus any special RESP types that this reply needs.
+        It is *client_encoding*, plus any special RESP types that this reply needs.
         """
-        return (
-            client_encoding.with_shape(self.reply_shape(command))
-            if command[0] in self.typed_reply_commands
-            else client_encoding
-        )
+        if command[0] in self.typed_reply_commands:
+            return client_encoding.with_shape(self.reply_shape(command))
+        return client_encoding
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SetClientState:
-    """Make *client_state* the connection's new state, and send *reply* in the new state's encoding."""
+    """Replace the connection's state, and send *reply* in the new state's encoding."""
 
     client_state: ConnectionState
     reply: "resp.Reply | LocalCommand"
@@ -218,7 +203,7 @@ class SetClientState:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogIn:
-    """Check the *password* of *user*. If it is right, log in and perform the action in ``then``."""
+    """Check the *password* of *user*. If it is correct, log in and perform *on_success*."""
 
     user: str
     password: bytes = field(repr=False)
@@ -338,23 +323,19 @@ class Subscribe:
 
 
 class ServeProxyMessages(NamedTuple):
-    """Serve a list of messages from a proxy. *encoded_messages* is that list, encoded in MessagePack."""
+    """Serve a list of messages from a proxy, which is encoded in MessagePack."""
 
     encoded_messages: bytes
 
 
 class InterpretInThread(NamedTuple):
-    """Turn a long *request* into an action in a background thread, and then perform that action."""
+    """Turn a large *request* into an action in a background thread, and then perform it."""
 
     request: list[bytes]
 
 
 class LocalCommand(NamedTuple):
-    """
-    Answer a command such as INFO or ROLE locally, without the cluster.
-
-    *name* is the command's name, and *arguments* holds its arguments.
-    """
+    """Answer a command such as INFO or ROLE locally, without the cluster."""
 
     name: str
     arguments: tuple[str, ...]

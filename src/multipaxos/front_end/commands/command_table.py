@@ -1,7 +1,8 @@
 """
 Command syntax: argument parsing, and tables for the commands outside the state machine.
 
-Arguments arrive as bytes. Errors use Redis' wording.
+The tables map commands such as PING to functions that return an action: an object that tells the
+connection what to do. Arguments arrive as bytes. Errors use Redis' wording.
 """
 
 from collections.abc import Callable, Sequence
@@ -45,8 +46,8 @@ The event loop handles these commands itself, without a thread, so more argument
 """
 _EXEMPT_FROM_ARGUMENT_LIMIT = ("EVAL", "MULTIPAXOS|PROPOSE", "MULTIPAXOS|STALE")
 """
-The commands that are exempt from FEW_ARGUMENTS_MAX, given as prefixes of their names. They only
-pass their arguments on to a script or to the state machine.
+The commands that are exempt from EVENT_LOOP_ARGUMENTS_MAX, given as prefixes of their names. They
+only pass their arguments on to a script or to the state machine.
 """
 
 
@@ -63,33 +64,35 @@ def command_name(argument: bytes) -> str:
     the whole name ASCII, its case is left unchanged, so that it matches no command.
     """
     name = decode_truncated(argument).upper()
-    return decode_truncated(argument) if name.isascii() and not argument.isascii() else name
+    if name.isascii() and not argument.isascii():
+        return decode_truncated(argument)
+    return name
 
 
 def decode_arguments(arguments: Sequence[bytes], config: CommandConfig) -> tuple[str, ...]:
-    """Decode *arguments*, or raise RefusedError if they are too large."""
+    """Decode *arguments*, or raise InvalidCommandError if they are too large."""
     check_sizes(arguments, config)
     return check_message_size(tuple(map(text_of, arguments)))
 
 
 def check_sizes(arguments: Sequence[bytes], config: CommandConfig) -> None:
-    """Raise RefusedError if one argument is too large, or if all together are too large."""
-    size, limits = sum(map(len, arguments)), config.limits
-    if (
-        size > config.value_bytes_max
-        and (largest := max(map(len, arguments))) > config.value_bytes_max
-    ):
-        raise InvalidCommandError(
-            f"REFUSED the value is too large: it has {largest} bytes, and {config.value_bytes_max} "
-            f"is the most: {RAISE_LIMIT_ADVICE}"
-        )
+    """Raise InvalidCommandError if one argument is too large, or if all together are too large."""
+    size = sum(map(len, arguments))
+    limits = config.limits
+    if size > config.value_bytes_max:
+        largest = max(map(len, arguments))
+        if largest > config.value_bytes_max:
+            raise InvalidCommandError(
+                f"REFUSED the value is too large: it has {largest} bytes, and "
+                f"{config.value_bytes_max} is the most: {RAISE_LIMIT_ADVICE}"
+            )
     if size > limits.request_bytes_max:
         reason = too_large_message(size, "bytes", limits.request_bytes_max, limits.remedy_for_bytes)
         raise InvalidCommandError(f"REFUSED {reason}")
 
 
 def check_argument_count(arguments: Sequence[object]) -> None:
-    """Raise RefusedError if there are more *arguments* than the event loop can handle."""
+    """Raise InvalidCommandError if there are more *arguments* than the event loop can handle."""
     if len(arguments) > EVENT_LOOP_ARGUMENTS_MAX:
         reason = too_large_message(
             len(arguments), "arguments", EVENT_LOOP_ARGUMENTS_MAX, SEND_LESS_ADVICE
@@ -98,7 +101,7 @@ def check_argument_count(arguments: Sequence[object]) -> None:
 
 
 def check_message_size(command: Command) -> Command:
-    """Return *command*, or raise RefusedError if it does not fit into a message between servers."""
+    """Return *command*; raise InvalidCommandError if it is too large to send between servers."""
     if not fits_message(command, COMMAND_BYTES_MAX):
         raise InvalidCommandError(
             f"REFUSED the request is too large: with escapes, it takes more than "
@@ -117,7 +120,7 @@ def parse_bounded_int(argument: bytes | str, name: str, maximum: int, *, minimum
 
 
 def raise_if_refused(refusal: str | None) -> None:
-    """Raise RefusedError if there is a *refusal*."""
+    """Raise InvalidCommandError with the message *refusal*, unless it is None."""
     if refusal is not None:
         raise InvalidCommandError(refusal)
 
@@ -150,7 +153,7 @@ CommandInterpreter: TypeAlias = Callable[[CommandRequest], Action]
 
 
 class CommandEntry(NamedTuple):
-    """A command's syntax, the rights that it *required_rights*, and the function that makes its action."""
+    """A command's syntax, the rights that it requires, and the function that returns its action."""
 
     form: CommandForm
     required_rights: Rights
@@ -172,9 +175,9 @@ class CommandTable(dict[str, dict[str, CommandEntry]]):
         Return a decorator that registers a function as the handler of one or more commands.
 
         *usages* holds a usage line for each command, such as ``PING [message]``. A user must have
-        the rights given in *needs*, and also the rights to the command's keys. If *allows_extra_arguments* is
-        true, the table accepts more arguments than the usage line shows, and the handler must check
-        them.
+        the rights given in *needs*, and also the rights to the command's keys. If
+        *allows_extra_arguments* is true, the table accepts more arguments than the usage line
+        shows, and the handler must check them.
         """
 
         def declare(interpret: CommandInterpreter) -> CommandInterpreter:
@@ -195,7 +198,8 @@ class CommandTable(dict[str, dict[str, CommandEntry]]):
 
     def interpret(self, request: CommandRequest) -> Action:
         """Return the action for *request*, whose command is in this table."""
-        subcommands, subcommand = self[request.name], ""
+        subcommands = self[request.name]
+        subcommand = ""
         if request.arguments and subcommands.keys() != {""}:
             first, *arguments = request.arguments
             subcommand = command_name(first)
@@ -205,15 +209,14 @@ class CommandTable(dict[str, dict[str, CommandEntry]]):
                     f"ERR unknown subcommand '{decode_truncated(first)}'. {reason}".rstrip()
                 )
             request = request._replace(name=f"{request.name}|{subcommand}", arguments=arguments)
-        if subcommand not in subcommands or not subcommands[subcommand].form.fits(
-            len(request.arguments)
-        ):
+        entry = subcommands.get(subcommand)
+        if entry is None or not entry.form.fits(len(request.arguments)):
             raise ArgumentCountError(
                 f"ERR wrong number of arguments for '{request.name.lower()}' command"
             )
         if not request.name.startswith(_EXEMPT_FROM_ARGUMENT_LIMIT):
             check_argument_count(request.arguments)
-        _, required_rights, interpret = subcommands[subcommand]
+        _, required_rights, interpret = entry
         if required_rights is not ANY_USER:
             raise_if_refused(request.client_state.login.rights.refusal_of_rights(required_rights))
         return interpret(request)

@@ -1,9 +1,9 @@
 """
 Turns each request of a client into an action that says what to do. It does no I/O.
 
-Connection and server commands follow Redis. The data commands are defined by the *state machine*
-(or *machine*): the replaceable code with which every server applies commands to the data. All other
-features are subcommands of ``MULTIPAXOS``.
+Connection and server commands follow Redis. The data commands are defined by the state machine,
+which users can replace; ``machine.forms`` has their syntax. All other features are subcommands of
+``MULTIPAXOS``.
 """
 
 from collections.abc import Mapping, Sequence
@@ -63,13 +63,13 @@ OVERRIDABLE_COMMANDS = frozenset(
     {"SENTINEL", "TIME", "UNWATCH", "WATCH", *_SCRIPT_AND_PUBSUB_COMMANDS}
 )
 """
-The commands in TABLE that give way to a custom state machine's command of the same name.
+The commands in COMMAND_TABLE that a custom state machine may override.
 
 They were added after the first release, when custom machines may already have used these names.
 """
 
 _TIMESTAMP_BEFORE_VALIDATION = frozenset(
-    name for name, one in COMMANDS.items() if one.syntax.has_time_after_key
+    name for name, declaration in COMMANDS.items() if declaration.syntax.has_time_after_key
 )
 """The commands, such as XADD, to which the current time must be added before they are validated."""
 _NO_FAST_PATH = "", 0, False, False
@@ -85,27 +85,25 @@ def interpret(
     *client_state* describes the client, and *config* the available commands.
     """
     rights = client_state.login.rights
-    command = (
-        None
-        if client_state.is_resp2_subscriber
-        else fast_path_command(request, config, rights, client_state.database)
-    )
+    if client_state.is_resp2_subscriber:
+        command = None
+    else:
+        command = fast_path_command(request, config, rights, client_state.database)
     if command is not None and client_state.state_after_exec is None:
         propose = Propose(None, command, config.reply_encoding(command, client_state.encoding))
-        return (
-            propose if client_state.queued is None else queue_in_transaction(propose, client_state)
-        )
+        if client_state.queued is None:
+            return propose
+        return queue_in_transaction(propose, client_state)
     upper_name = command_name(request[0])
     is_queued = client_state.queued is not None and upper_name not in NEVER_QUEUED
-    effective_state = (
-        client_state.state_after_exec
-        if is_queued and client_state.state_after_exec
-        else client_state
-    )
+    if is_queued and client_state.state_after_exec:
+        # A queued SELECT or HELLO applies to the commands that are queued after it.
+        effective_state = client_state.state_after_exec
+    else:
+        effective_state = client_state
     try:
-        action = authorize(
-            _interpret(upper_name, request, effective_state, config), rights, config.machine
-        )
+        action = _interpret(upper_name, request, effective_state, config)
+        action = authorize(action, rights, config.machine)
     except InvalidCommandError as error:
         action = resp.error(str(error))
         is_queued |= client_state.queued is not None and isinstance(error, ArgumentCountError)
@@ -150,17 +148,18 @@ def fast_path_command(
     machine = config.machine
     if name in _TIMESTAMP_BEFORE_VALIDATION:
         command = machine.dated(command, wall_milliseconds())
+    # A command that can grow a value, such as APPEND, gets the size limit as an argument.
     command = machine.bounded(command, config.value_bytes_max)
     if machine.refusal(command):
         return None
     command = bind_to_database(machine, command, database)
-    return None if rights is not ALL_RIGHTS and rights.refusal(command, machine) else command
+    is_forbidden = rights is not ALL_RIGHTS and rights.refusal(command, machine)
+    return None if is_forbidden else command
 
 
 def _interpret(
     upper_name: str, request: Sequence[bytes], client_state: ConnectionState, config: CommandConfig
 ) -> Action:
-    """Return the action for *request*. The argument *upper_name* is its command name in upper case."""
     name, *arguments = request
     if upper_name in _HTTP_KEYWORDS:
         # This is an HTTP request, so close the connection. It may be a cross-protocol attack, in
@@ -208,21 +207,25 @@ def _syntax_by_command(config: CommandConfig) -> Mapping[str, CommandForm]:
 
 @COMMAND_TABLE.register("COMMAND", "COMMAND INFO [command ...]", needs=ANY_USER)
 def _command_info(request: CommandRequest) -> Action:
-    forms, encoding = _syntax_by_command(request.config), request.client_state.encoding
+    forms = _syntax_by_command(request.config)
+    encoding = request.client_state.encoding
     names = [command_name(name) for name in request.arguments] or list(forms)
     rows = []
-    for name, separator, subcommand in (full_name.partition("|") for full_name in names):
+    for full_name in names:
+        name, separator, subcommand = full_name.partition("|")
         key_specs = _key_specs(name, request.config) if name in forms else {}
         is_known = subcommand in key_specs and bool(separator) == bool(subcommand)
-        rows.append(
-            _command_info_entry(name, subcommand, key_specs, request) if is_known else encoding.null
-        )
+        if is_known:
+            rows.append(_command_info_entry(name, subcommand, key_specs, request))
+        else:
+            rows.append(encoding.null)
     return resp.array(rows)
 
 
 @COMMAND_TABLE.register("COMMAND DOCS [command ...]", needs=ANY_USER)
 def _command_docs(request: CommandRequest) -> Action:
-    forms, encoding = _syntax_by_command(request.config), request.client_state.encoding
+    forms = _syntax_by_command(request.config)
+    encoding = request.client_state.encoding
     names = [command_name(name) for name in request.arguments] or list(forms)
     docs = {
         name.lower(): command_docs_entry(
@@ -250,20 +253,17 @@ def _command_list(request: CommandRequest) -> Action:
 @COMMAND_TABLE.register("COMMAND GETKEYS command [argument ...]", needs=ANY_USER)
 def _command_getkeys(request: CommandRequest) -> Action:
     name, *arguments = request.arguments
-    machine, upper_name = request.config.machine, command_name(name)
+    machine = request.config.machine
+    upper_name = command_name(name)
     if upper_name not in _syntax_by_command(request.config):
         raise InvalidCommandError("ERR Invalid command specified")
     if upper_name in COMMAND_TABLE or machine.forms[upper_name].first_key is None:
         raise InvalidCommandError("ERR The command has no key arguments")
     if not machine.forms[upper_name].fits(len(arguments)):
         raise InvalidCommandError("ERR Invalid number of arguments specified for command")
-    keys = machine.keys((upper_name, *map(text_of, arguments)))
-    return resp.array(
-        [
-            resp.bulk(key)
-            for key in dict.fromkeys(split_qualified_key(stored_key)[1] for stored_key in keys)
-        ]
-    )
+    stored_keys = machine.keys((upper_name, *map(text_of, arguments)))
+    unique_keys = dict.fromkeys(key for _, key in map(split_qualified_key, stored_keys))
+    return resp.array([resp.bulk(key) for key in unique_keys])
 
 
 @COMMAND_TABLE.register("COMMAND COUNT", needs=ANY_USER)
@@ -278,10 +278,9 @@ def _key_specs(name: str, config: CommandConfig) -> dict[str, CommandInfo]:
     The "register" state machine lets clients omit the key. Its commands are nevertheless described
     in the form that has a key.
     """
-    form, uses_built_in_commands = (
-        config.machine.forms.get(name),
-        getattr(config.machine, "own_keyed", None),
-    )
+    form = config.machine.forms.get(name)
+    # Only the built-in key-value machines set this attribute.
+    uses_built_in_commands = getattr(config.machine, "own_keyed", None)
     if form is None or name in COMMAND_TABLE:
         usages = [entry.form.usage for entry in COMMAND_TABLE[name].values()]
     elif name in COMMANDS and (uses_built_in_commands or form is COMMANDS[name].form):
@@ -298,15 +297,16 @@ def _command_info_entry(
     name: str, subcommand: str, key_specs: dict[str, CommandInfo], request: CommandRequest
 ) -> resp.Reply:
     """Return a row of Redis' table of commands: name, arity, flags, which arguments are keys."""
-    (arity, *positions, has_movable_keys), encoding = (
-        key_specs[subcommand],
-        request.client_state.encoding,
-    )
+    arity, *positions, has_movable_keys = key_specs[subcommand]
+    encoding = request.client_state.encoding
     if name in COMMAND_TABLE:
         flags = ["loading", "stale", "fast"]
+    elif request.config.machine.forms[name].reads:
+        flags = ["readonly"]
     else:
-        flags = ["readonly"] if request.config.machine.forms[name].reads else ["write", "denyoom"]
-    flags += ["movablekeys"] if has_movable_keys else []
+        flags = ["write", "denyoom"]
+    if has_movable_keys:
+        flags.append("movablekeys")
     subcommand_entries = [
         _command_info_entry(name, subcommand_name, key_specs, request)
         for subcommand_name in key_specs

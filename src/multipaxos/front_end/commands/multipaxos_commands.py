@@ -1,8 +1,9 @@
 """
-Commands that Redis lacks: requests with ids, stale reads and server status.
+Parses the MULTIPAXOS commands, which Redis lacks: requests with ids, stale reads, membership.
 
-The *state machine* is the code that applies commands to the data. It has numbered versions, and all
-servers of a cluster use the same version.
+Each handler returns an action, which tells the connection what to do. The data commands, such as
+SET, are validated here too. ``machine.forms`` has their syntax, and ``machine.bounded`` adds a size
+limit to the commands that can grow a value.
 """
 
 import re
@@ -47,7 +48,7 @@ from multipaxos.machines.execution.arguments import bind_to_database, decode_com
 from multipaxos.machines.execution.incremental_reads import TOO_MUCH_TO_READ
 from multipaxos.machines.execution.pipelined import PipelinedMachine, unwrap_machine
 from multipaxos.machines.guard import key_watch_problem
-from multipaxos.machines.keyed_machine import COMMANDS as DECLARED
+from multipaxos.machines.keyed_machine import COMMANDS as BUILT_IN_COMMANDS
 from multipaxos.machines.keyed_machine import RANDOM_COMMANDS
 from multipaxos.machines.keyspace.cost import TOO_COSTLY
 from multipaxos.machines.keyspace.legacy_cost_limits import PIPELINE_TOO_COSTLY
@@ -83,7 +84,7 @@ COMMANDS.register("MULTIPAXOS RECOVER chain [CODES]", "MULTIPAXOS HANDOVER uid",
 def parse_data_command(
     name: bytes, arguments: Sequence[bytes], config: CommandConfig, database: int = 0
 ) -> Command:
-    """Return a validated state machine command for *database*, or raise RefusedError."""
+    """Return a validated state machine command for *database*, or raise InvalidCommandError."""
     upper_name = command_name(name)
     if upper_name == MULTIPAXOS and command_name(b"".join(arguments[:1])) == BATCH_SUBCOMMAND:
         return bind_to_database(config.machine, parse_client_batch(arguments[1:], config), database)
@@ -93,7 +94,9 @@ def parse_data_command(
     if upper_name == TRANSACTION and supports_transactions(machine):
         machine = _with_pipeline_support(machine)
     elif upper_name not in machine.forms:
-        if not machine.is_built_in and (upper_name in DECLARED or upper_name == TRANSACTION):
+        if not machine.is_built_in and (
+            upper_name in BUILT_IN_COMMANDS or upper_name == TRANSACTION
+        ):
             raise InvalidCommandError(
                 f"ERR unknown command '{upper_name}': this call {NEEDS_BUILT_IN}, and the cluster "
                 f"runs {machine.kind}"
@@ -116,9 +119,10 @@ def _inject_time_or_seed(command: Command, machine: StateMachine) -> Command:
     The server that receives the command chooses the time or the number, so that all servers apply
     the command in the same way.
     """
-    if command[0] in RANDOM_COMMANDS and machine.forms.get(command[0]) is DECLARED[command[0]].form:
-        return DECLARED[command[0]].syntax.with_seed(command, secrets.randbits(32))
-    if command[0] == TRANSACTION and not RANDOM_COMMANDS.isdisjoint(command):
+    name = command[0]
+    if name in RANDOM_COMMANDS and machine.forms.get(name) is BUILT_IN_COMMANDS[name].form:
+        return BUILT_IN_COMMANDS[name].syntax.with_seed(command, secrets.randbits(32))
+    if name == TRANSACTION and not RANDOM_COMMANDS.isdisjoint(command):
         return pipelines.map_commands(
             command,
             lambda queued_command: _inject_time_or_seed(queued_command, unwrap_machine(machine)),
@@ -134,7 +138,8 @@ def _reconfiguration_command(arguments: Sequence[bytes], config: CommandConfig) 
     be checked then, so they are checked here: that the addresses are valid, and that this server
     has the requested version of the state machine.
     """
-    decoded, machine = decode_arguments(arguments, config), config.machine
+    decoded = decode_arguments(arguments, config)
+    machine = config.machine
     command = (MULTIPAXOS, *map(ascii_upper, decoded[:2]), *decoded[2:])
     match command:
         case (_, "MEMBERS", "ADD", _, _, peer, client, *_) | (
@@ -162,6 +167,7 @@ def _reconfiguration_command(arguments: Sequence[bytes], config: CommandConfig) 
     "MULTIPAXOS PROPOSE client sequence since command [argument ...]", needs=ANY_USER
 )
 def _propose(request: CommandRequest) -> Action:
+    # *since* is the earliest link that could hold a previous attempt with this request id.
     client, sequence, since, name, *arguments = request.arguments
     if not is_client_id(decode_truncated(client)):
         raise InvalidCommandError(
@@ -185,16 +191,14 @@ def _proxy_messages(request: CommandRequest) -> Action:
 
 @COMMANDS.register("MULTIPAXOS PACKED", needs=ANY_USER)
 def _enable_base64(request: CommandRequest) -> Action:
-    return SetClientState(
-        client_state=request.client_state._replace(accepts_base64=True), reply=resp.OK
-    )
+    new_state = request.client_state._replace(accepts_base64=True)
+    return SetClientState(client_state=new_state, reply=resp.OK)
 
 
 @COMMANDS.register("MULTIPAXOS CODES", needs=ANY_USER)
 def _enable_error_codes(request: CommandRequest) -> Action:
-    return SetClientState(
-        client_state=request.client_state._replace(wants_error_codes=True), reply=resp.OK
-    )
+    new_state = request.client_state._replace(wants_error_codes=True)
+    return SetClientState(client_state=new_state, reply=resp.OK)
 
 
 @COMMANDS.register("MULTIPAXOS STALE command [argument ...]", needs=ANY_USER)
@@ -242,10 +246,9 @@ def _watch(request: CommandRequest) -> Action:
 def _reconfigure(request: CommandRequest) -> Action:
     if [argument.upper() for argument in request.arguments] in ([], [b"CHECK"]):
         return local_command(request)
-    subcommand = request.name.partition("|")[2].encode()
-    return Propose(
-        None, _reconfiguration_command((subcommand, *request.arguments), request.config), None
-    )
+    _, _, subcommand = request.name.partition("|")
+    command = _reconfiguration_command((subcommand.encode(), *request.arguments), request.config)
+    return Propose(request_id=None, command=command, encoding=None)
 
 
 # -- batches from our client library: the commands of many threads under one request id ------------
@@ -261,19 +264,19 @@ _BATCH_DECODER = msgspec.json.Decoder(list[tuple[str, ...]])
 
 def parse_client_batch(arguments: Sequence[bytes], config: CommandConfig) -> Command:
     """
-    Pack a batch of commands into one pipeline, or raise RefusedError if none of them can run.
+    Pack a batch of commands into one pipeline, or raise InvalidCommandError if none can run.
 
     Our Python client sends the commands of several threads or tasks as one request: ``MULTIPAXOS
     PROPOSE client sequence since MULTIPAXOS TOGETHER commands``. *arguments* holds what follows
     ``TOGETHER``. First come the commands, as a JSON list of lists of strings. If binary values are
-    in base64, the word ``PACKED`` follows; older servers refuse that word.
+    in base64, the argument ``PACKED`` follows, which older servers refuse.
 
     Each command gets its own result. A command that is invalid or cannot be batched gets the error
-    :data:`~multipaxos.machines.pipelines.RESEND_ALONE`, which tells the client to resend it separately.
-    The other commands still run.
+    RESEND_ALONE, which tells the client to resend it separately. The other commands still run.
     """
     uses_base64 = list(arguments[1:]) == [b"PACKED"]
-    if len(arguments) != 1 + uses_base64 or len(arguments[0]) > config.value_bytes_max:
+    expected_count = 2 if uses_base64 else 1
+    if len(arguments) != expected_count or len(arguments[0]) > config.value_bytes_max:
         raise InvalidCommandError("ERR the commands must be one JSON text, no longer than a value")
     try:
         commands = _BATCH_DECODER.decode(arguments[0])
@@ -281,8 +284,9 @@ def parse_client_batch(arguments: Sequence[bytes], config: CommandConfig) -> Com
         raise InvalidCommandError(f"ERR these are no commands: {error}") from error
     if len(commands) > PIPELINE_COMMANDS_MAX:
         raise InvalidCommandError(f"ERR at most {PIPELINE_COMMANDS_MAX} commands share a request")
-    machine, now_ms = unwrap_machine(config.machine), wall_milliseconds()
-    if not (arguments[0].isascii() and b"\\u" not in arguments[0]):
+    machine = unwrap_machine(config.machine)
+    now_ms = wall_milliseconds()
+    if not arguments[0].isascii() or b"\\u" in arguments[0]:
         # Normalize the arguments by converting them to bytes and back. A client can write the same
         # bytes in several ways in JSON, and all of these must become the same string.
         decode = bytes_of if uses_base64 else escapes.bytes_of
@@ -295,8 +299,8 @@ def parse_client_batch(arguments: Sequence[bytes], config: CommandConfig) -> Com
     if not is_any_runnable or (
         PLACEHOLDER_COMMAND in checked and machine.refusal(PLACEHOLDER_COMMAND) != RESEND_ALONE.text
     ):
-        # A command that cannot run was replaced by the placeholder LEFT_OUT, which must fail with
-        # the error ALONE so that the client resends the command.
+        # A command that cannot run was replaced by PLACEHOLDER_COMMAND, which must fail with the
+        # error RESEND_ALONE so that the client resends the command.
         #
         # Refuse the whole batch in two cases:
         # - No command can run.
@@ -311,7 +315,7 @@ def limit_batch_results(command: Command, result: Result) -> Result:
     Return *result*, the results of a batch, after applying the limits on size and cost.
 
     *command* is the whole batch. Each command in it that is affected by a limit gets the error
-    ALONE, which tells the client to resend that command separately.
+    RESEND_ALONE, which tells the client to resend that command separately.
     """
     if result in (TOO_COSTLY, PIPELINE_TOO_COSTLY, TOO_MUCH_TO_READ) and command[0] != TRANSACTION:
         # The batch was too costly as a whole, so nothing was done. Each command may still succeed
@@ -319,7 +323,8 @@ def limit_batch_results(command: Command, result: Result) -> Result:
         return (RESEND_ALONE,) * len(pipelines.commands_of(command))
     if command[0] != READ_PIPELINE or not isinstance(result, tuple):
         return result
-    characters_left, results = BATCH_CHARACTERS_MAX, []
+    characters_left = BATCH_CHARACTERS_MAX
+    results = []
     for command_result in result:
         results.append(command_result if characters_left > 0 else RESEND_ALONE)
         characters_left -= resp.estimated_length(command_result)
@@ -330,7 +335,7 @@ def _command_or_placeholder(command: Command, machine: StateMachine, now_ms: int
     """
     Return *command*, with the current time added if it needs it.
 
-    If the command is invalid or cannot be part of a batch, return the placeholder LEFT_OUT.
+    If the command is invalid or cannot be part of a batch, return PLACEHOLDER_COMMAND.
     """
     if not command or command[0] in RANDOM_COMMANDS:
         return PLACEHOLDER_COMMAND

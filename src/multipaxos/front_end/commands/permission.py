@@ -1,5 +1,5 @@
 """
-Checks each action against its client's rights, before anything is done.
+Checks each action (parsed request) against its client's access rights, before it is performed.
 
 For a command on the stored data, such as SET, :mod:`multipaxos.front_end.rights` derives the needed
 rights from the keys that the command reads and writes. For any other command, such as INFO or
@@ -53,7 +53,7 @@ them.
 def authorize(  # noqa: C901 - a case for each action
     action: Action, rights: Rights, machine: StateMachine
 ) -> Action:
-    """Return *action*, adapted to *rights* if necessary; raise RefusedError if it is forbidden."""
+    """Return *action*, adapted to *rights*; raise InvalidCommandError if it is forbidden."""
     if rights is ALL_RIGHTS:
         return action
     match action:
@@ -64,9 +64,8 @@ def authorize(  # noqa: C901 - a case for each action
         case WatchKeys(keys=keys):
             raise_if_refused(rights.refusal_of_stored_keys(keys, reads=True))
         case StreamChanges(key=str(key)):
-            raise_if_refused(
-                rights.refusal_of_stored_keys([qualify_key(action.database, key)], reads=True)
-            )
+            stored_key = qualify_key(action.database, key)
+            raise_if_refused(rights.refusal_of_stored_keys([stored_key], reads=True))
         case StreamChanges(prefix=prefix):
             raise_if_refused(rights.refusal_of_databases([action.database]))
             raise_if_refused(rights.refusal_of_prefix(prefix, reads=True))
@@ -77,9 +76,8 @@ def authorize(  # noqa: C901 - a case for each action
             declared_keys = step.stored_keys() if isinstance(step, ScriptCall) else ()
             raise_if_refused(rights.refusal_of_stored_keys(declared_keys, reads=True))
         case Subscribe(names=names, kind=kind, is_unsubscribe=False):
-            _authorize_subscription(
-                names, rights, "pattern" if kind is SubscriptionKind.PATTERN else "channel"
-            )
+            name_type = "pattern" if kind is SubscriptionKind.PATTERN else "channel"
+            _authorize_subscription(names, rights, name_type)
         case LocalCommand("PUBSUB|NUMSUB" | "PUBSUB|SHARDNUMSUB", names):
             raise_if_refused(rights.refusal_of_keys(names, reads=True))
         case (
@@ -124,13 +122,14 @@ def _authorize_proposal(propose: Propose, rights: Rights, machine: StateMachine)
             placeholder if rights.refusal(batched_command, machine) else batched_command
             for batched_command in pipelines.unpack(command)
         ]
+        # A custom state machine may have a real command with the placeholder's name.
         if {*allowed} != {placeholder} and placeholder[0] not in machine.forms:
-            command, refusal = pipelines.pack(allowed, reads=False), None
+            command = pipelines.pack(allowed, reads=False)
+            refusal = None
     raise_if_refused(refusal)
     if request_id is not None:
-        request_id = RequestID(
-            _user_scoped_client_id(rights.user, request_id.client), request_id.sequence
-        )
+        client_id = _user_scoped_client_id(rights.user, request_id.client)
+        request_id = RequestID(client_id, request_id.sequence)
     return Propose(request_id, command, encoding, earliest_link, accepts_base64)
 
 

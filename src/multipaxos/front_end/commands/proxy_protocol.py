@@ -4,12 +4,9 @@ The messages between a proxy and a server.
 The proxy sends ``MULTIPAXOS PROXY`` with a list of messages in MessagePack. The server sends bulk
 strings, each a :class:`Status` or an :class:`Answer`, in any order.
 
-A *call* is a message with a number, and gets one answer with that number. It depends on no earlier
-message, so the proxy can send it again to any server. A *notice* is a message that gets no answer,
-and that the server remembers until the connection ends. A later release may add fields at the end
-of a message.
-
-The *state machine* is the code that applies those entries to the data; it has numbered versions.
+A call has a number, and gets one answer with that number. It depends on no earlier message, so the
+proxy can resend it to any server. A notification gets no answer, and the server remembers it until
+the connection ends. A later release may add fields at the end of a message.
 """
 
 from collections.abc import Iterator
@@ -31,7 +28,10 @@ The bytes with which every request from a proxy begins. They are followed by the
 the encoded list of messages.
 """
 SUBMITS_IN_FLIGHT_MAX = 128
-"""The most :class:`Submit` calls that may be unanswered on one connection, unless held."""
+"""
+The maximum number of unanswered :class:`Submit` calls on one connection. Calls that are blocked by
+a slow script do not count.
+"""
 NOT_UPGRADED = (
     "the proxy needs release 0.6 on all servers, 'multipaxos upgrade finish', and a built-in state "
     "machine"
@@ -77,9 +77,11 @@ NonEmptyCommand: TypeAlias = Annotated[Command, Meta(min_length=1)]
 
 
 def _result_type(depth: int) -> Any:
-    """Return ``Result`` with lists of at most this *depth*, since msgspec takes no recursion."""
+    """Return the type ``Result``, nested to *depth*, because msgspec lacks recursive aliases."""
     scalar: Any = bool | int | str | Failure | None
-    return scalar | GenericAlias(tuple, (_result_type(depth - 1), ...)) if depth else scalar
+    if not depth:
+        return scalar
+    return scalar | GenericAlias(tuple, (_result_type(depth - 1), ...))
 
 
 _Result: Any = _result_type(RESULT_DEPTH_MAX + 1)
@@ -132,12 +134,12 @@ class Submit(ProxyMessage):
     is_divisible: bool
     """
     Whether ``command`` is a pipeline that the proxy can split up. If so, the server may answer with
-    the error DIVIDE, and the proxy then sends the pipeline's commands separately.
+    the error SPLIT_PIPELINE, and the proxy then sends the pipeline's commands separately.
     """
     rest: tuple[Raw, ...] = ()
     """
-    The arguments of a long request, split into lists that the server decodes one at a time. If this
-    is used, ``command`` holds only the command's name.
+    The arguments of a large request, split into lists that the server decodes one at a time. If
+    this is used, ``command`` holds only the command's name.
     """
 
 
@@ -170,8 +172,8 @@ class Listen(ProxyMessage):
 
     The proxy reports these subscriptions separately, in :class:`Audiences`. The answer holds the
     number of a log entry, and all matching messages that were published up to that entry. If the
-    server has already discarded some of them, the answer is the refusal GAP. This call replaces any
-    earlier Listen.
+    server has already discarded some of them, the answer is MESSAGES_DISCARDED. This call replaces
+    any earlier Listen.
     """
 
     number: int
@@ -246,10 +248,11 @@ class Answer(ProxyMessage):
         """Return the outcome that this answer carries."""
         if self.link is not None:
             return Chosen(link=self.link, result=self.content)
-        return (Unknown if self.is_unknown else Refused)(reason=self.content, code=self.code)
+        outcome_type = Unknown if self.is_unknown else Refused
+        return outcome_type(reason=self.content, code=self.code)
 
     def encode_chunks(self) -> Iterator[bytes]:
-        """Encode this answer, whose result is long, in MessagePack, and yield it in parts."""
+        """Yield this answer's MessagePack encoding in chunks. Use this for a large result."""
         encoded = msgpack.encode(structs.replace(self, content=Raw(_RESULT_PLACEHOLDER)))
         before, _, after = encoded.rpartition(_RESULT_PLACEHOLDER)
         yield before
@@ -269,7 +272,7 @@ def _result_chunks(result: Result) -> Iterator[bytes]:
                 yield b"".join(map(msgpack.encode, group))
 
 
-# ------------------------------------------------------------------------------------------ notices
+# ------------------------------------------------------------------------------------ notifications
 
 
 class Leave(ProxyMessage):

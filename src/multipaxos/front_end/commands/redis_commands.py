@@ -1,4 +1,9 @@
-"""The Redis commands that concern the connection or the server, not the state."""
+"""
+Parses the Redis commands that concern the connection or the server, not the data.
+
+Each handler returns either an encoded reply, or an action that tells the connection what to do.
+``local_command`` is the handler for commands that are answered without consulting other servers.
+"""
 
 import re
 import time
@@ -91,22 +96,21 @@ def _quit(_: CommandRequest) -> Action:
 
 @COMMANDS.register("SELECT database", needs=ANY_USER)
 def _select(request: CommandRequest) -> Action:
-    database = parse_select_argument(
-        request.arguments[0], request.config, request.client_state.login.rights
-    )
-    return SetClientState(
-        client_state=request.client_state._replace(database=database), reply=resp.OK
-    )
+    client_state = request.client_state
+    rights = client_state.login.rights
+    database = parse_select_argument(request.arguments[0], request.config, rights)
+    return SetClientState(client_state=client_state._replace(database=database), reply=resp.OK)
 
 
 def parse_select_argument(argument: bytes, config: CommandConfig, rights: Rights) -> int:
-    """Parse *argument*, the argument of SELECT, as a database number, or raise RefusedError."""
+    """Parse the *argument* of SELECT as a database number, or raise InvalidCommandError."""
     try:
         database = parse_database(decode_truncated(argument), _databases(config))
     except CommandFailedError as error:
         raise InvalidCommandError(str(error)) from error
     # Every connection begins in database 0, so every user may select it.
-    raise_if_refused(rights.refusal_of_databases([database]) if database else None)
+    if database:
+        raise_if_refused(rights.refusal_of_databases([database]))
     return database
 
 
@@ -123,9 +127,12 @@ def _databases(config: CommandConfig) -> range:
     allows_extra_arguments=True,
 )
 def _hello(request: CommandRequest) -> Action:
-    client_state, name, credentials = request.client_state, request.client_state.name, None
+    client_state = request.client_state
+    name = client_state.name
+    credentials = None
     requested_version, *options = request.arguments or (b"%d" % client_state.encoding.version,)
-    if (version := try_parse_int(decode_truncated(requested_version))) is None:
+    version = try_parse_int(decode_truncated(requested_version))
+    if version is None:
         raise InvalidCommandError("ERR Protocol version is not an integer or out of range")
     if version not in resp.VERSIONS:
         raise InvalidCommandError("NOPROTO unsupported protocol version")
@@ -144,7 +151,8 @@ def _hello(request: CommandRequest) -> Action:
     new_state = client_state._replace(name=name, encoding=resp.Encoding(version))
     on_success = SetClientState(client_state=new_state, reply=LocalCommand("HELLO", ()))
     if credentials is not None:
-        return LogIn(user=credentials[0], password=credentials[1], on_success=on_success)
+        username, password = credentials
+        return LogIn(user=username, password=password, on_success=on_success)
     if not client_state.is_authenticated:
         raise InvalidCommandError(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the "
@@ -173,7 +181,8 @@ def _auth(request: CommandRequest) -> Action:
 
 @COMMANDS.register("RESET", needs=ANY_USER)
 def _reset(request: CommandRequest) -> Action:
-    old_state, login = request.client_state, request.client_state.initial_login
+    old_state = request.client_state
+    login = request.client_state.initial_login
     new_state = ConnectionState(
         connection_id=old_state.connection_id,
         peer_address=old_state.peer_address,
@@ -190,7 +199,8 @@ def _reset(request: CommandRequest) -> Action:
 def _parse_client_name(argument: bytes, label: str) -> str:
     if len(argument) > NAME_BYTES_MAX:
         raise InvalidCommandError(f"ERR {label} cannot have more than {NAME_BYTES_MAX} characters.")
-    if not _VALID_CLIENT_NAME.fullmatch(name := argument.decode("latin-1")):
+    name = argument.decode("latin-1")
+    if not _VALID_CLIENT_NAME.fullmatch(name):
         raise InvalidCommandError(
             f"ERR {label} cannot contain spaces, newlines or special characters."
         )
@@ -221,9 +231,8 @@ def _client_setinfo(request: CommandRequest) -> Action:
         case b"lib-name":
             client_state = client_state._replace(library_name=_parse_client_name(value, "lib-name"))
         case b"lib-ver":
-            client_state = client_state._replace(
-                library_version=_parse_client_name(value, "lib-ver")
-            )
+            version = _parse_client_name(value, "lib-ver")
+            client_state = client_state._replace(library_version=version)
         case _:
             raise InvalidCommandError(f"ERR Unrecognized option '{decode_truncated(option)}'")
     return SetClientState(client_state=client_state, reply=resp.OK)
@@ -239,7 +248,7 @@ def _config_get(request: CommandRequest) -> Action:
         raise InvalidCommandError(
             "REFUSED these patterns would take too long to compile: send fewer"
         )
-    # Only a server knows maxmemory. So return an Ask action, which a proxy forwards to a server.
+    # Only a server knows maxmemory. So return a LocalCommand, which a proxy forwards to a server.
     if _matches_any("maxmemory", patterns):
         return local_command(request)
     return config_reply(patterns, request.config, request.client_state)
@@ -255,7 +264,7 @@ def config_reply(
     client_state: ConnectionState,
     **extra_parameters: str,
 ) -> resp.Reply:
-    """Return the reply to CONFIG GET for the patterns in *patterns*. *more* adds parameters."""
+    """Return the reply to CONFIG GET: the parameters whose names match one of *patterns*."""
     parameters = extra_parameters | {
         "appendonly": "yes",  # Acknowledged writes are on disk.
         "databases": str(len(_databases(config))),

@@ -98,7 +98,7 @@ class TooLargeError(Exception):
     """An oversized request was skipped; the next one can be read."""
 
     def __init__(self, reason: str, name: bytes) -> None:
-        """Store the *reason* and the command's *name*. An unknown name is given as empty bytes."""
+        """*name* is the command's name, or empty if it is unknown."""
         super().__init__(reason)
         self.name = name
 
@@ -120,9 +120,9 @@ class RequestLimits:
     @property
     def remedy_for_bytes(self) -> str:
         """What a client is advised to do if its request has too many bytes."""
-        return (
-            SEND_LESS_ADVICE if self.request_bytes_max >= COMMAND_BYTES_MAX else ADD_MEMORY_ADVICE
-        )
+        if self.request_bytes_max >= COMMAND_BYTES_MAX:
+            return SEND_LESS_ADVICE
+        return ADD_MEMORY_ADVICE
 
     @property
     def remedy_for_arguments(self) -> str:
@@ -140,11 +140,7 @@ def request_limits(value_bytes_max: int, memory_bytes: int) -> RequestLimits:
 
 
 def too_large_message(size: int, unit: str, limit: int, remedy: str) -> str:
-    """
-    Return the error text for an oversized request.
-
-    *size* is the size of the request, and *limit* is the limit. *unit* names the unit of both.
-    """
+    """Return the error text for an oversized request. *size* and *limit* are both in *unit*."""
     return f"the request is too large: it has {size} {unit}, and {limit} is the most: {remedy}"
 
 
@@ -160,12 +156,12 @@ class RequestReader:
     """Splits a byte stream into requests."""
 
     def __init__(self, limits: RequestLimits = DEFAULT_LIMITS) -> None:
-        """Start with an empty buffer. The *limits* may be changed between requests."""
         self.limits = limits
+        """The limits may be changed between requests."""
         self._buffer = bytearray()
         """The received bytes that are being parsed."""
         self._request_offset = 0
-        """The offset of the next request in the stream."""
+        """The offset of the next request in the buffer."""
         self._headers = _HeaderScanner()
         """How far the headers of the next request have been read."""
         self._parsed_ahead: deque[tuple[list[bytes], int]] = deque()
@@ -197,9 +193,12 @@ class RequestReader:
 
     def clear(self) -> None:
         """Drop all that was received."""
-        self._buffer, self._request_offset, self._headers = bytearray(), 0, _HeaderScanner()
+        self._buffer = bytearray()
+        self._request_offset = 0
+        self._headers = _HeaderScanner()
         self._parsed_ahead.clear()
-        self._backlog, self._backlog_bytes = [], 0
+        self._backlog = []
+        self._backlog_bytes = 0
 
     def next_request(self) -> list[bytes] | None:
         """
@@ -231,7 +230,7 @@ class RequestReader:
         return None
 
     def _refill_from_backlog(self) -> bool:
-        """Move a block from the backlog to the stream; return whether that added anything."""
+        """Move a block from the backlog to the buffer; return whether that added anything."""
         block = self._backlog.pop(0) if self._backlog else b""
         self._backlog_bytes -= len(block)
         del self._buffer[: self._request_offset]
@@ -250,16 +249,19 @@ class RequestReader:
 
     def _split_ahead(self) -> None:
         """
-        Parse the next requests quickly, by splitting at line endings, and queue them in ``_parsed_ahead``.
+        Parse the next requests quickly into ``_parsed_ahead``, by splitting at line endings.
 
         Stop at the first request that is too long, is incomplete, or cannot be parsed in this way.
         """
-        chunk, limits = (
-            bytes(self._buffer[self._request_offset : self._request_offset + _SPLIT_CHUNK_BYTES]),
-            self.limits,
+        chunk = bytes(
+            self._buffer[self._request_offset : self._request_offset + _SPLIT_CHUNK_BYTES]
         )
-        lines, first, offset = chunk.split(b"\r\n"), 0, 0
+        limits = self.limits
+        lines = chunk.split(b"\r\n")
+        first = 0
+        offset = 0
         while (count := _LINE_COUNTS.get(lines[first])) and first + count < len(lines):
+            # Skip the array's header. After it, the lines alternate between length and argument.
             request = lines[first + 2 : first + count : 2]
             encoded = _encode_request(tuple(request))
             is_large = (
@@ -268,11 +270,13 @@ class RequestReader:
             if is_large or not chunk.startswith(encoded, offset):
                 return
             self._parsed_ahead.append((request, len(encoded)))
-            first, offset = first + count, offset + len(encoded)
+            first += count
+            offset += len(encoded)
 
     def _parse_by_headers(self) -> list[bytes] | None:
         """Return the next request once it is complete; skip it if it is too large."""
-        headers, begin = self._headers, self._request_offset
+        headers = self._headers
+        begin = self._request_offset
         end = headers.scan(self._buffer, begin, self.limits)
         if headers.limit_error is not None:
             if headers.name is None:
@@ -290,7 +294,10 @@ class RequestReader:
         with memoryview(self._buffer) as buffer:
             for start, stop, is_group in headers.spans:
                 span = bytes(buffer[begin + start : begin + stop])
-                request += span.split(b"\r\n")[1::2] if is_group else (span,)
+                if is_group:
+                    request += span.split(b"\r\n")[1::2]  # Every other line is a header.
+                else:
+                    request.append(span)
         # Release the bytes now: the client may send nothing more for minutes.
         del self._buffer[:end]
         self._request_offset = 0
@@ -366,14 +373,15 @@ class _HeaderScanner:
             if length < 0:
                 raise RequestError("Protocol error: invalid bulk length")
             if length > limits.argument_bytes_max:
-                unit, limit = "bytes in one argument", limits.argument_bytes_max
+                unit = "bytes in one argument"
+                limit = limits.argument_bytes_max
                 self._reject_oversized(length, unit, limit, RAISE_LIMIT_ADVICE, limits)
             # As in Redis, the two bytes that end an argument are not checked.
             self._header_offset = offset + length + len(b"\r\n") - begin
             self._arguments_read += 1
-            if (size := self._discarded_bytes + self._header_offset) > (
-                limit := limits.request_bytes_max
-            ):
+            size = self._discarded_bytes + self._header_offset
+            limit = limits.request_bytes_max
+            if size > limit:
                 self._reject_oversized(
                     size, "bytes or more", limit, limits.remedy_for_bytes, limits
                 )
@@ -389,20 +397,18 @@ class _HeaderScanner:
 
         *arguments_left* is the number of arguments that the request still has to supply.
         """
-        start, stop = (
-            self._header_offset,
-            self._header_offset + min(_SPLIT_CHUNK_BYTES, limits.argument_bytes_max),
-        )
+        start = self._header_offset
+        stop = start + min(_SPLIT_CHUNK_BYTES, limits.argument_bytes_max)
         if self.limit_error is not None or stop > limits.request_bytes_max:
             return False
         chunk = bytes(buffer[begin + start : begin + stop])
         arguments = chunk.split(b"\r\n", 2 * arguments_left)[1:-1:2]
         if len(arguments) < _SPLIT_ARGUMENTS_MIN:
-            # There are too few arguments to be worth splitting. If ``piece`` was cut short by the
+            # There are too few arguments to be worth splitting. If the chunk was cut short by the
             # end of the input, more may arrive, so try again later. Otherwise give up on splitting.
             self._is_splitting = len(chunk) < stop - start
             return False
-        encoded = _encode_request(tuple(arguments)).partition(b"\r\n")[2]
+        _array_header, _, encoded = _encode_request(tuple(arguments)).partition(b"\r\n")
         if not chunk.startswith(encoded):
             self._is_splitting = False
             return False
@@ -417,8 +423,10 @@ class _HeaderScanner:
         if header is None:
             return False
         count, offset = header
-        self.argument_count, self._header_offset = max(0, count), offset - begin
-        if count > (limit := limits.arguments_max):
+        self.argument_count = max(0, count)
+        self._header_offset = offset - begin
+        limit = limits.arguments_max
+        if count > limit:
             self._reject_oversized(count, "arguments", limit, limits.remedy_for_arguments, limits)
         return True
 
@@ -437,9 +445,11 @@ class _HeaderScanner:
         self, size: int, unit: str, limit: int, remedy: str, limits: RequestLimits
     ) -> None:
         """Mark the request to be skipped; raise RequestError if the connection must close."""
-        kind, skipped_max = "bulk", SKIPPED_BYTES_MAX
+        kind = "bulk"
+        skipped_max = SKIPPED_BYTES_MAX
         if unit == "arguments":
-            kind, skipped_max = "multibulk", SKIPPED_ARGUMENTS_MAX
+            kind = "multibulk"
+            skipped_max = SKIPPED_ARGUMENTS_MAX
         if limits.is_unauthenticated:
             raise RequestError(f"Protocol error: unauthenticated {kind} length")
         if size > skipped_max:
@@ -450,17 +460,19 @@ class _HeaderScanner:
 
 def _read_header(buffer: bytearray, offset: int, type_byte: bytes) -> tuple[int, int] | None:
     """
-    Parse the header at the offset *offset*, which must begin with the byte *type_byte*.
+    Parse the header at *offset*, which must begin with *type_byte*.
 
     Return the number in the header and the offset of its end, or None if it is incomplete.
     """
-    if (match := _USUAL_HEADER.match(buffer, offset)) and match[1] == type_byte:
+    match = _USUAL_HEADER.match(buffer, offset)
+    if match and match[1] == type_byte:
         return int(match[2]), match.end()
     header = bytes(buffer[offset : offset + _HEADER_BYTES_MAX])
     if not header:
         return None
     if not header.startswith(type_byte):
-        got = chr(header[0]) if 32 <= header[0] < 127 else f"\\x{header[0]:02x}"  # noqa: PLR2004
+        is_printable = ord(" ") <= header[0] <= ord("~")
+        got = chr(header[0]) if is_printable else f"\\x{header[0]:02x}"
         raise RequestError(f"Protocol error: expected '{type_byte.decode()}', got '{got}'")
     number, end, _ = header[1:].partition(b"\r\n")
     kind = "multibulk" if type_byte == b"*" else "bulk"
@@ -493,7 +505,9 @@ def split_quoted(line: bytes) -> list[bytes] | None:
 
     Between double quotes a backslash introduces ``\n``, ``\xff`` and the like.
     """
-    line, words, offset = line.lstrip(), [], 0
+    line = line.lstrip()
+    words = []
+    offset = 0
     while offset < len(line):
         word = _WORD.match(line, offset)
         if word is None:
@@ -505,6 +519,7 @@ def split_quoted(line: bytes) -> list[bytes] | None:
 
 
 def _unescape(escape: re.Match[bytes]) -> bytes:
-    if escape[1] is not None:
-        return bytes.fromhex(escape[1].decode())
-    return _ESCAPED.get(escape[2], escape[2])
+    hex_digits, character = escape.groups(b"")
+    if hex_digits:
+        return bytes.fromhex(hex_digits.decode())
+    return _ESCAPED.get(character, character)

@@ -7,7 +7,7 @@ Requests are parsed by :mod:`multipaxos.front_end.commands.request_reader`.
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from itertools import chain, cycle
+from itertools import cycle
 from typing import TypeAlias, assert_never
 
 import msgspec
@@ -23,7 +23,7 @@ from multipaxos.thresholds import LARGE_ARGUMENT_COUNT, LARGE_CHARACTERS
 Reply: TypeAlias = bytes
 Chunks: TypeAlias = Iterator[bytes]
 """
-A reply that is encoded in pieces while it is written. An empty piece marks a point at which the
+A reply that is encoded in chunks while it is written. An empty chunk marks a point at which the
 writer should pause for other work.
 """
 
@@ -121,7 +121,9 @@ class Encoding:
 
     def set(self, replies: Sequence[Reply]) -> Reply:
         """Encode *replies* as a set, or in RESP2 as an array."""
-        return b"~" + array(replies)[1:] if self.version >= RESP3 else array(replies)
+        if self.version >= RESP3:
+            return b"~" + array(replies)[1:]
+        return array(replies)
 
     def verbatim(self, text: str) -> Reply:
         """Encode *text* as a verbatim string, for display."""
@@ -159,7 +161,11 @@ class Encoding:
             return
         yield array_header(len(result))
         for group in group_items(result):
-            yield from self.chunks(group[0]) if len(group) == 1 else (self.items(group), b"")
+            if len(group) == 1:
+                yield from self.chunks(group[0])
+            else:
+                yield self.items(group)
+                yield b""
 
     def items(self, result: tuple[Result, ...]) -> bytes:
         """Encode the items of a list, without its header."""
@@ -179,7 +185,8 @@ class TypedEncoding(Encoding):
 
     @override
     def result(self, result: Result) -> Reply:
-        kind, is_resp3 = self.shape.type, self.version >= RESP3
+        kind = self.shape.type
+        is_resp3 = self.version >= RESP3
         if isinstance(result, tuple):
             return b"".join(self.chunks(result))
         if isinstance(result, str) and kind is ReplyType.STATUS:
@@ -203,6 +210,7 @@ class TypedEncoding(Encoding):
             else:
                 yield from Encoding(self.version).chunks(result)
         elif self.shape.type is ReplyType.ROWS:
+            # The result is a list of rows in RESP2, but a map in RESP3.
             items, shape = as_map(result, self.shape)
             yield from self.with_shape(shape).chunks(items)
         else:
@@ -212,11 +220,15 @@ class TypedEncoding(Encoding):
 
     def _typed_items(self, result: tuple[Result, ...]) -> Chunks:
         encodings = cycle([self.with_shape(shape) for shape in self.shape.items or (PLAIN,)])
-        headers = cycle((array_header(2) if self.shape.type is ReplyType.PAIRS else b"", b""))
+        pair_header = array_header(2) if self.shape.type is ReplyType.PAIRS else b""
+        headers = cycle((pair_header, b""))
         for index, group in enumerate(group_items(result)):
-            yield from (b"",) if index else ()
+            if index:
+                yield b""
             if len(group) == 1:
-                yield from chain(filter(None, [next(headers)]), next(encodings).chunks(group[0]))
+                if header := next(headers):
+                    yield header
+                yield from next(encodings).chunks(group[0])
             else:
                 yield b"".join([next(headers) + next(encodings).result(item) for item in group])
 
@@ -225,9 +237,8 @@ def as_json(value: object, *, accepts_base64: bool) -> bytes:
     """
     Encode *value* as JSON.
 
-    Binary values in *value* are in base64. They are left that way if *accepts_base64* is true, which
-    means that the client can read base64. Otherwise each is converted to text in which the bytes
-    that are not valid UTF-8 are escaped.
+    Binary values in *value* are in base64. They are left that way if the client *accepts_base64*.
+    Otherwise each is converted to a string in which the bytes that are not valid UTF-8 are escaped.
     """
     text = msgspec.json.encode(value)
     if accepts_base64 or b"\\" not in text or _BASE64_PREFIX_IN_JSON not in text:
@@ -236,7 +247,7 @@ def as_json(value: object, *, accepts_base64: bool) -> bytes:
 
 
 def json_size(value: object) -> int:
-    """Return how many bytes a text or a command takes as JSON, in a message between servers."""
+    """Return how many bytes a string or a command takes as JSON, in a message between servers."""
     # Encode into our own buffer. With its internal buffer, msgspec crashes the process when memory
     # runs out.
     buffer = bytearray()
@@ -253,11 +264,9 @@ def _base64_to_escaped(text: str) -> str:
     If the escaped form would itself be mistaken for a base64 value, return *text* unchanged.
     """
     escaped = as_escaped(text)
-    return (
-        text
-        if escaped.startswith(BASE64_PREFIX) and bytes_of(escaped) != bytes_of(text)
-        else escaped
-    )
+    if escaped.startswith(BASE64_PREFIX) and bytes_of(escaped) != bytes_of(text):
+        return text
+    return escaped
 
 
 def link_and_result(link: int, result: Result, *, accepts_base64: bool = False) -> Reply:
@@ -266,9 +275,8 @@ def link_and_result(link: int, result: Result, *, accepts_base64: bool = False) 
 
     The result is sent as JSON, so that the client can recover its exact type.
     """
-    return array(
-        [integer(link), bulk(as_json(result_to_json(result), accepts_base64=accepts_base64))]
-    )
+    encoded = as_json(result_to_json(result), accepts_base64=accepts_base64)
+    return array([integer(link), bulk(encoded)])
 
 
 def link_and_chunked_result(
@@ -285,7 +293,7 @@ def link_and_chunked_result(
 
 
 def fits_one_chunk(result: Result) -> bool:
-    """Tell whether *result* is short enough to be encoded in one step."""
+    """Return whether *result* is short enough to be encoded in one step."""
     if type(result) is not tuple:
         return type(result) is not str or len(result) <= CHUNK_CHARACTERS
     return len(result) <= CHUNK_ITEMS_MAX and estimated_length(result) <= CHUNK_CHARACTERS
@@ -295,10 +303,11 @@ def estimated_length(result: Result) -> int:
     """
     Return about how many characters *result* has, quickly enough for the event loop.
 
-    Counting a million items would take up to seconds. So a result with over LONG_WORDS parts is not
-    examined to its end, and counts as longer than LONG_CHARACTERS.
+    Counting a million items could take seconds. So a result with over LARGE_ARGUMENT_COUNT items is
+    not examined to its end, and counts as longer than LARGE_CHARACTERS.
     """
-    length, parts = 0, [result]
+    length = 0
+    parts = [result]
     for part in parts:
         if type(part) is tuple and len(parts) + len(part) > LARGE_ARGUMENT_COUNT:
             return length + LARGE_CHARACTERS + len(part)
@@ -335,7 +344,8 @@ def _json_chunks(result: Result, encode: Callable[[object], bytes]) -> Chunks:
             yield from _json_chunks(group[0], encode)
         else:
             are_strings = {*map(type, group)} == {str}
-            yield encode(group if are_strings else result_to_json(group))[1:-1]
+            json_items = group if are_strings else result_to_json(group)
+            yield encode(json_items)[1:-1]  # Strip the brackets.
     yield b"]"
 
 

@@ -1,7 +1,7 @@
 """
 Parses the commands EVAL, EVALSHA and SCRIPT.
 
-The module ``port.evaluation`` then submits the scripts to be run.
+The module ``port.script_submission`` then submits the scripts to be run.
 """
 
 from math import inf
@@ -62,9 +62,9 @@ def fast_path_evalsha(request: list[bytes], rights: Rights, database: int) -> Ru
             call = ScriptCall(
                 digest.decode().lower(), _KEY_COUNTS[count], arguments, database=database
             )
-            if rights is ALL_RIGHTS or not rights.refusal_of_stored_keys(
-                call.stored_keys(), reads=True
-            ):
+            if rights is ALL_RIGHTS:
+                return RunScript(call, None)
+            if not rights.refusal_of_stored_keys(call.stored_keys(), reads=True):
                 return RunScript(call, None)
     return None
 
@@ -92,13 +92,13 @@ def _parse_call(digest: str, request: CommandRequest) -> ScriptCall:
 def _validated_source(request: CommandRequest) -> bytes:
     _require_script_support(request)
     source = request.arguments[0]
-    if len(source) > (bytes_max := request.config.value_bytes_max):
+    bytes_max = request.config.value_bytes_max
+    if len(source) > bytes_max:
         raise InvalidCommandError(
             f"REFUSED a script has at most {bytes_max} bytes: {RAISE_LIMIT_ADVICE}"
         )
-    parse_shebang_flags(
-        source
-    )  # Called only to raise RefusedError if the script's shebang line is invalid.
+    # This raises InvalidCommandError if the script's shebang line is invalid.
+    parse_shebang_flags(source)
     return source
 
 

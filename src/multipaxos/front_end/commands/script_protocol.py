@@ -1,12 +1,12 @@
 """
-Defines a *task* (a request to run Lua scripts), its *report* (the result), and limits on scripts.
+Defines requests to run Lua scripts, their results, and the limits on scripts.
 
-The *steps* of a task are the scripts and commands that it runs. The report has their replies. Tasks
-and reports are both sent as tuples of strings, and each such string is called a *word*.
+A request consists of steps, each a script or a command. The result has their replies. Requests and
+results are both sent as tuples of strings.
 
-A task runs at only one server, usually the master: the one that proposes the next entry of the
-replicated log. In that entry, the server replaces the task by the scripts' writes and the report,
-so that no other server has to run the task.
+A request runs at only one server, usually the master: the server that proposes the next entry of
+the replicated log. In that entry, it replaces the request by the scripts' writes and the result, so
+that no other server has to run the scripts.
 """
 
 from collections.abc import Container, Iterable, Iterator, Sequence
@@ -40,7 +40,7 @@ Each Redis command that the script calls raises this limit by far more than that
 SECONDS_WITH_COMMANDS_MAX = 60
 """The limit on a script's processor time, however many commands it calls."""
 WAIT_SECONDS_MAX = 300
-"""The longest time that a server waits for all runs of a script, even if a thread runs on."""
+"""How long a server waits for a script, including retries, even if its thread keeps running."""
 COMMANDS_MAX = 500_000
 MEMORY_BYTES_MAX = 256 * 2**20
 """
@@ -54,15 +54,15 @@ of the replicated log.
 """
 REPLY_CHUNK_BYTES = 2**20
 """
-The most bytes of a reply that go into one string of a report. A longer reply is split over several
+The most bytes of a reply that go into one string of a result. A longer reply is split over several
 strings, because the server cannot pause for other work in the middle of encoding one string.
 """
 CONTINUATION_MARKER = ""
 """
-The marker between two parts of a long reply that was split over several strings of a report.
+The marker between two chunks of a long reply that was split over several strings of a result.
 
 The marker is the empty string. It cannot be mistaken for a reply, because no reply is empty. Nor is
-it lost when the servers store a report to answer retries, because they drop only the long strings.
+it lost when the servers store a result to answer retries, because they drop only the long strings.
 """
 
 UNKNOWN_DIGEST = ""
@@ -73,7 +73,7 @@ with this digest gets the error NOSCRIPT.
 
 
 class AbortReason(Enum):
-    """The reasons for which a task may be stopped. A stopped task has no effect."""
+    """Why a script request was aborted. An aborted request has no effect."""
 
     TIME = (
         f"the script ran for more than {SECONDS_MAX} seconds, or for more than "
@@ -83,8 +83,8 @@ class AbortReason(Enum):
     MEMORY = f"the script needs more than {MEMORY_BYTES_MAX // 2**20} MiB of memory"
     DATA = f"the script writes and returns more than {DATA_BYTES_MAX // 2**20} MiB"
     WORK = (
-        f"the script's writes would take each server more than about {REQUEST_COST_MAX // 10**9} s, while "
-        "all other writes wait"
+        "the script's writes would take each server more than about "
+        f"{REQUEST_COST_MAX // 10**9} s, while all other writes wait"
     )
     COMMAND = "a value exceeds limits.value_bytes_max, or a command of the script is too large"
     CONTESTED = "other clients kept changing the script's keys while it ran"
@@ -102,12 +102,12 @@ class AbortReason(Enum):
         return f"{self.value}; nothing was written"
 
     def to_result(self) -> "ScriptResult":
-        """Return the report of a task that was stopped."""
+        """Return the result of a request that was aborted for this reason."""
         return ScriptResult(None, [], self.refusal)
 
 
 class TaggedStruct(Struct, array_like=True, tag=True):
-    """The base class of tasks and steps. Each is sent as a list that begins with its type's tag."""
+    """The base class of requests and steps. Each is sent as a list that begins with its tag."""
 
 
 class ScriptCall(TaggedStruct, tag="Call"):
@@ -121,9 +121,8 @@ class ScriptCall(TaggedStruct, tag="Call"):
 
     def stored_keys(self) -> list[str]:
         """Return the call's keys in their stored form, which has a prefix for the database."""
-        return [
-            qualify_key(self.database, text_of(key)) for key in self.arguments[: self.key_count]
-        ]
+        keys = self.arguments[: self.key_count]
+        return [qualify_key(self.database, text_of(key)) for key in keys]
 
 
 class Compile(TaggedStruct):
@@ -146,20 +145,20 @@ class ScriptRequest(TaggedStruct, tag="Task"):
 
     steps: list[ScriptStep]
     conditions: list[Command]
-    """What must hold for the task to run, such as that no watched key was written."""
+    """What must hold for the request to run, such as that no watched key was written."""
     resp: int
     """The version of the Redis protocol for the replies."""
     rights: Rights | None = None
-    """The access rights for the commands that the task's scripts call. None allows everything."""
+    """The access rights for the commands that the scripts call. None allows everything."""
     is_audited: bool = False
     """
-    Whether the report must list all writes, for the audit log. Otherwise it lists only the writes
+    Whether the result must list all writes, for the audit log. Otherwise it lists only the writes
     that clear a database.
     """
     sources: dict[str, bytes] = {}
     """
-    The source code of the task's scripts, by digest. It is sent along if the server that runs the
-    task might not have it.
+    The source code of the scripts, by digest. It is included if the server that runs the request
+    might not have it.
     """
     channels: dict[str, int] = {}
     """The number of subscribers of each channel. A PUBLISH within a script returns this number."""
@@ -172,8 +171,8 @@ class ScriptRequest(TaggedStruct, tag="Task"):
     """The number of subscribers of each shard channel. SPUBLISH in a script returns this number."""
     is_coalesced: bool = False
     """
-    Whether the task combines the scripts of several clients. If one of those scripts cannot run
-    together with others, the task is stopped, and each script is submitted again by itself.
+    Whether the request combines the scripts of several clients. If one of those scripts cannot run
+    together with others, the request is aborted, and each script is submitted again by itself.
     """
 
     def digests(self) -> list[str]:
@@ -186,17 +185,18 @@ class ScriptRequest(TaggedStruct, tag="Task"):
         return parse_watch(self.conditions[0]) if self.conditions else None
 
     def has_missing_source(self, sources: Container[str]) -> bool:
-        """Tell whether the task has a script whose digest is not among *sources*."""
+        """Return whether the request has a script whose digest is not among *sources*."""
         return not all(map(sources.__contains__, self.digests()))
 
     def keys(self) -> Iterator[str]:
-        """Yield the keys that are passed to the task's scripts."""
+        """Yield the keys that are passed to the scripts."""
         for step in self.steps:
             if isinstance(step, ScriptCall):
                 yield from step.stored_keys()
 
 
-_REQUEST_DECODER, _AUDIT_DECODER = msgpack.Decoder(ScriptRequest), json.Decoder(list[Command])
+_REQUEST_DECODER = msgpack.Decoder(ScriptRequest)
+_AUDIT_DECODER = json.Decoder(list[Command])
 _STEPS_DECODER = msgpack.Decoder(list[ScriptStep])
 
 
@@ -211,35 +211,34 @@ def encode_script_request(script_request: ScriptRequest) -> Command:
 
 def encode_large_script_request(script_request: ScriptRequest) -> Command:
     """
-    Encode a long *script_request* as a command for the cluster. This is meant to run in a worker thread.
+    Encode a large *script_request* as a command. This is meant to run in a worker thread.
 
-    The task's steps are encoded in small groups, so that other threads can run between two groups.
-    Each group becomes one argument of the command.
+    The steps are encoded in small groups, so that other threads can run between two groups. Each
+    group becomes one argument of the command.
     """
-    arguments, steps, size = (
-        [*encode_script_request(structs.replace(script_request, steps=[]))],
-        list[Raw](),
-        0,
-    )
+    without_steps = structs.replace(script_request, steps=[])
+    arguments = list(encode_script_request(without_steps))
+    steps: list[Raw] = []
+    size = 0
     for count, step in enumerate(script_request.steps, 1):
         steps.append(Raw(msgpack.encode(step)))
         size += len(steps[-1])
         if size > CHUNK_CHARACTERS or count == len(script_request.steps):
             arguments.append(value_from_bytes(msgpack.encode(steps)))
-            steps, size = [], 0
+            steps = []
+            size = 0
     request = measure_if_large(tuple(arguments))
     if type(request) is LargeRequest:
+        # Cache a copy, so that this process need not decode the request again.
         request.cached(ScriptRequest, lambda _: structs.replace(script_request))
     return request
 
 
 def decode_script_request(request: Command) -> ScriptRequest:
-    """Decode the task from a *request* made by :func:`encode_script_request` or :func:`encode_large_script_request`."""
-    return (
-        request.cached(ScriptRequest, _decode)
-        if type(request) is LargeRequest
-        else _decode(request)
-    )
+    """Reverse :func:`encode_script_request` or :func:`encode_large_script_request`."""
+    if type(request) is LargeRequest:
+        return request.cached(ScriptRequest, _decode)
+    return _decode(request)
 
 
 def _decode(request: Command) -> ScriptRequest:
@@ -256,63 +255,62 @@ def audit_entries(name: str, stored_keys: Iterable[str], database: int) -> list[
     An entry has the command's *name* and keys, but no values. Unless the database is 0, the entry
     ends with a marker that identifies the database.
 
-    *stored_keys* holds the keys, each with a prefix that identifies its database. If there are no keys,
-    a single entry is returned, for *database*.
+    Each of *stored_keys* has a prefix that identifies its database. If there are no keys, a single
+    entry is returned, for *database*.
     """
-    keys: dict[int, list[str]] = {}
+    keys_by_database: dict[int, list[str]] = {}
     for number, key in map(split_qualified_key, stored_keys):
-        keys.setdefault(number, []).append(key)
-    return [
-        append_database((name, *database_keys), number)
-        for number, database_keys in (keys or {database: []}).items()
-    ]
+        keys_by_database.setdefault(number, []).append(key)
+    if not keys_by_database:
+        keys_by_database[database] = []
+    return [append_database((name, *keys), number) for number, keys in keys_by_database.items()]
 
 
 class ScriptResult(NamedTuple):
-    """The result of a task: its replies and its writes, or the reason why it was stopped."""
+    """The replies and the writes of a script request, or the reason why it was aborted."""
 
     replies: list[bytes] | None
     """
-    The encoded reply to each script or command in the task. None if the task was stopped, or if it
-    did not run because a precondition such as WATCH failed.
+    The encoded reply to each step. None if the request was aborted, or if it did not run because a
+    precondition such as WATCH failed.
     """
     audited_writes: list[Command] | None
     """
     The writes for the audit log, as :func:`audit_entries` returns them. None if the list is lost.
-    That happens when this report answers a retry and the list was too long for the servers to keep.
+    That happens when this result answers a retry and the list was too long for the servers to keep.
     """
     refusal: str = ""
-    """Why the task was stopped; empty if it was not."""
+    """Why the request was aborted; empty if it was not."""
 
     def to_strings(self) -> Command:
-        """Encode the report as a tuple of strings, which :meth:`parse` decodes."""
+        """Encode the result as a tuple of strings, which :meth:`parse` decodes."""
         audit_json = json.encode(self.audited_writes).decode() if self.audited_writes else ""
         strings = [self.refusal, audit_json]
         for reply in self.replies or ():
-            strings += (
-                (value_from_bytes(reply),)
-                if len(reply) <= REPLY_CHUNK_BYTES
-                else _split_reply(reply)
-            )
+            if len(reply) <= REPLY_CHUNK_BYTES:
+                strings.append(value_from_bytes(reply))
+            else:
+                strings += _split_reply(reply)
         return tuple(strings)
 
     @classmethod
     def parse(cls, strings: Sequence[Any]) -> Self:
         """
-        Decode a report from *strings*, the sequence of strings in which it was sent.
+        Decode a result from the *strings* in which it was sent.
 
-        If the report answers a retry, its long strings may be missing, because the servers keep
+        If the result answers a retry, its long strings may be missing, because the servers keep
         only the short ones for retries.
         """
         refusal, audit_json, *rest = strings
         replies = [
             bytes_of(string) if isinstance(string, str) else RESULT_LOST_ERROR for string in rest
         ]
-        return cls(
-            _join_replies(replies) if CONTINUATION_MARKER in rest else replies or None,
-            _AUDIT_DECODER.decode(audit_json or "[]") if isinstance(audit_json, str) else None,
-            refusal,
-        )
+        if CONTINUATION_MARKER in rest:
+            replies = _join_replies(replies)
+        audited_writes = None
+        if isinstance(audit_json, str):
+            audited_writes = _AUDIT_DECODER.decode(audit_json or "[]")
+        return cls(replies or None, audited_writes, refusal)
 
 
 def _split_reply(reply: bytes) -> Iterator[str]:
@@ -323,7 +321,8 @@ def _split_reply(reply: bytes) -> Iterator[str]:
 
 
 def _join_replies(chunks: list[bytes]) -> list[bytes]:
-    replies, remaining = list[list[bytes]](), iter(chunks)
+    replies: list[list[bytes]] = []
+    remaining = iter(chunks)
     for chunk in remaining:
         if chunk:
             replies.append([chunk])

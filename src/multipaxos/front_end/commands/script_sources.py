@@ -1,8 +1,4 @@
-"""
-The sources of scripts: their digests, their flags, and the cache in which EVALSHA finds them.
-
-A *task* is a client's request to run or load scripts.
-"""
+"""The sources of Lua scripts: their digests, their flags, and the cache for EVALSHA."""
 
 from collections import OrderedDict
 from collections.abc import Sequence
@@ -34,7 +30,7 @@ def script_digest(source: bytes) -> str:
 
 def parse_shebang_flags(source: bytes) -> frozenset[bytes]:
     r"""
-    Return the flags in a script's shebang line. Raises RefusedError if that line is invalid.
+    Return the flags in a script's shebang line. Raises InvalidCommandError if that line is invalid.
 
     >>> parse_shebang_flags(b"#!lua flags=no-writes\nreturn 1")
     frozenset({b'no-writes'})
@@ -65,7 +61,6 @@ class SourceCache:
     """The scripts that a server or a proxy knows. As in Redis, a restart empties it."""
 
     def __init__(self) -> None:
-        """Begin empty."""
         self._sources: OrderedDict[str, bytes] = OrderedDict()
         """The sources by digest. The most recently used one comes last."""
         self._bytes = 0
@@ -90,24 +85,27 @@ class SourceCache:
             self._bytes -= OVERHEAD_BYTES + len(dropped)
 
     def sources_of(self, script_request: ScriptRequest) -> dict[str, bytes]:
-        """Return the sources of the scripts in *script_request*, from the task itself or from this cache."""
-        cached = {digest: self.get(digest) for digest in script_request.digests()}
-        return {
-            digest: source for digest, source in cached.items() if source is not None
-        } | script_request.sources
+        """Return the sources that *script_request* needs, from the request or from this cache."""
+        sources = {}
+        for digest in script_request.digests():
+            source = self.get(digest)
+            if source is not None:
+                sources[digest] = source
+        return sources | script_request.sources
 
     def add_compiled(self, script_request: ScriptRequest, replies: Sequence[bytes] | None) -> None:
         """
-        Cache the script sources that the request *script_request* carries, except those that did not compile.
+        Cache the sources that *script_request* carries, unless they failed to compile.
 
-        *replies* has the reply to each script or command in *script_request*. If it is None, cache nothing.
+        *replies* has the reply to each of its scripts and commands. If it is None, cache nothing.
         """
-        for step, reply in (
-            zip(script_request.steps, replies or (), strict=False) if script_request.sources else ()
-        ):
-            has_source = not isinstance(step, Apply) and step.digest in script_request.sources
-            if has_source and not reply.startswith(f"-{COMPILE_ERROR_PREFIX}".encode()):
-                self.add(step.digest, script_request.sources[step.digest])  # type: ignore[union-attr]
+        if not script_request.sources:
+            return
+        for step, reply in zip(script_request.steps, replies or (), strict=False):
+            if isinstance(step, Apply) or step.digest not in script_request.sources:
+                continue
+            if not reply.startswith(f"-{COMPILE_ERROR_PREFIX}".encode()):
+                self.add(step.digest, script_request.sources[step.digest])
 
     def clear(self) -> None:
         """Forget all scripts."""

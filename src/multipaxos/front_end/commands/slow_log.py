@@ -21,8 +21,10 @@ The duration above which a command is logged as slow. It is higher than Redis' d
 because here a command's time includes a write to disk and a round trip between servers.
 """
 ENTRIES_MAX = 128
-SHOWN_ARGUMENTS_MAX, SHOWN_BYTES_MAX = 32, 128
-"""As in Redis, an entry shows this many words of a command, and this many bytes of each word."""
+SHOWN_ARGUMENTS_MAX = 32
+"""The maximum number of arguments in an entry, as in Redis."""
+SHOWN_BYTES_MAX = 128
+"""The length to which each argument is truncated, as in Redis."""
 DEFAULT_COUNT = 10
 
 _HELP = (
@@ -48,7 +50,6 @@ class SlowLog:
     """The slow commands of one server's or one proxy's clients."""
 
     def __init__(self) -> None:
-        """Begin empty."""
         self._entries: deque[_Entry] = deque(maxlen=ENTRIES_MAX)
         """The logged commands, newest first."""
         self._entry_ids = count()
@@ -56,29 +57,26 @@ class SlowLog:
     def add(
         self, client_state: ConnectionState, arguments: Sequence[bytes], seconds: float
     ) -> None:
-        """Log a slow command. *arguments* are its name and arguments, and *seconds* is its duration."""
-        leading = (
-            arguments
-            if len(arguments) <= SHOWN_ARGUMENTS_MAX
-            else arguments[: SHOWN_ARGUMENTS_MAX - 1]
-        )
+        """Log a command that took *seconds*. The first of *arguments* is its name."""
+        leading = arguments
+        if len(arguments) > SHOWN_ARGUMENTS_MAX:
+            leading = arguments[: SHOWN_ARGUMENTS_MAX - 1]
         shown = [*map(_truncate, leading)]
         if len(leading) < len(arguments):
             shown.append(b"... (%d more arguments)" % (len(arguments) - len(leading)))
-        times = wall_milliseconds() // 1000, round(seconds * 10**6)
-        self._entries.appendleft(
-            _Entry(
-                next(self._entry_ids),
-                *times,
-                shown,
-                client_state.peer_address,
-                client_state.name,
-                client_state.login.rights,
-            )
+        entry = _Entry(
+            entry_id=next(self._entry_ids),
+            unix_seconds=wall_milliseconds() // 1000,
+            microseconds=round(seconds * 10**6),
+            arguments=shown,
+            address=client_state.peer_address,
+            client_name=client_state.name,
+            rights=client_state.login.rights,
         )
+        self._entries.appendleft(entry)
 
     def answer(self, command: LocalCommand, client_state: ConnectionState) -> resp.Reply:
-        """Return the reply to a subcommand of SLOWLOG, or raise RefusedError."""
+        """Return the reply to a subcommand of SLOWLOG, or raise InvalidCommandError."""
         match command.name:
             case "SLOWLOG|LEN":
                 return resp.integer(len(self._entries))
@@ -98,21 +96,20 @@ def slow_log_arguments(command: Command) -> list[bytes]:
     """
     Return the name and arguments of *command* as the client sent them.
 
-    Only the first SHOWN_WORDS keep their content. The rest are replaced by empty bytes, because the
-    slow log shows only how many there are.
+    Only the first SHOWN_ARGUMENTS_MAX keep their content. The rest are replaced by empty bytes,
+    because the slow log shows only how many there are.
     """
-    original, _ = split_injected(command)
-    return [
-        *map(bytes_of, original[:SHOWN_ARGUMENTS_MAX]),
-        *[b""] * (len(original) - SHOWN_ARGUMENTS_MAX),
-    ]
+    original, _added_by_server = split_injected(command)
+    shown = [*map(bytes_of, original[:SHOWN_ARGUMENTS_MAX])]
+    omitted_count = len(original) - len(shown)
+    return shown + [b""] * omitted_count
 
 
 def _truncate(argument: bytes) -> bytes:
     excess = len(argument) - SHOWN_BYTES_MAX
-    return (
-        argument if excess <= 0 else b"%b... (%d more bytes)" % (argument[:SHOWN_BYTES_MAX], excess)
-    )
+    if excess <= 0:
+        return argument
+    return b"%b... (%d more bytes)" % (argument[:SHOWN_BYTES_MAX], excess)
 
 
 def _encode_entry(entry: _Entry, reader_rights: Rights) -> resp.Reply:

@@ -74,7 +74,7 @@ def _parse_patterns(request: CommandRequest) -> tuple[str, ...]:
 
 
 def check_allowed_while_subscribed(name: str) -> None:
-    """Raise RefusedError unless *name* is a command that a subscribed RESP2 client may send."""
+    """Raise InvalidCommandError unless a subscribed RESP2 client may send the command *name*."""
     if name not in _ALLOWED_WHILE_SUBSCRIBED:
         raise InvalidCommandError(
             f"ERR Can't execute '{name.lower()}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / "

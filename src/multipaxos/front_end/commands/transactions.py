@@ -2,7 +2,8 @@
 Transactions: MULTI, EXEC, DISCARD and WATCH.
 
 Commands between MULTI and EXEC are queued, and are then submitted to the cluster as one request.
-:mod:`multipaxos.chain.watches` tells how WATCH works.
+The queue holds actions, which are parsed commands: a ``Propose`` is a command for the cluster.
+:mod:`multipaxos.chain.watches` explains how WATCH works.
 """
 
 from dataclasses import replace
@@ -50,8 +51,8 @@ NEVER_QUEUED = frozenset({"MULTI", "EXEC", "DISCARD", "WATCH", "QUIT", "RESET"})
 
 WATCHED_KEYS_MAX = 16 * 1024
 """
-The most keys that one connection may watch. The limit exists because the master (the elected
-leader) serves nobody else while it checks them.
+The most keys that one connection may watch. The limit exists because the master serves no other
+client while it checks them.
 """
 COMMAND_OVERHEAD_BYTES = 200
 """Roughly how many bytes of memory a queued command takes in addition to its name and arguments."""
@@ -59,8 +60,8 @@ COPIES_PER_COMMAND = 2
 """The number of copies of a queued command that are assumed when its memory use is estimated."""
 ARGUMENTS_IN_OVERHEAD = 8
 """
-The number of words (name and arguments) up to which COMMAND_OVERHEAD_BYTES covers all of a
-command's memory overhead. If a command has more words, a fixed amount is added for each word.
+The number of arguments, including the name, that COMMAND_OVERHEAD_BYTES covers. If a command has
+more, a fixed amount is added for each argument.
 """
 
 QUEUED = resp.simple("QUEUED")
@@ -84,28 +85,24 @@ def queue_in_transaction(action: Action, client_state: ConnectionState) -> Actio
     """
     if isinstance(action, SetClientState):
         state_after_exec = action.client_state.without_transaction()._replace(queued=())
-        action, client_state = (
-            replace(action, client_state=state_after_exec),
-            client_state._replace(state_after_exec=state_after_exec),
-        )
+        action = replace(action, client_state=state_after_exec)
+        client_state = client_state._replace(state_after_exec=state_after_exec)
     error = _aborting_error(action)
     size = client_state.transaction_bytes + _action_bytes(action)
-    if type(action) is Propose and (
-        extra_bytes := COPIES_PER_COMMAND * _memory_beyond_json(action.command)
-    ):
-        client_state, size = (
-            client_state._replace(overhead_bytes=client_state.overhead_bytes + extra_bytes),
-            size + extra_bytes,
-        )
+    if type(action) is Propose:
+        extra_bytes = COPIES_PER_COMMAND * _memory_beyond_json(action.command)
+        if extra_bytes:
+            overhead_bytes = client_state.overhead_bytes + extra_bytes
+            client_state = client_state._replace(overhead_bytes=overhead_bytes)
+            size += extra_bytes
     if size - client_state.overhead_bytes > COMMAND_BYTES_MAX:
         error = TOO_MUCH_QUEUED
     if error is not None or client_state.is_aborted:
         return SetClientState(client_state=abort_transaction(client_state), reply=error or QUEUED)
     assert client_state.queued is not None, "a transaction has begun"
     queued: QueuedActions = (client_state.queued, action)
-    return SetClientState(
-        client_state=client_state._replace(queued=queued, transaction_bytes=size), reply=QUEUED
-    )
+    new_state = client_state._replace(queued=queued, transaction_bytes=size)
+    return SetClientState(client_state=new_state, reply=QUEUED)
 
 
 def abort_transaction(client_state: ConnectionState) -> ConnectionState:
@@ -119,13 +116,12 @@ def _aborting_error(action: Action) -> resp.Reply | None:
         return None
     if isinstance(action, bytes) and action.startswith(b"-"):
         return action if action[1:].decode().startswith(ABORTING_ERRORS) else None
-    is_forbidden = isinstance(action, (*_FORBIDDEN_ACTIONS, Propose)) or (
-        isinstance(action, LocalCommand)
-        and (
-            action.name in _FORBIDDEN_COMMANDS
-            or (action.name == "MULTIPAXOS|MEMBERS" and action.arguments)
-        )
-    )
+    if isinstance(action, LocalCommand):
+        is_members_check = action.name == "MULTIPAXOS|MEMBERS" and bool(action.arguments)
+        is_forbidden = action.name in _FORBIDDEN_COMMANDS or is_members_check
+    else:
+        # A Propose without an encoding has its own request id, or reconfigures the cluster.
+        is_forbidden = isinstance(action, (*_FORBIDDEN_ACTIONS, Propose))
     return resp.error("ERR this is not allowed in a transaction") if is_forbidden else None
 
 
@@ -142,10 +138,10 @@ def _memory_beyond_json(command: Command) -> int:
     about ten times its length. The other is non-ASCII text: a string that contains an emoji takes
     about five times its length.
     """
-    non_ascii_bytes = sum(map(getsizeof, filterfalse(str.isascii, command)))
-    return non_ascii_bytes + (
-        STRING_OVERHEAD_BYTES * len(command) if len(command) > ARGUMENTS_IN_OVERHEAD else 0
-    )
+    extra_bytes = sum(map(getsizeof, filterfalse(str.isascii, command)))
+    if len(command) > ARGUMENTS_IN_OVERHEAD:
+        extra_bytes += STRING_OVERHEAD_BYTES * len(command)
+    return extra_bytes
 
 
 def _action_bytes(action: Action) -> int:
@@ -200,7 +196,8 @@ def _mixes_protocols_with_scripts(client_state: ConnectionState) -> bool:
     # A transaction with a script cannot switch protocols, because all its replies are encoded
     # together, in one protocol version.
     actions = queued_in_order(client_state.queued)
-    return any(isinstance(action, RunScript) for action in actions) and any(
+    has_script = any(isinstance(action, RunScript) for action in actions)
+    return has_script and any(
         isinstance(action, SetClientState) and action.client_state.encoding != client_state.encoding
         for action in actions
     )

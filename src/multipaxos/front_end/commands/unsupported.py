@@ -1,4 +1,4 @@
-"""The Redis commands that are missing here. The error for each says which feature is missing."""
+"""The Redis commands that this server does not support, with the reason that each error gives."""
 
 _COMMANDS_BY_REASON = {
     "there are no shards here": "ASKING CLUSTER READONLY READWRITE RESTORE-ASKING",
@@ -35,7 +35,7 @@ _VALKEY_ONLY_BY_REASON = {
         "CONFIG|REWRITE CONFIG|SET"
     ),
 }
-"""The commands for which an application may need the real program instead."""
+"""The commands that are available only with ``multipaxos valkey``, which runs a real Valkey."""
 VALKEY_ADVICE = "multipaxos valkey has all of Redis: see docs/valkey.md"
 
 _REASONS = {

@@ -36,15 +36,15 @@ ADMIN_COMMANDS = FLUSH_COMMANDS | {MULTIPAXOS}
 """The replicated commands that are logged as administrative, such as FLUSHDB."""
 MAY_HOLD_ADMIN_COMMANDS = ADMIN_COMMANDS | PIPELINE_NAMES
 """
-A request can contain an administrative command only if it begins with one of these words. They are
-the names of the administrative commands, and the words that mark a pipeline or a transaction.
+A request can contain an administrative command only if it begins with one of these names: the
+administrative commands themselves, and the wrappers for a pipeline or a transaction.
 """
 ADMIN_COMMAND_CHARACTERS_MAX = 300
 """The log shows at most this many characters of an administrative command."""
 TIME_SLICE_SECONDS = 0.005
 """
 The time limit for writing a request's audit lines in one go. Any remaining lines are written in
-later turns of the event loop.
+later event loop iterations.
 """
 BLOCK_BYTES = 64 * 1024
 """Lines are appended in blocks of about this size."""
@@ -64,18 +64,21 @@ class AuditLog:
         self, log: Log, machine: StateMachine, uid: str, path: Path | None, clock: Scheduler
     ) -> None:
         """
-        Create a recorder. *path* is the audit log's file, or None to keep no audit log.
+        *uid* identifies this server. *path* is the audit log's file, or None to keep no audit log.
 
         Raise ConfigError if that file cannot be written.
         """
         self.is_auditing = path is not None
-        self.log, self._machine, self._uid, self._path = log, machine, uid, path
+        self.log = log
+        self._machine = machine
+        self._uid = uid
+        self._path = path
         self._clock = clock
         self._lost_lines = 0
         """How many lines were lost since the audit log could last be written."""
         self.backlog: dict[int, deque[Steps[None]]] = {}
         """
-        Maps a connection's number to the generators that have yet to write its audit lines. The
+        Maps a connection's id to the generators that have yet to write its audit lines. The
         connection's replies are held back until all of those generators have finished.
         """
         try:
@@ -84,8 +87,9 @@ class AuditLog:
             raise ConfigError(f"audit_file: cannot write {path}: {error.strerror}") from error
 
     def log_admin_command(self, client_state: ConnectionState, arguments: Iterable[str]) -> None:
-        """Log that *client_state* has sent the administrative command in *arguments*."""
-        user, command = client_state.login.user, " ".join(arguments)[:ADMIN_COMMAND_CHARACTERS_MAX]
+        """Log that a client has sent the administrative command in *arguments*."""
+        user = client_state.login.user
+        command = " ".join(arguments)[:ADMIN_COMMAND_CHARACTERS_MAX]
         text = f"{user} at {client_state.peer_address} asks for {command}"
         self.log.info_event(
             "admin", text, user=user, address=client_state.peer_address, command=command
@@ -96,9 +100,8 @@ class AuditLog:
     ) -> None:
         """Log those *commands* that are administrative."""
         if not ADMIN_COMMANDS.isdisjoint(map(itemgetter(0), commands)):
-            for arguments in dict.fromkeys(
-                _without_values(command) for command in commands if command[0] in ADMIN_COMMANDS
-            ):
+            admin_commands = (command for command in commands if command[0] in ADMIN_COMMANDS)
+            for arguments in dict.fromkeys(map(_without_values, admin_commands)):
                 self.log_admin_command(client_state, arguments)
 
     def record_request(
@@ -107,18 +110,17 @@ class AuditLog:
         """
         Add the writes in *request* to the audit log.
 
-        If that takes long, it is continued in later turns of the event loop.
+        If that takes long, it is continued in later event loop iterations.
         """
-        self.write_in_order(
-            client_state, self._write(self._request_lines(client_state, request, outcome))
-        )
+        lines = self._request_lines(client_state, request, outcome)
+        self.write_in_order(client_state, self._write(lines))
 
     def record_batch(
         self, requests: Iterable[tuple[ConnectionState, Command]], outcome: Outcome
     ) -> None:
         """Add short *requests* that share the same *outcome* to the audit log, all in one go."""
         lines = (line for request in requests for line in self._request_lines(*request, outcome))
-        deque(self._write(lines), maxlen=0)
+        deque(self._write(lines), maxlen=0)  # Run the generator to its end.
 
     def record_script_writes(
         self, client_state: ConnectionState, writes: Sequence[Command], outcome: Outcome
@@ -131,16 +133,15 @@ class AuditLog:
         """
         self.log_admin_commands_in(client_state, writes)
         if self.is_auditing:
-            self.write_in_order(
-                client_state, self._write(self._format_lines(client_state, writes, outcome))
-            )
+            lines = self._format_lines(client_state, writes, outcome)
+            self.write_in_order(client_state, self._write(lines))
 
     def write_in_order(self, client_state: ConnectionState, steps: Steps[None]) -> None:
         """
         Run the generator *steps*, which writes audit lines for *client_state*.
 
         It runs after any unfinished auditing of that connection. If it takes long, it is continued
-        in later turns of the event loop.
+        in later event loop iterations.
         """
         if client_state.connection_id in self.backlog:
             self.backlog[client_state.connection_id].append(steps)
@@ -151,9 +152,8 @@ class AuditLog:
                 self.backlog[client_state.connection_id] = deque([steps])
                 # Give this work its own scheduler. On a shared one, the auditing could fall further
                 # and further behind the connection's writes.
-                TimeSlicer(self._clock).begin(
-                    self._drain_backlog(client_state.connection_id), lambda _: None
-                )
+                remaining = self._drain_backlog(client_state.connection_id)
+                TimeSlicer(self._clock).begin(remaining, lambda _: None)
                 return
 
     def reply_after_backlog(
@@ -164,8 +164,12 @@ class AuditLog:
 
         Until those lines are written, yield ``b""`` wherever the work may be paused.
         """
-        yield from (b"" for _ in self._drain_backlog(client_state.connection_id))
-        yield from [reply] if isinstance(reply, bytes) else reply
+        for _ in self._drain_backlog(client_state.connection_id):
+            yield b""
+        if isinstance(reply, bytes):
+            yield reply
+        else:
+            yield from reply
 
     def close(self) -> None:
         """Write all lines that are left."""
@@ -176,7 +180,7 @@ class AuditLog:
         """
         Write the outstanding audit lines of one connection, yielding wherever the work may pause.
 
-        *connection_id* identifies the connection. Several calls may be in progress for the same one.
+        Several calls may be in progress for the same connection.
         """
         while remaining := self.backlog.get(connection_id):
             try:
@@ -192,15 +196,14 @@ class AuditLog:
     ) -> _Lines:
         if isinstance(outcome, Chosen) and _is_aborted_transaction(request, outcome):
             return
-        machine, writes = self._machine, list[Command]()
+        machine = self._machine
+        writes: list[Command] = []
         for command in commands_of(request):
             if command[0] == MULTIPAXOS:
                 writes.append((" ".join(command[:3]),))
             elif command[0] in machine.forms and not machine.is_read(command):
-                stored_keys, database = (
-                    keys_or_channel(machine, command),
-                    split_database(command)[1],
-                )
+                stored_keys = keys_or_channel(machine, command)
+                _, database = split_database(command)
                 writes += audit_entries(command[0], stored_keys, database)
             yield None
         yield from self._format_lines(client_state, writes, outcome)
@@ -255,7 +258,8 @@ class AuditLog:
         """Append all of *block*, or nothing: a full disk must not leave half a line."""
         if self._path is not None:
             with open(self._path, "ab", buffering=0, opener=_open_private) as file:
-                if (written := file.write(block) or 0) < len(block):
+                written = file.write(block) or 0
+                if written < len(block):
                     file.truncate(file.tell() - written)
                     raise OSError(ENOSPC, os.strerror(ENOSPC))
 
@@ -275,7 +279,7 @@ def _open_private(path: str, flags: int) -> int:
 
 
 def _is_aborted_transaction(request: Command, outcome: Chosen) -> bool:
-    """Tell whether *request* is a transaction that was not run, or was refused as a whole."""
+    """Return whether *request* is a transaction that was not run, or was refused as a whole."""
     result = outcome.result
     is_refused = isinstance(result, Failure) and result.text.startswith("REFUSED")
     return request[0] == TRANSACTION and (result is None or is_refused)

@@ -1,5 +1,5 @@
 """
-Delivers published messages to the subscribers of a client port.
+Delivers Pub/Sub messages to the subscribers of one server or proxy.
 
 A message is delivered once the entry of the replicated log that holds its PUBLISH has been applied.
 The delivery is done by *jobs*: generators that run for a few milliseconds at a time, and yield
@@ -98,14 +98,15 @@ class Channels:
     def __init__(
         self, clock: Scheduler, log: Log, schedule_push: Callable[[Callable[[], None]], None]
     ) -> None:
-        """Begin without subscribers. *schedule_push* is a function that schedules writes to subscribers."""
-        self.schedule_push, self._log = schedule_push, log
+        """*schedule_push* schedules a callback that writes to a subscriber."""
+        self.schedule_push = schedule_push
+        self._log = log
         self.subscribers: dict[SubscriptionKind, dict[str, SubscriberSet]] = {
             kind: {} for kind in SubscriptionKind
         }
         """The subscribers of each channel and pattern."""
         self.on_change: Callable[[SubscriptionKind, str], None] = lambda _kind, _name: None
-        """Is called for each channel or pattern that gains or loses a subscriber."""
+        """Called for each channel or pattern that gains or loses a subscriber."""
         self.patterns_by_user: defaultdict[str, Counter[str]] = defaultdict(Counter)
         """For each user, how many of its connections have subscribed to each pattern."""
         self.queue = DeliveryQueue(TimeSlicer(clock))
@@ -116,14 +117,16 @@ class Channels:
         """
 
     def __bool__(self) -> bool:
-        """Tell whether anybody is subscribed, or about to be."""
+        """Return whether anybody is subscribed, or about to be."""
         return any(self.subscribers.values()) or bool(self.queue)
 
     def add(self, subscriber: "Subscriber", kind: SubscriptionKind, name: str, user: str) -> None:
         """Subscribe *subscriber*, who is logged in as *user*, to the channel or pattern *name*."""
         if kind is PATTERN:
             if name not in self._matchers:
-                self._matchers[name] = matcher(as_latin1(name)), cost_to_match(as_latin1(name))[1]
+                matches = matcher(as_latin1(name))
+                _, ns_per_character = cost_to_match(as_latin1(name))
+                self._matchers[name] = matches, ns_per_character
             self.patterns_by_user[user][name] += 1
         self.subscribers[kind].setdefault(name, {})[subscriber] = None
         self.on_change(kind, name)
@@ -161,19 +164,24 @@ class Channels:
             self.queue.drop_waiting_messages(
                 self._disconnect_subscribers("messages come faster than they can be delivered")
             )
-        self.queue.add(
-            self._deliver(publish_commands(machine, requests)), size_of_requests(requests)
-        )
+        job = self._deliver(publish_commands(machine, requests))
+        self.queue.add(job, size_of_requests(requests))
 
     def matching_subscriptions(
         self, kind: SubscriptionKind, channel: str
     ) -> Iterator[list[Subscription]]:
         """Yield, in batches, the subscriptions that match *channel* and whose users may read it."""
-        name, subscriptions, cost_ns = as_latin1(channel), list[Subscription](), 0
-        for pattern in (None, *self._matchers) if kind is CHANNEL else (None,):
+        name = as_latin1(channel)
+        subscriptions: list[Subscription] = []
+        cost_ns = 0
+        patterns: list[str | None] = [None]  # None stands for a subscription by name.
+        if kind is CHANNEL:
+            patterns += self._matchers
+        for pattern in patterns:
             if cost_ns > TIME_SLICE_NS:
                 yield subscriptions
-                subscriptions, cost_ns = [], 0
+                subscriptions = []
+                cost_ns = 0
             subscribers = self.subscribers[kind].get(channel) if pattern is None else None
             if pattern in self._matchers:
                 matches, ns_per_character = self._matchers[pattern]
@@ -204,11 +212,9 @@ class Channels:
             if subscriber.is_subscribed
         ]
         if client_states:
-            count, user, address = (
-                len(client_states),
-                client_states[0].login.user,
-                client_states[0].peer_address,
-            )
+            count = len(client_states)
+            user = client_states[0].login.user
+            address = client_states[0].peer_address
             description = f"{count} subscribers, the first" if count > 1 else "a subscriber"
             text = f"disconnects {description} of user {user} at {address}: {why}"
             fields = {"count": count, "user": user, "address": address}
@@ -222,12 +228,13 @@ class Channels:
         yield
         try:
             for kind, channel, payloads in batch_messages(messages):
-                if subscribers := (yield from self.find_receivers(kind, channel)):
+                subscribers = yield from self.find_receivers(kind, channel)
+                if subscribers:
                     batch = MessageBatch(kind, channel, payloads)
                     for subscriber, patterns in subscribers.items():
                         subscriber.queue_messages(batch, patterns)
                         yield
-        except Exception as error:  # noqa: BLE001 - it is contained
+        except Exception as error:  # noqa: BLE001 - a bug must not stop the process
             report_unexpected_error(error)
             yield from self._disconnect_subscribers("a bug has kept a message from being delivered")
 
@@ -256,7 +263,8 @@ class Channels:
         yield  # Do it later: the replication code may be in the middle of handling an event.
         affected: SubscriberSet = {}
         for name, subscribers in chain(*(by_name.items() for by_name in self.subscribers.values())):
-            affected.update({} if name in SENTINEL_CHANNELS else subscribers)
+            if name not in SENTINEL_CHANNELS:
+                affected.update(subscribers)
             yield
         self.log_disconnect(affected, why)
         for subscriber in filter(attrgetter("is_subscribed"), affected):
@@ -278,17 +286,20 @@ class Subscriber:
         close: Callable[[], None],
     ) -> None:
         """
-        Begin without subscriptions.
-
         *on_message* is called soon after a message arrives, so that the connection can write it.
+
         *on_error* gets any exception that is raised while the subscriptions change.
         """
         self._subscriptions_bytes = 0
         """Roughly how many bytes of memory this subscriber's subscriptions take."""
         self.backlog_bytes = 0
         """The size, in bytes, of the messages that have not been written to the client yet."""
-        self._channels, self.request_input, self._output = channels, request_input, output
-        self._on_message, self._on_error, self.close = on_message, on_error, close
+        self._channels = channels
+        self.request_input = request_input
+        self._output = output
+        self._on_message = on_message
+        self._on_error = on_error
+        self.close = close
         self._subscriptions: dict[SubscriptionKind, dict[str, str]] = defaultdict(dict)
         """
         The subscriptions, grouped by kind. Each inner dict maps a channel or pattern to the user
@@ -313,7 +324,7 @@ class Subscriber:
         return self._subscriptions_bytes > 0
 
     def may_read(self, channel: str) -> bool:
-        """Tell whether this subscriber's user may get the messages on *channel*."""
+        """Return whether this subscriber's user may get the messages on *channel*."""
         return may_read(self.request_input.client_state.login.rights, channel)
 
     def change_subscriptions(
@@ -327,43 +338,45 @@ class Subscriber:
         """
         try:
             yield from self._change_subscriptions(action, on_reply)
-        except Exception as error:  # noqa: BLE001 - the connection contains it
+        except Exception as error:  # noqa: BLE001 - only this connection fails
             self._on_error(error)
 
     def _change_subscriptions(
         self, action: Subscribe, on_reply: Callable[[resp.Reply], None]
     ) -> Steps[None]:
-        kind, client_state = action.kind, self.request_input.client_state
+        kind = action.kind
+        client_state = self.request_input.client_state
         user_patterns = self._channels.patterns_by_user[client_state.login.user]
-        adds_patterns = kind is PATTERN and not action.is_unsubscribe
-        if adds_patterns and (
-            limit_error := pattern_limit_error(user_patterns.keys() | action.names)
-        ):
-            on_reply(resp.error(f"REFUSED {limit_error}"))
-            return
-        verb = resp.bulk(f"{kind}{'un' * action.is_unsubscribe}subscribe")
+        if kind is PATTERN and not action.is_unsubscribe:
+            limit_error = pattern_limit_error(user_patterns.keys() | action.names)
+            if limit_error:
+                on_reply(resp.error(f"REFUSED {limit_error}"))
+                return
+        if action.is_unsubscribe:
+            verb = resp.bulk(f"{kind}unsubscribe")
+            change = self._remove
+        else:
+            verb = resp.bulk(f"{kind}subscribe")
+            change = self._add
+        encoding = client_state.encoding
         counted_kinds = (SHARD,) if kind is SHARD else (CHANNEL, PATTERN)
         confirmations: list[resp.Reply] = []
         names: Sequence[str | None] = action.names or [*self._subscriptions[kind]]
+        # As in Redis, unsubscribing from nothing gets one confirmation, with a null name.
         for name in names or [None]:
             if name is not None:
-                (self._remove if action.is_unsubscribe else self._add)(kind, name)
-            count = resp.integer(
-                sum(len(self._subscriptions[counted_kind]) for counted_kind in counted_kinds)
-            )
-            confirmations.append(
-                encode_push([verb, client_state.encoding.bulk(name), count], client_state.encoding)
-            )
+                change(kind, name)
+            count = sum(len(self._subscriptions[counted_kind]) for counted_kind in counted_kinds)
+            elements = [verb, encoding.bulk(name), resp.integer(count)]
+            confirmations.append(encode_push(elements, encoding))
             if not len(confirmations) % SUBSCRIPTIONS_PER_SLICE:
                 yield
-        channels, patterns, shards = (
-            len(self._subscriptions[counted_kind]) for counted_kind in SubscriptionKind
+        new_state = client_state._replace(
+            channel_count=len(self._subscriptions[CHANNEL]),
+            pattern_count=len(self._subscriptions[PATTERN]),
+            shard_channel_count=len(self._subscriptions[SHARD]),
         )
-        self.request_input.set_client_state(
-            client_state._replace(
-                channel_count=channels, pattern_count=patterns, shard_channel_count=shards
-            )
-        )
+        self.request_input.set_client_state(new_state)
         on_reply(b"".join([*self._take_backlog(), *confirmations]))
 
     def queue_messages(self, batch: MessageBatch, patterns: Sequence[str | None]) -> None:
@@ -392,11 +405,9 @@ class Subscriber:
         """End all subscriptions, and drop the messages that wait."""
         self._take_backlog()
         if self.is_subscribed:
-            names, self._subscriptions, self._subscriptions_bytes = (
-                self._subscriptions,
-                defaultdict(dict),
-                0,
-            )
+            names = self._subscriptions
+            self._subscriptions = defaultdict(dict)
+            self._subscriptions_bytes = 0
             self._channels.queue.add(self._remove_all(names))
 
     def _remove_all(self, names: dict[SubscriptionKind, dict[str, str]]) -> Steps[None]:
@@ -407,7 +418,9 @@ class Subscriber:
                     yield
 
     def _take_backlog(self) -> list[resp.Reply]:
-        backlog, self._backlog, self.backlog_bytes = self._backlog, [], 0
+        backlog = self._backlog
+        self._backlog = []
+        self.backlog_bytes = 0
         return backlog
 
     def _add(self, kind: SubscriptionKind, name: str) -> None:
@@ -441,5 +454,5 @@ def pattern_limit_error(patterns: Collection[str]) -> str | None:
 
 
 def may_read(rights: Rights, channel: str) -> bool:
-    """Tell whether a user with these *rights* may get the messages on *channel*."""
+    """Return whether a user with these *rights* may get the messages on *channel*."""
     return channel.startswith(rights.read) or channel in SENTINEL_CHANNELS

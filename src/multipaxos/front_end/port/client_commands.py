@@ -1,4 +1,4 @@
-"""CLIENT LIST, INFO and KILL. They concern only the connections of the server that is asked."""
+"""Implements CLIENT LIST, INFO and KILL, for the connections of the local server or proxy."""
 
 from collections.abc import Callable, Sequence
 from operator import attrgetter
@@ -19,7 +19,7 @@ _FIELDS = {
 
 
 def list_clients(port: PortContext, arguments: Sequence[str]) -> str:
-    """Return the text that CLIENT LIST replies with. *arguments* are its arguments, in lower case."""
+    """Return the text of the reply to CLIENT LIST. *arguments* must be in lower case."""
     client_states = sorted(port.client_states(), key=attrgetter("connection_id"))
     proxy_clients: list[ConnectionState] = []
     match arguments:
@@ -33,11 +33,8 @@ def list_clients(port: PortContext, arguments: Sequence[str]) -> str:
         case [_, *_]:
             raise InvalidCommandError(SYNTAX_ERROR)
         case _:
-            proxy_clients += (
-                proxy_client
-                for by_id in port.named_proxy_clients.values()
-                for proxy_client in by_id.values()
-            )
+            for by_id in port.named_proxy_clients.values():
+                proxy_clients += by_id.values()
     activity = {
         client.request_input.client_state.connection_id: client.client_list_fields()
         for client in port.connections
@@ -48,16 +45,16 @@ def list_clients(port: PortContext, arguments: Sequence[str]) -> str:
 
 def describe_client(port: PortContext, client_state: ConnectionState) -> str:
     """Return the text that CLIENT INFO replies with."""
-    matching = (
-        connection
-        for connection in port.connections
-        if connection.request_input.client_state.connection_id == client_state.connection_id
-    )
-    return f"{client_line(client_state, **next((connection.client_list_fields() for connection in matching), {}))}\n"
+    activity: dict[str, object] = {}
+    for connection in port.connections:
+        if connection.request_input.client_state.connection_id == client_state.connection_id:
+            activity = connection.client_list_fields()
+            break
+    return f"{client_line(client_state, **activity)}\n"
 
 
 def client_line(client_state: ConnectionState, **extra_fields: object) -> str:
-    """Return a connection's line for CLIENT LIST. *client_state* is its state; *more* has extra fields."""
+    """Return a connection's line for CLIENT LIST."""
     fields = {
         "id": client_state.connection_id,
         "addr": client_state.peer_address,
@@ -83,7 +80,7 @@ def kill_clients(
     port: PortContext, arguments: Sequence[str], client_state: ConnectionState
 ) -> resp.Reply:
     """
-    Run CLIENT KILL with the arguments in *arguments*.
+    Run CLIENT KILL.
 
     The arguments are either one address, or alternating filter names and filter values.
     """
@@ -108,7 +105,8 @@ def kill_clients(
 def _parse_filter(name: str, value: str, client_state: ConnectionState) -> Filter:
     match name, value.lower():
         case "id", _:
-            if (client_id := try_parse_int(value) or 0) < 1:
+            client_id = try_parse_int(value) or 0
+            if client_id < 1:
                 raise InvalidCommandError("ERR client-id should be greater than 0")
             return lambda client: client.connection_id == client_id
         case "type", kind:

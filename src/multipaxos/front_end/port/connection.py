@@ -1,5 +1,5 @@
 """
-One client's connection. Requests are answered in order.
+One Redis client's connection. Its requests are parsed into actions, and answered in order.
 
 The *back end* is the server or the proxy that takes the requests to the cluster. The *I/O worker*
 (see :mod:`.io_worker`) is a fast path for busy clients that send one command at a time. It takes
@@ -73,8 +73,8 @@ READ_AHEAD_BYTES = 2 * 2**20
 """How much input may be buffered while an earlier request is served. Beyond it, reading pauses."""
 STALLED_READ_MEMORY_FRACTION = 0.5
 """
-Behind a request that has waited for GIVEN_UP_SECONDS, reading goes on until the clients hold this
-part of their memory. Only reading shows that a client has given up, because its data comes first.
+Once a request has been pending for HALF_CLOSE_ABORT_SECONDS, reading continues until this fraction
+of the clients' memory budget is used. A disconnect is visible only after all earlier input is read.
 """
 
 UNPIPELINED_BEFORE_HAND_OFF = 16
@@ -102,7 +102,7 @@ class ClientConnection(Protocol):
     """
 
     def __init__(self, port: PortContext, open_session: Callable[[Self], BackEndSession]) -> None:
-        """Create a connection without a socket yet. *port* is the state that connections share."""
+        """*port* is the state that all connections share."""
         self.port = port
         self.tcp: TcpTransport
         self.output: Output
@@ -115,7 +115,7 @@ class ClientConnection(Protocol):
         self._input_has_ended = False
         """
         Whether to close the connection once all received requests are served. This is set when the
-        client closes its sending side, and by :meth:`finish`.
+        client closes its sending side, and by :meth:`close_gracefully`.
         """
         self._is_reading_paused = False
         """Whether reading from the socket is paused, because too much input waits."""
@@ -169,7 +169,7 @@ class ClientConnection(Protocol):
 
     def set_port_context(self, port: PortContext) -> None:
         """
-        Use the shared context *port* from now on. No request may be under way.
+        Use the shared context *port* from now on. No request may be in flight.
 
         A proxy has one such context for each login, so it calls this when the client logs in.
         """
@@ -209,7 +209,7 @@ class ClientConnection(Protocol):
                 self._after_serving(has_served=True)
                 return
             self.request_input.feed(data)
-        except Exception as error:  # noqa: BLE001 - it is contained
+        except Exception as error:  # noqa: BLE001 - a bug must not stop the process
             self.fail(error)
         self._serve()
 
@@ -269,14 +269,12 @@ class ClientConnection(Protocol):
         *result* is the value from which the reply is encoded. While a long reply is being written,
         the size of *result* counts towards the client's memory use.
         """
-        if (
-            self.port.audit_log.backlog
-            and self.request_input.client_state.connection_id in self.port.audit_log.backlog
-        ):
-            reply = self.port.audit_log.reply_after_backlog(self.request_input.client_state, reply)
+        audit_log = self.port.audit_log
+        if audit_log.backlog and self.request_input.client_state.connection_id in audit_log.backlog:
+            reply = audit_log.reply_after_backlog(self.request_input.client_state, reply)
         self.output.send(reply)
         if self.output.is_writing:
-            self.reset_idle_timeout()  # Restart the timeout, so the client has time to read the reply.
+            self.reset_idle_timeout()  # Give the client time to read the reply.
             self.port.memory_budget.set_unsent_result(self, result)
         elif self.submitter.pending is None:
             self._after_reply()
@@ -386,7 +384,7 @@ class ClientConnection(Protocol):
         """
         Close the connection after an unexpected *error*.
 
-        The connection cannot go on, because it is no longer known which requests are still owed a
+        The connection cannot continue, because it is no longer known which requests still need a
         reply. The client gets a last error reply, unless another reply is only partly written.
         """
         if self.port.back_end.is_halted:
@@ -409,10 +407,8 @@ class ClientConnection(Protocol):
             why = f"the clients are short of memory, and it holds the most: {memory_used}"
         self.port.channels.log_disconnect([self.subscriber], why)
         if not (self.subscriber.is_subscribed or self._is_closing):
-            user, address = (
-                self.request_input.client_state.login.user,
-                self.request_input.client_state.peer_address,
-            )
+            user = self.request_input.client_state.login.user
+            address = self.request_input.client_state.peer_address
             text = (
                 f"disconnects a client of user {user} at {address}: all clients together may hold "
                 f"{self.port.memory_budget.bytes_max / 2**20:.1f} MiB, and it holds the most"
@@ -453,15 +449,18 @@ class ClientConnection(Protocol):
         )
 
     def _serve(self) -> None:
-        """Serve the received requests, until one has to wait or other clients must get a turn."""
+        """Serve the received requests, until a request has to wait or the time slice ends."""
         if self._hand_back_timer is not None:
             return
-        time_budget, seconds = self.port.time_budget, self.port.clock.seconds
+        time_budget = self.port.time_budget
+        seconds = self.port.clock.seconds
         if time_budget.seconds_left < 0:
             time_budget.postpone(self._serve)
             self._after_serving(has_served=False)
             return
-        self._is_serving, has_served, started_at = True, False, seconds()
+        self._is_serving = True
+        has_served = False
+        started_at = seconds()
         try:
             while self._can_serve_next:
                 unserved_bytes = (
@@ -480,15 +479,14 @@ class ClientConnection(Protocol):
                     # and no message may be sent after that.
                     self.subscriber.flush()
                 self.session.perform(action)
-                self._current_request_bytes = unserved_bytes - (
-                    left_bytes := len(self.request_input)
-                )
+                left_bytes = len(self.request_input)
+                self._current_request_bytes = unserved_bytes - left_bytes
                 if left_bytes and seconds() > started_at + SLICE_SECONDS and self._can_serve_next:
                     # Let other clients run, and continue later. Commands such as PING never wait,
                     # so a long pipeline of them would otherwise block the event loop.
                     self.port.clock.callLater(0, self._serve)
                     break
-        except Exception as error:  # noqa: BLE001 - it is contained
+        except Exception as error:  # noqa: BLE001 - a bug must not stop the process
             self.fail(error)
         finally:
             self._is_serving = False
@@ -497,7 +495,7 @@ class ClientConnection(Protocol):
 
     def _after_serving(self, *, has_served: bool) -> None:
         """
-        Finish a round of serving: send buffered replies, and decide whether to go on reading.
+        Send the buffered replies, and decide whether to continue reading.
 
         Restart the idle timeout if a request was served, or if a new one has begun to arrive.
         """
@@ -534,14 +532,14 @@ class ClientConnection(Protocol):
         used_bytes = len(self.request_input) + self.dispatcher.large_request_bytes
         used_bytes += self.output.memory_bytes + self.subscriber.memory_bytes
         # During EXEC, these two sizes count the same commands, so only the larger is added.
-        used_bytes += max(
-            self._current_request_bytes, self.request_input.client_state.transaction_bytes
-        )
+        transaction_bytes = self.request_input.client_state.transaction_bytes
+        used_bytes += max(self._current_request_bytes, transaction_bytes)
         if self.dispatcher.waiter is not None:
             used_bytes += BLOCKED_KEY_BYTES * len(self.dispatcher.waiter.wait.keys)
-        self.port.memory_budget.set_usage(
-            self, 0 if self._is_closing else used_bytes + self.session.memory_bytes
-        )
+        if self._is_closing:
+            self.port.memory_budget.set_usage(self, 0)
+        else:
+            self.port.memory_budget.set_usage(self, used_bytes + self.session.memory_bytes)
         if self.subscriber.backlog_bytes > BACKLOG_BYTES_MAX:
             self.port.memory_budget.evict(self)
 
@@ -575,11 +573,9 @@ class ClientConnection(Protocol):
                 self.tcp.resumeProducing()
 
     def _should_read_while_stalled(self) -> bool:
-        """Tell whether to read on behind the pending request. If not, ask again soon."""
-        budget, waited_seconds = (
-            self.port.memory_budget,
-            self.port.clock.seconds() - self._last_activity_at,
-        )
+        """Return whether to keep reading while a request is pending. If not, check again soon."""
+        budget = self.port.memory_budget
+        waited_seconds = self.port.clock.seconds() - self._last_activity_at
         if (
             waited_seconds >= HALF_CLOSE_ABORT_SECONDS
             and budget.used_bytes < STALLED_READ_MEMORY_FRACTION * budget.bytes_max
@@ -598,7 +594,7 @@ class ClientConnection(Protocol):
 
     def _may_stay_idle(self) -> bool:
         """
-        Tell whether the client may stay idle without a limit.
+        Return whether the client may stay idle without a limit.
 
         That is allowed while it is subscribed or blocked. As in Redis, it is also allowed between
         requests, because a program that uses node-redis exits if its connection is closed.
@@ -654,19 +650,24 @@ class ClientConnection(Protocol):
         Such a request is a single command that was not pipelined. If *action* is anything else,
         the count goes back to zero.
         """
-        is_unpipelined = (
-            (
-                action.encoding is not None
-                if isinstance(action, Propose)
-                else isinstance(action, RunScript) and action.source is None
-            )
+        if isinstance(action, Propose):
+            # Only the MULTIPAXOS commands have no encoding.
+            is_eligible = action.encoding is not None
+        else:
+            # Only EVALSHA comes without the script's source.
+            is_eligible = isinstance(action, RunScript) and action.source is None
+        if (
+            is_eligible
             and not len(self.request_input)
             and not self.request_input.client_state.subscription_count
-        )
-        self._unpipelined_streak = self._unpipelined_streak + 1 if is_unpipelined else 0
+        ):
+            self._unpipelined_streak += 1
+        else:
+            self._unpipelined_streak = 0
 
     def _hand_off(self) -> None:
-        worker, self._unpipelined_streak = self.port.io_worker, 0
+        worker = self.port.io_worker
+        self._unpipelined_streak = 0
         if (
             worker is not None
             and not self._is_closing
@@ -678,7 +679,8 @@ class ClientConnection(Protocol):
             self._hand_back_timer = self.port.clock.callLater(HAND_OFF_SECONDS, hand_back)
 
     def _end_hand_off(self) -> None:
-        hand_back, self._hand_back_timer = self._hand_back_timer, None
+        hand_back = self._hand_back_timer
+        self._hand_back_timer = None
         if hand_back is not None and hand_back.active():
             hand_back.cancel()
 

@@ -1,4 +1,8 @@
-"""What all connections of the client port share."""
+"""
+The state that all connections on the TCP port for Redis clients share.
+
+The back end is the server or proxy that submits their requests to the cluster.
+"""
 
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable
@@ -49,15 +53,14 @@ class PortContext:
         on_served: OnServed | None = None,
         is_coalescing: bool = True,
     ) -> None:
-        """
-        Create the shared state, without any connections yet.
-
-        *config* has the state machine and the limits on requests. *budget* limits how much memory
-        all clients together may use.
-        """
-        self.back_end, self.command_config, self.clock = back_end, config, clock
-        self.audit_log, self.log, self.memory_budget = audit_log, audit_log.log, budget
-        self.statistics, self.on_served = statistics, on_served
+        self.back_end = back_end
+        self.command_config = config
+        self.clock = clock
+        self.audit_log = audit_log
+        self.log = audit_log.log
+        self.memory_budget = budget
+        self.statistics = statistics
+        self.on_served = on_served
         self.is_coalescing = is_coalescing
         """
         Whether the commands of different connections may be submitted together, as one request.
@@ -68,8 +71,8 @@ class PortContext:
         back_end.requests.on_ready = self._submit_waiting
         self.thread_scheduler = TimeSlicer(clock)
         """
-        The scheduler for work that is done in a thread: interpreting a long request, or packing a
-        long transaction into one request.
+        The scheduler for work that is done in a thread: interpreting a large request, or packing a
+        large transaction into one request.
         """
         self.reply_scheduler = TimeSlicer(clock, iteration_seconds=SLICE_SECONDS)
         """
@@ -106,7 +109,7 @@ class PortContext:
         """
         Close each connection in *connections* once its requests are answered.
 
-        Abort those that are still open after DISMISSAL_SECONDS.
+        Abort the connections that are still open after CLOSE_GRACE_SECONDS.
         """
 
         def abort_the_rest() -> None:
@@ -133,9 +136,8 @@ class PortContext:
         def on_outcome(outcome: Outcome) -> None:
             if on_served := self.on_served:
                 on_served(commands_of(command), type(outcome), self.clock.seconds() - started_at)
-            # A request that runs scripts is not written to the audit log here. A script's result
-            # lists the writes that it made, and other code logs those writes. That code does so
-            # even if the client has disconnected.
+            # Scripts are audited by AuditLog.record_script_writes, from the list of writes in their
+            # result. That happens even if the client has disconnected.
             if self.audit_log.is_auditing and not is_script:
                 self.audit_log.record_request(client_state, command, outcome)
 
@@ -145,8 +147,8 @@ class PortContext:
         """
         Call *push* soon. If it is passed again before that, it is still called only once.
 
-        Thousands of clients may watch one busy key, so these calls are spread over several turns of
-        the event loop.
+        Thousands of clients may watch one busy key, so these calls are spread over several event
+        loop iterations.
         """
         if not self._pending_pushes:
             self._push_scheduler.begin(self._run_pending_pushes(), lambda _: None)
@@ -166,7 +168,6 @@ class PortContext:
 
 def _distribute_outcome(commands: dict[OnOutcome, Command], outcome: Outcome) -> None:
     """Split the *outcome* of a batch, and give each callback (a key of *commands*) its part."""
-    for on_outcome, command_outcome in zip(
-        commands, split_outcome(outcome, len(commands)), strict=True
-    ):
+    outcomes = split_outcome(outcome, len(commands))
+    for on_outcome, command_outcome in zip(commands, outcomes, strict=True):
         on_outcome(command_outcome)

@@ -1,4 +1,9 @@
-"""Performs each action (parsed request) of a client, or passes it to the code that does."""
+"""
+Performs each action (parsed request) of a Redis client, or passes it to the code that does.
+
+The back end is the server or proxy that submits requests to the cluster. The outcome of a request
+is ``Chosen`` if it has a result.
+"""
 
 from collections.abc import Callable
 from functools import partial
@@ -63,14 +68,13 @@ class Dispatcher:
         *,
         close: Callable[[], None],
     ) -> None:
-        """
-        Create the dispatcher for one client.
-
-        *submitter* submits the client's requests to the cluster. *close* closes its connection.
-        """
-        self._port, self._request_input = submitter.port, submitter.request_input
-        self._submitter, self._output, self._subscriber = submitter, output, subscriber
-        self._session, self._close = session, close
+        self._port = submitter.port
+        self._request_input = submitter.request_input
+        self._submitter = submitter
+        self._output = output
+        self._subscriber = subscriber
+        self._session = session
+        self._close = close
         self.waiter: BlockedClient | None = None
         """The blocking command, such as BLPOP, in which the client waits; None if there is none."""
         self.cancel_wait: Callable[[], object] | None = None
@@ -78,11 +82,11 @@ class Dispatcher:
         A function that cancels the client's current wait, such as a blocking command.
 
         It is None if the client is not waiting. It is also None while the client waits for a
-        request that was submitted to the cluster, because :class:`RequestSubmitter` keeps track of those.
+        request that was submitted to the cluster, which :class:`RequestSubmitter` tracks.
         """
         self.large_request_bytes = 0
         """
-        The estimated overhead, in bytes, of holding the arguments of the current long request as
+        The estimated overhead, in bytes, of holding the arguments of the current large request as
         Python objects. The contents of the arguments are not included.
         """
         self._on_watch_checked: OnOutcome | None = None
@@ -156,7 +160,8 @@ class Dispatcher:
 
     def fail(self, reason: str) -> None:
         """Fail the waiting request, because a majority of the servers cannot be reached."""
-        if (on_checked := self._on_watch_checked) is None:
+        on_checked = self._on_watch_checked
+        if on_checked is None:
             self._submitter.fail(reason)
         else:
             self.stop_waiting()
@@ -167,7 +172,7 @@ class Dispatcher:
         Prepare for the connection to close, by ending any blocking command such as BLPOP.
 
         A blocked client is normally disconnected at once. But if an attempt to pop an element for
-        it is already under way, its wait ends only after that attempt.
+        it is already in flight, its wait ends only after that attempt.
         """
         self._is_closing = True
         if self.waiter is not None and self.waiter.pop is None:
@@ -184,14 +189,16 @@ class Dispatcher:
     def _interpret_in_thread(self, request: list[bytes]) -> None:
         def on_interpreted(result: Callable[[], Action]) -> None:
             self.stop_waiting()
-            request_input.count_command(action := result())
+            action = result()
+            request_input.count_command(action)
             self._session.perform(action)
             if not (self.cancel_wait or self._submitter.pending or self._output.is_writing):
                 # The action has already sent its reply. Report an empty reply as well, because that
                 # makes the connection go on to the next request.
                 self.reply(b"")
 
-        port, request_input = self._port, self._request_input
+        port = self._port
+        request_input = self._request_input
         # Each argument exists as two Python objects: as bytes, and as the decoded str.
         self.large_request_bytes = 2 * STRING_OVERHEAD_BYTES * len(request)
         work = partial(
@@ -206,7 +213,8 @@ class Dispatcher:
         )
 
     def _set_client_state(self, action: SetClientState) -> None:
-        client_state, reply = action.client_state, action.reply
+        client_state = action.client_state
+        reply = action.reply
         if isinstance(reply, LocalCommand):
             reply = cast("resp.Reply", local_reply(reply, self._port, client_state))
         if client_state.queued is not None and len(self._request_input):
@@ -214,10 +222,8 @@ class Dispatcher:
             # at once, so writing each reply separately would wake the client up needlessly.
             self._output.buffered_replies += reply
         else:
-            if (
-                self._request_input.client_state.subscription_count
-                and not client_state.subscription_count
-            ):
+            had_subscriptions = self._request_input.client_state.subscription_count
+            if had_subscriptions and not client_state.subscription_count:
                 self._subscriber.stop()
             self._output.send(reply)
         self._request_input.set_client_state(client_state)
@@ -228,34 +234,35 @@ class Dispatcher:
         def after_watch_check(outcome: Outcome) -> None:
             self.cancel_wait = self._on_watch_checked = None
             client_state = self._request_input.client_state
+            # The result says whether a watched key was written.
             if isinstance(outcome, Chosen) and not outcome.result:
-                self._request_input.set_client_state(
-                    add_watch_condition(client_state, outcome.link, self._port.back_end.machine)
-                )
+                machine = self._port.back_end.machine
+                new_state = add_watch_condition(client_state, outcome.link, machine)
+                self._request_input.set_client_state(new_state)
                 self._run_transaction()
+                return
+            self._request_input.set_client_state(client_state.without_transaction())
+            if isinstance(outcome, Chosen):
+                self.reply(null_array(client_state))
             else:
-                self._request_input.set_client_state(client_state.without_transaction())
-                self.reply(
-                    null_array(client_state)
-                    if isinstance(outcome, Chosen)
-                    else failure_reply(outcome)
-                )
+                self.reply(failure_reply(outcome))
 
         if not self._request_input.client_state.watched:
             self._run_transaction()
             return
         on_checked = self._submitter.catch_errors(after_watch_check)
-        if cancel := self._session.check_watched(
-            self._request_input.client_state.watched, on_checked
-        ):
-            self.cancel_wait, self._on_watch_checked = cancel, on_checked
+        cancel = self._session.check_watched(self._request_input.client_state.watched, on_checked)
+        if cancel:
+            self.cancel_wait = cancel
+            self._on_watch_checked = on_checked
 
     def _run_transaction(self) -> None:
         def on_prepared(result: Callable[[], PreparedTransaction]) -> None:
             self.cancel_wait = None
             execute_transaction(self._submitter, result())
 
-        client_state, port = self._request_input.client_state, self._port
+        client_state = self._request_input.client_state
+        port = self._port
         if client_state.transaction_bytes <= LARGE_CHARACTERS:
             execute_transaction(self._submitter)
         else:
@@ -267,7 +274,9 @@ class Dispatcher:
             )
 
     def _block(self, propose: Propose) -> None:
-        port, client_state, command = self._port, self._request_input.client_state, propose.command
+        port = self._port
+        client_state = self._request_input.client_state
+        command = propose.command
         wait = parse_wait(command)
         assert wait is not None, "only a command that waits is a Block"
 
@@ -279,10 +288,11 @@ class Dispatcher:
                 # wrongly tell the client that its timeout has passed.
                 self._close()
                 return
-            reply = (
-                null_array(client_state) if outcome is None else encode_replies([propose], outcome)
-            )
-            self.reply(reply, outcome.result if isinstance(outcome, Chosen) else None)
+            if outcome is None:
+                self.reply(null_array(client_state))
+                return
+            result = outcome.result if isinstance(outcome, Chosen) else None
+            self.reply(encode_replies([propose], outcome), result)
 
         if reason := port.back_end.why_unavailable(self._submitter.received_at):
             on_wait_ended(Refused(reason=reason))

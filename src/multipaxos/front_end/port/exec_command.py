@@ -1,10 +1,8 @@
 """
 Serves EXEC: submits the commands that a client has queued since MULTI, and builds the reply.
 
-The queuing itself is done in ``commands.transactions``. In this module, *caller* is the state of
-the client's connection, which holds the queued commands.
-
-The *state machine* is the code that applies commands to the data. It has numbered versions.
+``commands.transactions`` has queued them as actions (parsed commands). ``Propose`` and
+``RunScript`` actions go to the cluster, and all others are answered locally.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -56,21 +54,15 @@ class PreparedTransaction(NamedTuple):
 def prepare_transaction(
     submitter: RequestSubmitter, client_state: ConnectionState, machine: StateMachine
 ) -> PreparedTransaction:
-    """Pack the commands that *client_state* has queued into one request. This may run in a thread."""
+    """Pack the client's queued commands into one request. This may run in a thread."""
     actions = queued_in_order(client_state.queued)
     if RunScript in map(type, actions):
-        steps = [
-            queued_action
-            for queued_action in actions
-            if isinstance(queued_action, Propose | RunScript)
-        ]
-        return PreparedTransaction(
-            client_state,
-            actions,
-            pending_script=build_pending_script(steps, client_state, client_state.conditions),
-        )
+        steps = [action for action in actions if isinstance(action, Propose | RunScript)]
+        pending_script = build_pending_script(steps, client_state, client_state.conditions)
+        return PreparedTransaction(client_state, actions, pending_script=pending_script)
     # All commands of a transaction get the same time of day: that of EXEC.
-    add_timestamp, now_ms = submitter.port.command_config.machine.dated, wall_milliseconds()
+    add_timestamp = submitter.port.command_config.machine.dated
+    now_ms = wall_milliseconds()
     commands = [
         add_timestamp(action.command, now_ms) for action in actions if isinstance(action, Propose)
     ]
@@ -80,9 +72,8 @@ def prepare_transaction(
     # - There are writes, and the cluster's version of the state machine is new enough. When memory
     #   is full, a transaction is refused as a whole, whereas a pipeline might have only some of its
     #   writes refused.
-    may_exceed_quota = pipelines.supports_fingerprints(machine) and not all(
-        map(machine.is_read, commands)
-    )
+    is_new_enough = pipelines.supports_fingerprints(machine)
+    may_exceed_quota = is_new_enough and not all(map(machine.is_read, commands))
     if client_state.conditions or may_exceed_quota:
         command = pipelines.pack_conditional(client_state.conditions, commands)
     elif commands:
@@ -101,9 +92,10 @@ def execute_transaction(
     Pass *prepared* if a thread has already built the request.
     """
     port = submitter.port
-    client_state, actions, command, pending_script = prepared or prepare_transaction(
-        submitter, submitter.request_input.client_state, port.back_end.machine
-    )
+    if prepared is None:
+        client_state = submitter.request_input.client_state
+        prepared = prepare_transaction(submitter, client_state, port.back_end.machine)
+    client_state, actions, command, pending_script = prepared
     submitter.request_input.set_client_state(client_state.without_transaction())
 
     def encode_result(result: Result) -> resp.Reply | resp.Chunks:
@@ -115,7 +107,9 @@ def execute_transaction(
                 actions,
                 lambda action: _result_chunks(action, next(results)),
             )
-        return null_array(client_state) if result is None else client_state.encoding.result(result)
+        if result is None:
+            return null_array(client_state)
+        return client_state.encoding.result(result)
 
     def build_reply(outcome: Outcome) -> resp.Reply | resp.Chunks:
         if not isinstance(outcome, Chosen):
@@ -138,18 +132,14 @@ def _execute_scripts(
     actions: Sequence[Action],
     client_state: ConnectionState,
 ) -> None:
-    """Submit a transaction that has scripts. *pending_script* holds both its scripts and its commands."""
+    """Submit a transaction that has scripts. *pending_script* also holds its other commands."""
 
     def build_reply(outcome: Outcome) -> resp.Reply | resp.Chunks:
         error = script_error_reply(outcome)
         if error is not None or pending_script.replies is None:
             submitter.request_input.count_if_error(error or b"")
             return error or null_array(client_state)
-        steps = [
-            queued_action
-            for queued_action in actions
-            if isinstance(queued_action, Propose | RunScript)
-        ]
+        steps = [action for action in actions if isinstance(action, Propose | RunScript)]
         submitter.port.statistics.add_scripts(
             client_state, steps, pending_script.replies, submitter.elapsed_seconds
         )
@@ -172,9 +162,8 @@ def _finish_transaction(
 ) -> resp.Chunks:
     """Apply any queued SELECT or HELLO to the connection, and return the transaction's replies."""
     if client_state.state_after_exec is not None:
-        submitter.request_input.set_client_state(
-            client_state.state_after_exec.without_transaction()
-        )
+        new_state = client_state.state_after_exec.without_transaction()
+        submitter.request_input.set_client_state(new_state)
     return _replies(submitter.port, client_state, actions, next_reply)
 
 
@@ -193,7 +182,10 @@ def _replies(
             yield cast("resp.Reply", local_reply(action.reply, port, client_state))
         else:
             reply = local_reply(cast("LocalAction", action), port, client_state)
-            yield from [reply] if isinstance(reply, bytes) else reply
+            if isinstance(reply, bytes):
+                yield reply
+            else:
+                yield from reply
             if not isinstance(action, bytes):
                 # Computing this reply may have taken long. Yielding empty bytes makes the writer
                 # pause, so that other clients can be served.

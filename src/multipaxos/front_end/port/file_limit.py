@@ -15,4 +15,5 @@ def allowed_connections(connections: int) -> int:
 
     If the limit on open files is too low, first raise it as far as the system allows.
     """
-    return max(1, native.allow_open_files(connections + RESERVED_FILES) - RESERVED_FILES)
+    file_limit = native.allow_open_files(connections + RESERVED_FILES)
+    return max(1, file_limit - RESERVED_FILES)

@@ -24,9 +24,12 @@ def add_client_fields(info: Info, port: PortContext) -> Info:
     # counts. The connections and the statistics need no adding up, because they are shared.
     ports = {port, *(connection.port for connection in port.connections)}
     waiting = sum(client.submitter.pending is not None for client in port.connections)
-    waiting += sum(
-        len(context.io_worker.waiting_since) for context in ports if context.io_worker is not None
-    )
+    for context in ports:
+        waiting += len(context.back_end.blocked_clients)
+        if context.io_worker is not None:
+            # The I/O worker, a fast path for busy connections, tracks its own pending requests.
+            waiting += len(context.io_worker.waiting_since)
+    watching = sum(bool(client_state.watched) for client_state in port.client_states())
     channel_counts = {kind: _count_subscribed(ports, kind) for kind in SubscriptionKind}
     uptime = timedelta(seconds=port.clock.seconds() - statistics.started_at)
     local_info: Info = {
@@ -38,13 +41,10 @@ def add_client_fields(info: Info, port: PortContext) -> Info:
         "Clients": {
             "connected_clients": len(port.connections),
             "maxclients": port.command_config.connections_max,
-            "blocked_clients": waiting
-            + sum(len(context.back_end.blocked_clients) for context in ports),
+            "blocked_clients": waiting,
             "tracking_clients": 0,
             "pubsub_clients": port.subscriber_count(),
-            "watching_clients": sum(
-                bool(client_state.watched) for client_state in port.client_states()
-            ),
+            "watching_clients": watching,
         },
         "Stats": {
             "total_connections_received": statistics.connections_opened,
@@ -61,7 +61,8 @@ def add_client_fields(info: Info, port: PortContext) -> Info:
             "refused_as_unknown": statistics.refusals.counts[UNKNOWN_COMMAND],
         },
     }
-    commands, errors = sorted(statistics.commands.items()), sorted(statistics.errors.items())
+    commands = sorted(statistics.commands.items())
+    errors = sorted(statistics.errors.items())
     return {
         **info,
         **{title: {**info.get(title, {}), **fields} for title, fields in local_info.items()},
@@ -79,11 +80,12 @@ def format_info(info: Info, section_names: Collection[str]) -> str:
         wanted = {*map(str.lower, info)}
     elif "default" in wanted:
         wanted |= {*map(str.lower, info)} - {"commandstats"}
-    return "\r\n".join(
-        "".join([f"# {title}\r\n", *(f"{name}:{value}\r\n" for name, value in fields.items())])
-        for title, fields in info.items()
-        if title.lower() in wanted
-    )
+    sections = []
+    for title, fields in info.items():
+        if title.lower() in wanted:
+            lines = "".join(f"{name}:{value}\r\n" for name, value in fields.items())
+            sections.append(f"# {title}\r\n{lines}")
+    return "\r\n".join(sections)
 
 
 def parse_info(text: str) -> Info:
@@ -92,19 +94,20 @@ def parse_info(text: str) -> Info:
 
     This is the inverse of :func:`format_info`.
     """
-    sections = (section.splitlines() for section in text.split("\r\n\r\n") if section)
-    return {
-        title.removeprefix("# "): dict(line.partition(":")[::2] for line in lines)
-        for title, *lines in sections
-    }
+    info = {}
+    for section in filter(None, text.split("\r\n\r\n")):
+        title, *lines = section.splitlines()
+        fields = (line.partition(":") for line in lines)
+        info[title.removeprefix("# ")] = {name: value for name, _, value in fields}
+    return info
 
 
 def _count_subscribed(ports: Collection[PortContext], kind: SubscriptionKind) -> int:
     """Return how many channels or patterns have a subscriber."""
-    first, *others = sorted(
-        (port.channels.subscribers[kind] for port in ports), key=len, reverse=True
-    )
-    return len(first) + len({name for names in others for name in names if name not in first})
+    tables = [port.channels.subscribers[kind] for port in ports]
+    # Count the union without copying the largest table.
+    largest, *others = sorted(tables, key=len, reverse=True)
+    return len(largest) + len({name for names in others for name in names if name not in largest})
 
 
 def _format_command_stats(counts: CommandCounts) -> str:

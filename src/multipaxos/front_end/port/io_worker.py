@@ -7,8 +7,8 @@ gives a socket back to the ClientConnection as soon as the client sends anything
 of scripts was refused as a whole. The worker is not a thread. It only saves time: without it,
 clients get the same replies.
 
-The *back end* is the server or proxy that takes requests to the cluster. A *job* is a batch of
-scripts that is submitted as one request.
+The back end is the server or proxy that submits requests to the cluster. The outcome of a request
+is ``Chosen`` (it has a result), ``Refused`` or ``Unknown``.
 """
 
 import select
@@ -47,7 +47,7 @@ from multipaxos.machines.state_machine import Command, Failure, Result
 
 SOCKETS_PER_POLL = 128
 """
-The maximum number of sockets that are read in one turn of the event loop. The limit keeps timers
+The maximum number of sockets that are read in one event loop iteration. The limit keeps timers
 and the messages from other servers from being delayed.
 """
 READ_BYTES = 16 * 1024
@@ -86,7 +86,7 @@ class _Client:
     should_hand_back: bool = False
     """Whether to give the socket back to ``connection`` once the client has its reply."""
     pending_script: PendingScript | None = None
-    """The job that contains the client's script; None unless the client waits for a script."""
+    """The batch that contains the client's script; None unless the client waits for a script."""
     request: bytes = b""
     """The raw bytes of the client's EVALSHA, kept in case ``connection`` has to resubmit it."""
     unread: bytes = b""
@@ -111,9 +111,11 @@ class IoWorker:
     """
 
     def __init__(self, port: PortContext) -> None:
-        """Begin without connections."""
-        self._port, self._back_end, self._on_served = port, port.back_end, port.on_served
-        self._reactor, self._statistics = cast("Any", port.clock), port.statistics
+        self._port = port
+        self._back_end = port.back_end
+        self._on_served = port.on_served
+        self._reactor = cast("Any", port.clock)
+        self._statistics = port.statistics
         self.coalescer = CommandCoalescer[_Client](
             port.back_end.requests, port.command_config.machine, port.clock, self._on_outcome
         )
@@ -125,10 +127,10 @@ class IoWorker:
         """The clients that wait for a reply, and since when."""
         self._reactor.addReader(self)
 
-    # -- what the client port asks -----------------------------------------------------------------
+    # -- called by the client port -----------------------------------------------------------------
 
     def take_over(self, connection: ClientConnection) -> bool:
-        """Serve *connection*, which has no request under way; False if epoll cannot watch it."""
+        """Serve *connection*, which has no request in flight; False if epoll cannot watch it."""
         client_state = connection.request_input.client_state
         client = _Client(
             connection,
@@ -169,9 +171,9 @@ class IoWorker:
                 # has been cancelled, and this client's socket has already been given back.
                 continue
             command = self._withdraw(client)
-            outcome_type = (
-                Refused if self._port.command_config.machine.is_read(command) else Unknown
-            )
+            # A write may already have reached other servers, and may still be applied.
+            is_read = self._port.command_config.machine.is_read(command)
+            outcome_type = Refused if is_read else Unknown
             self._on_outcome({client: command}, outcome_type(reason=reason))
 
     def close(self) -> None:
@@ -179,7 +181,7 @@ class IoWorker:
         self._reactor.removeReader(self)
         self._poll.close()
 
-    # -- what Twisted asks -------------------------------------------------------------------------
+    # -- called by Twisted -------------------------------------------------------------------------
 
     def fileno(self) -> int:
         """Return a descriptor that is readable when a client has sent something."""
@@ -190,7 +192,9 @@ class IoWorker:
         """Read one command from each client that has sent one, and submit them."""
         commands: dict[_Client, Command] = {}
         calls: dict[_Client, RunScript] = {}
-        polled, waiting, config = self._polled, self.waiting_since, self._port.command_config
+        polled = self._polled
+        waiting = self.waiting_since
+        config = self._port.command_config
         for descriptor, _ in self._poll.poll(0, SOCKETS_PER_POLL):
             client = polled.get(descriptor)
             if client is None:
@@ -202,16 +206,18 @@ class IoWorker:
                 received = client.socket.recv(READ_BYTES)
             except OSError:
                 received = b""
-            request, rights = _parse_single_request(received), client.login.rights
+            request = _parse_single_request(received)
+            rights = client.login.rights
             try:
                 command = request and fast_path_command(request, config, rights, client.database)
                 if command and command[0] not in SLOW_PATH_COMMANDS:
                     commands[client] = command
                     continue
                 if request and (call := fast_path_evalsha(request, rights, client.database)):
-                    calls[client], client.request = call, received
+                    calls[client] = call
+                    client.request = received
                     continue
-            except Exception as error:  # noqa: BLE001 - it is contained
+            except Exception as error:  # noqa: BLE001 - a bug must not stop the process
                 report_unexpected_error(error)
             self._hand_back(client, unread=received)
         if commands:
@@ -244,9 +250,10 @@ class IoWorker:
         """
         Submit the EVALSHA requests in *calls*.
 
-        The scripts of clients that have the same rights and RESP version are submitted as one job.
+        The scripts of clients that have the same rights and RESP version form one batch.
         """
-        back_end, now = self._back_end, self._reactor.seconds()
+        back_end = self._back_end
+        now = self._reactor.seconds()
         can_batch = supports_script_effects(back_end.machine) and not (
             back_end.why_unavailable(now) or self._port.audit_log.is_auditing
         )
@@ -257,40 +264,38 @@ class IoWorker:
             else:
                 self._hand_back(client, unread=client.request)
         for clients in groups.values():
-            pending_script = build_pending_script(
-                [calls[client] for client in clients], clients[0].client_state
-            )
+            scripts = [calls[client] for client in clients]
+            pending_script = build_pending_script(scripts, clients[0].client_state)
             pending_script.request.is_coalesced = True
             for client in clients:
                 client.pending_script = pending_script
             self.waiting_since.update(dict.fromkeys(clients, now))
-            back_end.scripts.run(
-                pending_script, partial(self._on_script_outcome, pending_script, clients)
-            )
+            on_outcome = partial(self._on_script_outcome, pending_script, clients)
+            back_end.scripts.run(pending_script, on_outcome)
 
     def _on_script_outcome(
         self, pending_script: PendingScript, clients: list[_Client], outcome: Outcome
     ) -> None:
         """
-        Reply to the *clients* whose scripts were batched in *pending_script*, which has ended with *outcome*.
+        Reply to the *clients* whose scripts were batched in *pending_script*.
 
-        If the job has certainly had no effect, send no replies. Give the sockets back instead, so
+        If the batch has certainly had no effect, send no replies. Give the sockets back instead, so
         that each ClientConnection submits its client's script again.
         """
-        replies = pending_script.replies or [script_error_reply(outcome) or b""] * len(clients)
+        replies = pending_script.replies
+        if not replies:
+            error = script_error_reply(outcome) or b""
+            replies = [error] * len(clients)
         client_replies = {
-            candidate: reply
-            for candidate, reply in zip(clients, replies, strict=True)
-            if candidate.pending_script is pending_script
+            client: reply
+            for client, reply in zip(clients, replies, strict=True)
+            if client.pending_script is pending_script
         }
         for client in client_replies:
             client.pending_script = None
         if pending_script.replies or pending_script.may_have_run(outcome):
-            self._reply(
-                dict.fromkeys(client_replies, SCRIPT_METRICS_COMMAND),
-                client_replies.values(),
-                type(outcome),
-            )
+            commands = dict.fromkeys(client_replies, SCRIPT_METRICS_COMMAND)
+            self._reply(commands, client_replies.values(), type(outcome))
             return
         for client in client_replies:
             del self.waiting_since[client]
@@ -298,7 +303,8 @@ class IoWorker:
 
     def _withdraw(self, client: _Client) -> Command:
         """Stop waiting for the command of *client*, and return that command."""
-        if (pending_script := client.pending_script) is not None:
+        pending_script = client.pending_script
+        if pending_script is not None:
             client.pending_script = None
             self._cancel_script_batch(pending_script)
             return SCRIPT_METRICS_COMMAND
@@ -308,9 +314,9 @@ class IoWorker:
 
     def _cancel_script_batch(self, pending_script: PendingScript) -> None:
         """
-        Try to cancel *pending_script*, a batch of scripts, because one of its clients no longer waits for it.
+        Try to cancel a batch of scripts, because one of its clients no longer waits for it.
 
-        That is possible only if the job has reached no server yet. If it is cancelled, give back
+        That is possible only if the batch has reached no server yet. If it is cancelled, give back
         the sockets of its other clients, so that each ClientConnection resubmits its own script.
         """
         others = [
@@ -344,7 +350,8 @@ class IoWorker:
 
         *results* has one item per client: either a result to encode, or an already encoded reply.
         """
-        served, started_at = [], 0.0
+        served = []
+        started_at = 0.0
         for (client, command), result in zip(commands.items(), results):  # noqa: B905
             if client not in self.waiting_since:
                 continue
@@ -357,9 +364,8 @@ class IoWorker:
                 self._send(client, resp.integer(result))
             elif isinstance(result, bytes):
                 if result.startswith(b"-"):
-                    self._statistics.add_error_reply(
-                        client.client_state, statistics_name(command), result
-                    )
+                    name = statistics_name(command)
+                    self._statistics.add_error_reply(client.client_state, name, result)
                 self._send(client, result)
             else:
                 self._send_result(client, command, result)
@@ -367,34 +373,33 @@ class IoWorker:
             seconds = self._reactor.seconds() - started_at
             self._statistics.add_calls(served, seconds)
             if seconds > SLOW_SECONDS:
-                self._add_to_slow_log(*next(iter(commands.items())), seconds)
+                first_client, first_command = next(iter(commands.items()))
+                self._add_to_slow_log(first_client, first_command, seconds)
             if self._on_served is not None:
                 self._on_served(served, outcome_type, seconds)
 
     def _send_result(self, client: _Client, command: Command, result: Result) -> None:
         try:
             if type(result) is Failure:
-                self._statistics.add_error(
-                    client.client_state, statistics_name(command), result.text
-                )
+                name = statistics_name(command)
+                self._statistics.add_error(client.client_state, name, result.text)
             encoding = self._port.command_config.reply_encoding(command, client.encoding)
             if resp.fits_one_chunk(result):
                 self._send(client, encoding.result(result))
             else:
                 # Leave a long reply to the connection, which sends it as fast as the client reads.
                 self._hand_back(client, long_result=result, chunks=encoding.chunks(result))
-        except Exception as error:  # noqa: BLE001 - the connection contains it
+        except Exception as error:  # noqa: BLE001 - only this connection fails
             if client.connection in self._clients:
                 self._hand_back(client)
             client.connection.fail(error)
 
     def _add_to_slow_log(self, client: _Client, command: Command, seconds: float) -> None:
         """Put the first command of a slow batch into the slow log."""
-        arguments = (
-            _parse_single_request(client.request)
-            if command is SCRIPT_METRICS_COMMAND
-            else slow_log_arguments(command)
-        )
+        if command is SCRIPT_METRICS_COMMAND:
+            arguments = _parse_single_request(client.request)
+        else:
+            arguments = slow_log_arguments(command)
         self._statistics.slow_log.add(client.client_state, arguments or [], seconds)
 
     def _send(self, client: _Client, reply: bytes) -> None:
@@ -408,8 +413,9 @@ class IoWorker:
     # -- giving connections back -------------------------------------------------------------------
 
     def _read_while_waiting(self, client: _Client) -> None:
-        """Handle a client that has sent more, or has left, before it had its reply."""
-        client.should_hand_back, received = True, b""
+        """Handle a client that has sent more input, or disconnected, before it got its reply."""
+        client.should_hand_back = True
+        received = b""
         with suppress(OSError):
             received = client.socket.recv(READ_BYTES)
         client.unread += received
@@ -417,9 +423,8 @@ class IoWorker:
         # worker must read on, because that is the only way to notice a disconnect.
         if not received or len(client.unread) > READ_BYTES:
             self._stop_reading(client)
-        has_waited = (
-            self._reactor.seconds() - self.waiting_since[client] >= HALF_CLOSE_ABORT_SECONDS
-        )
+        waited_seconds = self._reactor.seconds() - self.waiting_since[client]
+        has_waited = waited_seconds >= HALF_CLOSE_ABORT_SECONDS
         if not received and (has_waited or client.connection.session.is_without_server):
             client.connection.abort()
 
@@ -452,7 +457,9 @@ def _parse_single_request(received: bytes) -> list[bytes] | None:
     check fails if any other argument contains a line ending, so such a request is left to the
     ClientConnection's full parser.
     """
-    arguments = received[:-2].split(b"\r\n", _LINES_BEFORE_LAST_ARGUMENT.get(received[1:3], -1))[
-        2::2
-    ]
-    return arguments if arguments and _encode_request(tuple(arguments)) == received else None
+    split_count = _LINES_BEFORE_LAST_ARGUMENT.get(received[1:3], -1)
+    # After the array's header, the lines alternate between length and argument.
+    arguments = received[:-2].split(b"\r\n", split_count)[2::2]
+    if arguments and _encode_request(tuple(arguments)) == received:
+        return arguments
+    return None

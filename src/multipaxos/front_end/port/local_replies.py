@@ -52,7 +52,7 @@ def local_reply(
         return resp.error(report_unexpected_error(error).text)
 
 
-def _answer(  # noqa: PLR0911 - a case for each question
+def _answer(  # noqa: PLR0911 - a case for each command
     action: LocalCommand | ReadStale, port: PortContext, client_state: ConnectionState
 ) -> resp.Reply | resp.Chunks:
     match action:

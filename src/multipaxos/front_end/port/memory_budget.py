@@ -39,7 +39,7 @@ class MemoryBudget(Generic[K]):
         """How many clients have been evicted."""
         self._evict = evict
         self._buffered_bytes: dict[K, int] = {}
-        """The bytes in each client's buffers. Only clients with more than FREE_BYTES are listed."""
+        """The bytes in each client's buffers, if they exceed UNCOUNTED_BYTES."""
         self._unsent_results: dict[K, tuple[Result, dict[int, int]]] = {}
         """
         Maps each client with an unsent reply to a pair: the result that is being sent, and a dict
@@ -49,7 +49,7 @@ class MemoryBudget(Generic[K]):
         """For each object in an unsent reply, by id(): how many clients' replies contain it."""
 
     def __contains__(self, client: K) -> bool:
-        """Tell whether *client* held more than FREE_BYTES when :meth:`set_usage` last recorded it."""
+        """Return whether the last recorded usage of *client* exceeded UNCOUNTED_BYTES."""
         return client in self._buffered_bytes
 
     def set_usage(self, client: K, size: int) -> None:
@@ -66,7 +66,8 @@ class MemoryBudget(Generic[K]):
 
         Once it has been sent, call this again with None as *result* to stop counting it.
         """
-        for object_id, size in self._unsent_results.pop(client, (None, {}))[1].items():
+        _, previous_sizes = self._unsent_results.pop(client, (None, {}))
+        for object_id, size in previous_sizes.items():
             self._reference_counts[object_id] -= 1
             if not self._reference_counts[object_id]:
                 del self._reference_counts[object_id]
@@ -75,11 +76,9 @@ class MemoryBudget(Generic[K]):
             object_sizes = _object_sizes(result)
             # Keeping the result alive ensures that no other object gets one of these ids.
             self._unsent_results[client] = result, object_sizes
-            self.used_bytes += sum(
-                object_sizes[new_id]
-                for new_id in object_sizes
-                if new_id not in self._reference_counts
-            )
+            for object_id, size in object_sizes.items():
+                if object_id not in self._reference_counts:
+                    self.used_bytes += size
             self._reference_counts.update(object_sizes.keys())
             self._evict_while_over_limit()
 
@@ -97,12 +96,8 @@ class MemoryBudget(Generic[K]):
     def _evict_while_over_limit(self) -> None:
         while self.used_bytes > self.bytes_max:
             sizes = Counter(self._buffered_bytes)
-            sizes.update(
-                {
-                    client: sum(object_sizes.values())
-                    for client, (_, object_sizes) in self._unsent_results.items()
-                }
-            )
+            for client, (_, object_sizes) in self._unsent_results.items():
+                sizes[client] += sum(object_sizes.values())
             ((largest, _),) = sizes.most_common(1)
             self.evict(largest)
 
@@ -111,21 +106,24 @@ def _object_sizes(result: Result, items_max: int = SAMPLED_ITEMS_MAX) -> dict[in
     """
     Map the id() of each long string and each tuple in *result* to its size in bytes.
 
-    A list of over *items_max* items is sampled. The lists within it share that number.
+    A list of over *items_max* items is sampled. That limit is divided among its nested lists.
     """
     if not isinstance(result, tuple):
         return {id(result): len(result)} if isinstance(result, str) else {}
-    step, list_bytes = len(result) // items_max + 1, ITEM_BYTES * len(result)
+    step = len(result) // items_max + 1
+    list_bytes = ITEM_BYTES * len(result)
     sample = result[::step]
-    nested_items_max = max(NESTED_ITEMS_MIN, items_max // ([*map(type, sample)].count(tuple) or 1))
+    nested_count = [*map(type, sample)].count(tuple)
+    nested_items_max = max(NESTED_ITEMS_MIN, items_max // (nested_count or 1))
     object_sizes: dict[int, int] = {}
     for item in sample:
         if isinstance(item, str) and (step > 1 or len(item) < SHARED_CHARACTERS_MIN):
             list_bytes += step * len(item)
         elif isinstance(item, str | tuple):
-            object_sizes |= (nested := _object_sizes(item, nested_items_max))
+            nested = _object_sizes(item, nested_items_max)
+            object_sizes |= nested
             if step > 1:
-                # The items that were skipped are taken to be alike, apart from any large parts.
+                # Assume that the skipped items resemble this item, apart from its large objects.
                 small = (size for size in nested.values() if size < SHARED_CHARACTERS_MIN)
                 list_bytes += (step - 1) * sum(small)
     return object_sizes | {id(result): list_bytes}

@@ -1,7 +1,7 @@
 """
-Writes a connection's replies. A long one is encoded only as fast as the client reads it.
+Writes replies to a Redis client's connection.
 
-A long reply comes from a generator that yields it in *pieces*, which are chunks of encoded bytes.
+A long reply comes from a generator of chunks, so it is encoded only as fast as the client reads it.
 """
 
 from collections.abc import Callable
@@ -23,7 +23,7 @@ class Output:
         on_error: Callable[[Exception], None],
     ) -> None:
         """
-        Write to *tcp*. The scheduler *scheduler* is used to write a long reply bit by bit.
+        Write to *tcp*. *scheduler* spreads the writing of a long reply over several time slices.
 
         *on_end* is called when such a reply has been written completely. *on_error* gets any
         exception that is raised while it is encoded.
@@ -34,13 +34,14 @@ class Output:
         """Replies that are held back, to be sent with the next write."""
         self._tcp = tcp
         self._scheduler = scheduler
-        self._on_end, self._on_error = on_end, on_error
+        self._on_end = on_end
+        self._on_error = on_error
         self._has_failed = False
         """Whether a fatal error has occurred, after which nothing more is written."""
         self._is_half_written = False
         """Whether a part of a long reply has been sent, so that nothing else may be written yet."""
         self._remaining_chunks: resp.Chunks | None = None
-        """The pieces of a long reply that have yet to be encoded."""
+        """The chunks of a long reply that have yet to be encoded."""
         self._cancel_writing: Callable[[], None] | None = None
         """Cancels the scheduled encoding of the long reply; None if none is scheduled."""
         self._unsent_bytes = 0
@@ -51,7 +52,7 @@ class Output:
 
     @property
     def is_writing(self) -> bool:
-        """Whether a reply is under way, so that no other may begin."""
+        """Whether a long reply is being written, so that no other reply may begin."""
         return self._remaining_chunks is not None
 
     @property
@@ -60,12 +61,13 @@ class Output:
         return self._unsent_bytes if self.is_full else 0
 
     def send(self, reply: resp.Reply | resp.Chunks) -> None:
-        """Write *reply*. If it comes in pieces, write the first ones now and the rest later."""
+        """Write *reply*. If it is chunked, write the first chunks now and the rest later."""
         if self._has_failed:
             return
         if isinstance(reply, bytes):
             if self.buffered_replies:
-                reply, self.buffered_replies = b"".join((self.buffered_replies, reply)), bytearray()
+                reply = b"".join((self.buffered_replies, reply))
+                self.buffered_replies = bytearray()
             self._unsent_bytes = self.memory_bytes + len(reply)
             send(self._tcp, reply)
             return
@@ -82,7 +84,8 @@ class Output:
         """Write *error* as the last reply, unless it would land in the middle of a long reply."""
         if not self._is_half_written:
             self.send(error)
-        self._remaining_chunks, self._has_failed = None, True
+        self._remaining_chunks = None
+        self._has_failed = True
 
     def pause(self) -> None:
         """Stop encoding the long reply, because the client is not reading."""
@@ -101,17 +104,20 @@ class Output:
 
     def _write_next_chunks(self) -> None:
         """
-        Join the next pieces of the long reply, and write them.
+        Join the next chunks of the long reply, and write them.
 
-        Stop after about PIECE_CHARACTERS bytes, or at an empty piece, which asks for a pause.
+        Stop after about CHUNK_CHARACTERS bytes, or at an empty chunk, which requests a pause.
         """
         assert self._remaining_chunks is not None, "a reply is under way"
-        chunks, size = list[bytes](), 0
+        chunks: list[bytes] = []
+        size = 0
         for chunk in self._remaining_chunks:
-            chunks += (chunk,) if chunk else ()
-            # Stop one piece late. If the piece that reached the size limit was the last one, the
+            if chunk:
+                chunks.append(chunk)
+            # Stop one chunk late. If the chunk that reached the size limit was the last one, the
             # loop can then finish the reply now, which frees the memory of a long value at once.
-            was_full, size = size >= resp.CHUNK_CHARACTERS, size + len(chunk)
+            was_full = size >= resp.CHUNK_CHARACTERS
+            size += len(chunk)
             if not chunk or was_full:
                 break
         else:
@@ -130,7 +136,7 @@ class Output:
         while self.is_writing and not self.is_full:
             try:
                 self._write_next_chunks()
-            except Exception as error:  # noqa: BLE001 - the connection contains it
+            except Exception as error:  # noqa: BLE001 - only this connection fails
                 self._on_error(error)
             if self._remaining_chunks is not None:
                 yield

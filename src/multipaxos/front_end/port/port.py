@@ -1,4 +1,8 @@
-"""The TCP port for clients."""
+"""
+The Twisted factory that accepts the connections of Redis clients.
+
+The back end is the server or proxy that submits their requests to the cluster.
+"""
 
 from collections.abc import Callable
 from typing import Any, cast
@@ -26,11 +30,7 @@ class ClientPort(PortContext, Factory):
         open_session: Callable[[ClientConnection], BackEndSession],
         **context_options: Any,
     ) -> None:
-        """
-        Create the port. *open_session* is called to create a session for each new connection.
-
-        The other arguments are passed on to :class:`PortContext`.
-        """
+        """*open_session* creates the back end's handler for each new connection."""
         super().__init__(back_end, **context_options)
         self._open_session = open_session
 

@@ -1,9 +1,4 @@
-"""
-Queues published messages for delivery, and encodes them.
-
-A *run* is a series of consecutive messages on one channel, which are encoded and delivered
-together.
-"""
+"""Queues Pub/Sub messages for delivery to subscribers, and encodes them in batches."""
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
@@ -16,9 +11,8 @@ from multipaxos.machines.keyspace.incremental_scan import Steps
 from multipaxos.machines.state_machine import Command
 
 BATCH_MESSAGES_MAX = 128
-"""The most messages in one run."""
 BATCH_CHARACTERS_MAX = 16 * 1024
-"""The approximate size limit of a run, in characters. A longer message is a run by itself."""
+"""The approximate size limit of a batch. A longer message forms a batch by itself."""
 
 KIND_BY_COMMAND = {PUBLISH: SubscriptionKind.CHANNEL, SPUBLISH: SubscriptionKind.SHARD}
 
@@ -29,7 +23,6 @@ class DeliveryQueue:
     """Runs jobs strictly one after the other, a few milliseconds at a time. Each is a generator."""
 
     def __init__(self, scheduler: TimeSlicer) -> None:
-        """Begin without jobs."""
         self.memory_bytes = 0
         """The memory that all jobs hold."""
         self._scheduler = scheduler
@@ -37,7 +30,7 @@ class DeliveryQueue:
         """The unfinished jobs, each with the memory that it holds. The first may have begun."""
 
     def __bool__(self) -> bool:
-        """Tell whether the queue still has work to do."""
+        """Return whether the queue still has work to do."""
         return bool(self._jobs)
 
     def add(self, job: Steps[None], size: int = 0) -> None:
@@ -59,16 +52,16 @@ class DeliveryQueue:
 
         *replacement* is a job that replaces the dropped ones. It runs right after the front job.
         """
-        first = self._jobs.popleft()
-        self._jobs = deque(
-            [first, (replacement, 0), *(entry for entry in self._jobs if not entry[1])]
-        )
-        self.memory_bytes = first[1]
+        front_job, front_bytes = self._jobs.popleft()
+        without_messages = [(job, size) for job, size in self._jobs if not size]
+        self._jobs = deque([(front_job, front_bytes), (replacement, 0), *without_messages])
+        self.memory_bytes = front_bytes
 
     def _run_jobs(self) -> Steps[None]:
         while self._jobs:
-            yield from self._jobs[0][0]
-            size = self._jobs.popleft()[1]
+            job, size = self._jobs[0]
+            yield from job
+            self._jobs.popleft()
             self.memory_bytes -= size
             if self._jobs:
                 yield
@@ -77,14 +70,20 @@ class DeliveryQueue:
 def batch_messages(
     messages: Iterable[Command],
 ) -> Iterator[tuple[SubscriptionKind, str, list[str]]]:
-    """Group *messages* into runs. Yield (kind of channel, channel name, texts) for each run."""
-    kind, channel, payloads, size = SubscriptionKind.CHANNEL, "", list[str](), 0
+    """Batch consecutive *messages* on the same channel. Yield (kind, channel, payloads)."""
+    kind = SubscriptionKind.CHANNEL
+    channel = ""
+    payloads: list[str] = []
+    size = 0
     for command_name, name, payload in messages:
         is_full = len(payloads) == BATCH_MESSAGES_MAX or size + len(payload) > BATCH_CHARACTERS_MAX
         if payloads and (name != channel or KIND_BY_COMMAND[command_name] is not kind or is_full):
             yield kind, channel, payloads
-            payloads, size = [], 0
-        kind, channel, size = KIND_BY_COMMAND[command_name], name, size + len(name) + len(payload)
+            payloads = []
+            size = 0
+        kind = KIND_BY_COMMAND[command_name]
+        channel = name
+        size += len(name) + len(payload)
         payloads.append(payload)
     if payloads:
         yield kind, channel, payloads
@@ -99,10 +98,10 @@ class MessageBatch:
     """
 
     def __init__(self, kind: SubscriptionKind, channel: str, payloads: Iterable[str]) -> None:
-        """Encode *payloads*."""
-        name, self._push_type = resp.bulk(channel), f"{kind}message"
+        name = resp.bulk(channel)
+        self._push_type = f"{kind}message"
         self._bodies = [name + resp.bulk(payload) for payload in payloads]
-        """The encoded channel and text of each message."""
+        """The encoded channel and payload of each message."""
         self.size_bytes = sum(map(len, self._bodies))
         self._cache: dict[int, tuple[Sequence[str | None], resp.Reply]] = {}
         """The last call of :meth:`encode` for each RESP version, as (patterns, encoded result)."""
@@ -114,25 +113,26 @@ class MessageBatch:
         *patterns* are the subscriber's patterns that match the channel, where None stands for a
         subscription to the channel itself. Each message is repeated once per pattern.
         """
-        cached = self._cache.get(encoding.version)
-        if cached is None or cached[0] != patterns:
-            kinds = (
-                (self._push_type,) if pattern is None else ("pmessage", pattern)
-                for pattern in patterns
-            )
-            headers = [
-                encode_push([*map(resp.bulk, kind)], encoding, extra_count=2) for kind in kinds
-            ]
-            parts = [part for body in self._bodies for header in headers for part in (header, body)]
-            cached = self._cache[encoding.version] = patterns, b"".join(parts)
-        return cached[1]
+        if encoding.version in self._cache:
+            cached_patterns, encoded = self._cache[encoding.version]
+            if cached_patterns == patterns:
+                return encoded
+        headers = []
+        for pattern in patterns:
+            elements = [self._push_type] if pattern is None else ["pmessage", pattern]
+            # The two extra elements are the channel and the payload.
+            headers.append(encode_push([*map(resp.bulk, elements)], encoding, extra_count=2))
+        parts = [part for body in self._bodies for header in headers for part in (header, body)]
+        encoded = b"".join(parts)
+        self._cache[encoding.version] = patterns, encoded
+        return encoded
 
 
 def encode_push(
     elements: Sequence[resp.Reply], encoding: resp.Encoding, *, extra_count: int = 0
 ) -> resp.Reply:
     """
-    Encode a push message that begins with the encoded elements in *elements*.
+    Encode a push message that begins with the already encoded *elements*.
 
     *extra_count* is the number of further elements, which the caller will append.
     """

@@ -1,7 +1,7 @@
 """
-Hands a client's scripts to the back end (the server or proxy), and sends the client their results.
+Submits a Redis client's Lua scripts to the cluster, and sends the client their results.
 
-A *job* holds scripts and commands that are submitted together and run atomically.
+In a transaction, the request also holds ordinary commands, which arrive as ``Propose`` actions.
 """
 
 from collections.abc import Sequence
@@ -26,17 +26,15 @@ def build_pending_script(
     conditions: Sequence[Command] = (),
 ) -> PendingScript:
     """
-    Build a job that performs *actions* atomically for the client *client_state*.
+    Build a script request that performs a client's *actions* atomically.
 
-    The job runs only if all *conditions* hold, such as that no watched key was written.
+    The request runs only if all *conditions* hold, such as that no watched key was written.
     """
     script_request = ScriptRequest([], list(conditions), client_state.encoding.version)
-    script_request.rights = (
-        None if client_state.login.rights is ALL_RIGHTS else client_state.login.rights
-    )
-    pending_script = PendingScript(
-        script_request, size_bytes=sum(map(size_in_transaction, script_request.conditions))
-    )
+    if client_state.login.rights is not ALL_RIGHTS:
+        script_request.rights = client_state.login.rights
+    conditions_bytes = sum(map(size_in_transaction, script_request.conditions))
+    pending_script = PendingScript(script_request, size_bytes=conditions_bytes)
     for action in actions:
         if isinstance(action, Propose):
             script_request.steps.append(Apply(with_key(action.command)))
@@ -51,32 +49,38 @@ def build_pending_script(
 
 
 def script_error_reply(outcome: Outcome) -> resp.Reply | None:
-    """Return the error reply if *outcome* says that a job has failed as a whole, otherwise None."""
+    """Return the error reply if a script request has failed as a whole, otherwise None."""
     if not isinstance(outcome, Chosen):
         return failure_reply(outcome)
-    return resp.Encoding().result(outcome.result) if isinstance(outcome.result, Failure) else None
+    if isinstance(outcome.result, Failure):
+        return resp.Encoding().result(outcome.result)
+    return None
 
 
 def submit_scripts(submitter: RequestSubmitter, scripts: Sequence[RunScript]) -> None:
-    """Run the pipelined *scripts* as one job, and reply to each."""
-    request_input, statistics = submitter.request_input, submitter.port.statistics
+    """Run the pipelined *scripts* as one request, and reply to each."""
+    request_input = submitter.request_input
+    statistics = submitter.port.statistics
     pending_script = build_pending_script(scripts, request_input.client_state)
 
     def build_reply(outcome: Outcome) -> resp.Reply:
-        error, replies = script_error_reply(outcome), pending_script.replies or []
+        error = script_error_reply(outcome)
+        replies = pending_script.replies or []
         if len(scripts) > 1 and error is not None and not pending_script.may_have_run(outcome):
-            # The whole job has failed, perhaps because a single script exceeded a limit. Retry the
+            # The whole batch has failed, perhaps because one script exceeded a limit. Retry the
             # scripts one by one, so that the other scripts can succeed.
             request_input.put_back(scripts)
             return b""
-        replies = replies if error is None else [error] * len(scripts)
+        if error is not None:
+            replies = [error] * len(scripts)
         statistics.add_scripts(
             request_input.client_state, scripts, replies, submitter.elapsed_seconds
         )
         if isinstance(scripts[0].step, Compile) and not replies[0].startswith(b"-"):
             # This is SCRIPT LOAD, so send the source to all servers. Reply with the script's digest
             # even if the sending fails, because the script is already loaded at this server.
-            (source,), (digest,) = pending_script.request.sources.values(), replies
+            (source,) = pending_script.request.sources.values()
+            (digest,) = replies
             submitter.submit(source_broadcast(source), lambda _: digest)
             return b""
         return b"".join(replies)

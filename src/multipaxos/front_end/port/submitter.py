@@ -1,9 +1,8 @@
 """
 Submits a connection's requests to the back end, one at a time, so that replies stay in order.
 
-The *back end* is the server or proxy that takes requests to the cluster. A request ends with one of
-three *outcomes*: it has a result, it was refused, or its fate is unknown. A *job* is a request that
-runs scripts.
+The back end is the server or proxy that submits requests to the cluster. Each command arrives as a
+``Propose`` action. A request's outcome is ``Chosen`` (it has a result), ``Refused`` or ``Unknown``.
 """
 
 from collections.abc import Callable, Generator, Sequence
@@ -78,7 +77,7 @@ class RequestSubmitter:
         on_error: Callable[[Exception], None],
     ) -> None:
         """
-        Prepare to submit one client's requests. They come from *request_input*, and go to the back end.
+        Submit the requests from *request_input*.
 
         *on_reply* gets each reply. *on_error* gets any exception that is raised while an outcome is
         turned into a reply.
@@ -97,7 +96,7 @@ class RequestSubmitter:
         self.on_reply = on_reply
         self._on_error = on_error
         # A request id is a client id and a sequence number. This connection has only one request
-        # under way at a time, so all its requests can use the same client id.
+        # in flight at a time, so all its requests can use the same client id.
         self._client_id = new_client_id("tcp")
         self._sequence = 0
 
@@ -112,7 +111,7 @@ class RequestSubmitter:
         def guarded(argument: T) -> None:
             try:
                 callback(argument)
-            except Exception as error:  # noqa: BLE001 - the connection contains it
+            except Exception as error:  # noqa: BLE001 - only this connection fails
                 self._on_error(error)
 
         return guarded
@@ -125,14 +124,14 @@ class RequestSubmitter:
     def submit_pipeline(self, first: Propose) -> None:
         """Submit the command *first* and those pipelined after it as one request. Reply to each."""
         if not (len(self.request_input) or self.request_input.read_ahead):
-            actions, self._pipeline_max = [first], PIPELINE_COMMANDS_MAX
+            actions = [first]
+            self._pipeline_max = PIPELINE_COMMANDS_MAX
         else:
             actions = self.request_input.gather_pipeline(first, self._pipeline_max)
-        command = (
-            self.pack_pipeline([action.command for action in actions])
-            if actions[1:]
-            else first.command
-        )
+        if actions[1:]:
+            command = self.pack_pipeline([action.command for action in actions])
+        else:
+            command = first.command
         self._submit(command, actions, None)
 
     def submit(self, command: Command, build_reply: ReplyBuilder) -> None:
@@ -140,16 +139,13 @@ class RequestSubmitter:
         self._submit(command, [Propose(None, command, None)], build_reply)
 
     def submit_script(self, pending_script: PendingScript, build_reply: ReplyBuilder) -> None:
-        """Submit a *pending_script* of scripts. When it has ended, send the client ``build_reply(outcome)``."""
-        client_state, audit_log = self.request_input.client_state, self.port.audit_log
+        """Submit *pending_script*. When it has ended, send the client ``build_reply(outcome)``."""
+        client_state = self.request_input.client_state
+        audit_log = self.port.audit_log
         pending_script.request.is_audited = audit_log.is_auditing
         pending_script.on_writes = partial(audit_log.record_script_writes, client_state)
-        self._submit(
-            SCRIPT_METRICS_COMMAND,
-            [Propose(None, SCRIPT_METRICS_COMMAND, None)],
-            build_reply,
-            pending_script,
-        )
+        actions = [Propose(None, SCRIPT_METRICS_COMMAND, None)]
+        self._submit(SCRIPT_METRICS_COMMAND, actions, build_reply, pending_script)
 
     def fail(self, reason: str) -> None:
         """
@@ -170,7 +166,8 @@ class RequestSubmitter:
 
     def abandon_request(self) -> None:
         """Stop waiting. A request that was already sent to other servers may still take effect."""
-        pending, self.pending = self.pending, None
+        pending = self.pending
+        self.pending = None
         if pending is None:
             return
         self._withdraw(pending)
@@ -189,7 +186,8 @@ class RequestSubmitter:
         if request_id is None:
             self._sequence += 1
             request_id = RequestID(self._client_id, self._sequence)
-        port, record_outcome = self.port, None
+        port = self.port
+        record_outcome = None
         self._submitted_at = port.clock.seconds()
         if port.on_served is not None or port.audit_log.is_auditing:
             record_outcome = port.track_request(
@@ -198,12 +196,11 @@ class RequestSubmitter:
         pending = self.pending = PendingRequest(
             request_id, command, actions, build_reply, pending_script, record_outcome
         )
-        if command[0] in MAY_HOLD_ADMIN_COMMANDS and not ADMIN_COMMANDS.isdisjoint(
-            possible_command_names(command)
-        ):
-            port.audit_log.log_admin_commands_in(
-                self.request_input.client_state, pipelines.commands_of(command)
-            )
+        if command[0] in MAY_HOLD_ADMIN_COMMANDS:
+            names = possible_command_names(command)
+            if not ADMIN_COMMANDS.isdisjoint(names):
+                commands = pipelines.commands_of(command)
+                port.audit_log.log_admin_commands_in(self.request_input.client_state, commands)
         back_end = port.back_end
         if not has_client_id and (reason := back_end.why_unavailable(self.received_at)):
             self._on_outcome(Refused(reason=reason))
@@ -223,9 +220,9 @@ class RequestSubmitter:
 
     def _is_coalesced(self, pending: PendingRequest) -> bool:
         """
-        Tell whether the request *pending* is batched with the commands of other clients.
+        Return whether the request *pending* is batched with the commands of other clients.
 
-        Only a single command is batched, and only if its client supplied no request id. A long
+        Only a single command is batched, and only if its client supplied no request id. A large
         command, or one that reads all keys, is submitted alone, because it would delay the batch.
         """
         return (
@@ -238,7 +235,8 @@ class RequestSubmitter:
         )
 
     def _on_outcome(self, outcome: Outcome) -> None:
-        pending, self.pending = self.pending, None
+        pending = self.pending
+        self.pending = None
         assert pending is not None, "every answer has a request"
         try:
             if len(pending.actions) > 1 and must_split_pipeline(outcome):
@@ -247,23 +245,24 @@ class RequestSubmitter:
             if pending.record_outcome is not None:
                 pending.record_outcome(outcome)
             if pending.build_reply is None:
-                statistics, client_state = self.port.statistics, self.request_input.client_state
+                statistics = self.port.statistics
+                client_state = self.request_input.client_state
                 statistics.add_request(client_state, pending.command, outcome, self.elapsed_seconds)
             if not isinstance(outcome, Chosen):
                 self.on_reply(self._build_reply(pending, outcome), None)
             elif receiver_counter := self.port.back_end.count_receivers(pending.command, outcome):
-                self.on_reply(
-                    self._reply_after_counting_receivers(receiver_counter, pending), outcome.result
-                )
+                reply = self._reply_after_counting_receivers(receiver_counter, pending)
+                self.on_reply(reply, outcome.result)
             else:
                 self.on_reply(self._build_reply(pending, outcome), outcome.result)
-        except Exception as error:  # noqa: BLE001 - the connection contains it
+        except Exception as error:  # noqa: BLE001 - only this connection fails
             self._on_error(error)
 
     def _retry_in_halves(self, actions: Sequence[Propose]) -> None:
         """Have the commands of a rejected pipeline served again, half as many at a time."""
         self._pipeline_max = len(actions) // 2
         self.request_input.put_back(actions)
+        # The empty reply sends nothing, but makes the connection serve its next request.
         self.on_reply(b"", None)
 
     def _build_reply(self, pending: PendingRequest, outcome: Outcome) -> resp.Reply | resp.Chunks:
@@ -282,10 +281,14 @@ class RequestSubmitter:
         """
         Yield the reply to a request that has published messages, once their receivers are counted.
 
-        *receiver_counter* is the generator that counts them. It returns the outcome with the counts added.
+        *receiver_counter* counts them, and returns the outcome with the counts added.
         """
-        reply = self._build_reply(pending, (yield from receiver_counter))
-        yield from [reply] if isinstance(reply, bytes) else reply
+        outcome = yield from receiver_counter
+        reply = self._build_reply(pending, outcome)
+        if isinstance(reply, bytes):
+            yield reply
+        else:
+            yield from reply
 
     def _withdraw(self, pending: PendingRequest) -> None:
         requests = self.port.back_end.requests
@@ -312,8 +315,9 @@ def encode_replies(actions: Sequence[Propose], outcome: Outcome) -> resp.Reply |
         result = limit_batch_results(command, outcome.result)
         return resp.link_and_chunked_result(outcome.link, result, accepts_base64=accepts_base64)
     if len(actions) == 1:
-        is_short = resp.fits_one_chunk(outcome.result)
-        return encoding.result(outcome.result) if is_short else encoding.chunks(outcome.result)
+        if resp.fits_one_chunk(outcome.result):
+            return encoding.result(outcome.result)
+        return encoding.chunks(outcome.result)
     encodings_and_results: list[tuple[resp.Encoding, Result]] = [
         (propose.encoding or encoding, result)
         for propose, result in zip(actions, split_results(outcome, len(actions)), strict=True)

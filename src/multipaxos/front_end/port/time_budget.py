@@ -1,5 +1,5 @@
 """
-Bounds the time that all clients together get in one turn of the event loop.
+Bounds the time that all clients together get in one event loop iteration.
 
 Thousands of clients may send at the same moment. Serving them all at once would delay a master's
 timers and the messages from other servers. It would then fail to renew its lease, and stop being
@@ -15,18 +15,17 @@ from multipaxos.thresholds import CLIENT_SLICE_SECONDS
 
 class TimeBudget:
     """
-    Postpones the serving of connections once the clients have used up their allowance of time.
+    Postpones the serving of connections once the clients have used up their time budget.
 
-    Newly arrived requests share one allowance, and postponed requests share another, so that
-    neither kind starves.
+    Newly arrived requests share one budget, and postponed requests share another, so that neither
+    kind starves.
 
-    The allowance for new requests is renewed only after it is used up and a connection has been
-    postponed, rather than in every turn of the event loop. This way, a server with little to do
-    needs no timer to renew it.
+    The budget for new requests is renewed only after it is used up and a connection has been
+    postponed, rather than in every event loop iteration. This way, a server with little to do needs
+    no timer to renew it.
     """
 
     def __init__(self, clock: Scheduler) -> None:
-        """Schedule the postponed connections on *clock*."""
         self.seconds_left = CLIENT_SLICE_SECONDS
         """
         How many more seconds may be spent on clients before their connections are postponed. Each
@@ -39,7 +38,7 @@ class TimeBudget:
         """Whether a call that serves the postponed connections is already scheduled."""
 
     def postpone(self, serve: Callable[[], None]) -> None:
-        """Queue *serve* for a later turn of the event loop, unless it is queued already."""
+        """Queue *serve* for a later event loop iteration, unless it is queued already."""
         self._postponed[serve] = None
         self._schedule()
 
@@ -55,5 +54,6 @@ class TimeBudget:
                 serve, _ = self._postponed.popitem(last=False)
                 serve()
         finally:
-            self.seconds_left, self._is_scheduled = CLIENT_SLICE_SECONDS, False
+            self.seconds_left = CLIENT_SLICE_SECONDS
+            self._is_scheduled = False
             self._schedule()

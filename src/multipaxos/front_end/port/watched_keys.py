@@ -1,14 +1,13 @@
 """
 The part of WATCH that runs at the server or proxy to which the client is connected.
 
-WATCH notes the number of the newest link. The transaction runs only if no later link has written a
+WATCH saves the number of the newest link. The transaction runs only if no later link has written a
 watched key: see :mod:`multipaxos.chain.watches`.
 
 Normally, that condition is checked by the server that proposes the transaction for the log.
 
-The *state machine* is the code that applies commands to the data, and it has numbered versions.
-Before version 8, the proposing server may be unable to check the condition. Two weaker checks are
-then made:
+Before version 8 of the state machine, the proposing server may be unable to check the condition.
+Two weaker checks are then made:
 
 - The transaction checks that the watched keys still have the same values.
 - The server that received the WATCH checks for writes. It sees only those made before EXEC.
@@ -34,13 +33,10 @@ def watch_keys(submitter: RequestSubmitter, action: WatchKeys) -> None:
     The result of the read and its position in the replicated log are saved, so that EXEC can tell
     whether the keys have changed since.
     """
-    client_state, back_end = submitter.request_input.client_state, submitter.port.back_end
-    stored_keys = [
-        stored_key
-        for stored_key in dict.fromkeys(action.keys)
-        if stored_key not in client_state.watched
-    ]
-    keys = [split_qualified_key(stored_key)[1] for stored_key in stored_keys]
+    client_state = submitter.request_input.client_state
+    back_end = submitter.port.back_end
+    stored_keys = [key for key in dict.fromkeys(action.keys) if key not in client_state.watched]
+    keys = [key for _database, key in map(split_qualified_key, stored_keys)]
     read = append_database((_read_command_name(back_end.machine), *keys), client_state.database)
 
     def build_reply(outcome: Outcome) -> resp.Reply:
@@ -74,8 +70,10 @@ def watch_keys(submitter: RequestSubmitter, action: WatchKeys) -> None:
 
 def _read_command_name(machine: StateMachine) -> str:
     if pipelines.supports_watches(machine):
-        return pipelines.PRESENT
-    return "FINGERPRINT" if pipelines.supports_fingerprints(machine) else "MGET"
+        return pipelines.PRESENT  # An internal variant of EXISTS.
+    if pipelines.supports_fingerprints(machine):
+        return "FINGERPRINT"  # It returns a hash of each key's value and expiry time.
+    return "MGET"
 
 
 def _unchanged_conditions(read: Command, result: Result) -> Sequence[Command]:
@@ -90,7 +88,7 @@ def add_watch_condition(
     client_state: ConnectionState, link: int, machine: StateMachine
 ) -> ConnectionState:
     """
-    Return the connection state *client_state*, with one more condition on its transaction.
+    Return *client_state* with one more condition on its transaction.
 
     The condition is that no watched key is written after the log entry numbered *link*. If the
     version of *machine* is too old to check this, *client_state* is returned unchanged.

@@ -26,11 +26,11 @@ from multipaxos.thresholds import CLIENT_SLICE_SECONDS
 Caller = TypeVar("Caller")
 
 COALESCED_ID_PREFIX = "coalesced"
-"""The first word of the client id under which a server submits such a request."""
+"""The prefix of the client ids under which coalesced requests are submitted."""
 
 
 class CommandCoalescer(Generic[Caller]):
-    """Submits the commands of many callers (clients). Each has at most one command under way."""
+    """Submits the commands of many callers (clients). Each has at most one command in flight."""
 
     def __init__(
         self,
@@ -39,21 +39,17 @@ class CommandCoalescer(Generic[Caller]):
         clock: Scheduler,
         deliver_outcome: Callable[[dict[Caller, Command], Outcome], None],
     ) -> None:
-        """
-        Prepare to coalesce commands for the state machine *machine*.
-
-        When a request ends, the callback *deliver_outcome* gets two arguments: a dict that maps each caller to
-        its command in that request, and the outcome of the request.
-        """
-        self._requests, self._clock, self._deliver_outcome = requests, clock, deliver_outcome
+        """*deliver_outcome* gets each finished request's commands, by caller, and its outcome."""
+        self._requests = requests
+        self._clock = clock
+        self._deliver_outcome = deliver_outcome
         self._read_command_names = {name for name in machine.forms if machine.is_read((name,))}
         self._writes: dict[Caller, Command] = {}
         """Maps each caller to its write command that has not been submitted yet."""
         self._reads: dict[Caller, Command] = {}
         """
         The reads that wait to be submitted. They never share a request with writes, because the
-        master (the elected leader) can answer a request of only reads without adding to the
-        replicated log.
+        master can answer a read-only request without adding to the replicated log.
         """
         self._unbatched: dict[Caller, Command] = {}
         """The waiting commands that must not share a request."""
@@ -77,7 +73,7 @@ class CommandCoalescer(Generic[Caller]):
                 self._writes[caller] = command
 
     def flush_soon(self) -> None:
-        """Flush in the next turn of the event loop, so that more commands can arrive until then."""
+        """Flush in the next event loop iteration, so that more commands can arrive until then."""
         if not self._is_flush_scheduled:
             self._is_flush_scheduled = True
             self._clock.callLater(0, self._run_scheduled_flush)
@@ -88,13 +84,13 @@ class CommandCoalescer(Generic[Caller]):
 
     def flush(self) -> None:
         """Submit the waiting commands for as long as the server or proxy is ready for more."""
-        requests, deadline = self._requests, self._clock.seconds() + CLIENT_SLICE_SECONDS
+        requests = self._requests
+        deadline = self._clock.seconds() + CLIENT_SLICE_SECONDS
         for waiting in (self._writes, self._reads, self._unbatched):
             while waiting and requests.is_ready(for_reads=waiting is self._reads):
                 self._submit(waiting)
-                if (
-                    self._writes or self._reads or self._unbatched
-                ) and self._clock.seconds() > deadline:
+                has_more = self._writes or self._reads or self._unbatched
+                if has_more and self._clock.seconds() > deadline:
                     self.flush_soon()
                     break
         requests.flush()
@@ -108,7 +104,7 @@ class CommandCoalescer(Generic[Caller]):
         - No other caller waits for that request. The request is withdrawn.
         - Other callers wait, and the request has reached no server yet. The request is cancelled,
           and their commands are submitted again.
-        - Other callers wait, and the request has reached a server. The request goes on.
+        - Other callers wait, and the request has reached a server. The request continues.
         """
         for request_id, (commands, departed) in self._in_flight.items():
             if caller in commands and caller not in departed:
@@ -120,25 +116,32 @@ class CommandCoalescer(Generic[Caller]):
                     self._requests.withdraw(request_id)
                 elif self._requests.cancel_if_unsent(request_id, is_shared=True):
                     del self._in_flight[request_id]
-                    self._unbatched.update(
-                        item for item in commands.items() if item[0] not in departed
-                    )
-                    self.flush_soon()
+                    self._resubmit_unbatched(commands, departed)
                 return commands[caller]
-        removed = (
-            queue.pop(caller, None) for queue in (self._writes, self._reads, self._unbatched)
-        )
-        return next(filter(None, removed), None)
+        for queue in (self._writes, self._reads, self._unbatched):
+            if command := queue.pop(caller, None):
+                return command
+        return None
+
+    def _resubmit_unbatched(self, commands: dict[Caller, Command], departed: set[Caller]) -> None:
+        for caller, command in commands.items():
+            if caller not in departed:
+                self._unbatched[caller] = command
+        self.flush_soon()
 
     def _submit(self, waiting: dict[Caller, Command]) -> None:
         """Take the oldest commands out of *waiting*, and submit them as one request."""
         if len(waiting) == 1 or waiting is self._unbatched:
             caller = next(iter(waiting))
-            commands = {caller: (request := waiting.pop(caller))}
+            request = waiting.pop(caller)
+            commands = {caller: request}
         else:
             commands = _take_pipeline(waiting)
             batch = tuple(commands.values())
-            request = pipelines.pack(batch, reads=waiting is self._reads) if batch[1:] else batch[0]
+            if len(batch) > 1:
+                request = pipelines.pack(batch, reads=waiting is self._reads)
+            else:
+                request = batch[0]
         request_id = self._ids.take()
         self._in_flight[request_id] = commands, set()
         self._requests.submit(
@@ -155,8 +158,7 @@ class CommandCoalescer(Generic[Caller]):
         commands, departed = self._in_flight.pop(request_id)
         self._ids.release(request_id)
         if len(commands) > 1 and must_split_pipeline(outcome):
-            self._unbatched.update(item for item in commands.items() if item[0] not in departed)
-            self.flush_soon()
+            self._resubmit_unbatched(commands, departed)
         elif not departed:
             self._deliver_outcome(commands, outcome)
         else:
@@ -171,9 +173,8 @@ class CommandCoalescer(Generic[Caller]):
         A caller that has left may be waiting for a new command by now, and would mistake this
         outcome for the answer to that command.
         """
-        for (caller, command), command_outcome in zip(
-            commands.items(), split_outcome(outcome, len(commands)), strict=True
-        ):
+        outcomes = split_outcome(outcome, len(commands))
+        for (caller, command), command_outcome in zip(commands.items(), outcomes, strict=True):
             if caller not in departed:
                 self._deliver_outcome({caller: command}, command_outcome)
 
@@ -191,7 +192,8 @@ def _take_pipeline(waiting: dict[Caller, Command]) -> dict[Caller, Command]:
         taken = waiting.copy()
         waiting.clear()
         return taken
-    taken, characters = {}, 0
+    taken = {}
+    characters = 0
     for caller, command in waiting.items():
         characters += sum(map(len, command))
         if taken and (characters > PIPELINE_CHARACTERS_MAX or len(taken) == PIPELINE_COMMANDS_MAX):

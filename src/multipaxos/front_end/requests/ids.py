@@ -1,4 +1,4 @@
-"""Request ids for a caller that has several requests under way."""
+"""Request ids for a caller that has several requests in flight."""
 
 import secrets
 from collections.abc import Callable
@@ -21,7 +21,7 @@ class RequestIDPool:
     Hands out request ids, each of which is a client id and a sequence number.
 
     To recognize retries, the servers remember the last request of each client id. Therefore, one
-    client id can have only one request under way, and concurrent requests need different ones.
+    client id can have only one request in flight, and concurrent requests need different ones.
 
     The servers remember only a limited number of client ids, so a new client id for each request
     would push out the ids of other clients. To avoid that, the pool reuses its client ids, with
@@ -29,14 +29,16 @@ class RequestIDPool:
     """
 
     def __init__(self, new_client: Callable[[], str]) -> None:
-        """Start an empty pool, which calls *new_client* whenever it needs another client id."""
+        """*new_client* is called whenever the pool needs another client id."""
         self._new_client = new_client
         self._free: list[RequestID] = []
-        """The last request id of each client id that has no request under way."""
+        """The last request id of each client id that has no request in flight."""
 
     def take(self) -> RequestID:
         """Return an id that was never used."""
-        client, sequence = self._free.pop() if self._free else (self._new_client(), 0)
+        if not self._free:
+            return RequestID(self._new_client(), 1)
+        client, sequence = self._free.pop()
         return RequestID(client, sequence + 1)
 
     def release(self, request_id: RequestID) -> None:

@@ -2,8 +2,8 @@
 The interface through which the requests of clients are submitted to the cluster.
 
 It is used by connections, by the I/O worker (a fast path for busy connections) and by proxies. It
-is implemented by each *back end*, which is a server or a proxy. A request's *outcome* is its
-result, or says that it was refused or that its fate is unknown.
+is implemented by each back end, which is a server or a proxy. A request's outcome is ``Chosen`` (it
+has a result), ``Refused`` or ``Unknown``.
 """
 
 from collections.abc import Callable
@@ -23,12 +23,12 @@ UNAVAILABLE_REASONS = frozenset({NO_MAJORITY, STALLED, NOT_A_MEMBER})
 
 
 class Requests(Protocol):
-    """Takes requests to the cluster's replicated log, and brings their outcomes back."""
+    """Submits requests to the cluster's replicated log, and reports their outcomes."""
 
     on_ready: Callable[[], None]
-    """Is called when :meth:`is_ready` may have turned true again."""
+    """Called when :meth:`is_ready` may have turned true again."""
     on_blocked_by_script: Callable[[], None]
-    """Is called when :meth:`is_blocked_by_script` has turned true for some requests."""
+    """Called when :meth:`is_blocked_by_script` has turned true for some requests."""
 
     def submit(
         self,
@@ -46,35 +46,35 @@ class Requests(Protocol):
 
         *on_outcome* may be called before this method returns.
 
-        Normally, the request is sent in the next turn of the event loop. But if *will_flush* is
+        Normally, the request is sent in the next event loop iteration. But if *will_flush* is
         true, the caller must send it by calling :meth:`flush`.
 
         *since* is the number of the first entry of the replicated log that could hold an earlier
         attempt with the same request id.
 
         *is_divisible* says that the request is a pipeline whose commands the caller could also
-        submit one by one. Such a pipeline may be refused as a whole: see :func:`must_split_pipeline`.
+        submit one by one. It may be refused as a whole: see :func:`must_split_pipeline`.
 
         A proxy normally gives up on a request that times out. But if *on_overdue* is given, the
-        proxy calls that function at the timeout, and goes on waiting for the real outcome.
+        proxy calls that function at the timeout, and keeps waiting for the real outcome.
         """
 
     def flush(self) -> None:
-        """Send the submitted requests on their way now."""
+        """Send the submitted requests now."""
 
     def is_ready(self, *, for_reads: bool) -> bool:
         """
-        Tell whether the back end wants further requests now.
+        Return whether the back end wants further requests now.
 
         If it does not, the caller should hold its commands back, and later submit them together as
         one request.
         """
 
     def is_blocked_by_script(self, request_id: RequestID) -> bool:
-        """Tell whether a request waits for a slow script. It should then count against no limit."""
+        """Return whether a request waits for a slow script, and so should count toward no limit."""
 
     def remove_callback(self, request_id: RequestID, on_outcome: OnOutcome) -> None:
-        """Do not call *on_outcome* any more. The request itself goes on."""
+        """Do not call *on_outcome* any more. The request itself continues."""
 
     def withdraw(self, request_id: RequestID) -> None:
         """Drop a request, unless a server has already begun to replicate it."""
@@ -97,7 +97,7 @@ class Requests(Protocol):
 
 def must_split_pipeline(outcome: Outcome) -> bool:
     """
-    Tell whether a pipeline was rejected as a whole, possibly because of one of its commands.
+    Return whether a pipeline was rejected as a whole, possibly because of one of its commands.
 
     Nothing of it was applied, so its commands can be submitted again in smaller groups.
     """

@@ -1,5 +1,5 @@
 """
-Submits the pops of blocked clients, and ensures that no element is lost if a client leaves.
+Submits the pops of commands such as BLPOP, so that no element is lost if a client disconnects.
 
 A pop keeps its request id however often it is sent, so it is applied only once.
 
@@ -72,7 +72,7 @@ class BlockedClient:
     has timed out without finding an element.
     """
     track_request: Callable[[], OnOutcome]
-    """Is called when a pop begins. It returns the function that records the pop's outcome."""
+    """Called when a pop begins. It returns the function that records the pop's outcome."""
     wake_proxy: Callable[[OnOutcome], None] | None = None
     """
     A function that tells the client's proxy to try a pop. It is set only if the client is connected
@@ -81,7 +81,7 @@ class BlockedClient:
     Its argument is a callback, which is called if the pop finds nothing.
     """
     pop: Pop | None = None
-    """The pop that is under way, if any."""
+    """The pop that is in flight, if any."""
     is_up_to_date: bool = False
     """
     Whether this server is known to have applied all writes from before the wait began. If so, it
@@ -103,31 +103,25 @@ class PopSubmitter:
     def __init__(
         self, requests: Requests, clock: Scheduler, log: Log, current_link: Callable[[], int]
     ) -> None:
-        """
-        Prepare to submit pops through the interface *requests*.
-
-        The function *current_link* returns the number of the log entry that the servers are working on.
-        """
-        self._requests, self._clock, self._log, self._current_link = (
-            requests,
-            clock,
-            log,
-            current_link,
-        )
+        """*current_link* returns the number of the log entry that the servers are deciding."""
+        self._requests = requests
+        self._clock = clock
+        self._log = log
+        self._current_link = current_link
         self._ids = RequestIDPool(partial(new_client_id, "pop"))
 
     def submit(self, command: Command, record_outcome: OnOutcome, on_outcome: OnOutcome) -> Pop:
         """
         Submit *command*, which is a pop, and pass its outcome to two callbacks.
 
-        The callback *record_outcome* is always called, and *on_outcome* only if the client has not left.
+        *record_outcome* is always called, and *on_outcome* only if the client is still connected.
         """
         pop = Pop(self._ids.take(), command, self._current_link(), on_outcome)
 
         def on_answer(outcome: Outcome) -> None:
             pop.is_answered = True
             record_outcome(outcome)
-            # Reply in the next turn of the event loop: the current turn may still reveal that the
+            # Reply in the next event loop iteration: this iteration may still reveal that the
             # client has disconnected, and the element must then be put back.
             self._clock.callLater(0, partial(self._deliver_or_undo, pop, outcome))
 
@@ -145,7 +139,8 @@ class PopSubmitter:
 
         def on_timeout(unknown: Outcome) -> None:
             """Handle a timeout: withdraw the pop, and tell the client its outcome is unknown."""
-            if (notify_client := pop.on_outcome) is not None:
+            notify_client = pop.on_outcome
+            if notify_client is not None:
                 self.withdraw(pop)
                 notify_client(unknown)
 
@@ -160,7 +155,7 @@ class PopSubmitter:
         elif isinstance(outcome, Chosen):
             try:
                 undo = push_back_command(pop.command, outcome.result)
-            except Exception as error:  # noqa: BLE001 - it is contained
+            except Exception as error:  # noqa: BLE001 - a bug must not stop the process
                 report_unexpected_error(error)
                 return
             if undo is not None:

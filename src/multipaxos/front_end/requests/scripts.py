@@ -1,8 +1,9 @@
 """
-Submits the scripts of clients to the back end, and hands out their replies.
+Submits clients' Lua scripts to the cluster in batches, and distributes the replies.
 
-The *back end* is the server or proxy that takes requests to the cluster. A *job* holds the scripts
-of one client until they are answered, and its *task* is the part that is sent to a server.
+The server and the proxy each subclass :class:`ScriptSubmitter`. A script request is a list of
+steps, each a script or an ordinary command (``Apply``). Its outcome is ``Chosen`` if it has a
+result.
 """
 
 from abc import ABC, abstractmethod
@@ -36,14 +37,13 @@ from multipaxos.thresholds import is_large_request
 
 SCRIPT_SOURCE_TOPIC = "multipaxos:script"
 """
-The label of the requests that carry the source of a script to all servers. These requests are
-*notes*, which are replicated but change no data: see :mod:`~multipaxos.front_end.commands.broadcasts`.
+The topic of the broadcasts that carry the source of a script to all servers. A broadcast is a
+request that is replicated, but changes no data.
 """
 IN_FLIGHT_MAX = 128
 """
-The maximum number of script requests that may be under way at once. A limit is needed because each
-request takes a place in the queue of the master (the elected leader). Requests that wait for a slow
-script do not count.
+The maximum number of script requests that may be in flight at once. A limit is needed because each
+request occupies a slot in the master's queue. Requests that wait for a slow script do not count.
 """
 _MISSING_SOURCE_RESULT = AbortReason.SOURCE.to_result().to_strings()
 
@@ -54,17 +54,18 @@ def source_broadcast(source: bytes) -> Command:
 
 
 class ScriptSubmitter(ABC):
-    """Submits scripts. The jobs that arrive in one turn of the event loop share a request."""
+    """Submits scripts. The scripts that arrive in one event loop iteration share a request."""
 
     def __init__(self, requests: Requests, clock: Scheduler, cache: SourceCache) -> None:
-        """Submit jobs through the interface *requests*; look up script sources in *cache*."""
         self.cache = cache
-        self._requests, self._clock, self._scheduler = requests, clock, TimeSlicer(clock)
+        self._requests = requests
+        self._clock = clock
+        self._scheduler = TimeSlicer(clock)
         self._waiting: deque[PendingScript] = deque()
         self._in_flight_count = 0
-        """How many requests have no outcome yet, including long ones still being serialized."""
+        """How many requests have no outcome yet, including large ones still being serialized."""
         self._submitted: dict[RequestID, list[PendingScript]] = {}
-        """Maps the id of each submitted request to its jobs, until the outcome arrives."""
+        """Maps the id of each submitted request to its scripts, until the outcome arrives."""
         self._blocked_by_script: set[RequestID] = set()
         """The submitted requests that wait for a slow script."""
         self._is_scheduled = False
@@ -73,13 +74,10 @@ class ScriptSubmitter(ABC):
 
     def run(self, pending_script: PendingScript, on_outcome: OnOutcome) -> None:
         """Run *pending_script*, and call *on_outcome* with its outcome."""
-        pending_script.on_outcome, pending_script.sources = (
-            on_outcome,
-            self.cache.sources_of(pending_script.request),
-        )
-        pending_script.must_run_alone = pending_script.request.is_audited or bool(
-            pending_script.request.conditions
-        )
+        request = pending_script.request
+        pending_script.sources = self.cache.sources_of(request)
+        pending_script.on_outcome = on_outcome
+        pending_script.must_run_alone = request.is_audited or bool(request.conditions)
         if pending_script.size_bytes > DATA_BYTES_MAX:
             self.complete(pending_script, Refused(reason=AbortReason.DATA.refusal))
         else:
@@ -87,12 +85,12 @@ class ScriptSubmitter(ABC):
 
     def cancel(self, pending_script: PendingScript, *, has_other_clients: bool = False) -> bool:
         """
-        Drop *pending_script* because a client has given up on it, and return whether it was dropped.
+        Drop *pending_script*, which a client has abandoned, and return whether it was dropped.
 
-        A job that has reached a server cannot be dropped, so its writes may still be applied. What
-        happens to its outcome then depends on *has_other_clients*:
+        A script that has reached a server cannot be dropped, so its writes may still be applied.
+        What happens to its outcome then depends on *has_other_clients*:
 
-        - If true, other clients share the job and wait for it, so the outcome is delivered.
+        - If true, other clients also wait for *pending_script*, so the outcome is delivered.
         - If false, the outcome is ignored.
         """
         request_id = next(
@@ -106,14 +104,15 @@ class ScriptSubmitter(ABC):
             ]
             is_shared = has_other_clients or bool(others)
             if not self._requests.cancel_if_unsent(request_id, is_shared=is_shared):
-                pending_script.on_outcome = pending_script.on_outcome if has_other_clients else None
+                if not has_other_clients:
+                    pending_script.on_outcome = None
                 return False
             del self._submitted[request_id]
             self._blocked_by_script.discard(request_id)
             self._in_flight_count -= 1
             for other in others:
-                # Submit each remaining job again, in a request of its own. In a shared request, the
-                # job would be submitted again whenever another client left, and its timeout would
+                # Resubmit each remaining script in a request of its own. In a shared request, the
+                # script would be resubmitted whenever another client left, and its timeout would
                 # start over each time.
                 other.must_run_alone = True
             self._waiting.extendleft(reversed(others))
@@ -123,7 +122,7 @@ class ScriptSubmitter(ABC):
 
     @abstractmethod
     def fetch_sources_and_queue(self, pending_script: PendingScript) -> None:
-        """Fetch the scripts that *pending_script* lacks, if any; then :meth:`queue` it, or fail it."""
+        """Fetch any sources that *pending_script* lacks; then :meth:`queue` it, or fail it."""
 
     def take_fetched_sources(self, pending_script: PendingScript) -> None:
         """
@@ -131,15 +130,14 @@ class ScriptSubmitter(ABC):
 
         Any script whose source is still missing is marked, so that it fails with NOSCRIPT.
         """
-        pending_script.sources = (
-            self.cache.sources_of(pending_script.request) | pending_script.sources
-        )
+        cached_sources = self.cache.sources_of(pending_script.request)
+        pending_script.sources = cached_sources | pending_script.sources
         for step in pending_script.request.steps:
             if not (isinstance(step, Apply) or step.digest in pending_script.sources):
                 step.digest = UNKNOWN_DIGEST
 
     def queue(self, pending_script: PendingScript) -> None:
-        """Submit *pending_script* in the event loop's next turn, together with the other queued jobs."""
+        """Queue *pending_script*, to be submitted in the next event loop iteration."""
         self._waiting.append(pending_script)
         self._schedule_submit()
 
@@ -154,23 +152,20 @@ class ScriptSubmitter(ABC):
 
     def _submit_waiting(self) -> None:
         self._is_scheduled = False
-        while self._waiting and self._in_flight_count < IN_FLIGHT_MAX + len(
-            self._blocked_by_script
-        ):
-            if batch := [
-                pending_script
-                for pending_script in take_batch(self._waiting)
-                if pending_script.on_outcome is not None
-            ]:
-                self._in_flight_count += 1
-                script_request = merge_requests(batch)
-                if is_large_request(
-                    arguments=len(script_request.steps), characters=batch[0].size_bytes
-                ):
-                    steps = in_thread(partial(encode_large_script_request, script_request))
-                    self._scheduler.begin(steps, partial(self._submit_large, batch))
-                else:
-                    self._submit(batch, encode_script_request(script_request))
+        while self._waiting:
+            if self._in_flight_count >= IN_FLIGHT_MAX + len(self._blocked_by_script):
+                break
+            candidates = take_batch(self._waiting)
+            batch = [script for script in candidates if script.on_outcome is not None]
+            if not batch:
+                continue
+            self._in_flight_count += 1
+            request = merge_requests(batch)
+            if is_large_request(arguments=len(request.steps), characters=batch[0].size_bytes):
+                encoding_job = in_thread(partial(encode_large_script_request, request))
+                self._scheduler.begin(encoding_job, partial(self._submit_large, batch))
+            else:
+                self._submit(batch, encode_script_request(request))
         self._requests.flush()
 
     def _submit(self, batch: list[PendingScript], request: Command) -> None:
@@ -198,37 +193,37 @@ class ScriptSubmitter(ABC):
         if result == _MISSING_SOURCE_RESULT:
             for pending_script in batch:
                 # The server has run nothing, because it lacks the source of a script. Submit the
-                # jobs again, this time with the sources of their scripts.
+                # scripts again, this time with their sources.
                 pending_script.request.sources = pending_script.sources
             self._waiting.extendleft(reversed(batch))
         elif len(batch) == 1 or is_unavailable or PendingScript.may_have_run(outcome):
             for pending_script in batch:
                 self.complete(pending_script, outcome)
         elif isinstance(outcome, Chosen) and isinstance(result, tuple) and not result[0]:
-            replies, success = (
-                iter(ScriptResult.parse(result).replies or ()),
-                Chosen(link=outcome.link, result=None),
-            )
+            # The batch has run: result[0], the reason for a refusal, is empty.
+            replies = iter(ScriptResult.parse(result).replies or ())
+            success = Chosen(link=outcome.link, result=None)
             for pending_script in batch:
                 pending_script.replies = [*islice(replies, len(pending_script.request.steps))]
                 self.cache.add_compiled(pending_script.request, pending_script.replies)
                 pending_script.finish(success)
         else:
-            # The whole request was refused, possibly because of one job. Retry them one by one.
+            # The whole batch was refused, possibly because of one script. Retry them one by one.
             for pending_script in batch:
                 pending_script.must_run_alone = True
             self._waiting.extendleft(reversed(batch))
         self._schedule_submit()
 
     def complete(self, pending_script: PendingScript, outcome: Outcome) -> None:
-        """Finish *pending_script* with *outcome*, whose result, if any, is an encoded :class:`ScriptResult`."""
+        """Finish *pending_script*. Any result in *outcome* is an encoded :class:`ScriptResult`."""
         audited_writes: list[Command] | None = None if pending_script.may_have_run(outcome) else []
         if isinstance(outcome, Chosen) and isinstance(outcome.result, tuple):
             pending_script.replies, audited_writes, refusal = ScriptResult.parse(outcome.result)
             self.cache.add_compiled(pending_script.request, pending_script.replies)
             outcome = Refused(reason=refusal) if refusal else Chosen(link=outcome.link, result=None)
         if audited_writes is None:
-            audited_writes = audit_entries("EVAL", pending_script.request.keys(), 0)
+            # The actual writes are unknown, so audit the keys that were passed to the scripts.
+            audited_writes = audit_entries("EVAL", pending_script.request.keys(), database=0)
         if audited_writes:
             pending_script.on_writes(audited_writes, outcome)
         pending_script.finish(outcome)
